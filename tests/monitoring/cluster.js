@@ -1,4 +1,4 @@
-// A cluster of three shards in three zones, with a password and a light load. `cargo xtask monitoring` sets the variables.
+// A cluster of three shards in three zones, with a password and a light load. `cargo xtask check monitoring` sets the variables.
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";

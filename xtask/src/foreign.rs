@@ -1,5 +1,5 @@
 //! Tools that come from package registries, put into folders below target/: Python environments, packages of npm,
-//! cargo projects outside the workspace; and Larder itself, built for the task at hand. It knows no test.
+//! cargo projects outside the workspace. It knows no test.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -7,6 +7,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use larder_testing::Peer;
+
+/// The environment variable that stands for `--subject` in checks and measurements.
+pub const SUBJECT_VARIABLE: &str = "LARDER_SUBJECT";
 
 /// A Python environment: its folder below target/, and the file that lists its packages.
 #[derive(Clone, Copy)]
@@ -184,18 +187,19 @@ pub fn node(folder: &str, source: &Path) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// The program to test: what `--subject` names, or the debug build, which `cargo xtask` makes along with the checks.
-pub fn subject(args: &[String]) -> Result<String> {
-    Ok(named(args)?.unwrap_or_else(|| built("debug/larder")))
-}
-
-/// The program to measure: what `--subject` names, or the release build.
-pub fn measured(args: &[String]) -> Result<String> {
-    if let Some(program) = named(args)? {
-        return Ok(program);
-    }
-    run(Command::new("cargo").args(["build", "--release"]).current_dir(root()))?;
-    Ok(built("release/larder"))
+/// Builds `larder-measure`, which the gate leaves out.
+pub fn build_measurements() -> Result<()> {
+    let mut cargo = Command::new("cargo");
+    // With the whole workspace and its examples, cargo chooses the features that the tests have compiled.
+    cargo.current_dir(root()).args([
+        "build",
+        "--workspace",
+        "--bin",
+        "larder-measure",
+        "--examples",
+    ]);
+    // The client's own time is part of every latency.
+    run(cargo.args(["--config", "profile.dev.package.larder-testing.opt-level=2"]))
 }
 
 /// The absolute path of a file that cargo has built.
@@ -210,9 +214,4 @@ pub fn absolute(program: &str) -> Result<String> {
         return Ok(program.to_owned());
     }
     Ok(std::path::absolute(program)?.display().to_string())
-}
-
-fn named(args: &[String]) -> Result<Option<String>> {
-    let Some(at) = args.iter().position(|arg| arg == "--subject") else { return Ok(None) };
-    absolute(args.get(at + 1).context("--subject wants a path")?).map(Some)
 }

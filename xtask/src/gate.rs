@@ -43,6 +43,8 @@ enum Action {
     Cargo(&'static str),
     /// A task of `larder-checks` with its arguments.
     Check(&'static str),
+    /// A task of `larder-measure` with its arguments.
+    Measure(&'static str),
     Call(fn() -> Result<()>),
 }
 
@@ -153,6 +155,12 @@ impl Run<'_> {
 
     fn perform(&self, step: &Step, action: &Action, log: Option<&File>) -> Result<()> {
         let subject = self.tier.subject.map(built).unwrap_or_default();
+        let task = |program: &str, line: &str| {
+            let mut task = Command::new(built(program));
+            task.args(line.split(' ').map(|word| sized(word, self.is_large)));
+            task.env(foreign::SUBJECT_VARIABLE, &subject);
+            task
+        };
         let mut command = match action {
             Action::Call(function) => return function(),
             Action::Cargo(line) => {
@@ -165,12 +173,8 @@ impl Run<'_> {
                 cargo.args(words);
                 cargo
             }
-            Action::Check(line) => {
-                let mut check = Command::new(built("debug/larder-checks"));
-                check.args(line.split(' ').map(|word| sized(word, self.is_large)));
-                check.args(["--subject", &subject]);
-                check
-            }
+            Action::Check(line) => task("debug/larder-checks", line),
+            Action::Measure(line) => task("debug/larder-measure", line),
         };
         // The same random inputs each time, so that only a change can make a step fail.
         command.env("PROPTEST_RNG_SEED", "1").env("SEED", "1");

@@ -1,3 +1,3 @@
-//! What the task runner shares with the checks and measurements of `larder-checks`.
+//! What the task runner shares with the checks and the measurements.
 
 pub mod foreign;

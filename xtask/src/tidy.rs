@@ -180,7 +180,7 @@ fn edges(architecture: &str) -> Result<Vec<String>> {
         let [_, name, uses, _, _, _] = cells.as_slice() else { continue };
         let folder = match *name {
             "xtask" => "xtask".to_owned(),
-            "checks" => "xtask/checks".to_owned(),
+            "checks" | "measure" => format!("xtask/{name}"),
             name => format!("crates/{name}"),
         };
         let Ok(manifest) = std::fs::read_to_string(root().join(folder).join("Cargo.toml")) else {
@@ -194,9 +194,9 @@ fn edges(architecture: &str) -> Result<Vec<String>> {
         }
     }
     let there = std::fs::read_dir(Path::new(&root()).join("crates"))?.count();
-    if crates != there + 2 {
+    if crates != there + 3 {
         wrong.push(format!(
-            "ARCHITECTURE.md has {crates} rows for {there} crates, xtask and checks"
+            "ARCHITECTURE.md has {crates} rows for {there} crates, xtask, checks and measure"
         ));
     }
     Ok(wrong)

@@ -1,6 +1,6 @@
 //! Fifty callers that share one key, and its loads, with services in other languages (see docs/caching.md).
 //!
-//! `cargo xtask caching` runs it beside two Python processes and a Node process. Its arguments are a port, the TTL and
+//! `cargo xtask check caching` runs it beside two Python processes and a Node process. Its arguments are a port, the TTL and
 //! the stale period in milliseconds, and the number of loads after which it ends.
 
 use std::error::Error;

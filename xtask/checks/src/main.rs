@@ -1,86 +1,138 @@
-//! Checks and measurements of the real program. `cargo xtask TASK` builds and runs this; usage.txt lists the tasks.
+//! The command line of the checks. `cargo xtask check NAME` builds and runs this program.
 
 mod check;
-mod cluster;
-mod measure;
-mod process;
-mod reference;
 mod volume;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::Result;
+use clap::Parser;
 use xtask::foreign;
 
-use measure::{compare, failover, hit_ratio, memory, overcommit, resync, saving, stall};
+/// Checks of the real program.
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask check")]
+enum Task {
+    /// Larder and Redis load each other's append-only files.
+    AofMatrix(check::aof_matrix::Args),
+    /// Broken and hostile clients do no harm.
+    BadInput(check::bad_input::Args),
+    /// The code of docs/caching.md, with 200 callers in three languages.
+    Caching(check::caching::Args),
+    /// The example of a cache beside a database.
+    Cities(check::cities::Args),
+    /// Real client libraries and frameworks drive Larder.
+    Clients(check::clients::Args),
+    /// The scripts of tests/conformance get the same replies as from Redis.
+    Conformance(check::conformance::Args),
+    /// A plain client counts through kills of the primary in no-loss mode.
+    Counting(check::counting::Args),
+    /// A server is killed under load, again and again.
+    Crash(check::crash::Args),
+    /// The append-only file on a simulated disk that fails at every moment.
+    CrashPoints(check::crash_points::Args),
+    /// Random commands get the same replies as from Redis.
+    Differential(check::differential::Args),
+    /// Thousands of connections, endless pipelines and huge values.
+    Endure(check::endure::Args),
+    /// The disk of a real server fails under load; needs cc.
+    Faults(check::faults::Args),
+    /// TTLs of hash fields pass between Larder, Redis 8 and Valkey 9.
+    FieldTtl(check::field_ttl::Args),
+    /// Every byte of a data file is flipped in turn.
+    Flips(check::flips::Args),
+    /// The conformance scripts through the forwarding port of three shards.
+    Forwarding(check::forwarding::Args),
+    /// `larder import` between real servers under load.
+    Import(check::import::Args),
+    /// The README's install command gives a program that counts its memory correctly.
+    Installed,
+    /// Random JSON commands get the same replies as from $LARDER_REFERENCE.
+    JsonDifferential(check::json_differential::Args),
+    /// The time and the error of `larder keys` on five million keys.
+    KeyPrefixes(check::key_prefixes::Args),
+    /// The compose file and the Kubernetes manifests in network namespaces; needs root.
+    Manifests(check::manifests::Args),
+    /// The clients of memcached, or its own tests, drive Larder.
+    MemcachedClients(check::memcached::clients::Args),
+    /// Random requests get the same replies as from memcached.
+    MemcachedDifferential(check::memcached::differential::Args),
+    /// JSON and Bloom filters beside $LARDER_REFERENCE.
+    #[command(subcommand)]
+    Modules(check::modules::Case),
+    /// Prometheus scrapes a cluster, and Chromium shows its status page.
+    Monitoring(check::monitoring::Args),
+    /// Backups in SeaweedFS, with killed uploads and broken connections.
+    ObjectStore(check::object_store::Args),
+    /// A cluster is created, resized, restarted, backed up and restored under load.
+    Operate(check::operate::Args),
+    /// No-loss mode in three network namespaces that fail; needs root.
+    Partitions(check::partitions::Args),
+    /// The conformance scripts send a replica the same commands as Redis does.
+    Propagation(check::propagation::Args),
+    /// Larder and Redis read each other's RDB files and payloads.
+    RdbMatrix(check::rdb_matrix::Args),
+    /// Larder and Redis replicate each other through link cuts, promotions and restarts.
+    Replication(check::replication::Args),
+    /// A cluster primary is killed, and restarts with full, older or no data.
+    Restarts(check::restarts::Args),
+    /// The example with RedisVL and a real model in front of a slow function.
+    SemanticCache(check::semantic_cache::Args),
+    /// Real Sentinels fail a Larder primary over.
+    Sentinel(check::sentinel::Args),
+    /// Whole slots move between Larder and Valkey 9 under load.
+    SlotMoves(check::slot_moves::Args),
+    /// All features in combination.
+    Together(check::together::Args),
+    /// An earlier release is upgraded node by node under load.
+    Upgrade(check::upgrade::Args),
+}
 
 fn main() -> Result<()> {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let Some((task, args)) = args.split_first() else { bail!("`cargo xtask` lists the tasks") };
-    match task.as_str() {
-        "conformance" => {
-            let tally = check::conformance::run(args)?;
-            println!("{} passed, {} failed", tally.passed, tally.failed);
-            ensure!(tally.failed == 0, "Larder and redis-server differ");
-            Ok(())
-        }
-        "differential" => {
-            let outcome = check::differential::run(args)?;
-            ensure!(outcome.failures == 0, "Larder and redis-server differ");
-            Ok(())
-        }
-        "aof-matrix" => check::aof_matrix::run(args),
-        "bad-input" => check::bad_input::run(args),
-        "caching" => check::caching::run(args),
-        "cities" => check::cities::run(args),
-        "clients" => check::clients::run(args),
-        "counting" => check::counting::run(args),
-        "crash" => check::crash::run(args),
-        "crash-points" => check::crash_points::run(args),
-        "endure" => check::endure::run(args),
-        "faults" => check::faults::run(args),
-        "memcached-clients" => check::memcached::clients::run(args),
-        "memcached-costs" => measure::memcached::run(args),
-        "memcached-differential" => check::memcached::differential::run(args),
-        "field-ttl" => check::field_ttl::run(args),
-        "flips" => check::flips::run(args),
-        "json-costs" => measure::json::run(args),
-        "json-differential" => check::json_differential::run(args),
-        "key-prefixes" => check::key_prefixes::run(args),
-        "import" => check::import::run(args),
-        "manifests" => check::manifests::run(args),
-        "modules" => check::modules::run(args),
-        "bloom-cost" => measure::bloom::run(args),
-        "monitoring" => check::monitoring::run(args),
-        "object-store" => check::object_store::run(args),
-        "operate" => check::operate::run(args),
-        "forwarding" => check::forwarding::run(args),
-        "partitions" => check::partitions::run(args),
-        "propagation" => check::propagation::run(args),
-        "rdb-matrix" => check::rdb_matrix::run(args),
-        "replication" => check::replication::run(args),
-        "restarts" => check::restarts::run(args),
-        "sentinel" => check::sentinel::run(args),
-        "slot-moves" => check::slot_moves::run(args),
-        "together" => check::together::run(args),
-        "upgrade" => check::upgrade::run(args),
-        "installed" => check::installed::run(),
-        "compare" => compare::run(args),
-        "failover" => failover::run(args),
-        "forward-cost" => measure::forward_cost::run(args),
-        "hit-ratio" => hit_ratio::run(args),
-        "instructions" => compare::instructions::run(args),
-        "memory" => memory::run(args),
-        "neighbours" => measure::neighbours::run(args),
-        "no-loss-cost" => compare::no_loss::run(args),
-        "overcommit" => overcommit::run(args),
-        "regions" => measure::regions::run(args),
-        "resync" => resync::run(args),
-        "saving" => saving::run(args),
-        "stall" => stall::run(args),
-        "steady-rate" => compare::steady::run(args),
-        "storage" => measure::storage::run(args),
-        "user-limits" => measure::user_limits::run(args),
-        "vectors" => measure::vectors::run(args),
-        "semantic-cache" => measure::vectors::run_example(args),
-        _ => bail!("unknown task {task}: `cargo xtask` lists the tasks"),
+    match Task::parse() {
+        Task::AofMatrix(args) => check::aof_matrix::run(&args),
+        Task::BadInput(args) => check::bad_input::run(&args),
+        Task::Caching(args) => check::caching::run(&args),
+        Task::Cities(args) => check::cities::run(&args),
+        Task::Clients(args) => check::clients::run(&args),
+        Task::Conformance(args) => check::conformance::run(&args),
+        Task::Counting(args) => check::counting::run(&args),
+        Task::Crash(args) => check::crash::run(&args),
+        Task::CrashPoints(args) => check::crash_points::run(&args),
+        Task::Differential(args) => check::differential::run(&args),
+        Task::Endure(args) => check::endure::run(&args),
+        Task::Faults(args) => check::faults::run(&args),
+        Task::FieldTtl(args) => check::field_ttl::run(&args),
+        Task::Flips(args) => check::flips::run(&args),
+        Task::Forwarding(args) => check::forwarding::run(&args),
+        Task::Import(args) => check::import::run(&args),
+        Task::Installed => check::installed::run(),
+        Task::JsonDifferential(args) => check::json_differential::run(&args),
+        Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
+        Task::Manifests(args) => check::manifests::run(&args),
+        Task::MemcachedClients(args) => check::memcached::clients::run(&args),
+        Task::MemcachedDifferential(args) => check::memcached::differential::run(&args),
+        Task::Modules(args) => check::modules::run(&args),
+        Task::Monitoring(args) => check::monitoring::run(&args),
+        Task::ObjectStore(args) => check::object_store::run(&args),
+        Task::Operate(args) => check::operate::run(&args),
+        Task::Partitions(args) => check::partitions::run(&args),
+        Task::Propagation(args) => check::propagation::run(&args),
+        Task::RdbMatrix(args) => check::rdb_matrix::run(&args),
+        Task::Replication(args) => check::replication::run(&args),
+        Task::Restarts(args) => check::restarts::run(&args),
+        Task::SemanticCache(args) => check::semantic_cache::run(&args),
+        Task::Sentinel(args) => check::sentinel::run(&args),
+        Task::SlotMoves(args) => check::slot_moves::run(&args),
+        Task::Together(args) => check::together::run(&args),
+        Task::Upgrade(args) => check::upgrade::run(&args),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_options_of_all_tasks_are_consistent() {
+        super::Task::command().debug_assert();
     }
 }

@@ -5,8 +5,9 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Context, Result};
+use larder_testing::Server;
 
-use crate::process::{Server, text_of};
+use crate::servers;
 
 const VARIABLE: &str = "LARDER_REFERENCE";
 
@@ -20,13 +21,8 @@ pub fn start(options: &[&str]) -> Result<Server> {
     let program = program().with_context(|| {
         format!("set {VARIABLE} to a redis-server that loads the JSON, Bloom and search modules")
     })?;
-    let server = Server::start_with(&program, options)?;
+    let server = servers::setup(&program).option("logfile", "").args(options).try_start()?;
     // The program may change to an unprivileged user, who must still be able to save.
-    let folder = server.connect()?.expect(&["CONFIG", "GET", "dir"])?;
-    if let larder_protocol::response::Value::Array(mut pair) = folder
-        && let Some(folder) = pair.pop()
-    {
-        fs::set_permissions(text_of(folder), Permissions::from_mode(0o777))?;
-    }
+    fs::set_permissions(&server.home, Permissions::from_mode(0o777))?;
     Ok(server)
 }

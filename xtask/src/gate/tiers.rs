@@ -7,18 +7,22 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use larder_testing::Peer;
 
-use super::Action::{Call, Cargo, Check};
+use super::Action::{Call, Cargo, Check, Measure};
 use super::{Action, BUILD, Step, Tier};
 use crate::foreign::{self, root};
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
-use crate::{lint_scripts, targets, tidy};
+use crate::{fuzz, lint_scripts, targets, tidy};
 
 const REDIS_70: Need = Need::Peer(Peer::Redis70);
 const REDIS_74: Need = Need::Peer(Peer::Redis74);
 const REDIS_88: Need = Need::Peer(Peer::Redis88);
 const VALKEY_91: Need = Need::Peer(Peer::Valkey91);
 
-const FORMAT: Step = step("format", &[], &[Cargo("fmt --all --check")]);
+const FORMAT: Step = step(
+    "format",
+    &[],
+    &[Cargo("fmt --all --check"), Cargo("fmt --manifest-path fuzz/Cargo.toml --check")],
+);
 const TIDY: Step = step("tidy", &[], &[Call(tidy::run)]);
 const CLIPPY: Step = step("clippy", &[], &[Call(clippy)]);
 // Every cargo command names the whole workspace. With fewer packages, cargo would choose other features of the
@@ -130,6 +134,8 @@ pub const LONG: Tier = Tier {
         ),
         // It compiles twice from nothing, so it must not be the last to begin.
         step("installed", &[], &[Check("installed")]),
+        step("fuzz", &[], &[Call(|| fuzz::run(&[]))]),
+        step("measure-tests", &[], &[Cargo("test --workspace --bin larder-measure")]),
         step("upgrade", &[], &[Check("upgrade")]),
         step(
             "operate",
@@ -253,7 +259,14 @@ pub const LONG: Tier = Tier {
         timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),
         timed(step("disk-faults", &[], &[Check("faults --count 25|50")])),
         timed(step("partitions", &[Need::Namespaces], &[Check("partitions --faults 20|100")])),
-        timed(step("storage", &[], &[Check("storage --megabytes 40|100 memory copies")])),
+        timed(step(
+            "storage",
+            &[],
+            &[
+                Call(foreign::build_measurements),
+                Measure("storage --megabytes 40|100 memory copies"),
+            ],
+        )),
         timed(step("key-prefixes", &[], &[Check("key-prefixes")])),
         timed(step("import-speed", &[REDIS_88], &[Check("import speed")])),
         timed(step("endure", &[], &[Check("endure")])),

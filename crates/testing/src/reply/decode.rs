@@ -88,8 +88,12 @@ fn number<T: FromStr>(digits: &str) -> io::Result<T> {
     digits.parse().map_err(|_| malformed(digits))
 }
 
+/// Escapes the bytes that are not UTF-8, so that two errors which quote different binary arguments stay different.
 fn lossy(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    let escaped = |chunk: std::str::Utf8Chunk<'_>| {
+        format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii())
+    };
+    str::from_utf8(bytes).map_or_else(|_| bytes.utf8_chunks().map(escaped).collect(), str::to_owned)
 }
 
 fn malformed(text: &str) -> io::Error {

@@ -7,25 +7,37 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value as Reply;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, Reply, Server};
 
-use crate::check::rdb_matrix::{Args, Pictures, all, ask, bytes, data_set, forms, same, words};
+use crate::check::crash::saves::begin_rewrite;
+use crate::check::rdb_matrix::{Pictures, Words, ask, bytes, data_set, forms, same, words};
 use crate::foreign;
-use crate::process::{Client, Server};
 
 /// Data sets in one log: starts of servers are what takes time.
 const TOGETHER: u64 = 25;
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The other server, in place of Redis 7.0.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute)]
+    peer: Option<String>,
+    /// The number of random data sets.
+    #[arg(long, default_value_t = 20)]
+    sets: u64,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Plays as many data sets as the arguments say, each way.
-pub fn run(args: &[String]) -> Result<()> {
-    let value = |name: &str| {
-        let at = args.iter().position(|arg| arg == name)?;
-        args.get(at + 1).cloned()
-    };
-    let number = |name: &str, default: u64| value(name).map_or(Ok(default), |text| text.parse());
-    let (sets, seed) = (number("--sets", 20)?, number("--seed", 1)?);
-    let peer = value("--peer").map_or_else(|| foreign::peer(larder_testing::Peer::Redis70), Ok)?;
-    let subject = foreign::subject(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let Args { sets, seed, .. } = *args;
+    let peer =
+        args.peer.clone().map_or_else(|| foreign::peer(larder_testing::Peer::Redis70), Ok)?;
+    let subject = args.subject.tested();
     let folder = std::env::temp_dir().join(format!("larder-aof-matrix-{}", std::process::id()));
     let (begun, mut keys) = (Instant::now(), 0);
     let logs = sets.div_ceil(TOGETHER);
@@ -52,14 +64,14 @@ fn play(subject: &str, peer: &str, dir: &str, count: u64, rng: &mut Rng) -> Resu
     for name in ["--aof-use-rdb-preamble", "--aof-timestamp-enabled"] {
         options.extend([name, if rng.below(2) == 0 { "yes" } else { "no" }]);
     }
-    let server = Server::start_with(peer, &options)?;
-    let mut client = server.connect()?;
+    let server = servers::start(peer, &options)?;
+    let mut client = server.try_connect()?;
     let written = work(&mut client, count, rng)?;
     end(server, client, rng)?;
 
-    let server = Server::start_with(subject, &options)?;
-    let mut client = server.connect()?;
-    loaded(&mut client)?;
+    let server = servers::start(subject, &options)?;
+    let mut client = server.try_connect()?;
+
     same(&written, &pictures(&mut client)?).context("their log, loaded by us")?;
     let ours = work(&mut client, count, rng)?;
     end(server, client, rng)?;
@@ -71,9 +83,9 @@ fn play(subject: &str, peer: &str, dir: &str, count: u64, rng: &mut Rng) -> Resu
     let check = Command::new(subject).args(["check", &manifest]).output()?;
     ensure!(check.status.success(), "{}", String::from_utf8_lossy(&check.stderr));
 
-    let server = Server::start_with(peer, &options)?;
-    let mut client = server.connect()?;
-    loaded(&mut client)?;
+    let server = servers::start(peer, &options)?;
+    let mut client = server.try_connect()?;
+
     same(&ours, &pictures(&mut client)?).context("our log, loaded by them")?;
     Ok(written.len() + ours.len())
 }
@@ -82,13 +94,13 @@ fn play(subject: &str, peer: &str, dir: &str, count: u64, rng: &mut Rng) -> Resu
 fn work(client: &mut Client, count: u64, rng: &mut Rng) -> Result<Pictures> {
     for _ in 0..count {
         // The first of these commands empties the databases.
-        all(client, forms(rng).get(1..).unwrap_or(&[]))?;
+        client.try_pipeline(forms(rng).get(1..).unwrap_or(&[]))?;
         if rng.below(8) == 0 {
-            client.call(&["BGREWRITEAOF"])?;
+            begin_rewrite(client)?;
         }
         let mut commands = data_set(rng);
         // What is there of another type goes first.
-        let mut gone: Vec<Args> = Vec::new();
+        let mut gone: Vec<Words> = Vec::new();
         for command in &commands {
             if let Some(key) = command.get(1)
                 && rng.below(4) == 0
@@ -98,24 +110,23 @@ fn work(client: &mut Client, count: u64, rng: &mut Rng) -> Result<Pictures> {
         }
         let keys: Vec<Vec<u8>> = commands.iter().filter_map(|args| args.get(1).cloned()).collect();
         let clear = keys.iter().map(|key| [words(&["DEL"]), vec![key.clone()]].concat());
-        all(client, &clear.collect::<Vec<_>>())?;
+        client.try_pipeline(&clear.collect::<Vec<_>>())?;
         if rng.below(3) == 0 {
             commands.insert(0, words(&["MULTI"]));
             commands.push(words(&["EXEC"]));
         }
-        all(client, &commands)?;
-        all(client, &gone)?;
-        all(client, &[words(&["INCR", "counter"]), words(&["APPEND", "text", "more"])])?;
+        client.try_pipeline(&commands)?;
+        client.try_pipeline(&gone)?;
+        client.try_pipeline([words(&["INCR", "counter"]), words(&["APPEND", "text", "more"])])?;
         let other = [words(&["SELECT", "3"]), words(&["INCR", "counter"]), words(&["SELECT", "0"])];
-        all(client, &other)?;
+        client.try_pipeline(&other)?;
         if rng.below(4) == 0 {
-            all(client, &[words(&["SWAPDB", "3", "5"])])?;
+            client.try_ask("SWAPDB 3 5")?;
         }
     }
     let until = Instant::now() + larder_testing::PATIENCE;
     loop {
-        let info = bytes(&client.call(&["INFO", "persistence"])?)?;
-        let info = String::from_utf8_lossy(&info).into_owned();
+        let info = client.try_ask("INFO persistence")?;
         if info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0") {
             ensure!(info.contains("aof_last_bgrewrite_status:ok"), "a rewrite failed");
             break;
@@ -130,8 +141,8 @@ fn work(client: &mut Client, count: u64, rng: &mut Rng) -> Result<Pictures> {
 fn pictures(client: &mut Client) -> Result<Pictures> {
     let mut found = Pictures::new();
     for db in ["3", "5", "0"] {
-        all(client, &[words(&["SELECT", db])])?;
-        let keys: Vec<Vec<u8>> = match all(client, &[words(&["KEYS", "*"])])?.pop() {
+        client.try_ask(["SELECT", db])?;
+        let keys: Vec<Vec<u8>> = match client.try_pipeline([words(&["KEYS", "*"])])?.pop() {
             Some(Reply::Array(keys)) => keys.iter().map(bytes).collect::<Result<_>>()?,
             other => bail!("KEYS answers {other:?}"),
         };
@@ -143,20 +154,11 @@ fn pictures(client: &mut Client) -> Result<Pictures> {
 }
 
 /// An orderly end, or a death: everything was forced to disk.
-fn end(server: Server, mut client: Client, rng: &mut Rng) -> Result<()> {
+fn end(mut server: Server, mut client: Client, rng: &mut Rng) -> Result<()> {
     if rng.below(2) == 0 {
-        client.send(&["SHUTDOWN"])?;
+        client.try_send("SHUTDOWN")?;
         server.wait()?;
     }
     drop(server);
-    Ok(())
-}
-
-fn loaded(client: &mut Client) -> Result<()> {
-    let until = Instant::now() + larder_testing::PATIENCE;
-    while client.call(&["DBSIZE"])?.is_error() {
-        ensure!(Instant::now() < until, "it loads for ever");
-        std::thread::sleep(Duration::from_millis(5));
-    }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask bad-input`: hostile and broken clients against the real program. After each attack a neighbour's data
+//! `cargo xtask check bad-input`: hostile and broken clients against the real program. After each attack a neighbour's data
 //! must be whole, its commands answered in time, and the server's memory must not have grown beyond what the attack
 //! may cost. The attacks are in the files below; this runs them and watches. It knows nothing of Larder's insides.
 
@@ -16,12 +16,11 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
-use larder_testing::{PATIENCE, Peer, checks_timing};
+use anyhow::{Context, Result, bail, ensure};
+use larder_checks::{Subject, is_chosen, servers};
+use larder_testing::{Client, Info, PATIENCE, Patience, Peer, Reply, Server, checks_timing};
 
 use crate::foreign;
-use crate::process::{Client, Patience, Server};
 use starved::Starved;
 
 /// A command of the neighbour takes no longer, whatever the attack. Checked only where timing is.
@@ -49,23 +48,20 @@ struct Scene {
     rss_before: u64,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The attacks to run; all by default.
+    #[arg(value_parser = attacks().iter().map(|it| it.name).collect::<Vec<_>>())]
+    attacks: Vec<String>,
+}
+
 /// Runs all attacks, or those that are named.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    let all = [
-        broken::ATTACKS,
-        limits::ATTACKS,
-        known::ATTACKS,
-        arguments::ATTACKS,
-        long::ATTACKS,
-        waiting::ATTACKS,
-        scripts::ATTACKS,
-        crowds::ATTACKS,
-    ]
-    .concat();
-    let some = all.iter().any(|attack| args.iter().any(|arg| arg == attack.name));
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
     let mut failed = 0;
-    for attack in all.iter().filter(|attack| !some || args.iter().any(|arg| arg == attack.name)) {
+    for attack in attacks().iter().filter(|attack| is_chosen(&args.attacks, attack.name)) {
         let begin = Instant::now();
         match survive(&subject, attack) {
             Ok(said) => {
@@ -83,20 +79,29 @@ pub fn run(args: &[String]) -> Result<()> {
     Ok(())
 }
 
+fn attacks() -> Vec<Attack> {
+    [
+        broken::ATTACKS,
+        limits::ATTACKS,
+        known::ATTACKS,
+        arguments::ATTACKS,
+        long::ATTACKS,
+        waiting::ATTACKS,
+        scripts::ATTACKS,
+        crowds::ATTACKS,
+    ]
+    .concat()
+}
+
 fn survive(subject: &str, attack: &Attack) -> Result<String> {
-    let server = Server::start_with(subject, attack.options)?;
-    let oracle = Server::start(&foreign::peer(Peer::Redis74)?)?;
-    let mut neighbour = server.connect()?;
+    let server = servers::start(subject, attack.options)?;
+    let oracle = servers::start(&foreign::peer(Peer::Redis74)?, &[])?;
+    let mut neighbour = server.try_connect()?;
     if let Some(at) = attack.options.iter().position(|option| *option == "--requirepass") {
         let password = attack.options.get(at + 1).context("no password")?;
-        neighbour.call(&["AUTH", password])?;
+        neighbour.try_ask(["AUTH", password])?;
     }
-    for n in 0..1000 {
-        neighbour.send(&["SET", &format!("witness:{n}"), &n.to_string()])?;
-    }
-    for _ in 0..1000 {
-        neighbour.read(LONG)?;
-    }
+    neighbour.try_pipeline((0..1000).map(|n| format!("SET witness:{n} {n}")))?;
     let rss_before = rss_kib(&server)?;
     let starved = Starved::now(&server);
     let slowest = Duration::ZERO;
@@ -104,7 +109,7 @@ fn survive(subject: &str, attack: &Attack) -> Result<String> {
     (attack.run)(&mut scene)?;
     for n in 0..1000 {
         let found = scene.call(&["GET", &format!("witness:{n}")])?;
-        if found != Value::Bulk(n.to_string().into_bytes()) {
+        if found != Reply::Bulk(n.to_string().into_bytes()) {
             bail!("witness:{n} became {found:?}");
         }
     }
@@ -123,15 +128,24 @@ fn survive(subject: &str, attack: &Attack) -> Result<String> {
 }
 
 impl Scene {
+    /// A timed command of the neighbour that must succeed.
+    fn call(&mut self, args: &[&str]) -> Result<Reply> {
+        let reply = self.call_any(args)?;
+        ensure!(reply.first_error().is_none(), "{:.80}: {reply}", args.join(" "));
+        Ok(reply)
+    }
+
     /// A command of the neighbour.
-    fn call(&mut self, args: &[&str]) -> Result<Value> {
+    fn call_any(&mut self, args: &[&str]) -> Result<Reply> {
         // Not each time: some attacks are thousands of commands.
         if self.starved.at.elapsed() > SLOW / 20 {
             self.starved = Starved::now(&self.server);
         }
         let begin = Instant::now();
-        let reply =
-            self.neighbour.call(args).with_context(|| format!("{args:?} of the neighbour"))?;
+        let reply = self
+            .neighbour
+            .try_ask_any(args)
+            .with_context(|| format!("{args:?} of the neighbour"))?;
         let mut took = begin.elapsed();
         if took > SLOW {
             // A machine with more to do than it has cores is not the attack's doing.
@@ -148,10 +162,7 @@ impl Scene {
 
     /// A field of INFO.
     fn info(&mut self, field: &str) -> Result<i64> {
-        let Value::Bulk(text) = self.call(&["INFO", "everything"])? else { bail!("no INFO") };
-        let text = String::from_utf8_lossy(&text).into_owned();
-        let line = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        line.with_context(|| format!("no {field} in INFO"))?.parse().context("not a number")
+        Ok(Info::from(self.call(&["INFO", "everything"])?).parse(field)?)
     }
 
     /// Waits until a field of INFO has a value.
@@ -257,7 +268,5 @@ fn read_once(stream: &mut TcpStream, silence: Duration) -> Result<(Vec<u8>, bool
 }
 
 fn rss_kib(server: &Server) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid()))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    Ok(line.trim().trim_end_matches(" kB").parse()?)
+    Ok(servers::resident(server.child.id())? / 1024)
 }

@@ -1,33 +1,41 @@
-//! `cargo xtask caching`: the code of docs/caching.md as printed, alone and in a cluster, with and without key prefixes, and
+//! `cargo xtask check caching`: the code of docs/caching.md as printed, alone and in a cluster, with and without key prefixes, and
 //! in a crowd of 200 callers in Python, Node and Rust that share one key.
 
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use larder_protocol::response::Value;
+use larder_checks::{Subject, servers};
+use larder_testing::{Reply, Server};
 
-use crate::cluster::Cluster;
 use crate::foreign::{self, root};
-use crate::process::{Client, Server, text_of};
 
 const TTL_MS: u64 = 200;
 /// No refresh begins before the last quarter of a TTL, of which jitter may take a tenth.
 const LOAD_GAP_MIN_MS: u64 = TTL_MS * 9 / 10 * 3 / 4;
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// How often the shared key expires.
+    #[arg(long, default_value_t = 50)]
+    expiries: u64,
+}
+
 /// Runs all of it; `--expiries N` is the length of each crowd's run.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    let option = args.iter().skip_while(|arg| *arg != "--expiries").nth(1);
-    let expiries = option.map_or(Ok(50), |number| number.parse())?;
-    let (server, cluster) = (Server::start(&subject)?, Cluster::start(&subject, &[])?);
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
+    let expiries = args.expiries;
+    let (server, cluster) =
+        (servers::start(&subject, &[])?, servers::setup(&subject).cluster(3, 1).try_start()?);
     let node = cluster.nodes.first().context("a node")?;
     for (port, mode) in [(server.port, "alone"), (node.port, "cluster")] {
         foreign::run(python(port)?.arg(mode))?;
         foreign::run(javascript(port)?.arg(mode))?;
     }
     drop(cluster);
-    crowd(&Server::start(&subject)?, 0, expiries)?;
-    crowd(&Server::start(&subject)?, 600_000, expiries)
+    crowd(&servers::start(&subject, &[])?, 0, expiries)?;
+    crowd(&servers::start(&subject, &[])?, 600_000, expiries)
 }
 
 fn python(port: u16) -> Result<Command> {
@@ -45,8 +53,8 @@ fn javascript(port: u16) -> Result<Command> {
 }
 
 fn crowd(server: &Server, stale_ms: u64, expiries: u64) -> Result<()> {
-    let mut client = server.connect()?;
-    client.expect(&["CACHE.SET", "crowd:key", "0", "TTL", "1", "STALE", &stale_ms.to_string()])?;
+    let mut client = server.try_connect()?;
+    client.try_ask(["CACHE.SET", "crowd:key", "0", "TTL", "1", "STALE", &stale_ms.to_string()])?;
     let numbers = [TTL_MS, stale_ms, expiries].map(|number| number.to_string());
     let mut rust = Command::new(foreign::built("debug/examples/crowd"));
     rust.arg(server.port.to_string()).args(&numbers);
@@ -61,18 +69,18 @@ fn crowd(server: &Server, stale_ms: u64, expiries: u64) -> Result<()> {
         threads.into_iter().try_for_each(|thread| thread.join().ok().context("a panic")?)
     })?;
 
-    let Value::Array(began) = client.expect(&["LRANGE", "began", "0", "-1"])? else {
+    let Reply::Array(began) = client.try_ask("LRANGE began 0 -1")? else {
         anyhow::bail!("LRANGE answers no array");
     };
-    let began = began.into_iter().map(|time| text_of(time).parse::<u64>());
+    let began = began.into_iter().map(|time| time.text().parse::<u64>());
     let began = began.collect::<Result<Vec<_>, _>>()?;
     let gap =
         began.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).min().context("loads")?;
     ensure!(gap >= LOAD_GAP_MIN_MS, "two loads for one expiry, {gap} ms apart");
     let [loads, saved, waits, refused] =
         ["cache_loads", "cache_loads_saved", "cache_waits", "cache_refused_writes"]
-            .map(|name| counter(&mut client, name));
-    let (waits, misses) = (waits?, counter(&mut client, "keyspace_misses")?);
+            .map(|name| client.try_field::<u64>(name));
+    let (waits, misses) = (waits?, client.try_field::<u64>("keyspace_misses")?);
     ensure!(refused? == 0, "a loaded value was refused");
     // A caller in any of the three languages waits only after it has found no value.
     ensure!(stale_ms == 0 || waits + misses == 0, "{waits} waits and {misses} misses with STALE");
@@ -83,10 +91,4 @@ fn crowd(server: &Server, stale_ms: u64, expiries: u64) -> Result<()> {
         saved?
     );
     Ok(())
-}
-
-fn counter(client: &mut Client, name: &str) -> Result<u64> {
-    let info = client.text(&["INFO", "stats"])?;
-    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    Ok(value.with_context(|| format!("{name} in INFO"))?.parse()?)
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask clients`: real clients, as their registries carry them, drive a server: redis-cli, redis-benchmark,
+//! `cargo xtask check clients`: real clients, as their registries carry them, drive a server: redis-cli, redis-benchmark,
 //! redis-py with and without hiredis, ioredis, node-redis, redis-rs; some of them a cluster, or over TLS, too; and frameworks
 //! for jobs and locks that stand on such clients. The scripts lie in tests/clients; this starts a server for each.
 
@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
-use larder_testing::Peer;
+use larder_checks::{Subject, servers};
+use larder_testing::{Peer, Server};
 
 use crate::foreign::{self, Environment, HIREDIS, JOBS, REDIS_PY, root};
-use crate::process::Server;
 
 mod cluster;
 mod forwarding;
@@ -43,10 +43,19 @@ const NAMED_ONLY: &[(&str, Check)] = &[
     ("sidekiq", sidekiq),
 ];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The clients to run, or the groups `forwarding` and `search`; by default those of the gate.
+    #[arg(value_parser = names())]
+    clients: Vec<String>,
+}
+
 /// Runs all that need no name, or those that are named.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    let plain = |check: Check| check(&Server::start(&subject)?);
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
+    let plain = |check: Check| check(&servers::start(&subject, &[])?);
     let mut all: Vec<(&str, Run<'_>)> = Vec::new();
     for (name, check) in CHECKS.iter().chain(NAMED_ONLY) {
         all.push((name, Box::new(move || plain(*check))));
@@ -66,7 +75,7 @@ pub fn run(args: &[String]) -> Result<()> {
     let is_search = |name: &str| search::CHECKS.iter().any(|(other, _)| *other == name);
     let is_forwarded = |name: &str| forwarding::CHECKS.iter().any(|(other, ..)| *other == name);
     let named = |name: &str| {
-        args.iter().any(|arg| {
+        args.clients.iter().any(|arg| {
             arg == name
                 || arg == "forwarding" && is_forwarded(name)
                 || arg == "search" && is_search(name)
@@ -94,6 +103,16 @@ pub fn run(args: &[String]) -> Result<()> {
         bail!("{failed} clients do not work");
     }
     Ok(())
+}
+
+fn names() -> Vec<&'static str> {
+    let mut names = vec!["forwarding", "search"];
+    names.extend(CHECKS.iter().chain(NAMED_ONLY).map(|row| row.0));
+    names.extend(tls::CHECKS.iter().map(|row| row.0));
+    names.extend(cluster::CHECKS.iter().map(|row| row.0));
+    names.extend(forwarding::CHECKS.iter().map(|row| row.0));
+    names.extend(search::CHECKS.iter().map(|row| row.0));
+    names
 }
 
 /// Runs a program to its end; its output, which must come with success.

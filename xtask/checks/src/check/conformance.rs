@@ -22,11 +22,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use larder_protocol::response::Value;
-use larder_testing::Peer;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, Peer, Reply, Request, Server};
 
 use crate::foreign;
-use crate::process::{Client, Server};
 
 /// Patience for one reply, and for a state that a script waits for.
 const WAIT: Duration = Duration::from_secs(60);
@@ -80,20 +79,6 @@ impl Observer for NoObserver {
     }
 }
 
-/// What the command line says: the program, and the families to play (none: all).
-pub fn options(args: &[String]) -> Result<(String, Vec<String>)> {
-    let mut families = Vec::new();
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        if word == "--subject" {
-            words.next();
-        } else if word != "--record" {
-            families.push(word.clone());
-        }
-    }
-    Ok((foreign::subject(args)?, families))
-}
-
 /// The scripts of these families, or all, with their names.
 pub fn scripts(families: &[String]) -> Result<Vec<(String, PathBuf)>> {
     scripts_in("tests/conformance", families)
@@ -119,26 +104,62 @@ fn scripts_in(folder: &str, families: &[String]) -> Result<Vec<(String, PathBuf)
     Ok(scripts)
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Store the replies of $LARDER_REFERENCE to the scripts in tests/conformance/modules.
+    #[arg(long)]
+    record: bool,
+    /// The scripts to play, such as `string`; all by default.
+    families: Vec<String>,
+}
+
 /// Plays the named families, or all.
-pub fn run(args: &[String]) -> Result<Tally> {
-    let (subject, families) = options(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let (subject, families) = (args.subject.tested(), &args.families);
+    let of_modules = scripts_in(recorded::FOLDER, families)?;
+    if args.record {
+        require_all(families, &of_modules)?;
+        return recorded::record(&of_modules);
+    }
+    let mut all = of_modules.clone();
+    for (folder, ..) in FOLDERS {
+        all.extend(scripts_in(folder, families)?);
+    }
+    require_all(families, &all)?;
     let mut tally = Tally::default();
-    let of_modules = scripts_in(recorded::FOLDER, &families)?;
-    if args.iter().any(|word| word == "--record") {
-        return recorded::record(&of_modules).map(|()| tally);
-    }
-    recorded::compare(&Server::start(&subject)?, &of_modules, &mut tally)?;
+    recorded::compare(&servers::start(&subject, &[])?, &of_modules, &mut tally)?;
     for (folder, oracle, options) in FOLDERS {
-        play_all(&subject, oracle, &scripts_in(folder, &families)?, options, &mut tally)?;
+        play_all(&subject, oracle, &scripts_in(folder, families)?, options, &mut tally)?;
     }
-    Ok(tally)
+    println!("{} passed, {} failed", tally.passed, tally.failed);
+    ensure!(tally.failed == 0, "Larder and redis-server differ");
+    Ok(())
+}
+
+/// Fails if a family was named that is not among the scripts of a check.
+pub fn require_all(families: &[String], scripts: &[(String, PathBuf)]) -> Result<()> {
+    for family in families {
+        ensure!(
+            scripts.iter().any(|(name, _)| name == family),
+            "this check has no script {family}"
+        );
+    }
+    Ok(())
 }
 
 /// Plays the scripts of JSON, Bloom filters and search among these families on a server that runs already.
-pub fn play_modules(ours: &Server, families: &[String], tally: &mut Tally) -> Result<()> {
+/// Returns the scripts that it has played.
+pub fn play_modules(
+    ours: &Server,
+    families: &[String],
+    tally: &mut Tally,
+) -> Result<Vec<(String, PathBuf)>> {
     let mut scripts = scripts_in(recorded::FOLDER, families)?;
     scripts.retain(|(family, _)| ["json", "bloom", "search"].contains(&family.as_str()));
-    recorded::compare(ours, &scripts, tally)
+    recorded::compare(ours, &scripts, tally)?;
+    Ok(scripts)
 }
 
 /// Plays scripts on servers with these options.
@@ -152,8 +173,8 @@ fn play_all(
     if scripts.is_empty() {
         return Ok(());
     }
-    let ours = Server::start_with(subject, options)?;
-    let oracle = Server::start_with(&foreign::peer(oracle)?, options)?;
+    let ours = servers::start(subject, options)?;
+    let oracle = servers::start(&foreign::peer(oracle)?, options)?;
     for (family, script) in scripts {
         let before = (tally.passed, tally.failed);
         for version in ["2", "3"] {
@@ -176,9 +197,9 @@ struct Pair {
 
 impl Pair {
     fn open(ours: &Server, oracle: &Server, version: &str) -> Result<Pair> {
-        let mut pair = Pair { ours: ours.connect()?, oracle: oracle.connect()? };
-        pair.ours.call(&["HELLO", version])?;
-        pair.oracle.call(&["HELLO", version])?;
+        let mut pair = Pair { ours: ours.try_connect()?, oracle: oracle.try_connect()? };
+        pair.ours.try_ask(["HELLO", version])?;
+        pair.oracle.try_ask(["HELLO", version])?;
         Ok(pair)
     }
 
@@ -188,8 +209,8 @@ impl Pair {
         match directive {
             "read" => Ok(()),
             "wait" => self.begin_waiting(args),
-            _ if alone => self.ours.send(&args),
-            _ => self.ours.send(&args).and_then(|()| self.oracle.send(&args)),
+            _ if alone => Ok(self.ours.try_send(&args)?),
+            _ => Ok(self.ours.try_send(&args).and_then(|()| self.oracle.try_send(&args))?),
         }
     }
 
@@ -197,9 +218,9 @@ impl Pair {
     fn begin_waiting(&mut self, args: Vec<Vec<u8>>) -> Result<()> {
         let requests = [vec![b"PING".to_vec()], args];
         for client in [&mut self.ours, &mut self.oracle] {
-            client.send_all(&requests)?;
-            let answer = client.read(WAIT)?;
-            ensure!(answer == Value::Simple(b"PONG".to_vec()), "PING: {}", render(&answer));
+            client.try_send_all(&requests)?;
+            let answer = client.try_read_any()?;
+            ensure!(answer == Reply::Status("PONG".into()), "PING: {}", render(&answer));
         }
         Ok(())
     }
@@ -215,7 +236,7 @@ impl Pair {
 
     /// Runs commands that must be over before a deadline which they set. Returns both last replies, and whether the first
     /// attempt succeeded on both servers.
-    fn within(&mut self, rest: &str) -> Result<(Value, Value, bool)> {
+    fn within(&mut self, rest: &str) -> Result<(Reply, Reply, bool)> {
         let (ms, commands) = rest.split_once(' ').context("a time and a command")?;
         // A deadline is rounded to whole milliseconds.
         let most = Duration::from_millis(ms.parse::<u64>()?.saturating_sub(2));
@@ -229,16 +250,16 @@ impl Pair {
 fn repeat(
     client: &mut Client,
     commands: &str,
-    is_right: impl Fn(&Value, Duration) -> bool,
-) -> Result<(Value, usize)> {
+    is_right: impl Fn(&Reply, Duration) -> bool,
+) -> Result<(Reply, usize)> {
     let words = split(commands).context("quotes")?;
     let requests: Vec<_> = words.split(|word| word == b";").map(<[_]>::to_vec).collect();
     let (until, mut attempts) = (Instant::now() + WAIT, 0);
     loop {
-        let (begun, mut reply) = (Instant::now(), Value::Null);
-        client.send_all(&requests)?;
+        let (begun, mut reply) = (Instant::now(), Reply::Nil);
+        client.try_send_all(&requests)?;
         for _ in &requests {
-            reply = client.read(WAIT)?;
+            reply = client.try_read_any()?;
         }
         attempts += 1;
         if is_right(&reply, begun.elapsed()) {
@@ -263,7 +284,7 @@ pub fn play(
     let mut current = "main".to_owned();
     pairs.insert(current.clone(), Pair::open(ours, oracle, version)?);
     for server in [ours, oracle] {
-        server.connect()?.call(&["FLUSHALL"])?;
+        server.try_ask("FLUSHALL")?;
     }
     let (begun, mut expected) = (Instant::now(), None::<String>);
     for (number, line) in text.lines().enumerate() {
@@ -303,13 +324,13 @@ pub fn play(
             observer.began_waiting().with_context(|| place.clone())?;
             continue;
         }
-        let got = pair.ours.read(WAIT).with_context(|| place.clone())?;
+        let got = pair.ours.try_read_any().with_context(|| place.clone())?;
         if let Some(wanted) = expected.take() {
             tally.count(&place, &render(&got), &wanted);
             observer.played_alone()?;
             continue;
         }
-        let wanted = pair.oracle.read(WAIT).with_context(|| place.clone())?;
+        let wanted = pair.oracle.try_read_any().with_context(|| place.clone())?;
         let forms = forms(directive, &got, &wanted, begun.elapsed());
         let (got, wanted) = forms.with_context(|| format!("{place}: no such directive"))?;
         tally.count(&place, &got, &wanted);
@@ -319,9 +340,9 @@ pub fn play(
 }
 
 /// Two replies as a directive compares them, in a script that has run for some time.
-fn forms(directive: &str, ours: &Value, oracle: &Value, run: Duration) -> Option<(String, String)> {
-    let form: fn(&Value) -> String = match (directive, ours, oracle) {
-        ("near", Value::Integer(one), Value::Integer(two))
+fn forms(directive: &str, ours: &Reply, oracle: &Reply, run: Duration) -> Option<(String, String)> {
+    let form: fn(&Reply) -> String = match (directive, ours, oracle) {
+        ("near", Reply::Integer(one), Reply::Integer(two))
             if *one.min(two) >= 0 && one.abs_diff(*two) <= run.as_secs() + 1 =>
         {
             return Some((render(oracle), render(oracle)));
@@ -335,36 +356,62 @@ fn forms(directive: &str, ours: &Value, oracle: &Value, run: Duration) -> Option
 }
 
 /// A reply as a line: its kind's sign and its text, escaped.
-pub fn render(value: &Value) -> String {
-    let list = |sign: &str, items: &[Value]| {
+pub fn render(value: &Reply) -> String {
+    let list = |sign: &str, items: &[Reply]| {
         let items: Vec<String> = items.iter().map(render).collect();
         format!("{sign}[{}]", items.join(", "))
     };
     match value {
-        Value::Simple(text) => format!("+{}", text.escape_ascii()),
-        Value::Error(text) => format!("-{}", text.escape_ascii()),
-        Value::Integer(number) => format!(":{number}"),
-        Value::Bulk(bytes) => format!("${}", bytes.escape_ascii()),
-        Value::Verbatim(kind, text) => {
-            format!("={}:{}", kind.escape_ascii(), text.escape_ascii())
+        Reply::Status(text) => format!("+{}", text.as_bytes().escape_ascii()),
+        Reply::Error(text) => format!("-{}", text.as_bytes().escape_ascii()),
+        Reply::Integer(number) => format!(":{number}"),
+        Reply::Bulk(bytes) => format!("${}", bytes.escape_ascii()),
+        Reply::Verbatim(kind, text) => {
+            format!("={}:{}", kind, text.escape_ascii())
         }
-        Value::Array(items) => list("*", items),
-        Value::Set(items) => list("~", items),
-        Value::Push(items) => list(">", items),
-        other => format!("{other:?}"),
+        Reply::Array(items) => list("*", items),
+        Reply::Set(items) => list("~", items),
+        Reply::Push(items) => list(">", items),
+        other => typed(other),
     }
 }
 
-fn sorted(value: &Value) -> String {
+/// A reply with the names of its types. The recorded replies and the scripts' `@expect` lines hold this form.
+fn typed(reply: &Reply) -> String {
+    let list = |items: &[Reply]| items.iter().map(typed).collect::<Vec<_>>().join(", ");
+    let map = |pairs: &[(Reply, Reply)]| {
+        let pairs = pairs.iter().map(|(key, value)| format!("({}, {})", typed(key), typed(value)));
+        pairs.collect::<Vec<_>>().join(", ")
+    };
+    match reply {
+        Reply::Status(text) => format!("Simple({:?})", text.as_bytes()),
+        Reply::Error(text) => format!("Error({:?})", text.as_bytes()),
+        Reply::Double(text) => format!("Double({:?})", text.as_bytes()),
+        Reply::BigNumber(text) => format!("BigNumber({:?})", text.as_bytes()),
+        Reply::Array(items) => format!("Array([{}])", list(items)),
+        Reply::Set(items) => format!("Set([{}])", list(items)),
+        Reply::Push(items) => format!("Push([{}])", list(items)),
+        Reply::Integer(number) => format!("Integer({number})"),
+        Reply::Boolean(truth) => format!("Boolean({truth})"),
+        Reply::Bulk(bytes) => format!("Bulk({bytes:?})"),
+        Reply::Verbatim(kind, bytes) => format!("Verbatim({:?}, {bytes:?})", kind.as_bytes()),
+        Reply::Nil => "Null".to_owned(),
+        Reply::NilArray => "NullArray".to_owned(),
+        Reply::Map(pairs) => format!("Map([{}])", map(pairs)),
+        Reply::Attribute(pairs, reply) => format!("Attribute([{}], {})", map(pairs), typed(reply)),
+    }
+}
+
+fn sorted(value: &Reply) -> String {
     match value {
-        Value::Array(items) | Value::Set(items) => {
+        Reply::Array(items) | Reply::Set(items) => {
             let mut texts: Vec<String> = items.iter().map(sorted).collect();
             texts.sort();
             texts.join(",")
         }
-        Value::Map(pairs) => {
+        Reply::Map(pairs) => {
             let text =
-                |(name, value): &(Value, Value)| format!("{}={}", sorted(name), sorted(value));
+                |(name, value): &(Reply, Reply)| format!("{}={}", sorted(name), sorted(value));
             let mut texts: Vec<String> = pairs.iter().map(text).collect();
             texts.sort();
             texts.join(",")
@@ -373,43 +420,12 @@ fn sorted(value: &Value) -> String {
     }
 }
 
-fn shape(value: &Value) -> String {
-    let text = format!("{value:?}");
+fn shape(value: &Reply) -> String {
+    let text = typed(value);
     text.split(['(', '[']).next().unwrap_or_default().to_owned()
 }
 
-/// Words in redis-cli's quoting.
+/// The arguments of a line in the quoting of redis-cli. A directive may have none.
 pub fn split(line: &str) -> Option<Vec<Vec<u8>>> {
-    let mut words = Vec::new();
-    let mut bytes = line.bytes().peekable();
-    loop {
-        while bytes.next_if(|b| b.is_ascii_whitespace()).is_some() {}
-        let Some(first) = bytes.peek().copied() else { return Some(words) };
-        let mut word = Vec::new();
-        if first == b'"' || first == b'\'' {
-            bytes.next();
-            loop {
-                match bytes.next()? {
-                    b if b == first => break,
-                    b'\\' if first == b'"' => word.push(match bytes.next()? {
-                        b'n' => b'\n',
-                        b'r' => b'\r',
-                        b't' => b'\t',
-                        b'x' => {
-                            let high = char::from(bytes.next()?).to_digit(16)?;
-                            let low = char::from(bytes.next()?).to_digit(16)?;
-                            u8::try_from(high * 16 + low).ok()?
-                        }
-                        other => other,
-                    }),
-                    other => word.push(other),
-                }
-            }
-        } else {
-            while let Some(b) = bytes.next_if(|b| !b.is_ascii_whitespace()) {
-                word.push(b);
-            }
-        }
-        words.push(word);
-    }
+    if line.is_empty() { Some(Vec::new()) } else { line.words().ok() }
 }

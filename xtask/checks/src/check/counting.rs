@@ -5,23 +5,28 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
-use larder_protocol::response::Value;
-use larder_testing::{Server, free_ports};
-
-use crate::foreign;
-use crate::process::{Client, Patience};
+use anyhow::{Result, anyhow, ensure};
+use larder_checks::Subject;
+use larder_testing::{Client, Patience, Reply, Server, free_ports};
 
 const NODES: u16 = 3;
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// How often the primary is killed.
+    #[arg(long, default_value_t = 20)]
+    kills: u32,
+}
+
 /// Runs it: `--kills N`.
-pub fn run(args: &[String]) -> Result<()> {
-    let kills = args.iter().skip_while(|arg| *arg != "--kills").nth(1);
-    let kills: u32 = kills.map_or(Ok(20), |kills| kills.parse()).context("--kills")?;
+pub fn run(args: &Args) -> Result<()> {
+    let kills = args.kills;
     let (port, forward) = (free_ports(NODES), free_ports(NODES));
     let line =
         format!("up --shards 1 --replicas 2 --no-loss --port {port} --forward-port {forward}");
-    let mut command = Command::new(foreign::subject(args)?);
+    let mut command = Command::new(args.subject.tested());
     command.args(line.split(' ')).stdout(Stdio::null());
     let _up = Server::launch_cluster(command, port)?;
     primary_of_whole_shard(port)?;
@@ -36,7 +41,7 @@ pub fn run(args: &[String]) -> Result<()> {
                 ensure!(patience.nap(Duration::from_millis(20)), "the counter stands still");
             }
             if round < kills {
-                foreign::run(Command::new("kill").args(["-KILL", &pid]))?;
+                larder_testing::signal(pid.parse()?, "-KILL")?;
             }
             Ok(())
         });
@@ -54,8 +59,9 @@ pub fn run(args: &[String]) -> Result<()> {
 fn primary_of_whole_shard(first: u16) -> Result<String> {
     let mut patience = Patience::of(Duration::from_secs(90));
     loop {
-        let info =
-            |port| Client::connect(port)?.text(&["INFO", "server", "replication", "cluster"]);
+        let info = |port| {
+            Client::try_to(port)?.try_ask("INFO server replication cluster").map(|it| it.text())
+        };
         let infos: Vec<String> =
             (first..first + NODES).filter_map(|port| info(port).ok()).collect();
         let members = infos.iter().filter(|info| info.contains("no_loss_in_sync:1")).count();
@@ -73,10 +79,10 @@ fn primary_of_whole_shard(first: u16) -> Result<String> {
 fn count(first: u16, last: &AtomicI64, ends: &AtomicBool) -> Result<i64> {
     let (mut unknown, mut open) = (0, 0);
     for port in (first..first + NODES).cycle().take_while(|_| !ends.load(Ordering::Acquire)) {
-        let Ok(mut client) = Client::connect(port) else { continue };
+        let Ok(mut client) = Client::try_to(port) else { continue };
         while !ends.load(Ordering::Acquire) {
-            match client.call(&["INCR", "counter"]) {
-                Ok(Value::Integer(value)) => {
+            match client.try_ask_any("INCR counter") {
+                Ok(Reply::Integer(value)) => {
                     let step = value - last.swap(value, Ordering::AcqRel);
                     ensure!(
                         (1..=1 + open).contains(&step),

@@ -7,7 +7,6 @@
 pub mod ledger;
 pub mod saves;
 
-use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -15,12 +14,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, Reply, Server};
 
 use self::ledger::{Ended, Ledger};
 use self::saves::Saves;
-use crate::foreign;
-use crate::process::{Client, Server, wait_until_loaded};
 use crate::volume::Volume;
 
 /// Keys that nobody changes, so that a save and a rewrite last long enough to be hit.
@@ -52,19 +50,29 @@ struct Life<'a> {
     tally: Tally,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The number of kills in each mode.
+    #[arg(long, default_value_t = 20)]
+    rounds: u64,
+    /// The modes of persistence.
+    #[arg(long, default_value = "always,everysec,rdb", value_delimiter = ',', value_parser = ["always", "everysec", "rdb"])]
+    modes: Vec<String>,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Cut the power of an ext4 in a file instead of killing; needs root.
+    #[arg(long)]
+    power: bool,
+}
+
 /// Plays as many rounds as the arguments say, in one mode or in all.
-pub fn run(args: &[String]) -> Result<()> {
-    let value = |name: &str| {
-        let at = args.iter().position(|arg| arg == name)?;
-        args.get(at + 1).cloned()
-    };
-    let program = foreign::subject(args)?;
-    let rounds: u64 = value("--rounds").map_or(Ok(20), |text| text.parse())?;
-    let seed: u64 = value("--seed").map_or(Ok(1), |text| text.parse())?;
-    let modes = value("--modes").unwrap_or_else(|| "always,everysec,rdb".to_owned());
-    let power = args.iter().any(|arg| arg == "--power");
-    for mode in modes.split(',') {
-        ensure!(matches!(mode, "always" | "everysec" | "rdb"), "no such mode: {mode}");
+pub fn run(args: &Args) -> Result<()> {
+    let Args { rounds, seed, power, .. } = *args;
+    let program = args.subject.tested();
+    for mode in &args.modes {
         let begun = Instant::now();
         let tally = rounds_of(mode, &program, rounds, seed, power)?;
         let deaths = if power { "power cuts" } else { "deaths" };
@@ -140,8 +148,8 @@ impl Life<'_> {
         if rng.below(4) == 0 {
             self.die_early(rng)?;
         }
-        let server = Server::start_with(self.program, &options(self.mode, self.dir))?;
-        let mut client = server.connect()?;
+        let server = servers::start(self.program, &options(self.mode, self.dir))?;
+        let mut client = server.try_connect()?;
         self.check(&mut client)?;
         fill(&mut client)?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -190,7 +198,7 @@ impl Life<'_> {
             self.ledgers.drain(..).map(|ledger| Arc::new(Mutex::new(ledger))).collect();
         let mut threads = Vec::new();
         for ledger in &shared {
-            let (mut client, stop) = (server.connect()?, Arc::clone(stop));
+            let (mut client, stop) = (server.try_connect()?, Arc::clone(stop));
             let (ledger, mut rng) = (Arc::clone(ledger), Rng::new(rng.next_u64()));
             threads.push(std::thread::spawn(move || {
                 let go_on = || !stop.load(Ordering::Relaxed);
@@ -202,8 +210,7 @@ impl Life<'_> {
 
     fn save_or_rewrite(&mut self, client: &mut Client, rng: &mut Rng) -> Result<()> {
         if self.mode != "rdb" {
-            client.call(&["BGREWRITEAOF"])?;
-            return Ok(());
+            return saves::begin_rewrite(client);
         }
         self.saves.begin(client)?;
         // Some of them are known to be complete, others are hit.
@@ -215,11 +222,8 @@ impl Life<'_> {
 
     /// Dies within the first moments of a start.
     fn die_early(&mut self, rng: &mut Rng) -> Result<()> {
-        let port = larder_testing::free_port();
-        let mut command = Command::new(self.program);
-        command.args(["server", "--port", &port.to_string(), "--save", ""]);
-        command.args(options(self.mode, self.dir)).stdout(Stdio::null());
-        let mut server = larder_testing::Server::launch(command, port)?;
+        let mut server =
+            servers::setup(self.program).args(&options(self.mode, self.dir)).try_launch()?;
         std::thread::sleep(Duration::from_millis(rng.below(60)));
         server.kill()?;
         self.tally.early += 1;
@@ -228,7 +232,6 @@ impl Life<'_> {
 
     /// Whether everything is there that is owed; the ledgers then go on from what is there.
     fn check(&mut self, client: &mut Client) -> Result<()> {
-        wait_until_loaded(client)?;
         let cut = ledger::settle(client, &mut self.ledgers)?;
         self.tally.acknowledged += cut.acknowledged;
         self.tally.lost += cut.lost;
@@ -253,7 +256,7 @@ impl Life<'_> {
 
 /// Puts the filler in, where it is not there yet.
 fn fill(client: &mut Client) -> Result<()> {
-    let Value::Integer(there) = client.call(&["DBSIZE"])? else { bail!("DBSIZE is no number") };
+    let Reply::Integer(there) = client.try_ask("DBSIZE")? else { bail!("DBSIZE is no number") };
     if usize::try_from(there)? >= FILLER {
         return Ok(());
     }
@@ -262,7 +265,7 @@ fn fill(client: &mut Client) -> Result<()> {
         for key in part * 1000..(part + 1) * 1000 {
             words.extend([format!("filler:{key}"), "x".repeat(100)]);
         }
-        ensure!(matches!(client.call(&words)?, Value::Simple(_)), "the filler is refused");
+        ensure!(matches!(client.try_ask(&words)?, Reply::Status(_)), "the filler is refused");
     }
     Ok(())
 }

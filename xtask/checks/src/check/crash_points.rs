@@ -6,10 +6,19 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use larder_persist::aof::trial::{Tally, try_all};
 
+#[derive(clap::Args)]
+pub struct Args {
+    /// The number of crash points.
+    #[arg(default_value_t = 100_000)]
+    points: u64,
+    /// The first seed.
+    #[arg(default_value_t = 1)]
+    seed: u64,
+}
+
 /// Tries as many points as the arguments say, from a seed on.
-pub fn run(args: &[String]) -> Result<()> {
-    let number = |at: usize, default: u64| args.get(at).map_or(Ok(default), |text| text.parse());
-    let (wanted, mut seed) = (number(0, 100_000)?, number(1, 1)?);
+pub fn run(args: &Args) -> Result<()> {
+    let (wanted, mut seed) = (args.points, args.seed);
     let (mut tally, begun) = (Tally::default(), Instant::now());
     while tally.points < wanted {
         if let Err(text) = try_all(seed, 4, &mut tally) {

@@ -17,16 +17,15 @@ mod shrink;
 mod stage;
 mod templates;
 pub mod waivers;
-mod wire;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use larder_testing::Peer;
+use anyhow::{Result, ensure};
+use larder_checks::{Subject, servers};
+use larder_testing::{Peer, Server};
 
 use crate::foreign;
-use crate::process::Server;
 use coverage::Coverage;
 use event::{Event, name, script};
 use generator::Generator;
@@ -103,82 +102,71 @@ const REDIS_8: Subjects = Subjects {
     replies: 50_000,
 };
 
-/// What a run found.
-pub struct Outcome {
-    /// Differences without a waiver, one a command name, and commands never compared.
-    pub failures: usize,
-}
-
-struct Options {
-    subject: String,
-    subjects: &'static Subjects,
-    commands: Option<usize>,
-    seed: u64,
-    workers: String,
-    tiny: bool,
-    spills: bool,
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Another server to compare with.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute)]
     peer: Option<String>,
-}
-
-fn options(args: &[String]) -> Result<Options> {
-    let mut options = Options {
-        subject: foreign::subject(args)?,
-        subjects: &ALL,
-        commands: None,
-        seed: 1,
-        workers: "1".to_owned(),
-        tiny: false,
-        spills: false,
-        peer: None,
-    };
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().with_context(|| format!("{word} wants a value"));
-        match word.as_str() {
-            "--tiny" => options.tiny = true,
-            "--storage" => options.spills = true,
-            "--fields" => options.subjects = &FIELDS,
-            "--scripts" => options.subjects = &SCRIPTS,
-            "--redis-8" => options.subjects = &REDIS_8,
-            "--subject" => drop(value()?),
-            "--peer" => options.peer = Some(value()?.clone()),
-            "--commands" => options.commands = Some(value()?.parse()?),
-            "--seed" => options.seed = value()?.parse()?,
-            "--workers" => options.workers.clone_from(value()?),
-            other => bail!("no option {other}"),
-        }
-    }
-    Ok(options)
+    /// The number of replies to compare.
+    #[arg(long)]
+    commands: Option<usize>,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Larder's worker threads.
+    #[arg(long, default_value = "1")]
+    workers: String,
+    /// Lower the limits of the compact encodings.
+    #[arg(long)]
+    tiny: bool,
+    /// Move all values to the storage tier every few commands.
+    #[arg(long)]
+    storage: bool,
+    /// Play only scripts and functions.
+    #[arg(long, group = "subjects")]
+    scripts: bool,
+    /// Play only hashes whose fields expire.
+    #[arg(long, group = "subjects")]
+    fields: bool,
+    /// Play the commands that Redis 7.4 lacks, beside Redis 8.8.
+    #[arg(long, group = "subjects")]
+    redis_8: bool,
 }
 
 /// Runs until the wanted number of replies has been compared.
-pub fn run(args: &[String]) -> Result<Outcome> {
-    let options = options(args)?;
-    let subjects = options.subjects;
+pub fn run(args: &Args) -> Result<()> {
+    let subjects = match args {
+        Args { scripts: true, .. } => &SCRIPTS,
+        Args { fields: true, .. } => &FIELDS,
+        Args { redis_8: true, .. } => &REDIS_8,
+        _ => &ALL,
+    };
     let waivers = Waivers::read(subjects.waivers)?;
-    let peer = options.peer.clone().map_or_else(|| foreign::peer(subjects.oracle), Ok)?;
+    let peer = args.peer.clone().map_or_else(|| foreign::peer(subjects.oracle), Ok)?;
     println!(
         "seed {}, {} workers{}, beside {peer}",
-        options.seed,
-        options.workers,
-        if options.tiny { ", tiny" } else { "" }
+        args.seed,
+        args.workers,
+        if args.tiny { ", tiny" } else { "" }
     );
-    let tiny = if options.tiny { TINY } else { &[] };
-    let mut own = vec!["--workers", &options.workers, "--spread-connections", "yes"];
+    let tiny = if args.tiny { TINY } else { &[] };
+    let mut own = vec!["--workers", &args.workers, "--spread-connections", "yes"];
     own.extend(tiny);
-    own.extend(if options.spills { STORAGE } else { &[] });
+    own.extend(if args.storage { STORAGE } else { &[] });
     let servers = Servers {
-        spills: options.spills,
-        ours: Server::start_with(&options.subject, &own)?,
+        spills: args.storage,
+        ours: servers::start(&args.subject.tested(), &own)?,
         // It looks at the deadlines of those who wait by its tick only.
-        oracle: Server::start_with(&peer, &[tiny, &["--hz", "500"]].concat())?,
+        oracle: servers::start(&peer, &[tiny, &["--hz", "500"]].concat())?,
     };
     println!("Larder on port {}, redis-server on {}", servers.ours.port, servers.oracle.port);
     let required = coverage::required(&servers.oracle, subjects.families)?;
     let mut search = Search {
         servers: &servers,
         waivers: &waivers,
-        generator: Generator::new(options.seed, &subjects.groups.concat()),
+        generator: Generator::new(args.seed, &subjects.groups.concat()),
         coverage: Coverage::default(),
         found: BTreeMap::new(),
     };
@@ -186,7 +174,7 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let mut epoch = 0_u64;
     // Both servers are there: what had to be fetched and started for that does not count.
     let started = Instant::now();
-    let wanted = options.commands.unwrap_or(subjects.replies);
+    let wanted = args.commands.unwrap_or(subjects.replies);
     while search.coverage.compared < wanted && search.found.len() < FOUND_MAX {
         search.epoch(epoch)?;
         epoch += 1;
@@ -196,7 +184,7 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     let missing = search.coverage.print(&required);
     waivers.print();
     ensure!(compared > 0, "nothing was compared");
-    if options.spills {
+    if args.storage {
         check_storage(&servers.ours)?;
     }
     let mut failures = search.found.len();
@@ -212,19 +200,19 @@ pub fn run(args: &[String]) -> Result<Outcome> {
     println!(
         "{compared} replies compared, {rate:.0}/s, {} differences, seed {}",
         search.found.len(),
-        options.seed
+        args.seed
     );
-    Ok(Outcome { failures })
+    ensure!(failures == 0, "Larder and redis-server differ");
+    Ok(())
 }
 
 /// A run with the tier proves something only if commands have read values from it.
 fn check_storage(server: &Server) -> Result<()> {
-    let info = server.connect()?.text(&["INFO", "storage"])?;
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
-    let hits: u64 = field("storage_disk_hits:").context("the tier is off")?.parse()?;
+    let info = server.try_connect()?.try_info("storage")?;
+    let hits: u64 = info.parse("storage_disk_hits")?;
     println!("{hits} values were read from the storage tier");
-    let is_sound = field("storage_damaged_values:") == Some("0");
-    ensure!(hits > 0 && is_sound, "the tier was not used, or has damaged values:\n{info}");
+    let is_sound = info.has("storage_damaged_values", "0");
+    ensure!(hits > 0 && is_sound, "the tier was not used, or has damaged values:\n{info:?}");
     Ok(())
 }
 

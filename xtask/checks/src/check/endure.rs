@@ -1,16 +1,13 @@
 //! Whether a server endures what hostile or careless clients do, while it serves the others: thousands of
 //! idle connections, a client that never reads, an endless pipeline, huge values at once.
 
-use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
-
-use crate::foreign;
-use crate::process::Server;
+use larder_checks::{Subject, is_chosen, servers};
+use larder_testing::{Client, Reply, Server};
 
 /// Connections held open, and how many of them are used.
 const OPEN: usize = 15_000;
@@ -34,28 +31,29 @@ const TRIALS: &[Trial] = &[
     ("values", values),
 ];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The trials to run; all by default.
+    #[arg(value_parser = TRIALS.iter().map(|row| row.0).collect::<Vec<_>>())]
+    trials: Vec<String>,
+}
+
 /// Runs the named trials, or all.
-pub fn run(args: &[String]) -> Result<()> {
-    let (subject, mut named) = (foreign::measured(args)?, Vec::new());
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--subject" => drop(words.next()),
-            name if TRIALS.iter().any(|(known, _)| *known == name) => named.push(name),
-            other => bail!("no trial {other}"),
-        }
-    }
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.measured()?;
     larder_net::raise_descriptor_limit(2 * OPEN as u64)?;
     for (name, trial) in TRIALS {
-        if !named.is_empty() && !named.contains(name) {
+        if !is_chosen(&args.trials, name) {
             continue;
         }
         let options = ["--maxclients", "20000", "--maxmemory", "6gb", "--workers", "1"];
-        let server = Server::start_with(&subject, &options)?;
+        let server = servers::start(&subject, &options)?;
         let begun = Instant::now();
         let said = trial(&server).with_context(|| (*name).to_owned())?;
         // A client that comes afterwards is served as ever.
-        server.connect()?.call(&["PING"])?;
+        server.try_ask("PING")?;
         println!("{name:<12} {said} ({:.1} s)", begun.elapsed().as_secs_f64());
     }
     Ok(())
@@ -63,35 +61,37 @@ pub fn run(args: &[String]) -> Result<()> {
 
 /// Thousands of connections, few of them active: all are served, and an idle one costs little.
 fn connections(server: &Server) -> Result<String> {
-    let before = resident(server)?;
+    let before = servers::resident(server.child.id())?;
     let mut open = Vec::with_capacity(OPEN);
     for number in 0..OPEN {
-        let client = server.connect().with_context(|| format!("connection {number}"))?;
+        let client = server.try_connect().with_context(|| format!("connection {number}"))?;
         open.push(client);
     }
     // Every one is served, the first and the last alike, and has used its buffers once.
     let key = |number: usize| format!("key:{number}");
     for (number, client) in open.iter_mut().enumerate() {
-        client.send(&["SET", &key(number), &"v".repeat(100)])?;
+        client.try_send(["SET", &key(number), &"v".repeat(100)])?;
     }
     for (number, client) in open.iter_mut().enumerate() {
-        let value = client.read(Duration::from_secs(20))?;
-        if value != Value::Simple(b"OK".to_vec()) {
+        client.set_timeout(Duration::from_secs(20))?;
+        let value = client.try_read()?;
+        client.set_timeout(Duration::from_secs(5))?;
+        if value != Reply::Status("OK".into()) {
             bail!("connection {number} got {value:?}");
         }
     }
-    open[0].call(&["FLUSHALL", "SYNC"])?;
-    let each = resident(server)?.saturating_sub(before) / OPEN as u64;
+    open[0].try_ask("FLUSHALL SYNC")?;
+    let each = servers::resident(server.child.id())?.saturating_sub(before) / OPEN as u64;
     let (mut rounds, mut longest) = (0, Duration::ZERO);
     let until = Instant::now() + Duration::from_secs(5);
     while Instant::now() < until {
         let begun = Instant::now();
         let stride = OPEN / ACTIVE;
         for client in open.iter_mut().step_by(stride) {
-            client.send(&["INCR", "rounds"])?;
+            client.try_send("INCR rounds")?;
         }
         for client in open.iter_mut().step_by(stride) {
-            client.read(Duration::from_secs(5))?;
+            client.try_read()?;
         }
         longest = longest.max(begun.elapsed());
         rounds += 1;
@@ -108,13 +108,13 @@ fn connections(server: &Server) -> Result<String> {
 /// A client that sends and never reads: in the end it is not read on, and what waits for it stays bounded.
 fn never_reads(server: &Server) -> Result<String> {
     let value = "x".repeat(100_000);
-    server.connect()?.call(&["SET", "big", &value])?;
-    let before = resident(server)?;
+    server.try_ask(["SET", "big", &value])?;
+    let before = servers::resident(server.child.id())?;
     let mut deaf = TcpStream::connect(("127.0.0.1", server.port))?;
     deaf.set_nonblocking(true)?;
     let request = b"GET big\r\n".repeat(1000);
     let (mut sent, mut longest) = (0, Duration::ZERO);
-    let mut other = server.connect()?;
+    let mut other = server.try_connect()?;
     let until = Instant::now() + Duration::from_secs(5);
     while Instant::now() < until {
         match deaf.write(&request) {
@@ -124,7 +124,7 @@ fn never_reads(server: &Server) -> Result<String> {
         }
         longest = longest.max(ping(&mut other)?);
     }
-    let grown = resident(server)?.saturating_sub(before) >> 20;
+    let grown = servers::resident(server.child.id())?.saturating_sub(before) >> 20;
     if grown > 256 || longest > WAIT_MAX {
         bail!("the server grew by {grown} MiB, and somebody else waited {longest:?}");
     }
@@ -137,7 +137,7 @@ fn never_reads(server: &Server) -> Result<String> {
 
 /// One pipeline of millions of commands, its replies read as they come.
 fn pipeline(server: &Server) -> Result<String> {
-    let before = resident(server)?;
+    let before = servers::resident(server.child.id())?;
     let stream = TcpStream::connect(("127.0.0.1", server.port))?;
     let mut writer = stream.try_clone()?;
     let writing = std::thread::spawn(move || -> Result<()> {
@@ -150,7 +150,7 @@ fn pipeline(server: &Server) -> Result<String> {
     let mut reader = stream;
     let (mut buffer, mut replies, mut last) = (vec![0; 1 << 16], 0, Vec::new());
     let (mut longest, mut grown) = (Duration::ZERO, 0);
-    let mut other = server.connect()?;
+    let mut other = server.try_connect()?;
     let mut next = Instant::now();
     while replies < PIPELINE {
         let count = reader.read(&mut buffer)?;
@@ -162,7 +162,7 @@ fn pipeline(server: &Server) -> Result<String> {
         last = bytes[bytes.len().saturating_sub(24)..].to_vec();
         if Instant::now() >= next {
             longest = longest.max(ping(&mut other)?);
-            grown = grown.max(resident(server)?.saturating_sub(before) >> 20);
+            grown = grown.max(servers::resident(server.child.id())?.saturating_sub(before) >> 20);
             next = Instant::now() + Duration::from_millis(10);
         }
     }
@@ -198,10 +198,10 @@ fn values(server: &Server) -> Result<String> {
         }));
     }
     let (mut longest, mut peak) = (Duration::ZERO, 0);
-    let mut other = server.connect()?;
+    let mut other = server.try_connect()?;
     while writers.iter().any(|writer| !writer.is_finished()) {
         longest = longest.max(ping(&mut other)?);
-        peak = peak.max(resident(server)? >> 20);
+        peak = peak.max(servers::resident(server.child.id())? >> 20);
         std::thread::sleep(Duration::from_millis(5));
     }
     let mut stored = 0;
@@ -224,18 +224,10 @@ fn values(server: &Server) -> Result<String> {
     ))
 }
 
-fn ping(client: &mut crate::process::Client) -> Result<Duration> {
+fn ping(client: &mut Client) -> Result<Duration> {
     let begun = Instant::now();
-    client.send(&["PING"])?;
+    client.try_send("PING")?;
     // Generous, because the figure says more than a failure.
-    client.read(Duration::from_secs(60))?;
+    client.try_read()?;
     Ok(begun.elapsed())
-}
-
-/// Bytes of a server in physical memory.
-fn resident(server: &Server) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{}/status", server.pid()))?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).context("VmRSS")?;
-    let kib: u64 = line.split_whitespace().nth(1).context("VmRSS")?.parse()?;
-    Ok(kib << 10)
 }

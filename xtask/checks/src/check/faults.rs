@@ -13,16 +13,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
-use larder_testing::{PATIENCE, checks_timing};
+use larder_testing::{Client, PATIENCE, Patience, Reply, checks_timing};
 
 use self::control::Control;
 use self::plan::{End, MODES, Moment, Plan};
 use self::subject::{Setup, Subject};
 use crate::check::crash::ledger::{self, Ended, Ledger};
 use crate::check::crash::saves::Saves;
-use crate::foreign;
-use crate::process::{Client, Patience};
 
 /// What all rounds found.
 #[derive(Default)]
@@ -53,15 +50,21 @@ struct Life {
     before: Option<Plan>,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: larder_checks::Subject,
+    /// The number of faults.
+    #[arg(long, default_value_t = 50)]
+    count: u64,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Plays rounds until as many faults have struck as the arguments say.
-pub fn run(args: &[String]) -> Result<()> {
-    let value = |name: &str| {
-        let at = args.iter().position(|arg| arg == name)?;
-        args.get(at + 1).cloned()
-    };
-    let program = foreign::subject(args)?;
-    let count: u64 = value("--count").map_or(Ok(50), |text| text.parse())?;
-    let seed: u64 = value("--seed").map_or(Ok(1), |text| text.parse())?;
+pub fn run(args: &Args) -> Result<()> {
+    let (program, count, seed) = (args.subject.tested(), args.count, args.seed);
     let root = std::env::temp_dir().join(format!("larder-faults-{}", std::process::id()));
     std::fs::create_dir_all(&root)?;
     // What the kernel shows of an open file has no links in it.
@@ -229,11 +232,11 @@ impl Life {
         control.arm(&plan.fault)?;
         match plan.moment {
             Moment::Start | Moment::Write => {}
-            Moment::Rewrite | Moment::Manifest => drop(client.call(&["BGREWRITEAOF"])?),
+            Moment::Rewrite | Moment::Manifest => drop(client.try_ask_any("BGREWRITEAOF")?),
             Moment::Toggle => {
                 self.turned = Some(Instant::now());
-                client.call(&["CONFIG", "SET", "appendonly", "no"])?;
-                client.call(&["CONFIG", "SET", "appendonly", "yes"])?;
+                client.try_ask("CONFIG SET appendonly no")?;
+                client.try_ask_any("CONFIG SET appendonly yes")?;
             }
             Moment::Save => drop(self.saves.begin(client)?),
         }
@@ -260,20 +263,21 @@ impl Life {
         let mut patience = Patience::of(soon);
         loop {
             let mut client = subject.connect()?;
-            client.send(&["SET", "probe", "1"])?;
+            client.try_send("SET probe 1")?;
             // A write that came before the first failure has no reply until it is on disk.
-            let answer = client.read(Duration::from_millis(300));
+            client.set_timeout(Duration::from_millis(300))?;
+            let answer = client.try_read_any();
             match answer {
-                Ok(Value::Error(text)) if text.starts_with(b"MISCONF") => break,
-                Ok(Value::Simple(_)) | Err(_) => {}
+                Ok(Reply::Error(text)) if text.starts_with("MISCONF") => break,
+                Ok(Reply::Status(_)) | Err(_) => {}
                 other => bail!("a write gets {other:?}"),
             }
             let nap = Duration::from_millis(20);
             ensure!(patience.nap(nap), "a write gets {answer:?}, and no MISCONF");
         }
         tally.refused_writes += 1;
-        let read = subject.connect()?.call(&["GET", "w0:0"])?;
-        ensure!(matches!(read, Value::Bulk(_) | Value::Null), "a read gets {read:?}");
+        let read = subject.connect()?.try_ask("GET w0:0")?;
+        ensure!(matches!(read, Reply::Bulk(_) | Reply::Nil), "a read gets {read:?}");
         Ok(())
     }
 
@@ -290,13 +294,13 @@ impl Life {
         }
         if plan.is_some_and(|plan| plan.moment == Moment::Toggle) {
             // It may have been refused.
-            let turned = client.call(&["CONFIG", "SET", "appendonly", "yes"])?;
-            ensure!(matches!(turned, Value::Simple(_)), "the log is not turned on: {turned:?}");
+            let turned = client.try_ask_any("CONFIG SET appendonly yes")?;
+            ensure!(matches!(turned, Reply::Status(_)), "the log is not turned on: {turned:?}");
         }
         let mut patience = Patience::of(PATIENCE);
         loop {
-            let written = subject.connect()?.call(&["SET", "probe", "2"]);
-            if matches!(written, Ok(Value::Simple(_))) {
+            let written = subject.connect()?.try_ask("SET probe 2");
+            if matches!(written, Ok(Reply::Status(_))) {
                 break;
             }
             let nap = Duration::from_millis(10);
@@ -305,18 +309,18 @@ impl Life {
         let rewrites = plan.is_some_and(|plan| {
             matches!(plan.moment, Moment::Rewrite | Moment::Manifest | Moment::Toggle)
         });
-        let before = count_of(&info(client)?, "aof_rewrites:")?;
+        let before = client.try_field::<u64>("aof_rewrites")?;
         loop {
-            let info = info(client)?;
-            let is_idle = info.contains("aof_rewrite_in_progress:0");
-            let done = !rewrites || (is_idle && count_of(&info, "aof_rewrites:")? > before);
-            if done && info.contains("aof_last_write_status:ok") {
+            let info = client.try_info("persistence")?;
+            let is_idle = info.has("aof_rewrite_in_progress", "0");
+            let done = !rewrites || (is_idle && info.parse::<u64>("aof_rewrites")? > before);
+            if done && info.has("aof_last_write_status", "ok") {
                 return Ok(());
             }
             if rewrites && is_idle {
-                client.call(&["BGREWRITEAOF"])?;
+                client.try_ask_any("BGREWRITEAOF")?;
             }
-            ensure!(patience.nap(Duration::from_millis(5)), "on a disk that works again: {info}");
+            ensure!(patience.nap(Duration::from_millis(5)), "on a disk that works again: {info:?}");
         }
     }
 
@@ -353,17 +357,4 @@ impl Life {
 
 fn pause(rng: &mut Rng, least_ms: u64, more_ms: u64) {
     std::thread::sleep(Duration::from_millis(least_ms + rng.below(more_ms)));
-}
-
-fn info(client: &mut Client) -> Result<String> {
-    let Value::Bulk(info) = client.call(&["INFO", "persistence"])? else {
-        bail!("INFO is no text")
-    };
-    Ok(String::from_utf8_lossy(&info).into_owned())
-}
-
-/// A number of INFO.
-fn count_of(info: &str, name: &str) -> Result<u64> {
-    let found = info.lines().find_map(|line| line.strip_prefix(name));
-    Ok(found.context("INFO lacks a number")?.trim().parse()?)
 }

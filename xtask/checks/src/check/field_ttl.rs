@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
+use anyhow::{Context, Result, bail, ensure};
+use larder_checks::{Subject, servers};
 use larder_testing::Peer::{Redis88, Valkey91};
+use larder_testing::{Client, PATIENCE, Patience, Reply, Server};
 
 use crate::foreign;
-use crate::process::{Client, Patience, Server, wait_until_loaded};
 
 /// What is written first: fields with a TTL and without.
 const BEFORE: [&str; 4] = [
@@ -37,9 +36,15 @@ struct Peer {
     form: &'static str,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+}
+
 /// Plays each way with each of them.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
     let peers = [
         Peer { name: "redis-server 8", program: foreign::peer(Redis88)?, form: "redis" },
         Peer { name: "valkey-server 9", program: foreign::peer(Valkey91)?, form: "valkey" },
@@ -64,19 +69,15 @@ pub fn run(args: &[String]) -> Result<()> {
 fn start(program: &str, form: &str, options: &[&str]) -> Result<Server> {
     let form = ["--rdb-field-ttl-format", form];
     let own: &[&str] = if program.ends_with("-server") { &[] } else { &form };
-    Server::start_with(program, &[own, options].concat())
+    servers::start(program, &[own, options].concat())
 }
 
-fn say(client: &mut Client, line: &str) -> Result<Value> {
-    client.expect(&line.split(' ').collect::<Vec<_>>())
-}
-
-fn content(client: &mut Client) -> Result<Vec<Value>> {
-    SHOWN.iter().map(|line| say(client, line)).collect()
+fn content(client: &mut Client) -> Result<Vec<Reply>> {
+    Ok(client.try_pipeline(SHOWN)?)
 }
 
 /// Waits until the server holds this.
-fn expect(client: &mut Client, expected: &[Value]) -> Result<()> {
+fn expect(client: &mut Client, expected: &[Reply]) -> Result<()> {
     let mut patience = Patience::of(PATIENCE);
     loop {
         let found = content(client);
@@ -95,27 +96,26 @@ fn files(from: &str, to: &str, form: &str, appendonly: bool) -> Result<()> {
     let options = ["--dir", dir, "--appendonly", if appendonly { "yes" } else { "no" }];
     let expected = {
         let server = start(from, form, &options)?;
-        let mut client = server.connect()?;
-        BEFORE.iter().try_for_each(|line| say(&mut client, line).map(drop))?;
+        let mut client = server.try_connect()?;
+        client.try_pipeline(BEFORE)?;
         if appendonly {
-            say(&mut client, "BGREWRITEAOF")?;
+            client.try_ask("BGREWRITEAOF")?;
             let mut patience = Patience::of(PATIENCE);
             let busy = ["aof_rewrite_in_progress:1", "aof_rewrite_scheduled:1"];
-            while let Value::Bulk(info) = say(&mut client, "INFO persistence")?
+            while let Reply::Bulk(info) = client.try_ask("INFO persistence")?
                 && busy.iter().any(|line| String::from_utf8_lossy(&info).contains(line))
             {
                 ensure!(patience.nap(Duration::from_millis(20)), "the rewrite does not end");
             }
-            AFTER.iter().try_for_each(|line| say(&mut client, line).map(drop))?;
-            say(&mut client, "WAITAOF 1 0 0")?;
+            client.try_pipeline(AFTER)?;
+            client.try_ask("WAITAOF 1 0 0")?;
         } else {
-            say(&mut client, "SAVE")?;
+            client.try_ask("SAVE")?;
         }
         content(&mut client)?
     };
     let server = start(to, form, &options)?;
-    let mut client = server.connect()?;
-    wait_until_loaded(&mut client)?;
+    let mut client = server.try_connect()?;
     expect(&mut client, &expected)?;
     drop(server);
     Ok(std::fs::remove_dir_all(&folder)?)
@@ -124,12 +124,14 @@ fn files(from: &str, to: &str, form: &str, appendonly: bool) -> Result<()> {
 /// What one dumps, the other restores.
 fn payload(from: &str, to: &str, form: &str) -> Result<()> {
     let (from, to) = (start(from, form, &[])?, start(to, form, &[])?);
-    let (mut from, mut to) = (from.connect()?, to.connect()?);
-    BEFORE.iter().try_for_each(|line| say(&mut from, line).map(drop))?;
+    let (mut from, mut to) = (from.try_connect()?, to.try_connect()?);
+    from.try_pipeline(BEFORE)?;
     for key in ["h", "text", "plain"] {
-        let Value::Bulk(payload) = say(&mut from, &format!("DUMP {key}"))? else { continue };
-        let reply = to.call(&[b"RESTORE", key.as_bytes(), b"0", &payload])?;
-        ensure!(reply == Value::Simple(b"OK".to_vec()), "RESTORE {key}: {reply:?}");
+        let Reply::Bulk(payload) = from.try_ask(format!("DUMP {key}"))? else {
+            bail!("{key} has no payload")
+        };
+        let reply = to.try_ask([b"RESTORE", key.as_bytes(), b"0", &payload])?;
+        ensure!(reply == Reply::Status("OK".into()), "RESTORE {key}: {reply:?}");
     }
     expect(&mut to, &content(&mut from)?)
 }
@@ -138,13 +140,13 @@ fn payload(from: &str, to: &str, form: &str) -> Result<()> {
 fn replica(from: &str, to: &str, form: &str) -> Result<()> {
     let (from, to) = (start(from, form, &[])?, start(to, form, &[])?);
     let port = from.port;
-    let (mut from, mut to) = (from.connect()?, to.connect()?);
-    BEFORE.iter().try_for_each(|line| say(&mut from, line).map(drop))?;
-    say(&mut to, &format!("REPLICAOF 127.0.0.1 {port}"))?;
+    let (mut from, mut to) = (from.try_connect()?, to.try_connect()?);
+    from.try_pipeline(BEFORE)?;
+    to.try_ask(format!("REPLICAOF 127.0.0.1 {port}"))?;
     expect(&mut to, &content(&mut from)?).context("the copy")?;
-    AFTER.iter().try_for_each(|line| say(&mut from, line).map(drop))?;
-    let Value::Bulk(payload) = say(&mut from, "DUMP h")? else { return Ok(()) };
-    from.call(&[b"RESTORE", b"copy".as_slice(), b"0", &payload])?;
-    say(&mut from, "SET after v")?;
+    from.try_pipeline(AFTER)?;
+    let Reply::Bulk(payload) = from.try_ask("DUMP h")? else { bail!("h has no payload") };
+    from.try_ask([b"RESTORE", b"copy".as_slice(), b"0", &payload])?;
+    from.try_ask("SET after v")?;
     expect(&mut to, &content(&mut from)?).context("the stream")
 }

@@ -11,14 +11,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
+use larder_checks::{Subject, is_chosen, servers};
 use larder_persist::aof::{Item as LogItem, LogReader, Manifest, scan};
 use larder_persist::rdb::{Entry, Item, Reader};
-use larder_protocol::response::Value;
 use larder_store::Thresholds;
+use larder_testing::Client;
 
 use crate::check::rdb_matrix::picture;
-use crate::foreign;
-use crate::process::{Client, Patience, Server, wait_until_loaded};
 
 /// The least size of each file, unless `--kilobytes` says another. The time grows with its square.
 const KILOBYTES: u64 = 64;
@@ -62,17 +61,29 @@ struct Case {
     strict: [bool; 2],
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Also flip each bit by itself.
+    #[arg(long)]
+    all_bits: bool,
+    /// The least size of each file.
+    #[arg(long, default_value_t = KILOBYTES)]
+    kilobytes: u64,
+    /// The kinds of file; all by default.
+    #[arg(value_parser = KINDS)]
+    kinds: Vec<String>,
+}
+
 /// Makes the files and flips all of their bytes.
-pub fn run(args: &[String]) -> Result<()> {
-    let program = foreign::subject(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let program = args.subject.tested();
     let folder = std::env::temp_dir().join(format!("larder-flips-{}", std::process::id()));
-    let all = args.iter().any(|arg| arg == "--all-bits");
-    let flips = if all { FLIPS.as_slice() } else { &[255] };
-    let kilobytes = args.iter().skip_while(|arg| *arg != "--kilobytes").nth(1);
-    let kilobytes = kilobytes.map_or(Ok(KILOBYTES), |text| text.parse()).context("--kilobytes")?;
+    let flips = if args.all_bits { FLIPS.as_slice() } else { &[255] };
     let mut failed = false;
-    for kind in kinds(args)? {
-        let case = case(&program, &folder, kind, kilobytes << 10)?;
+    for kind in KINDS.into_iter().filter(|kind| is_chosen(&args.kinds, kind)) {
+        let case = case(&program, &folder, kind, args.kilobytes << 10)?;
         let begun = Instant::now();
         let counts = flip_all(&case, flips)?;
         let [wrong, cut] = case.strict;
@@ -97,23 +108,6 @@ pub fn run(args: &[String]) -> Result<()> {
     }
     ensure!(!failed, "damage went unseen");
     Ok(())
-}
-
-/// The kinds of files that are asked for by name, or all.
-fn kinds(args: &[String]) -> Result<Vec<&'static str>> {
-    let mut named = Vec::new();
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--all-bits" => {}
-            "--subject" | "--kilobytes" => drop(words.next()),
-            other => match KINDS.iter().find(|kind| **kind == other) {
-                Some(kind) => named.push(*kind),
-                None => bail!("no kind {other}, but {}", KINDS.join(", ")),
-            },
-        }
-    }
-    Ok(if named.is_empty() { KINDS.to_vec() } else { named })
 }
 
 /// A file of that kind, written by a real server.
@@ -155,9 +149,8 @@ fn make(
     }
     std::fs::create_dir_all(folder)?;
     let dir = folder.to_str().context("folder's name")?;
-    let server = Server::start_with(program, &[&["--dir", dir], options].concat())?;
-    let (mut client, mut rng) = (server.connect()?, Rng::new(7));
-    wait_until_loaded(&mut client)?;
+    let mut server = servers::start(program, &[&["--dir", dir], options].concat())?;
+    let (mut client, mut rng) = (server.try_connect()?, Rng::new(7));
     let mut round = 0;
     let len = || std::fs::metadata(folder.join(name)).map_or(0, |found| found.len());
     while len() < bytes_min {
@@ -165,7 +158,7 @@ fn make(
         fill(&mut client, &mut rng, round)?;
         round += 1;
         if name.ends_with(".rdb") {
-            client.call(&["SAVE"])?;
+            client.try_ask("SAVE")?;
         } else if round.is_multiple_of(8) {
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -173,11 +166,8 @@ fn make(
     // What is acknowledged is on disk soon, and a note says so.
     std::thread::sleep(Duration::from_millis(1500));
     if in_order {
-        client.send(&["SHUTDOWN"])?;
-        let mut patience = Patience::of(Duration::from_secs(10));
-        while Client::connect(server.port).is_ok() {
-            ensure!(patience.nap(Duration::from_millis(20)), "it does not end");
-        }
+        client.try_send("SHUTDOWN")?;
+        server.wait()?;
     }
     drop(server);
     read(folder, name)
@@ -217,9 +207,7 @@ fn fill(client: &mut Client, rng: &mut Rng, round: u64) -> Result<()> {
         last.extend(["FIELDS", "1", "field:1"].map(str::to_owned));
     }
     for words in &commands {
-        if let Value::Error(text) = client.call(words)? {
-            bail!("{words:?}: {}", String::from_utf8_lossy(&text));
-        }
+        client.try_ask(words)?;
     }
     Ok(())
 }

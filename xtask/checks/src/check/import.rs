@@ -1,4 +1,4 @@
-//! `cargo xtask import`: `larder import` moves data between real servers under continuous writes, through failovers, slot moves
+//! `cargo xtask check import`: `larder import` moves data between real servers under continuous writes, through failovers, slot moves
 //! and a kill of the tool. `larder compare` and the servers' own digests must then find both sides equal.
 
 mod items;
@@ -10,6 +10,7 @@ mod tool;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use larder_checks::Subject;
 use larder_testing::{Folder, Peer};
 
 use crate::foreign;
@@ -93,25 +94,35 @@ pub struct Setup {
     keys: usize,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Another build of Larder for the servers.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute)]
+    server: Option<String>,
+    /// The number of keys in the source.
+    #[arg(long)]
+    keys: Option<usize>,
+    /// The cases to run; by default all but `speed`.
+    #[arg(value_parser = [&CASES.map(|case| case.name)[..], &["memcached", "speed"]].concat())]
+    cases: Vec<String>,
+}
+
 /// Plays the cases that the arguments name, or all but `speed`.
-pub fn run(args: &[String]) -> Result<()> {
-    let value =
-        |name: &str| args.iter().position(|arg| arg == name).and_then(|at| args.get(at + 1));
-    let is_named = |name: &str| args.iter().any(|arg| arg == name);
-    let tool = if is_named("speed") { foreign::measured(args)? } else { foreign::subject(args)? };
-    let server =
-        value("--server").map_or(Ok(tool.clone()), |program| foreign::absolute(program))?;
-    let keys =
-        value("--keys").map(|count| count.parse()).transpose().context("--keys wants a number")?;
+pub fn run(args: &Args) -> Result<()> {
+    let is_named = |name: &str| args.cases.iter().any(|arg| arg == name);
+    let tool = if is_named("speed") { args.subject.measured()? } else { args.subject.tested() };
+    let server = args.server.as_ref().unwrap_or(&tool);
     let setup = |default| Setup {
         tool: tool.clone(),
         server: server.clone(),
-        keys: keys.unwrap_or(default),
+        keys: args.keys.unwrap_or(default),
     };
     if is_named("speed") {
-        return speed::run(&setup(5_000_000));
+        speed::run(&setup(5_000_000))?;
     }
-    let wants_all = !is_named("memcached") && !CASES.iter().any(|case| is_named(case.name));
+    let wants_all = args.cases.is_empty();
     for case in CASES.iter().filter(|case| wants_all || is_named(case.name)) {
         println!(
             "{}: {}",

@@ -4,14 +4,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use larder_protocol::response::Value;
+use larder_checks::servers;
+use larder_testing::{Client, Reply};
 
 use crate::foreign::{root, run as run_program};
-use crate::measure::hit_ratio::info;
-use crate::process::{Client, Server, wait_until_loaded};
 
 /// Values of each length are written so many times.
 const KEYS: u32 = 20_000;
@@ -31,7 +29,13 @@ pub fn run() -> Result<()> {
     let words: Vec<&str> = command.split_whitespace().collect();
 
     // The gate has built exactly this. Another set of packages would choose other features, and compile again.
-    run_program(Command::new("cargo").current_dir(&root).args(["build", "--workspace", "--bins"]))?;
+    run_program(Command::new("cargo").current_dir(&root).args([
+        "build",
+        "--workspace",
+        "--bin",
+        "larder",
+        "--examples",
+    ]))?;
     let own = measure("in the workspace", &root.join("target/debug/larder"))?;
     let installed = measure("as the README says", &install(&root, &root, &words)?)?;
     let off = (installed / own - 1.0) * 100.0;
@@ -58,11 +62,10 @@ fn install(root: &Path, from: &Path, words: &[&str]) -> Result<PathBuf> {
 
 /// `used_memory` after the same writes, once it agrees with the allocator.
 fn measure(title: &str, program: &Path) -> Result<f64> {
-    let server = Server::start(program.to_str().context("a path that is no text")?)?;
-    let mut client = server.connect()?;
-    wait_until_loaded(&mut client)?;
+    let server = servers::start(program.to_str().context("a path that is no text")?, &[])?;
+    let mut client = server.try_connect()?;
     let figures = |client: &mut Client| -> Result<(f64, f64)> {
-        let of = |client: &mut Client, field| info::<f64>(client, "memory", field);
+        let of = |client: &mut Client, field| client.try_info("memory")?.parse::<f64>(field);
         Ok((of(client, "used_memory")?, of(client, "allocator_allocated")?))
     };
     let before = figures(&mut client)?;
@@ -90,12 +93,12 @@ fn fill(client: &mut Client, length: usize) -> Result<()> {
             let key = format!("{length}:{number}").into_bytes();
             vec![b"SET".to_vec(), key, value.clone()]
         };
-        client.send_all(&(first..first + 500).map(set).collect::<Vec<_>>())?;
+        client.try_send_all(&(first..first + 500).map(set).collect::<Vec<_>>())?;
         for _ in 0..500 {
-            client.read(Duration::from_secs(30))?;
+            client.try_read()?;
         }
     }
-    let last = client.call(&["GET", &format!("{length}:{}", KEYS - 1)])?;
-    ensure!(last == Value::Bulk(value), "a value was not kept: {last:?}");
+    let last = client.try_ask(["GET", &format!("{length}:{}", KEYS - 1)])?;
+    ensure!(last == Reply::Bulk(value), "a value was not kept: {last:?}");
     Ok(())
 }

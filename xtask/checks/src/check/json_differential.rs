@@ -1,15 +1,13 @@
-//! `cargo xtask json-differential`: random JSON commands on Larder and on the reference, in RESP2 and RESP3. Every reply is
+//! `cargo xtask check json-differential`: random JSON commands on Larder and on the reference, in RESP2 and RESP3. Every reply is
 //! compared, and the documents after every write. [`Pair::excuse`] lists the deliberate differences, as docs/json.md does.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use larder_base::rng::Rng;
-use larder_protocol::response::Value;
+use larder_checks::{Subject, reference, servers};
 use larder_store::json::{self, Budget, Node, Path};
-
-use crate::process::{Client, Server, text_of};
-use crate::{foreign, reference};
+use larder_testing::{Client, Reply};
 
 const NAMES: &[&str] = &["a", "b", "c"];
 /// The doubles are sums of few powers of two, because the reference's parser rounds long ones wrongly.
@@ -39,13 +37,24 @@ const KEYS: [&str; 2] = ["one", "two"];
 const COMMANDS_PER_ROUND: usize = 8;
 const SHOWN_MAX: usize = 20;
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The number of commands.
+    #[arg(long, default_value_t = 500_000)]
+    commands: usize,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Fails if a difference has no excuse.
-pub fn run(args: &[String]) -> Result<()> {
-    let option = |name: &str| args.iter().skip_while(|arg| *arg != name).nth(1);
-    let commands: usize = option("--commands").map_or(Ok(500_000), |text| text.parse())?;
-    let mut dice = Dice(Rng::new(option("--seed").map_or(Ok(1), |text| text.parse())?));
-    let (larder, reference) = (Server::start(&foreign::subject(args)?)?, reference::start(&[])?);
-    let mut pair = Pair { ours: larder.connect()?, theirs: reference.connect()? };
+pub fn run(args: &Args) -> Result<()> {
+    let (commands, mut dice) = (args.commands, Dice(Rng::new(args.seed)));
+    let (larder, reference) =
+        (servers::start(&args.subject.tested(), &[])?, reference::start(&[])?);
+    let mut pair = Pair { ours: larder.try_connect()?, theirs: reference.try_connect()? };
     let (mut excused, mut failures) = (BTreeMap::<&str, usize>::new(), 0);
     for number in 0..commands {
         if number % COMMANDS_PER_ROUND == 0 {
@@ -73,7 +82,7 @@ pub fn run(args: &[String]) -> Result<()> {
         }
         failures += 1;
         if failures <= SHOWN_MAX {
-            let [ours, theirs] = replies.map(text_of);
+            let [ours, theirs] = replies.each_ref().map(super::conformance::render);
             println!("{}", shown(&words, &before));
             println!("  Larder: {ours}\n  reference: {theirs}\n  equal afterwards: {is_equal}");
         }
@@ -84,21 +93,21 @@ pub fn run(args: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn shown(words: &[String], documents: &[Value]) -> String {
-    let texts: Vec<String> = documents.iter().cloned().map(text_of).collect();
+fn shown(words: &[String], documents: &[Reply]) -> String {
+    let texts: Vec<String> = documents.iter().map(Reply::text).collect();
     format!("{}\n  on {}", words.join(" "), texts.join(" and "))
 }
 
-fn documents(client: &mut Client) -> Result<Vec<Value>> {
-    match client.expect(&["JSON.MGET", KEYS[0], KEYS[1], "."])? {
-        Value::Array(documents) => Ok(documents),
+fn documents(client: &mut Client) -> Result<Vec<Reply>> {
+    match client.try_ask(["JSON.MGET", KEYS[0], KEYS[1], "."])? {
+        Reply::Array(documents) => Ok(documents),
         other => anyhow::bail!("JSON.MGET answered {other:?}"),
     }
 }
 
 /// Whether a filter may select members of an object. RedisJSON 2.8.3 cannot write to those, and may crash if it is asked to.
-fn may_filter_members(words: &[String], documents: &[Value]) -> bool {
-    let texts: Vec<String> = documents.iter().cloned().map(text_of).collect();
+fn may_filter_members(words: &[String], documents: &[Reply]) -> bool {
+    let texts: Vec<String> = documents.iter().map(Reply::text).collect();
     let are_arrays = texts.iter().all(|text| text.starts_with('['));
     words.iter().any(|word| match word.strip_prefix("$[?") {
         Some(rest) => !are_arrays || rest.contains('?') || words[0] == "JSON.MSET",
@@ -108,7 +117,7 @@ fn may_filter_members(words: &[String], documents: &[Value]) -> bool {
 
 /// Whether a write may replace or move a value in which it has a further match. RedisJSON 2.8.3 then follows the outdated path,
 /// and may crash.
-fn may_outdate(words: &[String], documents: &[Value]) -> bool {
+fn may_outdate(words: &[String], documents: &[Reply]) -> bool {
     let brings_array = words.iter().any(|word| word.starts_with(['[', '{']) && word.contains('['));
     match words[0].as_str() {
         "JSON.MSET" if words[1] == words[4] => brings_array,
@@ -119,21 +128,21 @@ fn may_outdate(words: &[String], documents: &[Value]) -> bool {
 }
 
 /// Whether a path of a command [`overlaps`] in the document of the key before it.
-fn has_overlap(words: &[String], documents: &[Value]) -> bool {
+fn has_overlap(words: &[String], documents: &[Reply]) -> bool {
     let document = |key: &String| KEYS.iter().position(|it| it == key).map(|at| &documents[at]);
     words.windows(2).any(|it| document(&it[0]).is_some_and(|text| overlaps(&it[1], text)))
 }
 
 /// Whether two replies are the same JSON, apart from the order of members.
-fn is_same_json(ours: &Value, theirs: &Value) -> bool {
-    let (Value::Bulk(ours), Value::Bulk(theirs)) = (ours, theirs) else { return false };
+fn is_same_json(ours: &Reply, theirs: &Reply) -> bool {
+    let (Reply::Bulk(ours), Reply::Bulk(theirs)) = (ours, theirs) else { return false };
     let texts = (json::parse(ours), json::parse(theirs));
     matches!(texts, (Ok(ours), Ok(theirs)) if ours.node().equals(theirs.node()))
 }
 
 /// Whether a path matches a value twice, or a value and another within it.
-fn overlaps(path: &str, document: &Value) -> bool {
-    let (Ok(path), Value::Bulk(text)) = (Path::parse(path.as_bytes()), document) else {
+fn overlaps(path: &str, document: &Reply) -> bool {
+    let (Ok(path), Reply::Bulk(text)) = (Path::parse(path.as_bytes()), document) else {
         return false;
     };
     let mut budget = Budget::UNLIMITED;
@@ -148,8 +157,8 @@ struct Pair {
 }
 
 impl Pair {
-    fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<[Value; 2]> {
-        Ok([self.ours.call(words)?, self.theirs.call(words)?])
+    fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> Result<[Reply; 2]> {
+        Ok([self.ours.try_ask_any(words)?, self.theirs.try_ask_any(words)?])
     }
 
     /// Gives the reference Larder's documents, and returns whether they were equal apart from the order of members.
@@ -159,8 +168,8 @@ impl Pair {
         for (key, (ours, theirs)) in KEYS.into_iter().zip(both).filter(|(_, it)| it.0 != it.1) {
             is_equal &= is_same_json(&ours, &theirs);
             match ours {
-                Value::Null => self.theirs.expect(&["DEL", key])?,
-                ours => self.theirs.expect(&["JSON.SET", key, "$", &text_of(ours)])?,
+                Reply::Nil => self.theirs.try_ask(["DEL", key])?,
+                ours => self.theirs.try_ask(["JSON.SET", key, "$", &ours.text()])?,
             };
         }
         Ok(is_equal)
@@ -169,12 +178,12 @@ impl Pair {
     fn excuse(
         words: &[String],
         is_write: bool,
-        before: &[Value],
-        [ours, theirs]: &[Value; 2],
+        before: &[Reply],
+        [ours, theirs]: &[Reply; 2],
     ) -> Option<&'static str> {
-        let (name, our_text) = (words[0].as_str(), text_of(ours.clone()));
+        let (name, our_text) = (words[0].as_str(), ours.text());
         let has_several_paths = name == "JSON.GET" && words.len() == 4;
-        let is_error = |reply: &Value| matches!(reply, Value::Error(_));
+        let is_error = |reply: &Reply| matches!(reply, Reply::Error(_));
         Some(match () {
             () if has_several_paths && is_same_json(ours, theirs) => "the order of several paths",
             () if has_several_paths && is_error(ours) && is_error(theirs) => {

@@ -4,10 +4,10 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use larder_testing::checks_timing;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, checks_timing};
 
 use crate::foreign;
-use crate::process::{Client, Server};
 
 const TIME_MAX: Duration = Duration::from_secs(5);
 const POINTS_MAX: f64 = 3.0;
@@ -30,12 +30,21 @@ const PREFIXES: [Prefix; 6] = [
     Prefix { name: "report", keys: 10_000, value_bytes: 8000 },
 ];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Another server to hold the keys.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute)]
+    server: Option<String>,
+}
+
 /// `--server PROGRAM` measures another server than the subject.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    let other = args.iter().skip_while(|arg| *arg != "--server").nth(1);
-    let server = Server::start(other.unwrap_or(&subject))?;
-    let mut client = server.connect()?;
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
+
+    let server = servers::start(args.server.as_ref().unwrap_or(&subject), &[])?;
+    let mut client = server.try_connect()?;
     let sizes: Vec<f64> = PREFIXES.iter().map(|it| fill(&mut client, it)).collect::<Result<_>>()?;
 
     let began = Instant::now();
@@ -57,11 +66,12 @@ pub fn run(args: &[String]) -> Result<()> {
 
 /// Stores the keys of a prefix, and returns their bytes.
 fn fill(client: &mut Client, Prefix { name, keys, value_bytes }: &Prefix) -> Result<f64> {
-    client.send(&["DEBUG", "POPULATE", &keys.to_string(), name, &value_bytes.to_string()])?;
-    ensure!(!client.read(Duration::from_secs(600))?.is_error(), "DEBUG POPULATE is refused");
+    client.set_timeout(Duration::from_secs(600))?;
+    client.try_ask(["DEBUG", "POPULATE", &keys.to_string(), name, &value_bytes.to_string()])?;
+
     let mut bytes = 0;
     for number in (0..*keys).step_by(keys / PROBES) {
-        let usage = client.expect(&["MEMORY", "USAGE", &format!("{name}:{number}")])?;
+        let usage = client.try_ask(["MEMORY", "USAGE", &format!("{name}:{number}")])?;
         bytes += usage.as_integer().context("a key is missing")?;
     }
     Ok(bytes as f64 * (keys / PROBES) as f64)

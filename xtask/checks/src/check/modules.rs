@@ -7,12 +7,10 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
+use larder_checks::{Subject, reference, servers};
+use larder_testing::{Client, PATIENCE, Patience, Reply, Server};
 
-use super::conformance::{render, split};
-use crate::process::{Client, Patience, Server, text_of, wait_until_loaded};
-use crate::{foreign, reference};
+use super::conformance::render;
 
 /// What is written first.
 const BEFORE: &[&str] = &[
@@ -41,43 +39,55 @@ const AFTER: &[&str] = &[
 ];
 const BATCH: usize = 10_000;
 
-/// The number after an option, or a default.
-pub fn number(args: &[String], option: &str, default: usize) -> Result<usize> {
-    let given = args.iter().skip_while(|word| *word != option).nth(1);
-    given.map_or(Ok(default), |text| text.parse().with_context(|| format!("{option} {text}")))
+#[derive(clap::Subcommand)]
+pub enum Case {
+    /// Documents and filters pass both ways by payloads, files and replication.
+    Exchange {
+        #[command(flatten)]
+        subject: Subject,
+        /// The number of items that are looked up in a large filter.
+        #[arg(long, default_value_t = 1_000_000)]
+        probes: usize,
+    },
+    /// Random BF commands get the same replies.
+    Bloom {
+        #[command(flatten)]
+        subject: Subject,
+        /// The number of commands.
+        #[arg(long, default_value_t = 500_000)]
+        commands: usize,
+        /// The seed of the random choices.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
 }
 
 /// Runs the named case.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    match args.first().map(String::as_str) {
-        Some("exchange") => exchange(&subject, number(args, "--probes", 1_000_000)?),
-        Some("bloom") => {
-            let seed = number(args, "--seed", 1)? as u64;
-            random::run(&subject, number(args, "--commands", 500_000)?, seed)
-        }
-        _ => bail!("name a case: exchange or bloom"),
+pub fn run(case: &Case) -> Result<()> {
+    match case {
+        Case::Exchange { subject, probes } => exchange(&subject.tested(), *probes),
+        Case::Bloom { subject, commands, seed } => random::run(&subject.tested(), *commands, *seed),
     }
 }
 
 fn exchange(subject: &str, probes: usize) -> Result<()> {
     let start = |is_ours: bool| {
         let options = ["--repl-diskless-sync-delay", "0"];
-        if is_ours { Server::start_with(subject, &options) } else { reference::start(&options) }
+        if is_ours { servers::start(subject, &options) } else { reference::start(&options) }
     };
     for (from_ours, way) in [(true, "to"), (false, "from")] {
         let source = start(from_ours)?;
-        let mut from = source.connect()?;
+        let mut from = source.try_connect()?;
         write(&mut from, BEFORE)?;
         let numbers: Vec<String> = (0..30_000).map(|it| it.to_string()).collect();
-        from.expect(&["JSON.SET", "large", "$", &format!("[{}]", numbers.join(","))])?;
+        from.try_ask(["JSON.SET", "large", "$", &format!("[{}]", numbers.join(","))])?;
         for (name, copy) in [
-            ("payloads", by_payloads as fn(&Server, &Server) -> Result<()>),
+            ("payloads", by_payloads as fn(&Server, &mut Server) -> Result<()>),
             ("a file", by_file),
             ("replication", by_replication),
         ] {
-            let target = start(!from_ours)?;
-            copy(&source, &target)
+            let mut target = start(!from_ours)?;
+            copy(&source, &mut target)
                 .and_then(|()| await_equal(&source, &target))
                 .with_context(|| format!("{name} {way} the reference"))?;
             println!("{name} {way} the reference: equal");
@@ -87,12 +97,13 @@ fn exchange(subject: &str, probes: usize) -> Result<()> {
 }
 
 fn write(client: &mut Client, lines: &[&str]) -> Result<()> {
-    lines.iter().try_for_each(|line| client.expect(&split(line).context("quotes")?).map(drop))
+    client.try_pipeline(lines)?;
+    Ok(())
 }
 
 fn keys(client: &mut Client) -> Result<Vec<String>> {
-    let Value::Array(keys) = client.expect(&["KEYS", "*"])? else { bail!("KEYS gives a list") };
-    let mut keys: Vec<String> = keys.into_iter().map(text_of).collect();
+    let Reply::Array(keys) = client.try_ask("KEYS *")? else { bail!("KEYS gives a list") };
+    let mut keys: Vec<String> = keys.into_iter().map(|reply| reply.text()).collect();
     keys.sort();
     Ok(keys)
 }
@@ -101,16 +112,16 @@ fn keys(client: &mut Client) -> Result<Vec<String>> {
 fn content(client: &mut Client) -> Result<Vec<String>> {
     let mut all = Vec::new();
     for key in keys(client)? {
-        let kind = client.text(&["TYPE", &key])?;
-        all.push(format!("{key} {kind} {}", render(&client.expect(&["PEXPIRETIME", &key])?)));
+        let kind = client.try_ask(["TYPE", &key])?.text();
+        all.push(format!("{key} {kind} {}", render(&client.try_ask(["PEXPIRETIME", &key])?)));
         if kind == "ReJSON-RL" {
-            all.push(client.text(&["JSON.GET", &key])?);
+            all.push(client.try_ask(["JSON.GET", &key])?.text());
             continue;
         }
         let mut iterator = 0;
-        while let Value::Array(pair) =
-            client.expect(&["BF.SCANDUMP", &key, &iterator.to_string()])?
-            && let [Value::Integer(next @ 1..), chunk] = pair.as_slice()
+        while let Reply::Array(pair) =
+            client.try_ask(["BF.SCANDUMP", &key, &iterator.to_string()])?
+            && let [Reply::Integer(next @ 1..), chunk] = pair.as_slice()
         {
             all.push(render(chunk));
             iterator = *next;
@@ -120,7 +131,7 @@ fn content(client: &mut Client) -> Result<Vec<String>> {
 }
 
 fn await_equal(source: &Server, target: &Server) -> Result<()> {
-    let (expected, mut to) = (content(&mut source.connect()?)?, target.connect()?);
+    let (expected, mut to) = (content(&mut source.try_connect()?)?, target.try_connect()?);
     let mut patience = Patience::of(PATIENCE);
     loop {
         let found = content(&mut to).unwrap_or_else(|error| vec![error.to_string()]);
@@ -132,58 +143,55 @@ fn await_equal(source: &Server, target: &Server) -> Result<()> {
     }
 }
 
-fn by_payloads(source: &Server, target: &Server) -> Result<()> {
-    let (mut from, mut to) = (source.connect()?, target.connect()?);
+fn by_payloads(source: &Server, target: &mut Server) -> Result<()> {
+    let (mut from, mut to) = (source.try_connect()?, target.try_connect()?);
     for key in keys(&mut from)? {
-        let Value::Bulk(payload) = from.expect(&["DUMP", &key])? else { bail!("{key} is gone") };
-        let expiry = from.expect(&["PEXPIRETIME", &key])?.as_integer().unwrap_or(0).max(0);
+        let Reply::Bulk(payload) = from.try_ask(["DUMP", &key])? else { bail!("{key} is gone") };
+        let expiry = from.try_ask(["PEXPIRETIME", &key])?.as_integer().unwrap_or(0).max(0);
         let expiry = expiry.to_string();
-        let reply =
-            to.call(&[b"RESTORE", key.as_bytes(), expiry.as_bytes(), &payload, b"ABSTTL"])?;
-        ensure!(!reply.is_error(), "RESTORE {key}: {}", render(&reply));
+        to.try_ask([b"RESTORE", key.as_bytes(), expiry.as_bytes(), &payload, b"ABSTTL"])?;
     }
     Ok(())
 }
 
-fn by_file(source: &Server, target: &Server) -> Result<()> {
+fn by_file(source: &Server, target: &mut Server) -> Result<()> {
     let file = |server: &Server| -> Result<String> {
-        let reply = server.connect()?.expect(&["CONFIG", "GET", "dir"])?;
+        let reply = server.try_ask("CONFIG GET dir")?;
         let folder = reply.as_array().and_then(<[_]>::last).context("no folder")?;
-        Ok(text_of(folder.clone()) + "/dump.rdb")
+        Ok(folder.text() + "/dump.rdb")
     };
-    source.connect()?.expect(&["SAVE"])?;
+    source.try_ask("SAVE")?;
     fs::write(file(target)?, fs::read(file(source)?)?)?;
-    target.connect()?.send(&["SHUTDOWN", "NOSAVE"])?;
-    target.start_again()?;
-    wait_until_loaded(&mut target.connect()?)
+    target.try_connect()?.try_send("SHUTDOWN NOSAVE")?;
+    Ok(target.start_again()?)
 }
 
-fn by_replication(source: &Server, target: &Server) -> Result<()> {
-    target.connect()?.expect(&["REPLICAOF", "127.0.0.1", &source.port.to_string()])?;
+fn by_replication(source: &Server, target: &mut Server) -> Result<()> {
+    target.try_ask(["REPLICAOF", "127.0.0.1", &source.port.to_string()])?;
     await_equal(source, target).context("the full sync")?;
-    let mut from = source.connect()?;
+    let mut from = source.try_connect()?;
     write(&mut from, AFTER)?;
     // Redis propagates this command although it fails.
-    ensure!(from.call(&["BF.ADD", "fixed", "z"])?.is_error(), "the filter is not full");
+    from.try_ask_error("BF.ADD fixed z")?;
     write(&mut from, &["BF.ADD new last"])?;
     await_equal(source, target).context("the stream")?;
-    ensure!(from.text(&["INFO", "stats"])?.contains("sync_full:1\r"), "a second full sync");
+    ensure!(from.try_ask("INFO stats")?.contains("sync_full:1\r"), "a second full sync");
     Ok(())
 }
 
 /// Fills a filter on each server with a quarter of the probes, and compares the answers to all of them.
 fn probe(ours: &Server, theirs: &Server, probes: usize) -> Result<()> {
-    let mut clients = [ours.connect()?, theirs.connect()?];
+    let mut clients = [ours.try_connect()?, theirs.try_connect()?];
     let mut positive = 0;
     for (command, count) in [("BF.MADD", probes / 4), ("BF.MEXISTS", probes)] {
         for first in (0..count).step_by(BATCH) {
             let items = (first..count.min(first + BATCH)).map(|it| format!("item:{it}"));
             let words: Vec<String> =
                 [command.into(), "f".into()].into_iter().chain(items).collect();
-            let [one, other] = clients.each_mut().map(|client| client.expect(&words));
+            let [one, other] = clients.each_mut().map(|client| client.try_ask(&words));
             let reply = one?;
             ensure!(reply == other?, "{command} differs for the items from {first} on");
-            let hits = reply.as_array().unwrap_or_default().iter().filter_map(Value::as_integer);
+            let hits = reply.as_array().unwrap_or_default().iter().filter_map(Reply::as_integer);
             positive += if command == "BF.MEXISTS" { hits.sum() } else { 0 };
         }
     }

@@ -1,9 +1,10 @@
-//! `cargo xtask monitoring`: a real Prometheus scrapes a cluster, and Chromium shows its status page. The tests are the
+//! `cargo xtask check monitoring`: a real Prometheus scrapes a cluster, and Chromium shows its status page. The tests are the
 //! scripts in tests/monitoring.
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
+use larder_checks::{Subject, is_chosen};
 use larder_testing::{Folder, free_ports};
 
 use crate::foreign;
@@ -12,15 +13,21 @@ const PARTS: [&str; 2] = ["prometheus", "page"];
 /// Six client ports, six HTTP ports, and that of Prometheus.
 const PORTS: u16 = 13;
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The parts to run; both by default.
+    #[arg(value_parser = PARTS)]
+    parts: Vec<String>,
+}
+
 /// Runs the parts that are named, or both.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    let named = args.iter().filter(|arg| !arg.starts_with("--") && !arg.contains('/'));
-    let named: Vec<&str> = named.map(String::as_str).collect();
-    ensure!(named.iter().all(|name| PARTS.contains(name)), "the parts are {PARTS:?}");
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
     let scripts = foreign::node("monitoring/node", &foreign::root().join("tests/monitoring"))?;
     let pictures = foreign::root().join("target/monitoring/pictures");
-    for part in PARTS.into_iter().filter(|part| named.is_empty() || named.contains(part)) {
+    for part in PARTS.into_iter().filter(|part| is_chosen(&args.parts, part)) {
         let folder = Folder::new(&format!("monitoring-{part}"));
         let mut node = Command::new("node");
         node.arg(scripts.join(format!("{part}.js")));

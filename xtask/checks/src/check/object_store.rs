@@ -9,12 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use larder_base::Rng;
-use larder_testing::Folder;
+use larder_checks::{Subject, servers};
+use larder_testing::{Folder, Patience, Server};
 
 use super::rdb_matrix::{self, Pictures};
-use crate::cluster::Cluster;
-use crate::foreign;
-use crate::process::{Patience, Server};
 use link::{Fault, Link};
 use store::{ACCESS_KEY, BUCKET, SECRET_KEY, Store};
 
@@ -65,9 +63,18 @@ impl<'a> Tool<'a> {
     }
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The size of the large keys in each shard.
+    #[arg(long, default_value_t = 0)]
+    megabytes: usize,
+}
+
 /// Runs it.
-pub fn run(args: &[String]) -> Result<()> {
-    let (subject, folder) = (foreign::subject(args)?, Folder::new("object-store"));
+pub fn run(args: &Args) -> Result<()> {
+    let (subject, folder) = (args.subject.tested(), Folder::new("object-store"));
     let certificates = folder.path("tls");
     let tool = Tool { subject: &subject, variables: Vec::new() };
     tool.expect(&format!("tls-init {}", certificates.display()), 0, "")?;
@@ -80,12 +87,12 @@ pub fn run(args: &[String]) -> Result<()> {
     for key in FOREIGN {
         store.request("PUT", &format!("/{key}"), b"foreign")?;
     }
-    let source = Cluster::start(&subject, &["--cluster-node-timeout", "60000"])?;
-    let seed = address(source.nodes.first().context("a node")?);
-    let megabytes = args.iter().skip_while(|word| *word != "--megabytes").nth(1);
+    let source = servers::setup(&subject).cluster(3, 1).try_start()?;
+    let seed = source[0].address();
+
     let primaries = source.nodes.get(..TAGS.len()).context("the primaries")?;
     fill(&tool, &seed)?;
-    add_large_keys(primaries, megabytes.map_or(Ok(0), |text| text.parse())?)?;
+    add_large_keys(primaries, args.megabytes)?;
     let expected = pictures(primaries)?;
     let backup = format!("cluster backup {seed} @/cache --keep 2 --yes");
 
@@ -102,8 +109,8 @@ pub fn run(args: &[String]) -> Result<()> {
 
     let options = ["--cluster-enabled", "yes"];
     let target: Vec<Server> =
-        (0..4).map(|_| Server::start_with(&subject, &options)).collect::<Result<_>>()?;
-    let nodes: Vec<String> = target.iter().map(address).collect();
+        (0..4).map(|_| servers::start(&subject, &options)).collect::<Result<_>>()?;
+    let nodes: Vec<String> = target.iter().map(Server::address).collect();
     tool.expect(&format!("cluster create {} --replicas 0 --yes", nodes.join(" ")), 0, "")?;
     let restore = format!("cluster restore {} @/cache --yes", nodes.first().context("a node")?);
     let breaking = Link::to(store.port, Fault::Closes)?;
@@ -114,7 +121,7 @@ pub fn run(args: &[String]) -> Result<()> {
 
     // The remaining steps need no large snapshots.
     for server in primaries {
-        server.connect()?.expect(&["FLUSHALL"])?;
+        server.try_ask("FLUSHALL")?;
     }
     let secure = tool.with("AWS_ENDPOINT_URL", format!("https://localhost:{}", store.tls_port));
     let trusting = |name: &str| secure.with("AWS_CA_BUNDLE", certificates.join(name).display());
@@ -136,7 +143,7 @@ fn kill_upload(tool: &Tool<'_>, store: &Store, line: &str) -> Result<()> {
     let hanging = Link::to(store.port, Fault::Hangs)?;
     let mut command = tool.at(hanging.port).command(line);
     command.stdout(Stdio::null());
-    let mut running = larder_testing::Server::launch(command, 0)?;
+    let mut running = Server::launch(command, 0)?;
     let mut patience = Patience::of(Duration::from_secs(180));
     while !hanging.has_struck_upload() {
         ensure!(running.child.try_wait()?.is_none(), "the backup has ended too early");
@@ -183,9 +190,9 @@ fn refuse_bad_input(tool: &Tool<'_>, store: &Store, seed: &str) -> Result<()> {
 
 /// Writes keys of all types to a single server, and copies them into the cluster.
 fn fill(tool: &Tool<'_>, seed: &str) -> Result<()> {
-    let server = Server::start_with(tool.subject, &["--repl-diskless-sync-delay", "0"])?;
-    rdb_matrix::all(&mut server.connect()?, &rdb_matrix::data_set(&mut Rng::new(1)))?;
-    tool.expect(&format!("cluster backup {} @/single --yes", address(&server)), 0, "Done")?;
+    let server = servers::start(tool.subject, &["--repl-diskless-sync-delay", "0"])?;
+    server.try_connect()?.try_pipeline(&rdb_matrix::data_set(&mut Rng::new(1)))?;
+    tool.expect(&format!("cluster backup {} @/single --yes", server.address()), 0, "Done")?;
     tool.expect(&format!("cluster restore {seed} @/single --yes"), 0, "3 shards")
 }
 
@@ -195,12 +202,12 @@ fn add_large_keys(primaries: &[Server], megabytes: usize) -> Result<()> {
     for ((server, tag), count) in
         primaries.iter().zip(TAGS).zip([count.max(LARGE_KEYS_MIN), count, count])
     {
-        let mut client = server.connect()?;
+        let mut client = server.try_connect()?;
         for number in 0..count {
             let bytes = std::iter::repeat_with(|| rng.next_u64().to_le_bytes()).flatten();
-            let value = bytes.map(|byte| b'0' + byte % 64).take(LARGE_KEY_BYTES).collect();
-            let key = format!("{{{tag}}}large:{number}").into();
-            rdb_matrix::all(&mut client, &[vec![b"SET".into(), key, value]])?;
+            let value: Vec<u8> = bytes.map(|byte| b'0' + byte % 64).take(LARGE_KEY_BYTES).collect();
+            let key = format!("{{{tag}}}large:{number}");
+            client.try_ask([b"SET", key.as_bytes(), &value])?;
         }
     }
     Ok(())
@@ -209,8 +216,8 @@ fn add_large_keys(primaries: &[Server], megabytes: usize) -> Result<()> {
 fn pictures(primaries: &[Server]) -> Result<Pictures> {
     let mut all = Pictures::new();
     for server in primaries {
-        let mut client = server.connect()?;
-        let keys = client.expect(&["KEYS", "*"])?;
+        let mut client = server.try_connect()?;
+        let keys = client.try_ask("KEYS *")?;
         let keys = keys.as_array().context("no keys")?.iter().filter_map(|key| key.as_bytes());
         for keys in keys.map(<[u8]>::to_vec).collect::<Vec<_>>().chunks(100) {
             all.extend(rdb_matrix::ask(&mut client, keys)?);
@@ -222,8 +229,4 @@ fn pictures(primaries: &[Server]) -> Result<Pictures> {
 fn manifests(store: &Store) -> Result<Vec<String>> {
     let is_manifest = |key: &String| key.starts_with("cache/") && key.ends_with("/manifest.json");
     Ok(store.objects()?.into_iter().filter(is_manifest).collect())
-}
-
-fn address(server: &Server) -> String {
-    format!("127.0.0.1:{}", server.port)
 }

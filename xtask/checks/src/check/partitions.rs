@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use larder_base::rng::Rng;
-use larder_protocol::response::Value;
+use larder_checks::Subject;
+use larder_checks::servers::NODE_TIMEOUT_MS;
+use larder_testing::{Patience, Reply};
 
-use crate::cluster::NODE_TIMEOUT_MS;
-use crate::foreign;
-use crate::process::{Patience, text_of};
 use history::{Harm, Operation, now};
 use zones::{NODES, ZONES, Zones};
 
@@ -49,17 +48,27 @@ const FAULTS: [Fault; 9] = [
     Fault::Flapping,
 ];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The number of faults.
+    #[arg(long, default_value_t = 100)]
+    faults: u64,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The check starts itself with this option within each zone.
+    #[arg(long, hide = true)]
+    clients_of: Option<usize>,
+}
+
 /// Runs it: `--faults N`, `--seed S`.
-pub fn run(args: &[String]) -> Result<()> {
-    let number = |name: &str, default: u64| match args.iter().position(|arg| arg == name) {
-        Some(at) => args.get(at + 1).and_then(|it| it.parse().ok()).context(name.to_owned()),
-        None => Ok(default),
-    };
-    if args.iter().any(|arg| arg == "--clients-of") {
-        return clients::run(usize::try_from(number("--clients-of", 0)?)?);
+pub fn run(args: &Args) -> Result<()> {
+    if let Some(zone) = args.clients_of {
+        return clients::run(zone);
     }
-    let (subject, faults, seed) =
-        (foreign::subject(args)?, number("--faults", 100)?, number("--seed", 1)?);
+    let (subject, faults, seed) = (args.subject.tested(), args.faults, args.seed);
     let (harm, pause) = trial(&subject, "no-loss", faults, seed)?;
     ensure!(harm == Harm::default(), "no-loss mode has broken its promise");
     let is_prompt = pause <= Duration::from_millis(NODE_TIMEOUT_MS + 1000);
@@ -92,7 +101,7 @@ fn trial(subject: &str, switch: &str, faults: u64, seed: u64) -> Result<(Harm, D
                 losses.push(since..now());
             }
             ends.store(true, Ordering::Release);
-            result.map(|()| mover.join().unwrap_or(0))
+            result.and_then(|()| mover.join().ok().context("the mover of slots panicked"))
         })?;
     }
     zones.wait_until_whole()?;
@@ -164,7 +173,7 @@ fn keep_moving(sockets: &zones::Sockets, witness: usize, ends: &AtomicBool) -> u
                     "CLUSTER MIGRATESLOTS SLOTSRANGE {MOVING_SLOT} {MOVING_SLOT} NODE {to}"
                 );
                 begun +=
-                    u64::from(sockets.ask(*from, &line).is_ok_and(|reply| text_of(reply) == "OK"));
+                    u64::from(sockets.ask(*from, &line).is_ok_and(|reply| reply.text() == "OK"));
             }
         }
         sleep(Duration::from_millis(50));
@@ -176,9 +185,9 @@ fn final_list(zones: &Zones, key: &str) -> Result<Vec<String>> {
     let mut patience = Patience::of(Duration::from_secs(30));
     loop {
         for node in 0..NODES {
-            if let Ok(Value::Array(items)) = zones.sockets.ask(node, &format!("LRANGE {key} 0 -1"))
+            if let Ok(Reply::Array(items)) = zones.sockets.ask(node, &format!("LRANGE {key} 0 -1"))
             {
-                return Ok(items.into_iter().map(text_of).collect());
+                return Ok(items.into_iter().map(|reply| reply.text()).collect());
             }
         }
         ensure!(patience.nap(Duration::from_millis(50)), "no node serves {key}");

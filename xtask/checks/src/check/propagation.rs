@@ -5,18 +5,16 @@
 //! which Larder sends for every consumer that received nothing, and Redis only for some. Moments within a day of
 //! now are shown as `<soon>`. Differences that are meant stand in `tests/propagation-waivers.txt`.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::io::Read;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::{Value, parse};
-use larder_testing::Peer;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, Peer, Reply, Server};
 
 use crate::check::conformance::{self, Observer, Tally};
 use crate::check::differential::waivers::Waivers;
 use crate::foreign;
-use crate::process::{Client, Server};
 
 /// Families that cut replicas off or restart what they run on.
 const LEFT_OUT: &[&str] = &["replication", "persistence", "debug"];
@@ -35,13 +33,21 @@ const COMMON: &[&str] = &[
     "yes",
 ];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The scripts to play, such as `string`; all by default.
+    families: Vec<String>,
+}
+
 /// Plays the named families, or all that leave their server alone.
-pub fn run(args: &[String]) -> Result<()> {
-    let (subject, families) = conformance::options(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let (subject, families) = (args.subject.tested(), &args.families);
     let waivers = Waivers::read("tests/propagation-waivers.txt")?;
     // With one worker an effect is recorded before the next line is read, as with redis-server.
-    let ours = Server::start_with(&subject, &[COMMON, &["--workers", "1"]].concat())?;
-    let oracle = Server::start_with(&foreign::peer(Peer::Redis74)?, COMMON)?;
+    let ours = servers::start(&subject, &[COMMON, &["--workers", "1"]].concat())?;
+    let oracle = servers::start(&foreign::peer(Peer::Redis74)?, COMMON)?;
     let mut pair = Pair {
         ours: Ear::attach(&ours)?,
         oracle: Ear::attach(&oracle)?,
@@ -51,13 +57,15 @@ pub fn run(args: &[String]) -> Result<()> {
         different: 0,
         cut: 0,
     };
-    for (family, script) in conformance::scripts(&families)? {
+    let scripts = conformance::scripts(families)?;
+    conformance::require_all(families, &scripts)?;
+    for (family, script) in scripts {
         if families.is_empty() && LEFT_OUT.contains(&family.as_str()) {
             continue;
         }
         for server in [&ours, &oracle] {
             // What goes by itself goes at no fixed moment.
-            server.connect()?.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"])?;
+            server.try_ask("DEBUG SET-ACTIVE-EXPIRE 0")?;
         }
         let mut replies = Tally { quiet: true, ..Tally::default() };
         conformance::play(&script, "2", (&ours, &oracle), &mut replies, &mut pair)?;
@@ -117,62 +125,49 @@ impl Observer for Pair<'_> {
 struct Ear {
     /// Asks how far the stream has come.
     admin: Client,
-    stream: TcpStream,
+    stream: Client,
     /// The offset of the last byte that was taken.
     offset: u64,
-    bytes: Vec<u8>,
     db: String,
 }
 
 impl Ear {
     fn attach(server: &Server) -> Result<Ear> {
-        let stream = TcpStream::connect(("127.0.0.1", server.port))?;
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        let admin = server.connect()?;
-        let mut ear = Ear { admin, stream, offset: 0, bytes: Vec::new(), db: "0".to_owned() };
-        ear.stream.write_all(b"REPLCONF capa psync2\r\n")?;
-        ear.line()?;
-        ear.stream.write_all(b"PSYNC ? -1\r\n")?;
-        let answer = ear.line()?;
-        let offset = answer.strip_prefix("+FULLRESYNC ").and_then(|rest| rest.split(' ').nth(1));
-        ear.offset = offset.with_context(|| answer.clone())?.parse()?;
+        let mut stream = server.try_connect()?;
+        stream.try_ask("REPLCONF capa psync2")?;
+        let answer = stream.try_ask("PSYNC ? -1")?.text();
+        let offset = answer.strip_prefix("FULLRESYNC ").and_then(|rest| rest.split(' ').nth(1));
+        let offset = offset.with_context(|| answer.clone())?.parse()?;
         // Newlines keep the link alive while the snapshot is made.
-        let mut length = ear.line()?;
+        let mut length = String::new();
         while length.is_empty() {
-            length = ear.line()?;
+            length = stream.try_read_line()?;
         }
         let length = length.strip_prefix('$').with_context(|| length.clone())?.parse()?;
-        while ear.bytes.len() < length {
-            ear.receive()?;
-        }
-        ear.bytes.drain(..length);
-        ear.stream.write_all(format!("REPLCONF ACK {}\r\n", ear.offset).as_bytes())?;
-        Ok(ear)
+        stream.read_exact(&mut vec![0; length])?;
+        stream.try_send(format!("REPLCONF ACK {offset}"))?;
+        Ok(Ear { admin: server.try_connect()?, stream, offset, db: "0".to_owned() })
     }
 
     /// What has been repeated since the last call, in one line.
     fn hear(&mut self) -> Result<String> {
-        let Value::Array(role) = self.admin.call(&["ROLE"])? else { bail!("ROLE is no array") };
-        let Some(Value::Integer(end)) = role.get(1) else { bail!("ROLE without an offset") };
+        let Reply::Array(role) = self.admin.try_ask("ROLE")? else { bail!("ROLE is no array") };
+        let Some(Reply::Integer(end)) = role.get(1) else { bail!("ROLE without an offset") };
         let end = u64::try_from(*end)?;
         let mut heard = Vec::new();
         while self.offset < end {
-            while let Some((value, used)) = parse(&self.bytes).context("not RESP")? {
-                self.bytes.drain(..used);
-                self.offset += used as u64;
-                heard.extend(self.show(&value));
-            }
-            if self.offset < end {
-                self.receive()?;
-            }
+            let mut frame = Vec::new();
+            let command = self.stream.try_read_frame(&mut frame)?;
+            self.offset += frame.len() as u64;
+            heard.extend(self.show(&command));
         }
         Ok(heard.join("; "))
     }
 
-    fn show(&mut self, value: &Value) -> Option<String> {
-        let Value::Array(items) = value else { return None };
+    fn show(&mut self, value: &Reply) -> Option<String> {
+        let Reply::Array(items) = value else { return None };
         let mut words = items.iter().map(|item| match item {
-            Value::Bulk(bytes) => bytes.escape_ascii().to_string(),
+            Reply::Bulk(bytes) => bytes.escape_ascii().to_string(),
             other => conformance::render(other),
         });
         let name = words.next()?.to_ascii_uppercase();
@@ -189,26 +184,6 @@ impl Ear {
             }
         }
         None
-    }
-
-    fn line(&mut self) -> Result<String> {
-        loop {
-            if let Some(at) = self.bytes.iter().position(|b| *b == b'\n') {
-                let line: Vec<u8> = self.bytes.drain(..=at).collect();
-                return Ok(String::from_utf8_lossy(&line).trim_end().to_owned());
-            }
-            self.receive()?;
-        }
-    }
-
-    fn receive(&mut self) -> Result<()> {
-        let mut buffer = [0; 65_536];
-        let count = self.stream.read(&mut buffer).context("the stream says nothing")?;
-        if count == 0 {
-            bail!("the stream ended");
-        }
-        self.bytes.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
-        Ok(())
     }
 }
 

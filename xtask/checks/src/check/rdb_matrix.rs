@@ -9,39 +9,51 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::{Millis, Rng};
+use larder_checks::servers;
 use larder_persist::crc64::Crc64;
 use larder_persist::rdb::{Entry, Item, Options, Reader, Version, Writer, dump, restore};
-use larder_protocol::response::Value as Reply;
 use larder_store::snapshot::Head;
 use larder_store::{DbIndex, Payload, Record, Thresholds, Value};
+use larder_testing::{Client, Reply, Server};
 
-use crate::process::{Client, Server};
+use crate::foreign;
 
-pub type Args = Vec<Vec<u8>>;
+pub type Words = Vec<Vec<u8>>;
 /// What a key holds, as text that can be compared.
 pub type Pictures = BTreeMap<Vec<u8>, String>;
 
+#[derive(clap::Args)]
+pub struct Args {
+    /// The other server, in place of Redis 7.0.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute)]
+    peer: Option<String>,
+    /// The number of random data sets.
+    #[arg(long, default_value_t = 200)]
+    sets: u64,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// A folder with further RDB files to compare.
+    #[arg(long)]
+    files: Option<PathBuf>,
+}
+
 /// Plays as many data sets as the arguments say.
-pub fn run(args: &[String]) -> Result<()> {
-    let value = |name: &str| {
-        let at = args.iter().position(|arg| arg == name)?;
-        args.get(at + 1).cloned()
-    };
-    let number = |name: &str, default: u64| value(name).map_or(Ok(default), |text| text.parse());
-    let (sets, seed) = (number("--sets", 200)?, number("--seed", 1)?);
+pub fn run(args: &Args) -> Result<()> {
+    let Args { sets, seed, .. } = *args;
     let program =
-        value("--peer").map_or_else(|| crate::foreign::peer(larder_testing::Peer::Redis70), Ok)?;
+        args.peer.clone().map_or_else(|| foreign::peer(larder_testing::Peer::Redis70), Ok)?;
     let folder = std::env::temp_dir().join(format!("larder-rdb-matrix-{}", std::process::id()));
     std::fs::create_dir_all(&folder)?;
     let begin = Instant::now();
-    let files = value("--files");
+
     let outcome = Matrix::start(&program, &folder).and_then(|mut matrix| {
-        if let Some(files) = &files {
-            matrix.old_files(Path::new(files))?;
+        if let Some(files) = &args.files {
+            matrix.old_files(files)?;
         }
         for set in 0..sets {
             let place = || format!("data set {set} of --seed {seed}");
@@ -82,8 +94,8 @@ struct Matrix {
 impl Matrix {
     fn start(program: &str, folder: &Path) -> Result<Matrix> {
         let dir = folder.to_str().context("folder's name")?;
-        let server = Server::start_with(program, &["--dir", dir, "--dbfilename", "dump.rdb"])?;
-        let client = server.connect()?;
+        let server = servers::start(program, &["--dir", dir, "--dbfilename", "dump.rdb"])?;
+        let client = server.try_connect()?;
         let (program, folder) = (program.to_string(), folder.to_path_buf());
         Ok(Matrix {
             program,
@@ -99,10 +111,10 @@ impl Matrix {
 
     /// One data set, both ways.
     fn play(&mut self, rng: &mut Rng, check: bool) -> Result<()> {
-        all(&mut self.client, &forms(rng))?;
-        all(&mut self.client, &data_set(rng))?;
-        all(&mut self.client, &[words(&["SAVE"])])?;
-        let keys: Vec<Vec<u8>> = match all(&mut self.client, &[words(&["KEYS", "*"])])?.pop() {
+        self.client.try_pipeline(&forms(rng))?;
+        self.client.try_pipeline(&data_set(rng))?;
+        self.client.try_ask("SAVE")?;
+        let keys: Vec<Vec<u8>> = match self.client.try_pipeline([words(&["KEYS", "*"])])?.pop() {
             Some(Reply::Array(keys)) => keys.iter().map(bytes).collect::<Result<_>>()?,
             other => bail!("KEYS answers {other:?}"),
         };
@@ -118,9 +130,9 @@ impl Matrix {
         if check {
             self.check_file()?;
         }
-        all(&mut self.client, &[words(&["DEBUG", "RELOAD", "NOSAVE"])])?;
+        self.client.try_ask("DEBUG RELOAD NOSAVE")?;
         same(&answers, &ask(&mut self.client, &keys)?).context("our file, loaded by them")?;
-        let (mine, theirs) = (entries.len(), all(&mut self.client, &[words(&["DBSIZE"])])?);
+        let (mine, theirs) = (entries.len(), self.client.try_pipeline([words(&["DBSIZE"])])?);
         ensure!(theirs.first().and_then(Reply::as_integer) == i64::try_from(mine).ok(), "DBSIZE");
         self.keys += mine;
         Ok(())
@@ -142,14 +154,14 @@ impl Matrix {
                 }
             };
             std::fs::copy(&path, self.folder.join("dump.rdb"))?;
-            all(&mut self.client, &[words(&["DEBUG", "RELOAD", "NOSAVE"])])?;
+            self.client.try_ask("DEBUG RELOAD NOSAVE")?;
             let keys: Vec<Vec<u8>> = entries.iter().map(|entry| entry.key.clone()).collect();
             let read = entries
                 .iter()
                 .map(|entry| (entry.key.clone(), dated(entry.deadline, &picture(&entry.value))))
                 .collect();
             same(&ask(&mut self.client, &keys)?, &read).with_context(|| name.clone())?;
-            let size = all(&mut self.client, &[words(&["DBSIZE"])])?;
+            let size = self.client.try_pipeline([words(&["DBSIZE"])])?;
             let size = size.first().and_then(Reply::as_integer);
             ensure!(size == i64::try_from(keys.len()).ok(), "{name}: {size:?} keys");
             println!("{name}: {} keys, equal", keys.len());
@@ -166,7 +178,7 @@ impl Matrix {
     fn payloads(&mut self, rng: &mut Rng, entries: &[Entry]) -> Result<()> {
         for _ in 0..3 {
             let Some(entry) = entries.get(rng.below_usize(entries.len())) else { return Ok(()) };
-            let theirs = all(&mut self.client, &[vec![b"DUMP".to_vec(), entry.key.clone()]])?;
+            let theirs = self.client.try_pipeline([vec![b"DUMP".to_vec(), entry.key.clone()]])?;
             let theirs = bytes(theirs.first().context("no answer")?)?;
             let value = restore(&theirs, &Thresholds::default())?;
             ensure!(picture(&value) == picture(&entry.value), "their payload of {:?}", entry.key);
@@ -174,11 +186,11 @@ impl Matrix {
             let ours = dump(&Payload::Boxed(entry.value.as_ref()), Version::DEFAULT)?;
             let copy = b"{copy of a key}".to_vec();
             let command = [b"RESTORE", copy.as_slice(), b"0", &ours, b"REPLACE"];
-            all(&mut self.client, &[command.iter().map(|arg| arg.to_vec()).collect()])?;
+            self.client.try_ask(command)?;
             let back = ask(&mut self.client, std::slice::from_ref(&copy))?;
             let expected = dated(None, &picture(&entry.value));
             ensure!(back.get(&copy) == Some(&expected), "our payload of {:?}", entry.key);
-            all(&mut self.client, &[vec![b"DEL".to_vec(), copy]])?;
+            self.client.try_pipeline([vec![b"DEL".to_vec(), copy]])?;
             self.payloads += 1;
         }
         Ok(())
@@ -197,8 +209,8 @@ impl Matrix {
 /// What a server answers about these keys.
 pub fn ask(client: &mut Client, keys: &[Vec<u8>]) -> Result<Pictures> {
     let about = |name: &str| keys.iter().map(|key| vec![name.into(), key.clone()]).collect();
-    let (kinds, deadlines): (Vec<Args>, Vec<Args>) = (about("TYPE"), about("PEXPIRETIME"));
-    let (kinds, deadlines) = (all(client, &kinds)?, all(client, &deadlines)?);
+    let (kinds, deadlines): (Vec<Words>, Vec<Words>) = (about("TYPE"), about("PEXPIRETIME"));
+    let (kinds, deadlines) = (client.try_pipeline(&kinds)?, client.try_pipeline(&deadlines)?);
     let mut questions = Vec::new();
     for (key, kind) in keys.iter().zip(&kinds) {
         let name: &[&str] = match bytes(kind)?.as_slice() {
@@ -215,7 +227,7 @@ pub fn ask(client: &mut Client, keys: &[Vec<u8>]) -> Result<Pictures> {
         let name: Vec<&str> = name.split(' ').collect();
         questions.push([words(&name), vec![key.clone()], words(rest)].concat());
     }
-    let answers = all(client, &questions)?;
+    let answers = client.try_pipeline(&questions)?;
     let mut pictures = Pictures::new();
     for ((key, kind), (answer, when)) in keys.iter().zip(&kinds).zip(answers.iter().zip(deadlines))
     {
@@ -225,21 +237,6 @@ pub fn ask(client: &mut Client, keys: &[Vec<u8>]) -> Result<Pictures> {
         pictures.insert(key.clone(), told);
     }
     Ok(pictures)
-}
-
-/// Sends commands and returns the answers, none of which may be an error.
-pub fn all(client: &mut Client, commands: &[Args]) -> Result<Vec<Reply>> {
-    client.send_all(commands)?;
-    let mut answers = Vec::new();
-    for command in commands {
-        let answer = client.read(Duration::from_secs(30))?;
-        if answer.is_error() {
-            let name = command.first().map(|name| String::from_utf8_lossy(name).into_owned());
-            bail!("{name:?} answers {answer:?}");
-        }
-        answers.push(answer);
-    }
-    Ok(answers)
 }
 
 /// Damages a payload many times as a hostile client can, with a right checksum: each is refused, or is a whole value that
@@ -266,7 +263,7 @@ fn damaged(payload: &[u8], rng: &mut Rng) -> Result<usize> {
 }
 
 /// Makes the server keep small collections in one form or another.
-pub fn forms(rng: &mut Rng) -> Vec<Args> {
+pub fn forms(rng: &mut Rng) -> Vec<Words> {
     let mut pick =
         |from: &[&str]| (*from.get(rng.below_usize(from.len())).unwrap_or(&"1")).to_string();
     let options = [
@@ -277,14 +274,14 @@ pub fn forms(rng: &mut Rng) -> Vec<Args> {
         ("list-compress-depth", pick(&["0", "1"])),
         ("rdbcompression", pick(&["yes", "no"])),
     ];
-    let mut commands: Vec<Args> =
+    let mut commands: Vec<Words> =
         options.iter().map(|(name, value)| words(&["CONFIG", "SET", name, value])).collect();
     commands.insert(0, words(&["FLUSHALL"]));
     commands
 }
 
 /// Commands that make a data set; keys tell their type, so that no command can fail.
-pub fn data_set(rng: &mut Rng) -> Vec<Args> {
+pub fn data_set(rng: &mut Rng) -> Vec<Words> {
     let mut commands = Vec::new();
     for n in 0..1 + rng.below(40) {
         let kind = rng.below_usize(6);
@@ -341,7 +338,7 @@ fn score(rng: &mut Rng) -> Vec<u8> {
     }
 }
 
-pub fn words(words: &[&str]) -> Args {
+pub fn words(words: &[&str]) -> Words {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 

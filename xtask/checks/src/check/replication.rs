@@ -1,4 +1,4 @@
-//! `cargo xtask replication`: chains of Larder and real servers under random writes, while links are cut, servers are
+//! `cargo xtask check replication`: chains of Larder and real servers under random writes, while links are cut, servers are
 //! stopped for a moment, and the primary's part moves. After each round all hold the same, key by key; and what could
 //! go on without a full copy did.
 
@@ -11,26 +11,44 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, Reply, Server};
 
 use crate::check::differential::generator::Generator;
 use crate::foreign;
-use crate::process::{Client, Server};
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The other server, in place of Redis 7.0.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute)]
+    peer: Option<String>,
+    /// The number of chains.
+    #[arg(long, default_value_t = 4)]
+    chains: u64,
+    /// The number of rounds in each chain.
+    #[arg(long, default_value_t = ROUNDS)]
+    rounds: usize,
+    /// Start new chains for this long.
+    #[arg(long, conflicts_with = "chains")]
+    minutes: Option<f64>,
+    /// Restart so many servers from their files instead.
+    #[arg(long, conflicts_with_all = ["chains", "rounds", "minutes"])]
+    restarts: Option<u64>,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
 
 /// Plays for as long as the arguments say.
-pub fn run(args: &[String]) -> Result<()> {
-    let value = |name: &str| {
-        let at = args.iter().position(|arg| arg == name)?;
-        args.get(at + 1).cloned()
-    };
-    let subject = foreign::subject(args)?;
-    let peer = value("--peer").map_or_else(|| foreign::peer(larder_testing::Peer::Redis70), Ok)?;
-    let minutes: Option<f64> = value("--minutes").map(|text| text.parse()).transpose()?;
-    let rounds: usize = value("--rounds").map_or(Ok(ROUNDS), |text| text.parse())?;
-    let chains: u64 = value("--chains").map_or(Ok(4), |text| text.parse())?;
-    let seed: u64 = value("--seed").map_or(Ok(1), |text| text.parse())?;
-    if let Some(count) = value("--restarts") {
-        return restarts::run(&subject, &peer, count.parse()?, seed);
+pub fn run(args: &Args) -> Result<()> {
+    let Args { minutes, rounds, chains, seed, .. } = *args;
+    let subject = args.subject.tested();
+    let peer =
+        args.peer.clone().map_or_else(|| foreign::peer(larder_testing::Peer::Redis70), Ok)?;
+    if let Some(count) = args.restarts {
+        return restarts::run(&subject, &peer, count, seed);
     }
     let until = minutes.map(|minutes| Instant::now() + Duration::from_secs_f64(minutes * 60.0));
     let is_over =
@@ -124,7 +142,7 @@ impl Chain {
             let _ = std::fs::remove_file(&log);
             let log = log.to_string_lossy().into_owned();
             let options: Vec<&str> = options.into_iter().chain(["--logfile", &log]).collect();
-            Server::start_with(if ours { subject } else { peer }, &options)
+            servers::start(if ours { subject } else { peer }, &options)
         };
         let servers = kinds.into_iter().enumerate().map(start).collect::<Result<Vec<_>>>()?;
         let mut chain = Chain { servers, follows: vec![None, None, None], seed: rng.next_u64() };
@@ -142,8 +160,8 @@ impl Chain {
         self.servers.get(at).context("a server")
     }
 
-    fn call(&self, at: usize, words: &[&str]) -> Result<Value> {
-        self.server(at)?.connect()?.call(words)
+    fn call(&self, at: usize, words: &[&str]) -> Result<Reply> {
+        Ok(self.server(at)?.try_ask(words)?)
     }
 
     fn primary(&self) -> Result<usize> {
@@ -169,17 +187,8 @@ impl Chain {
 
     /// Fields of INFO.
     fn info(&self, at: usize, section: &str, names: &[&str]) -> Result<Vec<String>> {
-        let reply = self.call(at, &["INFO", section])?;
-        let text =
-            String::from_utf8_lossy(reply.as_bytes().context("INFO is no text")?).into_owned();
-        names
-            .iter()
-            .map(|name| {
-                let found =
-                    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-                found.map(str::to_owned).with_context(|| format!("{name} in INFO {section}"))
-            })
-            .collect()
+        let info = self.server(at)?.try_connect()?.try_info(section)?;
+        names.iter().map(|name| Ok(info.parse(name)?)).collect()
     }
 
     /// Waits until all have the same.
@@ -192,9 +201,9 @@ impl Chain {
             let mut all = true;
             for at in (0..self.servers.len()).filter(|at| *at != primary) {
                 let names = ["master_link_status", "master_repl_offset", "master_replid"];
-                let found = match self.call(at, &["PING"])? {
+                let found = match self.server(at)?.try_connect()?.try_ask_any("PING")? {
                     // It loads what it got.
-                    Value::Error(_) => Vec::new(),
+                    Reply::Error(_) => Vec::new(),
                     _ => self.info(at, "replication", &names).unwrap_or_default(),
                 };
                 all &= found.first().is_some_and(|status| status == "up")
@@ -266,10 +275,10 @@ impl Chain {
         match rng.below(4) {
             0 => {
                 tally.stops += 1;
-                let pid = self.server(at)?.pid().to_string();
-                signal("-STOP", &pid)?;
+
+                self.server(at)?.signal("-STOP")?;
                 std::thread::sleep(Duration::from_millis(20 + rng.below(300)));
-                signal("-CONT", &pid)?;
+                self.server(at)?.signal("-CONT")?;
             }
             1 => {
                 tally.cuts += 1;
@@ -320,8 +329,7 @@ impl Chain {
         std::thread::sleep(Duration::from_millis(50));
         let port = self.server(next)?.port.to_string();
         let words = ["FAILOVER", "TO", "127.0.0.1", &port, "TIMEOUT", "20000"];
-        let reply = self.call(old, &words)?;
-        ensure!(!matches!(reply, Value::Error(_)), "FAILOVER: {reply:?}");
+        self.call(old, &words)?;
         let until = Instant::now() + REST;
         while self.info(next, "replication", &["role"])?.first().is_some_and(|role| role == "slave")
         {
@@ -341,20 +349,14 @@ impl Chain {
     fn compare(&self) -> Result<usize> {
         let horizon = data::horizon()?;
         let primary = self.primary()?;
-        let expected = data::read(&mut self.server(primary)?.connect()?, horizon)?;
+        let expected = data::read(&mut self.server(primary)?.try_connect()?, horizon)?;
         for at in (0..self.servers.len()).filter(|at| *at != primary) {
-            let found = data::read(&mut self.server(at)?.connect()?, horizon)?;
+            let found = data::read(&mut self.server(at)?.try_connect()?, horizon)?;
             data::same(&expected, &found)
                 .with_context(|| format!("server {at} beside the primary {primary}"))?;
         }
         Ok(expected.len())
     }
-}
-
-fn signal(what: &str, pid: &str) -> Result<()> {
-    let done = std::process::Command::new("kill").args([what, pid]).status()?;
-    ensure!(done.success(), "kill {what} {pid}");
-    Ok(())
 }
 
 /// A thread that writes at random until it is told to stop, or is refused.
@@ -366,7 +368,7 @@ struct Writer {
 
 impl Writer {
     fn start(server: &Server, seed: u64) -> Result<Writer> {
-        let client = server.connect()?;
+        let client = server.try_connect()?;
         let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let thread = {
             let (stop, count) = (Arc::clone(&stop), Arc::clone(&count));
@@ -398,9 +400,9 @@ fn write(mut client: Client, seed: u64, stop: &AtomicBool, count: &AtomicU64) ->
             if stop.load(Ordering::Acquire) {
                 break;
             }
-            client.send_all(chunk)?;
+            client.try_send_all(chunk)?;
             for _ in chunk {
-                match client.read(Duration::from_secs(30)) {
+                match client.try_read_any() {
                     Ok(_) => count.fetch_add(1, Ordering::Relaxed),
                     // It may have been stopped, or have become a replica.
                     Err(_) => return Ok(()),
@@ -410,6 +412,6 @@ fn write(mut client: Client, seed: u64, stop: &AtomicBool, count: &AtomicU64) ->
         }
     }
     // What was begun is not left open.
-    client.call(&["DISCARD"])?;
+    client.try_ask_any("DISCARD")?;
     Ok(())
 }

@@ -10,12 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
-use larder_testing::{Folder, PATIENCE};
-
-use crate::cluster::{Cluster, KEY, NODE_TIMEOUT_MS, signal};
-use crate::foreign;
-use crate::process::{Client, Patience, Server, text_of};
+use larder_checks::servers::{KEY, NODE_TIMEOUT_MS};
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, Cluster, Folder, PATIENCE, Patience, Reply, Server};
 
 /// The two nodes of the shard that [`KEY`] is in.
 const SHARD: [usize; 2] = [2, 5];
@@ -40,27 +37,35 @@ struct Ledger {
     violation: Option<String>,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The number of restarts.
+    #[arg(long, default_value_t = 6)]
+    rounds: u64,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Runs it: `--rounds N`, `--seed S`.
-pub fn run(args: &[String]) -> Result<()> {
-    let number = |name: &str, default: u64| {
-        let value = args.iter().skip_while(|arg| *arg != name).nth(1);
-        value.map_or(Ok(default), |text| text.parse().context(name.to_owned()))
-    };
-    let (rounds, mut rng) = (number("--rounds", 6)?, Rng::new(number("--seed", 1)?));
-    let cluster = Cluster::start(&foreign::subject(args)?, &["--appendonly", "yes"])?;
-    let [Some(one), Some(other)] = SHARD.map(|node| cluster.nodes.get(node)) else {
-        return Err(anyhow!("the cluster lacks a node"));
-    };
+pub fn run(args: &Args) -> Result<()> {
+    let (rounds, mut rng) = (args.rounds, Rng::new(args.seed));
+    let setup = servers::setup(&args.subject.tested()).option("appendonly", "yes");
+    let mut cluster = servers::impatient_cluster(setup)?;
+    let ([one, other], ports) = (SHARD, SHARD.map(|node| cluster[node].port));
     let (ledger, ends) = (Mutex::new(Ledger::default()), AtomicBool::new(false));
     std::thread::scope(|scope| {
-        scope.spawn(|| load([one.port, other.port], &ledger, &ends));
+        scope.spawn(|| load(ports, &ledger, &ends));
         let kinds = [Files::Full, Files::Older, Files::None].into_iter().cycle();
         let result = (1..=rounds).zip(kinds).try_for_each(|(round, files)| {
             let delay = Duration::from_millis(rng.below(2 * NODE_TIMEOUT_MS));
             let what = format!("round {round}, {files:?} data, back after {delay:?}");
-            let shard = if is_primary(one)? { (one, other) } else { (other, one) };
-            restart(&cluster, shard, files, delay, &ledger).context(what.clone())?;
-            let outcome = if is_primary(shard.0)? { "primary again" } else { "replaced" };
+            let (primary, replica) =
+                if is_primary(&cluster[one])? { (one, other) } else { (other, one) };
+            restart(&mut cluster, primary, replica, files, delay, &ledger).context(what.clone())?;
+            let outcome = if is_primary(&cluster[primary])? { "primary again" } else { "replaced" };
             println!("{what}: {outcome}");
             anyhow::Ok(())
         });
@@ -73,24 +78,25 @@ pub fn run(args: &[String]) -> Result<()> {
 }
 
 fn restart(
-    cluster: &Cluster,
-    (primary, replica): (&Server, &Server),
+    cluster: &mut Cluster,
+    primary: usize,
+    replica: usize,
     files: Files,
     delay: Duration,
     ledger: &Mutex<Ledger>,
 ) -> Result<()> {
-    let (folder, older) = (aof_folder(primary)?, Folder::new("restarts"));
+    let (folder, older) = (aof_folder(&cluster[primary])?, Folder::new("restarts"));
     copy_files(&folder, &older.0)?;
     await_writes(ledger)?;
     {
         let mut ledger = lock(ledger);
         let increments = vec![vec![b"INCR".to_vec(), KEY.into()]; WRITES_IN_FLIGHT];
-        let mut client = primary.connect()?;
-        client.send_all(&increments)?;
-        signal(primary, "-KILL")?;
-        primary.wait()?;
+        let mut client = cluster[primary].try_connect()?;
+        client.try_send_all(&increments)?;
+        cluster[primary].signal("-KILL")?;
+        cluster[primary].wait()?;
         // Replication is asynchronous: what the replica has not received may be lost.
-        ledger.floor = last_replicated(replica)?;
+        ledger.floor = last_replicated(&cluster[replica])?;
     }
     if !matches!(files, Files::Full) {
         fs::remove_dir_all(&folder)?;
@@ -99,30 +105,27 @@ fn restart(
         copy_files(&older.0, &folder)?;
     }
     std::thread::sleep(delay);
-    primary.start_again()?;
-    cluster.wait_until_whole()?;
+    cluster[primary].start_again()?;
+    servers::wait_until_whole(cluster)?;
     await_writes(ledger)
 }
 
 fn is_primary(node: &Server) -> Result<bool> {
-    Ok(node.connect()?.text(&["INFO", "replication"])?.contains("role:master"))
+    Ok(node.try_ask("INFO replication")?.contains("role:master"))
 }
 
 /// The folder of a node's AOF, once no rewrite changes its files.
 fn aof_folder(node: &Server) -> Result<PathBuf> {
-    let (mut client, mut patience) = (node.connect()?, Patience::of(PATIENCE));
+    let (mut client, mut patience) = (node.try_connect()?, Patience::of(PATIENCE));
     let idle = ["aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"];
     loop {
-        let info = client.text(&["INFO", "persistence"])?;
+        let info = client.try_ask("INFO persistence")?.text();
         if idle.iter().all(|field| info.contains(field)) {
             break;
         }
         ensure!(patience.nap(Duration::from_millis(20)), "the AOF rewrite does not end");
     }
-    let Value::Array(mut pair) = client.expect(&["CONFIG", "GET", "dir"])? else {
-        return Err(anyhow!("CONFIG GET dir is no array"));
-    };
-    Ok(Path::new(&text_of(pair.pop().context("the value of dir")?)).join("appendonlydir"))
+    Ok(node.path("appendonlydir"))
 }
 
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
@@ -136,13 +139,13 @@ fn copy_files(from: &Path, to: &Path) -> Result<()> {
 
 /// The counter on a replica that has applied all that its dead primary had sent.
 fn last_replicated(replica: &Server) -> Result<i64> {
-    let (mut client, mut patience) = (replica.connect()?, Patience::of(PATIENCE));
-    client.expect(&["READONLY"])?;
+    let (mut client, mut patience) = (replica.try_connect()?, Patience::of(PATIENCE));
+    client.try_ask("READONLY")?;
     loop {
-        if !client.text(&["INFO", "replication"])?.contains("master_link_status:up")
-            && let value @ Value::Bulk(_) = client.call(&["GET", KEY])?
+        if !client.try_ask("INFO replication")?.contains("master_link_status:up")
+            && let value @ Reply::Bulk(_) = client.try_ask_any(["GET", KEY])?
         {
-            return Ok(text_of(value).parse()?);
+            return Ok(value.text().parse()?);
         }
         ensure!(patience.nap(Duration::from_millis(1)), "the replica does not serve the counter");
     }
@@ -162,21 +165,21 @@ fn load(ports: [u16; 2], ledger: &Mutex<Ledger>, ends: &AtomicBool) {
     let mut clients = ports.map(|port| (port, None));
     while !ends.load(Ordering::Acquire) {
         for (port, client) in &mut clients {
-            let connection = client.take().map_or_else(|| Client::connect(*port), Ok);
+            let connection = client.take().map_or_else(|| Client::try_to(*port), Ok);
             // A node that is down is tried again in the next turn.
-            *client = connection.and_then(|client| exchange(client, &mut lock(ledger))).ok();
+            *client = connection.ok().and_then(|client| exchange(client, &mut lock(ledger)).ok());
         }
         std::thread::sleep(Duration::from_millis(1));
     }
 }
 
 fn exchange(mut client: Client, ledger: &mut Ledger) -> Result<Client> {
-    let read = client.call(&["GET", KEY])?;
-    if !matches!(read, Value::Error(_)) {
+    let read = client.try_ask_any(["GET", KEY])?;
+    if !matches!(read, Reply::Error(_)) {
         ledger.reads += 1;
-        ledger.check("GET", text_of(read).parse().unwrap_or(0), ledger.floor);
+        ledger.check("GET", read.text().parse().unwrap_or(0), ledger.floor);
     }
-    if let Value::Integer(value) = client.call(&["INCR", KEY])? {
+    if let Reply::Integer(value) = client.try_ask_any(["INCR", KEY])? {
         ledger.writes += 1;
         ledger.check("INCR", value, ledger.floor + 1);
     }

@@ -1,4 +1,4 @@
-//! `cargo xtask sentinel`: three real sentinels watch a Larder primary and its replica. The primary is killed or stopped,
+//! `cargo xtask check sentinel`: three real sentinels watch a Larder primary and its replica. The primary is killed or stopped,
 //! again and again; the sentinels let the other one lead, the old one comes back as its replica, and a client that asks
 //! the sentinels follows.
 
@@ -11,20 +11,24 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
-use larder_testing::{PATIENCE, Peer, Server, free_port};
+use larder_checks::Subject;
+use larder_testing::{Client, PATIENCE, Peer, Reply, Server, free_port};
 
 use crate::foreign;
-use crate::process::Client;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The number of failovers.
+    #[arg(long, default_value_t = 4)]
+    rounds: usize,
+}
 
 /// Plays as many rounds as the arguments say.
-pub fn run(args: &[String]) -> Result<()> {
-    let value = |name: &str| {
-        let at = args.iter().position(|arg| arg == name)?;
-        args.get(at + 1).cloned()
-    };
-    let rounds: usize = value("--rounds").map_or(Ok(4), |text| text.parse())?;
-    let subject = foreign::subject(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let rounds = args.rounds;
+    let subject = args.subject.tested();
     let folder = std::env::temp_dir().join(format!("larder-sentinel-{}", std::process::id()));
     fs::create_dir_all(&folder)?;
     let mut stage = Stage::start(&subject, &folder)?;
@@ -104,7 +108,7 @@ impl Stage {
         let mut agreed = None;
         for sentinel in &self.sentinels {
             let words = ["SENTINEL", "get-master-addr-by-name", NAME];
-            let Ok(reply) = call(sentinel.port, &words) else { return Ok(None) };
+            let Ok(reply) = sentinel.try_ask(&words) else { return Ok(None) };
             let port = reply.as_array().and_then(|parts| parts.get(1)?.as_bytes());
             let port = port.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
             if port.is_none() || agreed.is_some_and(|agreed| Some(agreed) != port) {
@@ -150,7 +154,7 @@ impl Stage {
             follows(node, new)
         })?;
         let same = || -> Result<bool> {
-            let digest = |port| Client::connect(port)?.text(&["DEBUG", "DIGEST"]);
+            let digest = |port| Client::try_to(port)?.try_ask("DEBUG DIGEST");
             // The client goes on writing: sooner or later they are seen at the same point.
             // The Sentinels close all connections of a node that they reconfigure, and a replica may be loading.
             Ok(matches!((digest(old), digest(new)), (Ok(old), Ok(new)) if old == new))
@@ -165,14 +169,10 @@ impl Stage {
 
     fn sentinels_know_all(&self) -> Result<bool> {
         for sentinel in &self.sentinels {
-            let Ok(reply) = call(sentinel.port, &["SENTINEL", "master", NAME]) else {
+            let Ok(reply) = sentinel.try_ask(["SENTINEL", "master", NAME]) else {
                 return Ok(false);
             };
-            let parts: Vec<_> = reply.as_array().context("an array")?.iter().collect();
-            let field = |name: &str| {
-                let at = parts.iter().position(|part| part.as_bytes() == Some(name.as_bytes()))?;
-                parts.get(at + 1)?.as_bytes()
-            };
+            let field = |name: &str| reply.get(name)?.as_bytes();
             let whole = field("num-slaves") == Some(b"1")
                 && field("num-other-sentinels") == Some(b"2")
                 && field("flags") == Some(b"master");
@@ -186,11 +186,11 @@ impl Stage {
 
 /// Whether a node follows the one at this port, and has a link to it.
 fn follows(node: &Server, port: u16) -> Result<bool> {
-    let Ok(reply) = call(node.port, &["ROLE"]) else { return Ok(false) };
+    let Ok(reply) = node.try_ask("ROLE") else { return Ok(false) };
     let parts = reply.as_array().context("ROLE answers no array")?;
-    let role = parts.first().and_then(Value::as_bytes) == Some(b"slave");
-    let at = parts.get(2).and_then(Value::as_integer) == Some(port.into());
-    let state = parts.get(3).and_then(Value::as_bytes) == Some(b"connected");
+    let role = parts.first().and_then(Reply::as_bytes) == Some(b"slave");
+    let at = parts.get(2).and_then(Reply::as_integer) == Some(port.into());
+    let state = parts.get(3).and_then(Reply::as_bytes) == Some(b"connected");
     Ok(role && at && state)
 }
 
@@ -224,10 +224,6 @@ fn start_client(sentinels: &[String]) -> Result<Watched> {
         }
     });
     Ok((child, port, count))
-}
-
-fn call(port: u16, words: &[&str]) -> Result<Value> {
-    Client::connect(port)?.call(words)
 }
 
 fn wait_for(what: &str, mut there: impl FnMut() -> Result<bool>) -> Result<()> {

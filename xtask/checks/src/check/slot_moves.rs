@@ -5,32 +5,30 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
+use larder_checks::{Subject, servers};
+use larder_testing::{Client, PATIENCE, Patience, Reply};
 
 use crate::foreign;
-use crate::process::{Client, Patience, Server, text_of};
 
 const KEYS: usize = 400;
 /// Ranges that move, from the first node and back in turns.
 const MOVES: [(u16, u16); 6] =
     [(0, 4000), (0, 2000), (5000, 8191), (5000, 6000), (4001, 4999), (6001, 8191)];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+}
+
 /// Runs it.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
     let peer = foreign::peer(larder_testing::Peer::Valkey91)?;
-    let cluster = ["--cluster-enabled", "yes", "--cluster-node-timeout", "5000"];
-    let nodes = [Server::start_with(&subject, &cluster)?, Server::start_with(&peer, &cluster)?];
-    let mut clients = [nodes[0].connect()?, nodes[1].connect()?];
-    let ids = [id_of(&mut clients[0])?, id_of(&mut clients[1])?];
-    say(&mut clients[0], "CLUSTER ADDSLOTSRANGE 0 8191")?;
-    say(&mut clients[1], "CLUSTER ADDSLOTSRANGE 8192 16383")?;
-    say(&mut clients[0], &format!("CLUSTER MEET 127.0.0.1 {}", nodes[1].port))?;
-    let mut patience = Patience::of(PATIENCE);
-    while !(is_ready(&mut clients[0])? && is_ready(&mut clients[1])?) {
-        ensure!(patience.nap(Duration::from_millis(50)), "the nodes do not find each other");
-    }
+    let setup = servers::setup(&subject).option("cluster-node-timeout", 5000);
+    let nodes = setup.cluster(2, 0).node(1, |node| node.program(peer)).try_start()?;
+    let mut clients = [nodes[0].try_connect()?, nodes[1].try_connect()?];
+    let ids = [nodes[0].try_ask("CLUSTER MYID")?.text(), nodes[1].try_ask("CLUSTER MYID")?.text()];
     let ends = AtomicBool::new(false);
     let ports = [nodes[0].port, nodes[1].port];
     let rounds = std::thread::scope(|scope| {
@@ -54,7 +52,7 @@ fn move_all(clients: &mut [Client; 2], ids: &[String; 2]) -> Result<()> {
         let [ours, theirs] = &mut *clients;
         let source = if from == 0 { ours } else { theirs };
         let to = ids.get(to).context("two nodes")?;
-        say(source, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {to}"))?;
+        source.try_ask(format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {to}"))?;
         let begun = Instant::now();
         loop {
             let state = newest(source)?;
@@ -71,31 +69,16 @@ fn move_all(clients: &mut [Client; 2], ids: &[String; 2]) -> Result<()> {
     Ok(())
 }
 
-fn say(client: &mut Client, line: &str) -> Result<Value> {
-    client.expect(&line.split(' ').collect::<Vec<_>>())
-}
-
-fn id_of(client: &mut Client) -> Result<String> {
-    client.text(&["CLUSTER", "MYID"])
-}
-
-fn is_ready(client: &mut Client) -> Result<bool> {
-    let info = client.text(&["CLUSTER", "INFO"])?;
-    Ok(info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384"))
-}
-
 /// The state of the newest move.
 fn newest(client: &mut Client) -> Result<String> {
-    let Value::Array(moves) = say(client, "CLUSTER GETSLOTMIGRATIONS")? else { bail!("no list") };
-    let Some(Value::Array(fields)) = moves.into_iter().next() else { bail!("no move") };
-    let mut fields = fields.into_iter().map(text_of);
-    fields.find(|field| field == "state").context("no state")?;
-    fields.next().context("no state")
+    let moves = client.try_ask("CLUSTER GETSLOTMIGRATIONS")?;
+    let state = moves.as_array().and_then(|all| all.first()?.get("state"));
+    Ok(state.context("no move has a state")?.text())
 }
 
 /// Adds one to each key in turn; each must be as it was left. How many rounds it made.
 fn check_all_the_time(ports: [u16; 2], ends: &AtomicBool) -> Result<u64> {
-    let mut clients = [Client::connect(ports[0])?, Client::connect(ports[1])?];
+    let mut clients = [Client::try_to(ports[0])?, Client::try_to(ports[1])?];
     let mut places = vec![0; KEYS];
     let mut round = 0;
     while !ends.load(Ordering::Acquire) {
@@ -104,10 +87,10 @@ fn check_all_the_time(ports: [u16; 2], ends: &AtomicBool) -> Result<u64> {
             let mut patience = Patience::of(PATIENCE);
             loop {
                 let client = clients.get_mut(*place).context("two nodes")?;
-                match client.call(&["INCR", &key])? {
-                    Value::Integer(value) if value == round + 1 => break,
-                    Value::Error(error) if error.starts_with(b"MOVED ") => *place = 1 - *place,
-                    Value::Error(error) if error.starts_with(b"CLUSTERDOWN") => {}
+                match client.try_ask_any(["INCR", &key])? {
+                    Reply::Integer(value) if value == round + 1 => break,
+                    Reply::Error(error) if error.starts_with("MOVED ") => *place = 1 - *place,
+                    Reply::Error(error) if error.starts_with("CLUSTERDOWN") => {}
                     other => bail!("{key} should be {}: {other:?}", round + 1),
                 }
                 ensure!(patience.nap(Duration::from_micros(100)), "{key} is sent in circles");

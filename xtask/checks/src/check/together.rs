@@ -6,15 +6,38 @@ mod swarm;
 mod sweep;
 
 use anyhow::Result;
+use clap::Parser;
+use larder_checks::Subject;
 
 use expected::Expected;
 
-/// Runs the part that the first argument names, or both.
-pub fn run(args: &[String]) -> Result<()> {
-    let expected = Expected::load()?;
-    match args.first().map(String::as_str) {
-        Some("sweep") => sweep::run(args, &expected),
-        Some("swarm") => swarm::run(args, &expected),
-        _ => sweep::run(args, &expected).and_then(|()| swarm::run(args, &expected)),
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    #[command(subcommand)]
+    part: Option<Part>,
+}
+
+#[derive(Parser)]
+enum Part {
+    /// Every request to every port of a node in every role.
+    Sweep(sweep::Args),
+    /// Random combinations of features, clients and faults.
+    Swarm(swarm::Args),
+}
+
+/// Runs the part that the arguments name, or both with their defaults.
+pub fn run(args: &Args) -> Result<()> {
+    let (subject, expected) = (args.subject.tested(), Expected::load()?);
+    let play = |part: &Part| match part {
+        Part::Sweep(args) => sweep::run(&subject, args, &expected),
+        Part::Swarm(args) => swarm::run(&subject, args, &expected),
+    };
+    match &args.part {
+        Some(part) => play(part),
+        None => ["sweep", "swarm"]
+            .into_iter()
+            .try_for_each(|name| play(&Part::parse_from(["together", name]))),
     }
 }

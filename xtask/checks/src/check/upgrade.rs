@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade`: a cluster, a no-loss cluster and two regions of the last release are upgraded node by node while
+//! `cargo xtask check upgrade`: a cluster, a no-loss cluster and two regions of an earlier release are upgraded node by node while
 //! checking clients write. Every handover is planned, so no mode may lose or double an acknowledged write.
 
 mod load;
@@ -8,13 +8,29 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use larder_checks::{Subject, is_chosen, servers};
 
 use crate::foreign;
 use load::Load;
 use site::Site;
 
-/// The commit of the last release.
-const RELEASE: &str = "0a3d442bfdd44b55171f23c92733c19ca3e738c8";
+/// The releases that can be upgraded node by node.
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Release {
+    #[value(name = "0.1")]
+    V0_1,
+    #[value(name = "0.2")]
+    V0_2,
+}
+
+impl Release {
+    fn commit(self) -> &'static str {
+        match self {
+            Release::V0_1 => "0a3d442bfdd44b55171f23c92733c19ca3e738c8",
+            Release::V0_2 => "f8d9da3759609fd3bfdef37269c856c9126e97f6",
+        }
+    }
+}
 
 /// Starts a deployment with a program.
 type Start = fn(&str) -> Result<Vec<Site>>;
@@ -25,16 +41,26 @@ const DEPLOYMENTS: [(&str, Start); 3] = [
     ("regions", regions),
 ];
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The release to start from, which is built from the Git history once.
+    #[arg(long, default_value = "0.2")]
+    release: Release,
+    /// A program of that release that is already built.
+    #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
+    from: Option<String>,
+    /// The deployments to upgrade; all by default.
+    #[arg(value_parser = DEPLOYMENTS.map(|(name, _)| name))]
+    deployments: Vec<String>,
+}
+
 /// Upgrades the deployments that the arguments name, or all.
-pub fn run(args: &[String]) -> Result<()> {
-    let new = foreign::subject(args)?;
-    let old = match args.iter().position(|arg| arg == "--from") {
-        Some(at) => foreign::absolute(args.get(at + 1).context("--from wants a program")?)?,
-        None => build_release()?,
-    };
-    let is_named = |name: &str| args.iter().any(|arg| arg == name);
-    let wants_all = !DEPLOYMENTS.iter().any(|(name, _)| is_named(name));
-    for (name, start) in DEPLOYMENTS.iter().filter(|(name, _)| wants_all || is_named(name)) {
+pub fn run(args: &Args) -> Result<()> {
+    let new = args.subject.tested();
+    let old = args.from.clone().map_or_else(|| build_release(args.release.commit()), Ok)?;
+    for (name, start) in DEPLOYMENTS.iter().filter(|(name, _)| is_chosen(&args.deployments, name)) {
         let summary = start(&old).and_then(|mut sites| upgrade(&mut sites, &new));
         println!("{name}: {}", summary.with_context(|| format!("upgrading: {name}"))?);
     }
@@ -52,7 +78,7 @@ fn regions(old: &str) -> Result<Vec<Site>> {
 
 fn wait_for_links(program: &str, sites: &[Site]) -> Result<()> {
     let status = format!("geo status {}", sites[0].address());
-    site::eventually(|| site::tool(program, &status))
+    servers::eventually(|| site::tool(program, &status))
 }
 
 /// Each shard runs under load in all mixes: an old primary with a new replica, then a new primary with an old replica.
@@ -77,14 +103,14 @@ fn upgrade(sites: &mut [Site], new: &str) -> Result<String> {
         wait_for_links(new, sites)?;
     }
     // This comes first, because the PFCOUNT that follows caches its count in a shared key on the primary only.
-    sites.iter().try_for_each(|site| site::eventually(|| site.compare_copies()))?;
-    site::eventually(|| load.verify())?;
+    sites.iter().try_for_each(|site| servers::eventually(|| site.compare_copies()))?;
+    servers::eventually(|| load.verify())?;
     Ok(load.summary())
 }
 
-/// Builds the last release from the repository's history, unless an earlier run has.
-fn build_release() -> Result<String> {
-    let folder = foreign::built(&format!("upgrade/{RELEASE}"));
+/// Builds a release from the repository's history, unless an earlier run has.
+fn build_release(commit: &str) -> Result<String> {
+    let folder = foreign::built(&format!("upgrade/{commit}"));
     let (folder, program) = (Path::new(&folder), format!("{folder}/larder"));
     if Path::new(&program).exists() {
         return Ok(program);
@@ -92,10 +118,10 @@ fn build_release() -> Result<String> {
     let (source, archive) = (folder.join("source"), folder.join("source.tar"));
     std::fs::create_dir_all(&source)?;
     let mut git = Command::new("git");
-    git.current_dir(foreign::root()).args(["archive", "--output"]).arg(&archive).arg(RELEASE);
+    git.current_dir(foreign::root()).args(["archive", "--output"]).arg(&archive).arg(commit);
     ensure!(
         git.status().context("git does not start")?.success(),
-        "this clone lacks the commit {RELEASE}: run `git fetch --unshallow`, or pass --from PROGRAM"
+        "this clone lacks the commit {commit}: run `git fetch --unshallow`, or pass --from PROGRAM"
     );
     foreign::run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source))?;
     let build = ["build", "--release", "--locked", "--target-dir", "target"];

@@ -2,10 +2,9 @@
 //! numbers in every place: an answer, or a closed connection where that is the command's sense, but no harm.
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply};
 
-use super::{Attack, LONG, Scene};
-use crate::process::Client;
+use super::{Attack, Scene};
 
 /// So that no SETBIT far out takes half a gigabyte, as it may by default.
 const SMALL: &[&str] = &["--proto-max-bulk-len", "1mb"];
@@ -79,14 +78,14 @@ const KEYS: &[&str] =
     &["hostile:string", "hostile:list", "hostile:set", "hostile:hash", "hostile:zset", "missing"];
 
 fn hostile_arguments(scene: &mut Scene) -> Result<()> {
-    let Value::Array(rows) = scene.call(&["COMMAND"])? else { bail!("no COMMAND") };
+    let Reply::Array(rows) = scene.call(&["COMMAND"])? else { bail!("no COMMAND") };
     let names: Vec<String> = rows.iter().filter_map(name).collect();
     if names.len() < 200 {
         bail!("only {} commands", names.len());
     }
-    let mut client = scene.server.connect()?;
+    let mut client = scene.server.try_connect()?;
     // The neighbour's data are in database 0.
-    client.call(&["SELECT", "1"])?;
+    client.try_ask("SELECT 1")?;
     let mut asked = 0;
     for name in names.iter().filter(|name| !LEFT_OUT.contains(&name.as_str())) {
         make_keys(&mut client)?;
@@ -116,27 +115,17 @@ fn ask(client: &mut Client, args: &[&str]) -> Result<()> {
     const ALONE: &[&str] =
         &["multi", "exec", "discard", "watch", "unwatch", "reset", "hello", "select"];
     if args.first().is_some_and(|name| ALONE.contains(name)) {
-        client.call(args)?;
-        client.call(&["RESET"])?;
-        client.call(&["SELECT", "1"])?;
+        client.try_ask_any(args)?;
+        client.try_ask("RESET")?;
+        client.try_ask("SELECT 1")?;
         return Ok(());
     }
-    client.send(&["MULTI"])?;
-    client.send(args)?;
-    client.send(&["EXEC"])?;
-    for _ in 0..3 {
-        client.read(LONG)?;
-    }
+    client.try_pipeline_any([&["MULTI"], args, &["EXEC"]])?;
     Ok(())
 }
 
-fn name(row: &Value) -> Option<String> {
-    let Value::Array(fields) = row else { return None };
-    match fields.first()? {
-        Value::Bulk(name) => Some(String::from_utf8_lossy(name).into_owned()),
-        Value::Simple(name) => Some(String::from_utf8_lossy(name).into_owned()),
-        _ => None,
-    }
+fn name(row: &Reply) -> Option<String> {
+    row.as_array()?.first().map(Reply::text)
 }
 
 fn make_keys(client: &mut Client) -> Result<()> {
@@ -149,7 +138,7 @@ fn make_keys(client: &mut Client) -> Result<()> {
         &["ZADD", "hostile:zset", "1", "a", "2", "b"],
     ];
     for args in setup {
-        client.call(args)?;
+        client.try_ask(args)?;
     }
     Ok(())
 }

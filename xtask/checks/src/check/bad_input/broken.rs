@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use larder_protocol::response::Value;
+use larder_testing::Reply;
 
 use super::{Attack, LONG, SHORT, Scene, exchange, expect_of, rss_kib};
 
@@ -128,7 +128,7 @@ fn web_pages(scene: &mut Scene) -> Result<()> {
         bail!("TLS: {} closed: {closed}", said.escape_ascii());
     }
     match scene.call(&["EXISTS", "web"])? {
-        Value::Integer(0) => Ok(()),
+        Reply::Integer(0) => Ok(()),
         other => bail!("a web page wrote: {other:?}"),
     }
 }
@@ -194,13 +194,13 @@ fn death_in_the_middle(scene: &mut Scene) -> Result<()> {
     ] {
         scene.wait_for(field, wanted)?;
     }
-    if scene.call(&["EXISTS", "half"])? != Value::Integer(0) {
+    if scene.call(&["EXISTS", "half"])? != Reply::Integer(0) {
         bail!("half a command was executed");
     }
     // What is pushed now is for nobody: it stays.
     scene.call(&["RPUSH", "half", "1"])?;
     match scene.call(&["LLEN", "half"])? {
-        Value::Integer(1) => Ok(()),
+        Reply::Integer(1) => Ok(()),
         other => bail!("an element went to a dead client: {other:?}"),
     }
 }

@@ -5,13 +5,11 @@ use std::io::{Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use larder_net::raise_descriptor_limit;
-use larder_protocol::response::Value;
-use larder_testing::{PATIENCE, checks_timing};
+use larder_testing::{Client, PATIENCE, Reply, checks_timing};
 
 use super::{Attack, Scene};
-use crate::process::Client;
 
 pub const ATTACKS: &[Attack] = &[
     Attack { name: "names by the thousand", options: ONE, growth_mib_max: 200, run: names },
@@ -29,9 +27,9 @@ const PUSHES: usize = 101;
 /// The neighbour is served soon after commands that name very many keys or prefixes.
 fn names(scene: &mut Scene) -> Result<()> {
     const COUNT: usize = 50_000;
-    let mut client = scene.server.connect()?;
-    let mut listener = scene.server.connect()?;
-    listener.call(&["HELLO", "3"])?;
+    let mut client = scene.server.try_connect()?;
+    let mut listener = scene.server.try_connect()?;
+    listener.try_ask("HELLO 3")?;
     let keys = |before: &[&str], each: &[&str]| {
         let mut words: Vec<String> = before.iter().map(|word| (*word).to_owned()).collect();
         for number in 0..COUNT {
@@ -39,22 +37,22 @@ fn names(scene: &mut Scene) -> Result<()> {
         }
         words
     };
-    let mut run = |who: &mut Client, words: &[String]| -> Result<Value> {
-        who.send(words)?;
+    let mut run = |who: &mut Client, words: &[String]| -> Result<Reply> {
+        who.try_send(words)?;
         let begun = Instant::now();
         loop {
             scene.call(&["PING"])?;
-            match who.read(Duration::from_millis(5)) {
-                Err(_) if begun.elapsed() < PATIENCE => {}
-                answer => return answer.with_context(|| format!("{:?}", words.get(..3))),
+            if who.has_input_within(Duration::from_millis(5))? {
+                return who.try_read().with_context(|| format!("{:?}", words.get(..3)));
             }
+            ensure!(begun.elapsed() < PATIENCE, "no reply to {:?}", words.get(..3));
         }
     };
     run(&mut client, &keys(&["WATCH"], &["name:#"]))?;
     run(&mut client, &["UNWATCH".to_owned()])?;
     let prefixes = keys(&["CLIENT", "TRACKING", "ON", "BCAST"], &["PREFIX", "name:#:"]);
     let told = run(&mut listener, &prefixes)?;
-    if !matches!(told, Value::Simple(_)) {
+    if !matches!(told, Reply::Status(_)) {
         bail!("no tracking: {told:?}");
     }
     run(&mut client, &keys(&["MSET"], &["name:#:x", "1"]))?;
@@ -82,11 +80,11 @@ fn waiting(scene: &mut Scene) -> Result<()> {
     const CLIENTS: usize = 4000;
     raise_descriptor_limit(CLIENTS as u64 + 1000)?;
     let alone = push(&mut scene.neighbour)?;
-    scene.neighbour.call(&["DEL", "queue"])?;
+    scene.neighbour.try_ask("DEL queue")?;
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
-        let mut client = scene.server.connect()?;
-        client.send(&["BLPOP", "queue", "0"])?;
+        let mut client = scene.server.try_connect()?;
+        client.try_send("BLPOP queue 0")?;
         clients.push(client);
     }
     scene.wait_for("blocked_clients", i64::try_from(CLIENTS)?)?;
@@ -95,7 +93,7 @@ fn waiting(scene: &mut Scene) -> Result<()> {
         bail!("a push takes {crowded:?} where {CLIENTS} wait, {alone:?} where nobody does");
     }
     for client in clients.iter_mut().take(PUSHES) {
-        client.read(PATIENCE).context("who came first is served")?;
+        client.try_read().context("who came first is served")?;
     }
     drop(clients);
     scene.wait_for("connected_clients", 1)
@@ -106,7 +104,7 @@ fn push(client: &mut Client) -> Result<Duration> {
     let mut times = Vec::new();
     for _ in 0..PUSHES {
         let begun = Instant::now();
-        client.call(&["RPUSH", "queue", "x"])?;
+        client.try_ask("RPUSH queue x")?;
         times.push(begun.elapsed());
     }
     times.sort_unstable();
@@ -154,14 +152,15 @@ fn behind_a_wait(scene: &mut Scene) -> Result<()> {
 
 /// Connections whose commands wait for their turn to run alone are there, and so is what their workers have counted.
 fn seen(scene: &mut Scene) -> Result<()> {
-    let others: Vec<Client> = (0..OTHERS).map(|_| scene.server.connect()).collect::<Result<_>>()?;
-    let mut client = scene.server.connect()?;
+    let others: Vec<Client> =
+        (0..OTHERS).map(|_| scene.server.try_connect()).collect::<Result<_, _>>()?;
+    let mut client = scene.server.try_connect()?;
     scene.wait_for("connected_clients", i64::try_from(OTHERS + 2)?)?;
     let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
         for mut other in others {
             scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) && other.call(&["CLIENT", "LIST"]).is_ok() {}
+                while !is_over.load(Ordering::Relaxed) && other.try_ask("CLIENT LIST").is_ok() {}
             });
         }
         let outcome = count_and_list(&mut client);
@@ -173,14 +172,12 @@ fn seen(scene: &mut Scene) -> Result<()> {
 fn count_and_list(client: &mut Client) -> Result<()> {
     let mut before = 0;
     for _ in 0..1000 {
-        let text = client.text(&["INFO", "stats"])?;
-        let count = text.lines().find_map(|l| l.strip_prefix("total_commands_processed:"));
-        let count: u64 = count.context("no count")?.parse()?;
+        let count: u64 = client.try_info("stats")?.parse("total_commands_processed")?;
         if count < before {
             bail!("{count} commands after {before}");
         }
         before = count;
-        let lines = client.text(&["CLIENT", "LIST"])?.lines().count();
+        let lines = client.try_ask("CLIENT LIST")?.text().lines().count();
         if lines != OTHERS + 2 {
             bail!("{lines} connections of {}", OTHERS + 2);
         }

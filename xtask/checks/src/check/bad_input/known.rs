@@ -5,9 +5,9 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
+use larder_testing::Reply;
 
-use super::{Attack, LONG, Scene, rss_kib};
+use super::{Attack, Scene, rss_kib};
 
 pub const ATTACKS: &[Attack] = &[
     Attack { name: "known holes", options: SMALL, growth_mib_max: 64, run: known_holes },
@@ -106,12 +106,15 @@ fn known_holes(scene: &mut Scene) -> Result<()> {
     let sparse = [head(1), [0x7f, 0xff].repeat(8), vec![0x80, 0xff, 0x3f]].concat();
     let dense = [head(0), vec![0xff; 100]].concat();
     for (key, text) in [("hll", sparse), ("dense", dense)] {
-        scene.neighbour.call(&[b"SET", key.as_bytes(), &text]).context("SET of a crafted value")?;
+        scene
+            .neighbour
+            .try_ask([b"SET", key.as_bytes(), &text])
+            .context("SET of a crafted value")?;
     }
     for (name, args, wanted) in REFUSED {
-        let found = scene.call(args).with_context(|| format!("{name} {args:?}"))?;
+        let found = scene.call_any(args).with_context(|| format!("{name} {args:?}"))?;
         let right = match &found {
-            Value::Error(text) => *wanted != "+" && text.starts_with(wanted.as_bytes()),
+            Reply::Error(text) => *wanted != "+" && text.starts_with(wanted),
             _ => *wanted == "+",
         };
         if !right {
@@ -177,23 +180,23 @@ fn strangers_that_ask(scene: &mut Scene) -> Result<()> {
 
 /// Passwords are in no log and no list, however they were sent.
 fn secrets(scene: &mut Scene) -> Result<()> {
-    let mut monitor = scene.server.connect()?;
-    monitor.call(&["AUTH", "CANARY-7f3a"])?;
-    monitor.call(&["MONITOR"])?;
+    let mut monitor = scene.server.try_connect()?;
+    monitor.try_ask("AUTH CANARY-7f3a")?;
+    monitor.try_ask("MONITOR")?;
     scene.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
     scene.call(&["AUTH", "default", "CANARY-7f3a"])?;
     scene.call(&["HELLO", "2", "AUTH", "default", "CANARY-7f3a"])?;
     scene.call(&["CONFIG", "SET", "requirepass", "CANARY-7f3a"])?;
-    scene.call(&["AUTH", "CANARY-wrong"])?;
+    scene.neighbour.try_ask_error("AUTH CANARY-wrong")?;
     scene.call(&["AUTH", "CANARY-7f3a"])?;
     scene.call(&["SET", "marker", "1"])?;
     let mut shown = String::new();
     for line in ["SLOWLOG GET 128", "CLIENT LIST", "INFO everything", "LATENCY LATEST"] {
         let words: Vec<&str> = line.split(' ').collect();
-        shown.push_str(&text(&scene.call(&words)?));
+        shown.push_str(&scene.call(&words)?.text());
     }
     loop {
-        let line = text(&monitor.read(LONG)?);
+        let line = monitor.try_read()?.text();
         shown.push_str(&line);
         if line.contains("marker") {
             break;
@@ -208,18 +211,4 @@ fn secrets(scene: &mut Scene) -> Result<()> {
         bail!("nothing was logged, so nothing was proven");
     }
     Ok(())
-}
-
-/// All text in a value.
-fn text(value: &Value) -> String {
-    match value {
-        Value::Simple(text) | Value::Error(text) | Value::Bulk(text) => {
-            String::from_utf8_lossy(text).into_owned() + "\n"
-        }
-        Value::Array(parts) | Value::Set(parts) | Value::Push(parts) => {
-            parts.iter().map(text).collect()
-        }
-        Value::Map(pairs) => pairs.iter().map(|(key, value)| text(key) + &text(value)).collect(),
-        _ => String::new(),
-    }
 }

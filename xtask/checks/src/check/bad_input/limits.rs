@@ -4,10 +4,9 @@ use std::io::Write;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
+use larder_testing::{Patience, Reply};
 
 use super::{Attack, LONG, SHORT, Scene, expect, expect_of, read_out, read_up_to};
-use crate::process::Patience;
 
 const LOCKED: &[&str] = &["--requirepass", "CANARY-7f3a"];
 
@@ -90,7 +89,7 @@ fn strangers(scene: &mut Scene) -> Result<()> {
         ["SLOWLOG GET 128", "CLIENT LIST", "INFO everything", "COMMANDLOG GET 128 large-request"]
     {
         let words: Vec<&str> = line.split(' ').collect();
-        if format!("{:?}", scene.call(&words)?).contains("CANARY") {
+        if scene.call(&words)?.contains("CANARY") {
             bail!("{line} shows a password");
         }
     }
@@ -208,15 +207,15 @@ fn full_memory(scene: &mut Scene) -> Result<()> {
     let value = "x".repeat(10_000);
     let mut refused = 0;
     for n in 0..8000 {
-        match scene.call(&["SET", &format!("fill:{n}"), &value])? {
-            Value::Error(text)
-                if text.starts_with(b"OOM command not allowed when used memory > 'maxmemory'") =>
+        match scene.call_any(&["SET", &format!("fill:{n}"), &value])? {
+            Reply::Error(text)
+                if text.starts_with("OOM command not allowed when used memory > 'maxmemory'") =>
             {
                 refused += 1;
             }
             // A refusal is not final: the hit ratio estimator frees up to a megabyte when it narrows its
             // sample. What must hold is that memory stays at the limit.
-            Value::Simple(_) => {}
+            Reply::Status(_) => {}
             other => bail!("SET {n} after {refused} refusals: {other:?}"),
         }
         if refused > 100 {
@@ -230,14 +229,14 @@ fn full_memory(scene: &mut Scene) -> Result<()> {
     if (used - limit).abs() > limit / 20 {
         bail!("used_memory is {used}");
     }
-    if scene.call(&["GET", "fill:0"])? != Value::Bulk(value.clone().into_bytes()) {
+    if scene.call(&["GET", "fill:0"])? != Reply::Bulk(value.clone().into_bytes()) {
         bail!("what was stored is gone");
     }
     for n in 0..1000 {
         scene.call(&["DEL", &format!("fill:{n}")])?;
     }
     match scene.call(&["SET", "fill:again", &value])? {
-        Value::Simple(_) => Ok(()),
+        Reply::Status(_) => Ok(()),
         other => bail!("room was made, and still {other:?}"),
     }
 }
@@ -277,10 +276,10 @@ fn names_without_end(scene: &mut Scene) -> Result<()> {
     }
     // A client that waits for such names says nothing more.
     let name = "n".repeat(2_000_000);
-    let mut waits = scene.server.connect()?;
-    waits.send(&["BLPOP", &name, "0"])?;
-    match waits.read(LONG) {
-        Err(error) if error.to_string().contains("closed") => Ok(()),
+    let mut waits = scene.server.try_connect()?;
+    waits.try_send(["BLPOP", &name, "0"])?;
+    match waits.try_read() {
+        Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(()),
         other => bail!("BLPOP: more than 4 MB of names are held where 4 are allowed: {other:?}"),
     }
 }

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use larder_protocol::encode::encode_command;
-use larder_protocol::response::Value;
+use larder_testing::{Reply, Server};
 
 use super::{Attack, LONG, Scene, raw, read_out, read_up_to};
-use crate::process::Server;
 
 pub const ATTACKS: &[Attack] = &[
     Attack { name: "long arguments", options: &[], growth_mib_max: 200, run: long_arguments },
@@ -119,9 +118,9 @@ fn long_arguments(scene: &mut Scene) -> Result<()> {
 fn held_back(scene: &mut Scene) -> Result<()> {
     let (one, bytes) =
         (long(0), requests(&[&[b"APPEND", b"held", &long(0)], &[b"STRLEN", b"held"]]));
-    let mut other = scene.server.connect()?;
+    let mut other = scene.server.try_connect()?;
     let begun = Instant::now();
-    other.call(&["CLIENT", "PAUSE", "1000", "WRITE"])?;
+    other.try_ask("CLIENT PAUSE 1000 WRITE")?;
     let mut stream = raw(&scene.server)?;
     stream.write_all(&bytes)?;
     let (said, _) = read_out(&mut stream, Duration::from_millis(200))?;
@@ -133,8 +132,8 @@ fn held_back(scene: &mut Scene) -> Result<()> {
     if [&said[..], &later].concat() != wanted.as_bytes() {
         bail!("answered {} and {}", said.escape_ascii(), later.escape_ascii());
     }
-    match other.call(&["GET", "held"])? {
-        Value::Bulk(value) if value == one => Ok(()),
+    match other.try_ask("GET held")? {
+        Reply::Bulk(value) if value == one => Ok(()),
         _ => bail!("the value is another one"),
     }
 }

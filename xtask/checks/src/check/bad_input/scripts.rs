@@ -4,12 +4,10 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
-use larder_testing::checks_timing;
+use larder_testing::{Client, Reply, Server, checks_timing};
 
 use super::starved::Starved;
-use super::{Attack, LONG, Scene};
-use crate::process::{Client, Server};
+use super::{Attack, Scene};
 
 pub const ATTACKS: &[Attack] =
     &[Attack { name: "endless scripts", options: OPTIONS, growth_mib_max: 96, run: endless }];
@@ -36,7 +34,7 @@ const ENDLESS: &[&str] = &[
 
 fn endless(scene: &mut Scene) -> Result<()> {
     // On the neighbour's worker.
-    let mut client = scene.server.connect()?;
+    let mut client = scene.server.try_connect()?;
     for source in ENDLESS {
         let mut tries = Vec::new();
         let is_good = |(late, usual, beside): &(Duration, Duration, Duration)| {
@@ -65,11 +63,11 @@ fn run_beside(
     std::thread::scope(|scope| {
         let script = scope.spawn(move || -> Result<Duration> {
             let starved = Starved::now(server);
-            client.send(&["EVAL", source, "1", "held"])?;
-            let reply = client.read(LONG)?;
+            client.try_send(["EVAL", source, "1", "held"])?;
+            let reply = client.try_read_any()?;
             let took = starved.at.elapsed().saturating_sub(starved.since(server));
-            let Value::Error(text) = &reply else { bail!("{source} said {reply:?}") };
-            let text = String::from_utf8_lossy(text);
+            let Reply::Error(text) = &reply else { bail!("{source} said {reply:?}") };
+
             if !text.contains("Script ran for too long") {
                 bail!("{source} ended with {text}");
             }
@@ -86,7 +84,7 @@ fn p99(neighbour: &mut Client, is_over: impl Fn(Instant) -> bool) -> Result<Dura
     let (begun, mut all) = (Instant::now(), Vec::new());
     while all.is_empty() || !is_over(begun) {
         let sent = Instant::now();
-        neighbour.call(&["GET", "witness:1"])?;
+        neighbour.try_ask("GET witness:1")?;
         all.push(sent.elapsed());
     }
     all.sort_unstable();

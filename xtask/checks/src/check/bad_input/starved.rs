@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::process::Server;
+use larder_testing::Server;
 
 /// What had been counted at a moment, of each thread of a server and of the calling one.
 pub struct Starved {
@@ -20,7 +20,7 @@ pub struct Starved {
 impl Starved {
     /// As it stands. A kernel that does not count says nothing.
     pub fn now(server: &Server) -> Starved {
-        let folder = format!("/proc/{}/task", server.pid());
+        let folder = format!("/proc/{}/task", server.child.id());
         let threads = fs::read_dir(folder).into_iter().flatten().flatten();
         let threads = threads.map(|thread| (thread.file_name(), delay(&thread.path())));
         Starved {

@@ -4,10 +4,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply, Server};
 
 use super::{Attack, Scene};
-use crate::process::{Client, Server};
 
 pub const ATTACKS: &[Attack] = &[
     Attack { name: "ready together", options: FOUR, growth_mib_max: 64, run: ready_together },
@@ -18,7 +17,6 @@ const FOUR: &[&str] = &["--workers", "4", "--spread-connections", "yes"];
 /// Each attack comes from so many threads, each of which plays so many rounds.
 const GROUPS: usize = 4;
 const ROUNDS: usize = 2000;
-const WAIT: Duration = larder_testing::PATIENCE;
 
 /// Runs rounds of an attack in several threads, each with a number of its own.
 fn in_groups(scene: &mut Scene, round: impl Fn(&Server, usize) -> Result<()> + Sync) -> Result<()> {
@@ -26,7 +24,10 @@ fn in_groups(scene: &mut Scene, round: impl Fn(&Server, usize) -> Result<()> + S
     let results: Vec<Result<()>> = std::thread::scope(|scope| {
         let threads: Vec<_> =
             (0..GROUPS).map(|group| scope.spawn(move || round(server, group))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap_or(Ok(()))).collect()
+        threads
+            .into_iter()
+            .map(|thread| thread.join().unwrap_or_else(|_| bail!("a group panicked")))
+            .collect()
     });
     results.into_iter().collect::<Result<()>>()?;
     scene.wait_for("blocked_clients", 0)
@@ -39,21 +40,21 @@ fn ready_together(scene: &mut Scene) -> Result<()> {
         let (one, two) = (format!("one:{group}"), format!("two:{group}"));
         let mut clients = Vec::new();
         for _ in 0..4 {
-            clients.push(server.connect()?);
+            clients.push(server.try_connect()?);
         }
         let [short, long, first, second] = &mut clients[..] else { bail!("not four") };
         for round in 0..ROUNDS {
             // The answer to PING says that the command behind it, in the same write, has begun to wait.
-            short.send_all(&[words(&["PING"]), words(&["BZPOPMIN", &one, "0"])])?;
-            short.read(WAIT)?;
-            long.send_all(&[words(&["PING"]), words(&["BZPOPMIN", &one, &two, "0"])])?;
-            long.read(WAIT)?;
-            first.send(&["ZADD", &one, "1", "x"])?;
-            second.send(&["ZADD", &two, "1", "x"])?;
-            first.read(WAIT)?;
-            second.read(WAIT)?;
+            short.try_send_all([words(&["PING"]), words(&["BZPOPMIN", &one, "0"])])?;
+            short.try_read()?;
+            long.try_send_all([words(&["PING"]), words(&["BZPOPMIN", &one, &two, "0"])])?;
+            long.try_read()?;
+            first.try_send(["ZADD", &one, "1", "x"])?;
+            second.try_send(["ZADD", &two, "1", "x"])?;
+            first.try_read()?;
+            second.try_read()?;
             for client in [&mut *short, &mut *long] {
-                client.read(WAIT).with_context(|| format!("not served in round {round}"))?;
+                client.try_read().with_context(|| format!("not served in round {round}"))?;
             }
         }
         Ok(())
@@ -64,18 +65,18 @@ fn ready_together(scene: &mut Scene) -> Result<()> {
 /// It may come back a little later, so each round has a key of its own, which is looked at once more at the end.
 fn killed(scene: &mut Scene) -> Result<()> {
     in_groups(scene, |server, group| {
-        let (mut first, mut second) = (server.connect()?, server.connect()?);
+        let (mut first, mut second) = (server.try_connect()?, server.try_connect()?);
         let mut keys = Vec::new();
         for _ in 0..ROUNDS {
             let key = format!("list:{group}:{}", keys.len());
-            let mut waits = server.connect()?;
-            let Value::Integer(id) = waits.call(&["CLIENT", "ID"])? else { bail!("no id") };
-            waits.send_all(&[words(&["PING"]), words(&["BLPOP", &key, "0"])])?;
-            waits.read(WAIT)?;
-            first.send(&["RPUSH", &key, "x"])?;
-            second.send(&["CLIENT", "KILL", "ID", &id.to_string()])?;
-            first.read(WAIT)?;
-            second.read(WAIT)?;
+            let mut waits = server.try_connect()?;
+            let Reply::Integer(id) = waits.try_ask("CLIENT ID")? else { bail!("no id") };
+            waits.try_send_all([words(&["PING"]), words(&["BLPOP", &key, "0"])])?;
+            waits.try_read()?;
+            first.try_send(["RPUSH", &key, "x"])?;
+            second.try_send(["CLIENT", "KILL", "ID", &id.to_string()])?;
+            first.try_read()?;
+            second.try_read()?;
             at_most_one(&mut first, &key)?;
             keys.push(key);
         }
@@ -86,8 +87,8 @@ fn killed(scene: &mut Scene) -> Result<()> {
 
 /// One element was pushed there, for somebody who may have got it.
 fn at_most_one(client: &mut Client, key: &str) -> Result<()> {
-    let len = client.call(&["LLEN", key])?;
-    if !matches!(len, Value::Integer(0 | 1)) {
+    let len = client.try_ask(["LLEN", key])?;
+    if !matches!(len, Reply::Integer(0 | 1)) {
         bail!("{len:?} elements of one");
     }
     Ok(())
@@ -97,24 +98,24 @@ fn at_most_one(client: &mut Client, key: &str) -> Result<()> {
 fn give_up(scene: &mut Scene) -> Result<()> {
     in_groups(scene, |server, group| {
         let key = format!("set:{}", group % 2);
-        let mut other = server.connect()?;
-        let mut waits = server.connect()?;
-        let Value::Integer(id) = waits.call(&["CLIENT", "ID"])? else { bail!("no id") };
+        let mut other = server.try_connect()?;
+        let mut waits = server.try_connect()?;
+        let Reply::Integer(id) = waits.try_ask("CLIENT ID")? else { bail!("no id") };
         let comes_and_goes =
             [&["MULTI"][..], &["ZADD", &key, "1", "x"], &["DEL", &key], &["EXEC"]].map(words);
         for _ in 0..ROUNDS {
-            waits.send_all(&[words(&["PING"]), words(&["BZMPOP", "0", "1", &key, "MIN"])])?;
-            waits.read(WAIT)?;
+            waits.try_send_all([words(&["PING"]), words(&["BZMPOP", "0", "1", &key, "MIN"])])?;
+            waits.try_read()?;
             until_it_waits(&mut other, id)?;
-            other.send_all(&comes_and_goes)?;
+            other.try_send_all(&comes_and_goes)?;
             for _ in &comes_and_goes {
-                other.read(WAIT)?;
+                other.try_read()?;
             }
-            let told = other.call(&["CLIENT", "UNBLOCK", &id.to_string()])?;
-            if told != Value::Integer(1) {
+            let told = other.try_ask(["CLIENT", "UNBLOCK", &id.to_string()])?;
+            if told != Reply::Integer(1) {
                 bail!("CLIENT UNBLOCK of a client that waits: {told:?}");
             }
-            waits.read(WAIT)?;
+            waits.try_read()?;
         }
         Ok(())
     })
@@ -122,10 +123,10 @@ fn give_up(scene: &mut Scene) -> Result<()> {
 
 /// Asks the server: that a request is answered does not say that the one behind it has run.
 fn until_it_waits(asker: &mut Client, id: i64) -> Result<()> {
-    let end = Instant::now() + WAIT;
+    let end = Instant::now() + larder_testing::PATIENCE;
     while Instant::now() < end {
-        let line = asker.call(&["CLIENT", "LIST", "ID", &id.to_string()])?;
-        if String::from_utf8_lossy(line.as_bytes().unwrap_or_default()).contains(" flags=b") {
+        let line = asker.try_ask(["CLIENT", "LIST", "ID", &id.to_string()])?;
+        if line.contains(" flags=b") {
             return Ok(());
         }
     }

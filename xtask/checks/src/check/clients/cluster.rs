@@ -3,13 +3,11 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use larder_protocol::response::Value;
-use larder_testing::{Peer, Server, free_ports};
+use anyhow::{Result, bail, ensure};
+use larder_testing::{Client, Peer, Server, free_ports};
 
 use super::{last_line, output};
 use crate::foreign;
-use crate::process::Client;
 
 /// Drives the cluster that begins at a port for as long as is said.
 type Check = fn(u16, &str) -> Result<String>;
@@ -42,7 +40,7 @@ pub fn run(subject: &str, event: Event, check: Check) -> Result<String> {
     up.args(["up", "--port", &port.to_string(), "--save", "", "--dir", "nodes"]);
     up.stdin(Stdio::null()).stdout(Stdio::null());
     let _cluster = Server::launch_cluster(up, port)?;
-    wait_until_ready(port)?;
+    larder_testing::try_settled_at(port..port + NODES, Client::try_to)?;
     if event == Event::Nothing {
         return check(port, SECONDS);
     }
@@ -54,38 +52,16 @@ pub fn run(subject: &str, event: Event, check: Check) -> Result<String> {
         }
         std::thread::sleep(DEATH);
         // The second primary: clients know the first by name.
-        let info = text(port + 1, &["INFO", "server"])?;
-        let pid = info.lines().find_map(|line| line.strip_prefix("process_id:"));
-        let pid = pid.context("no process_id in INFO")?;
-        ensure!(Command::new("kill").args(["-KILL", pid]).status()?.success(), "kill {pid}");
+        larder_testing::signal(Client::try_to(port + 1)?.try_field("process_id")?, "-KILL")?;
         client.join().unwrap_or_else(|_| bail!("the check panicked"))
     })
 }
 
 fn has_keys(port: u16) -> Result<bool> {
-    let infos: Result<Vec<String>> =
-        (port..port + NODES).map(|port| text(port, &["INFO", "keyspace"])).collect();
+    let infos: Result<Vec<String>> = (port..port + NODES)
+        .map(|port| Ok(Client::try_to(port)?.try_ask("INFO keyspace")?.text()))
+        .collect();
     Ok(infos?.iter().any(|info| info.contains("db0:")))
-}
-
-fn text(port: u16, words: &[&str]) -> Result<String> {
-    match Client::connect(port)?.call(words)? {
-        Value::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
-        other => bail!("{words:?}: {other:?}"),
-    }
-}
-
-fn wait_until_ready(port: u16) -> Result<()> {
-    for _ in 0..600 {
-        let serves = |port: u16| {
-            text(port, &["CLUSTER", "INFO"]).is_ok_and(|text| text.starts_with("cluster_state:ok"))
-        };
-        if (port..port + NODES).all(serves) {
-            return Ok(());
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    bail!("the cluster does not serve")
 }
 
 fn ioredis(port: u16, seconds: &str) -> Result<String> {

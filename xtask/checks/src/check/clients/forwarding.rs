@@ -5,13 +5,11 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use larder_testing::PATIENCE;
+use larder_checks::servers;
+use larder_testing::{PATIENCE, Patience, Server};
 
 use super::{Check, last_line, node, python, redis_benchmark};
-use crate::check::forwarding::{NODE_OPTIONS, one_shard, open_port};
-use crate::cluster::Cluster;
 use crate::foreign::{self, DJANGO, JOBS};
-use crate::process::{Patience, Server};
 
 /// Runs a check against a cluster of the program under test.
 type Setting = fn(&str, Check) -> Result<String>;
@@ -32,28 +30,26 @@ fn ioredis(server: &Server) -> Result<String> {
 }
 
 fn forwarded(entry: &Server) -> Result<u64> {
-    let info = entry.connect()?.text(&["INFO", "stats"])?;
-    let count = info.lines().find_map(|line| line.strip_prefix("forwarded_requests:"));
-    Ok(count.context("no forwarded_requests")?.parse()?)
+    Ok(entry.try_connect()?.try_field("forwarded_requests")?)
 }
 
 /// The entry node has no slots, so it forwards everything.
 fn with_one_shard(subject: &str, check: Check) -> Result<String> {
-    let [_owner, entry] = one_shard(subject)?;
+    let [_owner, entry] = servers::one_shard(subject)?;
     check(&entry)
 }
 
 /// Three shards. While the client works, the last shard fails over and a thousand slots move from the second to the first. The key
 /// `changed` then tells the client that it may stop.
 fn with_changes(subject: &str, check: Check) -> Result<String> {
-    let options = [NODE_OPTIONS, &["--forward-split-transactions", "yes"]].concat();
-    let mut cluster = Cluster::start(subject, &options)?;
+    let setup = servers::forwarding_setup(subject).option("forward-split-transactions", "yes");
+    let mut cluster = setup.cluster(3, 1).try_start()?;
     let [entry, source, _, _, _, replica] = cluster.nodes.as_mut_slice() else {
         bail!("six nodes")
     };
     let (mut target, mut source, mut replica) =
-        (entry.connect()?, source.connect()?, replica.connect()?);
-    entry.port = open_port(entry)?;
+        (entry.try_connect()?, source.try_connect()?, replica.try_connect()?);
+    entry.port = servers::open_forwarding_port(entry)?;
     let entry = &*entry;
     thread::scope(|scope| {
         let client = scope.spawn(move || check(entry));
@@ -70,12 +66,12 @@ fn with_changes(subject: &str, check: Check) -> Result<String> {
                 "the client works",
                 &mut || Ok(client.is_finished() || forwarded(entry)? > 1000),
             )?;
-            replica.expect(&["CLUSTER", "FAILOVER"])?;
+            replica.try_ask("CLUSTER FAILOVER")?;
             until("the failover", &mut || {
-                Ok(replica.text(&["INFO", "replication"])?.contains("role:master"))
+                Ok(replica.try_ask("INFO replication")?.contains("role:master"))
             })?;
-            let id = target.text(&["CLUSTER", "MYID"])?;
-            source.expect(&[
+            let id = target.try_ask("CLUSTER MYID")?.text();
+            source.try_ask([
                 "CLUSTER",
                 "MIGRATESLOTS",
                 "SLOTSRANGE",
@@ -85,13 +81,13 @@ fn with_changes(subject: &str, check: Check) -> Result<String> {
                 &id,
             ])?;
             until("the slot move", &mut || {
-                Ok(target.text(&["CLUSTER", "NODES"])?.contains(" 0-6460"))
+                Ok(target.try_ask("CLUSTER NODES")?.contains(" 0-6460"))
             })?;
             ensure!(!client.is_finished(), "the client ended before the cluster had changed");
             Ok(())
         };
         let changed = change();
-        entry.connect()?.expect(&["SET", "changed", "1"])?;
+        entry.try_ask("SET changed 1")?;
         let said = client.join().ok().context("the check panicked")??;
         changed.map(|()| said)
     })

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
-use larder_testing::{Peer, free_port};
+use larder_checks::servers;
+use larder_testing::{Peer, Server, free_port};
 
 use super::{REDIS_PY, last_line, python_command, redis_rs_program};
 use crate::foreign;
-use crate::process::Server;
 
 /// Drives a server that wants certificates.
 type Check = fn(&Encrypted) -> Result<String>;
@@ -59,7 +59,7 @@ pub fn run(subject: &str, check: Check) -> Result<String> {
     ];
     let options: Vec<&str> =
         options.iter().flat_map(|(name, value)| [*name, value.as_str()]).collect();
-    let server = Server::start_with(subject, &options)?;
+    let server = servers::start(subject, &options)?;
     check(&Encrypted { _server: server, port, own, foreign })
 }
 

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use larder_checks::reference;
+use larder_testing::{Client, Server};
 
-use super::{Tally, WAIT, forms, render, repeat, split};
-use crate::process::{Client, Server};
-use crate::reference;
+use super::{Tally, forms, render, repeat, split};
 
 /// Where the scripts are.
 pub const FOLDER: &str = "tests/conformance/modules";
@@ -44,7 +44,8 @@ pub fn compare(ours: &Server, scripts: &[(String, PathBuf)], tally: &mut Tally) 
     }
     let oracle = reference::program().map(|_| reference::start(&[])).transpose()?;
     for (family, script) in scripts {
-        let stale = || format!("run `cargo xtask conformance --record {family}` with a reference");
+        let stale =
+            || format!("run `cargo xtask check conformance --record {family}` with a reference");
         let recorded = match &oracle {
             Some(oracle) => recording(script, oracle)?,
             None => fs::read_to_string(script.with_extension("replies")).with_context(stale)?,
@@ -72,7 +73,7 @@ fn recording(script: &Path, oracle: &Server) -> Result<String> {
 fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>> {
     let (text, mut answers) = (fs::read_to_string(path)?, Vec::new());
     for version in ["2", "3"] {
-        empty(&mut server.connect()?)?;
+        empty(&mut server.try_connect()?)?;
         let mut clients: HashMap<&str, Client> = HashMap::new();
         let (mut current, mut expected) = ("main", None);
         for (number, line) in text.lines().map(str::trim).enumerate() {
@@ -87,8 +88,8 @@ fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>>
                 _ if expected.is_some() && !is_larder => expected = None,
                 _ => {
                     if !clients.contains_key(current) {
-                        let mut client = server.connect()?;
-                        client.call(&["HELLO", version])?;
+                        let mut client = server.try_connect()?;
+                        client.try_ask(["HELLO", version])?;
                         clients.insert(current, client);
                     }
                     let client = clients.get_mut(current).context("no such connection")?;
@@ -107,10 +108,10 @@ fn answers(path: &Path, server: &Server, is_larder: bool) -> Result<Vec<Answer>>
 
 /// Deletes all keys, and also the search indexes, which outlive a flush in a cluster.
 fn empty(client: &mut Client) -> Result<()> {
-    client.call(&["FLUSHALL"])?;
-    let indexes = client.call(&["FT._LIST"])?;
+    client.try_ask("FLUSHALL")?;
+    let indexes = client.try_ask("FT._LIST")?;
     for name in indexes.as_array().unwrap_or_default().iter().filter_map(|it| it.as_bytes()) {
-        client.call(&[b"FT.DROPINDEX".as_slice(), name])?;
+        client.try_ask([b"FT.DROPINDEX".as_slice(), name])?;
     }
     Ok(())
 }
@@ -123,12 +124,12 @@ fn play(client: &mut Client, directive: &str, rest: &str) -> Result<Option<Strin
         return Ok(None);
     }
     if directive != "read" {
-        client.send(&split(rest).context("quotes")?)?;
+        client.try_send(&split(rest).context("quotes")?)?;
     }
     if directive == "send" {
         return Ok(None);
     }
-    let reply = client.read(WAIT)?;
+    let reply = client.try_read_any()?;
     let (form, _) =
         forms(directive, &reply, &reply, Duration::ZERO).context("no such directive")?;
     Ok(Some(form))

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
-
-use crate::process::Client;
+use larder_testing::{Client, Reply};
 
 /// Connections that write at the same time.
 pub const WRITERS: usize = 6;
@@ -102,9 +100,9 @@ impl Ledger {
         let mut found = Vec::with_capacity(KEYS);
         for key in 0..KEYS {
             let name = format!("w{}:{key}", self.number);
-            found.push(match client.call(&["GET", &name])? {
-                Value::Bulk(text) => String::from_utf8_lossy(&text).parse::<u64>()?,
-                Value::Null => 0,
+            found.push(match client.try_ask(["GET", &name])? {
+                Reply::Bulk(text) => String::from_utf8_lossy(&text).parse::<u64>()?,
+                Reply::Nil => 0,
                 other => bail!("{name}: {other:?}"),
             });
         }
@@ -192,22 +190,22 @@ pub fn write(
         drop(locked);
         // Half of them as increments: a write repeated twice would show.
         let answer = if rng.below(2) == 0 {
-            client.call(&["SET", &name, &value.to_string()])
+            client.try_ask_any(["SET", &name, &value.to_string()])
         } else {
-            client.call(&["INCR", &name])
+            client.try_ask_any(["INCR", &name])
         };
         let Ok(answer) = answer else { return Ended::Quietly };
         let Ok(mut locked) = ledger.lock() else { return Ended::Quietly };
         match answer {
-            Value::Error(text) if text.starts_with(b"MISCONF") => {
+            Reply::Error(text) if text.starts_with("MISCONF") => {
                 locked.take_back();
                 drop(locked);
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Value::Error(text) => {
-                return Ended::Refused(format!("{name}: {}", String::from_utf8_lossy(&text)));
+            Reply::Error(text) => {
+                return Ended::Refused(format!("{name}: {text}"));
             }
-            Value::Integer(number) if u64::try_from(number) != Ok(value) => {
+            Reply::Integer(number) if u64::try_from(number) != Ok(value) => {
                 return Ended::Refused(format!("{name}: {number} instead of {value}"));
             }
             _ => locked.acknowledge(),

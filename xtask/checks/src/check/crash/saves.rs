@@ -4,11 +4,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
+use larder_testing::{Client, PATIENCE, Patience, Reply};
 
 use super::ledger::Cut;
-use crate::process::{Client, Patience};
 
 /// The key of the marks.
 const MARK: &str = "save";
@@ -36,13 +34,13 @@ impl Saves {
     pub fn begin(&mut self, client: &mut Client) -> Result<bool> {
         self.next += 1;
         let mark = self.next;
-        if let Value::Error(_) = client.call(&["SET", MARK, &mark.to_string()])? {
+        if let Reply::Error(_) = client.try_ask_any(["SET", MARK, &mark.to_string()])? {
             // A disk that fails: nothing may be changed, but a save may bring it back. It will be the last mark's.
             return Ok(false);
         }
         self.list.push(Save { mark, asked: Instant::now(), begun: None, completed: false });
-        let answer = client.call(&["BGSAVE"])?;
-        let began = matches!(answer, Value::Simple(_));
+        let answer = client.try_ask_any("BGSAVE")?;
+        let began = matches!(answer, Reply::Status(_));
         match self.list.last_mut() {
             Some(save) if began => save.begun = Some(Instant::now()),
             // Another one runs: no file may bear this mark.
@@ -53,8 +51,8 @@ impl Saves {
 
     /// Saves once more what the last save failed to save, without a mark of its own: where nothing may be changed.
     pub fn again(&mut self, client: &mut Client) -> Result<()> {
-        let answer = client.call(&["BGSAVE"])?;
-        ensure!(matches!(answer, Value::Simple(_)), "BGSAVE is refused: {answer:?}");
+        let answer = client.try_ask_any("BGSAVE")?;
+        ensure!(matches!(answer, Reply::Status(_)), "BGSAVE is refused: {answer:?}");
         if let Some(last) = self.list.last_mut() {
             last.begun = Some(Instant::now());
         }
@@ -72,10 +70,7 @@ impl Saves {
     pub fn wait(&mut self, client: &mut Client) -> Result<bool> {
         let mut patience = Patience::of(PATIENCE);
         loop {
-            let Value::Bulk(info) = client.call(&["INFO", "persistence"])? else {
-                bail!("INFO is no text")
-            };
-            let info = String::from_utf8_lossy(&info).into_owned();
+            let info = client.try_ask("INFO persistence")?;
             if info.contains("rdb_bgsave_in_progress:0") {
                 let ok = info.contains("rdb_last_bgsave_status:ok");
                 if let Some(last) = self.list.last_mut().filter(|save| save.begun.is_some()) {
@@ -113,11 +108,21 @@ impl Saves {
     }
 }
 
+/// Starts a rewrite of the AOF, unless one is running.
+pub fn begin_rewrite(client: &mut Client) -> Result<()> {
+    let reply = client.try_ask_any("BGREWRITEAOF")?;
+    ensure!(
+        reply.as_error().is_none_or(|error| error.contains("already in progress")),
+        "BGREWRITEAOF: {reply}"
+    );
+    Ok(())
+}
+
 /// The mark of what was loaded.
 fn mark(client: &mut Client) -> Result<u64> {
-    match client.call(&["GET", MARK])? {
-        Value::Bulk(text) => Ok(String::from_utf8_lossy(&text).parse()?),
-        Value::Null => Ok(0),
+    match client.try_ask(["GET", MARK])? {
+        Reply::Bulk(text) => Ok(String::from_utf8_lossy(&text).parse()?),
+        Reply::Nil => Ok(0),
         other => bail!("the mark is {other:?}"),
     }
 }

@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, HashMap};
 
 use anyhow::{Context, Result};
-use larder_protocol::response::Value;
+use larder_testing::{Reply, Server};
 
 use super::event::name;
-use crate::process::Server;
 
 /// The groups of commands that the test is about, as COMMAND DOCS names them.
 pub const GROUPS: &[&str] = &[
@@ -133,25 +132,25 @@ impl Coverage {
 
 /// Every command of these groups that the oracle has.
 pub fn required(oracle: &Server, groups: &[&str]) -> Result<Vec<String>> {
-    let mut client = oracle.connect()?;
-    client.call(&["HELLO", "3"])?;
-    let Value::Map(docs) = client.call(&["COMMAND", "DOCS"])? else {
+    let mut client = oracle.try_connect()?;
+    client.try_ask("HELLO 3")?;
+    let Reply::Map(docs) = client.try_ask("COMMAND DOCS")? else {
         anyhow::bail!("COMMAND DOCS is no map");
     };
     let mut names = Vec::new();
     for (name, doc) in &docs {
-        let Value::Map(fields) = doc else { continue };
+        let Reply::Map(fields) = doc else { continue };
         let field = |wanted: &[u8]| {
             let found = fields.iter().find(|(key, _)| key.as_bytes() == Some(wanted));
             found.map(|(_, value)| value)
         };
         let group =
-            field(b"group").and_then(Value::as_bytes).context("a command without a group")?;
+            field(b"group").and_then(Reply::as_bytes).context("a command without a group")?;
         if !groups.iter().any(|wanted| wanted.as_bytes() == group) {
             continue;
         }
-        let parts: Vec<&Value> = match field(b"subcommands") {
-            Some(Value::Map(parts)) => parts.iter().map(|(name, _)| name).collect(),
+        let parts: Vec<&Reply> = match field(b"subcommands") {
+            Some(Reply::Map(parts)) => parts.iter().map(|(name, _)| name).collect(),
             _ => vec![name],
         };
         for part in parts {

@@ -4,19 +4,18 @@
 //! A connection that may be blocked is released by CLIENT UNBLOCK before it goes on. One that may have
 //! been sent messages is drained up to a fence, a PING with a text of its own, before anything else.
 
-use std::ops::Range;
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use larder_protocol::encode::encode_command;
+use larder_testing::{Client, Server};
 
-use super::compare::{difference, shown};
+use super::compare::{difference, elements, is_by_pattern, is_message, shown};
 use super::coverage::Coverage;
 use super::event::{Event, Kind, Words, line};
 use super::scripts::LIBRARIES;
 use super::waivers::Waivers;
-use super::wire::{Wire, elements, is_by_pattern, is_message};
-use crate::process::Server;
 
 /// Events in one write.
 const BATCH: usize = 500;
@@ -56,8 +55,8 @@ impl Difference {
 
 /// A connection to each server.
 struct Lane {
-    wires: [Wire; 2],
-    ids: [Vec<u8>; 2],
+    wires: [Client; 2],
+    ids: [String; 2],
     /// Commands queued since MULTI.
     queued: Option<Vec<Words>>,
     /// Messages may come.
@@ -74,7 +73,7 @@ pub struct Stage<'s> {
     waivers: &'s Waivers,
     version: &'static str,
     wait: Duration,
-    control: [Wire; 2],
+    control: [Client; 2],
     lanes: Vec<Lane>,
     found: Option<Difference>,
     /// What was compared.
@@ -90,7 +89,7 @@ impl<'s> Stage<'s> {
         lanes: usize,
         wait: Duration,
     ) -> Result<Stage<'s>> {
-        let control = [Wire::open(&servers.ours, wait)?, Wire::open(&servers.oracle, wait)?];
+        let control = [open(&servers.ours, wait)?, open(&servers.oracle, wait)?];
         let coverage = Coverage::default();
         let (found, lanes_max) = (None, lanes);
         let lanes = Vec::new();
@@ -100,8 +99,11 @@ impl<'s> Stage<'s> {
         for command in ["FLUSHALL", "SCRIPT FLUSH"].map(str::to_owned).into_iter().chain(deletions)
         {
             for wire in &mut stage.control {
-                wire.send(format!("{command}\r\n").as_bytes())?;
-                wire.frame()?;
+                let reply = wire.try_ask_any(&command)?;
+                ensure!(
+                    reply == "OK" || reply.is_error("ERR Library not found"),
+                    "{command}: {reply}"
+                );
             }
         }
         for _ in 0..lanes_max {
@@ -113,15 +115,11 @@ impl<'s> Stage<'s> {
 
     fn connect(&self) -> Result<Lane> {
         let (ours, oracle) = (&self.servers.ours, &self.servers.oracle);
-        let mut wires = [Wire::open(ours, self.wait)?, Wire::open(oracle, self.wait)?];
-        let mut ids = [Vec::new(), Vec::new()];
+        let mut wires = [open(ours, self.wait)?, open(oracle, self.wait)?];
+        let mut ids = [String::new(), String::new()];
         for (wire, id) in wires.iter_mut().zip(&mut ids) {
-            wire.send(&encoded(&[b"HELLO", self.version.as_bytes()]))?;
-            wire.send(&encoded(&[b"CLIENT", b"ID"]))?;
-            wire.frame()?;
-            let reply = wire.frame()?;
-            let reply = wire.bytes(&reply);
-            *id = reply[1..reply.len() - 2].to_vec();
+            wire.try_ask(["HELLO", self.version])?;
+            *id = wire.try_ask("CLIENT ID")?.text();
         }
         Ok(Lane {
             wires,
@@ -155,15 +153,10 @@ impl<'s> Stage<'s> {
     pub fn close(&mut self) -> Result<()> {
         for lane in &mut self.lanes {
             for side in 0..2 {
-                let unblock = encoded(&[b"CLIENT", b"UNBLOCK", &lane.ids[side]]);
-                self.control[side].send(&unblock)?;
-                self.control[side].frame()?;
-                lane.wires[side].send(&encoded(&[b"CLIENT", b"REPLY", b"ON"]))?;
-                lane.wires[side].send(&encoded(&[b"RESET"]))?;
-                while let Some(frame) = lane.wires[side].next()? {
-                    if lane.wires[side].bytes(&frame) == b"+RESET\r\n" {
-                        break;
-                    }
+                self.control[side].try_ask(["CLIENT", "UNBLOCK", &lane.ids[side]])?;
+                lane.wires[side].try_send_all(["CLIENT REPLY ON", "RESET"])?;
+                while next_frame(&mut lane.wires[side])?.is_some_and(|frame| frame != b"+RESET\r\n")
+                {
                 }
             }
         }
@@ -182,7 +175,7 @@ impl<'s> Stage<'s> {
             return Ok(());
         }
         if self.servers.spills && first.kind != Kind::Pause {
-            self.spill()?;
+            self.control[0].try_ask("DEBUG STORAGE SPILL")?;
         }
         match first.kind {
             Kind::Pause => std::thread::sleep(PAUSE),
@@ -194,16 +187,6 @@ impl<'s> Stage<'s> {
                 self.lanes[first.lane] = self.connect()?;
             }
         }
-        Ok(())
-    }
-
-    fn spill(&mut self) -> Result<()> {
-        let wire = &mut self.control[0];
-        wire.forget();
-        wire.send(&encoded(&[b"DEBUG", b"STORAGE", b"SPILL"]))?;
-        let reply = wire.frame()?;
-        let reply = wire.bytes(&reply);
-        ensure!(reply.starts_with(b":"), "DEBUG STORAGE SPILL: {}", reply.escape_ascii());
         Ok(())
     }
 
@@ -245,13 +228,10 @@ impl<'s> Stage<'s> {
 
     /// Waits until Larder has begun a connection's request. Others would overtake it while it waits for the storage tier.
     fn await_start(&mut self, lane: usize) -> Result<()> {
-        let list = encoded(&[b"CLIENT", b"LIST", b"ID", &self.lanes[lane].ids[0]]);
+        let list = ["CLIENT", "LIST", "ID", &self.lanes[lane].ids[0]];
         let (wire, began) = (&mut self.control[0], Instant::now());
         loop {
-            wire.forget();
-            wire.send(&list)?;
-            let reply = wire.frame()?;
-            let line = String::from_utf8_lossy(wire.bytes(&reply));
+            let line = wire.try_ask(list)?;
             if !line.contains(" qbuf=") || line.contains(" qbuf=0 ") {
                 return Ok(());
             }
@@ -264,14 +244,12 @@ impl<'s> Stage<'s> {
     fn settle(&mut self, lane: usize, at: usize) -> Result<()> {
         if let Some(words) = self.lanes[lane].waiting.take() {
             for side in 0..2 {
-                self.control[side].forget();
-                let unblock = encoded(&[b"CLIENT", b"UNBLOCK", &self.lanes[lane].ids[side]]);
-                self.control[side].send(&unblock)?;
+                self.control[side].try_send(["CLIENT", "UNBLOCK", &self.lanes[lane].ids[side]])?;
             }
             let [ours, oracle] = &mut self.control;
-            let (left, right) = (ours.frame()?, oracle.frame()?);
+            let (left, right) = (&frame(ours)?, &frame(oracle)?);
             let unblock = vec![b"CLIENT".to_vec(), b"UNBLOCK".to_vec(), b"of".to_vec()];
-            let (left, right) = (ours.bytes(&left), oracle.bytes(&right));
+
             self.coverage.compared += 1;
             self.coverage.count(&unblock, right);
             if let Some((ours, oracle)) = difference(&unblock, left, right) {
@@ -320,8 +298,7 @@ impl<'s> Stage<'s> {
 
     fn send(&mut self, lane: usize, bytes: &[u8]) -> Result<()> {
         for wire in &mut self.lanes[lane].wires {
-            wire.forget();
-            wire.send(bytes)?;
+            wire.try_send_bytes(bytes)?;
         }
         Ok(())
     }
@@ -333,9 +310,9 @@ impl<'s> Stage<'s> {
         for ((wire, frames), messages) in wires.iter_mut().zip(&mut frames).zip(messages) {
             while let Some(command) = words.get(frames.len()) {
                 let frame =
-                    wire.frame().with_context(|| format!("as reply to {}", line(command)))?;
-                match is_message(wire.bytes(&frame)) {
-                    true => messages.push(wire.bytes(&frame).to_vec()),
+                    frame(wire).with_context(|| format!("as reply to {}", line(command)))?;
+                match is_message(&frame) {
+                    true => messages.push(frame),
                     false => frames.push(frame),
                 }
             }
@@ -348,11 +325,10 @@ impl<'s> Stage<'s> {
         let mut frames = [Vec::new(), Vec::new()];
         let Lane { wires, messages, .. } = &mut self.lanes[lane];
         for ((wire, frames), messages) in wires.iter_mut().zip(&mut frames).zip(messages) {
-            while let Some(frame) = wire.next()? {
-                let bytes = wire.bytes(&frame);
-                match is_message(bytes) {
-                    _ if bytes.windows(FENCE.len()).any(|part| part == FENCE) => break,
-                    true => messages.push(bytes.to_vec()),
+            while let Some(frame) = next_frame(wire)? {
+                match is_message(&frame) {
+                    _ if frame.windows(FENCE.len()).any(|part| part == FENCE) => break,
+                    true => messages.push(frame),
                     false => frames.push(frame),
                 }
             }
@@ -370,13 +346,12 @@ impl<'s> Stage<'s> {
             let Some(late) = (0..2).find(|side| counts[*side] < counts[1 - *side]) else { break };
             std::thread::sleep(PAUSE);
             let Lane { wires, messages, .. } = &mut self.lanes[lane];
-            wires[late].send(&encoded(&[b"PING", FENCE]))?;
-            while let Some(frame) = wires[late].next()? {
-                let bytes = wires[late].bytes(&frame);
-                if bytes.windows(FENCE.len()).any(|part| part == FENCE) {
+            wires[late].try_send([b"PING", FENCE])?;
+            while let Some(frame) = next_frame(&mut wires[late])? {
+                if frame.windows(FENCE.len()).any(|part| part == FENCE) {
                     break;
                 }
-                messages[late].push(bytes.to_vec());
+                messages[late].push(frame);
             }
         }
         let [ours, oracle] = self.lanes[lane].messages.each_mut().map(std::mem::take).map(|all| {
@@ -403,14 +378,14 @@ impl<'s> Stage<'s> {
         lane: usize,
         at: usize,
         words: &[&Words],
-        frames: &[Vec<Range<usize>>; 2],
+        frames: &[Vec<Vec<u8>>; 2],
     ) -> Result<()> {
         let none = Words::new();
         let [ours, oracle] = frames;
         for position in 0..ours.len().max(oracle.len()) {
-            let Lane { wires: [left, right], queued, .. } = &mut self.lanes[lane];
-            let left = ours.get(position).map_or(&b""[..], |range| left.bytes(range));
-            let right = oracle.get(position).map_or(&b""[..], |range| right.bytes(range));
+            let queued = &mut self.lanes[lane].queued;
+            let left = ours.get(position).map_or(&b""[..], Vec::as_slice);
+            let right = oracle.get(position).map_or(&b""[..], Vec::as_slice);
             let number = position.min(words.len().max(1) - 1);
             let words = words.get(number).copied().unwrap_or(&none);
             let event = at + number;
@@ -490,13 +465,32 @@ fn exec(queued: &[Words], ours: &[u8], oracle: &[u8], coverage: &mut Coverage) -
         return Ok((!same).then(|| (exec.clone(), texts())));
     }
     for ((left, right), words) in left.into_iter().zip(right).zip(queued) {
-        let (left, right) = (&ours[left], &oracle[right]);
         if let Some(texts) = difference(words, left, right) {
             return Ok(Some((words.clone(), texts)));
         }
         coverage.count(words, right);
     }
     Ok(None)
+}
+
+fn open(server: &Server, wait: Duration) -> Result<Client> {
+    let mut client = server.try_connect()?;
+    client.set_timeout(wait)?;
+    Ok(client)
+}
+
+/// The exact bytes of the next reply, or `None` if the server has closed the connection.
+fn next_frame(client: &mut Client) -> Result<Option<Vec<u8>>> {
+    let mut frame = Vec::new();
+    match client.try_read_frame(&mut frame) {
+        Ok(_) => Ok(Some(frame)),
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn frame(client: &mut Client) -> Result<Vec<u8>> {
+    next_frame(client)?.context("the server closed the connection")
 }
 
 fn encoded(words: &[&[u8]]) -> Vec<u8> {

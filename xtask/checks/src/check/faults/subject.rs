@@ -7,11 +7,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use larder_protocol::response::Value;
-use larder_testing::{PATIENCE, Server, free_port};
+use larder_testing::{Client, PATIENCE, Patience, Reply, Server, free_port};
 
 use super::control::Control;
-use crate::process::{Client, Patience};
 
 /// Where a server runs, and with what.
 pub struct Setup<'a> {
@@ -52,8 +50,8 @@ impl Setup<'_> {
                 ensure!(status.code() == Some(1), "a start was refused with {status}");
                 return Ok(None);
             }
-            let ready = subject.connect().and_then(|mut client| client.call(&["DBSIZE"]));
-            if matches!(ready, Ok(Value::Integer(_))) {
+            let ready = subject.server.try_ask("DBSIZE");
+            if matches!(ready, Ok(Reply::Integer(_))) {
                 return Ok(Some(subject));
             }
         }
@@ -64,7 +62,7 @@ impl Setup<'_> {
 impl Subject {
     /// A connection to it.
     pub fn connect(&self) -> Result<Client> {
-        Client::connect(self.server.port)
+        Ok(Client::try_to(self.server.port)?)
     }
 
     /// That it still runs.

@@ -8,11 +8,10 @@ use std::sync::LazyLock;
 
 use anyhow::{Context, Result};
 use larder_base::Slot;
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply};
 
 use crate::check::conformance::split;
 use crate::foreign::root;
-use crate::process::Client;
 
 static EXCEPTIONS: LazyLock<String> = LazyLock::new(|| {
     // Without the list nothing is left out, and the check fails.
@@ -48,13 +47,14 @@ impl<'s> Episode<'s> {
         oracle: &mut Client,
     ) -> Result<()> {
         let name = String::from_utf8_lossy(words.first().context("a command")?).to_uppercase();
-        let slots: BTreeSet<Slot> =
-            match oracle.call(&[&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()], words].concat())? {
-                Value::Array(keys) => {
-                    keys.iter().filter_map(Value::as_bytes).map(Slot::of_key).collect()
-                }
-                _ => BTreeSet::new(),
-            };
+        let slots: BTreeSet<Slot> = match oracle
+            .try_ask_any([&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()], words].concat())?
+        {
+            Reply::Array(keys) => {
+                keys.iter().filter_map(Reply::as_bytes).map(Slot::of_key).collect()
+            }
+            _ => BTreeSet::new(),
+        };
         self.is_left_out |= slots.len() > 1 && is_listed("[several slots]", &name);
         if matches!(name.as_str(), "MULTI" | "WATCH") {
             self.transactions.entry(connection).or_default().1 |= name == "MULTI";

@@ -5,11 +5,12 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use larder_testing::{Folder, Server, free_port};
+use larder_checks::memcached::start_peer;
+use larder_checks::servers;
+use larder_testing::{Folder, free_port};
 
 use super::Setup;
 use super::tool::Tool;
-use crate::check::memcached::start_peer;
 
 struct Item {
     key: String,
@@ -33,7 +34,7 @@ fn item(number: usize) -> Item {
 pub fn run(setup: &Setup) -> Result<String> {
     let (folder, port) = (Folder::new("import-memcached"), free_port());
     let source = start_peer(&["-m", "1024"])?;
-    let target = Server::plain(&setup.server, &["--memcached-port", &port.to_string()])?;
+    let target = servers::start(&setup.server, &["--memcached-port", &port.to_string()])?;
     let (numbers, begun): (Vec<usize>, _) = ((0..setup.keys).collect(), Instant::now());
     let mut link = BufReader::new(TcpStream::connect(("127.0.0.1", source.port))?);
     for batch in numbers.chunks(1000) {

@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use larder_base::Rng;
-use larder_testing::PATIENCE;
+use larder_testing::Client;
 
 use super::site::{Site, eventually};
-use crate::process::Client;
 
 const BATCH: usize = 40;
 const LIBRARY: &str =
@@ -73,17 +72,16 @@ const WRITES: &[&str] = &[
 const WRITES_TO_DATABASES: &[&str] =
     &["SELECT 0", "SELECT 1", "COPY hash:@ hash:@ DB 1 REPLACE", "MOVE set:@ 1"];
 
-pub fn words(line: &str) -> Vec<Vec<u8>> {
-    line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
-}
-
-/// Sends the commands to one node, and drops the replies.
-pub fn send(client: &mut Client, lines: impl Iterator<Item = String>) -> Result<()> {
-    let mut lines = lines.map(|line| words(&line)).peekable();
+/// Sends writes that must succeed, unless another node owns their keys.
+pub fn store(client: &mut Client, lines: impl Iterator<Item = String>) -> Result<()> {
+    let mut lines = lines.peekable();
     while lines.peek().is_some() {
-        let batch: Vec<_> = lines.by_ref().take(1000).collect();
-        client.send_all(&batch)?;
-        batch.iter().try_for_each(|_| client.read(PATIENCE).map(drop))?;
+        for reply in client.try_pipeline_any(lines.by_ref().take(1000))? {
+            ensure!(
+                reply.as_error().is_none() || reply.is_error("MOVED"),
+                "a write is refused: {reply}"
+            );
+        }
     }
     Ok(())
 }
@@ -91,8 +89,8 @@ pub fn send(client: &mut Client, lines: impl Iterator<Item = String>) -> Result<
 /// Writes about so many keys, and a key of each type that is too large for one piece.
 pub fn fill(site: &Site, keys: usize, has_databases: bool) -> Result<()> {
     for port in site.primaries()? {
-        let mut client = Client::connect(port)?;
-        client.expect(&["FUNCTION", "LOAD", LIBRARY])?;
+        let mut client = Client::try_to(port)?;
+        client.try_ask(["FUNCTION", "LOAD", LIBRARY])?;
         let small = (0..keys).map(|number| match number % 4 {
             0 => format!("HSET record:{number} name n{number} age 7"),
             1 => format!("SET session:{number} s{number} EX 100000"),
@@ -121,7 +119,7 @@ pub fn fill(site: &Site, keys: usize, has_databases: bool) -> Result<()> {
             "XTRIM stream:large MAXLEN 1190",
         ];
         let elsewhere = ["SELECT 1", "SET plain:1 other"].into_iter().filter(|_| has_databases);
-        send(
+        store(
             &mut client,
             small.chain(large).chain(details.into_iter().chain(elsewhere).map(str::to_owned)),
         )?;
@@ -150,10 +148,9 @@ impl Load {
                     .map(|_| draw(templates[rng.below_usize(templates.len())], &mut rng))
                     .collect();
                 for (port, client) in ports.iter().zip(&mut clients) {
-                    let connected = client.take().or_else(|| Client::connect(*port).ok());
-                    *client = connected.and_then(|mut it| {
-                        send(&mut it, lines.iter().cloned()).is_ok().then_some(it)
-                    });
+                    let connected = client.take().or_else(|| Client::try_to(*port).ok());
+                    *client = connected
+                        .and_then(|mut it| it.try_pipeline_any(&lines).is_ok().then_some(it));
                 }
                 count.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(10));

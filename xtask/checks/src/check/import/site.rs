@@ -2,15 +2,13 @@
 //! gets a user of its own.
 
 use std::collections::BTreeSet;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use larder_protocol::response::Value;
-use larder_testing::{Folder, Server, free_port};
+use larder_checks::servers;
+use larder_testing::{Client, Folder, Reply, Server, Setup, free_port};
 
 use super::RENAMED;
-use crate::process::{Client, text_of};
 
 pub const PASSWORD: &str = "tiger-lily";
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -46,73 +44,44 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result
 }
 
 pub fn ask(port: u16, line: &str) -> Result<String> {
-    Client::connect(port)?.expect(&line.split(' ').collect::<Vec<_>>()).map(flat)
-}
-
-fn flat(reply: Value) -> String {
-    match reply {
-        Value::Array(items) => items.into_iter().map(flat).collect::<Vec<_>>().join(" "),
-        Value::Integer(number) => number.to_string(),
-        other => text_of(other),
-    }
+    Ok(Client::try_to(port)?.try_ask(line)?.text())
 }
 
 impl Site {
     pub fn start(program: &str, form: Form, rights: &str, folder: &Folder) -> Result<Site> {
-        let mut site = Site { form, nodes: Vec::new(), tool_ports: Vec::new() };
-        for _ in 0..form.shards.max(1) + usize::from(form.has_replica) {
-            site.add_node(program, rights, folder)?;
-        }
-        let ports = site.ports();
-        if form.shards > 0 {
-            for (number, port) in ports.iter().enumerate().take(form.shards) {
-                let [first, end] = [number, number + 1].map(|number| 16384 * number / form.shards);
-                ask(*port, &format!("CLUSTER SET-CONFIG-EPOCH {}", number + 1))?;
-                ask(*port, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1))?;
-            }
-            ports[1..].iter().try_for_each(|port| {
-                ask(*port, &format!("CLUSTER MEET 127.0.0.1 {}", ports[0])).map(drop)
-            })?;
-            site.until_all("CLUSTER INFO", "cluster_state:ok")?;
-        }
-        if let Some(replica) = ports.last().filter(|_| form.has_replica) {
-            let line = match form.shards {
-                0 => format!("REPLICAOF 127.0.0.1 {}", ports[0]),
-                _ => format!("CLUSTER REPLICATE {}", ask(ports[0], "CLUSTER MYID")?),
-            };
-            eventually("the replica is accepted", || ask(*replica, &line).map(|_| true))?;
-            eventually("the replica is in sync", || {
-                Ok(ask(*replica, "INFO replication")?.contains("link_status:up"))
-            })?;
-        }
-        Ok(site)
-    }
-
-    fn add_node(&mut self, program: &str, rights: &str, folder: &Folder) -> Result<()> {
-        let (port, tls) = (free_port(), folder.path("tls").display().to_string());
-        let mut line = format!(
-            "--port {port} --enable-debug-command yes --repl-diskless-sync-delay 0 --user mover on >{PASSWORD} {rights}"
-        );
+        let user = format!("--user mover on >{PASSWORD} {rights}");
+        let mut setup = servers::setup(program).args(&user.split_whitespace().collect::<Vec<_>>());
         if rights.contains("-client|tracking") {
-            line += " --notify-keyspace-events EA";
+            setup = setup.option("notify-keyspace-events", "EA");
         }
-        if self.form.shards > 0 {
-            line += " --cluster-enabled yes --cluster-node-timeout 60000";
+        for name in RENAMED.iter().filter(|_| form.is_restricted) {
+            setup = setup.args(&["--rename-command", name, ""]);
         }
-        let tool_port = if self.form.has_tls { free_port() } else { port };
-        if self.form.has_tls {
-            line += &format!(
-                " --tls-port {tool_port} --tls-cert-file {tls}/server.crt --tls-key-file {tls}/server.key --tls-ca-cert-file {tls}/ca.crt"
-            );
-        }
-        let mut command = Command::new(program);
-        command.args(["--save", ""]).args(line.split_whitespace()).stdout(Stdio::null());
-        for name in RENAMED.iter().filter(|_| self.form.is_restricted) {
-            command.args(["--rename-command", name, ""]);
-        }
-        self.nodes.push(Server::start(command, port)?);
-        self.tool_ports.push(tool_port);
-        Ok(())
+        let mut tool_ports = Vec::new();
+        let mut with_ports = |setup: Setup| {
+            let (port, file) = (free_port(), |name| folder.path("tls").join(name));
+            tool_ports.push(port);
+            if !form.has_tls {
+                return setup.port(port);
+            }
+            setup
+                .option("tls-port", port)
+                .option("tls-cert-file", file("server.crt").display())
+                .option("tls-key-file", file("server.key").display())
+                .option("tls-ca-cert-file", file("ca.crt").display())
+        };
+        let nodes = if form.shards > 0 {
+            let cluster = setup.cluster(form.shards, 0);
+            let cluster = if form.has_replica { cluster.replica_of(0) } else { cluster };
+            cluster.each(|_, setup| with_ports(setup)).try_start()?.nodes
+        } else {
+            let mut nodes = vec![with_ports(setup.clone()).try_start()?];
+            if form.has_replica {
+                nodes.push(with_ports(setup).try_start_replica_of(&nodes[0])?);
+            }
+            nodes
+        };
+        Ok(Site { form, nodes, tool_ports })
     }
 
     pub fn ports(&self) -> Vec<u16> {
@@ -125,12 +94,6 @@ impl Site {
             if self.form.has_tls { "rediss" } else { "redis" },
             self.tool_ports[0]
         )
-    }
-
-    fn until_all(&self, line: &str, words: &str) -> Result<()> {
-        self.ports()
-            .into_iter()
-            .try_for_each(|port| eventually(words, || Ok(ask(port, line)?.contains(words))))
     }
 
     pub fn primaries(&self) -> Result<Vec<u16>> {
@@ -191,7 +154,7 @@ impl Site {
         eventually("the slot is empty", || {
             let keys = ask(from, &format!("CLUSTER GETKEYSINSLOT {slot} 2"))?;
             Ok(keys.is_empty()
-                || ask(from, &format!("MIGRATE 127.0.0.1 {to}  0 60000 REPLACE KEYS {keys}"))
+                || ask(from, &format!("MIGRATE 127.0.0.1 {to} '' 0 60000 REPLACE KEYS {keys}"))
                     .map(|_| false)?)
         })?;
         [to, from].into_iter().try_for_each(|port| {
@@ -203,26 +166,20 @@ impl Site {
     pub fn digests(&self) -> Result<BTreeSet<String>> {
         let mut lines = BTreeSet::new();
         for port in self.primaries()? {
-            let mut client = Client::connect(port)?;
+            let mut client = Client::try_to(port)?;
             for db in if self.form.shards == 0 { 0..2 } else { 0..1 } {
-                client.expect(&["SELECT", &db.to_string()])?;
-                let keys: Vec<String> = client
-                    .expect(&["KEYS", "*"])?
-                    .as_array()
-                    .unwrap_or_default()
-                    .iter()
-                    .cloned()
-                    .map(text_of)
-                    .collect();
-                for keys in keys.chunks(500) {
-                    let questions: Vec<_> = keys.iter().flat_map(|key| questions(key)).collect();
-                    client.send_all(
-                        &questions.iter().map(|line| super::load::words(line)).collect::<Vec<_>>(),
-                    )?;
-                    for key in keys {
-                        let answers: Vec<_> = (0..3)
-                            .map(|_| client.read(PATIENCE).map(flat))
-                            .collect::<Result<_>>()?;
+                client.try_ask(["SELECT", &db.to_string()])?;
+                for keys in client.try_ask("KEYS *")?.texts().chunks(500) {
+                    // A stream may have no group, which XPENDING reports as an error.
+                    let replies =
+                        client.try_pipeline_any(keys.iter().flat_map(|key| questions(key)))?;
+                    for (key, replies) in keys.iter().zip(replies.chunks(3)) {
+                        let error = replies
+                            .iter()
+                            .filter_map(Reply::as_error)
+                            .find(|it| !it.starts_with("NOGROUP"));
+                        ensure!(error.is_none(), "{key}: {error:?}");
+                        let answers: Vec<String> = replies.iter().map(Reply::text).collect();
                         lines.insert(format!("{db} {key}: {}", answers.join(", ")));
                     }
                 }

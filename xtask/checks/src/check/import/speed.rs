@@ -3,13 +3,13 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use larder_testing::{Folder, Peer, Server};
+use larder_checks::servers;
+use larder_testing::{Client, Folder, Peer, Server};
 
 use super::site::{ask, eventually};
 use super::tool::Tool;
 use super::{Setup, load};
 use crate::foreign;
-use crate::process::Client;
 
 const PEAK_BYTES_MAX: u64 = 200_000_000;
 /// With fewer keys, the tool's start outweighs the copy, and the times are only shown.
@@ -19,11 +19,11 @@ const METHODS: [(&str, f64); 2] = [("replica", 2.0), ("scan", 3.0)];
 
 pub fn run(setup: &Setup) -> Result<()> {
     let folder = Folder::new("import-speed");
-    let options = ["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
-    let source = Server::plain(&foreign::peer(Peer::Redis88)?, &options)?;
+
+    let source = servers::start(&foreign::peer(Peer::Redis88)?, &[])?;
     // Returns the seconds and the tool's peak memory.
     let import = |method: &str, question: &str| -> Result<(f64, u64)> {
-        let (target, begun) = (Server::plain(&setup.server, &[])?, Instant::now());
+        let (target, begun) = (servers::start(&setup.server, &[])?, Instant::now());
         let mut tool = Tool::start(
             &setup.tool,
             &format!("import {} {} --method {method}", source.port, target.port),
@@ -57,8 +57,8 @@ pub fn run(setup: &Setup) -> Result<()> {
         );
     }
     ask(source.port, "FLUSHALL")?;
-    load::send(
-        &mut Client::connect(source.port)?,
+    load::store(
+        &mut Client::try_to(source.port)?,
         (0..setup.keys).map(|number| format!("SADD large member:{number}")),
     )?;
     for (method, _) in METHODS {
@@ -74,7 +74,7 @@ pub fn run(setup: &Setup) -> Result<()> {
 }
 
 fn full_sync(setup: &Setup, source: &Server) -> Result<f64> {
-    let (replica, begun) = (Server::plain(&setup.server, &[])?, Instant::now());
+    let (replica, begun) = (servers::start(&setup.server, &[])?, Instant::now());
     ask(replica.port, &format!("REPLICAOF 127.0.0.1 {}", source.port))?;
     eventually("the replica is in sync", || {
         Ok(ask(replica.port, "INFO replication")?.contains("link_status:up"))

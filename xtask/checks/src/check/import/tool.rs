@@ -81,7 +81,7 @@ impl Tool {
 
     /// Ends it as Ctrl-C does.
     pub fn interrupt(&mut self) -> Result<String> {
-        Command::new("kill").args(["-INT", &self.child.id().to_string()]).status()?;
+        larder_testing::signal(self.child.id(), "-INT")?;
         self.succeed()
     }
 }

@@ -1,24 +1,35 @@
-//! `cargo xtask memcached-clients`: unmodified clients and memcached's own tests drive `larder memcached`.
+//! `cargo xtask check memcached-clients`: unmodified clients and memcached's own tests drive `larder memcached`.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use larder_checks::Subject;
+use larder_checks::memcached::start_subject;
 use larder_testing::{Folder, Server};
 
-use super::start_subject;
 use crate::foreign::{self, MEMCACHED_CLIENTS, root};
 
 /// The files of memcached 1.6.18's folder `t` that test the protocols, and not its slabs, queues or start options.
 const SUITE: &str = "binary-get bogus-commands cas flags getandtouch getset incrdecr issue_3 issue_68 issue_70 issue_104 \
                      issue_108 issue_152 malicious-commands metaget multiversioning noreply quit touch";
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Run memcached's own tests from this folder instead.
+    #[arg(long)]
+    suite: Option<PathBuf>,
+}
+
 /// Runs each client against a server of its own, and with `--suite` memcached's tests instead.
-pub fn run(args: &[String]) -> Result<()> {
-    let subject = foreign::subject(args)?;
-    if let Some(at) = args.iter().position(|arg| arg == "--suite") {
-        return suite(&subject, Path::new(args.get(at + 1).context("--suite wants a folder")?));
+pub fn run(args: &Args) -> Result<()> {
+    let subject = args.subject.tested();
+    if let Some(folder) = &args.suite {
+        return suite(&subject, folder);
     }
     let scripts = root().join("tests/clients/memcached");
     let folder = Folder::new("memcached-users");

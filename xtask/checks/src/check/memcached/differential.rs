@@ -1,4 +1,4 @@
-//! `cargo xtask memcached-differential`: random requests of all three protocols get the same replies as from memcached.
+//! `cargo xtask check memcached-differential`: random requests of all three protocols get the same replies as from memcached.
 //!
 //! CAS values are compared by the order in which they first appear. Counters are compared without their padding, times to live
 //! after rounding, and idle times not at all.
@@ -8,11 +8,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Context, Result, bail, ensure};
+use larder_checks::Subject;
+use larder_checks::memcached::{connect, start_peer, start_subject};
 use larder_testing::Server;
 
 use super::generator::{Generator, KEYS, packet};
-use super::{connect, number, start_peer, start_subject};
-use crate::foreign;
 
 /// Requests that are sent together.
 const BATCH: usize = 12;
@@ -29,10 +29,22 @@ struct Side {
     sent: Vec<u8>,
 }
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// The number of replies to compare.
+    #[arg(long, default_value_t = 1_000_000)]
+    replies: u64,
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
 /// Runs the comparison.
-pub fn run(args: &[String]) -> Result<()> {
-    let (wanted, seed) = (number(args, "--replies", 1_000_000)?, number(args, "--seed", 1)?);
-    let servers = [start_subject(&foreign::subject(args)?, &[])?, start_peer(&[])?];
+pub fn run(args: &Args) -> Result<()> {
+    let (wanted, seed) = (args.replies, args.seed);
+    let servers = [start_subject(&args.subject.tested(), &[])?, start_peer(&[])?];
     let [mut ours, mut theirs] = [Side::new(&servers[0], seed)?, Side::new(&servers[1], seed)?];
     let (mut compared, mut before) = ([0u64; 2], Vec::new());
     while compared.iter().sum::<u64>() < wanted {

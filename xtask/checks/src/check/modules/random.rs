@@ -2,11 +2,9 @@
 
 use anyhow::{Result, ensure};
 use larder_base::Rng;
-use larder_testing::PATIENCE;
+use larder_checks::{reference, servers};
 
 use crate::check::conformance::render;
-use crate::process::Server;
-use crate::reference;
 
 /// A letter after `%` stands for a random word, and a bracket for an optional part.
 const TEMPLATES: &[&str] = &[
@@ -67,28 +65,29 @@ fn command(rng: &mut Rng) -> Vec<Vec<u8>> {
 
 /// Compares so many replies, half of them in each version of the protocol.
 pub fn run(subject: &str, commands: usize, seed: u64) -> Result<()> {
-    let (servers, mut rng) = ([Server::start(subject)?, reference::start(&[])?], Rng::new(seed));
+    let (servers, mut rng) =
+        ([servers::start(subject, &[])?, reference::start(&[])?], Rng::new(seed));
     let (mut errors, mut differences) = (0, 0);
     for version in ["2", "3"] {
-        let mut clients = [servers[0].connect()?, servers[1].connect()?];
+        let mut clients = [servers[0].try_connect()?, servers[1].try_connect()?];
         for client in &mut clients {
-            client.expect(&["HELLO", version])?;
-            client.expect(&["SET", "string", "x"])?;
+            client.try_ask(["HELLO", version])?;
+            client.try_ask("SET string x")?;
         }
         for _ in 0..commands.div_ceil(2 * BATCH) {
             let batch: Vec<_> = (0..BATCH).map(|_| command(&mut rng)).collect();
-            clients.iter_mut().try_for_each(|client| client.send_all(&batch))?;
+            clients.iter_mut().try_for_each(|client| client.try_send_all(&batch).map(drop))?;
             for words in &batch {
-                let (ours, theirs) = (clients[0].read(PATIENCE)?, clients[1].read(PATIENCE)?);
+                let (ours, theirs) = (clients[0].try_read_any()?, clients[1].try_read_any()?);
                 if ours != theirs {
                     println!("RESP{version}: {}", words.join(&b' ').escape_ascii());
                     println!("   Larder {}\n   Redis  {}", render(&ours), render(&theirs));
                     differences += 1;
                     ensure!(differences < SHOWN_MAX, "Larder and the reference differ");
                 }
-                errors += usize::from(ours.is_error());
+                errors += usize::from(ours.as_error().is_some());
             }
-            clients.iter_mut().try_for_each(|it| it.expect(&["SET", "string", "x"]).map(drop))?;
+            clients.iter_mut().try_for_each(|it| it.try_ask("SET string x").map(drop))?;
         }
     }
     ensure!(differences == 0, "Larder and the reference differ");

@@ -8,10 +8,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use larder_testing::{Folder, Server, free_port};
+use larder_testing::{Folder, Patience, Server, free_port};
 
 use crate::foreign;
-use crate::process::Patience;
 
 pub const BUCKET: &str = "backups";
 pub const ACCESS_KEY: &str = "test-key";

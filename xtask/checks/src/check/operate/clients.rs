@@ -9,10 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Slot;
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
-
-use crate::process::{Client, Patience, text_of};
+use larder_testing::{Client, PATIENCE, Patience, Reply};
 
 const COUNTERS: usize = 500;
 const LIBRARY: &str = "#!lua name=check\nredis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)";
@@ -43,8 +40,8 @@ impl Router {
         Ok(match self.connections.entry(port) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
-                let mut client = Client::connect(port)?;
-                client.expect(&["AUTH", self.password])?;
+                let mut client = Client::try_to(port)?;
+                client.try_ask(["AUTH", self.password])?;
                 entry.insert(client)
             }
         })
@@ -52,8 +49,8 @@ impl Router {
 
     /// Reads the owners of all slots, and closes the connections to other nodes.
     fn learn(&mut self, port: u16) -> Result<()> {
-        let reply = self.at(port)?.expect(&["CLUSTER", "SLOTS"])?;
-        let owner = |range: &Value| {
+        let reply = self.at(port)?.try_ask("CLUSTER SLOTS")?;
+        let owner = |range: &Reply| {
             let [_, last, primary, ..] = range.as_array()? else { return None };
             Some((
                 last.as_integer()?,
@@ -70,13 +67,15 @@ impl Router {
         Ok(*self.owners.range(slot..).next().context("a slot has no owner")?.1)
     }
 
-    fn call(&mut self, key: &str, words: &[&str]) -> Result<Value> {
+    fn call(&mut self, key: &str, words: &[&str]) -> Result<Reply> {
         let (mut port, mut patience) = (self.owner(key)?, Patience::of(PATIENCE));
         loop {
-            let reply =
-                self.at(port)?.call(words).with_context(|| format!("{words:?} on port {port}"))?;
-            let Value::Error(_) = reply else { return Ok(reply) };
-            let error = text_of(reply);
+            let reply = self
+                .at(port)?
+                .try_ask_any(words)
+                .with_context(|| format!("{words:?} on port {port}"))?;
+            let Reply::Error(_) = reply else { return Ok(reply) };
+            let error = reply.text();
             let next = error.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
             match (error.split(' ').next(), next) {
                 (Some("MOVED"), Some(next)) => {
@@ -84,7 +83,7 @@ impl Router {
                     port = next;
                 }
                 (Some("ASK"), Some(next)) => {
-                    self.at(next)?.expect(&["ASKING"])?;
+                    self.at(next)?.try_ask("ASKING")?;
                     port = next;
                 }
                 _ => bail!("{words:?} on port {port}: {error}"),
@@ -101,11 +100,11 @@ impl Router {
                 let (key, value) = (format!("fixed:{number}"), format!("{number:0100}"));
                 let (port, words) = (self.owner(&key)?, [command, &key, &value]);
                 self.at(port)?
-                    .send(words.get(..2 + usize::from(with_value)).unwrap_or_default())?;
+                    .try_send(words.get(..2 + usize::from(with_value)).unwrap_or_default())?;
                 sent.push((port, key, if with_value { "OK".to_owned() } else { value }));
             }
             for (port, key, expected) in sent {
-                let reply = text_of(self.at(port)?.read(PATIENCE)?);
+                let reply = self.at(port)?.try_read()?.text();
                 ensure!(reply == expected, "{command} {key}: {reply}");
             }
         }
@@ -123,7 +122,7 @@ impl Router {
 /// Writes keys that never change, and loads a function.
 pub fn fill(router: &mut Router, keys: usize) -> Result<()> {
     for port in router.primaries() {
-        router.at(port)?.expect(&["FUNCTION", "LOAD", LIBRARY])?;
+        router.at(port)?.try_ask(["FUNCTION", "LOAD", LIBRARY])?;
     }
     router.for_each_key(keys, "SET", true)
 }
@@ -134,12 +133,12 @@ pub fn verify(router: &mut Router, keys: usize, least: &[i64], most: &[i64]) -> 
     let mut expected = i64::try_from(keys)?;
     for (number, (least, most)) in least.iter().zip(most).enumerate() {
         let key = format!("counter:{number}");
-        let value = text_of(router.call(&key, &["FCALL", "read", "1", &key])?).parse().unwrap_or(0);
+        let value = router.call(&key, &["FCALL", "read", "1", &key])?.text().parse().unwrap_or(0);
         ensure!((*least..=*most).contains(&value), "{key} is {value}, not {least} to {most}");
         expected += i64::from(value > 0);
     }
     for port in router.primaries() {
-        expected -= router.at(port)?.expect(&["DBSIZE"])?.as_integer().context("no number")?;
+        expected -= router.at(port)?.try_ask("DBSIZE")?.as_integer().context("no number")?;
     }
     ensure!(expected == 0, "{} keys too many", -expected);
     Ok(())
@@ -177,11 +176,11 @@ impl Load {
             let (key, expected) =
                 (format!("counter:{number}"), counter.load(Ordering::Acquire) + 1);
             let reply = router.call(&key, &["INCR", &key])?;
-            ensure!(reply == Value::Integer(expected), "{key} should be {expected}: {reply:?}");
+            ensure!(reply == Reply::Integer(expected), "{key} should be {expected}: {reply:?}");
             counter.store(expected, Ordering::Release);
             // Every shard, also a new one, must have the function.
             if number % 8 == 0 {
-                let read = text_of(router.call(&key, &["FCALL", "read", "1", &key])?);
+                let read = router.call(&key, &["FCALL", "read", "1", &key])?.text();
                 ensure!(read == expected.to_string(), "{key} should be {expected}: {read}");
             }
             std::thread::sleep(Duration::from_millis(2));

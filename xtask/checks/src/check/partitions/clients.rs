@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use larder_base::rng::Rng;
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply};
 
 use super::history::{Operation, Outcome, TAGS, now};
 use super::zones::{NODES, ZONES, address};
-use crate::process::{Client, text_of};
 
 /// The keys change this often, which keeps each history short.
 const KEY_LIFE_MICROS: u64 = 2_000_000;
@@ -41,10 +40,9 @@ fn work(zone: usize, number: u64, tag: &str, writes: bool, wait: Duration, ends:
         let near = zone + ZONES * rng.below_usize(NODES / ZONES);
         let node = if rng.below(3) > 0 { near } else { rng.below_usize(NODES) };
         let target = place.take().unwrap_or_else(|| address(node));
-        let Some(mut client) = connection
-            .take()
-            .or_else(|| Client::connect_within(&target, Duration::from_millis(100)).ok())
-        else {
+        let Some(mut client) = connection.take().or_else(|| {
+            Client::try_to_address(target.parse().ok()?, Duration::from_millis(100)).ok()
+        }) else {
             continue;
         };
         let (begun, item) = (now(), format!("{number}-{count}"));
@@ -54,13 +52,13 @@ fn work(zone: usize, number: u64, tag: &str, writes: bool, wait: Duration, ends:
             true => &["RPUSH", &key, &item],
             false => &["LLEN", &key],
         };
-        let outcome = match client.send(words).and_then(|()| client.read(wait)) {
-            Ok(Value::Integer(length)) => {
+        let outcome = match client.set_timeout(wait).and_then(|()| client.try_ask_any(words)) {
+            Ok(Reply::Integer(length)) => {
                 connection = Some(client);
                 Outcome::Length(usize::try_from(length).unwrap_or(usize::MAX))
             }
             Ok(refusal) => {
-                let text = text_of(refusal);
+                let text = refusal.text();
                 place = text
                     .strip_prefix("MOVED ")
                     .and_then(|rest| Some(rest.split_once(' ')?.1.to_owned()));

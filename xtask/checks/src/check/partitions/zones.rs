@@ -2,18 +2,14 @@
 //! reaches the nodes through Unix sockets, which no fault cuts.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use larder_protocol::response::{Value, parse};
-use larder_testing::{Folder, Server};
-
-use crate::cluster::NODE_TIMEOUT_MS;
-use crate::process::text_of;
+use larder_checks::servers::NODE_TIMEOUT_MS;
+use larder_testing::{Client, Folder, Reply, Server};
 
 pub const ZONES: usize = 3;
 pub const NODES: usize = 6;
@@ -48,23 +44,14 @@ fn succeed(command: &mut Command, line: &str) -> Result<()> {
 pub struct Sockets(PathBuf);
 
 impl Sockets {
-    pub fn ask(&self, node: usize, line: &str) -> Result<Value> {
-        let mut stream = UnixStream::connect(self.0.join(format!("{node}/socket")))?;
-        stream.set_read_timeout(Some(Duration::from_millis(500)))?;
-        stream.write_all(format!("{line}\r\n").as_bytes())?;
-        let (mut received, mut buffer) = (Vec::new(), [0; 16_384]);
-        loop {
-            let count = stream.read(&mut buffer)?;
-            ensure!(count > 0, "closed");
-            received.extend(buffer.iter().take(count));
-            if let Some((value, _)) = parse(&received).context("not RESP")? {
-                return Ok(value);
-            }
-        }
+    pub fn ask(&self, node: usize, line: &str) -> Result<Reply> {
+        let mut client = Client::over(UnixStream::connect(self.0.join(format!("{node}/socket")))?)?;
+        client.set_timeout(Duration::from_millis(500))?;
+        Ok(client.try_ask(line)?)
     }
 
     fn text(&self, node: usize, line: &str) -> String {
-        self.ask(node, line).map(text_of).unwrap_or_default()
+        self.ask(node, line).map(|reply| reply.text()).unwrap_or_default()
     }
 
     /// The numbers and IDs of the owners of slots, as `witness` sees them.

@@ -2,16 +2,16 @@
 
 use anyhow::{Context, Result, bail};
 use larder_base::Rng;
-use larder_protocol::response::Value as Reply;
 use larder_store::value::stream::{Group, Stream, StreamId};
+use larder_testing::Reply;
 
-use super::{Args, bytes, text, words};
+use super::{Words, bytes, text, words};
 
 /// Commands that make a stream; none of them can fail.
-pub fn commands(rng: &mut Rng, key: &[u8], count: u64) -> Vec<Args> {
+pub fn commands(rng: &mut Rng, key: &[u8], count: u64) -> Vec<Words> {
     let key = || key.to_vec();
     let id = |n: u64| format!("{}-{}", 1 + n / 7, n).into_bytes();
-    let mut all: Vec<Args> = Vec::new();
+    let mut all: Vec<Words> = Vec::new();
     for n in 1..=count {
         let mut add = vec![b"XADD".to_vec(), key(), id(n)];
         for field in 0..1 + rng.below(3) {
@@ -97,7 +97,7 @@ fn field<'a>(reply: &'a Reply, name: &str) -> Result<&'a Reply> {
 
 fn plain(reply: &Reply) -> Result<String> {
     match reply {
-        Reply::Null => Ok("null".to_owned()),
+        Reply::Nil => Ok("null".to_owned()),
         Reply::Integer(value) => Ok(value.to_string()),
         other => Ok(one(&bytes(other)?)),
     }

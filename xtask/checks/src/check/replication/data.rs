@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
-use larder_protocol::response::Value;
-
-use crate::process::Client;
+use larder_testing::{Client, Reply};
 
 /// What each key of each database holds, and when it goes.
 pub type Data = BTreeMap<(usize, Vec<u8>), String>;
@@ -94,10 +92,10 @@ pub fn is_fit(words: &[Vec<u8>]) -> bool {
 pub fn read(client: &mut Client, horizon: i64) -> Result<Data> {
     let mut data = Data::new();
     for db in 0..DATABASES {
-        client.call(&["SELECT", &db.to_string()])?;
-        let keys = client.call(&["KEYS", "*"])?;
+        client.try_ask(["SELECT", &db.to_string()])?;
+        let keys = client.try_ask("KEYS *")?;
         let keys = keys.as_array().context("KEYS answers no array")?;
-        for key in keys.iter().filter_map(Value::as_bytes) {
+        for key in keys.iter().filter_map(Reply::as_bytes) {
             if let Some(text) = describe(client, key, horizon)? {
                 data.insert((db, key.to_vec()), text);
             }
@@ -107,27 +105,27 @@ pub fn read(client: &mut Client, horizon: i64) -> Result<Data> {
 }
 
 fn describe(client: &mut Client, key: &[u8], horizon: i64) -> Result<Option<String>> {
-    let when = client.call(&[b"PEXPIRETIME", key])?;
-    let Value::Integer(when) = when else { bail!("PEXPIRETIME answers {when:?}") };
+    let when = client.try_ask([b"PEXPIRETIME", key])?;
+    let Reply::Integer(when) = when else { bail!("PEXPIRETIME answers {when:?}") };
     if when != -1 && when < horizon {
         return Ok(None);
     }
-    let kind = client.call(&[b"TYPE", key])?;
+    let kind = client.try_ask([b"TYPE", key])?;
     let kind = kind.as_bytes().context("TYPE answers no text")?.to_vec();
     let reply = match &*kind {
-        b"string" => client.call(&[b"GET", key])?,
-        b"list" => client.call(&[&b"LRANGE"[..], key, b"0", b"-1"])?,
-        b"set" => client.call(&[b"SMEMBERS", key])?,
-        b"hash" => client.call(&[b"HGETALL", key])?,
+        b"string" => client.try_ask([b"GET", key])?,
+        b"list" => client.try_ask([&b"LRANGE"[..], key, b"0", b"-1"])?,
+        b"set" => client.try_ask([b"SMEMBERS", key])?,
+        b"hash" => client.try_ask([b"HGETALL", key])?,
         b"stream" => {
-            let entries = client.call(&[&b"XRANGE"[..], key, b"-", b"+"])?;
-            let groups = client.call(&[&b"XINFO"[..], b"GROUPS", key])?;
+            let entries = client.try_ask([&b"XRANGE"[..], key, b"-", b"+"])?;
+            let groups = client.try_ask([&b"XINFO"[..], b"GROUPS", key])?;
             // Its pending entries and its place. Redis 7.0 does not repeat that a consumer came who got nothing.
             let groups = groups.as_array().context("XINFO GROUPS answers no array")?;
             let groups = groups.iter().map(|group| group.as_array()?.get(4..8)).collect::<Vec<_>>();
             return Ok(Some(format!("stream {when} {entries:?} {groups:?}")));
         }
-        b"zset" => client.call(&[&b"ZRANGE"[..], key, b"0", b"-1", b"WITHSCORES"])?,
+        b"zset" => client.try_ask([&b"ZRANGE"[..], key, b"0", b"-1", b"WITHSCORES"])?,
         other => bail!("a {}", other.escape_ascii()),
     };
     if let Some(estimate) = reply.as_bytes().filter(|text| text.starts_with(b"HYLL")) {
@@ -136,7 +134,7 @@ fn describe(client: &mut Client, key: &[u8], horizon: i64) -> Result<Option<Stri
         return Ok(Some(format!("estimate {when} {registers}")));
     }
     let mut parts: Vec<String> = match &reply {
-        Value::Array(parts) => parts
+        Reply::Array(parts) => parts
             .iter()
             .map(|part| part.as_bytes().unwrap_or(b"?").escape_ascii().to_string())
             .collect(),

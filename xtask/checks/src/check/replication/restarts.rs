@@ -1,4 +1,4 @@
-//! `cargo xtask replication --restarts N`: a Larder that leads or follows is stopped or killed and comes back with what it
+//! `cargo xtask check replication --restarts N`: a Larder that leads or follows is stopped or killed and comes back with what it
 //! kept on disk, a log or a snapshot. Whoever held a part of the same history goes on from there without a full copy,
 //! and then both hold the same. It knows no protocol but what clients see.
 
@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::Rng;
+use larder_checks::servers;
+use larder_testing::Server;
 
 use super::{REST, Writer, data};
-use crate::process::{Server, Shutdown};
 
 /// What is tried once.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +19,7 @@ struct Trial {
     leads: bool,
     /// It keeps a log; else a snapshot.
     log: bool,
-    ending: Shutdown,
+    ending: &'static str,
     /// Clients write when it ends, if it leads.
     busy: bool,
     /// The other is a Larder, too.
@@ -28,18 +29,14 @@ struct Trial {
 impl Trial {
     fn draw(rng: &mut Rng) -> Trial {
         let mut coin = || rng.below(2) == 0;
-        let ending = if coin() { Shutdown::Kill } else { Shutdown::Term };
+        let ending = if coin() { "-KILL" } else { "-TERM" };
         Trial { leads: coin(), log: coin(), ending, busy: coin(), both_ours: coin() }
     }
 
     /// Whether it comes back with all that the other has of the history, or with less if it follows.
     fn may_continue(self) -> bool {
-        match (self.leads, self.ending) {
-            (false, _) => true,
-            // Clients that write until the end leave a replica that is ahead of the log.
-            (true, Shutdown::Kill) => self.log && !self.busy,
-            (true, Shutdown::Term) => true,
-        }
+        // Clients that write until a kill leave a replica that is ahead of the log.
+        !self.leads || self.ending == "-TERM" || self.log && !self.busy
     }
 }
 
@@ -102,11 +99,11 @@ fn play(subject: &str, peer: &str, trial: Trial, rng: &mut Rng) -> Result<(bool,
         log.to_string_lossy().into_owned()
     });
     let leads = options(trial.leads).into_iter().chain(["--logfile", &above]);
-    let mut primary = Server::start_with(first, &leads.collect::<Vec<_>>())?;
+    let mut primary = servers::start(first, &leads.collect::<Vec<_>>())?;
     let port = primary.port.to_string();
     let follows = ["--replicaof", "127.0.0.1", &port, "--logfile", &below];
     let follows = options(!trial.leads).into_iter().chain(follows);
-    let mut replica = Server::start_with(second, &follows.collect::<Vec<_>>())?;
+    let mut replica = servers::start(second, &follows.collect::<Vec<_>>())?;
     rest(&primary, &replica)?;
     wait_for_aof_base(&replica)?;
 
@@ -114,7 +111,7 @@ fn play(subject: &str, peer: &str, trial: Trial, rng: &mut Rng) -> Result<(bool,
     std::thread::sleep(Duration::from_millis(100 + rng.below(300)));
     if !trial.log {
         let saver = if trial.leads { &primary } else { &replica };
-        saver.connect()?.call(&["SAVE"])?;
+        saver.try_ask("SAVE")?;
         std::thread::sleep(Duration::from_millis(50 + rng.below(100)));
     }
     if trial.leads {
@@ -123,10 +120,12 @@ fn play(subject: &str, peer: &str, trial: Trial, rng: &mut Rng) -> Result<(bool,
             rest(&primary, &replica)?;
             wait_for_ping(&primary)?;
         }
-        primary.restart(trial.ending)?;
+        primary.signal(trial.ending)?;
+        primary.start_again()?;
         writer.stop()?;
     } else {
-        replica.restart(trial.ending)?;
+        replica.signal(trial.ending)?;
+        replica.start_again()?;
         std::thread::sleep(Duration::from_millis(rng.below(200)));
         writer.stop()?;
     }
@@ -143,10 +142,7 @@ fn play(subject: &str, peer: &str, trial: Trial, rng: &mut Rng) -> Result<(bool,
 }
 
 fn field(server: &Server, section: &str, name: &str) -> Result<String> {
-    let reply = server.connect()?.call(&["INFO", section])?;
-    let text = String::from_utf8_lossy(reply.as_bytes().context("INFO is no text")?).into_owned();
-    let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    found.map(str::to_owned).with_context(|| format!("{name} in INFO {section}"))
+    Ok(server.try_connect()?.try_info(section)?.parse(name)?)
 }
 
 /// After a full sync, a replica rewrites its AOF in the background. Until then its files hold the old history, and a
@@ -163,15 +159,15 @@ fn wait_for_aof_base(replica: &Server) -> Result<()> {
 /// Waits until a ping has come behind the last change and is in the AOF, if there is one. No further ping follows.
 fn wait_for_ping(primary: &Server) -> Result<()> {
     // A key that expires just before the kill would reach the replica and not the AOF.
-    primary.connect()?.expect(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"])?;
+    primary.try_ask("DEBUG SET-ACTIVE-EXPIRE 0")?;
     let place = || field(primary, "replication", "master_repl_offset");
     let (before, until) = (place()?, Instant::now() + REST);
     while place()? == before {
         ensure!(Instant::now() < until, "no ping");
         std::thread::sleep(Duration::from_millis(10));
     }
-    let mut client = primary.connect()?;
-    client.expect(&["CONFIG", "SET", "repl-ping-replica-period", "3600"])?;
+    let mut client = primary.try_connect()?;
+    client.try_ask("CONFIG SET repl-ping-replica-period 3600")?;
     if field(primary, "persistence", "aof_enabled")? == "0" {
         return Ok(());
     }
@@ -207,7 +203,7 @@ fn rest(primary: &Server, replica: &Server) -> Result<()> {
 
 fn compare(primary: &Server, replica: &Server) -> Result<usize> {
     let horizon = data::horizon()?;
-    let expected = data::read(&mut primary.connect()?, horizon)?;
-    data::same(&expected, &data::read(&mut replica.connect()?, horizon)?)?;
+    let expected = data::read(&mut primary.try_connect()?, horizon)?;
+    data::same(&expected, &data::read(&mut replica.try_connect()?, horizon)?)?;
     Ok(expected.len())
 }

@@ -9,11 +9,12 @@ mod ledger;
 mod node;
 mod plan;
 mod refusals;
+mod replies;
 mod round;
 mod settle;
 mod stage;
 mod tool;
-mod wire;
+mod transport;
 mod world;
 
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use larder_testing::PATIENCE;
 
 use super::expected::Expected;
@@ -29,52 +30,66 @@ use crate::foreign;
 use node::Recipe;
 use plan::{Coverage, Plan, Planner};
 
-struct Options {
-    subject: String,
-    seed: u64,
-    /// The first round that is played.
-    first: usize,
-    rounds: usize,
-    /// Play for this long instead, and then until every pair has met.
-    duration: Option<Duration>,
-    /// Rows that every round must have.
-    with: Vec<String>,
-    /// Features that no round may have.
-    without: Vec<String>,
-    keeps_going: bool,
-    patience: Duration,
-    /// About so many vectors are in the index of the client `searches`; 0 for the fewest.
-    vectors: usize,
-}
-
 /// A run for a duration fails if pairs have still not met after this many rounds.
 const ROUNDS_FOR_ALL_PAIRS: usize = 120;
 
 /// The rounds and phases in which each finding has appeared, by its name.
 type Findings = BTreeMap<&'static str, Vec<String>>;
 
+#[derive(clap::Args)]
+pub struct Args {
+    /// The seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// The number of rounds.
+    #[arg(long, default_value_t = 5, group = "length")]
+    rounds: usize,
+    /// Play only this round.
+    #[arg(long, group = "length")]
+    round: Option<usize>,
+    /// Play for this long, and then until every pair has met.
+    #[arg(long, group = "length")]
+    minutes: Option<u64>,
+    /// Features, clients and events that every round must have.
+    #[arg(long, value_delimiter = ',')]
+    with: Vec<String>,
+    /// Features that no round may have.
+    #[arg(long, value_delimiter = ',')]
+    without: Vec<String>,
+    /// Go on after a round that has failed.
+    #[arg(long)]
+    keep_going: bool,
+    /// The deadline in seconds for anything that must happen.
+    #[arg(long, default_value_t = PATIENCE.as_secs())]
+    patience: u64,
+    /// About so many vectors are in the index of the client `searches`; 0 for the fewest.
+    #[arg(long, default_value_t = 0)]
+    vectors: usize,
+}
+
 /// Runs it.
-pub fn run(args: &[String], expected: &Expected) -> Result<()> {
-    let options = options(args)?;
+pub fn run(subject: &str, args: &Args, expected: &Expected) -> Result<()> {
+    let rounds = args.round.map_or(1..=args.rounds, |round| round..=round);
+    let duration = args.minutes.map(Duration::from_mins);
     let (mut planner, mut coverage) =
-        (Planner::new(options.seed, &options.with, &options.without)?, Coverage::new()?);
+        (Planner::new(args.seed, &args.with, &args.without)?, Coverage::new()?);
     let (begun, mut findings) = (Instant::now(), Findings::new());
     let failures =
         |all: &Findings| all.keys().filter(|it| expected.description(it).is_none()).count();
     for number in 1.. {
-        let is_over = match options.duration {
+        let is_over = match duration {
             Some(duration) => {
                 begun.elapsed() > duration
                     && (coverage.missing() == 0 || number > ROUNDS_FOR_ALL_PAIRS)
             }
-            None => number >= options.first + options.rounds,
+            None => number > *rounds.end(),
         };
-        if is_over || (failures(&findings) > 0 && !options.keeps_going) {
+        if is_over || (failures(&findings) > 0 && !args.keep_going) {
             break;
         }
         let plan = planner.draw();
-        if number >= options.first {
-            let events = play(&options, number, &plan, expected, &mut findings)?;
+        if number >= *rounds.start() {
+            let events = play(subject, args, number, &plan, expected, &mut findings)?;
             coverage.record(&[plan.cast(), events].concat())?;
         }
     }
@@ -85,13 +100,14 @@ pub fn run(args: &[String], expected: &Expected) -> Result<()> {
         println!("{name}{known} in {}", places.join(", "));
     }
     ensure!(failures(&findings) == 0, "the swarm has found broken promises");
-    ensure!(options.duration.is_none() || coverage.missing() == 0, "some pairs have not met");
+    ensure!(duration.is_none() || coverage.missing() == 0, "some pairs have not met");
     Ok(())
 }
 
 /// Plays and reports one round. Returns the events that it has played to their end.
 fn play(
-    options: &Options,
+    subject: &str,
+    args: &Args,
     number: usize,
     plan: &Plan,
     expected: &Expected,
@@ -100,15 +116,15 @@ fn play(
     let features: Vec<&str> = plan.features.0.iter().map(|it| it.row.name).collect();
     let events: Vec<&str> = plan.events.iter().map(|it| it.row.name).collect();
     println!("round {number}: {} | {}", features.join(" "), events.join(" "));
-    let name = format!("swarm/{}-{number}-{}", options.seed, std::process::id());
+    let name = format!("swarm/{}-{number}-{}", args.seed, std::process::id());
     let folder = PathBuf::from(foreign::built(&name));
     let _ = fs::remove_dir_all(&folder);
     fs::create_dir_all(&folder)?;
     let faketime =
         plan.events.iter().any(|it| it.steps_clock).then(foreign::libfaketime).transpose()?;
-    let recipe = Recipe { subject: options.subject.clone(), folder: folder.clone(), faketime };
+    let recipe = Recipe { subject: subject.to_owned(), folder: folder.clone(), faketime };
     let begun = Instant::now();
-    let report = round::play(plan, recipe, options.patience, options.vectors)?;
+    let report = round::play(plan, recipe, Duration::from_secs(args.patience), args.vectors)?;
     let mut has_failed = false;
     for (phase, finding) in &report.findings {
         let is_expected = expected.description(finding.name).is_some();
@@ -124,53 +140,19 @@ fn play(
     };
     println!("  {:.0} s{stalls}", begun.elapsed().as_secs_f64());
     if has_failed {
-        let lists = [("with", &options.with), ("without", &options.without)];
+        let lists = [("with", &args.with), ("without", &args.without)];
         let lists = lists.iter().filter(|(_, names)| !names.is_empty());
         let with = lists.map(|(option, names)| format!(" --{option} {}", names.join(",")));
-        let size = (options.vectors > 0).then(|| format!(" --vectors {}", options.vectors));
+        let size = (args.vectors > 0).then(|| format!(" --vectors {}", args.vectors));
         let with: String = with.chain(size).collect();
         println!("  clients: {}", plan.cast()[features.len()..].join(" "));
         println!("  logs and files: {}", folder.display());
         println!(
             "  repeat: cargo xtask together swarm --seed {} --round {number}{with}",
-            options.seed
+            args.seed
         );
     } else {
         fs::remove_dir_all(&folder)?;
     }
     Ok(report.events)
-}
-
-fn options(args: &[String]) -> Result<Options> {
-    let mut options = Options {
-        subject: foreign::absolute(&foreign::subject(args)?)?,
-        seed: 1,
-        first: 1,
-        rounds: 5,
-        duration: None,
-        with: Vec::new(),
-        without: Vec::new(),
-        keeps_going: false,
-        patience: PATIENCE,
-        vectors: 0,
-    };
-    let mut words = args.iter();
-    while let Some(word) = words.next() {
-        let mut value = || words.next().with_context(|| format!("{word} needs a value"));
-        match word.as_str() {
-            "swarm" => {}
-            "--subject" => drop(value()?),
-            "--seed" => options.seed = value()?.parse()?,
-            "--rounds" => options.rounds = value()?.parse()?,
-            "--round" => (options.first, options.rounds) = (value()?.parse()?, 1),
-            "--minutes" => options.duration = Some(Duration::from_secs(60) * value()?.parse()?),
-            "--with" => options.with.extend(value()?.split(',').map(str::to_owned)),
-            "--without" => options.without.extend(value()?.split(',').map(str::to_owned)),
-            "--vectors" => options.vectors = value()?.parse()?,
-            "--keep-going" => options.keeps_going = true,
-            "--patience" => options.patience = Duration::from_secs(value()?.parse()?),
-            _ => bail!("unknown option {word}"),
-        }
-    }
-    Ok(options)
 }

@@ -9,13 +9,13 @@
 mod calibration;
 mod case;
 mod differences;
+mod exchange;
 mod judge;
 mod layouts;
 mod memcached;
 mod play;
 mod roles;
 mod table;
-mod wire;
 mod written;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,6 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use super::expected::Expected;
-use crate::foreign;
 use case::Check;
 use judge::{Finding, Report, Sweep};
 use layouts::Launcher;
@@ -34,23 +33,36 @@ use roles::{ROLES, Role};
 /// The number of roles that are played at the same time. Much of a role's time is spent waiting for its cluster to form.
 const THREADS: usize = 6;
 
+#[derive(clap::Args)]
+pub struct Args {
+    /// Play only the roles whose names contain this text.
+    #[arg(long)]
+    role: Option<String>,
+    /// Build a role again after each accepted command that can end it.
+    #[arg(long)]
+    rebuild: bool,
+}
+
 /// Runs the sweep.
-pub fn run(args: &[String], expected: &Expected) -> Result<()> {
+pub fn run(subject: &str, args: &Args, expected: &Expected) -> Result<()> {
     let began = Instant::now();
-    let wanted = args.iter().skip_while(|arg| *arg != "--role").nth(1).map_or("", String::as_str);
+    let wanted = args.role.as_deref().unwrap_or_default();
     let roles: Vec<&Role> = ROLES.iter().filter(|role| role.name.contains(wanted)).collect();
     ensure!(!roles.is_empty(), "no role has `{wanted}` in its name");
-    let launcher = Launcher::new(foreign::subject(args)?)?;
+    let launcher = Launcher::new(subject.to_owned())?;
     let references = calibration::calibrate(&launcher)?;
     println!("{} requests are valid ({:.0?})", references.len(), began.elapsed());
-    let rebuilds = args.iter().any(|arg| arg == "--rebuild");
-    let sweep = Sweep { launcher: &launcher, references: &references, rebuilds };
+
+    let sweep = Sweep { launcher: &launcher, references: &references, rebuilds: args.rebuild };
     // Only a role whose keys span slots shows all the refusals that the table lists.
     let is_complete = roles.iter().any(|role| role.spans_slots);
     let (played, probed) = std::thread::scope(|scope| {
         let probes =
             is_complete.then(|| scope.spawn(|| differences::probe(&launcher, &references)));
-        (play_roles(&sweep, &roles, expected), probes.and_then(|thread| thread.join().ok()))
+        (
+            play_roles(&sweep, &roles, expected),
+            probes.map(|thread| thread.join().ok().context("they panicked")?),
+        )
     });
     let (reports, failures) = played?;
     let sent: usize = reports.iter().map(|report| report.served + report.refused).sum();

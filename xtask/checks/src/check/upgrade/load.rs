@@ -8,12 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
+use larder_testing::{Client, PATIENCE, Patience, Reply};
 
 use super::site::Site;
 use crate::check::conformance::render;
-use crate::process::{Client, Patience, text_of};
 
 /// The number of keys of each kind. They are enough to reach every shard.
 const KEYS: usize = 8;
@@ -81,18 +79,18 @@ impl Caller {
     }
 
     /// Returns `None` if the connection closed, which leaves the outcome unknown.
-    fn call(&mut self, line: &str) -> Result<Option<Value>> {
+    fn call(&mut self, line: &str) -> Result<Option<Reply>> {
         let mut patience = Patience::of(PATIENCE);
         loop {
             let port = self.ports[self.current % self.ports.len()];
             let began = Instant::now();
             let client = match self.connections.entry(port) {
                 Entry::Occupied(entry) => Ok(entry.into_mut()),
-                Entry::Vacant(entry) => Client::connect(port).map(|client| entry.insert(client)),
+                Entry::Vacant(entry) => Client::try_to(port).map(|client| entry.insert(client)),
             };
-            let obstacle = match client.map(|it| it.call(&line.split(' ').collect::<Vec<_>>())) {
-                Ok(Ok(reply @ Value::Error(_))) => {
-                    let error = text_of(reply);
+            let obstacle = match client.map(|it| it.try_ask_any(line)) {
+                Ok(Ok(reply @ Reply::Error(_))) => {
+                    let error = reply.text();
                     let is_refusal = REFUSALS.iter().any(|code| error.starts_with(code));
                     ensure!(is_refusal, "{line} on port {port}: {error}");
                     error
@@ -111,15 +109,15 @@ impl Caller {
     }
 
     /// Sends a request while no node is restarting.
-    fn ask(&mut self, line: &str) -> Result<Value> {
+    fn ask(&mut self, line: &str) -> Result<Reply> {
         self.call(line)?.with_context(|| format!("{line}: the connection was closed"))
     }
 
     /// Reads a number; a missing key counts as 0.
     fn number(&mut self, key: &str) -> Result<i64> {
         match self.ask(&format!("GET {key}"))? {
-            Value::Null => Ok(0),
-            value => Ok(text_of(value).parse()?),
+            Reply::Nil => Ok(0),
+            value => Ok(value.text().parse()?),
         }
     }
 }
@@ -131,7 +129,7 @@ impl Bounds {
 }
 
 impl Writer {
-    fn write(&mut self, line: &str) -> Result<Option<Value>> {
+    fn write(&mut self, line: &str) -> Result<Option<Reply>> {
         let reply = self.own.call(line)?;
         *if reply.is_some() { &mut self.acknowledged } else { &mut self.unknown } += 1;
         Ok(reply)
@@ -143,7 +141,7 @@ impl Writer {
             let reply = self.write(&format!("INCR {key}"))?;
             let bounds = self.counters.entry(key.clone()).or_default();
             *bounds = match reply {
-                Some(Value::Integer(value)) if bounds.range().contains(&(value - 1)) => {
+                Some(Reply::Integer(value)) if bounds.range().contains(&(value - 1)) => {
                     Bounds(value, value)
                 }
                 Some(reply) => {
@@ -271,11 +269,11 @@ impl Load {
                     "site {site}: {key} is {value}, not {:?}",
                     bounds.range()
                 );
-                shared.extend(key.starts_with("s:").then(|| (key.clone(), Value::Integer(value))));
+                shared.extend(key.starts_with("s:").then(|| (key.clone(), Reply::Integer(value))));
             }
             for key in self.writers.iter().flat_map(|writer| writer.sessions.keys()) {
                 let end = reader.ask(&format!("PEXPIRETIME {key}"))?;
-                let wanted = Value::Integer(SESSION_END_MS + reader.number(key)?);
+                let wanted = Reply::Integer(SESSION_END_MS + reader.number(key)?);
                 ensure!(end == wanted, "site {site}: {key} expires at {end:?}, not {wanted:?}");
             }
             for number in 0..KEYS {

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use larder_base::{Rng, Slot};
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply};
 
 use super::ledger::Outcome;
 use super::stage::{ABROAD, Finding, HOME, Port, Stage, TAGS};
-use super::wire::{Wire, elements, string};
 
 /// The error codes with which a request may be refused, without any effect, while nodes fail or are full.
 const REFUSALS: &[&str] = &[
@@ -30,7 +29,7 @@ pub struct App<'s> {
     /// How many requests were served. A refusal for lack of memory counts, because a full cache may go on refusing.
     pub served: u64,
     port: Port,
-    wires: BTreeMap<u16, Wire>,
+    wires: BTreeMap<u16, Client>,
     /// The node that gets the requests for a site and a slot.
     routes: BTreeMap<(usize, u16), u16>,
     last_error: String,
@@ -80,11 +79,11 @@ impl<'s> App<'s> {
     }
 
     /// Connects to this client's port of a node, and logs in.
-    pub fn connect(&self, node: u16) -> Result<Wire> {
+    pub fn connect(&self, node: u16) -> Result<Client> {
         let mut wire = self.stage.open(node, self.port)?;
         if self.stage.has_users {
             let password = self.stage.state().app_password.clone();
-            wire.expect(&format!("AUTH app {password}"))?;
+            wire.try_ask(format!("AUTH app {password}"))?;
         }
         Ok(wire)
     }
@@ -131,7 +130,7 @@ impl<'s> App<'s> {
     }
 
     /// Repeats a command that is safe to repeat until it succeeds.
-    pub fn insist(&mut self, site: usize, key: &str, command: &str) -> Result<Value> {
+    pub fn insist(&mut self, site: usize, key: &str, command: &str) -> Result<Reply> {
         let stage = self.stage;
         stage.eventually("not-served", || {
             let reply = self.run(site, key, command).reply();
@@ -153,10 +152,9 @@ impl<'s> App<'s> {
                 Ok(replies) => replies,
                 Err(outcome) => return outcome,
             };
-            let inner = replies.last().map(elements).unwrap_or_default();
-            let is_inner = !replies.iter().any(Value::is_error);
-            let Some(error) = replies.iter().chain(inner).find(|it| it.is_error()).and_then(string)
-            else {
+            let is_inner = replies.iter().all(|reply| reply.as_error().is_none());
+            let outer = replies.iter().find_map(Reply::as_error);
+            let Some(error) = outer.or_else(|| replies.last()?.first_error()) else {
                 self.routes.insert(route, node);
                 self.served += 1;
                 return replies.pop().map_or(Outcome::Unknown, Outcome::Done);
@@ -172,7 +170,7 @@ impl<'s> App<'s> {
                 _ if self.excuses.iter().any(|excuse| error.contains(excuse)) => {
                     return Outcome::Refused;
                 }
-                _ if !is_inner && is_refusal(&error) => {
+                _ if !is_inner && is_refusal(error) => {
                     self.served += u64::from(error.contains("OOM"));
                     return Outcome::Refused;
                 }
@@ -186,14 +184,16 @@ impl<'s> App<'s> {
         Outcome::Refused
     }
 
-    fn exchange(&mut self, node: u16, commands: &[&str]) -> Result<Vec<Value>, Outcome> {
+    fn exchange(&mut self, node: u16, commands: &[&str]) -> Result<Vec<Reply>, Outcome> {
         let wire = self.wires.remove(&node).map_or_else(|| self.connect(node), Ok);
         let mut fail = |error: anyhow::Error, outcome| {
             self.last_error = format!("node {node}: {error:#}");
             outcome
         };
         let mut wire = wire.map_err(|error| fail(error, Outcome::Refused))?;
-        let replies = wire.pipeline(commands).map_err(|error| fail(error, Outcome::Unknown))?;
+        let replies = wire
+            .try_pipeline_any(commands)
+            .map_err(|error| fail(error.into(), Outcome::Unknown))?;
         self.wires.insert(node, wire);
         Ok(replies)
     }

@@ -25,7 +25,7 @@ pub const FORWARDING: &str = "forwarding-port";
 pub const WARM_UP_STEPS: usize = 4;
 
 /// One thread of load.
-pub trait Client: Send {
+pub trait Workload: Send {
     /// Sends a few requests. Failures are part of the test, so they are recorded and not returned.
     fn step(&mut self, app: &mut App<'_>);
 
@@ -47,7 +47,7 @@ pub trait Client: Send {
 pub struct ClientRow {
     pub row: Row,
     /// Makes its threads.
-    pub make: fn() -> Vec<Box<dyn Client>>,
+    pub make: fn() -> Vec<Box<dyn Workload>>,
 }
 
 /// All clients.
@@ -78,10 +78,10 @@ pub const CLIENTS: &[ClientRow] = &[
     },
 ];
 
-const fn client(name: &'static str, make: fn() -> Vec<Box<dyn Client>>) -> ClientRow {
+const fn client(name: &'static str, make: fn() -> Vec<Box<dyn Workload>>) -> ClientRow {
     ClientRow { row: Row { name, needs: &[] }, make }
 }
 
-fn one<C: Client + Default + 'static>() -> Vec<Box<dyn Client>> {
+fn one<C: Workload + Default + 'static>() -> Vec<Box<dyn Workload>> {
     vec![Box::<C>::default()]
 }

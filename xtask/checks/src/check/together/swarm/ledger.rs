@@ -1,9 +1,9 @@
 //! What a phase promises about writes, and the clients' records that are checked against that promise. It must never
 //! touch a socket.
 
-use larder_protocol::response::Value;
-
 use super::stage::Finding;
+
+use larder_testing::Reply;
 
 /// Which writes must have survived a phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,7 @@ pub struct Promise {
 
 /// How a request ended for its client.
 pub enum Outcome {
-    Done(Value),
+    Done(Reply),
     /// It was refused or never sent, and must have no effect.
     Refused,
     /// The connection broke before the reply.
@@ -73,7 +73,7 @@ impl Promise {
 
 impl Outcome {
     /// The reply, if the request succeeded.
-    pub fn reply(self) -> Option<Value> {
+    pub fn reply(self) -> Option<Reply> {
         if let Outcome::Done(reply) = self { Some(reply) } else { None }
     }
 }
@@ -157,7 +157,7 @@ impl Entries {
 mod tests {
     use super::*;
 
-    const DONE: Outcome = Outcome::Done(Value::Null);
+    const DONE: Outcome = Outcome::Done(Reply::Nil);
 
     #[test]
     fn a_counter_lies_between_its_promised_and_its_possible_increments() {

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 use larder_net::{KeyFile, TlsConfig};
+use larder_testing::Client;
 
 use super::app::App;
-use super::clients::{Client, FORWARDING, Filler, WARM_UP_STEPS};
+use super::clients::{FORWARDING, Filler, WARM_UP_STEPS, Workload};
 use super::events::{Event, regions, snapshots, storage};
 use super::features::{
     ALLKEYS_LRU, FULL, KEEPERS, NO_LOSS, NOEVICTION, ONE_SHARD, REGIONS, TLS, USERS,
@@ -22,7 +23,7 @@ use super::node::Recipe;
 use super::plan::Plan;
 use super::refusals;
 use super::stage::{Finding, HOME, NODE_TIMEOUT, Pace, Port, Stage, State, nap};
-use super::wire::Wire;
+use super::transport;
 use super::world::{Damage, World, addresses};
 use crate::foreign;
 
@@ -43,7 +44,7 @@ pub struct Report {
 
 struct Actor {
     name: &'static str,
-    client: Box<dyn Client>,
+    client: Box<dyn Workload>,
 }
 
 struct Round {
@@ -245,7 +246,7 @@ impl Progress {
     }
 }
 
-fn work(client: &mut dyn Client, mut app: App<'_>, progress: &Progress) {
+fn work(client: &mut dyn Workload, mut app: App<'_>, progress: &Progress) {
     loop {
         let (pace, served, begun) = (app.stage.state().pace, app.served, Instant::now());
         match pace {
@@ -286,7 +287,7 @@ fn await_service(world: &mut World, all: &[Progress]) -> Result<()> {
 /// if that node had failed, which no event has asked for.
 fn watch_for_stalls(stage: &Stage) {
     let limit = NODE_TIMEOUT / 4;
-    let mut wires = BTreeMap::<u16, Wire>::new();
+    let mut wires = BTreeMap::<u16, Client>::new();
     while stage.state().pace != Pace::Ended {
         let mut last = Instant::now();
         nap(100);
@@ -298,9 +299,9 @@ fn watch_for_stalls(stage: &Stage) {
             }
             // Any reply will do, so there is no login.
             let answered = match wires.entry(node) {
-                Entry::Occupied(wire) => wire.into_mut().call("PING"),
-                Entry::Vacant(place) => Wire::open(node, stage.tls.as_ref(), limit)
-                    .and_then(|wire| place.insert(wire).call("PING")),
+                Entry::Occupied(wire) => wire.into_mut().try_ask_any("PING"),
+                Entry::Vacant(place) => transport::connect(node, stage.tls.as_ref(), limit)
+                    .and_then(|wire| place.insert(wire).try_ask_any("PING")),
             };
             if answered.is_err() {
                 wires.remove(&node);

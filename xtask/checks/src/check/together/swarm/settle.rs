@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
+use larder_testing::{Client, Info};
 
 use super::app::App;
 
 use super::ledger::Keeps;
+use super::replies::{elements, number, string};
 use super::stage::{HOME, NODE_TIMEOUT, Port, TAGS};
-use super::wire::{Wire, elements, number, string};
 use super::world::{Shard, World};
-use crate::process::text_of;
 
 /// A digest of the value of each key.
 pub type Contents = BTreeMap<String, String>;
@@ -24,14 +24,14 @@ impl World {
         let is_no_loss = site == HOME && self.stage.state().is_no_loss;
         for port in self.ports(site) {
             let info = self.info(port, "replication cluster")?;
-            if info.get("role") == "master" {
+            if info.has("role", "master") {
                 let online = info.numbered("slave").filter(|it| it.contains("state=online"));
                 shards.push((Shard { primary: port, replicas: Vec::new() }, online.count()));
             } else {
-                ensure!(info.get("master_link_status") == "up", "replica {port} has no link");
-                replicas.push((port, info.get("master_port").parse::<u16>()?));
+                ensure!(info.has("master_link_status", "up"), "replica {port} has no link");
+                replicas.push((port, info.parse::<u16>("master_port")?));
             }
-            ensure!(!is_no_loss || info.get("no_loss_in_sync") == "1", "node {port} is no member");
+            ensure!(!is_no_loss || info.has("no_loss_in_sync", "1"), "node {port} is no member");
             if self.is_cluster(site) {
                 views.insert(self.view(port).with_context(|| format!("node {port}"))?);
             }
@@ -51,8 +51,11 @@ impl World {
     /// The roles and slots as one node sees them. Fails if it sees a failure or an open move.
     fn view(&self, port: u16) -> Result<BTreeSet<String>> {
         let mut wire = self.stage.admin(port)?;
-        ensure!(wire.info("CLUSTER INFO")?.get("cluster_state") == "ok", "the cluster is down");
-        let nodes = text_of(wire.expect("CLUSTER NODES")?);
+        ensure!(
+            Info::from(wire.try_ask("CLUSTER INFO")?).has("cluster_state", "ok"),
+            "the cluster is down"
+        );
+        let nodes = wire.try_ask("CLUSTER NODES")?.text();
         ensure!(nodes.lines().count() == self.sites[HOME].len(), "it knows:\n{nodes}");
         let mut view = BTreeSet::new();
         for line in nodes.lines() {
@@ -96,8 +99,8 @@ impl World {
         ))?;
         for port in self.ports(HOME).into_iter().filter(|_| !self.has_keepers()) {
             let info = self.info(port, "replication")?;
-            if info.get("master_link_status") == "down" {
-                let id = text_of(self.ask(info.get("master_port").parse()?, "CLUSTER MYID")?);
+            if info.has("master_link_status", "down") {
+                let id = self.ask(info.parse("master_port")?, "CLUSTER MYID")?.text();
                 self.ask(port, &format!("CLUSTER REPLICATE {id}"))?;
             }
         }
@@ -190,26 +193,26 @@ impl World {
     fn node_contents(&self, port: u16, site: usize) -> Result<Contents> {
         let mut wire = self.stage.admin(port)?;
         if self.is_cluster(site) {
-            wire.expect("READONLY")?;
+            wire.try_ask("READONLY")?;
         }
         contents(&mut wire)
     }
 }
 
 /// The keys of one node.
-pub fn contents(wire: &mut Wire) -> Result<Contents> {
+pub fn contents(wire: &mut Client) -> Result<Contents> {
     let mut all = Contents::new();
     let mut keys: Vec<String> =
-        elements(&wire.expect("KEYS *")?).iter().filter_map(string).collect();
+        elements(&wire.try_ask("KEYS *")?).iter().filter_map(string).collect();
     // Digests of the large values would take most of a round's time.
     all.extend(keys.extract_if(.., |key| key.contains("ballast")).map(|key| (key, String::new())));
     // The header of a HyperLogLog may differ between copies.
     for key in keys.extract_if(.., |key| key.ends_with("hll")) {
-        let count = text_of(wire.expect(&format!("PFCOUNT {key} {key}"))?);
+        let count = wire.try_ask(format!("PFCOUNT {key} {key}"))?.text();
         all.insert(key, count);
     }
     if !keys.is_empty() {
-        let digests = wire.expect(&format!("DEBUG DIGEST-VALUE {}", keys.join(" ")))?;
+        let digests = wire.try_ask(format!("DEBUG DIGEST-VALUE {}", keys.join(" ")))?;
         all.extend(keys.into_iter().zip(elements(&digests).iter().filter_map(string)));
     }
     Ok(all)

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use larder_net::TlsConfig;
+use larder_testing::{Client, Patience};
 
-use super::wire::Wire;
-use crate::process::Patience;
+use super::transport;
 
 /// `cluster-node-timeout` of all nodes.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -117,15 +117,15 @@ impl Stage {
     }
 
     /// Connects without logging in.
-    pub fn open(&self, node: u16, port: Port) -> Result<Wire> {
-        Wire::open(port.of(node), self.tls.as_ref(), self.patience)
+    pub fn open(&self, node: u16, port: Port) -> Result<Client> {
+        Ok(transport::connect(port.of(node), self.tls.as_ref(), self.patience)?)
     }
 
     /// Connects to the usual port with all rights.
-    pub fn admin(&self, node: u16) -> Result<Wire> {
+    pub fn admin(&self, node: u16) -> Result<Client> {
         let mut wire = self.open(node, Port::Usual)?;
         if self.has_users {
-            wire.expect(&format!("AUTH admin {PASSWORD}"))?;
+            wire.try_ask(format!("AUTH admin {PASSWORD}"))?;
         }
         Ok(wire)
     }
@@ -133,8 +133,10 @@ impl Stage {
     /// The status code of `/readyz`.
     pub fn readiness(&self, node: u16) -> Result<u16> {
         let mut wire = self.open(node, Port::Http)?;
-        wire.write(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-        Ok(wire.line()?.split(' ').nth(1).unwrap_or_default().parse()?)
+        wire.try_send_bytes(
+            b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n",
+        )?;
+        Ok(wire.try_read_line()?.split(' ').nth(1).unwrap_or_default().parse()?)
     }
 
     /// Repeats an attempt until it succeeds. If it never does, its last error becomes a finding with this name. An

@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Result;
+use larder_testing::Patience;
 
 use super::features::{MAXMEMORY, NOEVICTION, TLS, USERS};
 use super::stage::{Finding, HOME, PASSWORD, nap};
 use super::world::World;
-use crate::process::Patience;
 
 /// A stall of the machine can make a run fail, and every command is safe to run again.
 const ATTEMPTS: usize = 5;

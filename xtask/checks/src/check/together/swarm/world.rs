@@ -9,14 +9,12 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
-use larder_testing::Relay;
+use larder_testing::{Info, Relay, Reply};
 
 use super::features::{CLUSTER, Features, KEEPERS, NO_LOSS};
 use super::ledger::Keeps;
 use super::node::{Node, Recipe, tail};
 use super::stage::{Finding, HOME, Listing, Pace, Stage, nap};
-use super::wire::Info;
 use crate::foreign;
 
 const RUSHED_STEPS: u64 = 200;
@@ -139,13 +137,13 @@ impl World {
     }
 
     /// Sends a command that must succeed to a node.
-    pub fn ask(&self, port: u16, command: &str) -> Result<Value> {
-        self.stage.admin(port)?.expect(command).with_context(|| format!("node {port}"))
+    pub fn ask(&self, port: u16, command: &str) -> Result<Reply> {
+        self.stage.admin(port)?.try_ask(command).with_context(|| format!("node {port}"))
     }
 
     /// Sections of a node's INFO.
     pub fn info(&self, port: u16, sections: &str) -> Result<Info> {
-        let info = self.stage.admin(port).and_then(|mut it| it.info(&format!("INFO {sections}")));
+        let info = self.stage.admin(port).and_then(|mut it| Ok(it.try_info(sections)?));
         info.with_context(|| format!("node {port}"))
     }
 
@@ -223,7 +221,7 @@ impl World {
                 |error: &anyhow::Error| error.to_string().contains("waits to compare");
             self.eventually("does-not-start", |world| match world.stage.admin(*port) {
                 Err(error) if are_some_down && is_comparing(&error) => Ok(()),
-                admin => admin?.expect("PING").map(drop).with_context(|| format!("node {port}")),
+                admin => admin?.try_ask("PING").map(drop).with_context(|| format!("node {port}")),
             })?;
             self.stage.state().absent.remove(port);
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
+use larder_testing::Client;
 
 use super::calibration::Reference;
 use super::case::{Batch, Case, Check, PASSWORD, Port, Request};
@@ -14,7 +15,6 @@ use super::layouts::{Launcher, Node};
 use super::roles::Role;
 use crate::check::conformance::{render, split};
 use crate::foreign;
-use crate::process::Client;
 
 const PATH: &str = "docs/forwarding.md";
 const HEADING: &str = "### Differences from a lone server";
@@ -152,25 +152,25 @@ fn probe_wrapped(entry: &Node, case: &Case) -> Result<Vec<Difference>> {
     let (mut client, mut seen) = (connect(entry)?, Vec::new());
     if case.check != Check::Disrupts {
         let script = ["EVAL", "return redis.pcall(unpack(ARGV))", "1", "b"].map(Vec::from);
-        seen.extend(shown(IN_SCRIPT, &render(&client.call(&[&script[..], words].concat())?)));
+        seen.extend(shown(IN_SCRIPT, &render(&client.try_ask_any([&script[..], words].concat())?)));
     }
     play(&mut client, "MULTI ; GET b")?;
     // The other replies come from commands that run at once, or that a lone server refuses within MULTI too.
-    if client.call(words)?.as_bytes() == Some(b"QUEUED") {
+    if client.try_ask_any(words)?.as_bytes() == Some(b"QUEUED") {
         seen.extend(shown(IN_TRANSACTION, &play(&mut client, "EXEC")?));
     }
     Ok(seen)
 }
 
 fn connect(node: &Node) -> Result<Client> {
-    let mut client = Client::connect(node.port(Port::Forwarding))?;
-    client.expect(&["AUTH", PASSWORD])?;
+    let mut client = Client::try_to(node.port(Port::Forwarding))?;
+    client.try_ask(["AUTH", PASSWORD])?;
     Ok(client)
 }
 
 /// Returns all replies as one text.
 fn play(client: &mut Client, lines: &str) -> Result<String> {
-    let reply = |line| Ok(render(&client.call(&split(line).context("quotes")?)?) + " ");
+    let reply = |line| Ok(render(&client.try_ask_any(&split(line).context("quotes")?)?) + " ");
     lines.split(" ; ").map(reply).collect()
 }
 

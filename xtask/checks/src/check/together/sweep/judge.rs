@@ -7,10 +7,10 @@ use anyhow::{Result, bail, ensure};
 use super::calibration::Reference;
 use super::case::{Batch, Case, Check, Port, USERS};
 use super::differences::Difference;
+use super::exchange::Answer;
 use super::layouts::Launcher;
 use super::play::{Caller, Observation, Stage, batches};
 use super::roles::Role;
-use super::wire::Answer;
 
 /// A role is given up after so many exits and broken connections, because each one costs new servers.
 const BREAKDOWNS_MAX: usize = 20;

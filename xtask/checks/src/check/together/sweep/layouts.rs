@@ -1,50 +1,49 @@
 //! Starts the servers that give one node its role.
 
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 use anyhow::{Result, ensure};
-use larder_testing::{PATIENCE, Server, free_port};
+use larder_checks::servers;
+use larder_testing::{Client, ClusterSetup, Server, Setup, free_port, free_ports, try_settled};
 
 use super::case::{PASSWORD, Port};
 use super::written::LIBRARY;
-use crate::process::{Client, Patience};
 
 /// The slot of the hash tag `{b}`. Like that of `{c}`, it belongs to the first shard.
 pub const SLOT: &str = "3300";
 
-/// A busy machine must not cause a failover.
-const CLUSTER: &str = "--cluster-enabled yes --cluster-databases 16 --cluster-node-timeout 30000";
-
 /// A tier that takes every value, however small, and gives none back.
 const STORAGE: &str = "--storage-provider flash tier --maxstorage 64mb --storage-spill-all yes";
 
-/// A server with its three ports.
+/// A server with its three ports, which lie in a row.
 pub struct Node {
     server: Server,
-    forwarding: u16,
-    memcached: u16,
 }
 
 impl Node {
+    fn new(server: Server) -> Result<Node> {
+        let node = Node { server };
+        node.wait_for("INFO persistence", "\nloading:0")?;
+        node.add_limited_user()?;
+        Ok(node)
+    }
+
     pub fn port(&self, port: Port) -> u16 {
         match port {
             Port::Usual => self.server.port,
-            Port::Forwarding => self.forwarding,
-            Port::Memcached => self.memcached,
+            Port::Forwarding => self.server.port + 1,
+            Port::Memcached => self.server.port + 2,
         }
     }
 
     /// A connection of the default user to the usual port.
     pub fn connect(&self) -> Result<Client> {
-        let mut client = Client::connect(self.server.port)?;
-        client.expect(&["AUTH", PASSWORD])?;
-        Ok(client)
+        Ok(self.server.try_connect()?)
     }
 
     /// Sends a command that must succeed. Its words are separated by spaces.
     pub fn ask(&self, line: &str) -> Result<String> {
-        self.connect()?.text(&line.split(' ').collect::<Vec<_>>())
+        Ok(self.server.try_ask(line)?.text())
     }
 
     /// Describes the end of its process, if it has ended.
@@ -58,17 +57,11 @@ impl Node {
 
     /// The last lines of its log.
     pub fn end_of_log(&self) -> String {
-        let log = std::fs::read_to_string(self.server.home.path("log")).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(4)..].join("\n    ")
+        servers::end_of_log(&self.server, 4)
     }
 
     fn wait_for(&self, line: &str, wanted: &str) -> Result<()> {
-        let mut patience = Patience::of(PATIENCE);
-        while !self.ask(line)?.contains(wanted) {
-            ensure!(patience.nap(Duration::from_millis(50)), "{line} never shows {wanted}");
-        }
-        Ok(())
+        servers::wait_for(&self.server, line, wanted)
     }
 
     fn add_limited_user(&self) -> Result<()> {
@@ -99,10 +92,10 @@ impl Launcher {
     pub fn new(program: String) -> Result<Launcher> {
         let sink = start(&program, "")?;
         let mut client = sink.connect()?;
-        client.expect(&["SET", "example", "2"])?;
-        client.expect(&["FUNCTION", "LOAD", LIBRARY])?;
+        client.try_ask("SET example 2")?;
+        client.try_ask(["FUNCTION", "LOAD", LIBRARY])?;
         let mut bytes = |words: [&str; 2]| {
-            client.expect(&words).map(|reply| reply.as_bytes().unwrap_or_default().to_vec())
+            client.try_ask(&words).map(|reply| reply.as_bytes().unwrap_or_default().to_vec())
         };
         let (dump, functions) = (bytes(["DUMP", "example"])?, bytes(["FUNCTION", "DUMP"])?);
         let source = start(&program, "")?;
@@ -138,8 +131,10 @@ impl Launcher {
         let node = &mut layout.nodes[0];
         node.ask("MSET a 1 b 1 c 1")?;
         node.ask("SAVE")?;
-        node.server.kill()?;
-        node.server.start_again()?;
+        // Without a login, the wait for the start ends at NOAUTH and not at the end of loading.
+        let login = std::mem::take(&mut node.server.login);
+        node.server.restart()?;
+        node.server.login = login;
         node.wait_for("INFO persistence", "\nloading:1")?;
         node.add_limited_user()?;
         Ok(layout)
@@ -157,56 +152,44 @@ impl Launcher {
     pub fn pair(&self) -> Result<Layout> {
         let layout = self.start(2, "")?;
         layout.nodes[1].ask(&format!("REPLICAOF 127.0.0.1 {}", layout.nodes[0].server.port))?;
-        layout.nodes[1].wait_for("INFO replication", "master_link_status:up")?;
+        try_settled(layout.nodes.iter().map(|node| &node.server))?;
         Ok(Layout { is_replicated: true, ..layout })
     }
 
-    /// A cluster whose first nodes own these ranges of slots.
-    fn cluster(&self, count: usize, ranges: &[&str]) -> Result<Layout> {
-        let layout = self.start(count, CLUSTER)?;
-        for (number, node) in layout.nodes.iter().enumerate() {
-            node.ask(&format!("CLUSTER SET-CONFIG-EPOCH {}", number + 1))?;
-            if let Some(range) = ranges.get(number) {
-                node.ask(&format!("CLUSTER ADDSLOTSRANGE {range}"))?;
-            }
-            for other in &layout.nodes[..number] {
-                other.ask(&format!("CLUSTER MEET 127.0.0.1 {}", node.server.port))?;
-            }
-        }
-        for node in &layout.nodes {
-            for other in &layout.nodes {
-                node.wait_for("CLUSTER NODES", &other.ask("CLUSTER MYID")?)?;
-            }
-            node.wait_for("CLUSTER INFO", "cluster_state:ok")?;
-        }
-        Ok(layout)
+    /// A cluster of so many shards, to which `extend` may add nodes.
+    fn cluster(&self, shards: usize, extend: fn(ClusterSetup) -> ClusterSetup) -> Result<Layout> {
+        let cluster =
+            extend(setup(&self.program).option("cluster-databases", 16).cluster(shards, 0));
+        let servers = cluster.each(|_, setup| with_ports(setup)).try_start()?.nodes;
+        Ok(Layout {
+            nodes: servers.into_iter().map(Node::new).collect::<Result<_>>()?,
+            is_replicated: false,
+        })
     }
 
     /// A primary with all slots, and one with none.
     pub fn one_shard(&self) -> Result<Layout> {
-        self.cluster(2, &["0 16383"])
+        self.cluster(1, |cluster| cluster.primary(""))
     }
 
     /// Two primaries.
     pub fn two_shards(&self) -> Result<Layout> {
-        self.cluster(2, &["0 8191", "8192 16383"])
+        self.cluster(2, |cluster| cluster)
     }
 
     /// Two primaries, and a replica of the first.
     pub fn two_shards_and_replica(&self) -> Result<Layout> {
-        replicate(self.cluster(3, &["0 8191", "8192 16383"])?)
+        Ok(Layout { is_replicated: true, ..self.cluster(2, |cluster| cluster.replica_of(0))? })
     }
 
     /// A primary, a witness and a replica in no-loss mode.
     pub fn no_loss(&self) -> Result<Layout> {
-        let layout = replicate(self.cluster(3, &["0 16383"])?)?;
+        let layout = self.cluster(1, |cluster| cluster.primary("").replica_of(0))?;
         let port = layout.nodes[0].server.port;
         self.tool(&format!("cluster no-loss 127.0.0.1:{port} on --yes"))?;
         layout.nodes[2].wait_for("INFO cluster", "no_loss_in_sync:1")?;
-        for node in &layout.nodes {
-            node.wait_for("CLUSTER INFO", "cluster_state:ok")?;
-        }
-        Ok(layout)
+        try_settled(layout.nodes.iter().map(|node| &node.server))?;
+        Ok(Layout { is_replicated: true, ..layout })
     }
 
     /// The target and the source of a slot that moves key by key. The keys have arrived.
@@ -243,28 +226,16 @@ impl Launcher {
     }
 }
 
-/// Makes the third node a replica of the first.
-fn replicate(layout: Layout) -> Result<Layout> {
-    let replica = &layout.nodes[2];
-    replica.ask(&format!("CLUSTER REPLICATE {}", layout.nodes[0].ask("CLUSTER MYID")?))?;
-    replica.wait_for("INFO replication", "master_link_status:up")?;
-    for node in &layout.nodes {
-        node.wait_for("CLUSTER NODES", "slave")?;
-    }
-    Ok(Layout { is_replicated: true, ..layout })
+fn start(program: &str, options: &str) -> Result<Node> {
+    let options: Vec<&str> = options.split_whitespace().collect();
+    Node::new(with_ports(setup(program)).args(&options).try_start()?)
 }
 
-fn start(program: &str, options: &str) -> Result<Node> {
-    let [port, forwarding, memcached] = [(); 3].map(|()| free_port());
-    let line = format!(
-        "--port {port} --forward-port {forwarding} --memcached-port {memcached} --workers 1 \
-         --requirepass {PASSWORD} --masterauth {PASSWORD} --enable-debug-command yes \
-         --repl-diskless-sync-delay 0 --logfile log {options}"
-    );
-    let mut command = Command::new(program);
-    command.args(line.split_whitespace()).args(["--save", ""]).stdout(Stdio::null());
-    let node = Node { server: Server::start(command, port)?, forwarding, memcached };
-    node.wait_for("INFO persistence", "\nloading:0")?;
-    node.add_limited_user()?;
-    Ok(node)
+fn setup(program: &str) -> Setup {
+    servers::setup(program).password(PASSWORD).option("workers", 1)
+}
+
+fn with_ports(setup: Setup) -> Setup {
+    let port = free_ports(3);
+    setup.port(port).option("forward-port", port + 1).option("memcached-port", port + 2)
 }

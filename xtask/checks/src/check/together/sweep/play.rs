@@ -1,15 +1,13 @@
 //! Sends a batch of cases to a node in its role, and observes their replies and their effects. It judges nothing.
 
-use anyhow::{Context, Result, ensure};
-use larder_protocol::response::Value;
-use larder_testing::PATIENCE;
+use anyhow::{Result, ensure};
+use larder_testing::{Client, Reply};
 
 use super::case::{Batch, Case, PASSWORD, Port, Request, USERS, Words};
+use super::exchange::{Answer, Exchange};
 use super::layouts::{Launcher, Layout, SLOT};
 use super::roles::Role;
-use super::wire::{Answer, Wire};
 use super::written::{LIBRARY, SCRIPT, SCRIPT_DIGEST};
-use crate::process::{Client, text_of};
 
 /// The most cases that are sent at once.
 const BATCH_MAX: usize = 48;
@@ -42,8 +40,8 @@ pub struct Stage<'r> {
     owner: Client,
     node: Client,
     /// The connections of the last batch, with their caller and protocol.
-    wires: Vec<Wire>,
-    wires_of: Option<(Caller, std::mem::Discriminant<Request>)>,
+    exchanges: Vec<Exchange>,
+    exchanges_of: Option<(Caller, std::mem::Discriminant<Request>)>,
     placeholders: Vec<(String, Vec<u8>)>,
     /// The number of keys so far. Every case gets new ones.
     keys: usize,
@@ -80,8 +78,8 @@ impl<'r> Stage<'r> {
             ("$SOURCE_PORT", port(launcher.source.port(Port::Usual))),
             ("$PEER_PORT", port(peer.port(Port::Usual))),
             // Outside a cluster or a region these two are errors, and so are the replies to the commands that take them.
-            ("$PEER_ID", text_of(peer.connect()?.call(&["CLUSTER", "MYID"])?).into()),
-            ("$SETTINGS", text_of(node.call(&["REGION", "SETTINGS"])?).into()),
+            ("$PEER_ID", peer.connect()?.try_ask_any("CLUSTER MYID")?.text().into()),
+            ("$SETTINGS", node.try_ask_any("REGION SETTINGS")?.text().into()),
         ];
         let placeholders = placeholders.map(|(name, value)| (name.to_owned(), value)).into();
         Ok(Stage {
@@ -89,8 +87,8 @@ impl<'r> Stage<'r> {
             layout,
             owner,
             node,
-            wires: Vec::new(),
-            wires_of: None,
+            exchanges: Vec::new(),
+            exchanges_of: None,
             placeholders,
             keys: 0,
         })
@@ -119,16 +117,16 @@ impl<'r> Stage<'r> {
             self.store_fixtures(cases, &keys, &mut seen)?;
         }
         let before = self.states(&keys)?;
-        self.open_wires(cases, caller)?;
+        self.open_exchanges(cases, caller)?;
         let [begin, end] = self.role.switches.map_or([None; 2], |lines| lines.map(Some));
         self.switch(begin)?;
-        for ((case, keys), wire) in cases.iter().zip(&keys).zip(&mut self.wires) {
+        for ((case, keys), exchange) in cases.iter().zip(&keys).zip(&mut self.exchanges) {
             if let Some(prelude) =
                 self.role.prelude.filter(|_| caller.port == Port::Usual && case.keys > 0)
             {
-                wire.precede(prelude)?;
+                exchange.precede(prelude)?;
             }
-            wire.send(&case.request, &|word| fill(word, keys, &self.placeholders))?;
+            exchange.send(&case.request, &|word| fill(word, keys, &self.placeholders))?;
         }
         if self.role.holds_writes {
             seen.iter_mut()
@@ -138,7 +136,7 @@ impl<'r> Stage<'r> {
         }
         for (number, seen) in seen.iter_mut().enumerate() {
             seen.answer =
-                self.wires[number].receive(&cases[number].request, cases[number].check)?;
+                self.exchanges[number].receive(&cases[number].request, cases[number].check)?;
             for (position, key) in keys[number].iter().enumerate() {
                 seen.answer.text = seen.answer.text.replace(key, &format!("$K{position}"));
             }
@@ -148,7 +146,7 @@ impl<'r> Stage<'r> {
         for ((seen, before), after) in seen.iter_mut().zip(before).zip(self.states(&keys)?) {
             (seen.before, seen.after) = (before, after);
         }
-        self.wires.retain(|wire| cases[0].batch == Batch::Plain && !wire.is_closed);
+        self.exchanges.retain(|exchange| cases[0].batch == Batch::Plain && !exchange.is_closed);
         Ok(seen)
     }
 
@@ -177,15 +175,15 @@ impl<'r> Stage<'r> {
                 senders.push(number);
             }
         }
-        self.owner.send_all(&commands)?;
+        self.owner.try_send_all(&commands)?;
         for number in senders {
-            if let reply @ Value::Error(_) = self.owner.read(PATIENCE)? {
-                seen[number].fixture_error.get_or_insert(text_of(reply));
+            if let reply @ Reply::Error(_) = self.owner.try_read_any()? {
+                seen[number].fixture_error.get_or_insert(reply.text());
             }
         }
         if self.layout.is_replicated && !commands.is_empty() {
-            let replicas = self.owner.expect(&["WAIT", "1", "0"])?;
-            ensure!(replicas != Value::Integer(0), "the replica does not get the keys");
+            let replicas = self.owner.try_ask("WAIT 1 0")?;
+            ensure!(replicas != Reply::Integer(0), "the replica does not get the keys");
         }
         Ok(())
     }
@@ -196,28 +194,29 @@ impl<'r> Stage<'r> {
             return Ok(vec![Vec::new(); keys.len()]);
         }
         let command = [vec!["DEBUG".to_owned(), "DIGEST-VALUE".to_owned()], keys.concat()].concat();
-        let reply = self.owner.expect(&command)?;
-        let mut digests = reply.as_array().context("no digests")?.iter().cloned().map(text_of);
+        let mut digests = self.owner.try_ask(&command)?.texts().into_iter();
         Ok(keys.iter().map(|keys| digests.by_ref().take(keys.len()).collect()).collect())
     }
 
-    fn open_wires(&mut self, cases: &[&Case], caller: Caller) -> Result<()> {
+    fn open_exchanges(&mut self, cases: &[&Case], caller: Caller) -> Result<()> {
         let request = &cases[0].request;
         let wanted = Some((caller, std::mem::discriminant(request)));
-        if std::mem::replace(&mut self.wires_of, wanted) != wanted || cases[0].batch != Batch::Plain
+        if std::mem::replace(&mut self.exchanges_of, wanted) != wanted
+            || cases[0].batch != Batch::Plain
         {
-            self.wires.clear();
+            self.exchanges.clear();
         }
         let port = self.layout.nodes[self.role.node].port(caller.port);
-        while self.wires.len() < cases.len() {
-            self.wires.push(Wire::open(port, USERS[caller.user], request)?);
+        while self.exchanges.len() < cases.len() {
+            self.exchanges.push(Exchange::open(port, USERS[caller.user], request)?);
         }
         Ok(())
     }
 
     fn switch(&mut self, line: Option<&str>) -> Result<()> {
         let Some(line) = line else { return Ok(()) };
-        self.node.expect(&line.split(' ').collect::<Vec<_>>()).map(drop)
+        self.node.try_ask(line)?;
+        Ok(())
     }
 }
 

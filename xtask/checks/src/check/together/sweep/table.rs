@@ -4,10 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply};
 
 use super::case::{Batch, Case, Check, FIXTURES, Fixture, MISSING, Request};
-use crate::process::{Client, text_of};
 
 /// The guesses for all arguments whose names say nothing, in the order in which they are tried.
 const GUESSES: [&str; 6] = ["1", "2", "9", "[1", "0", "\"1\""];
@@ -19,7 +18,7 @@ pub struct Row {
     pub group: String,
     /// Its flags and its tips.
     marks: Vec<String>,
-    arguments: Vec<Value>,
+    arguments: Vec<Reply>,
 }
 
 /// A word of a form.
@@ -35,23 +34,27 @@ type Form = Vec<Word>;
 /// Reads the rows. A command with subcommands has a row of its own only if it can be sent without one.
 pub fn read(client: &mut Client) -> Result<Vec<Row>> {
     let mut docs = BTreeMap::new();
-    add_docs(&client.expect(&["COMMAND", "DOCS"])?, &mut docs);
-    let mut infos = list(&client.expect(&["COMMAND"])?).to_vec();
+    add_docs(&client.try_ask("COMMAND DOCS")?, &mut docs);
+    let mut infos = list(&client.try_ask("COMMAND")?).to_vec();
     let mut rows = Vec::new();
     while let Some(info) = infos.pop() {
         let [name, arity, flags, _, _, _, _, tips, _, subcommands] = list(&info) else {
             anyhow::bail!("COMMAND answered with {info:?}");
         };
         infos.extend_from_slice(list(subcommands));
-        if !list(subcommands).is_empty() && *arity != Value::Integer(-1) {
+        if !list(subcommands).is_empty() && *arity != Reply::Integer(-1) {
             continue;
         }
-        let name = text_of(name.clone());
+        let name = name.text();
         let doc = docs.get(&name).with_context(|| format!("COMMAND DOCS lacks {name}"))?;
         rows.push(Row {
             group: text(doc, "group").unwrap_or_default(),
-            marks: [list(flags), list(tips)].concat().into_iter().map(text_of).collect(),
-            arguments: field(doc, "arguments").map(list).unwrap_or_default().to_vec(),
+            marks: [list(flags), list(tips)]
+                .concat()
+                .into_iter()
+                .map(|reply| reply.text())
+                .collect(),
+            arguments: doc.get("arguments").map(list).unwrap_or_default().to_vec(),
             name,
         });
     }
@@ -59,10 +62,10 @@ pub fn read(client: &mut Client) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-fn add_docs(map: &Value, docs: &mut BTreeMap<String, Value>) {
+fn add_docs(map: &Reply, docs: &mut BTreeMap<String, Reply>) {
     for [name, doc] in list(map).as_chunks().0 {
-        docs.insert(text_of(name.clone()), doc.clone());
-        if let Some(subcommands) = field(doc, "subcommands") {
+        docs.insert(name.text(), doc.clone());
+        if let Some(subcommands) = doc.get("subcommands") {
             add_docs(subcommands, docs);
         }
     }
@@ -132,7 +135,7 @@ impl Row {
 }
 
 /// The forms of consecutive arguments: the shortest one first, then those that vary one argument.
-fn sequence_forms(arguments: &[Value]) -> Vec<Form> {
+fn sequence_forms(arguments: &[Reply]) -> Vec<Form> {
     let choices: Vec<Vec<Form>> = arguments.iter().map(argument_forms).collect();
     let shortest: Vec<Form> = choices.iter().map(|forms| forms[0].clone()).collect();
     let mut forms = vec![shortest.concat()];
@@ -147,12 +150,12 @@ fn sequence_forms(arguments: &[Value]) -> Vec<Form> {
 }
 
 /// The forms of one argument, the shortest first.
-fn argument_forms(argument: &Value) -> Vec<Form> {
-    let parts = field(argument, "arguments").map(list).unwrap_or_default();
+fn argument_forms(argument: &Reply) -> Vec<Form> {
+    let parts = argument.get("arguments").map(list).unwrap_or_default();
     let (name, token) = (text(argument, "name").unwrap_or_default(), text(argument, "token"));
     let has = |flag: &str| {
-        let flags = field(argument, "flags").map(list).unwrap_or_default();
-        flags.iter().any(|other| text_of(other.clone()) == flag)
+        let flags = argument.get("flags").map(list).unwrap_or_default();
+        flags.iter().any(|other| other.text() == flag)
     };
     let mut forms = match text(argument, "type").as_deref() {
         Some("pure-token") => vec![Vec::new()],
@@ -202,16 +205,10 @@ fn value_of(name: &str, token: Option<&str>) -> Word {
     Word::Literal(literal.to_owned())
 }
 
-fn list(value: &Value) -> &[Value] {
+fn list(value: &Reply) -> &[Reply] {
     value.as_array().unwrap_or_default()
 }
 
-/// A field of a map in RESP2.
-fn field<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
-    let mut pairs = list(map).as_chunks().0.iter();
-    pairs.find(|[key, _]| key.as_bytes() == Some(name.as_bytes())).map(|[_, value]| value)
-}
-
-fn text(map: &Value, name: &str) -> Option<String> {
-    field(map, name).cloned().map(text_of)
+fn text(map: &Reply, name: &str) -> Option<String> {
+    map.get(name).map(Reply::text)
 }

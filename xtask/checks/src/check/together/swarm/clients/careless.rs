@@ -1,23 +1,24 @@
 //! Clients that strain the servers: one stops reading, one runs slow scripts, and one keeps the memory full. The others must not suffer.
 
 use anyhow::Result;
+use larder_testing::Client;
 
 use super::super::app::App;
 use super::super::ledger::{Outcome, Promise, Tally};
+use super::super::replies::number;
 use super::super::stage::{HOME, TAGS, nap};
-use super::super::wire::{Wire, number};
-use super::{Client, WARM_UP_STEPS};
+use super::{WARM_UP_STEPS, Workload};
 
 /// Asks for more than its socket holds, or subscribes, and never reads.
 #[derive(Default)]
 pub struct Deaf {
     steps: u64,
-    wires: Vec<Wire>,
+    wires: Vec<Client>,
 }
 
 const LARGE: &str = "l:{d}ballast";
 
-impl Client for Deaf {
+impl Workload for Deaf {
     fn step(&mut self, app: &mut App<'_>) {
         if self.steps.is_multiple_of(100) {
             self.wires.clear();
@@ -28,7 +29,8 @@ impl Client for Deaf {
                 [(app.pick(&nodes), &reads[..]), (app.pick(&nodes), &["SUBSCRIBE news".to_owned()])]
             {
                 self.wires.extend(
-                    app.connect(node).and_then(|mut wire| wire.send(requests).map(|()| wire)),
+                    app.connect(node)
+                        .and_then(|mut wire| Ok(wire.try_send_all(requests).map(|_| wire)?)),
                 );
             }
         }
@@ -51,7 +53,7 @@ const SLOW: &str = "local\tfunction\tnow()local\tt=redis.call('TIME')return\tt[1
                     local\tbegan=now()\twhile\tmath.abs(now()-began)<15e3\tdo\tend\t\
                     return\tredis.call('INCR',KEYS[1])";
 
-impl Client for SlowScripts {
+impl Workload for SlowScripts {
     fn step(&mut self, app: &mut App<'_>) {
         self.0.record(&app.run(HOME, COUNTER, &format!("EVAL {SLOW} 1 {COUNTER}")), 1);
         nap(100);
@@ -92,7 +94,7 @@ impl Filler {
     }
 }
 
-impl Client for Filler {
+impl Workload for Filler {
     fn step(&mut self, app: &mut App<'_>) {
         let is_filling = self.written < FILLING;
         let batch = if is_filling { FILLING / TAGS.len() / WARM_UP_STEPS } else { 1 };

@@ -6,9 +6,9 @@ use anyhow::Result;
 
 use super::super::app::App;
 use super::super::ledger::{Keeps, Outcome, Promise, Tally};
+use super::super::replies::{elements, number};
 use super::super::stage::{HOME, TAGS};
-use super::super::wire::{elements, number};
-use super::Client;
+use super::Workload;
 
 /// Local counters with one writer, which also reads them.
 pub struct Counters {
@@ -20,12 +20,12 @@ pub struct Counters {
 
 impl Counters {
     /// A client whose keys have this name.
-    pub fn boxed(name: String) -> Box<dyn Client> {
+    pub fn boxed(name: String) -> Box<dyn Workload> {
         Box::new(Counters { name, tallies: BTreeMap::new(), stale: None })
     }
 }
 
-impl Client for Counters {
+impl Workload for Counters {
     fn step(&mut self, app: &mut App<'_>) {
         let key = format!("l:{}{}", app.tag(), self.name);
         let tally = self.tallies.entry(key.clone()).or_default();
@@ -83,7 +83,7 @@ impl SharedCounters {
     }
 }
 
-impl Client for SharedCounters {
+impl Workload for SharedCounters {
     fn step(&mut self, app: &mut App<'_>) {
         let (site, [name, write, read]) = (app.site(), app.pick(&COUNTERS));
         let key = format!("s:{}count-{name}", app.pick(&TAGS[..3]));
@@ -132,7 +132,7 @@ pub struct Leaderboard {
 
 const BOARD: &str = "s:{c}board";
 
-impl Client for Leaderboard {
+impl Workload for Leaderboard {
     fn step(&mut self, app: &mut App<'_>) {
         // A player gets few scores, so that a wrong merge is not hidden by a later record.
         self.steps += 1;

@@ -7,9 +7,9 @@ use anyhow::Result;
 
 use super::super::app::App;
 use super::super::ledger::{Keeps, Promise};
+use super::super::replies::{elements, number, string};
 use super::super::stage::{ABROAD, HOME};
-use super::super::wire::{elements, number, string};
-use super::Client;
+use super::Workload;
 
 /// Sessions and rate limiters that all regions use. No request leaves such a key without a TTL.
 #[derive(Default)]
@@ -24,7 +24,7 @@ const IF_EXISTS: &str = "if\tredis.call('EXISTS',KEYS[1])==1\tthen\treturn\tredi
 
 const TTLS: &str = "local\tall={}\tfor\ti,key\tin\tipairs(KEYS)\tdo\tall[i]=redis.call('PTTL',key)\tend\treturn\tall";
 
-impl Client for Sessions {
+impl Workload for Sessions {
     fn step(&mut self, app: &mut App<'_>) {
         // Each key is used for a short while, so that its last state is audited. Only its first moments create it.
         let now = self.begun.get_or_insert_with(Instant::now).elapsed().as_millis() / TTL_MS;
@@ -71,7 +71,7 @@ pub struct Leases {
     outdated: Option<String>,
 }
 
-impl Client for Leases {
+impl Workload for Leases {
     fn step(&mut self, app: &mut App<'_>) {
         self.loads += 1;
         let key = format!("l:{}lease-{}", app.tag(), self.loads);
@@ -118,7 +118,7 @@ const REMOVALS: [&str; 6] = [
     "SET KEY gone PXAT 1",
 ];
 
-impl Client for Invalidations {
+impl Workload for Invalidations {
     fn step(&mut self, app: &mut App<'_>) {
         self.pages += 1;
         let key = format!("p:{}page-{}", app.tag(), self.pages);

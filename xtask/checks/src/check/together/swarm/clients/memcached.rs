@@ -1,20 +1,19 @@
 //! A client of the memcached port. Its items keep their flags, and any node survives its listings.
 
 use anyhow::{Result, bail, ensure};
-use larder_protocol::response::Value;
+use larder_testing::{Client, Reply};
 
 use super::super::app::App;
 use super::super::ledger::{Entries, Outcome, Promise};
 use super::super::stage::{HOME, Port, Stage, TAGS};
-use super::super::wire::Wire;
-use super::Client;
+use super::Workload;
 use crate::check::memcached::generator::packet;
 
 /// Stores numbered items, each with its number plus one as its flags.
 #[derive(Default)]
 pub struct Items {
     entries: Entries,
-    wire: Option<Wire>,
+    wire: Option<Client>,
 }
 
 const LISTINGS: [&str; 3] = ["stats", "stats cachedump 1 10", "lru_crawler metadump all"];
@@ -24,7 +23,7 @@ fn key(number: usize) -> String {
 }
 
 /// Connects to the memcached port of a node, and logs in.
-pub fn connect(stage: &Stage, node: u16) -> Result<Wire> {
+pub fn connect(stage: &Stage, node: u16) -> Result<Client> {
     let mut wire = stage.open(node, Port::Memcached)?;
     if stage.has_users {
         let login = format!("app {}", stage.state().app_password);
@@ -34,24 +33,24 @@ pub fn connect(stage: &Stage, node: u16) -> Result<Wire> {
 }
 
 /// Sends `set`, and returns the reply.
-pub fn store(wire: &mut Wire, key: &str, flags: usize, value: &str) -> Result<String> {
-    wire.write(format!("set {key} {flags} 0 {}\r\n{value}\r\n", value.len()).as_bytes())?;
-    wire.line()
+pub fn store(wire: &mut Client, key: &str, flags: usize, value: &str) -> Result<String> {
+    wire.try_send_bytes(format!("set {key} {flags} 0 {}\r\n{value}\r\n", value.len()).as_bytes())?;
+    Ok(wire.try_read_line()?)
 }
 
 /// Sends `get`, and returns the item's flags and value.
-pub fn fetch(wire: &mut Wire, key: &str) -> Result<Option<(usize, String)>> {
-    wire.write(format!("get {key}\r\n").as_bytes())?;
+pub fn fetch(wire: &mut Client, key: &str) -> Result<Option<(usize, String)>> {
+    wire.try_send_bytes(format!("get {key}\r\n").as_bytes())?;
     read_item(wire)
 }
 
-fn read_item(wire: &mut Wire) -> Result<Option<(usize, String)>> {
-    let line = wire.line()?;
+fn read_item(wire: &mut Client) -> Result<Option<(usize, String)>> {
+    let line = wire.try_read_line()?;
     match line.split(' ').collect::<Vec<_>>()[..] {
         ["END"] => Ok(None),
         ["VALUE", _, flags, _] => {
-            let item = (flags.parse()?, wire.line()?);
-            ensure!(wire.line()? == "END", "the reply to get does not end");
+            let item = (flags.parse()?, wire.try_read_line()?);
+            ensure!(wire.try_read_line()? == "END", "the reply to get does not end");
             Ok(Some(item))
         }
         _ => bail!("get: {line}"),
@@ -59,24 +58,24 @@ fn read_item(wire: &mut Wire) -> Result<Option<(usize, String)>> {
 }
 
 impl Items {
-    fn wire(&mut self, app: &mut App<'_>) -> Result<Wire> {
+    fn wire(&mut self, app: &mut App<'_>) -> Result<Client> {
         self.wire.take().map_or_else(|| connect(app.stage, app.entry(HOME)), Ok)
     }
 
     fn list(app: &mut App<'_>) -> Result<()> {
         let nodes = app.stage.state().sites[HOME].nodes.clone();
         let mut wire = connect(app.stage, app.pick(&nodes))?;
-        wire.write(format!("{}\r\n", app.pick(&LISTINGS)).as_bytes())?;
-        wire.line().map(drop)
+        wire.try_send_bytes(format!("{}\r\n", app.pick(&LISTINGS)).as_bytes())?;
+        Ok(wire.try_read_line().map(drop)?)
     }
 
     /// Logs in by SASL, as a client that is configured with a password does even if the server has none.
     fn log_in_needlessly(app: &mut App<'_>) -> Result<()> {
         let mut wire = app.stage.open(app.entry(HOME), Port::Memcached)?;
-        wire.write(&packet(0x21, 0, 0, [b"", b"PLAIN", b"\0app\0unset"]))?;
+        wire.try_send_bytes(&packet(0x21, 0, 0, [b"", b"PLAIN", b"\0app\0unset"]))?;
         // The opcode of noop is a line feed, so its response ends the line that holds the login's response.
-        wire.write(&packet(b'\n', 0, 0, [b""; 3]))?;
-        let response = wire.line()?;
+        wire.try_send_bytes(&packet(b'\n', 0, 0, [b""; 3]))?;
+        let response = wire.try_read_line()?;
         // A node that refuses the connection answers in text.
         let is_refused = response.contains("ERROR") || app.stage.state().has_passwords;
         if !response.contains("Authenticated") && !is_refused {
@@ -86,13 +85,13 @@ impl Items {
     }
 }
 
-impl Client for Items {
+impl Workload for Items {
     fn step(&mut self, app: &mut App<'_>) {
         let Ok(mut wire) = self.wire(app) else { return };
         let number = self.entries.count();
         let reply = store(&mut wire, &key(number), number + 1, &number.to_string());
         self.entries.record(&match reply.as_deref() {
-            Ok("STORED") => Outcome::Done(Value::Null),
+            Ok("STORED") => Outcome::Done(Reply::Nil),
             Ok(error) if error.starts_with("SERVER_ERROR") => Outcome::Refused,
             Ok(other) => {
                 app.stage.report("unexpected-error", format!("memcached's set: {other}"));
@@ -124,7 +123,7 @@ impl Client for Items {
             let numbers = 0..self.entries.count();
             let requests: String =
                 numbers.clone().map(|it| format!("get {}\r\n", key(it))).collect();
-            wire.write(requests.as_bytes())?;
+            wire.try_send_bytes(requests.as_bytes())?;
             numbers.map(|_| read_item(&mut wire)).collect()
         })?;
         for (number, item) in items.iter().enumerate() {

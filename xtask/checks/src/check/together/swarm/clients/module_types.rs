@@ -6,9 +6,9 @@ use anyhow::Result;
 
 use super::super::app::App;
 use super::super::ledger::{Entries, Promise};
+use super::super::replies::{elements, number, string};
 use super::super::stage::{HOME, TAGS};
-use super::super::wire::{elements, number, string};
-use super::Client;
+use super::Workload;
 
 const FILTER: &str = "l:{a}kept-filter";
 const LOG: &str = "l:{b}kept-json-log";
@@ -17,7 +17,7 @@ const LOG: &str = "l:{b}kept-json-log";
 #[derive(Default)]
 pub struct Filter(Entries);
 
-impl Client for Filter {
+impl Workload for Filter {
     fn step(&mut self, app: &mut App<'_>) {
         let command = format!("BF.INSERT {FILTER} CAPACITY 8 ERROR 1e-18 ITEMS {}", self.0.count());
         self.0.record(&app.run(HOME, FILTER, &command));
@@ -41,9 +41,10 @@ impl Client for Filter {
 fn audit_refusal(app: &mut App<'_>, node: u16) -> Result<()> {
     let mut wire = app.connect(node)?;
     for tag in TAGS {
-        let reply = wire.call(&format!("BF.ADD s:{tag}filter item"))?;
-        let text = string(&reply).unwrap_or_default();
-        if !reply.is_error() || text.starts_with("ERR") && !text.contains("Bloom filters") {
+        let reply = wire.try_ask_any(format!("BF.ADD s:{tag}filter item"))?;
+        let text = reply.text();
+        if reply.as_error().is_none() || text.starts_with("ERR") && !text.contains("Bloom filters")
+        {
             app.stage.report("not-refused-by-name", format!("a shared filter: {reply:?}"));
         }
     }
@@ -65,7 +66,7 @@ fn document(number: usize) -> String {
     format!("[{number},[{}null]]", "true,".repeat(number % 50))
 }
 
-impl Client for Json {
+impl Workload for Json {
     fn step(&mut self, app: &mut App<'_>) {
         let padding = "1000000,".repeat(200);
         let entry = format!("JSON.ARRAPPEND {LOG} $ [{},{padding}0]", self.log.count());

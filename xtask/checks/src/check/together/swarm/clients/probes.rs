@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::super::app::App;
 use super::super::stage::{HOME, Stage};
-use super::Client;
+use super::Workload;
 
 /// Probes the nodes in turn.
 #[derive(Default)]
@@ -13,7 +13,7 @@ pub struct Readiness(usize);
 /// The state can change between two requests, so only this many contradictions in a row are a finding.
 const REPEATS: usize = 4;
 
-impl Client for Readiness {
+impl Workload for Readiness {
     fn step(&mut self, app: &mut App<'_>) {
         let nodes = app.stage.state().sites[HOME].nodes.clone();
         self.0 += 1;
@@ -34,11 +34,11 @@ fn probe(stage: &Stage, node: u16) -> Result<Option<String>> {
         if stage.readiness(node)? != 200 {
             return Ok(None);
         }
-        let info = wire.info("INFO replication cluster")?;
-        let is_no_loss = stage.state().is_no_loss && info.get("role") == "slave";
+        let info = wire.try_info("replication cluster")?;
+        let is_no_loss = stage.state().is_no_loss && info.has("role", "slave");
         contradiction = match (info.get("master_link_status"), info.get("no_loss_in_sync")) {
-            ("down", _) => Some("master_link_status:down".to_owned()),
-            (_, "0") if is_no_loss => Some("no_loss_in_sync:0".to_owned()),
+            (Some("down"), _) => Some("master_link_status:down".to_owned()),
+            (_, Some("0")) if is_no_loss => Some("no_loss_in_sync:0".to_owned()),
             _ => return Ok(None),
         };
     }

@@ -7,9 +7,9 @@ use anyhow::Result;
 
 use super::super::app::App;
 use super::super::ledger::{Keeps, Outcome, Promise};
+use super::super::replies::{elements, number};
 use super::super::stage::HOME;
-use super::super::wire::{elements, number};
-use super::Client;
+use super::Workload;
 
 const QUEUES: [&str; 2] = ["l:{a}urgent-jobs", "l:{b}other-jobs"];
 
@@ -37,12 +37,12 @@ struct Producer(Shared, usize);
 struct Worker(Shared);
 
 /// The threads of the producer and the worker.
-pub fn pair() -> [Box<dyn Client>; 2] {
+pub fn pair() -> [Box<dyn Workload>; 2] {
     let shared = Shared::default();
     [Box::new(Producer(shared.clone(), 0)), Box::new(Worker(shared))]
 }
 
-impl Client for Producer {
+impl Workload for Producer {
     fn step(&mut self, app: &mut App<'_>) {
         let (job, queue) = (self.1, QUEUES[self.1 % 2]);
         self.1 += 1;
@@ -81,7 +81,7 @@ impl Client for Producer {
     }
 }
 
-impl Client for Worker {
+impl Workload for Worker {
     fn step(&mut self, app: &mut App<'_>) {
         // Twice, so that the worker is faster than the producer and really blocks.
         for queue in QUEUES {

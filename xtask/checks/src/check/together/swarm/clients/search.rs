@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use larder_base::Rng;
-use larder_protocol::response::Value;
+use larder_testing::Reply;
 
 use super::super::app::App;
 use super::super::ledger::{Outcome, Promise};
+use super::super::replies::{elements, number, string};
 use super::super::stage::{HOME, TAGS};
-use super::super::wire::{elements, number, string};
-use super::Client;
+use super::Workload;
 
 /// The keys of a group share a slot, and are written together. Each group has one key, unless `--vectors` asks for more.
 const GROUPS: usize = 240;
@@ -104,7 +104,7 @@ fn distance(a: &Vector, b: &Vector) -> f64 {
 ///
 /// # Errors
 /// A key is doubled or lacks its field, or the total is not the number of keys.
-fn versions(reply: &Value) -> Result<Versions> {
+fn versions(reply: &Reply) -> Result<Versions> {
     let (total, rows) = elements(reply).split_first().context("the reply is empty")?;
     let mut found = BTreeMap::new();
     for [key, fields] in rows.as_chunks().0 {
@@ -284,7 +284,7 @@ impl Searches {
     }
 }
 
-impl Client for Searches {
+impl Workload for Searches {
     fn step(&mut self, app: &mut App<'_>) {
         if !self.has_index {
             self.create(app);

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use larder_protocol::response::Value;
+use larder_testing::Reply;
 
 use super::super::app::App;
 use super::super::ledger::{Entries, Promise};
+use super::super::replies::{elements, number, string};
 use super::super::stage::{HOME, TAGS};
-use super::super::wire::{elements, number, string};
-use super::Client;
+use super::Workload;
 
 /// The key of a numbered write. No client deletes or changes a key that has `kept` in its name.
 fn key(prefix: &str, name: &str, number: usize) -> String {
@@ -43,7 +43,7 @@ pub struct Transactions {
 
 const PARTS: [(&str, &str); 3] = [("l", "debit"), ("s", "receipt"), ("l", "credit")];
 
-impl Client for Transactions {
+impl Workload for Transactions {
     fn step(&mut self, app: &mut App<'_>) {
         let number = self.entries.count();
         let keys = PARTS.map(|(prefix, name)| key(prefix, name, number));
@@ -81,7 +81,7 @@ fn document(number: usize) -> String {
     format!(r#"{{"id":{number},"state":"shipped","items":[1,2,3]}}"#).repeat(4 + number % 8)
 }
 
-impl Client for Documents {
+impl Workload for Documents {
     fn step(&mut self, app: &mut App<'_>) {
         let which = app.rng.below_usize(2);
         let (prefix, number) = (DOCUMENT_PREFIXES[which], self.0[which].count());
@@ -115,13 +115,13 @@ pub struct Producer(Entries);
 /// Waits for jobs, and moves them to the second list.
 pub struct Consumer;
 
-impl Client for Producer {
+impl Workload for Producer {
     fn step(&mut self, app: &mut App<'_>) {
         self.0.record(&app.run(HOME, WAITING, &format!("RPUSH {WAITING} {}", self.0.count())));
     }
 
     fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
-        let mut jobs: Vec<Value> = Vec::new();
+        let mut jobs: Vec<Reply> = Vec::new();
         for list in [WAITING, TAKEN] {
             jobs.extend_from_slice(elements(&app.insist(
                 HOME,
@@ -139,7 +139,7 @@ impl Client for Producer {
     }
 }
 
-impl Client for Consumer {
+impl Workload for Consumer {
     fn step(&mut self, app: &mut App<'_>) {
         // Twice, so that the consumer is faster than the producer and really blocks.
         for _ in 0..2 {

@@ -4,12 +4,11 @@ use anyhow::{Context, Result, ensure};
 use larder_base::Slot;
 
 use super::super::features::{KEEPERS, NO_LOSS, REGIONS};
+use super::super::replies::{elements, string};
 use super::super::stage::{HOME, Port, TAGS, nap};
-use super::super::wire::{elements, string};
 use super::super::world::{Shard, World, address, addresses};
 use super::faults::{LONG_PAUSE_MS, any_shard};
 use super::regions;
-use crate::process::text_of;
 
 /// Reports a command whose success was not true.
 fn verify(world: &World, holds: bool, what: &str) {
@@ -19,7 +18,7 @@ fn verify(world: &World, holds: bool, what: &str) {
 }
 
 fn id(world: &World, port: u16) -> Result<String> {
-    world.ask(port, "CLUSTER MYID").map(text_of)
+    world.ask(port, "CLUSTER MYID").map(|reply| reply.text())
 }
 
 /// Adds a shard with one replica, and returns all shards.
@@ -75,8 +74,8 @@ pub fn remove(world: &mut World) -> Result<()> {
     world.tool(&format!("cluster remove {} {}", address(seed), addresses(&old, " ")))?;
     for port in old {
         let info = world.info(port, "keyspace regions")?;
-        verify(world, info.get("db0").is_empty(), "a removed node has keys");
-        if info.get("regions_enabled") == "1" {
+        verify(world, info.get("db0").is_none(), "a removed node has keys");
+        if info.has("regions_enabled", "1") {
             world.stage.report("removed-node-is-region", format!("node {port}"));
         }
         if (0..10).all(|_| {
@@ -126,8 +125,8 @@ fn begin_move(world: &mut World) -> Result<Move> {
     let Move { slot, source, target } = any_move(world)?;
     let command =
         format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {}", id(world, target)?);
-    let reply = world.stage.admin(source)?.call(&command)?;
-    world.log(&format!("slot {slot} moves from {source} to {target}: {}", text_of(reply)));
+    let reply = world.stage.admin(source)?.try_ask_any(&command)?;
+    world.log(&format!("slot {slot} moves from {source} to {target}: {}", reply.text()));
     Ok(Move { slot, source, target })
 }
 
@@ -136,7 +135,7 @@ fn await_move(world: &mut World, source: u16) -> Result<()> {
         let moves = world.ask(source, "CLUSTER GETSLOTMIGRATIONS")?;
         for fields in elements(&moves).iter().map(elements) {
             let state = fields.chunks(2).find(|pair| pair[0].as_bytes() == Some(b"state"));
-            let state = text_of(state.context("a move has no state")?[1].clone());
+            let state = state.context("a move has no state")?[1].text();
             ensure!(["success", "failed", "cancelled"].contains(&&*state), "a move is {state}");
         }
         Ok(())
@@ -169,8 +168,8 @@ pub fn fix(world: &mut World) -> Result<()> {
         let Move { slot, source, target } = any_move(world)?;
         for (node, state, other) in [(target, "IMPORTING", source), (source, "MIGRATING", target)] {
             let command = format!("CLUSTER SETSLOT {slot} {state} {}", id(world, other)?);
-            let reply = world.stage.admin(node)?.call(&command)?;
-            world.log(&format!("{node}: {command}: {}", text_of(reply)));
+            let reply = world.stage.admin(node)?.try_ask_any(&command)?;
+            world.log(&format!("{node}: {command}: {}", reply.text()));
         }
         nap(200);
     }
@@ -182,7 +181,7 @@ pub fn failover(world: &mut World) -> Result<()> {
     let shard = any_shard(world)?;
     let replica = world.pick(&shard.replicas)?;
     world.tool(&format!("cluster failover {} {}", world.address(HOME), address(replica)))?;
-    let is_primary = world.info(replica, "replication")?.get("role") == "master";
+    let is_primary = world.info(replica, "replication")?.has("role", "master");
     let has_stalled = world.stage.state().has_stalled;
     verify(world, is_primary || has_stalled, "failover has not promoted the replica");
     Ok(())
@@ -192,7 +191,7 @@ pub fn failover(world: &mut World) -> Result<()> {
 pub fn restart(world: &mut World) -> Result<()> {
     let run_ids = |world: &mut World| -> Result<Vec<String>> {
         world.heal()?;
-        let id = |port| Ok(world.info(port, "server")?.get("run_id").to_owned());
+        let id = |port| Ok(world.info(port, "server")?.parse("run_id")?);
         world.ports(HOME).into_iter().map(id).collect()
     };
     let before = run_ids(world)?;
@@ -264,8 +263,8 @@ pub fn rotate_password(world: &mut World) -> Result<()> {
         world.stage.state().app_password.clone_from(&new);
     }
     for port in world.ports(HOME) {
-        let reply = world.stage.open(port, Port::Usual)?.call(&format!("AUTH app {old}"))?;
-        verify(world, reply.is_error(), "a node accepts the old password");
+        let reply = world.stage.open(port, Port::Usual)?.try_ask_any(format!("AUTH app {old}"))?;
+        verify(world, reply.is_error("WRONGPASS"), "a node accepts the old password");
     }
     Ok(())
 }

@@ -9,9 +9,9 @@ use anyhow::Result;
 use super::super::app::App;
 use super::super::features::{ALLKEYS_LRU, Features, REGIONS, TLS, USERS};
 use super::super::node::Node;
+use super::super::replies::string;
 use super::super::settle::{Contents, contents, same};
 use super::super::stage::{ABROAD, HOME, Port};
-use super::super::wire::string;
 use super::super::world::World;
 
 /// Makes a backup, and returns its RDB files.
@@ -38,10 +38,10 @@ pub fn backup(world: &mut World) -> Result<()> {
         scratch.launch(&world.recipe)?;
         let (keys, info) = stage.eventually("backup-does-not-load", || {
             let mut wire = stage.admin(scratch.port)?;
-            Ok((contents(&mut wire)?, wire.info("INFO regions")?))
+            Ok((contents(&mut wire)?, wire.try_info("regions")?))
         })?;
-        if info.get("regions_enabled") == "1" {
-            let text = format!("a server started from it is region {}", info.get("region_name"));
+        if info.has("regions_enabled", "1") {
+            let text = format!("a server started from it is region {:?}", info.get("region_name"));
             stage.report("backup-is-not-ordinary", text);
         }
         missing.retain(|key| !keys.contains_key(key));

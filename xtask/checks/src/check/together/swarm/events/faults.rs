@@ -6,8 +6,8 @@ use anyhow::{Context, Result, ensure};
 
 use super::super::features::{AOF_ALWAYS, NO_LOSS};
 use super::super::ledger::Keeps;
+use super::super::replies::{elements, number};
 use super::super::stage::{HOME, NODE_TIMEOUT, Pace, nap};
-use super::super::wire::{elements, number};
 use super::super::world::{Shard, World};
 
 /// Longer than the others wait for a silent node.
@@ -25,14 +25,14 @@ fn bring_back(world: &mut World, shard: &Shard, shards: usize) -> Result<()> {
     if !world.is_cluster(HOME) {
         let replica = *shard.replicas.first().context("no replica")?;
         world.eventually("link-stays-up", |world| {
-            ensure!(world.info(replica, "replication")?.get("master_link_status") == "down");
+            ensure!(world.info(replica, "replication")?.has("master_link_status", "down"));
             Ok(())
         })?;
         world.appoint(replica)?;
     } else if (world.has_keepers() || shards >= 3) && world.toss() {
         world.eventually("no-failover", |world| {
             let is_primary = |port: &u16| {
-                world.info(*port, "replication").is_ok_and(|it| it.get("role") == "master")
+                world.info(*port, "replication").is_ok_and(|it| it.has("role", "master"))
             };
             // After a stall, the replica may rightly not be allowed to take over.
             let has_stalled = world.stage.state().has_stalled;
@@ -143,7 +143,7 @@ pub fn kill_sole_member(world: &mut World) -> Result<()> {
     let shard = world.pick(&shards)?;
     world.kill(&shard.replicas)?;
     world.eventually("member-not-dropped", |world| {
-        ensure!(world.info(shard.primary, "cluster")?.get("no_loss_members") == "1");
+        ensure!(world.info(shard.primary, "cluster")?.has("no_loss_members", "1"));
         Ok(())
     })?;
     world.kill_in_a_rush(shard.primary)?;

@@ -10,8 +10,8 @@ use super::super::app::App;
 use super::super::clients::memcached;
 use super::super::features::ALLKEYS_LRU;
 use super::super::ledger::Keeps;
+use super::super::replies::number;
 use super::super::stage::{ABROAD, HOME, PASSWORD, Pace, Port, nap};
-use super::super::wire::number;
 use super::super::world::{World, address, addresses};
 use super::faults::any_shard;
 
@@ -105,7 +105,7 @@ pub fn remove(world: &mut World) -> Result<()> {
         world.kill(&[third])?;
     }
     world.tool(&format!("geo remove-region {} third", world.address(HOME)))?;
-    if !is_lost && world.info(third, "regions")?.get("regions_enabled") == "1" {
+    if !is_lost && world.info(third, "regions")?.has("regions_enabled", "1") {
         world.stage.report("false-success", "a removed region is still a region".to_owned());
     }
     world.discard(third);
@@ -146,7 +146,7 @@ pub fn lend_replica(world: &mut World) -> Result<()> {
     let abroad = world.sites[ABROAD][0].port;
     world.ask(replica, &format!("REPLICAOF 127.0.0.1 {abroad}"))?;
     world.eventually("does-not-heal", |world| {
-        ensure!(world.info(replica, "replication")?.get("master_link_status") == "up");
+        ensure!(world.info(replica, "replication")?.has("master_link_status", "up"));
         Ok(())
     })?;
     nap(300);

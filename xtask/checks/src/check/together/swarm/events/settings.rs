@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 
+use super::super::replies::{elements, string};
 use super::super::stage::{HOME, Port, nap};
-use super::super::wire::{elements, string};
 use super::super::world::World;
 use super::cluster::add_replica;
 use super::faults::{LONG_PAUSE_MS, any_shard};
@@ -42,7 +42,12 @@ impl Rotation {
     fn check(&self, world: &mut World, port: u16, is_strict: bool) -> Result<()> {
         world.eventually("settings-do-not-arrive", |world| {
             let accepts = |login: &str| -> Result<bool> {
-                Ok(!world.stage.open(port, Port::Usual)?.call(&format!("AUTH {login}"))?.is_error())
+                Ok(!world
+                    .stage
+                    .open(port, Port::Usual)?
+                    .try_ask_any(format!("AUTH {login}"))?
+                    .as_error()
+                    .is_some())
             };
             let is_outdated = accepts("leaver old")? || accepts("stayer old")?;
             if is_outdated && is_strict {
@@ -70,7 +75,7 @@ fn change(world: &mut World, seed: u16, changes: &str) -> Result<()> {
 
 fn wait_until_equal(world: &mut World) -> Result<()> {
     world.eventually("settings-differ", |world| {
-        let digest = |port| Ok(world.info(port, "settings")?.get("settings_digest").to_owned());
+        let digest = |port| Ok(world.info(port, "settings")?.parse("settings_digest")?);
         let digests: Vec<String> =
             world.ports(HOME).into_iter().map(digest).collect::<Result<_>>()?;
         ensure!(digests.iter().all(|digest| *digest == digests[0]), "{digests:?}");
@@ -100,17 +105,18 @@ pub fn change_while_cut_off(world: &mut World) -> Result<()> {
     let rotation = Rotation::prepare(world, shard.primary)?;
     let away = world.pick(&shard.replicas)?;
     let mut leaver = world.stage.open(away, Port::Usual)?;
-    leaver.expect("AUTH leaver old")?;
+    leaver.try_ask("AUTH leaver old")?;
     world.stage.state().absent.insert(away);
     world.ask(away, "DEBUG DROP-CLUSTER-PACKET-FILTER -2")?;
     let mut operator = world.stage.admin(away)?;
-    operator.send(&["SETTINGS CHANGE USER visitor 1 off"])?;
+    operator.try_send("SETTINGS CHANGE USER visitor 1 off")?;
     rotation.make(world, shard.primary)?;
     nap(world.pick(&[0, LONG_PAUSE_MS])?);
     world.ask(away, "DEBUG DROP-CLUSTER-PACKET-FILTER -1")?;
     rotation.check(world, away, false)?;
-    world
-        .eventually("deleted-user-stays", |_| leaver.call("PING").err().context("it is served"))?;
+    world.eventually("deleted-user-stays", |_| {
+        leaver.try_ask_any("PING").err().context("it is served")
+    })?;
     world.stage.state().absent.remove(&away);
     rotation.check_all(world)
 }

@@ -10,8 +10,8 @@ use super::super::world::{Shard, World};
 pub fn check_bound(world: &World) -> Result<()> {
     for port in world.ports(HOME).into_iter().filter(|_| world.features.has_any(FULL)) {
         let info = world.info(port, "memory")?;
-        let limit: u64 = info.get("snapshot_memory_limit").parse()?;
-        let peak: u64 = info.get("snapshot_memory_peak").parse()?;
+        let limit: u64 = info.parse("snapshot_memory_limit")?;
+        let peak: u64 = info.parse("snapshot_memory_peak")?;
         if limit > 0 && peak > limit {
             let text = format!("the snapshots of node {port} took {peak} of {limit} bytes");
             world.stage.report("snapshot-outgrows-bound", text);
@@ -29,14 +29,14 @@ pub fn slow(world: &mut World) -> Result<()> {
     for port in &ports {
         world.ask(*port, "CONFIG SET rdb-key-save-delay 3000")?;
         // A save point or a rewrite may have begun a snapshot already, which serves as well.
-        world.stage.admin(*port)?.call("BGSAVE")?;
+        world.stage.admin(*port)?.try_ask_any("BGSAVE")?;
     }
     for port in &ports {
         // A running save keeps its pace.
         world.eventually("save-does-not-end", |world| {
             let info = world.info(*port, "persistence")?;
-            let has_begun = info.get("current_save_keys_processed") != "0";
-            ensure!(has_begun || info.get("rdb_bgsave_in_progress") == "0", "node {port}");
+            let has_begun = !info.has("current_save_keys_processed", "0");
+            ensure!(has_begun || info.has("rdb_bgsave_in_progress", "0"), "node {port}");
             Ok(())
         })?;
         world.ask(*port, "CONFIG SET rdb-key-save-delay 0")?;
@@ -44,7 +44,7 @@ pub fn slow(world: &mut World) -> Result<()> {
     world.eventually("save-does-not-end", |world| {
         for port in &ports {
             let info = world.info(*port, "persistence")?;
-            ensure!(info.get("rdb_bgsave_in_progress") == "0", "node {port} still saves");
+            ensure!(info.has("rdb_bgsave_in_progress", "0"), "node {port} still saves");
         }
         Ok(())
     })

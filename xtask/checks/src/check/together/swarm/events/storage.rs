@@ -16,7 +16,7 @@ pub fn check(world: &mut World, is_first_phase: bool) -> Result<()> {
         let mut spilled = 0;
         for port in world.ports(HOME) {
             let info = world.info(port, "storage")?;
-            let number = |name| info.get(name).parse::<u64>();
+            let number = |name| info.parse::<u64>(name);
             let (damaged, files) =
                 (number("storage_damaged_values")?, number("storage_file_bytes")?);
             if damaged > 0 {

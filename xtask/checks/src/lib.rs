@@ -1,0 +1,8 @@
+//! What the checks share with the measurements of `larder-measure`: common options, and presets of the test kit.
+
+pub mod memcached;
+mod options;
+pub mod reference;
+pub mod servers;
+
+pub use options::{Subject, is_chosen, positive};

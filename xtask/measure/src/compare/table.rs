@@ -1,0 +1,170 @@
+//! The broad table: server CPU time per request for many kinds of everyday work, beside Valkey 9.1 and Redis 8.8.
+//!
+//! Each row starts the three servers afresh on core 0. They take turns in short slices, under a generator on core 1.
+
+mod rows;
+mod template;
+mod traffic;
+
+use anyhow::{Context, Result, ensure};
+use larder_checks::{Subject, positive, servers};
+use larder_testing::{Folder, Peer, Server};
+
+use super::{Cpu, SLICE, pin, server};
+use crate::foreign;
+use rows::{ROWS, Row, Setting, Traffic};
+use traffic::Generator;
+
+/// Slices of each server in one run.
+const SLICES: usize = 3;
+/// The login of the limited user.
+const USER: [&str; 3] = ["AUTH", "app", "secret"];
+
+struct Options {
+    /// Larder, and then the peers.
+    programs: [String; 3],
+    runs: usize,
+    /// Multiplies the keys and `maxmemory`.
+    scale: u64,
+}
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// Only the rows whose names contain one of these texts.
+    #[arg(long, value_delimiter = ',')]
+    rows: Vec<String>,
+    /// The number of runs.
+    #[arg(long, default_value_t = 5, value_parser = positive::<usize>())]
+    runs: usize,
+    /// A factor for the number of keys.
+    #[arg(long, default_value_t = 1, value_parser = positive::<u64>())]
+    scale: u64,
+}
+
+/// Runs all rows, or those whose names contain one of the comma-separated texts of `--rows`.
+pub fn run(args: &Args) -> Result<()> {
+    let (valkey, redis) = (foreign::peer(Peer::Valkey91)?, foreign::peer(Peer::Redis88)?);
+    let options = Options {
+        programs: [args.subject.measured()?, valkey, redis],
+        runs: args.runs,
+        scale: args.scale,
+    };
+    let is_asked =
+        |row: &&Row| args.rows.is_empty() || args.rows.iter().any(|text| row.name.contains(text));
+    pin(std::process::id(), "1")?;
+    println!("| Work | Pipeline | Larder, µs | Valkey 9.1, µs | Redis 8.8, µs | Ratio |");
+    println!("|---|--:|--:|--:|--:|--:|");
+    let mut ratios = Vec::new();
+    for row in ROWS.iter().filter(is_asked) {
+        let measure = if row.traffic == Traffic::Load { loads } else { serves };
+        let runs = measure(row, &options).context(row.name)?;
+        let [ours, valkey, redis] = [0, 1, 2].map(|at| median(runs.iter().map(|run| run[at])));
+        let cheaper = if valkey < redis { 1 } else { 2 };
+        let ratio = median(runs.iter().map(|run| run[0] / run[cheaper]));
+        let depth =
+            if row.traffic == Traffic::Load { String::new() } else { row.depth.to_string() };
+        println!("| {} | {depth} | {ours:.2} | {valkey:.2} | {redis:.2} | {ratio:.2} |", row.name);
+        ratios.push(ratio);
+    }
+    ensure!(!ratios.is_empty(), "no row has such a name");
+    let mean = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / ratios.len() as f64;
+    println!("| Geometric mean | | | | | {:.2} |", mean.exp());
+    Ok(())
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.collect();
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// For each run, each server's microseconds of CPU per request.
+fn serves(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
+    let mut sides = Vec::new();
+    for program in &options.programs {
+        let (server, replica) = start(row, program, options.scale)?;
+        let mut generator = Generator::connect(row, &server, options.scale)?;
+        generator.fill()?;
+        generator.drive(2 * SLICE)?;
+        if row.setting != Setting::Plain {
+            let stats = server.try_ask("INFO stats")?.text();
+            ensure!(!stats.contains("\nevicted_keys:0"), "the cache of {program} is not full");
+        }
+        sides.push((server, generator, replica));
+    }
+    let mut runs = Vec::new();
+    for _ in 0..options.runs {
+        let mut spent: [(Cpu, usize); 3] = Default::default();
+        for _ in 0..SLICES {
+            for ((server, generator, _), (cpu, requests)) in sides.iter_mut().zip(&mut spent) {
+                let before = Cpu::of(server.child.id())?;
+                *requests += generator.drive(SLICE)?;
+                cpu.add(&before, &Cpu::of(server.child.id())?);
+            }
+        }
+        runs.push(spent.map(|(cpu, requests)| cpu.micros()[0] / requests as f64));
+    }
+    Ok(runs)
+}
+
+/// A server in the row's setting, and its replica if it has one.
+fn start(row: &Row, program: &str, scale: u64) -> Result<(Server, Option<Server>)> {
+    let full = |policy: &str| {
+        // The peers have no S3-FIFO.
+        let policy = if program.ends_with("-server") {
+            policy.replace("s3fifo", "lru")
+        } else {
+            policy.into()
+        };
+        format!("--maxmemory {}mb --maxmemory-policy {policy}", rows::MAXMEMORY_MB * scale)
+    };
+    let words = match row.setting {
+        Setting::Plain => String::new(),
+        Setting::Full(policy) => full(policy),
+        Setting::Deployed => {
+            full("allkeys-lru") + " --cluster-enabled yes --repl-diskless-sync-delay 0"
+        }
+    };
+    let started = |words: &str| {
+        server(program, 1, &words.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    };
+    let primary = started(&words)?;
+    pin(primary.child.id(), "0")?;
+    if row.setting != Setting::Deployed {
+        return Ok((primary, None));
+    }
+    let mut client = primary.try_connect()?;
+    client.try_ask("CLUSTER ADDSLOTSRANGE 0 16383")?;
+    let [_, user, password] = USER;
+    let rules = ["~app:*", "+@read", "+@write", "-@dangerous"];
+    client
+        .try_ask([&["ACL", "SETUSER", user, "on", &format!(">{password}")], &rules[..]].concat())?;
+    // It stays on the generator's core.
+    let replica = started(&format!("--replicaof 127.0.0.1 {}", primary.port))?;
+    servers::wait_for(&primary, "CLUSTER INFO", "cluster_state:ok")?;
+    servers::wait_for(&primary, "INFO replication", "state=online")?;
+    Ok((primary, Some(replica)))
+}
+
+/// For each run, each server's microseconds of CPU per key to start from a file. Redis 7.0 writes it, since all three read that.
+fn loads(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
+    let folder = Folder::new("table");
+    let with = ["--dir".to_owned(), folder.0.display().to_string()];
+    let writer = server(&foreign::peer(Peer::Redis70)?, 1, &with)?;
+    Generator::connect(row, &writer, options.scale)?.fill()?;
+    writer.try_ask("SAVE")?;
+    drop(writer);
+    let keys = row.keys * options.scale;
+    let load = |program: &String| -> Result<f64> {
+        let server = server(program, 1, &with)?;
+        let mut client = server.try_connect()?;
+        let seconds = Cpu::of(server.child.id())?.lifetime_seconds();
+        let keyspace = client.try_ask("INFO keyspace")?.text();
+        ensure!(keyspace.contains(&format!("keys={keys},")), "{program} has loaded {keyspace}");
+        Ok(seconds * 1e6 / keys as f64)
+    };
+    let [ours, valkey, redis] = &options.programs;
+    (0..options.runs).map(|_| Ok([load(ours)?, load(valkey)?, load(redis)?])).collect()
+}

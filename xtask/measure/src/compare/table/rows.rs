@@ -1,0 +1,149 @@
+//! The rows of the broad table. `template` explains how their requests are written.
+
+use crate::compare::load::SCRIPT;
+
+/// The limit of a full cache.
+pub const MAXMEMORY_MB: u64 = 100;
+
+/// One kind of work.
+pub struct Row {
+    pub name: &'static str,
+    pub setting: Setting,
+    pub traffic: Traffic,
+    pub keys: u64,
+    /// Sent once for each key, before the measurement.
+    pub fill: &'static str,
+    /// Sent for random keys. `DIGEST` stands for that of the script.
+    pub request: &'static str,
+    pub script: Option<&'static str>,
+    /// Requests in a pipeline.
+    pub depth: usize,
+    pub connections: usize,
+}
+
+/// How the servers run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Setting {
+    /// With the default options.
+    Plain,
+    /// At `maxmemory`, with this policy.
+    Full(&'static str),
+    /// At `maxmemory`, in cluster mode, with a replica and a limited user.
+    Deployed,
+}
+
+/// What the generator does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Traffic {
+    /// It repeats the request.
+    Repeat,
+    /// The same, while ten subscribers listen.
+    Publish,
+    /// It follows the cursors of SCAN.
+    Scan,
+    /// It reads keys in a Zipf distribution, and fills those that are missing.
+    CacheAside,
+    /// Nothing: the servers load a file with the data.
+    Load,
+}
+
+const fn row(name: &'static str, keys: u64, fill: &'static str, request: &'static str) -> Row {
+    let (setting, traffic) = (Setting::Plain, Traffic::Repeat);
+    Row { name, setting, traffic, keys, fill, request, script: None, depth: 16, connections: 50 }
+}
+
+const fn unpipelined(row: Row) -> Row {
+    Row { depth: 1, ..row }
+}
+
+const fn full(name: &'static str, policy: &'static str) -> Row {
+    const SET: &str = "SET key:{k} =300 EX 3600";
+    Row { setting: Setting::Full(policy), ..row(name, 400_000, SET, SET) }
+}
+
+const fn script(name: &'static str, source: &'static str) -> Row {
+    Row { script: Some(source), ..row(name, 100_000, "", "EVALSHA DIGEST 1 key:{k}") }
+}
+
+const fn load(name: &'static str, fill: &'static str) -> Row {
+    Row { traffic: Traffic::Load, ..row(name, 400_000, fill, "") }
+}
+
+const GET: &str = "GET key:{k}";
+const SET_100: &str = "SET key:{k} =100";
+const SET_1K: &str = "SET key:{k} =1000";
+const SET_10K: &str = "SET key:{k} =10000";
+const SET_100K: &str = "SET key:{k} =100000";
+const SET_1M: &str = "SET key:{k} =1000000";
+const SUM: &str = "local t = {} for i = 1, 1000 do t[i] = i end local s = 0 for i = 1, #t do s = s + t[i] end return s";
+
+/// All rows. The product is not tuned for the last five.
+pub const ROWS: &[Row] = &[
+    full("SET into a full cache, `allkeys-lru`", "allkeys-lru"),
+    full("SET into a full cache, `allkeys-lfu`", "allkeys-lfu"),
+    full("SET into a full cache, `volatile-lru`", "volatile-lru"),
+    full("SET into a full cache, `allkeys-s3fifo`", "allkeys-s3fifo"),
+    Row {
+        setting: Setting::Deployed,
+        traffic: Traffic::CacheAside,
+        ..row("As deployed", 400_000, "SET app:{k} =300 EX 3600", "GET app:{k}")
+    },
+    unpipelined(row("GET of 100 B, alone", 500_000, SET_100, GET)),
+    row("GET of 100 B", 500_000, SET_100, GET),
+    row("SET of 100 B", 500_000, SET_100, SET_100),
+    row("GET of 1 KB", 100_000, SET_1K, GET),
+    row("SET of 1 KB", 100_000, SET_1K, SET_1K),
+    unpipelined(row("GET of 10 KB", 10_000, SET_10K, GET)),
+    unpipelined(row("SET of 10 KB", 10_000, SET_10K, SET_10K)),
+    unpipelined(row("GET of 100 KB", 1000, SET_100K, GET)),
+    unpipelined(row("SET of 100 KB", 1000, SET_100K, SET_100K)),
+    Row { connections: 8, ..unpipelined(row("GET of 1 MB", 100, SET_1M, GET)) },
+    Row { connections: 8, ..unpipelined(row("SET of 1 MB", 100, SET_1M, SET_1M)) },
+    row("MGET of 10", 500_000, SET_100, "MGET [ 10 key:{r} ]"),
+    row("HGETALL of 20 fields", 50_000, "HSET key:{k} [ 20 field{i} =20 ]", "HGETALL key:{k}"),
+    row("SMEMBERS of 200", 2000, "SADD key:{k} [ 200 member:{i} ]", "SMEMBERS key:{k}"),
+    row("LRANGE of 100", 5000, "RPUSH key:{k} [ 100 =20 ]", "LRANGE key:{k} 0 -1"),
+    row(
+        "ZRANGE of 100 with scores",
+        5000,
+        "ZADD key:{k} [ 100 1{100000} member:{i} ]",
+        "ZRANGE key:{k} 0 -1 WITHSCORES",
+    ),
+    row("HSET in a hash of 500,000", 500_000, "HSET big f{k} =20", "HSET big f{k} =20"),
+    row("ZADD in a sorted set of 200,000", 200_000, "ZADD big 1{r} m{k}", "ZADD big 1{r} m{k}"),
+    row(
+        "LPUSH and RPOP in a list of 200,000",
+        200_000,
+        "LPUSH big =50",
+        "LPUSH big =50 ; RPOP big",
+    ),
+    Row { traffic: Traffic::Scan, ..unpipelined(row("SCAN with COUNT 100", 500_000, SET_100, "")) },
+    Row {
+        traffic: Traffic::Publish,
+        ..row("PUBLISH of 100 B to 10 subscribers", 1, "", "PUBLISH news =100")
+    },
+    script("Script: a rate limiter of three calls", SCRIPT),
+    unpipelined(script("Script: fill and sum a table of 1,000", SUM)),
+    load("Loading hashes of 10 fields, per key", "HSET key:{k} [ 10 field{i} v{100000000} ]"),
+    load("Loading sorted sets of 10, per key", "ZADD key:{k} [ 10 1{100000} member:{i} ]"),
+    row(
+        "MULTI, INCR, EXPIRE and EXEC",
+        200_000,
+        "",
+        "MULTI ; INCR key:{k} ; EXPIRE key:{k} 600 ; EXEC",
+    ),
+    row("XADD with MAXLEN ~ 1000", 100, "", "XADD key:{k} MAXLEN ~ 1000 * user {100000} page =30"),
+    row(
+        "SISMEMBER in sets of 1,000",
+        1000,
+        "SADD key:{k} [ 1000 m{10000} ]",
+        "SISMEMBER key:{k} m{10000}",
+    ),
+    row("SET NX PX and DEL of a lock", 100_000, "", "SET key:{k} =32 NX PX 30000 ; DEL key:{k}"),
+    row(
+        "HINCRBY in hashes of 50 fields",
+        20_000,
+        "HSET key:{k} [ 50 f{50} 1 ]",
+        "HINCRBY key:{k} f{50} 1",
+    ),
+];

@@ -1,0 +1,107 @@
+//! Measurements: speed, memory, pauses and hit ratios, beside other servers in the same run.
+
+mod bloom;
+mod compare;
+mod failover;
+mod forward_cost;
+mod hit_ratio;
+mod json;
+mod memcached;
+mod memory;
+mod neighbours;
+mod overcommit;
+mod regions;
+mod resync;
+mod saving;
+mod stall;
+mod storage;
+mod user_limits;
+mod vectors;
+
+use anyhow::Result;
+use clap::Parser;
+use xtask::foreign;
+
+/// Measurements of the release build. They need a quiet machine.
+#[derive(Parser)]
+#[command(bin_name = "cargo xtask measure")]
+enum Task {
+    /// CPU time of BF.ADD and BF.EXISTS beside $LARDER_REFERENCE.
+    BloomCost(bloom::Args),
+    /// Throughput, latency and CPU time beside a peer.
+    Compare(compare::Args),
+    /// How long a cluster of six nodes takes no writes.
+    Failover(failover::Args),
+    /// A forwarded GET beside nutcracker, and a local key beside the usual port.
+    ForwardCost(forward_cost::Args),
+    /// The eviction policies on real traces.
+    HitRatio(hit_ratio::Args),
+    /// Instructions per command at pipeline 16; needs Valgrind.
+    Instructions(compare::instructions::Args),
+    /// CPU time of JSON commands, or the memory of documents.
+    JsonCosts(json::Args),
+    /// CPU time per request and memory per item beside memcached.
+    MemcachedCosts(memcached::Args),
+    /// Resident bytes per key beside the peers.
+    Memory(memory::Args),
+    /// The latency of a forwarded GET beside three careless clients.
+    Neighbours(neighbours::Args),
+    /// No-loss mode beside the default mode, and beside WAIT on Valkey.
+    NoLossCost(compare::no_loss::Args),
+    /// Each eviction policy with twice the data that fits.
+    Overcommit(overcommit::Args),
+    /// Lag, CPU time, catch-up and memory of shared keys.
+    Regions(regions::Args),
+    /// The time and the bytes of a replica's sync.
+    Resync(resync::Args),
+    /// The cost of BGSAVE and of a start.
+    Saving(saving::Args),
+    /// Latency while the server grows, deletes and expires much.
+    Stall(stall::Args),
+    /// The highest scheduled rate with p99 under 1 ms, beside a peer.
+    SteadyRate(compare::Args),
+    /// Ten times maxmemory on disk, beside extstore and a probe of the disk.
+    Storage(storage::Args),
+    /// CPU time of everyday work beside Valkey and Redis.
+    Table(compare::table::Args),
+    /// The p99 of one user beside another that sends ten times its max-rate.
+    UserLimits(user_limits::Args),
+    /// Vector search on real embeddings.
+    Vectors(vectors::Args),
+}
+
+fn main() -> Result<()> {
+    match Task::parse() {
+        Task::BloomCost(args) => bloom::run(&args),
+        Task::Compare(args) => compare::run(&args),
+        Task::Failover(args) => failover::run(&args),
+        Task::ForwardCost(args) => forward_cost::run(&args),
+        Task::HitRatio(args) => hit_ratio::run(&args),
+        Task::Instructions(args) => compare::instructions::run(&args),
+        Task::JsonCosts(args) => json::run(&args),
+        Task::MemcachedCosts(args) => memcached::run(&args),
+        Task::Memory(args) => memory::run(&args),
+        Task::Neighbours(args) => neighbours::run(&args),
+        Task::NoLossCost(args) => compare::no_loss::run(&args),
+        Task::Overcommit(args) => overcommit::run(&args),
+        Task::Regions(args) => regions::run(&args),
+        Task::Resync(args) => resync::run(&args),
+        Task::Saving(args) => saving::run(&args),
+        Task::Stall(args) => stall::run(&args),
+        Task::SteadyRate(args) => compare::steady::run(&args),
+        Task::Storage(args) => storage::run(&args),
+        Task::Table(args) => compare::table::run(&args),
+        Task::UserLimits(args) => user_limits::run(&args),
+        Task::Vectors(args) => vectors::run(&args),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_options_of_all_tasks_are_consistent() {
+        super::Task::command().debug_assert();
+    }
+}
