@@ -13,7 +13,12 @@ fuzz_target!(|bytes: &[u8]| {
         while let Some(id) = streams.accept() {
             let mut buffer = vec![0; bytes.len()];
             streams.watch(id, id);
-            read.push((streams.read(id, &mut buffer), streams.write(id, &buffer), streams.poll(), buffer));
+            read.push((
+                streams.read(id, &mut buffer),
+                streams.write(id, &buffer),
+                streams.poll(),
+                buffer,
+            ));
             streams.close(id);
         }
         (result, read, streams.unsent().to_vec())

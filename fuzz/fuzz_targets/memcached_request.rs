@@ -16,7 +16,8 @@ fn replies(input: &[u8], piece: usize, limits: &Limits) -> Vec<u8> {
                     let mut text = Vec::new();
                     operation.write(&mut text);
                     assert_eq!(Operation::parse(operation.verb, &text), Some(*operation));
-                    let outcome = Outcome::parse(value).unwrap_or(Outcome { value, ..Outcome::of(Status::Done) });
+                    let outcome = Outcome::parse(value)
+                        .unwrap_or(Outcome { value, ..Outcome::of(Status::Done) });
                     request.form.write_outcome(operation, &outcome, &mut out);
                 }
                 Action::Close => return out,
@@ -33,5 +34,8 @@ fuzz_target!(|bytes: &[u8]| {
     // A longer line is refused only while it is incomplete.
     let input = &input[..input.len().min(2048)];
     let limits = Limits { item_bytes_max: 200, is_authenticated: first & 0x80 == 0 };
-    assert_eq!(replies(input, usize::from(first & 0x7f) + 1, &limits), replies(input, usize::MAX, &limits));
+    assert_eq!(
+        replies(input, usize::from(first & 0x7f) + 1, &limits),
+        replies(input, usize::MAX, &limits)
+    );
 });

@@ -3,7 +3,9 @@
 
 use std::io::{BufRead, BufReader};
 
-use larder_persist::rdb::{Error, Item, KeyHead, Options, Reader, Record, Splitter, Version, Writer};
+use larder_persist::rdb::{
+    Error, Item, KeyHead, Options, Reader, Record, Splitter, Version, Writer,
+};
 use larder_store::{Payload, Thresholds};
 use libfuzzer_sys::fuzz_target;
 

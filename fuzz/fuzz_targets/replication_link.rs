@@ -3,7 +3,7 @@
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{
-    ReplicaState, Link, LinkConfig, Offset, Output, Position, ReplicationId, SyncRequest,
+    Link, LinkConfig, Offset, Output, Position, ReplicaState, ReplicationId, SyncRequest,
 };
 use libfuzzer_sys::fuzz_target;
 

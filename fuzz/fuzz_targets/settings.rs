@@ -4,7 +4,9 @@
 
 use larder_base::time::Millis;
 use larder_settings::exchange::Message;
-use larder_settings::{ChangeError, Edit, Host, Machine, Map, Peer, Place, Secret, Stored, Summary};
+use larder_settings::{
+    ChangeError, Edit, Host, Machine, Map, Peer, Place, Secret, Stored, Summary,
+};
 use libfuzzer_sys::fuzz_target;
 
 struct Untouched;
