@@ -1,6 +1,7 @@
 //! Reads the search indexes of a server, and creates them on another. In a cluster any primary stands for all nodes. It must never
 //! delete a key.
 
+use larder_base::sort::CompactSort;
 use larder_protocol::response::Value;
 use larder_remote::{Connection, Error};
 pub use larder_search::Definition;
@@ -51,7 +52,7 @@ impl Indexes {
                 )),
             }
         }
-        indexes.definitions.sort_by(|a, b| a.name.cmp(&b.name));
+        indexes.definitions.compact_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Some(indexes))
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Layout, Node};
@@ -60,7 +61,7 @@ impl Survey {
     pub(crate) fn answering(&self) -> Vec<&Node> {
         let mut nodes: Vec<&Node> =
             self.layout.nodes.iter().filter(|node| self.info(node.id).is_some()).collect();
-        nodes.sort_by_key(|node| !node.owns_slots());
+        nodes.compact_sort_by_key(|node| !node.owns_slots());
         nodes
     }
 

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use clap::{Arg, ArgAction, Command};
 use larder_admin::Address;
 use larder_admin::regions::NamedRegion;
+use larder_base::sort::CompactSort;
 
 use crate::endpoint::DEFAULT_PORT;
 pub use crate::endpoint::Endpoint;
@@ -218,7 +219,7 @@ impl<'c> Line<'c> {
     fn move_rules_to_end(&mut self) {
         self.words.retain(|word| !matches!(word, Word::Other(text) if text == "--"));
         self.words.push(Word::Other("--".into()));
-        self.words.sort_by_key(|word| matches!(word, Word::Positional(_)));
+        self.words.compact_sort_by_key(|word| matches!(word, Word::Positional(_)));
     }
 
     /// The address of a subcommand such as `cli`, whose positional arguments are something else.

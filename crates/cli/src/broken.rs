@@ -2,16 +2,31 @@
 //! Unwinding would let go of locked data that is changed in part, for other workers to serve, and to save. It knows no
 //! server, and nothing of what broke.
 
+use std::io::{self, Write};
 use std::panic;
 use std::process;
 
 use larder_server::system::log;
+use rustix::termios::{OptionalActions, tcgetattr, tcsetattr};
 
 /// From now on a panic ends the process, as if it had been killed: what the disk has is what counts.
 pub fn end_at_once() {
     panic::set_hook(Box::new(|what| {
         log::warning(&format!("BUG, the server ends: {what}"));
         process::abort();
+    }));
+}
+
+/// From now on a panic first restores the terminal's present modes and prints `escapes`. A tool calls this before it changes
+/// the terminal, because a release build aborts without running destructors.
+pub fn restore_terminal(escapes: &'static str) {
+    let Ok(modes) = tcgetattr(io::stdin()) else { return };
+    let report = panic::take_hook();
+    panic::set_hook(Box::new(move |what| {
+        // A terminal that is gone needs nothing.
+        let _ = write!(io::stdout(), "{escapes}").and_then(|()| io::stdout().flush());
+        let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &modes);
+        report(what);
     }));
 }
 

@@ -7,6 +7,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use larder_base::glob;
+use larder_base::sort::CompactSort;
 
 use super::split::{quote, split_words};
 use super::typed::Config;
@@ -488,6 +489,6 @@ fn included(pattern: &Path) -> Result<Vec<PathBuf>, String> {
             }
         }
     }
-    found.sort();
+    found.compact_sort();
     Ok(found)
 }

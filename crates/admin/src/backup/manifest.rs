@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
+use larder_base::sort::CompactSort;
 use larder_cluster::SlotSet;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -137,7 +138,7 @@ impl Manifest {
         }
         let manifest: Manifest = serde_json::from_slice(text).map_err(damaged)?;
         let mut ranges: Vec<_> = manifest.shards.iter().flat_map(|shard| &shard.slots).collect();
-        ranges.sort();
+        ranges.compact_sort();
         let end = ranges.into_iter().try_fold(0, |next, (first, last)| {
             (usize::from(*first) == next && first <= last).then_some(usize::from(*last) + 1)
         });

@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use larder_base::sort::CompactSort;
 use larder_config::folder::{Draft, PRIVATE, sync_parent};
 use larder_s3::{Bucket, Upload};
 
@@ -127,8 +128,8 @@ impl Place {
                 let list = if is_folder { &mut names.folders } else { &mut names.files };
                 list.push(entry.file_name().to_string_lossy().into_owned());
             }
-            names.files.sort();
-            names.folders.sort();
+            names.files.compact_sort();
+            names.folders.compact_sort();
             Ok(names)
         };
         list().map_err(|error| self.failure("list", &error))

@@ -7,6 +7,8 @@ use std::fs::File;
 use std::io::Read;
 use std::num::NonZeroUsize;
 
+use larder_base::sort::CompactSort;
+
 use super::manifest::{self, Manifest};
 use super::place::{DRAFT_ENDING, Names, Place};
 use crate::operation::Failure;
@@ -84,7 +86,7 @@ pub fn members(folder: &Place, names: &Names) -> Result<Vec<Member>, Failure> {
         State::Unknown(reason) => return Err(unusable(folder, &reason)),
         State::Incomplete | State::Empty => {}
     }
-    members.sort_by(|a, b| b.name.cmp(&a.name));
+    members.compact_sort_by(|a, b| b.name.cmp(&a.name));
     Ok(members)
 }
 

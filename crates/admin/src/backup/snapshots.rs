@@ -7,6 +7,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Address, Health, Node};
 use larder_remote::{Access, Cause, Connection, Error};
 
@@ -33,7 +34,7 @@ pub fn sources(survey: &Survey, owner: &Node) -> Vec<Address> {
     let replicas = survey.layout.replicas_of(owner.id).filter(|node| node.health == Health::Up);
     let mut replicas: Vec<_> =
         replicas.filter_map(|node| Some((survey.lag(node.id)?, node.address.clone()))).collect();
-    replicas.sort();
+    replicas.compact_sort();
     replicas.into_iter().map(|(_, address)| address).chain([owner.address.clone()]).collect()
 }
 
@@ -55,7 +56,7 @@ pub fn collect(session: &mut Session, files: &mut Files) -> Result<Vec<Shard>, F
         saved.retain(|(stamp, _)| missing.iter().any(|(present, _)| present == stamp));
         missing.retain(|(present, _)| saved.iter().all(|(stamp, _)| stamp != present));
         if missing.is_empty() {
-            saved.sort_by(|(_, a), (_, b)| a.slots.cmp(&b.slots));
+            saved.compact_sort_by(|(_, a), (_, b)| a.slots.cmp(&b.slots));
             return Ok(saved.into_iter().map(|(_, shard)| shard).collect());
         }
         if round > 0 {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+use larder_base::sort::CompactSort;
+
 use super::figures::{Figures, IDLE_BOUNDS, ratio};
 use super::tree::{Node, SIBLINGS_MAX, Tree};
 
@@ -112,7 +114,7 @@ fn fold_crowd(node: &mut Node) {
         (recurs || share >= OUTSTANDING_SHARE).then_some((share, segment))
     });
     let mut ranked: Vec<_> = ranked.collect();
-    ranked.sort_by(|(a, _), (b, _)| b.total_cmp(a));
+    ranked.compact_sort_by(|(a, _), (b, _)| b.total_cmp(a));
     let kept: BTreeSet<String> =
         ranked.into_iter().take(SIBLINGS_MAX).map(|(_, segment)| segment.clone()).collect();
     node.fold(|segment, _| kept.contains(segment));
@@ -143,7 +145,9 @@ struct Listing<'t> {
 
 impl Listing<'_> {
     fn add(&mut self, mut siblings: Vec<Branch<'_>>, depth: usize, is_lower_bound: bool) {
-        siblings.sort_by(|a, b| b.node.figures.bytes.total.total_cmp(&a.node.figures.bytes.total));
+        siblings.compact_sort_by(|a, b| {
+            b.node.figures.bytes.total.total_cmp(&a.node.figures.bytes.total)
+        });
         for mut branch in siblings {
             let mut lower_bound = is_lower_bound || branch.node.is_lower_bound;
             while let Some(child) = branch.only_child() {

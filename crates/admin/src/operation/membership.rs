@@ -1,6 +1,7 @@
 //! `create`, `add` and `remove`: checks the nodes that the operator names, and runs the plan. It must never delete a key that
 //! the cluster does not also hold.
 
+use larder_base::sort::CompactSort;
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Address, Domain, Finding, Health, Node};
 use larder_cluster::{NodeId, SlotSet};
@@ -305,7 +306,7 @@ pub fn remove(
     let mut plan = steps::plan_of(session.layout(), &draft);
     plan.warnings.extend(evictions);
 
-    old.sort_by_key(|node| node.id == first_seed);
+    old.compact_sort_by_key(|node| node.id == first_seed);
     let (running, silent): (Vec<Node>, Vec<Node>) = old.into_iter().partition(|node| {
         session.layout().node(node.id).is_none()
             || conditions::silence(session.survey(), node.id).is_none()
@@ -348,7 +349,7 @@ fn identify(session: &mut Session, names: &[String]) -> Result<Vec<Node>, Failur
             _ => return Err(failure),
         }
     }
-    nodes.sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
+    nodes.compact_sort_by(|a, b| (&a.address, a.id).cmp(&(&b.address, b.id)));
     nodes.dedup_by_key(|node| node.id);
     Ok(nodes)
 }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Health, Node};
 
@@ -56,7 +57,7 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
     let mut draft = steps::begin(session)?;
     let layout = session.layout().clone();
     let mut pending = pending(session, options.starts_over)?;
-    pending.sort_by_key(|node| (!node.health.is_down(), node.owns_slots()));
+    pending.compact_sort_by_key(|node| (!node.health.is_down(), node.owns_slots()));
     let mut plan = Plan::default();
     if pending.len() < layout.nodes.len() {
         plan.warnings.push(format!(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
+use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Health, Layout, Node};
 use larder_protocol::response::Value;
@@ -180,7 +181,7 @@ impl Session {
                 survey.layout.nodes.push(node);
             }
         }
-        survey.layout.nodes.sort_by(|a, b| a.address.cmp(&b.address));
+        survey.layout.nodes.compact_sort_by(|a, b| a.address.cmp(&b.address));
         self.survey = survey;
         Ok(())
     }

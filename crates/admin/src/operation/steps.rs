@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Address, Finding, Layout, Verdict};
 use larder_cluster::{NodeId, SlotSet};
 use larder_remote::Cause;
@@ -357,7 +358,7 @@ pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failur
     let staying = survey.layout.nodes.iter().filter(|node| !ids.contains(&node.id));
     let mut staying: Vec<_> =
         staying.filter(|node| survey.info(node.id).is_some()).cloned().collect();
-    staying.sort_by_key(|node| node.id == survey.seed);
+    staying.compact_sort_by_key(|node| node.id == survey.seed);
     for node in staying {
         for id in ids {
             match session.pool.call(&node.address, &["CLUSTER", "FORGET", id.as_str()]) {

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
+use larder_base::sort::CompactSort;
 use larder_cluster::{NodeId, SlotSet};
 
 use super::draft::{Draft, Step};
@@ -90,7 +91,7 @@ pub fn rebalance(draft: &mut Draft, weights: &Weights) {
 
 /// Moves slots from a heavy shard to the lightest one. Each call that returns true lowers the sum of the squared weights.
 fn even_out(shards: &mut [Shard], mean: u64) -> bool {
-    shards.sort_by_key(|shard| (shard.weight, shard.id));
+    shards.compact_sort_by_key(|shard| (shard.weight, shard.id));
     let Some((lightest, others)) = shards.split_first_mut() else { return false };
     for heavy in others.iter_mut().rev() {
         let chosen = choose(heavy, lightest.weight, mean);
@@ -100,7 +101,7 @@ fn even_out(shards: &mut [Shard], mean: u64) -> bool {
                 lightest.slots.push((slot, weight));
                 (heavy.weight, lightest.weight) = (heavy.weight - weight, lightest.weight + weight);
             }
-            lightest.slots.sort_unstable();
+            lightest.slots.compact_sort();
             return true;
         }
     }
@@ -113,7 +114,7 @@ fn choose(heavy: &Shard, light: u64, mean: u64) -> SlotSet {
     let to_mean = heavy.weight.saturating_sub(mean).min(mean.saturating_sub(light));
     let amount = if to_mean > 2 * worthwhile { to_mean } else { gap / 2 };
     let mut order: Vec<(Slot, u64)> = heavy.slots.iter().rev().copied().collect();
-    order.sort_by_key(|(_, weight)| {
+    order.compact_sort_by_key(|(_, weight)| {
         Reverse(Some(*weight).filter(|it| *it > amount / HEAVY_DIVISOR))
     });
     let (mut chosen, mut sum) = (SlotSet::new(), 0);

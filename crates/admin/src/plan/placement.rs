@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Health, Layout, Node};
 
@@ -101,7 +102,7 @@ pub(super) fn place_replicas(
             Some(primary) => draft.layout.replicas_of(primary).filter(is_counted).count(),
             None => usize::MAX,
         };
-        changes.sort_by_key(|(node, _)| Reverse(siblings(node)));
+        changes.compact_sort_by_key(|(node, _)| Reverse(siblings(node)));
         let (node, primary) = changes.remove(0);
         draft.push(Step::Replicate { node: node.id, primary });
     }

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use larder_base::Slot;
+use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Layout, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
@@ -73,7 +74,7 @@ pub fn create(draft: &mut Draft, replicas: Option<usize>) -> Result<(), Refusal>
     if chosen.len() < open.len() {
         return Err(Refusal::TooFewNodes { nodes: chosen.len(), replicas });
     }
-    chosen.sort_by_key(|id| draft.layout.node(*id).map(|node| node.address.clone()));
+    chosen.compact_sort_by_key(|id| draft.layout.node(*id).map(|node| node.address.clone()));
     for (node, slots) in chosen.into_iter().zip(open) {
         draft.push(Step::Assign { node, slots });
     }
@@ -225,7 +226,8 @@ fn shards_to_close(
     };
     let mut owners: Vec<&Node> = layout.owners().collect();
     // An interrupted run has left the shard that it was draining with the fewest slots.
-    owners.sort_by_key(|owner| (staying(owner), !old.contains(&owner.id), owner.slots.len()));
+    owners
+        .compact_sort_by_key(|owner| (staying(owner), !old.contains(&owner.id), owner.slots.len()));
     let possible = owners.iter().filter(|owner| staying(owner) > 0).count();
     let has_replica =
         |owner: &&Node| layout.replicas_of(owner.id).any(|node| !node.health.is_down());

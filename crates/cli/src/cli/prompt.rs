@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_base::sort::CompactSort;
 use larder_protocol::split_words;
 use larder_server::config::options;
 use larder_server::control::table::table;
@@ -49,6 +50,8 @@ fn converse(console: &mut Console) -> Result<(), ReadlineError> {
         .completion_type(CompletionType::List)
         .build();
     let recent = MemHistory::with_config(&config);
+    // The editor turns bracketed paste on while it reads a line.
+    crate::broken::restore_terminal("\x1b[?2004l");
     let mut editor = Editor::with_history(config, recent)?;
     editor.set_helper(Some(Commands::new()));
     let history = History::find();
@@ -149,7 +152,7 @@ impl Commands {
         };
         let mut words: Vec<String> =
             words.into_iter().map(cased).filter(|word| word.starts_with(&cased(typed))).collect();
-        words.sort();
+        words.compact_sort();
         words.dedup();
         words
     }

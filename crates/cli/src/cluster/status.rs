@@ -7,6 +7,7 @@ use std::time::Duration;
 use larder_admin::backup::age;
 use larder_admin::operation::Failure;
 use larder_admin::{Access, Address, Info, Pool, Survey};
+use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Node, Verdict, ranges_text};
 
 use super::console::{self, say, summary};
@@ -67,7 +68,7 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
 fn table(survey: &Survey) -> String {
     let layout = &survey.layout;
     let mut nodes: Vec<&Node> = layout.nodes.iter().collect();
-    nodes.sort_by_key(|node| {
+    nodes.compact_sort_by_key(|node| {
         let primary = node.primary().and_then(|id| layout.node(id)).unwrap_or(node);
         (
             primary.slots.is_empty(),

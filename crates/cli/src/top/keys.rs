@@ -2,6 +2,7 @@
 //! takes, and costs the server little at any moment.
 
 use larder_admin::{Connection, Error, Value};
+use larder_base::sort::CompactSort;
 
 /// Keys looked at each time, about: what SCAN is asked for.
 const STEP: &str = "100";
@@ -101,6 +102,6 @@ fn keep_largest(list: &mut Vec<Ranked>, keys: &[&[u8]], values: &[Value]) {
 
 /// Sorts, largest first, and drops what is beyond the number kept.
 pub fn rank(list: &mut Vec<Ranked>) {
-    list.sort_by(|one, other| other.cmp(one));
+    list.compact_sort_by(|one, other| other.cmp(one));
     list.truncate(KEPT);
 }

@@ -38,6 +38,7 @@ impl Terminal {
         if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
             return Ok(None);
         }
+        crate::broken::restore_terminal(LEAVE);
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
         // Without signals from keys Ctrl-C comes as a key, and Ctrl-Z cannot leave a half-restored terminal behind.
@@ -93,6 +94,10 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
+        // After a panic the terminal is already restored, and shows the message.
+        if std::thread::panicking() {
+            return;
+        }
         // A terminal that is gone needs nothing.
         let _ = print(LEAVE);
         let _ = tcsetattr(io::stdin(), OptionalActions::Flush, &self.before);

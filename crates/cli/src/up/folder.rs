@@ -6,6 +6,7 @@ use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::membership::Lasting;
@@ -149,7 +150,7 @@ fn node_ports(folder: &Path) -> Result<Vec<u16>, String> {
         let name = entry.map_err(failed)?.file_name();
         ports.extend(name.to_str().and_then(|name| name.parse::<u16>().ok()));
     }
-    ports.sort_unstable();
+    ports.compact_sort();
     Ok(ports)
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_admin::regions::{NamedRegion, found_group};
+use larder_base::sort::CompactSort;
 use larder_regions::{Mode, Settings};
 use larder_server::system::supervisor::Supervisor;
 
@@ -118,7 +119,7 @@ fn write_settings(wanted: &Arguments, regions: &[Region]) -> Result<Settings, St
             .collect()
     };
     let mut prefixes = wanted.prefixes.list();
-    prefixes.sort();
+    prefixes.compact_sort();
     if let Some(text) = regions.iter().flat_map(paths).find_map(|it| fs::read_to_string(it).ok()) {
         let stored =
             Settings::from_file(&text).map_err(|error| format!("regions.conf: {error}"))?;

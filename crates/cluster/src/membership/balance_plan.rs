@@ -8,6 +8,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use larder_base::sort::CompactSort;
+
 use crate::layout::{Domain, Layout, Loss, Node};
 use crate::node_id::NodeId;
 
@@ -76,7 +78,7 @@ fn shards(layout: &Layout) -> Vec<Shard<'_>> {
     let mut shards: BTreeMap<_, _> = layout.owners().map(|node| (node.id, shard(node))).collect();
     let mut working: Vec<&Node> =
         layout.nodes.iter().filter(|node| node.health.is_working()).collect();
-    working.sort_unstable_by_key(|node| node.id);
+    working.compact_sort_by_key(|node| node.id);
     for node in working {
         if let Some(shard) = node.primary().and_then(|id| shards.get_mut(&id)) {
             shard.replicas.push(node);

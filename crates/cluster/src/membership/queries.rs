@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use larder_base::Slot;
+use larder_base::sort::CompactSort;
 
 use super::action::CommandError;
 use super::core::Core;
@@ -125,7 +126,7 @@ impl Core {
             nodes.extend(self.members.replicas_of(primary.key));
         }
         let shards = shards.into_values().map(|mut nodes| {
-            nodes.sort_by_key(|node| node.slots.is_empty());
+            nodes.compact_sort_by_key(|node| node.slots.is_empty());
             let ranges = nodes.iter().flat_map(|node| node.slots.ranges());
             let ends = ranges.flat_map(|range| [*range.start(), *range.end()]);
             Value::Map(vec![

@@ -7,6 +7,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use larder_base::sort::CompactSort;
+
 use super::action::LogLevel;
 use super::core::Core;
 use super::node::{Health, Node, NodeKey};
@@ -147,7 +149,7 @@ impl Core {
             let others = newcomers.iter().filter(|new| new.key != old.key);
             pairs.extend(others.filter_map(|new| Some((self.likeness(new, old)?, *new, old))));
         }
-        pairs.sort_by_key(|(likeness, new, old)| {
+        pairs.compact_sort_by_key(|(likeness, new, old)| {
             (Reverse(*likeness), new.port != old.port, new.id, old.id)
         });
         pairs
@@ -195,7 +197,7 @@ impl Core {
             }
         }
         let mut sorted: Vec<&usize> = sizes.values().collect();
-        sorted.sort_unstable();
+        sorted.compact_sort();
         let median = sorted.get(sorted.len() / 2).copied();
         voters().map(|node| node.key).filter(|key| sizes.get(key) < median).collect()
     }

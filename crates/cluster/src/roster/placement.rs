@@ -1,5 +1,7 @@
 //! Chooses the keepers, so that the loss of one zone leaves a majority of them. It knows nothing but its candidates.
 
+use larder_base::sort::CompactSort;
+
 use crate::node_id::NodeId;
 
 /// With fewer keepers, the loss of one would leave no majority.
@@ -43,6 +45,6 @@ pub fn place_keepers(candidates: &[Candidate<'_>]) -> Option<Vec<NodeId>> {
         && (survives_any_domain(KEEPERS_MAX) || !survives_any_domain(KEEPERS_MIN));
     let chosen = chosen.get(..if takes_five { KEEPERS_MAX } else { KEEPERS_MIN })?;
     let mut keepers: Vec<NodeId> = chosen.iter().map(|one| one.id).collect();
-    keepers.sort_unstable();
+    keepers.compact_sort();
     Some(keepers)
 }

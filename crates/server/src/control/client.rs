@@ -8,6 +8,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_base::sort::CompactSort;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::trunk::{FINAL, Unblock};
@@ -521,7 +522,7 @@ fn merged(
         fresh.push(Vec::new());
     }
     all.append(&mut fresh);
-    all.sort_unstable();
+    all.compact_sort();
     Ok(all)
 }
 
@@ -548,7 +549,7 @@ fn check_prefixes(fresh: &[Vec<u8>], old: &[Vec<u8>]) -> Result<(), CommandError
 fn first_overlapping<'p>(fresh: &'p [Vec<u8>], old: &[Vec<u8>]) -> Option<(usize, &'p Vec<u8>)> {
     let mut all: Vec<(&[u8], usize)> =
         fresh.iter().chain(old).enumerate().map(|(at, prefix)| (prefix.as_slice(), at)).collect();
-    all.sort_unstable();
+    all.compact_sort();
     // In order, all that begin with a prefix stand right behind it.
     let mut first = usize::MAX;
     let mut short = None;

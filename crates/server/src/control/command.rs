@@ -1,6 +1,7 @@
 //! COMMAND and its subcommands: everything about commands follows from their rows.
 
 use larder_base::glob;
+use larder_base::sort::CompactSort;
 use larder_commands::rules::{Rules, Touches};
 use larder_commands::{Args, Begin, Command, CommandError, Draft, Find, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
@@ -86,7 +87,7 @@ const COMMAND: &[Command] = &[
 fn command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let registry = &call.runner.server.node.engine.registry;
     let mut all: Vec<&'static Command> = registry.iter().map(|entry| entry.command).collect();
-    all.sort_by_key(|command| command.name);
+    all.compact_sort_by_key(|command| command.name);
     if args.len() == 1 {
         let mut reply = call.reply();
         reply.array(all.len());
@@ -275,7 +276,8 @@ fn describe(reply: &mut Reply<'_>, parent: &str, command: &Command) {
     reply.integer(last.into());
     reply.integer(step.into());
     let mut categories = command.all_categories();
-    categories.sort_by_key(|category| CATEGORIES.iter().position(|known| known == category));
+    categories
+        .compact_sort_by_key(|category| CATEGORIES.iter().position(|known| known == category));
     reply.set(categories.len());
     for category in categories {
         reply.simple(category);

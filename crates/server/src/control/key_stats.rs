@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use larder_base::sort::CompactSort;
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::Reply;
@@ -142,7 +143,7 @@ fn begin_key(reply: &mut Reply<'_>, fields: usize, db: DbIndex, name: &[u8]) {
 fn write_hot_slots(reply: &mut Reply<'_>, rates: &[f64]) {
     let busy = rates.iter().copied().enumerate().filter(|(_, rate)| *rate >= 1.0);
     let mut busy: Vec<(usize, f64)> = busy.collect();
-    busy.sort_by(|(_, a), (_, b)| b.total_cmp(a));
+    busy.compact_sort_by(|(_, a), (_, b)| b.total_cmp(a));
     busy.truncate(LISTED_MAX);
     reply.array(busy.len());
     for (slot, rate) in busy {

@@ -7,6 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::config::folder::sync_folder;
+use larder_base::sort::CompactSort;
 use larder_persist::disk::{Disk, DiskWriter};
 
 /// What is written to see whether there is room.
@@ -96,7 +97,7 @@ impl Disk for FolderDisk {
                 names.push(name);
             }
         }
-        names.sort();
+        names.compact_sort();
         Ok(names)
     }
 

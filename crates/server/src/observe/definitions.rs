@@ -3,6 +3,8 @@
 
 use sha2::{Digest, Sha256};
 
+use larder_base::sort::CompactSort;
+
 use crate::config::{Kind, options};
 use crate::observe::metric::Unit::Number;
 use crate::observe::metric::{Column, Layout, Table, Value};
@@ -77,7 +79,7 @@ fn of_users(snapshot: &Snapshot<'_>, mut hasher: Hasher<'_>) -> u64 {
         let rules =
             rules.split(|byte| *byte == b' ').filter(|it| !it.ends_with(b"sanitize-payload"));
         let (mut passwords, rights): (Vec<_>, Vec<_>) = rules.partition(|it| it.starts_with(b"#"));
-        passwords.sort_unstable();
+        passwords.compact_sort();
         passwords.into_iter().for_each(|password| hasher.add_secret(password));
         hasher.add(&rights.join(&b' '));
     }
@@ -102,7 +104,7 @@ fn of_options(snapshot: &Snapshot<'_>, mut hasher: Hasher<'_>) -> u64 {
 fn of_functions(snapshot: &Snapshot<'_>, mut hasher: Hasher<'_>) -> u64 {
     let mut libraries: Vec<_> =
         snapshot.server.node.functions.read(|all| all.libraries().cloned().collect());
-    libraries.sort_by(|a, b| a.name().cmp(b.name()));
+    libraries.compact_sort_by(|a, b| a.name().cmp(b.name()));
     libraries.iter().for_each(|library| hasher.add(library.source()));
     hasher.finish()
 }

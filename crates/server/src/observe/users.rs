@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use larder_base::sort::CompactSort;
+
 use crate::client::usage::Usage;
 use crate::config::user_limits::escape;
 use crate::observe::metric::Unit::{Microseconds, Number};
@@ -21,7 +23,7 @@ pub struct ActiveUser {
 
 fn active_users(snapshot: &Snapshot<'_>) -> Vec<ActiveUser> {
     let mut all = snapshot.server.users.usages();
-    all.sort_by_key(|(_, usage)| usage.limits().is_none());
+    all.compact_sort_by_key(|(_, usage)| usage.limits().is_none());
     all.into_iter().take(LISTED_MAX).map(|(name, usage)| ActiveUser { name, usage }).collect()
 }
 

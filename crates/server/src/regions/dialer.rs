@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use larder_base::sort::CompactSort;
 use larder_cluster::layout::Address;
 use larder_net::Stream;
 use larder_protocol::encode::encode_command;
@@ -282,7 +283,7 @@ impl Dialer<'_> {
         if !self.peer.member.addresses.iter().any(|known| known == address) {
             nodes.push(NodeAddress { address: address.to_owned(), slots: welcome.owned.clone() });
         }
-        nodes.sort_by(|a, b| a.address.cmp(&b.address));
+        nodes.compact_sort_by(|a, b| a.address.cmp(&b.address));
         let mut state = self.peer.state.lock();
         if welcome.nodes.iter().all(|node| node.slots.is_empty()) {
             // A lone primary names only the replicas that are connected. One that is restarting can be the primary before

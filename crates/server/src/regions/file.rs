@@ -4,7 +4,7 @@
 //! A `seen` line for the own region holds the port at which this server was confirmed. Version 0.1 ignores that line.
 
 use std::fs::{self};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use larder_regions::link::NodeAddress;

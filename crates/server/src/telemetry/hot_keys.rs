@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_base::Slot;
+use larder_base::sort::CompactSort;
 use larder_store::DbIndex;
 use larder_store::keyspace::Located;
 use parking_lot::Mutex;
@@ -235,7 +236,7 @@ impl Counts {
             rate: one.requests / seconds,
         };
         let mut keys: Vec<HotKey> = proven.map(key).collect();
-        keys.sort_by(|a, b| b.rate.total_cmp(&a.rate));
+        keys.compact_sort_by(|a, b| b.rate.total_cmp(&a.rate));
         let slots = self.slots.iter().map(|count| count / seconds);
         Rates { keys, slots: slots.collect() }
     }

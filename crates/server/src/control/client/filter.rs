@@ -4,6 +4,7 @@
 use std::mem::discriminant;
 
 use larder_base::number;
+use larder_base::sort::CompactSort;
 use larder_base::time::Millis;
 use larder_commands::{Args, CommandError};
 
@@ -111,7 +112,7 @@ impl<'a> Filter<'a> {
         }
         for (_, condition) in &mut filter.conditions {
             if let Condition::Id(ids) = condition {
-                ids.sort_unstable();
+                ids.compact_sort();
             }
         }
         Ok(filter)

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use larder_base::sort::CompactSort;
 use larder_commands::{Args, CommandError};
 
 use super::filter::Filter;
@@ -32,7 +33,7 @@ pub(super) fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
         .chain(others.chain(links).map(Client::view))
         .filter(|client| filter.has(*client, now))
         .collect();
-    chosen.sort_by_key(|client| client.session.id);
+    chosen.compact_sort_by_key(|client| client.session.id);
     let mut text = String::new();
     for client in chosen {
         text.push_str(&client_line(&call.runner.server.node, client.describe(now)));

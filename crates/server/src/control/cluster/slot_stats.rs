@@ -1,6 +1,7 @@
 //! CLUSTER SLOT-STATS, of Valkey 8: what the keys and commands of each slot take.
 
 use larder_base::Slot;
+use larder_base::sort::CompactSort;
 use larder_commands::{Args, CommandError};
 
 use crate::cluster::slot_words::slot;
@@ -34,7 +35,7 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         let slots = (0..).map_while(Slot::new).filter(own);
         let mut all: Vec<_> = slots.map(|slot| (slot, values(server, slot))).collect();
         // Equal ones stay in the order of their numbers.
-        all.sort_by(|(_, one), (_, other)| {
+        all.compact_sort_by(|(_, one), (_, other)| {
             let [one, other] = [one, other].map(|values| values.get(order.metric).copied());
             if order.ascends { one.cmp(&other) } else { other.cmp(&one) }
         });

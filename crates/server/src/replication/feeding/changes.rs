@@ -15,7 +15,6 @@ use crate::durability::cut::{Cut, cut};
 use crate::durability::journal::Reader;
 use crate::durability::rdb_file;
 use crate::node::Node;
-use crate::replication::host::ReplicationHost;
 use crate::system::log::notice;
 
 /// From now on changes are noted for replicas, if one of them is of our kind and none are yet. Only in the exclusive

@@ -24,7 +24,6 @@ use crate::durability::journal::Mode;
 use crate::durability::rdb_file::{self, Due, Loaded};
 use crate::durability::region_state;
 use crate::durability::{databases, leftovers};
-use crate::replication::host::ReplicationHost;
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
 use crate::system::clock::now;
