@@ -102,6 +102,23 @@ impl Client {
         or_fail(self.try_ask_any(request))
     }
 
+    /// Sends a command after which the server must close the connection without a reply, as SHUTDOWN does.
+    #[track_caller]
+    pub fn ask_closing(&mut self, request: impl Request) {
+        let outcome = self.exchange(&request).map_err(|error| error.kind());
+        assert_eq!(outcome, Err(ErrorKind::UnexpectedEof), "the connection should close");
+    }
+
+    /// The next reply or push even if it is an error, or `None` if the server has closed the connection.
+    #[track_caller]
+    #[must_use = "the reply may be an error"]
+    pub fn read_unless_closed(&mut self) -> Option<Reply> {
+        match self.try_read_any() {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => None,
+            outcome => Some(or_fail(outcome)),
+        }
+    }
+
     /// Sends commands that must succeed in one write, and returns their replies.
     #[track_caller]
     pub fn pipeline(&mut self, requests: impl IntoIterator<Item: Request>) -> Vec<Reply> {

@@ -78,10 +78,12 @@ impl ClusterSetup {
     pub fn try_start(&self) -> io::Result<Cluster> {
         let launched = self.nodes.iter().map(|(setup, _)| setup.try_launch());
         let mut nodes = launched.collect::<io::Result<Vec<Server>>>()?;
-        for (epoch, (node, (_, role))) in (1..).zip(nodes.iter_mut().zip(&self.nodes)) {
+        for (epoch, node) in (1..).zip(&mut nodes) {
             node.wait_until_serving()?;
             // Equal epochs would be resolved at some later time, in the middle of the test.
             node.try_ask(format!("CLUSTER SET-CONFIG-EPOCH {epoch}"))?;
+        }
+        for (node, (_, role)) in nodes.iter().zip(&self.nodes) {
             if let Role::Primary { ranges } = role
                 && !ranges.is_empty()
             {

@@ -49,13 +49,17 @@ impl AsRef<Path> for Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        if std::thread::panicking()
-            && let Ok(log) = fs::read_to_string(self.path("log"))
-        {
-            let lines: Vec<&str> = log.lines().collect();
-            let last = lines.get(lines.len().saturating_sub(30)..).unwrap_or_default();
-            eprintln!("{} ends with:\n{}", self.path("log").display(), last.join("\n"));
-        }
+        print_end_on_failure(&self.path("log"));
         let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+pub(crate) fn print_end_on_failure(path: &Path) {
+    if std::thread::panicking()
+        && let Ok(log) = fs::read_to_string(path)
+    {
+        let lines: Vec<&str> = log.lines().collect();
+        let last = lines.get(lines.len().saturating_sub(30)..).unwrap_or_default();
+        eprintln!("{} ends with:\n{}", path.display(), last.join("\n"));
     }
 }

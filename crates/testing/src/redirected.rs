@@ -49,6 +49,13 @@ impl ClusterClient {
         or_fail(self.try_ask(request))
     }
 
+    /// Sends a command, and returns its last reply even if that is an error.
+    #[track_caller]
+    #[must_use = "the reply may be an error"]
+    pub fn ask_any(&mut self, request: impl Request) -> Reply {
+        or_fail(self.try_ask_any(request))
+    }
+
     /// Sends a command that must succeed, and returns its reply.
     pub fn try_ask(&mut self, request: impl Request) -> io::Result<Reply> {
         accepted(self.try_ask_any(&request)?).map_err(|error| blame(&request, error))

@@ -189,7 +189,8 @@ impl Reply {
         }
     }
 
-    fn leaves(&self) -> Vec<&Reply> {
+    /// All values in it at any depth.
+    pub fn leaves(&self) -> Vec<&Reply> {
         match self.children() {
             Some(children) => children.into_iter().flat_map(Reply::leaves).collect(),
             None => vec![self],

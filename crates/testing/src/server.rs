@@ -5,7 +5,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::{fs, io};
 
 use crate::client::Client;
-use crate::folder::Folder;
+use crate::folder::{Folder, print_end_on_failure};
 use crate::or_fail;
 use crate::ports::free_port;
 use crate::reply::Reply;
@@ -116,6 +116,12 @@ impl Server {
         self.wait_until_serving()
     }
 
+    /// Waits until the process exits, and returns its exit code. `None` means that a signal ended it.
+    #[track_caller]
+    pub fn ended(&mut self) -> Option<i32> {
+        or_fail(self.wait()).code()
+    }
+
     /// Kills the process, and starts it again with the files that it left.
     pub fn restart(&mut self) -> io::Result<()> {
         self.kill()?;
@@ -188,6 +194,12 @@ impl Server {
         self.connect().ask_any(request)
     }
 
+    /// Sends a command after which the server must close the connection without a reply, as SHUTDOWN does.
+    #[track_caller]
+    pub fn ask_closing(&self, request: impl Request) {
+        self.connect().ask_closing(request);
+    }
+
     /// A field of INFO, which must exist.
     #[track_caller]
     pub fn field(&self, name: &str) -> String {
@@ -213,6 +225,9 @@ impl Drop for Server {
             let _ = self.signal("-INT").and_then(|()| self.wait());
         }
         let _ = self.kill();
+        if self.path("log") != self.home.path("log") {
+            print_end_on_failure(&self.path("log"));
+        }
     }
 }
 

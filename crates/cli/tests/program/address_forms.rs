@@ -1,6 +1,6 @@
 //! Every subcommand takes the same forms of an address, and no error shows the password of a URL.
 
-use crate::harness::{Folder, Server, refusal, run};
+use crate::harness::{larder, refusal, run};
 use crate::tls::Encrypted;
 
 /// Whether the command succeeds, and all that it prints.
@@ -11,15 +11,14 @@ fn outcome(line: &str) -> (bool, String) {
 
 #[test]
 fn each_form_reaches_the_server_with_its_login_and_database() {
-    let folder = Folder::new("address-forms");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let (port, mut client) = (server.port, server.connect());
     client.ask("ACL SETUSER o:p on >s@/% ~* +@all");
     client.ask("ACL SETUSER default off");
     let url = format!("redis://o%3Ap:s%40%2F%25@127.0.0.1:{port}");
     assert!(outcome(&format!("cli {url}/2 set item:1 v")).0);
     client.ask("SELECT 2");
-    assert_eq!(client.ask("GET item:1"), ["v"]);
+    assert_eq!(client.ask("GET item:1"), "v");
 
     let login = "--user o:p -a s@/%";
     for address in [
@@ -53,8 +52,7 @@ fn a_rediss_url_turns_tls_on() {
 
 #[test]
 fn no_error_shows_the_password_of_a_url() {
-    let folder = Folder::new("address-errors");
-    let server = Server::in_folder(&folder, &["--requirepass", "other"]);
+    let server = larder().option("requirepass", "other").start();
     let url = format!("redis://:hidden@127.0.0.1:{}", server.port);
     for line in [
         "URL",

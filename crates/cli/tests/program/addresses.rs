@@ -3,28 +3,24 @@
 use std::fs;
 use std::net::TcpStream;
 
-use crate::harness::nodes::{ask, id_of, join, node};
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::{Peer, free_ports};
+use larder_testing::{Client, Folder, PATIENCE, Peer, Server, Setup, free_ports, until};
+
+use crate::harness::nodes::{ask, id_of, join, node, placed};
+use crate::harness::{PROGRAM, larder, launch_exactly};
 
 /// Starts a cluster node of any server program in the subfolder of its port.
 pub fn start_node(program: &str, folder: &Folder, port: u16, options: &[&str]) -> Server {
-    let home = folder.path(&port.to_string());
-    fs::create_dir_all(&home).unwrap();
-    let (place, port_text) = (home.display().to_string(), port.to_string());
-    let own = ["--port", &port_text, "--dir", &place, "--logfile", "log", "--save", ""];
-    let cluster = ["--cluster-enabled", "yes", "--bind", "127.0.0.1"];
-    Server::start(program, &[&own[..], &cluster, options].concat(), port, None)
+    placed(Setup::new(program), folder, port).args(options).start()
 }
 
 fn shut_down(server: &mut Server) {
-    server.ask("SHUTDOWN NOSAVE NOW");
+    server.ask_closing("SHUTDOWN NOSAVE NOW");
     assert_eq!(server.ended(), Some(0));
 }
 
 fn own_line(port: u16) -> String {
     let nodes = ask(port, "CLUSTER NODES");
-    nodes.lines().find(|line| line.contains("myself")).unwrap().to_owned()
+    nodes.text().lines().find(|line| line.contains("myself")).unwrap().to_owned()
 }
 
 #[test]
@@ -32,12 +28,12 @@ fn nodes_that_announce_a_host_name_connect_to_each_other() {
     let (folder, first) = (Folder::new("host-name"), free_ports(2));
     let start = |port| start_node(PROGRAM, &folder, port, &["--cluster-announce-ip", "localhost"]);
     let mut nodes = [first, first + 1].map(start);
-    assert_eq!(ask(first, &format!("CLUSTER MEET 127.0.0.1 {}", first + 1)), "OK");
+    assert_eq!(ask(first, format!("CLUSTER MEET 127.0.0.1 {}", first + 1)), "OK");
     let are_connected = || {
         [first, first + 1].into_iter().all(|port| {
             let nodes = ask(port, "CLUSTER NODES");
-            nodes.matches(" localhost:").count() == 2
-                && nodes.matches(" connected").count() == 2
+            nodes.text().matches(" localhost:").count() == 2
+                && nodes.text().matches(" connected").count() == 2
                 && ask(port, "INFO clients").contains("cluster_connections:2\r")
         })
     };
@@ -64,7 +60,7 @@ fn a_node_at_a_new_address_reports_that_address() {
     until("it has learned its address", || own_line(first).contains(&new));
 
     // Without peers it names no address, so clients keep the one that they used.
-    assert_eq!(ask(first, &format!("CLUSTER FORGET {}", id_of(first + 1))), "OK");
+    assert_eq!(ask(first, format!("CLUSTER FORGET {}", id_of(first + 1))), "OK");
     assert_eq!(ask(first + 1, "CLUSTER RESET HARD"), "OK");
     restart_with_old_address();
     assert!(own_line(first).contains(&format!(" :{first}@")));
@@ -75,7 +71,7 @@ fn nodes_conf_is_up_to_date_after_a_shutdown() {
     let (folder, port) = (Folder::new("conf-at-end"), free_ports(1));
     let mut server = start_node(PROGRAM, &folder, port, &[]);
     for slot in 1..=3 {
-        assert_eq!(ask(port, &format!("CLUSTER ADDSLOTS {slot}")), "OK");
+        assert_eq!(ask(port, format!("CLUSTER ADDSLOTS {slot}")), "OK");
     }
     shut_down(&mut server);
     let text = fs::read_to_string(folder.path(&format!("{port}/nodes.conf"))).unwrap();
@@ -84,9 +80,10 @@ fn nodes_conf_is_up_to_date_after_a_shutdown() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.4, Redis 8.8 and Valkey 9.1"]
 fn redis_and_valkey_take_over_a_nodes_conf_with_zones_and_client_addresses() {
     for peer in [Peer::Redis74, Peer::Redis88, Peer::Valkey91] {
-        let Some(program) = peer.program() else { continue };
+        let program = peer.server();
         let (folder, port) = (Folder::new("conf-taken-over"), free_ports(1));
         let zone = ["--availability-zone", "eu-1a"];
         let client = ["--cluster-announce-client-ipv4", "127.0.0.1"];
@@ -102,16 +99,13 @@ fn redis_and_valkey_take_over_a_nodes_conf_with_zones_and_client_addresses() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn a_shard_that_redis_7_0_began_keeps_one_id() {
-    let Some(redis) = Peer::Redis70.program() else { return };
-    let (folder, old) = (Folder::new("shard-id"), free_ports(2));
-    let new = old + 1;
-    let _nodes = [start_node(&redis, &folder, old, &[]), start_node(PROGRAM, &folder, new, &[])];
-    assert_eq!(ask(old, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
-    assert_eq!(ask(new, &format!("CLUSTER MEET 127.0.0.1 {old}")), "OK");
-    until("it replicates", || ask(new, &format!("CLUSTER REPLICATE {}", id_of(old))) == "OK");
+    let redis = Peer::Redis70.server();
+    let cluster = larder().cluster(1, 1).node(0, |node| node.program(redis)).start();
+    let new = cluster[1].port;
     let shard = ask(new, "CLUSTER MYSHARDID");
-    assert_eq!(shard.len(), 40);
+    assert_eq!(shard.bytes().len(), 40);
     assert_eq!(ask(new, "CLUSTER FAILOVER TAKEOVER"), "OK");
     assert!(own_line(new).contains("master"));
     assert_eq!(ask(new, "CLUSTER MYSHARDID"), shard);
@@ -128,14 +122,14 @@ fn the_first_command_to_a_server_without_data_is_served() {
             let (folder, port) = (Folder::new("first-command"), free_ports(1));
             let (place, port_text) = (folder.0.display().to_string(), port.to_string());
             let own = ["--port", &port_text, "--dir", &place];
-            let _server = Server::launch(PROGRAM, &[&own[..], options].concat(), port, None);
+            let _server = launch_exactly(PROGRAM, &[&own[..], options].concat(), port);
             // No pause between the attempts: the first moments are the subject.
             let begun = std::time::Instant::now();
             while TcpStream::connect(("127.0.0.1", port)).is_err() {
-                assert!(begun.elapsed() < crate::harness::PATIENCE, "it does not listen");
+                assert!(begun.elapsed() < PATIENCE, "it does not listen");
                 std::thread::yield_now();
             }
-            assert_eq!(Client::to(port).ask(command), ["OK"], "{options:?}");
+            assert_eq!(Client::to(port).ask(command), "OK", "{options:?}");
         }
     }
 }

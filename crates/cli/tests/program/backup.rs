@@ -5,11 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use larder_testing::{Peer, free_port, free_ports};
+use larder_testing::{Client, ClusterClient, Folder, Peer, Server, Setup, free_ports, until};
 
-use crate::harness::follower::Follower;
 use crate::harness::nodes::{ask, id_of, join};
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::{PROGRAM, larder};
 use crate::released::{assert_holds, content};
 
 /// In the year 2100.
@@ -33,7 +32,7 @@ fn tool(action: &str, port: u16, path: &Path, flags: &[&str]) -> Result<String, 
 
 /// Writes a key of each type, with TTLs, a consumer group and an empty stream.
 fn fill(port: u16) {
-    let mut client = Follower::to(port);
+    let mut client = ClusterClient::to(port);
     for line in [
         "SET text hello PXAT LATER",
         "SET number 7",
@@ -48,10 +47,9 @@ fn fill(port: u16) {
         "XREADGROUP GROUP group reader COUNT 1 STREAMS stream >",
         "XGROUP CREATE empty group 0 MKSTREAM",
     ] {
-        let reply = client.ask("", &line.replace("LATER", LATER));
-        assert!(!reply.starts_with("ERR"), "{line}: {reply}");
+        client.ask(line.replace("LATER", LATER));
     }
-    assert_eq!(ask(port, &format!("FUNCTION LOAD {LIBRARY}")), "shop");
+    assert_eq!(ask(port, format!("FUNCTION LOAD {LIBRARY}")), "shop");
 }
 
 /// The sorted lines of [`content`] of these servers together.
@@ -63,15 +61,11 @@ fn all_of(ports: &[u16], databases: u16) -> Vec<String> {
     lines
 }
 
-fn lone(folder: &Folder, options: &[&str]) -> Server {
-    Server::in_folder(folder, &[&["--repl-diskless-sync-delay", "0"], options].concat())
-}
-
 #[test]
 fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
     let (folder, port) = (Folder::new("backup-shapes"), free_ports(4));
     let _nodes = join(&folder, port, 3);
-    assert_eq!(ask(port + 2, &format!("CLUSTER REPLICATE {}", id_of(port))), "OK");
+    assert_eq!(ask(port + 2, format!("CLUSTER REPLICATE {}", id_of(port))), "OK");
     until("the replica is in sync", || ask(port + 2, "INFO").contains("master_link_status:up"));
     fill(port);
     // The flags 42 of a memcached item, which only DUMP shows on this port. The slot of `b` is on the first node.
@@ -82,28 +76,27 @@ fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
     let item: String = item.iter().map(|byte| format!("\\x{byte:02x}")).collect();
     let mut second_db = Client::to(port);
     assert_eq!(
-        [second_db.ask("SELECT 1"), second_db.ask(&format!("RESTORE b 0 \"{item}\" {note}"))],
+        [second_db.ask("SELECT 1"), second_db.ask(format!("RESTORE b 0 \"{item}\" {note}"))],
         [["OK"], ["OK"]]
     );
     let (expected, backup) = (all_of(&[port, port + 1], 2), folder.path("backup"));
 
     // A forwarding port looks like a single server, but its snapshot would hold one shard.
-    assert_eq!(ask(port + 1, &format!("CONFIG SET forward-port {}", port + 3)), "OK");
+    assert_eq!(ask(port + 1, format!("CONFIG SET forward-port {}", port + 3)), "OK");
     tool("backup", port + 3, &backup, &[]).unwrap();
     let manifest = fs::read_to_string(backup.join("manifest.json")).unwrap();
     assert!(manifest.contains(&format!("\"source\": \"127.0.0.1:{}, ", port + 2)), "{manifest}");
-    let other = Folder::new("backup-lone");
-    let server = lone(&other, &[]);
+    let server = larder().start();
     tool("restore", server.port, &backup, &[]).unwrap();
     assert_eq!(all_of(&[server.port], 2), expected);
     let mut restored = server.connect();
     restored.ask("SELECT 1");
-    assert_eq!(restored.ask_bytes("DUMP b"), second_db.ask_bytes("DUMP b"));
+    assert_eq!(restored.ask("DUMP b"), second_db.ask("DUMP b"));
 
     // A new backup replaces the old one, and goes back into the cluster.
     tool("backup", server.port, &backup, &[]).unwrap();
     assert_eq!(fs::read_dir(&backup).unwrap().count(), 2);
-    assert_eq!(Follower::to(port).ask("", "SET surplus 1"), "OK");
+    assert_eq!(ClusterClient::to(port).ask("SET surplus 1"), "OK");
     tool("restore", port + 2, &backup, &["--replace"]).unwrap();
     assert_eq!(all_of(&[port, port + 1], 2), expected);
     assert_eq!(ask(port + 1, "FCALL one 0"), "1");
@@ -112,13 +105,16 @@ fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
 #[test]
 fn big_keys_arrive_in_pieces_and_an_interrupted_restore_continues() {
     let (from, to) = (Folder::new("backup-big"), Folder::new("backup-big-target"));
-    let (source, target) = (lone(&from, &[]), lone(&to, &["--proto-max-bulk-len", "1mb"]));
+    let (source, target) = (
+        larder().dir(&from).start(),
+        larder().dir(&to).option("proto-max-bulk-len", "1mb").start(),
+    );
     fill(source.port);
     let script = "for i = 1, 120 do local v = i .. string.rep('x', 10000) \
         redis.call('RPUSH', 'list', v) redis.call('SADD', 'set', v) redis.call('ZADD', 'sorted', i / 7, v) \
         redis.call('HSET', 'hash', i, v) end redis.call('SETRANGE', 'text', 1048575, 'x')";
-    assert_eq!(source.ask(&format!("EVAL \"{script}\" 0")), ["nil"]);
-    assert_eq!(source.ask(&format!("PEXPIREAT list {LATER}")), ["1"]);
+    assert_eq!(source.ask(format!("EVAL \"{script}\" 0")), "nil");
+    assert_eq!(source.ask(format!("PEXPIREAT list {LATER}")), 1);
     let (expected, backup) = (all_of(&[source.port], 1), from.path("backup"));
     tool("backup", source.port, &backup, &[]).unwrap();
     tool("restore", target.port, &backup, &[]).unwrap();
@@ -143,7 +139,7 @@ fn big_keys_arrive_in_pieces_and_an_interrupted_restore_continues() {
 #[test]
 fn other_data_is_overwritten_only_on_request() {
     let folder = Folder::new("backup-occupied");
-    let (server, backup) = (lone(&folder, &[]), folder.path("backup"));
+    let (server, backup) = (larder().dir(&folder).start(), folder.path("backup"));
     fill(server.port);
     let expected = all_of(&[server.port], 1);
     tool("backup", server.port, &backup, &[]).unwrap();
@@ -174,17 +170,17 @@ fn other_data_is_overwritten_only_on_request() {
 #[test]
 fn a_damaged_backup_or_an_unfit_target_is_refused_before_anything_is_written() {
     let (folder, other) = (Folder::new("backup-damaged"), Folder::new("backup-unfit"));
-    let (server, backup) = (lone(&folder, &[]), folder.path("backup"));
+    let (server, backup) = (larder().dir(&folder).start(), folder.path("backup"));
     fill(server.port);
     server.ask("MOVE number 3");
     server.ask("SETRANGE text 3000000 x");
     tool("backup", server.port, &backup, &[]).unwrap();
-    let target = lone(&other, &["--databases", "2"]);
+    let target = larder().dir(&other).option("databases", "2").start();
     target.ask("SET precious 1");
     let refused = |path: &Path, flag: &str, part: &str| {
         let said = tool("restore", target.port, path, &["--replace", flag]).unwrap_err();
         assert!(said.contains(part), "{part}: {said}");
-        assert_eq!([target.ask("KEYS *"), target.ask("FUNCTION LIST")].concat(), ["precious"]);
+        assert_eq!([target.ask("KEYS *"), target.ask("FUNCTION LIST")], ["precious", ""]);
     };
     refused(&backup, "--yes", "database 3");
     target.ask("CONFIG SET maxmemory 2mb maxmemory-policy volatile-lru");
@@ -221,7 +217,7 @@ fn a_slot_that_moves_between_two_snapshots_keeps_its_keys() {
     let backup = folder.path("backup");
     let mut running = command("backup", port, &backup, &[]);
     running.stdout(Stdio::null());
-    let mut running = larder_testing::Server::launch(running, 0).unwrap();
+    let mut running = Server::launch(running, 0).unwrap();
     until("the second snapshot is taken", || !ask(port + 1, "INFO stats").contains("sync_full:0"));
     let (from, to) = (id_of(port), id_of(port + 1));
     for (node, line) in [
@@ -235,33 +231,18 @@ fn a_slot_that_moves_between_two_snapshots_keeps_its_keys() {
         assert_eq!(ask(node, &line), "OK", "{line}");
     }
     assert!(running.wait().unwrap().success());
-    let other = Folder::new("backup-moved");
-    let server = lone(&other, &[]);
+    let server = larder().start();
     tool("restore", server.port, &backup, &[]).unwrap();
     assert_eq!(server.ask("MGET b a"), ["1", "2"]);
 }
 
 #[test]
+#[ignore = "needs Redis 7.4 and Valkey 9.1"]
 fn data_passes_from_redis_to_valkey_and_on_to_larder() {
-    let (Some(redis), Some(valkey)) = (Peer::Redis74.program(), Peer::Valkey91.program()) else {
-        return;
-    };
+    let (redis, valkey) = (Peer::Redis74.server(), Peer::Valkey91.server());
     let folder = Folder::new("backup-peers");
-    let start = |program: &str, diskless: &str| {
-        let port = free_port();
-        let (number, dir) = (port.to_string(), folder.0.display().to_string());
-        let args = [
-            "--port",
-            &number,
-            "--dir",
-            &dir,
-            "--dbfilename",
-            &format!("{port}.rdb"),
-            "--save",
-            "",
-        ];
-        let sync = ["--repl-diskless-sync", diskless, "--repl-diskless-sync-delay", "0"];
-        Server::start(program, &[args.as_slice(), &sync].concat(), port, None)
+    let start = |program: &str, diskless| {
+        Setup::new(program).option("repl-diskless-sync", diskless).start()
     };
     let servers = [start(&redis, "no"), start(&valkey, "yes"), start(PROGRAM, "no")];
     let [first, second, third] = servers.each_ref().map(|server| server.port);
@@ -275,15 +256,14 @@ fn data_passes_from_redis_to_valkey_and_on_to_larder() {
         assert_eq!(ask(to, "HPEXPIRETIME hash FIELDS 2 a b"), format!("{LATER} -1"));
     }
     assert_eq!(ask(second, "SAVE"), "OK");
-    tool("restore", third, &folder.path(&format!("{second}.rdb")), &["--replace"]).unwrap();
+    tool("restore", third, &servers[1].path("dump.rdb"), &["--replace"]).unwrap();
     assert_eq!(all_of(&[third], 1), all_of(&[first], 1));
 }
 
 #[test]
 fn a_stored_backup_of_the_first_version_is_restored() {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
-    let folder = Folder::new("backup-stored");
-    let server = lone(&folder, &[]);
+    let server = larder().start();
     tool("restore", server.port, &tests.join("backups/version-1"), &[]).unwrap();
     // The expected lines are those of three shards, each of which has the library.
     let mut found = all_of(&[server.port], 1);
@@ -294,22 +274,22 @@ fn a_stored_backup_of_the_first_version_is_restored() {
 #[test]
 fn a_target_that_evicts_restored_keys_says_so() {
     let (from, to) = (Folder::new("backup-many"), Folder::new("backup-evicting"));
-    let source = lone(&from, &[]);
+    let source = larder().dir(&from).start();
     let script = "for i = 1, 800 do redis.call('SET', i, string.rep('x', 10000)) end";
-    assert_eq!(source.ask(&format!("EVAL \"{script}\" 0")), ["nil"]);
-    assert_eq!(source.ask("SAVE"), ["OK"]);
-    let target = lone(
-        &to,
-        &["--maxmemory", "8100000", "--maxmemory-policy", "allkeys-lru", "--workers", "1"],
-    );
+    assert_eq!(source.ask(format!("EVAL \"{script}\" 0")), "nil");
+    assert_eq!(source.ask("SAVE"), "OK");
+    let target = larder()
+        .dir(&to)
+        .args(&["--maxmemory", "8100000", "--maxmemory-policy", "allkeys-lru", "--workers", "1"])
+        .start();
     let said = tool("restore", target.port, &from.0, &[]).unwrap();
     assert!(said.contains("will evict about") && said.contains("it has evicted"), "{said}");
 
     // This list is evicted between its pieces.
     let script = "for i = 1, 900 do redis.call('RPUSH', 'list', string.rep('x', 10000)) end";
     source.ask("FLUSHALL");
-    source.ask(&format!("EVAL \"{script}\" 0"));
-    assert_eq!(source.ask("SAVE"), ["OK"]);
+    source.ask(format!("EVAL \"{script}\" 0"));
+    assert_eq!(source.ask("SAVE"), "OK");
     tool("restore", target.port, &from.0, &["--replace"]).unwrap();
-    assert_eq!(target.ask("LLEN list"), ["0"]);
+    assert_eq!(target.ask("LLEN list"), 0);
 }

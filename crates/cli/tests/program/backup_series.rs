@@ -4,8 +4,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use larder_testing::until;
+
 use crate::harness::operated::Operated;
-use crate::harness::{PROGRAM, refusal, run, until};
+use crate::harness::{PROGRAM, refusal, run};
 
 fn servers(lines: &[&str]) -> Operated {
     let mut operated = Operated::start("", "");
@@ -32,7 +34,7 @@ fn keep_deletes_only_our_older_backups_and_restore_takes_the_newest_complete_one
     let series = it.folder.path("series");
     let place = series.to_str().unwrap();
     let back_up = |version: u32, flags: &str, phrases: &[&str]| {
-        it.ask(0, &format!("SET version {version}"));
+        it[0].ask(format!("SET version {version}"));
         it.expect(&format!("backup @0 {place} --yes{flags}"), 0, phrases);
     };
     back_up(1, "", &[]);
@@ -51,11 +53,11 @@ fn keep_deletes_only_our_older_backups_and_restore_takes_the_newest_complete_one
     put(&killed.join(shard), "half");
 
     // A backup that fails deletes no complete one.
-    it.ask(0, "ACL SETUSER default -psync");
+    it[0].ask("ACL SETUSER default -psync");
     it.expect(&format!("backup @0 {place} --keep 1 --yes"), 1, &["NOPERM"]);
     assert!(series.join("manifest.json").exists() && second.join("manifest.json").exists());
     assert!(!killed.exists());
-    it.ask(0, "ACL SETUSER default +psync");
+    it[0].ask("ACL SETUSER default +psync");
 
     back_up(3, " --keep 2", &["Deleted the older backup"]);
     assert!(!series.join("manifest.json").exists() && second.join("manifest.json").exists());
@@ -66,7 +68,7 @@ fn keep_deletes_only_our_older_backups_and_restore_takes_the_newest_complete_one
 
     put(&series.join("backup-29990101T000000.000Z").join(shard), "half");
     it.expect(&format!("restore @1 {place} --yes"), 0, &["is incomplete"]);
-    assert_eq!(it.ask(1, "GET version"), "4");
+    assert_eq!(it[1].ask("GET version"), "4");
     let said = String::from_utf8(run(&["check", place]).stdout).unwrap();
     assert!(said.starts_with(&format!("{}: sound", fourth.display())), "{said}");
 
@@ -76,7 +78,7 @@ fn keep_deletes_only_our_older_backups_and_restore_takes_the_newest_complete_one
     assert!(refusal(&["check", manifest.to_str().unwrap()]).contains("checksum"));
     fs::write(manifest, "{").unwrap();
     it.expect(&format!("restore @1 {place} --replace --yes"), 1, &["name its folder"]);
-    assert_eq!(it.ask(1, "GET version"), "4");
+    assert_eq!(it[1].ask("GET version"), "4");
 }
 
 #[test]
@@ -104,17 +106,17 @@ fn a_wrong_url_or_missing_keys_are_refused_with_their_cure() {
 #[test]
 fn the_age_of_the_last_backup_survives_a_restart_and_a_failover() {
     let mut it = servers(&["", ""]);
-    it.ask(1, &format!("REPLICAOF 127.0.0.1 {}", it.nodes[0].port));
+    it[1].ask(format!("REPLICAOF 127.0.0.1 {}", it[0].port));
     until("the replica is in sync", || {
-        it.ask(1, "INFO").contains("master_link_status:up")
-            && it.ask(0, "INFO").contains("state=online")
+        it[1].ask("INFO").contains("master_link_status:up")
+            && it[0].ask("INFO").contains("state=online")
     });
     let status = |it: &Operated, line: &str| {
         String::from_utf8(it.command(line).output().unwrap().stdout).unwrap()
     };
     assert!(status(&it, "status @0").contains("No backup is recorded."));
-    assert!(it.ask(0, "BACKUP.RECORD -1").contains("out of range"));
-    assert_eq!([0, 1].map(|node| it.ask(node, "BACKUP.RECORD 300000")), ["OK", "OK"]);
+    assert!(it[0].ask("BACKUP.RECORD -1").contains("out of range"));
+    assert_eq!([0, 1].map(|node: usize| it[node].ask("BACKUP.RECORD 300000")), ["OK", "OK"]);
     assert!(status(&it, "status @0").contains("The last backup is 3 days old."));
 
     it.expect(&format!("backup @0 {} --yes", it.folder.path("backup").display()), 0, &[]);
@@ -128,8 +130,8 @@ fn the_age_of_the_last_backup_survives_a_restart_and_a_failover() {
 #[test]
 fn a_node_that_leaves_its_cluster_forgets_the_last_backup() {
     let it = Operated::start("a", "");
-    assert_eq!([it.ask(0, "BACKUP.RECORD 5"), it.ask(0, "CLUSTER RESET")], ["OK", "OK"]);
-    until("the record is gone", || it.ask(0, "INFO persistence").contains("backup_last_time:0"));
+    assert_eq!([it[0].ask("BACKUP.RECORD 5"), it[0].ask("CLUSTER RESET")], ["OK", "OK"]);
+    until("the record is gone", || it[0].ask("INFO persistence").contains("backup_last_time:0"));
 }
 
 #[test]
@@ -142,8 +144,8 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
     ]);
     let manual = include_str!("../../../../docs/backups.md");
     let rules = manual.lines().find(|line| line.starts_with("+info ")).unwrap();
-    assert_eq!(it.ask(0, &format!("ACL SETUSER backup on >hunter4 {rules}")), "OK");
-    it.ask(0, "SET app:key 1");
+    assert_eq!(it[0].ask(format!("ACL SETUSER backup on >hunter4 {rules}")), "OK");
+    it[0].ask("SET app:key 1");
     let folder = it.folder.path("backup");
     let place = folder.display();
     let said =
@@ -152,7 +154,7 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
     let manifest = fs::read_to_string(folder.join("manifest.json")).unwrap();
     assert!(!manifest.contains("hunter") && !manifest.contains("\"port\""), "{manifest}");
 
-    let shown = |node| {
+    let shown = |node: usize| {
         [
             "ACL GETUSER app",
             "CONFIG GET user-limits",
@@ -160,20 +162,20 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
             "CONFIG GET maxmemory-policy",
         ]
         // As in Redis, the rule `reset` adds this flag, which has no effect.
-        .map(|line| it.ask(node, line).replace(" sanitize-payload", ""))
+        .map(|line| it[node].ask(line).text().replace(" sanitize-payload", ""))
     };
     let before = shown(1);
     it.expect(&format!("restore @1 {place} --yes"), 0, &[]);
     it.expect(&format!("restore @1 {place} --users --options --dry-run"), 0, &[]);
     assert_eq!(shown(1), before);
-    it.ask(1, "SET app:key 2");
+    it[1].ask("SET app:key 2");
     it.expect(&format!("restore @1 {place} --users --no-data --yes"), 0, &["User default differs"]);
     assert_eq!((&shown(1)[..2], &shown(1)[2..]), (&shown(0)[..2], &before[2..]));
-    assert_eq!(it.ask(1, "GET app:key"), "2");
+    assert_eq!(it[1].ask("GET app:key"), "2");
     it.expect(&format!("restore @1 {place} --users --options --replace --yes"), 0, &[]);
     assert_eq!(shown(1), shown(0));
-    assert_eq!([it.ask(1, "AUTH app hunter3"), it.ask(1, "AUTH own any")], ["OK", "OK"]);
-    assert!(it.ask(0, "INFO").contains("settings_state:unused"), "a backup changes no settings");
+    assert_eq!([it[1].ask("AUTH app hunter3"), it[1].ask("AUTH own any")], ["OK", "OK"]);
+    assert!(it[0].ask("INFO").contains("settings_state:unused"), "a backup changes no settings");
 
     let old = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups/version-1");
     it.expect(
@@ -181,7 +183,7 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
         1,
         &["holds no users"],
     );
-    assert_eq!(it.ask(1, "GET app:key"), "1");
-    it.ask(0, "ACL SETUSER backup -config");
+    assert_eq!(it[1].ask("GET app:key"), "1");
+    it[0].ask("ACL SETUSER backup -config");
     it.expect(&format!("backup @0 {place} --yes --user backup -a hunter4"), 0, &["no options"]);
 }

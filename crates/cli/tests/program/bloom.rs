@@ -3,10 +3,10 @@
 
 use std::fs;
 
-use larder_testing::{Peer, free_port};
+use larder_testing::{Folder, Peer, Server, Setup, free_port, until};
 
 use crate::harness::operated::Operated;
-use crate::harness::{Folder, Server, in_log, refusal, until};
+use crate::harness::{in_log, larder, refusal};
 
 const DEBUG: [&str; 2] = ["--enable-debug-command", "yes"];
 const SEED: &str = "0123456789abcdef0123456789abcdef";
@@ -14,7 +14,7 @@ const SEED: &str = "0123456789abcdef0123456789abcdef";
 fn expect(server: &Server, steps: &[(&str, &str)]) {
     let mut client = server.connect();
     for (line, reply) in steps {
-        let answer = client.ask(line).join(" ");
+        let answer = client.ask_any(line);
         assert!(answer.starts_with(reply), "{line}: {answer}");
     }
 }
@@ -30,7 +30,7 @@ fn folder_with(name: &str) -> Folder {
 #[test]
 fn a_file_of_redis_with_all_modules_loads() {
     let folder = folder_with("redis-7.4.rdb");
-    let server = Server::in_folder(&folder, &["--loadmodule", "/usr/lib/redisbloom.so"]);
+    let server = larder().dir(&folder).option("loadmodule", "/usr/lib/redisbloom.so").start();
     expect(
         &server,
         &[
@@ -46,7 +46,7 @@ fn a_file_of_redis_with_all_modules_loads() {
     );
     assert!(in_log(&folder, "the BF.* commands are built in"));
     assert!(in_log(&folder, "The definitions of search indexes in this file are skipped"));
-    assert!(server.ask("INFO modules")[0].contains("module:name=bf,ver=20802,"));
+    assert!(server.ask("INFO modules").contains("module:name=bf,ver=20802,"));
 
     let folder = folder_with("cuckoo.rdb");
     let (port, dir) = (free_port().to_string(), folder.0.display().to_string());
@@ -57,7 +57,7 @@ fn a_file_of_redis_with_all_modules_loads() {
 #[test]
 fn a_filter_of_valkey_keeps_its_family() {
     let folder = folder_with("valkey-format.rdb");
-    let server = Server::in_folder(&folder, &DEBUG);
+    let server = larder().dir(&folder).args(&DEBUG).start();
     // The file holds what this command makes.
     let insert =
         format!("BF.INSERT made CAPACITY 2 ERROR 0.001 TIGHTENING 0.25 SEED {SEED} ITEMS a b c");
@@ -81,8 +81,8 @@ fn replicas_and_the_aof_get_the_same_bits_whatever_their_options() {
     let (folder, other) = (Folder::new("bloom-primary"), Folder::new("bloom-replica"));
     let options =
         [&DEBUG[..], &["--appendonly", "yes", "--repl-diskless-sync-delay", "0"]].concat();
-    let primary = Server::in_folder(&folder, &options);
-    let replica = Server::in_folder(&other, &DEBUG);
+    let primary = larder().dir(&folder).args(&options).start();
+    let replica = larder().dir(&other).args(&DEBUG).start();
     expect(&primary, &[("BF.RESERVE wide 0.001 100000", "OK"), ("BF.ADD wide a", "1")]);
     expect(
         &replica,
@@ -91,7 +91,7 @@ fn replicas_and_the_aof_get_the_same_bits_whatever_their_options() {
             (&format!("REPLICAOF 127.0.0.1 {}", primary.port), "OK"),
         ],
     );
-    until("the full sync", || replica.ask("DBSIZE") == ["1"]);
+    until("the full sync", || replica.ask_any("DBSIZE") == 1);
     expect(
         &primary,
         &[
@@ -119,39 +119,38 @@ fn replicas_and_the_aof_get_the_same_bits_whatever_their_options() {
         ],
     );
     let digest = primary.ask("DEBUG DIGEST");
-    until("the replica is equal", || replica.ask("DEBUG DIGEST") == digest);
-    assert!(primary.ask("INFO stats")[0].contains("sync_full:1\r"));
+    until("the replica is equal", || replica.ask_any("DEBUG DIGEST") == digest);
+    assert!(primary.ask("INFO stats").contains("sync_full:1\r"));
     assert!(!in_log(&folder, "may be sent"));
     drop((replica, primary));
     let options = [&options[..], &["--bf-initial-size", "9"]].concat();
-    assert_eq!(Server::in_folder(&folder, &options).ask("DEBUG DIGEST"), digest);
+    assert_eq!(larder().dir(&folder).args(&options).start().ask("DEBUG DIGEST"), digest);
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn the_log_warns_of_a_replica_that_may_lack_the_module() {
-    let Some(redis) = Peer::Redis70.program() else { return };
+    let redis = Peer::Redis70.server();
     let folder = Folder::new("bloom-warning");
-    let primary = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "0"]);
-    let port = primary.port.to_string();
-    let _replica =
-        larder_testing::Server::plain(&redis, &["--replicaof", "127.0.0.1", &port]).unwrap();
-    until("the replica is online", || primary.ask("INFO replication")[0].contains("state=online"));
+    let primary = larder().dir(&folder).start();
+    let _replica = Setup::new(redis).start_replica_of(&primary);
     assert!(!in_log(&folder, "may be sent"));
     expect(&primary, &[("JSON.MSET document $ 1", "OK")]);
     until("the warning", || in_log(&folder, "may be sent JSON documents"));
 }
 
 #[test]
+#[ignore = "needs Redis 7.4"]
 fn a_plan_refuses_to_move_a_filter_to_a_node_without_the_module() {
-    let Some(redis) = Peer::Redis74.program() else { return };
+    let redis = Peer::Redis74.server();
     let mut cluster = Operated::start("a", "");
     cluster.add(&redis, "");
     cluster.expect("create @0 --yes", 0, &[]);
     // These keys lie in different halves of the slots.
-    assert_eq!([cluster.ask(0, "BF.ADD b x"), cluster.ask(0, "BF.ADD a x")], ["1", "1"]);
+    assert_eq!([cluster[0].ask("BF.ADD b x"), cluster[0].ask("BF.ADD a x")], ["1", "1"]);
     cluster.expect("add @0 @1 --yes", 1, &["@1 cannot read Bloom filters", "Nothing was changed"]);
-    assert_eq!([cluster.ask(0, "DEL b"), cluster.ask(0, "DEL a")], ["1", "1"]);
+    assert_eq!([cluster[0].ask("DEL b"), cluster[0].ask("DEL a")], ["1", "1"]);
     cluster.expect("add @0 @1 --dry-run", 0, &[]);
-    assert_eq!(cluster.ask(0, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[1].port)), "OK");
+    assert_eq!(cluster[0].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[1].port)), "OK");
     cluster.expect_soon("status @0", 1, &["values that @1 cannot read: Bloom filters"]);
 }

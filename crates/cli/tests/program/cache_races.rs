@@ -1,14 +1,11 @@
 //! Loads that race with DEL in no-loss mode, while primaries are killed and the keys' slot moves. `LARDER_RACES` sets the
 //! number of races.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use larder_protocol::response::{Value, parse};
+use larder_testing::{Client, Reply, until};
 
 use crate::harness::operated::Operated;
-use crate::harness::{PATIENCE, until};
 
 /// The slot of the hash tag `a`, which all keys have.
 const SLOT: u16 = 15495;
@@ -16,25 +13,12 @@ const BATCH: usize = 100;
 const RACES_PER_FAULT: usize = 5000;
 
 /// The replies of one node; `None` if it is down or refuses any of the commands.
-fn try_pipeline(port: u16, lines: &[String]) -> Option<Vec<Value>> {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    stream.write_all((lines.join("\r\n") + "\r\n").as_bytes()).ok()?;
-    let (mut replies, mut input, mut chunk) = (Vec::new(), Vec::new(), [0; 8192]);
-    while replies.len() < lines.len() {
-        if let Some((reply, len)) = parse(&input).unwrap() {
-            input.drain(..len);
-            replies.push(reply);
-        } else {
-            let len = stream.read(&mut chunk).ok().filter(|len| *len > 0)?;
-            input.extend_from_slice(&chunk[..len]);
-        }
-    }
-    (!replies.iter().any(Value::is_error)).then_some(replies)
+fn try_pipeline(port: u16, lines: &[String]) -> Option<Vec<Reply>> {
+    Client::try_to(port).ok()?.try_pipeline(lines).ok()
 }
 
 /// Repeats the commands until one node executes them all.
-fn pipeline(ports: &[u16], lines: &[String]) -> Vec<Value> {
+fn pipeline(ports: &[u16], lines: &[String]) -> Vec<Reply> {
     let mut replies = None;
     until("a node executes the commands", || {
         let mut owners = ports.iter().filter(|port| try_pipeline(**port, &probe()).is_some());
@@ -55,8 +39,8 @@ fn race(ports: &[u16], round: usize) -> Vec<String> {
     let each = |line: fn(&String) -> String| keys.iter().map(line).collect::<Vec<_>>();
     let leases = pipeline(ports, &each(|key| format!("CACHE.GET {key} LEASE 3600000")));
     // A repeated CACHE.GET may find its own first lease, and then gets no token.
-    let store = |(key, lease): (&String, &Value)| {
-        let token = String::from_utf8_lossy(lease.as_array().unwrap()[2].as_bytes()?);
+    let store = |(key, lease): (&String, &Reply)| {
+        let token = String::from_utf8_lossy(lease[2].as_bytes()?);
         Some(format!("CACHE.SET {key} outdated TTL 3600000 TOKEN {token}"))
     };
     let stores: Vec<String> = keys.iter().zip(&leases).filter_map(store).collect();
@@ -74,7 +58,7 @@ fn assert_all_invalidated(ports: &[u16], stores: &[String]) {
         let exists = |store: &String| format!("EXISTS {}", store.split(' ').nth(1).unwrap());
         let lines: Vec<String> = batch.iter().cloned().chain(batch.iter().map(exists)).collect();
         for (line, reply) in lines.iter().zip(pipeline(ports, &lines)) {
-            assert_eq!(reply, Value::Integer(0), "{line}");
+            assert_eq!(reply, 0, "{line}");
         }
     }
 }
@@ -91,7 +75,7 @@ fn owner(ports: &[u16]) -> usize {
 fn await_members(cluster: &Operated) {
     for node in 0..cluster.nodes.len() {
         until("all nodes are in sync", || {
-            cluster.ask(node, "INFO cluster").contains("no_loss_in_sync:1")
+            cluster[node].ask("INFO cluster").contains("no_loss_in_sync:1")
         });
     }
 }
@@ -106,8 +90,8 @@ fn kill_owner(cluster: &mut Operated, ports: &[u16]) {
 fn move_slot(cluster: &Operated, ports: &[u16]) {
     let from = owner(ports);
     let to = cluster.primaries().into_iter().find(|node| *node != from).unwrap();
-    let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", cluster.id(to));
-    until("the move begins", || cluster.ask(from, &line) == "OK");
+    let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", cluster[to].id());
+    until("the move begins", || cluster[from].ask_any(&line) == "OK");
     until("the slot has moved", || owner(ports) == to);
 }
 

@@ -1,53 +1,30 @@
 //! Clusters of the real program: started by one command, used by redis-cli, mixed with redis-server.
 
 use std::fs;
-use std::io::Write;
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::{Peer, free_ports};
+use larder_testing::{Client, ClusterClient, Folder, Peer, Setup, free_ports, signal, until};
 
-/// A cluster that `larder up` runs.
-struct Up(larder_testing::Server);
+use crate::harness::nodes::process_of;
+use crate::up::Up;
 
-impl Up {
-    fn start(folder: &Folder, port: u16, options: &[&str]) -> Up {
-        let log = fs::File::create(folder.path("log")).unwrap();
-        let mut command = Command::new(PROGRAM);
-        command.args(["up", "--port", &port.to_string(), "--dir"]).arg(folder.path("nodes"));
-        command.args(options).stdin(Stdio::null()).stdout(log);
-        let up = Up(larder_testing::Server::launch_cluster(command, port).unwrap());
-        until("the cluster is ready", || {
-            fs::read_to_string(folder.path("log")).unwrap().contains("Ready after")
-        });
-        up
-    }
+fn start<'f>(folder: &'f Folder, port: u16, options: &str) -> Up<'f> {
+    Up::start(folder, &format!("--port {port} --dir nodes {options}"))
+}
 
-    /// Ends it as Ctrl-C does.
-    fn end(mut self) {
-        self.0.signal("-INT").unwrap();
-        assert!(self.0.wait().unwrap().success());
-        assert!(TcpListener::bind(("127.0.0.1", self.0.port)).is_ok(), "a node is left");
-    }
+/// Stops the cluster as Ctrl-C does.
+fn end(up: Up<'_>, port: u16) {
+    up.stop_with("-INT");
+    assert!(TcpListener::bind(("127.0.0.1", port)).is_ok(), "a node is left");
 }
 
 /// Asks any node, and goes where it is sent: the port that answered, and the answer.
-fn ask(mut port: u16, line: &str) -> (u16, String) {
-    for _ in 0..5 {
-        let answer = Client::to(port).ask(line).remove(0);
-        match answer.strip_prefix("MOVED ") {
-            Some(place) => port = place.rsplit_once(':').unwrap().1.parse().unwrap(),
-            None => return (port, answer),
-        }
-    }
-    panic!("sent in circles");
-}
-
-/// The process behind a port.
-fn process_of(port: u16) -> String {
-    let info = Client::to(port).ask("INFO server").remove(0);
-    info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap().to_owned()
+#[track_caller]
+fn routed(port: u16, line: &str) -> (u16, String) {
+    let mut client = ClusterClient::to(port);
+    let reply = client.ask(line);
+    (client.last_port(), reply.text())
 }
 
 fn redis_cli(args: &[&str]) -> String {
@@ -65,15 +42,15 @@ fn redis_cli(args: &[&str]) -> String {
 fn a_cluster_goes_on_when_a_node_is_killed_and_keeps_its_data() {
     let folder = Folder::new("up");
     let port = free_ports(6);
-    let up = Up::start(&folder, port, &[]);
-    let (owner, answer) = ask(port, "SET key value");
+    let up = start(&folder, port, "");
+    let (owner, answer) = routed(port, "SET key value");
     assert_eq!(answer, "OK");
-    until("a replica has it", || Client::to(owner).ask("WAIT 1 1000") == ["1"]);
+    until("a replica has it", || Client::to(owner).ask_any("WAIT 1 1000") == 1);
     let pid = process_of(owner);
-    assert!(Command::new("kill").args(["-KILL", &pid]).status().unwrap().success());
+    signal(pid, "-KILL").unwrap();
     let next = (port..port + 6).find(|port| *port != owner).unwrap();
     until("another node takes over", || {
-        std::panic::catch_unwind(|| ask(next, "GET key")).is_ok_and(|(_, answer)| answer == "value")
+        ClusterClient::to(next).try_ask("GET key").is_ok_and(|reply| reply == "value")
     });
     until("it is told", || {
         let log = fs::read_to_string(folder.path("log")).unwrap();
@@ -84,96 +61,92 @@ fn a_cluster_goes_on_when_a_node_is_killed_and_keeps_its_data() {
             .unwrap()
             .contains(&format!(":{owner} is in sync now"))
     });
-    up.end();
-    let up = Up::start(&folder, port, &[]);
-    assert_eq!(ask(port, "GET key").1, "value");
-    up.end();
+    end(up, port);
+    let up = start(&folder, port, "");
+    assert_eq!(routed(port, "GET key").1, "value");
+    end(up, port);
 }
 
 #[test]
 fn clients_are_sent_where_they_can_go() {
     let folder = Folder::new("told");
     let port = free_ports(6);
-    let up = Up::start(&folder, port, &[]);
+    let up = start(&folder, port, "");
     let answers = |line: &str| -> Vec<String> {
-        (port..port + 6).map(|node| Client::to(node).ask(line).remove(0)).collect()
+        (port..port + 6).map(|node| Client::to(node).ask(line).text()).collect()
     };
     // All nodes of a shard take messages for it.
     let sent_on =
         answers("SPUBLISH channel x").iter().filter(|text| text.starts_with("MOVED")).count();
     assert_eq!(sent_on, 4);
-    let (owner, _) = ask(port, "GET key");
-    let told = Client::to(owner).ask("CONFIG SET cluster-announce-client-ipv4 192.0.2.9").remove(0);
+    let (owner, _) = routed(port, "GET key");
+    let told = Client::to(owner).ask("CONFIG SET cluster-announce-client-ipv4 192.0.2.9").text();
     assert_eq!(told, "OK");
     until("all nodes know the address for clients", || {
         let place = format!(" 192.0.2.9:{owner}");
         answers("GET key").iter().filter(|text| text.ends_with(&place)).count() == 5
     });
-    up.end();
+    end(up, port);
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn redis_cli_moves_slots_with_their_keys() {
-    if Peer::Redis70.is_missing() {
-        return;
-    }
     let folder = Folder::new("reshard");
     let port = free_ports(3);
-    let up = Up::start(&folder, port, &["--replicas", "0"]);
+    let up = start(&folder, port, "--replicas 0");
     for number in 0..300 {
-        assert_eq!(ask(port, &format!("SET key:{number} {number}")).1, "OK");
+        assert_eq!(routed(port, &format!("SET key:{number} {number}")).1, "OK");
     }
     let any = format!("127.0.0.1:{port}");
-    let to = Client::to(port + 1).ask("CLUSTER MYID").remove(0);
+    let to = Client::to(port + 1).ask("CLUSTER MYID").text();
     let moves = ["--cluster-from", "all", "--cluster-to", &to, "--cluster-slots", "200"];
     redis_cli(&[&["--cluster", "reshard", &any, "--cluster-yes"][..], &moves].concat());
     let report = redis_cli(&["--cluster", "check", &any]);
     assert!(report.contains("All 16384 slots covered"), "{report}");
     for number in 0..300 {
-        assert_eq!(ask(port, &format!("GET key:{number}")).1, number.to_string());
+        assert_eq!(routed(port, &format!("GET key:{number}")).1, number.to_string());
     }
-    up.end();
+    end(up, port);
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn a_redis_server_is_a_fellow_member() {
-    if Peer::Redis70.is_missing() {
-        return;
-    }
     let folder = Folder::new("mixed");
     let port = free_ports(4);
-    let up = Up::start(&folder, port, &["--replicas", "0"]);
-    assert_eq!(ask(port, "SET key value").1, "OK");
-    let (owner, _) = ask(port, "GET key");
+    let up = start(&folder, port, "--replicas 0");
+    assert_eq!(routed(port, "SET key value").1, "OK");
+    let (owner, _) = routed(port, "GET key");
     let own = port + 3;
-    let number = own.to_string();
-    let options = ["--port", &number, "--cluster-enabled", "yes", "--save", ""];
-    // It pings twice in that time.
-    let options = [&options[..], &["--cluster-node-timeout", "2000"]].concat();
-    let redis = Server::start(&Peer::Redis70.tool("redis-server"), &options, own, None);
+    let redis = Setup::peer(Peer::Redis70)
+        .port(own)
+        .cluster_enabled()
+        .option("cluster-node-timeout", 2000)
+        .start();
     let (any, theirs) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{own}"));
-    let id = Client::to(owner).ask("CLUSTER MYID").remove(0);
+    let id = Client::to(owner).ask("CLUSTER MYID").text();
     let part = ["--cluster-slave", "--cluster-master-id", &id];
     redis_cli(&[&["--cluster", "add-node", &theirs, &any][..], &part].concat());
-    let is_up = |port: u16| Client::to(port).ask("INFO replication")[0].contains("link_status:up");
+    let is_up = |port: u16| Client::to(port).ask("INFO replication").contains("link_status:up");
     // No primary votes for a node before its heartbeats have shown that it is a replica.
     let is_known = |replica: u16| {
         (port..port + 4).all(|node| {
-            let nodes = Client::to(node).ask("CLUSTER NODES").remove(0);
+            let nodes = Client::to(node).ask("CLUSTER NODES").text();
             let place = format!(":{replica}@");
             nodes.lines().any(|line| line.contains(&place) && line.contains("slave"))
         })
     };
     until("it follows", || is_up(own) && is_known(own));
-    assert_eq!(Client::to(own).ask("CLUSTER FAILOVER"), ["OK"]);
+    assert_eq!(Client::to(own).ask("CLUSTER FAILOVER"), "OK");
     until("it leads, by the votes of Larder's nodes", || {
-        ask(port, "GET key") == (own, "value".into())
+        routed(port, "GET key") == (own, "value".into())
     });
     until("Larder follows it", || is_up(owner) && is_known(owner));
-    assert_eq!(Client::to(owner).ask("CLUSTER FAILOVER"), ["OK"]);
-    until("Larder leads again", || ask(port, "SET key more") == (owner, "OK".into()));
+    assert_eq!(Client::to(owner).ask("CLUSTER FAILOVER"), "OK");
+    until("Larder leads again", || routed(port, "SET key more") == (owner, "OK".into()));
     drop(redis);
-    up.end();
+    end(up, port);
 }
 
 #[test]
@@ -182,13 +155,13 @@ fn sort_reads_no_keys_that_other_nodes_may_have() {
     let port = free_ports(2);
     let _nodes = crate::harness::nodes::join(&folder, port, 2);
     let mut client = Client::to(port);
-    assert_eq!(client.ask("RPUSH {b}list 1 2"), ["2"]);
-    assert_eq!(client.ask("MSET {b}weight1 9 {b}weight2 8"), ["OK"]);
+    assert_eq!(client.ask("RPUSH {b}list 1 2"), 2);
+    assert_eq!(client.ask("MSET {b}weight1 9 {b}weight2 8"), "OK");
     assert_eq!(client.ask("SORT {b}list BY {b}weight* GET # GET {b}weight*"), ["2", "8", "1", "9"]);
     assert_eq!(client.ask("SORT {b}list BY nosort"), ["1", "2"]);
     for pattern in ["weight*", "{a}weight*", "{*}weight", "*{b}", "{}{b}*"] {
         for (command, option) in [("SORT", "BY"), ("SORT_RO", "GET")] {
-            let answer = client.ask(&format!("{command} {{b}}list {option} {pattern}")).remove(0);
+            let answer = client.ask(format!("{command} {{b}}list {option} {pattern}")).text();
             let wanted = format!("ERR {option} option of SORT denied in Cluster mode");
             assert!(answer.starts_with(&wanted), "{pattern}: {answer}");
         }
@@ -204,10 +177,8 @@ fn a_flood_of_messages_reaches_another_node_in_order() {
     let (mut publisher, mut subscriber) = (Client::to(port), Client::to(port + 1));
     assert_eq!(subscriber.ask("SUBSCRIBE news"), ["subscribe", "news", "1"]);
     let flood: String = (0..MESSAGES).map(|number| format!("PUBLISH news {number}\r\n")).collect();
-    publisher.0.get_mut().write_all(format!("CLIENT REPLY OFF\r\n{flood}").as_bytes()).unwrap();
+    publisher.send_bytes(format!("CLIENT REPLY OFF\r\n{flood}"));
     for number in 0..MESSAGES {
-        let mut heard = Vec::new();
-        subscriber.reply(&mut heard);
-        assert_eq!(heard, ["message", "news", &number.to_string()]);
+        assert_eq!(subscriber.read(), ["message", "news", &number.to_string()]);
     }
 }

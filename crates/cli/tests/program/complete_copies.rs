@@ -2,16 +2,15 @@
 //! never touch a server that it did not start.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
+use std::net::TcpListener;
 
 use larder_persist::rdb::{Options, Writer};
 use larder_protocol::encode::encode_command;
-use larder_testing::free_port;
+use larder_testing::{Client, Folder, Server, free_port, until};
 
-use crate::harness::operated::Operated;
 use crate::harness::web::Web;
-use crate::harness::{Client, Folder, PATIENCE, Server, in_log, refusal, run, until};
+use crate::harness::{in_log, larder, refusal, run};
 
 /// Writes that no Larder can run, whatever its data is. They follow [`BEFORE`].
 const UNKNOWN: &[&str] = &[
@@ -40,40 +39,36 @@ fn empty_rdb() -> Vec<u8> {
 }
 
 fn says(server: &Server, words: &str) -> bool {
-    server.ask("INFO everything")[0].contains(words)
+    server.ask("INFO everything").contains(words)
 }
 
 /// Plays a primary up to the end of a full sync. Returns the link and the replication ID that the replica asked for.
-fn full_sync(listener: &TcpListener) -> (TcpStream, String) {
+fn full_sync(listener: &TcpListener) -> (Client, String) {
     let (stream, _) = listener.accept().unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut link = Client(BufReader::new(stream));
+    let mut link = Client::over(stream).unwrap();
     loop {
-        assert!(!link.0.fill_buf().unwrap().is_empty(), "the replica has hung up");
-        let mut words = Vec::new();
-        link.reply(&mut words);
-        let stream = link.0.get_mut();
+        let mut words = link.read().texts();
         match words[0].as_str() {
-            "PING" => stream.write_all(b"+PONG\r\n").unwrap(),
+            "PING" => link.send_bytes(b"+PONG\r\n"),
             "PSYNC" => {
                 let head =
                     format!("+FULLRESYNC {} 0\r\n${}\r\n", "a".repeat(40), empty_rdb().len());
-                stream.write_all(&[head.into_bytes(), empty_rdb()].concat()).unwrap();
-                return (link.0.into_inner(), words.remove(1));
+                link.send_bytes([head.into_bytes(), empty_rdb()].concat());
+                return (link, words.remove(1));
             }
-            _ => stream.write_all(b"+OK\r\n").unwrap(),
+            _ => link.send_bytes(b"+OK\r\n"),
         }
     }
 }
 
 #[test]
 fn a_replica_stops_at_a_write_that_it_cannot_run_until_a_full_sync() {
-    let web = Web::start("diverged", &["--appendonly", "yes"]);
+    let web = Web::start(&["--appendonly", "yes"]);
     let replica = &web.server;
     for (round, write) in UNKNOWN.iter().chain(&["LPUSH a wrong-type"]).enumerate() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {port}")), ["OK"]);
+        assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {port}")), "OK");
         let (mut link, asked) = full_sync(&listener);
         assert!(round == 0 || asked == "?", "a replica that has diverged cannot continue");
         until("the replica is ready", || web.get("/readyz").0 == 200);
@@ -90,13 +85,13 @@ fn a_replica_stops_at_a_write_that_it_cannot_run_until_a_full_sync() {
 #[test]
 fn a_writable_replica_goes_on_when_its_own_data_is_in_the_way() {
     let (folder, listener) = (Folder::new("writable"), TcpListener::bind("127.0.0.1:0").unwrap());
-    let replica = Server::in_folder(&folder, &["--replica-read-only", "no"]);
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port()));
+    let replica = larder().dir(&folder).option("replica-read-only", "no").start();
+    replica.ask(format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port()));
     let (mut link, _) = full_sync(&listener);
     until("the link is up", || says(&replica, "master_link_status:up"));
-    assert_eq!(replica.ask("SET own x"), ["OK"]);
+    assert_eq!(replica.ask("SET own x"), "OK");
     link.write_all(&logged("SELECT 0;LPUSH own a;SET after 1")).unwrap();
-    until("the next write is there", || replica.ask("GET after") == ["1"]);
+    until("the next write is there", || replica.ask_any("GET after") == "1");
     link.write_all(&logged("SET a 1 NEWOPTION")).unwrap();
     until("the cause is logged", || in_log(&folder, "command 'set' failed: ERR syntax error"));
     assert!(says(&replica, "replica_diverged:1"));
@@ -104,23 +99,17 @@ fn a_writable_replica_goes_on_when_its_own_data_is_in_the_way() {
 
 #[test]
 fn a_diverged_replica_does_not_stand_for_election() {
-    let cluster = Operated::start("ab", "");
-    cluster.ask(0, "CLUSTER ADDSLOTSRANGE 0 16383");
-    cluster.ask(1, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port));
-    until("it replicates", || {
-        cluster.ask(1, &format!("CLUSTER REPLICATE {}", cluster.id(0))) == "OK"
-    });
-    until("the link is up", || says(&cluster.nodes[1], "master_link_status:up"));
-    until("the primary serves", || cluster.ask(0, "SET {k}0 v") == "OK");
+    let cluster = larder().option("cluster-node-timeout", 5000).cluster(1, 1).start();
+    cluster[0].ask("SET {k}0 v");
     // The replica gets no full sync before the test has seen its state.
-    assert_eq!(cluster.ask(0, "CONFIG SET repl-diskless-sync-delay 1000"), "OK");
+    assert_eq!(cluster[0].ask("CONFIG SET repl-diskless-sync-delay 1000"), "OK");
     let script = "redis.set_repl(redis.REPL_NONE) redis.call('SET', KEYS[1], 1)";
-    cluster.ask(0, &format!("EVAL \"{script}\" 1 {{k}}1"));
-    assert_eq!(cluster.ask(0, "RENAME {k}1 {k}2"), "OK");
-    let abstains = |node| cluster.ask(node, "CLUSTER NODES").contains("nofailover");
+    cluster[0].ask(format!("EVAL \"{script}\" 1 {{k}}1"));
+    assert_eq!(cluster[0].ask("RENAME {k}1 {k}2"), "OK");
+    let abstains = |node: usize| cluster[node].ask("CLUSTER NODES").contains("nofailover");
     until("both know that it abstains", || abstains(0) && abstains(1));
-    assert_eq!(cluster.ask(0, "CONFIG SET repl-diskless-sync-delay 0"), "OK");
-    until("a full sync has cured it", || !abstains(0) && cluster.ask(1, "DBSIZE") == "2");
+    assert_eq!(cluster[0].ask("CONFIG SET repl-diskless-sync-delay 0"), "OK");
+    until("a full sync has cured it", || !abstains(0) && cluster[1].ask_any("DBSIZE") == 2);
 }
 
 /// Writes an AOF of one increment, and returns the path of its manifest.
@@ -172,14 +161,14 @@ fn an_aof_with_writes_that_do_not_fit_the_data_still_loads() {
         XCLAIM s none c 0 1-1;XGROUP SETID none g 0;XADD s 5-5 f v;XADD s 1-1 f v;HSET h f x;HINCRBY h f 1;FUNCTION DELETE none";
     let manifest = aof(&folder, &format!("{BEFORE};MULTI;{misfits};SET after 1;EXEC"));
     assert!(run(&["check", &manifest]).status.success());
-    let server = Server::in_folder(&folder, &["--appendonly", "yes"]);
+    let server = larder().dir(&folder).option("appendonly", "yes").start();
     assert_eq!(server.ask("MGET a after"), ["x", "1"]);
 }
 
 #[test]
 fn the_first_part_of_an_aof_is_not_taken_for_the_whole() {
     let (folder, elsewhere) = (Folder::new("half"), Folder::new("half-target"));
-    let target = Server::in_folder(&elsewhere, &[]);
+    let target = larder().dir(&elsewhere).start();
     let address = format!("127.0.0.1:{}", target.port);
     let restore = |name: &str| {
         let output = run(&[
@@ -223,8 +212,8 @@ fn a_dump_of_keydb_with_active_replication_loads() {
     let folder = Folder::new("keydb");
     fs::write(folder.path("dump.rdb"), [b"REDIS0009", &keys[..], &[0xff], &[0; 8]].concat())
         .unwrap();
-    let server = Server::in_folder(&folder, &[]);
-    assert_eq!(server.ask("EXPIRETIME plain"), ["-1"]);
-    assert_eq!(server.ask("EXPIRETIME timed"), ["4000000000"]);
+    let server = larder().dir(&folder).start();
+    assert_eq!(server.ask("EXPIRETIME plain"), -1);
+    assert_eq!(server.ask("EXPIRETIME timed"), 4000000000);
     assert!(in_log(&folder, "1 members had a TTL from KeyDB"));
 }

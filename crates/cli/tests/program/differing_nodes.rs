@@ -2,9 +2,11 @@
 
 use std::fs;
 
+use larder_testing::until;
+
+use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
 use crate::harness::web::Web;
-use crate::harness::{PROGRAM, until};
 
 const USERS: &str = "user shop on >first ~* +@all\nuser watch on >eyes +info +cluster";
 
@@ -14,10 +16,10 @@ fn status_add_and_restart_name_what_differs() {
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &[]).contains("differ"));
 
-    assert_eq!(cluster.ask(0, "ACL SETUSER shop resetpass >second"), "OK");
-    assert_eq!(cluster.ask(1, "CONFIG SET timeout 900 masterauth hidden"), "OK");
+    assert_eq!(cluster[0].ask("ACL SETUSER shop resetpass >second"), "OK");
+    assert_eq!(cluster[1].ask("CONFIG SET timeout 900 masterauth hidden"), "OK");
     let library = r##""#!lua name=one\nredis.register_function('one', function() return 1 end)""##;
-    assert_eq!(cluster.ask(2, &format!("FUNCTION LOAD {library}")), "one");
+    assert_eq!(cluster[2].ask(format!("FUNCTION LOAD {library}")), "one");
     let found = [
         "users of @0 differ from those of the other nodes: shop.",
         "options of @1 differ from those of the other nodes: masterauth, timeout.",
@@ -34,7 +36,7 @@ fn status_add_and_restart_name_what_differs() {
     let undone =
         ["these users on @0, because", "in force: shop.", "in force: timeout, masterauth."];
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &undone);
-    assert_eq!([0, 1].map(|node| cluster.ask(node, "CONFIG REWRITE")), ["OK", "OK"]);
+    assert_eq!([0, 1].map(|node| cluster[node].ask("CONFIG REWRITE")), ["OK", "OK"]);
     let plan = cluster.expect("restart @0 --allow-downtime --dry-run", 0, &[]);
     assert!(!plan.contains("A restart changes"), "{plan}");
 
@@ -46,19 +48,16 @@ fn status_add_and_restart_name_what_differs() {
     cluster.expect("config set @0 min-replicas-to-write 1 --yes", 0, &[]);
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &["shards of @2 refuse writes"]);
 
-    let file = cluster.folder.path(&format!("{}.conf", cluster.nodes[3].port));
+    let file = cluster.folder.path(&format!("{}.conf", cluster[3].port));
     fs::write(file, "no-such-option 1\n").unwrap();
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &["on @3 would not start"]);
 }
 
 #[test]
 fn the_page_and_the_metrics_show_a_replica_that_differs_or_never_synced() {
-    let primary = Web::start("differing-primary", &["--requirepass", "word"]);
+    let primary = Web::start(&["--requirepass", "word"]);
     let port = primary.server.port.to_string();
-    let replica = Web::start(
-        "differing-replica",
-        &["--requirepass", "word", "--replicaof", "127.0.0.1", &port],
-    );
+    let replica = Web::start(&["--requirepass", "word", "--replicaof", "127.0.0.1", &port]);
     let get = |web: &Web, path| web.get_as("default:word", path).1;
     let page = get(&replica, "/api/status");
     assert!(page.contains(r#""kind":"replica_never_synced","verdict":"at risk""#), "{page}");
@@ -79,7 +78,7 @@ fn the_page_and_the_metrics_show_a_replica_that_differs_or_never_synced() {
             .to_owned()
     };
     assert_eq!(users_digest(&primary), users_digest(&replica));
-    assert_eq!(client.ask("ACL SETUSER <b> on >secret"), ["OK"]);
+    assert_eq!(client.ask("ACL SETUSER <b> on >secret"), "OK");
     assert_ne!(users_digest(&primary), users_digest(&replica));
     let named = format!(
         "users of 127.0.0.1:{} differ from those of the other nodes: <b>.",
@@ -99,19 +98,19 @@ fn a_rewrite_leaves_included_users_to_their_file() {
         "ACL SETUSER shop >second",
         "CONFIG SET timeout 900",
     ] {
-        assert_eq!(alone.ask(0, line), "OK", "{line}");
+        assert_eq!(alone[0].ask(line), "OK", "{line}");
     }
-    let refusal = alone.ask(0, "CONFIG REWRITE");
+    let refusal = alone[0].ask("CONFIG REWRITE");
     assert!(refusal.contains("user 'shop' is not saved") && refusal.contains(&users), "{refusal}");
     alone.nodes[0].kill().unwrap();
     alone.nodes[0].start_again().unwrap();
-    assert_eq!(["AUTH shop first", "AUTH own word"].map(|line| alone.ask(0, line)), ["OK", "OK"]);
-    assert_eq!(alone.ask(0, "CONFIG GET timeout"), "timeout 900");
+    assert_eq!(["AUTH shop first", "AUTH own word"].map(|line| alone[0].ask(line)), ["OK", "OK"]);
+    assert_eq!(alone[0].ask("CONFIG GET timeout"), "timeout 900");
 
     alone.expect("user set @0 shop resetpass >third --yes", 0, &[]);
     alone.expect("config set @0 timeout 777 --yes", 0, &[]);
-    assert_eq!(alone.ask(0, "CONFIG REWRITE"), "OK", "the settings hold the changed user");
-    let file = alone.folder.path(&format!("{}.conf", alone.nodes[0].port));
+    assert_eq!(alone[0].ask("CONFIG REWRITE"), "OK", "the settings hold the changed user");
+    let file = alone.folder.path(&format!("{}.conf", alone[0].port));
     assert!(
         fs::read_to_string(file).unwrap().contains("timeout 900"),
         "the value for config unset"

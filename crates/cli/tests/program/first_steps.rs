@@ -3,7 +3,9 @@
 
 use std::fs;
 
-use crate::harness::{Folder, Server, in_log, refusal, run, until};
+use larder_testing::{Folder, free_port, until};
+
+use crate::harness::{PROGRAM, in_log, refusal, run, start_exactly};
 
 #[test]
 fn help_and_version_are_found_wherever_they_are_looked_for() {
@@ -134,16 +136,18 @@ fn a_check_says_what_a_file_is_and_which_key_breaks() {
 fn a_folder_that_takes_no_file_is_told_at_the_start_and_by_save() {
     let folder = Folder::new("first-folder");
     let log = folder.path("log").display().to_string();
-    let port = larder_testing::free_port();
+    let port = free_port();
     // No user can make a file there, not even root.
     let args = ["--port", &port.to_string(), "--dir", "/proc", "--logfile", &log, "--save", ""];
     let args = [&args[..], &["--enable-protected-configs", "yes"]].concat();
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     until("it is logged", || in_log(&folder, "no file can be written in /proc: "));
-    assert!(server.ask("SAVE")[0].starts_with("ERR The data can't be saved to /proc/dump.rdb: "));
+    assert!(
+        server.ask_error("SAVE").starts_with("ERR The data can't be saved to /proc/dump.rdb: ")
+    );
     let there = folder.0.display().to_string();
-    assert_eq!(server.ask(&format!("CONFIG SET dir {there}")), ["OK"]);
+    assert_eq!(server.ask(format!("CONFIG SET dir {there}")), "OK");
     assert!(!in_log(&folder, &format!("written in {there}")));
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    assert_eq!(server.ask("SAVE"), "OK");
     assert!(folder.path("dump.rdb").exists());
 }

@@ -6,9 +6,9 @@ const UNCHANGED: &str = "Nothing was changed.";
 
 /// Writes values of 20 KB without a TTL until the node refuses them, or 8 MB are written.
 fn fill(cluster: &Operated, node: usize, tags: &[&str]) {
-    let mut client = cluster.nodes[node].connect();
+    let mut client = cluster[node].connect();
     for (number, tag) in tags.iter().cycle().take(400).enumerate() {
-        client.ask(&format!("SETRANGE {{{tag}}}{number} 20000 x"));
+        client.ask(format!("SETRANGE {{{tag}}}{number} 20000 x"));
     }
 }
 
@@ -28,11 +28,11 @@ fn a_full_cache_gives_up_a_shard_if_its_policy_can_make_room() {
     cluster.expect("config set @0 maxmemory-policy allkeys-lru --yes", 0, &[]);
     assert!(!cluster.expect("status @0", 1, &[]).contains("refuses writes"));
     cluster.expect("remove @0 @1 --yes", 0, &["Node @0 will evict about"]);
-    assert!(cluster.ask(0, "CLUSTER NODES").contains("0-16383"));
+    assert!(cluster[0].ask("CLUSTER NODES").contains("0-16383"));
     for tag in ["a", "d", "e", "b", "c", "f"] {
-        assert_eq!(cluster.ask(0, &format!("SET {tag} 1")), "OK");
+        assert_eq!(cluster[0].ask(format!("SET {tag} 1")), "OK");
     }
-    assert!(cluster.ask(0, "DBSIZE").parse::<usize>().unwrap() > 100);
+    assert!(cluster[0].ask("DBSIZE").text().parse::<usize>().unwrap() > 100);
 }
 
 #[test]
@@ -48,5 +48,5 @@ fn config_set_and_restore_say_what_a_limit_does_to_the_data() {
     let line = "config set @0 maxmemory 8mb maxmemory-policy noeviction --yes";
     cluster.expect(line, 0, &["@0 will refuse writes"]);
     cluster.expect(&format!("restore @0 {backup} --replace --yes"), 1, &["at least", UNCHANGED]);
-    assert_eq!(cluster.ask(0, "DBSIZE"), "400");
+    assert_eq!(cluster[0].ask("DBSIZE"), 400);
 }

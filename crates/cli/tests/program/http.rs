@@ -3,15 +3,14 @@
 use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
-use larder_testing::free_port;
+use larder_testing::{Folder, free_port, until};
 
+use crate::harness::refusal;
 use crate::harness::web::{Web, get, request};
-use crate::harness::{Folder, refusal, until};
-use crate::scripts::{reply, send};
 
 #[test]
 fn metrics_have_the_names_of_redis_exporter() {
-    let web = Web::start("http-metrics", &["--maxmemory", "64mb"]);
+    let web = Web::start(&["--maxmemory", "64mb"]);
     for line in ["SET a 1 EX 100", "GET a", "GET b", "LPUSH a x"] {
         web.server.ask(line);
     }
@@ -38,18 +37,18 @@ fn metrics_have_the_names_of_redis_exporter() {
 #[test]
 fn a_scrape_and_the_probes_are_answered_while_a_script_holds_the_worker() {
     let options = ["--workers", "1", "--busy-reply-threshold", "20", "--script-time-limit", "0"];
-    let web = Web::start("http-busy", &options);
+    let web = Web::start(&options);
     let mut busy = web.server.connect();
-    send(&mut busy, "EVAL \"while true do end\" 0\r\n");
-    until("the script is slow", || web.server.ask("CLIENT LIST")[0].starts_with("BUSY"));
+    busy.send("EVAL \"while true do end\" 0");
+    until("the script is slow", || web.server.ask_any("CLIENT LIST").starts_with("BUSY"));
     assert_eq!([web.get("/metrics").0, web.get("/healthz").0], [200, 200]);
-    assert_eq!(web.server.ask("SCRIPT KILL"), ["OK"]);
-    assert!(reply(&mut busy).contains("killed"));
+    assert_eq!(web.server.ask("SCRIPT KILL"), "OK");
+    assert!(busy.read().contains("killed"));
 }
 
 #[test]
 fn only_the_probes_need_no_password() {
-    let web = Web::start("http-users", &["--requirepass", "secret"]);
+    let web = Web::start(&["--requirepass", "secret"]);
     assert_eq!([web.get("/healthz").0, web.get("/readyz").0], [200, 200]);
     for path in ["/", "/metrics", "/api/status", "/unknown"] {
         assert_eq!(web.get(path).0, 401, "{path}");
@@ -74,7 +73,7 @@ fn only_the_probes_need_no_password() {
 
 #[test]
 fn without_a_password_the_host_header_must_name_the_node() {
-    let web = Web::start("http-host", &[]);
+    let web = Web::start(&[]);
     let status = |host: &str, login| {
         request(("127.0.0.1", web.port), "GET /metrics", &format!("{host}:{}", web.port), login).0
     };
@@ -86,7 +85,7 @@ fn without_a_password_the_host_header_must_name_the_node() {
     }
     assert_eq!(status("cache.example", Some("default:anything")), 403);
     let mut client = web.server.connect();
-    assert_eq!(client.ask("CONFIG SET http-allowed-hosts \"a *.Test\""), ["OK"]);
+    assert_eq!(client.ask("CONFIG SET http-allowed-hosts \"a *.Test\""), "OK");
     assert_eq!([status("cache.test", None), status("cache.example", None)], [200, 403]);
     client.ask("ACL SETUSER open on nopass +info");
     client.ask("CONFIG SET requirepass secret");
@@ -96,10 +95,10 @@ fn without_a_password_the_host_header_must_name_the_node() {
 
 #[test]
 fn the_port_follows_bind_and_a_taken_port_stops_the_start() {
-    let web = Web::start("http-bind", &[]);
+    let web = Web::start(&[]);
     let is_open = |host| TcpStream::connect((host, web.port)).is_ok();
     assert!(is_open("127.0.0.1") && !is_open("127.0.0.2"));
-    assert_eq!(web.server.ask("CONFIG SET bind 127.0.0.2"), ["OK"]);
+    assert_eq!(web.server.ask("CONFIG SET bind 127.0.0.2"), "OK");
     until("the port has moved", || is_open("127.0.0.2"));
     assert!(!is_open("127.0.0.1"));
 
@@ -113,7 +112,7 @@ fn the_port_follows_bind_and_a_taken_port_stops_the_start() {
 
 #[test]
 fn idle_connections_and_bad_requests_do_not_keep_a_probe_out() {
-    let web = Web::start("http-bounds", &[]);
+    let web = Web::start(&[]);
     let half_a_request = |_| {
         let mut stream = TcpStream::connect(("127.0.0.1", web.port)).unwrap();
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: local").unwrap();
@@ -134,9 +133,9 @@ fn idle_connections_and_bad_requests_do_not_keep_a_probe_out() {
 
 #[test]
 fn a_replica_is_ready_only_while_it_is_in_sync() {
-    let primary = Web::start("http-primary", &["--repl-diskless-sync-delay", "0"]);
-    let replica = Web::start("http-replica", &[]);
-    replica.server.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.server.port));
+    let primary = Web::start(&["--repl-diskless-sync-delay", "0"]);
+    let replica = Web::start(&[]);
+    replica.server.ask(format!("REPLICAOF 127.0.0.1 {}", primary.server.port));
     until("the replica is ready", || replica.get("/readyz").0 == 200);
     let link = format!(
         "redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{}\"}}",
@@ -153,7 +152,7 @@ fn a_replica_is_ready_only_while_it_is_in_sync() {
 #[test]
 fn a_cluster_node_is_ready_before_the_cluster_is_created_and_while_it_serves() {
     let bus = free_port().to_string();
-    let web = Web::start("http-cluster", &["--cluster-enabled", "yes", "--cluster-port", &bus]);
+    let web = Web::start(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
     until("a node without a cluster is ready", || get(web.port, "/readyz").0 == 200);
     web.server.ask("CLUSTER ADDSLOTS 0");
     until("missing slots make it unready", || web.get("/readyz").0 == 503);

@@ -3,12 +3,11 @@
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
 
-use larder_testing::{free_port, free_ports};
+use larder_testing::{ClusterClient, Folder, Server, free_port, free_ports, until};
 
-use crate::harness::follower::Follower;
 use crate::harness::memcached::Memcached;
 use crate::harness::nodes::{ask, join};
-use crate::harness::{Folder, PROGRAM, Server, run, until};
+use crate::harness::{PROGRAM, larder, run};
 use crate::whole_slots::{begin, wait_for_end};
 
 /// A running subcommand whose output goes to a file. It is killed when it is dropped.
@@ -52,27 +51,16 @@ impl Drop for Tool {
 }
 
 fn server(options: &[&str]) -> Server {
-    let port = free_port();
-    let own = [
-        "--port",
-        &port.to_string(),
-        "--save",
-        "",
-        "--workers",
-        "1",
-        "--enable-debug-command",
-        "yes",
-    ]
-    .map(str::to_owned);
-    Server::larder(&[&own.each_ref().map(String::as_str)[..], options].concat(), port)
+    larder().option("workers", 1).option("enable-debug-command", "yes").args(options).start()
 }
 
 /// Runs commands that are separated by semicolons on one connection.
+#[track_caller]
 fn write(server: &Server, lines: &str) {
     let mut client = server.connect();
-    lines
-        .split(';')
-        .for_each(|line| assert!(!client.ask(line.trim())[0].starts_with("ERR"), "{line}"));
+    for line in lines.split(';') {
+        client.ask(line);
+    }
 }
 
 /// Every type with its details, and a set, a string and a stream that go in pieces.
@@ -135,11 +123,11 @@ fn each_method_copies_all_types_and_compare_names_what_differs() {
 fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush() {
     let (folder, first) = (Folder::new("import-follow"), free_ports(2));
     let _nodes = join(&folder, first, 2);
-    let (source, mut target) = (server(&[]), Follower::to(first));
+    let (source, mut target) = (server(&[]), ClusterClient::to(first));
     write(&source, "RPUSH a 1; SADD s 1; SET gone 1");
     let line = format!("import {} {first} --follow", source.port);
     let mut tool = Tool::start(&folder, &line);
-    tool.until("the copy", |_| target.ask("gone", "GET gone") == "1");
+    tool.until("the copy", |_| target.ask_any("GET gone") == "1");
     Tool::start(&folder, &line).ends(1, &["already running"]);
     drop(tool);
 
@@ -153,20 +141,20 @@ fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush
         &source,
         "RENAME a b; RPUSH b 3; SUNIONSTORE t s s; SADD t 2; MSET x 1 y 2; MULTI; SET brief 1 PX 1; APPEND brief 2; PERSIST brief; EXEC; SET last 1",
     );
-    tool.until("the changes", |_| target.ask("last", "GET last") == "1");
+    tool.until("the changes", |_| target.ask_any("GET last") == "1");
     // A comparison refuses a cluster in which some node still sees the slots move.
     let compare =
         ["compare", &source.port.to_string(), &first.to_string(), "--wait", "0"].map(str::to_owned);
     until("both sides are equal", || {
         run(&compare.each_ref().map(String::as_str)).stdout.ends_with(b"Equal. Compared 7 keys.\n")
     });
-    assert_eq!(target.ask_all("b", "LRANGE b 0 -1"), ["1", "2", "3"]);
+    assert_eq!(target.ask("LRANGE b 0 -1"), ["1", "2", "3"]);
 
     write(&source, "FLUSHALL");
     tool.ends(1, &["The source was flushed", "--replace"]);
-    assert_eq!(target.ask("last", "GET last"), "1");
+    assert_eq!(target.ask("GET last"), "1");
     Tool::start(&folder, &line).ends(1, &["The target holds other data"]);
-    assert_ne!(ask(first + 1, "DBSIZE"), "0");
+    assert_ne!(ask(first + 1, "DBSIZE"), 0);
 }
 
 #[test]
@@ -179,7 +167,7 @@ fn tracking_follows_new_databases_and_groups_until_a_switch_is_safe() {
     write(&target, "SET own 1");
     let sides = format!("{} {} --match app:*", source.port, target.port);
     let mut tool = Tool::start(&folder, &format!("import {sides} --follow --rate 1000"));
-    tool.until("the copy", |_| target.ask("GET app:old") == ["1"]);
+    tool.until("the copy", |_| target.ask_any("GET app:old") == "1");
     write(
         &source,
         "XREADGROUP GROUP readers ann STREAMS app:log >; DEL app:old; SELECT 5; SET app:new 1",
@@ -202,10 +190,10 @@ fn documents_and_filters_are_followed_and_compared() {
     );
     let sides = format!("{} {}", source.port, target.port);
     let mut tool = Tool::start(&folder, &format!("import {sides} --follow"));
-    tool.until("the copy", |_| target.ask("DBSIZE") == ["2"]);
+    tool.until("the copy", |_| target.ask_any("DBSIZE") == 2);
     // The target refuses to grow the filter, and says so only within the reply's array.
     write(&source, "JSON.ARRAPPEND d $.a 1 2; JSON.MSET d $.b 2 e $ 3; BF.MADD f a b; BF.ADD g a");
-    tool.until("the writes", |_| target.ask("DEBUG DIGEST") == source.ask("DEBUG DIGEST"));
+    tool.until("the writes", |_| target.ask_any("DEBUG DIGEST") == source.ask_any("DEBUG DIGEST"));
     drop(tool);
     for (text, code) in [(r#"{"b":2,"a":[1,2]}"#, 0), (r#"{"a":[2,1],"b":2}"#, 1)] {
         write(&target, &format!("JSON.SET d $ '{text}'"));
@@ -223,7 +211,7 @@ fn memcached_items_keep_their_flags() {
     Tool::start(&folder, &format!("import {sides} --follow")).ends(1, &["cannot follow"]);
     Tool::start(&folder, &format!("import {sides}")).ends(0, &["Copied 2 keys"]);
     assert_eq!(Memcached::to(to).ask("get a%b"), "VALUE a%b 77 2|hi|END");
-    assert!(servers[1].ask("TTL plain")[0].parse::<u32>().unwrap() > 40_000);
+    assert!(servers[1].ask("TTL plain").number::<u32>() > 40_000);
 }
 
 #[test]
@@ -263,5 +251,5 @@ fn bad_input_is_refused_with_its_cure_and_nothing_is_written() {
         &format!("import redis://127.0.0.1:{from}/3 redis://127.0.0.1:{to}/0 --replace --yes"),
     )
     .ends(0, &[]);
-    assert_eq!(target.ask("KEYS *"), ["k"]);
+    assert_eq!(target.ask("KEYS *"), "k");
 }

@@ -1,27 +1,16 @@
 //! JSON documents of every form survive files, replicas and compression, and bad writes change nothing. Their replies are
 //! tested by `tests/conformance/modules/json.resp`.
 
-use std::io::Write;
 use std::path::Path;
 
 use larder_persist::crc64::Crc64;
-use larder_protocol::encode::encode_command;
-use larder_testing::free_port;
+use larder_testing::{Client, Folder, free_port, until};
 
-use crate::harness::{Client, Folder, Server, run, until};
+use crate::harness::{larder, run};
 use crate::released::copy;
 
 const OPTIONS: [&str; 6] =
     ["--enable-debug-command", "yes", "--appendonly", "yes", "--repl-diskless-sync-delay", "0"];
-
-/// Sends words as they are, and joins the parts of the reply.
-pub fn call(client: &mut Client, words: &[impl AsRef<[u8]>]) -> String {
-    let (mut request, mut reply) = (Vec::new(), Vec::new());
-    encode_command(&mut request, words);
-    client.0.get_mut().write_all(&request).unwrap();
-    client.reply(&mut reply);
-    reply.join(" ")
-}
 
 /// A document with so many items of about 50 bytes.
 pub fn document(items: usize) -> String {
@@ -29,67 +18,59 @@ pub fn document(items: usize) -> String {
     format!(r#"{{"n":0,"items":[{}]}}"#, (0..items).map(item).collect::<Vec<_>>().join(","))
 }
 
-fn field(server: &Server, name: &str) -> String {
-    let info = server.ask("INFO everything").remove(0);
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().to_owned()
-}
-
 #[test]
 fn every_form_reaches_files_and_replicas() {
     let folders = [Folder::new("json"), Folder::new("json-replica")];
-    let [server, replica] = [0, 1].map(|at| Server::in_folder(&folders[at], &OPTIONS));
+    let [server, replica] = [0, 1].map(|at| larder().dir(&folders[at]).args(&OPTIONS).start());
     let client = &mut server.connect();
     // The third grows out of its record, and the fourth shrinks into one.
     let keys = [("tiny", 0), ("small", 20), ("grows", 1300), ("shrinks", 3000), ("large", 9000)];
     for (key, items) in keys {
-        assert_eq!(call(client, &["JSON.SET", key, "$", &document(items)]), "OK");
-        assert_eq!(client.ask(&format!("PEXPIREAT {key} 4000000000000")), ["1"]);
+        assert_eq!(client.ask(["JSON.SET", key, "$", &document(items)]), "OK");
+        assert_eq!(client.ask(format!("PEXPIREAT {key} 4000000000000")), 1);
     }
     client.ask("CONFIG SET value-compression lz4");
-    until("two documents are compressed", || field(&server, "compressed_values") == "2");
-    assert_eq!(client.ask("JSON.GET small"), [document(20)]);
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", server.port));
-    until("the replica is in sync", || field(&replica, "master_link_status") == "up");
-    assert_eq!(client.ask("COPY large copy"), ["1"]);
+    until("two documents are compressed", || server.field("compressed_values") == "2");
+    assert_eq!(client.ask("JSON.GET small"), document(20));
+    replica.ask(format!("REPLICAOF 127.0.0.1 {}", server.port));
+    until("the replica is in sync", || replica.field("master_link_status") == "up");
+    assert_eq!(client.ask("COPY large copy"), "1");
     for (key, items) in keys {
-        let len = call(client, &["JSON.ARRAPPEND", key, "$.items", &document(100)]);
+        let len = client.ask(["JSON.ARRAPPEND", key, "$.items", &document(100)]);
         assert_eq!(len, (items + 1).to_string());
-        assert_eq!(client.ask(&format!("JSON.NUMINCRBY {key} $.n 1.5")), ["[1.5]"]);
-        assert_eq!(client.ask(&format!("TYPE {key}")), ["ReJSON-RL"]);
-        assert!(client.ask(&format!("GET {key}"))[0].starts_with("WRONGTYPE"));
-        assert!(client.ask(&format!("APPEND {key} x"))[0].starts_with("WRONGTYPE"));
+        assert_eq!(client.ask(format!("JSON.NUMINCRBY {key} $.n 1.5")), "[1.5]");
+        assert_eq!(client.ask(format!("TYPE {key}")), "ReJSON-RL");
+        assert!(client.ask_error(format!("GET {key}")).starts_with("WRONGTYPE"));
+        assert!(client.ask_error(format!("APPEND {key} x")).starts_with("WRONGTYPE"));
     }
-    assert_eq!(client.ask("JSON.DEL shrinks $.items[?(@.id>9)]"), ["2990"]);
+    assert_eq!(client.ask("JSON.DEL shrinks $.items[?(@.id>9)]"), "2990");
     // Replicas and the AOF run this without RESP3, which its option needs.
     let mut modern = server.connect();
     modern.ask("HELLO 3");
-    assert_eq!(modern.ask("JSON.ARRPOP small FORMAT STRINGS $.items"), [document(100)]);
-    assert_eq!(client.ask("JSON.GET copy"), [document(9000)]);
-    assert_eq!(client.ask("JSON.GET large $.items[8000].id"), ["[8000]"]);
-    assert!(
-        keys.iter().all(|(key, _)| client.ask(&format!("PEXPIRETIME {key}")) == ["4000000000000"])
-    );
+    assert_eq!(modern.ask("JSON.ARRPOP small FORMAT STRINGS $.items"), document(100));
+    assert_eq!(client.ask("JSON.GET copy"), document(9000));
+    assert_eq!(client.ask("JSON.GET large $.items[8000].id"), "[8000]");
+    assert!(keys.iter().all(|(key, _)| client.ask(format!("PEXPIRETIME {key}")) == 4000000000000));
 
     let digest = client.ask("DEBUG DIGEST");
-    until("the replica has the same", || replica.ask("DEBUG DIGEST") == digest);
+    until("the replica has the same", || replica.ask_any("DEBUG DIGEST") == digest);
     for preamble in ["no", "yes"] {
         for reload in ["DEBUG LOADAOF", "DEBUG RELOAD"] {
-            assert_eq!(client.ask(reload), ["OK"]);
+            assert_eq!(client.ask(reload), "OK");
             assert_eq!(client.ask("DEBUG DIGEST"), digest, "{reload}");
         }
-        client.ask(&format!("CONFIG SET aof-use-rdb-preamble {preamble}"));
+        client.ask(format!("CONFIG SET aof-use-rdb-preamble {preamble}"));
         client.ask("BGREWRITEAOF");
-        until("the rewrite has ended", || field(&server, "aof_rewrite_in_progress") == "0");
+        until("the rewrite has ended", || server.field("aof_rewrite_in_progress") == "0");
     }
     client.ask("CONFIG SET maxmemory-policy allkeys-lru maxmemory 1");
-    until("all are evicted", || client.ask("DBSIZE") == ["0"]);
-    until("none is counted", || field(&server, "compressed_values") == "0");
+    until("all are evicted", || client.ask_any("DBSIZE") == 0);
+    until("none is counted", || server.field("compressed_values") == "0");
 }
 
 #[test]
 fn payloads_of_both_versions_load_unless_they_are_damaged() {
-    let folder = Folder::new("json-payloads");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let client = &mut server.connect();
     let payload = |version: u64, saved: &[u8]| {
         let id = (0x45e2_5238_df91_2c00 | version).to_be_bytes();
@@ -107,8 +88,8 @@ fn payloads_of_both_versions_load_unless_they_are_damaged() {
     ];
     for (version, saved, reply) in cases {
         let words: [&[u8]; 5] = [b"RESTORE", b"k", b"0", &payload(version, saved), b"REPLACE"];
-        assert_eq!(call(client, &words), reply);
-        assert_eq!(client.ask("JSON.GET k"), [r#"{"a":[1.5]}"#]);
+        assert_eq!(client.ask(&words), reply);
+        assert_eq!(client.ask("JSON.GET k"), r#"{"a":[1.5]}"#);
     }
 }
 
@@ -118,7 +99,7 @@ fn the_stored_files_of_the_first_release_with_these_types_load() {
     for appendonly in ["no", "yes"] {
         let folder = Folder::new(&format!("json-stored-{appendonly}"));
         copy(&stored, &folder.0);
-        let server = Server::in_folder(&folder, &["--appendonly", appendonly]);
+        let server = larder().dir(&folder).args(&["--appendonly", appendonly]).start();
         for (line, reply) in [
             ("JSON.GET small", r#"{"name":"Köln","n":2.5,"tags":["a",null]}"#),
             ("PEXPIRETIME small", "4102444800000"),
@@ -128,7 +109,7 @@ fn the_stored_files_of_the_first_release_with_these_types_load() {
             ("BF.MEXISTS valkey a f z", "1 1 0"),
             ("BF.MEXISTS later a z", "1 0"),
         ] {
-            assert_eq!(server.ask(line).join(" "), reply, "{line} with appendonly {appendonly}");
+            assert_eq!(server.ask(line).text(), reply, "{line} with appendonly {appendonly}");
         }
     }
 }
@@ -138,14 +119,14 @@ fn tools_and_the_memcached_port_know_both_types() {
     let folders = [Folder::new("json-tools"), Folder::new("json-restored")];
     let (port, backup) = (free_port(), folders[0].path("backup"));
     let own = ["--memcached-port", &port.to_string(), "--value-compression", "lz4"];
-    let source = Server::in_folder(&folders[0], &[&OPTIONS[..], &own].concat());
-    let target = Server::in_folder(&folders[1], &OPTIONS);
+    let source = larder().dir(&folders[0]).args(&[&OPTIONS[..], &own].concat()).start();
+    let target = larder().dir(&folders[1]).args(&OPTIONS).start();
     for (key, items) in [("doc:small", 20), ("doc:large", 2000)] {
-        assert_eq!(call(&mut source.connect(), &["JSON.SET", key, "$", &document(items)]), "OK");
+        assert_eq!(source.connect().ask(["JSON.SET", key, "$", &document(items)]), "OK");
     }
-    assert_eq!(source.ask("BF.ADD seen:all a"), ["1"]);
+    assert_eq!(source.ask("BF.ADD seen:all a"), "1");
     for key in ["doc:small", "doc:large", "seen:all"] {
-        assert_eq!(Client::to(port).ask(&format!("mg {key} v")), ["N"], "EN is a miss");
+        assert_eq!(Client::to(port).ask(format!("mg {key} v")), "N", "EN is a miss");
     }
     let tool = |words: &[&str]| {
         let output = run(words);
@@ -163,10 +144,9 @@ fn tools_and_the_memcached_port_know_both_types() {
 
 #[test]
 fn a_write_beyond_a_limit_changes_nothing() {
-    let folder = Folder::new("json-limits");
-    let server = Server::in_folder(&folder, &["--proto-max-bulk-len", "1mb"]);
+    let server = larder().option("proto-max-bulk-len", "1mb").start();
     let (client, text) = (&mut server.connect(), document(2000));
-    assert_eq!(call(client, &["JSON.SET", "k", "$", &text]), "OK");
+    assert_eq!(client.ask(["JSON.SET", "k", "$", &text]), "OK");
     let (deep, long) = (["[".repeat(126), "]".repeat(126)].concat(), document(100));
     let cases: [(&[&str], &str); 6] = [
         (&["JSON.SET", "k", "$.items[0]", &deep], "more than 127 levels"),
@@ -177,8 +157,8 @@ fn a_write_beyond_a_limit_changes_nothing() {
         (&["JSON.DEL", "k", "$..[?($..[?($..id)])]"], "too many values"),
     ];
     for (words, error) in cases {
-        let reply = call(client, words);
+        let reply = client.ask(words);
         assert!(reply.starts_with("ERR") && reply.contains(error), "{}: {reply}", words[0]);
-        assert_eq!(client.ask("JSON.GET k"), [text.as_str()]);
+        assert_eq!(client.ask("JSON.GET k"), text.as_str());
     }
 }

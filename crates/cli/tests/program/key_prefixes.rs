@@ -1,12 +1,11 @@
 //! `larder keys` against Larder, Redis and Valkey, and the same tree on the status page.
 
-use larder_testing::{Peer, free_port};
+use larder_testing::{Peer, Server, Setup, until};
 use serde_json::Value;
 
 use crate::harness::operated::Operated;
 use crate::harness::web::Web;
-use crate::harness::{Client, Folder, PROGRAM, Server, run, until};
-use crate::scripts::{reply, send};
+use crate::harness::{larder, run};
 
 /// The output of `larder keys`, which must exit with `code`.
 fn keys(port: u16, options: &str, code: i32) -> String {
@@ -29,16 +28,10 @@ fn row<'t>(tree: &'t Value, prefix: &str) -> &'t Value {
     rows.find(|row| row["prefix"] == prefix).unwrap_or(&Value::Null)
 }
 
-fn pipeline(client: &mut Client, lines: impl Iterator<Item = String>) {
-    let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
-    send(client, &lines.concat());
-    lines.iter().for_each(|_| drop(reply(client)));
-}
-
 /// Half of the keys share one slot, which a scan from the start reaches last and RANDOMKEY hardly ever.
 fn fill_unevenly(server: &Server, keys: usize) {
     for prefix in ["{a}:cart", "user"] {
-        assert_eq!(server.ask(&format!("DEBUG POPULATE {} {prefix} 10", keys / 2)), ["OK"]);
+        assert_eq!(server.ask(format!("DEBUG POPULATE {} {prefix} 10", keys / 2)), "OK");
     }
 }
 
@@ -51,48 +44,53 @@ fn assert_half(tree: &Value) {
 
 #[test]
 fn all_keys_of_all_databases_are_measured_exactly_and_stay_idle() {
-    let peers = [Peer::Redis70, Peer::Valkey91].into_iter().filter_map(Peer::program);
-    for program in peers.chain([PROGRAM.to_owned()]) {
-        let (folder, port) = (Folder::new("keys-exact"), free_port());
-        let options =
-            ["--port", &port.to_string(), "--dir", folder.0.to_str().unwrap(), "--save", ""];
-        let server = Server::start(&program, &options, port, None);
-        let mut client = server.connect();
-        assert!(keys(port, "", 0).contains("There are no keys"));
-        let ttl = |number| if number % 4 == 0 { "" } else { "EX 9999" };
-        pipeline(&mut client, (0..100).map(|it| format!("SET session:{it} v {}", ttl(it))));
-        pipeline(&mut client, [r#"SET "\x1b[2J\xff\n:1" v"#.to_owned()].into_iter());
-        let payload = client.ask_bytes("DUMP session:0").remove(0);
-        let payload: String = payload.iter().map(|byte| format!("\\x{byte:02x}")).collect();
-        let restore = format!("RESTORE old 0 \"{payload}\" IDLETIME 100000");
-        pipeline(&mut client, ["SELECT 3".to_owned(), restore].into_iter());
+    measure_exactly(&larder().start());
+}
 
-        let tree = census(port, "--all");
-        let (session, old) = (row(&tree, "session:*"), row(&tree, "old"));
-        assert!(tree["exact"] == true && tree["total"]["keys"] == 102, "{tree:#}");
-        assert!(session["keys"] == 100 && session["no_ttl_share"] == 0.25, "{session:#}");
-        assert_eq!([old["bytes"].to_string()], &client.ask("MEMORY USAGE old")[..]);
-        assert!(old["db"] == 3 && old["idle"]["p50_below_seconds"] == 7 * 86_400, "{old:#}");
-        assert!(client.ask("OBJECT IDLETIME old")[0].parse::<u64>().unwrap() > 99_000);
-        assert_eq!(census(port, "--db 3")["total"]["keys"], 1);
-        let text = keys(port, "", 0);
-        assert!(text.contains(r"\u{1b}[2J\xff\n:*") && text.contains("<7d"), "{text}");
-
-        client.ask("CONFIG SET maxmemory-policy allkeys-lfu");
-        assert!(keys(port, "", 0).contains("Idle times are unknown"));
-        assert!(!client.ask("INFO errorstats").concat().contains("errorstat_"));
-
-        client.ask("ACL SETUSER app on >pass ~session:* +info +scan +select +memory|usage +pttl");
-        let limited = census(port, "--user app --pass pass");
-        assert!(limited["total"]["keys"] == 100 && limited["unreadable_keys"] == 2, "{limited:#}");
-        client.ask("ACL SETUSER app -pttl");
-        assert!(keys(port, "--user app --pass pass", 1).contains("the user needs"));
+#[test]
+#[ignore = "needs Redis 7.0 and Valkey 9.1"]
+fn the_keys_of_redis_and_valkey_are_measured_exactly_too() {
+    for peer in [Peer::Redis70, Peer::Valkey91] {
+        measure_exactly(&Setup::peer(peer).start());
     }
+}
+
+fn measure_exactly(server: &Server) {
+    let port = server.port;
+    let mut client = server.connect();
+    assert!(keys(port, "", 0).contains("There are no keys"));
+    let ttl = |number| if number % 4 == 0 { "" } else { "EX 9999" };
+    client.pipeline((0..100).map(|it| format!("SET session:{it} v {}", ttl(it))));
+    client.pipeline([r#"SET "\x1b[2J\xff\n:1" v"#.to_owned()]);
+    let payload = client.ask("DUMP session:0");
+    client.ask("SELECT 3");
+    client.ask([b"RESTORE".as_slice(), b"old", b"0", payload.bytes(), b"IDLETIME", b"100000"]);
+
+    let tree = census(port, "--all");
+    let (session, old) = (row(&tree, "session:*"), row(&tree, "old"));
+    assert!(tree["exact"] == true && tree["total"]["keys"] == 102, "{tree:#}");
+    assert!(session["keys"] == 100 && session["no_ttl_share"] == 0.25, "{session:#}");
+    assert_eq!(old["bytes"], client.ask("MEMORY USAGE old").integer());
+    assert!(old["db"] == 3 && old["idle"]["p50_below_seconds"] == 7 * 86_400, "{old:#}");
+    assert!(client.ask("OBJECT IDLETIME old").number::<u64>() > 99_000);
+    assert_eq!(census(port, "--db 3")["total"]["keys"], 1);
+    let text = keys(port, "", 0);
+    assert!(text.contains(r"\u{1b}[2J\xff\n:*") && text.contains("<7d"), "{text}");
+
+    client.ask("CONFIG SET maxmemory-policy allkeys-lfu");
+    assert!(keys(port, "", 0).contains("Idle times are unknown"));
+    assert!(!client.ask("INFO errorstats").contains("errorstat_"));
+
+    client.ask("ACL SETUSER app on >pass ~session:* +info +scan +select +memory|usage +pttl");
+    let limited = census(port, "--user app --pass pass");
+    assert!(limited["total"]["keys"] == 100 && limited["unreadable_keys"] == 2, "{limited:#}");
+    client.ask("ACL SETUSER app -pttl");
+    assert!(keys(port, "--user app --pass pass", 1).contains("the user needs"));
 }
 
 #[test]
 fn a_sample_is_fair_to_a_hash_tag_on_a_lone_server_and_on_the_page() {
-    let web = Web::start("keys-fair", &["--enable-debug-command", "yes"]);
+    let web = Web::start(&["--enable-debug-command", "yes"]);
     fill_unevenly(&web.server, 60_000);
     let tree = census(web.server.port, "--sample 2000");
     assert!(tree["exact"] == false && tree["total"]["keys"] == 60_000, "{tree:#}");
@@ -103,19 +101,22 @@ fn a_sample_is_fair_to_a_hash_tag_on_a_lone_server_and_on_the_page() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0, Redis 7.4 and Valkey 9.1"]
 fn a_sample_is_fair_to_a_hash_tag_in_each_kind_of_cluster_node() {
-    let peers =
-        [Peer::Redis70, Peer::Redis74, Peer::Valkey91].into_iter().filter_map(Peer::program);
-    let mut alone = Operated::start("", "");
-    for program in peers.chain([PROGRAM.to_owned()]) {
-        alone.add(&program, "enable-debug-command yes");
-        alone.nodes.last().unwrap().ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    for peer in [Peer::Redis70, Peer::Redis74, Peer::Valkey91] {
+        sample_a_cluster_node(Setup::peer(peer));
     }
-    for node in &alone.nodes {
-        until("it serves", || node.ask("CLUSTER INFO")[0].contains("cluster_state:ok"));
-        fill_unevenly(node, 10_000);
-        assert_half(&census(node.port, "--sample 2000"));
-    }
+}
+
+#[test]
+fn a_sample_is_fair_to_a_hash_tag_in_a_cluster() {
+    sample_a_cluster_node(larder());
+}
+
+fn sample_a_cluster_node(setup: Setup) {
+    let cluster = setup.option("enable-debug-command", "yes").cluster(1, 0).start();
+    fill_unevenly(&cluster[0], 10_000);
+    assert_half(&census(cluster[0].port, "--sample 2000"));
 }
 
 #[test]
@@ -124,9 +125,9 @@ fn a_cluster_counts_each_shard_once_and_names_a_missing_one() {
     cluster.expect("create @0 @1 --yes --allow-risk", 0, &[]);
     for node in &cluster.nodes {
         // Each node stores its own keys, and redirects the others.
-        pipeline(&mut node.connect(), (0..200).map(|it| format!("SET item:{it} v")));
+        node.connect().pipeline((0..200).map(|it| format!("SET item:{it} v")));
     }
-    let port = cluster.nodes[0].port;
+    let port = cluster[0].port;
     let tree = census(port, "");
     assert!(tree["servers"] == 2 && row(&tree, "item:*")["keys"] == 200, "{tree:#}");
     cluster.nodes[1].kill().unwrap();
@@ -141,16 +142,16 @@ fn page(web: &Web, login: &str) -> Value {
 
 #[test]
 fn the_page_counts_hits_misses_and_evictions_of_the_prefixes_that_a_viewer_may_read() {
-    let web = Web::start("keys-page", &["--maxmemory-policy", "volatile-random"]);
+    let web = Web::start(&["--maxmemory-policy", "volatile-random"]);
     let mut client = web.server.connect();
     client.ask("ACL SETUSER app on >pass ~app:* +info +keystats");
-    pipeline(&mut client, (0..50).map(|it| format!("MSET app:{it} v hidden:{it} v")));
+    client.pipeline((0..50).map(|it| format!("MSET app:{it} v hidden:{it} v")));
     let rate = |tree: &Value, prefix, event: &str| row(tree, prefix)["per_second"][event].as_f64();
     let mut tree = Value::Null;
     until("all events are counted", || {
-        pipeline(&mut client, (0..50).map(|it| format!("GET app:{it}")));
-        pipeline(&mut client, (0..50).map(|it| format!("GET absent:{it}")));
-        pipeline(&mut client, (0..50).map(|it| format!("MGET lacking:{it} hidden:{it}")));
+        client.pipeline((0..50).map(|it| format!("GET app:{it}")));
+        client.pipeline((0..50).map(|it| format!("GET absent:{it}")));
+        client.pipeline((0..50).map(|it| format!("MGET lacking:{it} hidden:{it}")));
         client.ask("SET evicted:1 v EX 999");
         for line in ["CONFIG SET maxmemory 1", "SET refused v", "CONFIG SET maxmemory 0"] {
             client.ask(line);
@@ -175,5 +176,8 @@ fn the_page_counts_hits_misses_and_evictions_of_the_prefixes_that_a_viewer_may_r
     assert_eq!(limited["prefixes"].as_array().unwrap().len(), 1, "{limited:#}");
     client.ask("AUTH app pass");
     let words = client.ask("KEYSTATS SAMPLE 4096 4096");
-    assert!(words.iter().all(|word| !word.contains(':') || word.starts_with("app:")), "{words:?}");
+    assert!(
+        words.texts().iter().all(|word| !word.contains(':') || word.starts_with("app:")),
+        "{words:?}"
+    );
 }

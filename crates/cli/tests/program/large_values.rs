@@ -1,9 +1,9 @@
 //! Values that are too long for a record are read into their own buffer and sent from it. Their bytes and their order must
 //! survive wherever a request is cut, and however much of a reply the socket takes.
 
-use std::io::{Read, Write};
+use std::io::Read;
 
-use crate::harness::{Folder, Server};
+use crate::harness::larder;
 
 fn bulk(bytes: &[u8]) -> Vec<u8> {
     [format!("${}\r\n", bytes.len()).as_bytes(), bytes, b"\r\n"].concat()
@@ -20,8 +20,7 @@ fn value(len: usize) -> Vec<u8> {
 
 #[test]
 fn a_large_value_arrives_whole_wherever_its_request_is_cut() {
-    let folder = Folder::new("large-requests");
-    let server = Server::in_folder(&folder, &["--workers", "1"]);
+    let server = larder().option("workers", "1").start();
     let (mut client, mut other) = (server.connect(), server.connect());
     for len in [61_440, 61_441, 65_500, 100_000, 1_200_000] {
         let (first, second) = (value(len), value(len + 1));
@@ -38,12 +37,12 @@ fn a_large_value_arrives_whole_wherever_its_request_is_cut() {
         for cut in
             [head - 1, head, head + 1, head + len / 2, head + len, head + len + 1, head + len + 9]
         {
-            client.0.get_mut().write_all(&bytes[..cut]).unwrap();
+            client.send_bytes(&bytes[..cut]);
             // The one worker has read the first part when it answers.
-            assert_eq!(other.ask("PING"), ["PONG"]);
-            client.0.get_mut().write_all(&bytes[cut..]).unwrap();
+            assert_eq!(other.ask("PING"), "PONG");
+            client.send_bytes(&bytes[cut..]);
             let mut replies = vec![0; wanted.len()];
-            client.0.read_exact(&mut replies).unwrap();
+            client.read_exact(&mut replies).unwrap();
             assert!(replies == wanted, "{len} bytes, cut at {cut}");
         }
     }
@@ -51,8 +50,7 @@ fn a_large_value_arrives_whole_wherever_its_request_is_cut() {
 
 #[test]
 fn large_replies_keep_their_order_and_their_moment_when_the_socket_is_full() {
-    let folder = Folder::new("large-replies");
-    let server = Server::in_folder(&folder, &["--workers", "1"]);
+    let server = larder().option("workers", "1").start();
     let (mut client, mut value) = (server.connect(), value(700_000));
     let (mut requests, mut wanted) = (request(&[b"SET", b"a", &value]), b"+OK\r\n".to_vec());
     for letter in b'a'..=b'z' {
@@ -61,9 +59,9 @@ fn large_replies_keep_their_order_and_their_moment_when_the_socket_is_full() {
         wanted.extend([bulk(&value), b":700000\r\n".to_vec()].concat());
         value[699_999] = letter;
     }
-    client.0.get_mut().write_all(&requests).unwrap();
-    assert_eq!(server.ask("PING"), ["PONG"]);
+    client.send_bytes(&requests);
+    assert_eq!(server.ask("PING"), "PONG");
     let mut replies = vec![0; wanted.len()];
-    client.0.read_exact(&mut replies).unwrap();
+    client.read_exact(&mut replies).unwrap();
     assert!(replies == wanted);
 }

@@ -3,7 +3,9 @@
 
 use std::process::Command;
 
-use crate::harness::{Folder, PROGRAM, run};
+use larder_testing::Folder;
+
+use crate::harness::{PROGRAM, run};
 
 fn printed(args: &[&str]) -> String {
     let output = run(args);
@@ -42,6 +44,7 @@ fn every_option_and_command_is_named() {
 }
 
 #[test]
+#[ignore = "needs bash"]
 fn bash_completes_by_the_script() {
     let folder = Folder::new("completions");
     let script = folder.file("larder.bash", &printed(&["completions", "bash"]));

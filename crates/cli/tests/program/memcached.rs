@@ -5,25 +5,24 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use larder_testing::free_port;
+use larder_testing::{Folder, free_port, until};
 
 use crate::harness::memcached::Memcached;
-use crate::harness::{Folder, PROGRAM, Server, refusal, until};
+use crate::harness::{PROGRAM, larder, launch_exactly, refusal};
 
 #[test]
 fn both_protocols_see_the_same_strings() {
-    let folder = Folder::new("memcached-strings");
-    let server = Server::in_folder(&folder, &["--workers", "2"]);
+    let server = larder().option("workers", "2").start();
     let mut client = Memcached::of(&server);
     assert_eq!(client.ask("set a 7 1000 2|41"), "STORED");
-    assert_eq!(server.ask("INCR a"), ["42"]);
-    assert!((900..=1000).contains(&server.ask("TTL a")[0].parse::<i32>().unwrap()));
+    assert_eq!(server.ask("INCR a"), 42);
+    assert!((900..=1000).contains(&server.ask("TTL a").number::<i32>()));
     server.ask("SET plain text");
     server.ask("RPUSH list x");
     assert_eq!(client.ask("get a list missing plain"), "VALUE a 7 2|42|VALUE plain 0 4|text|END");
     let cas = client.ask("mg plain c").replace("HD c", "");
     assert_eq!(
-        client.ask(&format!("cas plain 0 0 1 {cas}|x|cas plain 0 0 1 {cas}|y")),
+        client.ask(format!("cas plain 0 0 1 {cas}|x|cas plain 0 0 1 {cas}|y")),
         "STORED|EXISTS"
     );
     assert_eq!(
@@ -32,20 +31,20 @@ fn both_protocols_see_the_same_strings() {
     );
     let counts = ["get_hits", "get_misses", "cmd_set", "cas_hits", "cas_badval", "curr_items"];
     assert_eq!(counts.map(|name| client.stat(name)), [5, 2, 4, 1, 1, 4]);
-    assert!(server.ask("INFO stats")[0].contains("memcached_get_hits:5\r\n"));
+    assert!(server.ask("INFO stats").contains("memcached_get_hits:5\r\n"));
     assert!(!server.ask("COMMAND LIST").contains(&"mc.get".to_owned()));
     assert_eq!(
         client.ask("incr a 18446744073709551573|incr a 3|decr a 5"),
         "18446744073709551615|2|0"
     );
     assert_eq!(client.ask("stats reset|flush_all"), "RESET|OK");
-    assert_eq!((client.stat("get_hits"), server.ask("DBSIZE")), (0, vec!["0".to_owned()]));
+    assert_eq!(client.stat("get_hits"), 0);
+    assert_eq!(server.ask("DBSIZE"), "0");
 }
 
 #[test]
 fn a_delayed_flush_takes_what_was_stored_meanwhile_unless_another_replaces_it() {
-    let folder = Folder::new("memcached-flush");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut client = Memcached::of(&server);
     assert_eq!(client.ask("flush_all 1|flush_all 10000|set a 0 0 1|1"), "OK|OK|STORED");
     std::thread::sleep(std::time::Duration::from_millis(1200));
@@ -56,14 +55,13 @@ fn a_delayed_flush_takes_what_was_stored_meanwhile_unless_another_replaces_it() 
 
 #[test]
 fn logins_are_users_with_the_rights_of_the_redis_commands() {
-    let folder = Folder::new("memcached-users");
     let port = free_port();
     let reader = ["--user", "reader", "on", ">pass word", "~app:*", "+get"];
     let options =
         [&["--memcached-port", &port.to_string(), "--requirepass", "secret"][..], &reader]
             .concat()
             .join("\n");
-    let server = Server::in_folder(&folder, &options.lines().collect::<Vec<_>>());
+    let server = larder().args(&options.lines().collect::<Vec<_>>()).start();
     let mut owner = Memcached::to(port);
     owner.send("get app:a|set x 0 0 9|default x");
     assert_eq!(
@@ -98,7 +96,7 @@ fn logins_are_users_with_the_rights_of_the_redis_commands() {
     assert_eq!(reader.ask("flush_all"), "CLIENT_ERROR flush_all not allowed");
     let mut redis = server.connect();
     redis.ask("AUTH reader \"pass word\"");
-    assert!(redis.ask("mc.set app:a \"\" 2")[0].starts_with("NOPERM"));
+    assert!(redis.ask_error("mc.set app:a \"\" 2").starts_with("NOPERM"));
 
     let mut binary = Memcached::to(port);
     assert_eq!(binary.ask_binary(0x21, [b"", b"PLAIN", b"\0reader\0wrong"]).0, 0x20);
@@ -114,8 +112,7 @@ fn logins_are_users_with_the_rights_of_the_redis_commands() {
 
 #[test]
 fn pauses_and_memory_limits_apply() {
-    let folder = Folder::new("memcached-gates");
-    let server = Server::in_folder(&folder, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let server = larder().args(&["--appendonly", "yes", "--appendfsync", "always"]).start();
     let (mut writer, mut reader) = (Memcached::of(&server), Memcached::of(&server));
     writer.ask("set a 0 0 1|1|set b 0 0 1|2");
     server.ask("CLIENT PAUSE 600000 WRITE");
@@ -133,11 +130,10 @@ fn pauses_and_memory_limits_apply() {
 
 #[test]
 fn bad_input_gets_an_error_and_harms_nobody() {
-    let folder = Folder::new("memcached-bad");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut client = Memcached::of(&server);
     let large = "x".repeat(1 << 20);
-    let too_large = client.ask(&format!("set a 0 0 1|1|set a 0 0 {}|{large}|get a", large.len()));
+    let too_large = client.ask(format!("set a 0 0 1|1|set a 0 0 {}|{large}|get a", large.len()));
     assert_eq!(too_large, "STORED|SERVER_ERROR object too large for cache|END");
     assert_eq!(client.ask("*2|$3|GET|$1|a"), "ERROR|ERROR|ERROR|ERROR|ERROR");
     // A key with line ends cannot forge a line of a listing.
@@ -146,11 +142,11 @@ fn bad_input_gets_an_error_and_harms_nobody() {
     assert_eq!(client.ask("lru_crawler mgdump all"), "mg YQ0KRU5E b|EN");
     assert_eq!(Memcached::of(&server).ask("POST / HTTP/1.1|Host: x||flush_all"), "closed");
     let mut endless = Memcached::of(&server);
-    endless.0.get_mut().write_all(&[b'x'; 3000]).unwrap();
+    endless.0.send_bytes([b'x'; 3000]);
     assert_eq!(endless.line(), "closed");
 
     // A client asks for 20 GB and reads none of it.
-    assert_eq!(client.ask(&format!("set big 0 0 1000000|{}", &large[..1_000_000])), "STORED");
+    assert_eq!(client.ask(format!("set big 0 0 1000000|{}", &large[..1_000_000])), "STORED");
     let mut deaf = Memcached::of(&server);
     deaf.send(&format!("get{}", " big".repeat(20_000)));
     let mut hits = 0;
@@ -164,8 +160,7 @@ fn bad_input_gets_an_error_and_harms_nobody() {
 
 #[test]
 fn a_listing_has_every_item_once() {
-    let folder = Folder::new("memcached-listing");
-    let server = Server::in_folder(&folder, &["--enable-debug-command", "yes"]);
+    let server = larder().option("enable-debug-command", "yes").start();
     server.ask("DEBUG POPULATE 3000");
     let mut client = Memcached::of(&server);
     let listing = client.ask("lru_crawler mgdump all");
@@ -183,11 +178,11 @@ fn the_program_takes_debians_file_and_evicts() {
         &format!("# A comment\nlogfile {log}\n-m 64\n-p {port}\n-l 127.0.0.1\n-U 0\n"),
     );
     let mut server =
-        Server::launch(PROGRAM, &["memcached", &file, "-m", "8", "-t", "1", "-A"], port, None);
+        launch_exactly(PROGRAM, &["memcached", &file, "-m", "8", "-t", "1", "-A"], port);
     until("it listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let (mut client, value) = (Memcached::to(port), "x".repeat(20_000));
     for key in 0..800 {
-        assert_eq!(client.ask(&format!("set {key} 0 0 20000|{value}")), "STORED");
+        assert_eq!(client.ask(format!("set {key} 0 0 20000|{value}")), "STORED");
     }
     assert_eq!(client.stat("limit_maxbytes"), 8 << 20);
     assert!(client.stat("evictions") > 300 && client.stat("curr_items") > 100);
@@ -203,12 +198,8 @@ fn the_program_takes_debians_file_and_evicts() {
 fn the_program_listens_on_a_unix_socket() {
     let folder = Folder::new("memcached-socket");
     let socket = folder.path("socket");
-    let _server = Server::launch(
-        PROGRAM,
-        &["memcached", "-s", socket.to_str().unwrap(), "-F"],
-        free_port(),
-        None,
-    );
+    let _server =
+        launch_exactly(PROGRAM, &["memcached", "-s", socket.to_str().unwrap(), "-F"], free_port());
     until("it listens", || UnixStream::connect(&socket).is_ok());
     let (mut stream, mut replies) = (UnixStream::connect(&socket).unwrap(), String::new());
     stream.write_all(b"flush_all\r\nshutdown\r\nquit\r\n").unwrap();

@@ -7,20 +7,20 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use larder_net::{Stream, TlsConfig};
-use larder_testing::{free_port, free_ports};
+use larder_testing::{Folder, Server, free_port, free_ports, until};
 
 use crate::harness::memcached::Memcached;
 use crate::harness::nodes::join;
-use crate::harness::{Folder, PROGRAM, Server, in_log, run, until};
+use crate::harness::{PROGRAM, in_log, larder, run};
 
 const DISCOVERY_KEY: &str = "AmazonElastiCache:cluster";
 
 /// Runs the program with these arguments and a port but no temporary folder, and waits until it listens.
-fn start(folder: &Folder, args: &[&str]) -> larder_testing::Server {
+fn start(folder: &Folder, args: &[&str]) -> Server {
     let (port, mut command) = (free_port(), Command::new(PROGRAM));
     command.args(args).args(["-p", &port.to_string()]).stdout(Stdio::null());
     command.env("TMPDIR", folder.path("missing"));
-    let server = larder_testing::Server::launch(command, port).unwrap();
+    let server = Server::launch(command, port).unwrap();
     until("it listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     server
 }
@@ -65,7 +65,7 @@ fn a_container_without_tmp_takes_the_arguments_of_a_helm_chart() {
         assert!(settings.contains(&format!("STAT {wanted}|")), "no {wanted} in {settings}");
     }
     for (given, shown) in [(7, 2), (0, 0)] {
-        let settings = client.ask(&format!("verbosity {given}|stats settings"));
+        let settings = client.ask(format!("verbosity {given}|stats settings"));
         assert!(settings.starts_with("OK|") && settings.contains(&format!(" verbosity {shown}|")));
     }
     server.signal("-USR1").unwrap();
@@ -133,8 +133,7 @@ fn sighup_reloads_the_passwords_and_keeps_the_connections() {
 
 #[test]
 fn a_login_is_accepted_while_no_password_is_set() {
-    let folder = Folder::new("memcached-open");
-    let server = Server::in_folder(&folder, &["--user", "gone", "off"]);
+    let server = larder().args(&["--user", "gone", "off"]).start();
     let mut client = Memcached::of(&server);
     let mut login =
         |mechanism: &[u8], data: &[u8]| client.ask_binary(0x21, [b"", mechanism, data]).0;
@@ -148,9 +147,8 @@ fn a_login_is_accepted_while_no_password_is_set() {
 
 #[test]
 fn a_lone_server_answers_each_form_of_auto_discovery() {
-    let folder = Folder::new("memcached-discovery");
     let port = free_port();
-    let server = Server::in_folder(&folder, &["--memcached-port", &port.to_string()]);
+    let server = larder().args(&["--memcached-port", &port.to_string()]).start();
     let list = format!("1\n127.0.0.1|127.0.0.1|{port}\n");
     let mut binary = Memcached::to(port);
     for (opcode, key, echo) in [
@@ -165,7 +163,7 @@ fn a_lone_server_answers_each_form_of_auto_discovery() {
     assert_eq!(binary.ask_binary(0x60, [b"", b"other", b""]).0, 1);
     for (command, cas) in [("get", ""), ("gets", " 1")] {
         assert_eq!(
-            Memcached::to(port).ask(&format!("{command} {DISCOVERY_KEY}")),
+            Memcached::to(port).ask(format!("{command} {DISCOVERY_KEY}")),
             format!("VALUE {DISCOVERY_KEY} 0 {}{cas}|{}|END", list.len(), list.replace('\n', "|"))
         );
     }
@@ -182,12 +180,12 @@ fn auto_discovery_lists_the_addresses_that_the_nodes_announce() {
             "CONFIG SET memcached-port {port} memcached-announce-port {number} \
              cluster-announce-client-ipv4 192.0.2.{number} cluster-announce-hostname n{number}.test"
         );
-        assert_eq!(node.ask(&options), ["OK"]);
+        assert_eq!(node.ask(&options), "OK");
     }
     let by_address = ["192.0.2.1|192.0.2.1|1", "192.0.2.2|192.0.2.2|2"];
     until("the addresses are listed", || discover(ports[0]).1 == by_address);
     let version = discover(ports[0]).0;
-    assert_eq!(nodes[0].ask("CONFIG SET cluster-preferred-endpoint-type hostname"), ["OK"]);
+    assert_eq!(nodes[0].ask("CONFIG SET cluster-preferred-endpoint-type hostname"), "OK");
     let by_name = ["n1.test|192.0.2.1|1", "n2.test|192.0.2.2|2"];
     until("the names are listed", || discover(ports[0]).1 == by_name);
     assert!(discover(ports[0]).0 > version);

@@ -2,41 +2,25 @@
 //! move both ways, and messages across.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::follower::Follower;
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::{PATIENCE, Peer, checks_timing, free_ports};
+use larder_testing::{
+    Client, ClusterClient, PATIENCE, Peer, Server, Setup, checks_timing, free_ports,
+    try_settled_at, until,
+};
+
+use crate::harness::larder;
+use crate::harness::nodes::{ask, ask_any};
 
 const KEYS: usize = 60;
 
 /// Larder with Larder, redis-server with its like, and one of each: the first leads.
-const SHARDS: [(usize, usize); 3] = [(0, 1), (3, 4), (2, 5)];
-
-fn node(folder: &Folder, first: u16, number: usize) -> Server {
-    let port = first + u16::try_from(number).unwrap();
-    let home = folder.path(&port.to_string());
-    fs::create_dir_all(&home).unwrap();
-    let (place, text) = (home.display().to_string(), port.to_string());
-    let log = home.join("log").display().to_string();
-    let options = ["--port", &text, "--dir", &place, "--logfile", &log, "--save", ""];
-    let cluster = ["--cluster-enabled", "yes", "--cluster-node-timeout", "2000"];
-    let sync = ["--repl-diskless-sync-delay", "0"];
-    let redis = Peer::Redis70.tool("redis-server");
-    let (program, word) =
-        if number < 3 { (PROGRAM, &["server"][..]) } else { (redis.as_str(), &[][..]) };
-    Server::start(program, &[word, &options, &cluster, &sync].concat(), port, None)
-}
-
-fn ask(port: u16, line: &str) -> String {
-    Client::to(port).ask(line).join(" ")
-}
+const SHARDS: [(usize, usize); 3] = [(0, 3), (1, 4), (2, 5)];
 
 /// The owners of the slots, as a node tells them.
 fn slot_map(port: u16) -> BTreeSet<(String, String)> {
-    let nodes = ask(port, "CLUSTER NODES");
+    let nodes = ask_any(port, "CLUSTER NODES").text();
     let lines = nodes.lines().filter(|line| line.contains("master"));
     let map = lines.map(|line| {
         let words: Vec<&str> = line.split(' ').collect();
@@ -52,7 +36,7 @@ fn agree(first: u16, what: &str) {
     loop {
         let maps: BTreeSet<_> = (first..first + 6).map(slot_map).collect();
         let served = (first..first + 6).all(|port| {
-            let info = ask(port, "CLUSTER INFO");
+            let info = ask_any(port, "CLUSTER INFO");
             info.contains("cluster_state:ok") && info.contains("cluster_slots_ok:16384")
         });
         if maps.len() == 1 && served {
@@ -70,20 +54,15 @@ fn is_replica(port: u16) -> bool {
 
 /// Everybody knows who leads and who follows: only then do primaries vote for a replica.
 fn settle(first: u16) {
-    until("each shard has a replica that all know", || {
-        (first..first + 6).filter(|port| is_replica(*port)).count() == 3
-            && (first..first + 6).all(|port| {
-                let nodes = ask(port, "CLUSTER NODES");
-                nodes.matches("slave").count() == 3 && !nodes.contains("fail")
-            })
-    });
+    try_settled_at(first..first + 6, Client::try_to).unwrap();
+    assert_eq!((first..first + 6).filter(|port| is_replica(*port)).count(), 3);
 }
 
 fn check_keys(first: u16) {
-    let mut follower = Follower::to(first);
+    let mut follower = ClusterClient::to(first);
     for number in 0..KEYS {
         let key = format!("key:{number}");
-        assert_eq!(follower.ask(&key, &format!("GET {key}")), number.to_string());
+        assert_eq!(follower.ask(format!("GET {key}")), number.to_string());
     }
 }
 
@@ -91,7 +70,7 @@ fn reshard(first: u16, from: u16, to: u16) {
     let (source, target) = (ask(from, "CLUSTER MYID"), ask(to, "CLUSTER MYID"));
     let any = format!("127.0.0.1:{first}");
     let args = ["--cluster", "reshard", &any, "--cluster-yes", "--cluster-slots", "25"];
-    let ends = ["--cluster-from", &source, "--cluster-to", &target];
+    let ends = ["--cluster-from", &source.text(), "--cluster-to", &target.text()];
     let output = Command::new(Peer::Redis70.tool("redis-cli"))
         .args(args)
         .args(ends)
@@ -107,7 +86,7 @@ fn fail_over(first: u16) {
     for kind in ["", " FORCE", " TAKEOVER"] {
         for (one, other) in SHARDS {
             let replica = if is_replica(port(one)) { one } else { other };
-            assert_eq!(ask(port(replica), &format!("CLUSTER FAILOVER{kind}")), "OK");
+            assert_eq!(ask(port(replica), format!("CLUSTER FAILOVER{kind}")), "OK");
             until("it leads", || ask(port(replica), "INFO replication").contains("role:master"));
         }
         agree(first, &format!("FAILOVER{kind}"));
@@ -116,16 +95,16 @@ fn fail_over(first: u16) {
     }
 }
 
-fn kill_each(folder: &Folder, first: u16, nodes: &mut [Server]) {
+fn kill_each(first: u16, nodes: &mut [Server]) {
     let port = |number: usize| first + u16::try_from(number).unwrap();
     for (one, other) in SHARDS {
         let (primary, replica) = if is_replica(port(one)) { (other, one) } else { (one, other) };
-        nodes[primary].signal("-KILL");
+        nodes[primary].signal("-KILL").unwrap();
         nodes[primary].ended();
         until("its replica leads", || {
             ask(port(replica), "INFO replication").contains("role:master")
         });
-        nodes[primary] = node(folder, first, primary);
+        nodes[primary].start_again().unwrap();
         until("it is back", || is_replica(port(primary)));
         agree(first, "killed");
         settle(first);
@@ -153,48 +132,28 @@ fn publish(first: u16) {
         assert_eq!(listener.ask("SUBSCRIBE news"), ["subscribe", "news", "1"]);
     }
     for number in 0..6 {
-        ask(port(number), &format!("PUBLISH news {number}"));
+        ask(port(number), format!("PUBLISH news {number}"));
         for listener in &mut listeners {
-            let mut message = Vec::new();
-            listener.reply(&mut message);
-            assert_eq!(message, ["message", "news", &number.to_string()]);
+            assert_eq!(listener.read(), ["message", "news", &number.to_string()]);
         }
     }
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn both_kinds_of_nodes_make_one_cluster() {
-    if Peer::Redis70.is_missing() {
-        return;
-    }
-    let folder = Folder::new("both");
     let first = free_ports(6);
-    let port = |number: usize| first + u16::try_from(number).unwrap();
-    let mut nodes: Vec<Server> = (0..6).map(|number| node(&folder, first, number)).collect();
-    for (shard, (primary, _)) in SHARDS.into_iter().enumerate() {
-        let range = format!("{} {}", shard * 5462, (shard * 5462 + 5461).min(16_383));
-        assert_eq!(ask(port(primary), &format!("CLUSTER ADDSLOTSRANGE {range}")), "OK");
-    }
-    for number in 1..6 {
-        assert_eq!(ask(port(number), &format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
-    }
-    until("all know each other", || {
-        (0..6).all(|number| ask(port(number), "CLUSTER INFO").contains("cluster_known_nodes:6"))
-    });
-    agree(first, "formed");
-    for (primary, replica) in SHARDS {
-        let id = ask(port(primary), "CLUSTER MYID");
-        assert_eq!(ask(port(replica), &format!("CLUSTER REPLICATE {id}")), "OK");
-    }
-    settle(first);
-    let mut follower = Follower::to(first);
+    let common = larder().port(first).option("cluster-node-timeout", 2000);
+    let redis = |node: Setup| node.program(Peer::Redis70.server());
+    let mut nodes = common.cluster(3, 1).node(1, redis).node(4, redis).node(5, redis).start();
+    let mut follower = ClusterClient::to(first);
     for number in 0..KEYS {
         let key = format!("key:{number}");
-        assert_eq!(follower.ask(&key, &format!("SET {key} {number}")), "OK");
+        assert_eq!(follower.ask(format!("SET {key} {number}")), "OK");
     }
 
     fail_over(first);
-    kill_each(&folder, first, &mut nodes);
+    kill_each(first, &mut nodes);
     move_slots(first);
     publish(first);
     drop(nodes);

@@ -1,14 +1,13 @@
 //! Keepers and no-loss mode with real processes. `cargo xtask partitions` adds faults of the network.
 
 use std::fs;
-use std::io::Write;
 use std::process::Command;
 use std::time::Duration;
 
-use larder_testing::{Peer, free_ports};
+use larder_testing::{Client, Folder, Peer, free_ports, until};
 
 use crate::harness::operated::Operated;
-use crate::harness::{Client, Folder, refusal, until};
+use crate::harness::refusal;
 use crate::up::Up;
 
 /// A cluster, and the nodes of it that are killed or paused.
@@ -31,20 +30,25 @@ impl Trial {
     }
 
     /// Repeats a command until a node executes it. Returns that node and its reply.
+    #[track_caller]
     pub fn run(&self, line: &str) -> (usize, String) {
         let mut answer = None;
         until(&format!("a node executes {line}"), || {
             let up = (0..self.cluster.nodes.len()).filter(|node| !self.down.contains(node));
-            let refusals = ["MOVED", "CLUSTERDOWN", "LOADING", "NOREPLICAS", "TRYAGAIN", "closed"];
-            let mut replies = up.map(|node| (node, self.cluster.ask(node, line)));
-            answer = replies.find(|(_, reply)| !refusals.iter().any(|it| reply.starts_with(it)));
+            let refusals = ["MOVED", "CLUSTERDOWN", "LOADING", "NOREPLICAS", "TRYAGAIN"];
+            // A primary that steps down closes the connections that wait for it.
+            let mut replies =
+                up.filter_map(|node| Some((node, self.send(node, line).read_unless_closed()?)));
+            answer = replies.find(|(_, reply)| !refusals.iter().any(|code| reply.is_error(code)));
             answer.is_some()
         });
-        answer.unwrap()
+        let (node, reply) = answer.unwrap();
+        assert_eq!(reply.first_error(), None, "{line}");
+        (node, reply.text())
     }
 
     pub fn has(&self, node: usize, field: &str) -> bool {
-        self.cluster.ask(node, "INFO cluster").contains(field)
+        self.cluster[node].ask("INFO cluster").contains(field)
     }
 
     pub fn await_members(&self) {
@@ -54,7 +58,7 @@ impl Trial {
     }
 
     pub fn signal(&mut self, node: usize, signal: &str) {
-        self.cluster.nodes[node].signal(signal);
+        self.cluster.nodes[node].signal(signal).unwrap();
         self.down.retain(|other| *other != node);
         self.down.extend((signal != "-CONT").then_some(node));
     }
@@ -73,16 +77,10 @@ impl Trial {
 
     /// A connection on which `line` has been sent.
     fn send(&self, node: usize, line: &str) -> Client {
-        let mut client = self.cluster.nodes[node].connect();
-        client.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).unwrap();
+        let mut client = self.cluster[node].connect();
+        client.send(line);
         client
     }
-}
-
-fn reply(client: &mut Client) -> String {
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    texts.join(" ")
 }
 
 #[test]
@@ -90,9 +88,9 @@ fn with_keepers_one_shard_and_a_witness_fail_over() {
     let mut trial = Trial::create("abc", "cluster-balance no", 2, "--replicas 1");
     let cluster = &trial.cluster;
     cluster.expect("keepers @0 on --yes", 1, &["at least 3 nodes"]);
-    assert!(cluster.ask(0, "CLUSTER KEEPERS ON").contains("at least 3 nodes"));
-    assert_eq!(cluster.ask(2, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "OK");
-    until("the witness is known", || cluster.ask(0, "CLUSTER NODES").contains(&cluster.id(2)));
+    assert!(cluster[0].ask("CLUSTER KEEPERS ON").contains("at least 3 nodes"));
+    assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
+    until("the witness is known", || cluster[0].ask("CLUSTER NODES").contains(&cluster[2].id()));
     cluster.expect("keepers @0 on --yes", 0, &["is healthy", "3 keepers"]);
     cluster.expect("remove @0 @2 --yes", 1, &["at least 3 nodes"]);
     let (old, _) = trial.run("SET k 1");
@@ -110,25 +108,25 @@ fn no_reply_shows_a_write_that_no_replica_has() {
     trial.run("SET quiet 1");
     let (primary, _) = trial.run("SET k old");
     let mut blocked = trial.send(primary, "BLPOP list 0");
-    until("it blocks", || trial.cluster.ask(primary, "INFO clients").contains("blocked_clients:1"));
+    until("it blocks", || trial.cluster[primary].ask("INFO clients").contains("blocked_clients:1"));
     let replicas = [(primary + 1) % 3, (primary + 2) % 3];
     replicas.iter().for_each(|node| trial.signal(*node, "-STOP"));
     let lines = ["SET k new", "EVAL \"return redis.call('incr', 'n')\" 1 n", "RPUSH list a"];
     let mut clients = Vec::from(lines.map(|line| trial.send(primary, line)));
-    let mut transaction = trial.cluster.nodes[primary].connect();
-    transaction.0.get_mut().write_all(b"MULTI\r\nINCR m\r\nEXEC\r\n").unwrap();
+    let mut transaction = trial.cluster[primary].connect();
+    transaction.send_bytes(b"MULTI\r\nINCR m\r\nEXEC\r\n");
     // The replicas are keepers too, so none can be dropped: the primary can only give up.
     for client in &mut clients {
-        let reply = reply(client);
-        assert!(reply == "closed" || reply.starts_with("CLUSTERDOWN"), "{reply}");
+        let reply = client.read_unless_closed();
+        assert!(reply.as_ref().is_none_or(|it| it.is_error("CLUSTERDOWN")), "{reply:?}");
     }
-    let last = (0..3).map(|_| reply(&mut transaction)).last().unwrap();
+    let [_, _, last] = [(); 3].map(|()| transaction.read_unless_closed());
     assert!(
-        last == "closed" || last.starts_with("EXECABORT") || last.starts_with("CLUSTERDOWN"),
-        "{last}"
+        last.as_ref().is_none_or(|it| it.is_error("EXECABORT") || it.is_error("CLUSTERDOWN")),
+        "{last:?}"
     );
-    assert_ne!(reply(&mut blocked), "list a");
-    assert!(trial.cluster.ask(primary, "GET quiet").starts_with("CLUSTERDOWN"));
+    assert!(blocked.read_unless_closed().is_none_or(|it| it != ["list", "a"]));
+    assert!(trial.cluster[primary].ask_error("GET quiet").starts_with("CLUSTERDOWN"));
     replicas.iter().for_each(|node| trial.signal(*node, "-CONT"));
     assert_eq!(trial.run("GET quiet").1, "1");
 }
@@ -138,17 +136,17 @@ fn a_paused_primary_is_replaced_and_shows_nothing_stale() {
     let mut trial = Trial::one_shard("");
     trial.await_members();
     let (old, _) = trial.run("SET k 1");
-    let mut reader = trial.cluster.nodes[old].connect();
-    assert_eq!(reader.ask("PING"), ["PONG"]);
+    let mut reader = trial.cluster[old].connect();
+    assert_eq!(reader.ask("PING"), "PONG");
     trial.signal(old, "-STOP");
     assert_eq!(trial.run("INCR k").1, "2");
-    reader.0.get_mut().write_all(b"GET k\r\n").unwrap();
+    reader.send("GET k");
     trial.signal(old, "-CONT");
-    assert_ne!(reply(&mut reader), "1");
+    assert_ne!(reader.read(), "1");
     trial.await_members();
     trial.cluster.expect_soon("status @0", 0, &["no-loss mode", "primary, keeper, member"]);
     trial.cluster.expect("keepers @0 off --yes", 1, &["No-loss mode needs the keepers"]);
-    assert!(trial.cluster.ask(0, "CONFIG SET replica-read-only no").contains("No-loss mode"));
+    assert!(trial.cluster[0].ask("CONFIG SET replica-read-only no").contains("No-loss mode"));
     trial.cluster.expect("no-loss @0 off --yes", 0, &["3 keepers."]);
     assert_eq!(trial.run("INCR k").1, "3");
 }
@@ -181,7 +179,7 @@ fn nodes_that_sync_every_write_survive_a_crash_of_all() {
     trial.run("SET k latest");
     // The first node comes back with its snapshot alone, which must not pass for its AOF.
     trial.signal(0, "-KILL");
-    let home = trial.cluster.folder.path(&trial.cluster.nodes[0].port.to_string());
+    let home = trial.cluster.folder.path(&trial.cluster[0].port.to_string());
     trial.cluster.nodes[0].ended();
     fs::remove_dir_all(home.join("appendonlydir")).unwrap();
     (1..3).for_each(|node| trial.signal(node, "-KILL"));
@@ -197,20 +195,24 @@ fn writes_are_refused_with_fewer_copies_than_required() {
     let (primary, _) = trial.run("SET k 1");
     let replica = (primary + 1) % 3;
     trial.signal(replica, "-KILL");
-    until("writes are refused", || trial.cluster.ask(primary, "SET j 1").starts_with("NOREPLICAS"));
+    until("writes are refused", || {
+        trial.cluster[primary].ask_any("SET j 1").starts_with("NOREPLICAS")
+    });
     trial.start_again(replica);
     assert_eq!(trial.run("INCR k").1, "2");
 }
 
 #[test]
 fn the_commands_of_an_operator_work_in_no_loss_mode() {
-    let mut trial = Trial::create("abcab", "cluster-node-timeout 5000", 4, "--no-loss");
-    let keys = ["a", "b", "c", "d"];
-    keys.iter().for_each(|key| assert_eq!(trial.run(&format!("SET {key} {key}")).1, "OK"));
-    trial.cluster.expect("add @0 @4 --replica-of @0 --yes", 0, &["2 shards", "no-loss mode"]);
-    if Peer::Redis70.find().is_some() {
+    operate(|_| {});
+}
+
+#[test]
+#[ignore = "needs Redis 7.0"]
+fn redis_cli_moves_slots_in_no_loss_mode() {
+    operate(|trial| {
         let (from, to) = (trial.run("GET a").0, trial.run("GET b").0);
-        let (from, to) = (trial.cluster.id(from), trial.cluster.id(to));
+        let (from, to) = (trial.cluster[from].id(), trial.cluster[to].id());
         let line = format!(
             "--cluster reshard @0 --cluster-from {from} --cluster-to {to} --cluster-slots 3 --cluster-yes"
         );
@@ -219,7 +221,16 @@ fn the_commands_of_an_operator_work_in_no_loss_mode() {
             Command::new(Peer::Redis70.tool("redis-cli")).args(line.split(' ')).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         trial.cluster.expect_soon("status @0", 0, &["8195 (", "8189 ("]);
-    }
+    });
+}
+
+/// Adds a node, runs `meanwhile`, and then fails over and removes a node.
+fn operate(meanwhile: impl FnOnce(&Trial)) {
+    let mut trial = Trial::create("abcab", "cluster-node-timeout 5000", 4, "--no-loss");
+    let keys = ["a", "b", "c", "d"];
+    keys.iter().for_each(|key| assert_eq!(trial.run(&format!("SET {key} {key}")).1, "OK"));
+    trial.cluster.expect("add @0 @4 --replica-of @0 --yes", 0, &["2 shards", "no-loss mode"]);
+    meanwhile(&trial);
     trial.cluster.expect("failover @0 --from @0 --yes", 0, &[]);
     trial.cluster.expect("remove @1 @0 --yes", 0, &["4 nodes", "3 keepers"]);
     trial.down = vec![0];
@@ -244,24 +255,25 @@ fn a_rolling_restart_of_larder_up_keeps_the_data_and_the_mode() {
 fn unfit_nodes_and_damaged_files_are_refused() {
     let mut trial = Trial::create("abc", "", 3, "--replicas 2");
     let cluster = &mut trial.cluster;
-    assert_eq!(cluster.ask(1, "CONFIG SET replica-read-only no"), "OK");
+    assert_eq!(cluster[1].ask("CONFIG SET replica-read-only no"), "OK");
     cluster.expect("no-loss @0 on --yes", 1, &["Node @1 has `replica-read-only no`", "config set"]);
-    assert!(cluster.ask(0, "CLUSTER NO-LOSS ON").contains("KEEPERS ON first"));
-    assert_eq!(cluster.ask(1, "CONFIG SET replica-read-only yes"), "OK");
+    assert!(cluster[0].ask("CLUSTER NO-LOSS ON").contains("KEEPERS ON first"));
+    assert_eq!(cluster[1].ask("CONFIG SET replica-read-only yes"), "OK");
     cluster.expect("no-loss @0 on --yes", 0, &["no-loss mode"]);
 
     cluster.nodes[2].kill().unwrap();
-    let home = cluster.folder.path(&cluster.nodes[2].port.to_string());
+    let home = cluster.folder.path(&cluster[2].port.to_string());
     let text = fs::read_to_string(home.join("nodes.conf")).unwrap();
     fs::write(home.join("nodes.conf"), text.replace("/0-16383/", "/0-16382/")).unwrap();
-    let (port, home) = (cluster.nodes[2].port.to_string(), home.display().to_string());
+    let (port, home) = (cluster[2].port.to_string(), home.display().to_string());
     let said = refusal(&["--port", &port, "--dir", &home, "--cluster-enabled", "yes"]);
     assert!(said.contains("the roster is damaged"), "{said}");
 }
 
 #[test]
+#[ignore = "needs Valkey 9.1"]
 fn a_valkey_member_prevents_the_switch() {
-    let Some(valkey) = Peer::Valkey91.program() else { return };
+    let valkey = Peer::Valkey91.server();
     let mut cluster = Operated::start("ab", "");
     cluster.add(&valkey, "");
     cluster.expect(
@@ -270,6 +282,6 @@ fn a_valkey_member_prevents_the_switch() {
         &["Node @2 is Redis, Valkey or an older Larder"],
     );
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
-    let said = cluster.ask(0, "CLUSTER KEEPERS ON");
-    assert!(said.contains(&cluster.id(2)) && said.contains("Upgrade it"), "{said}");
+    let said = cluster[0].ask("CLUSTER KEEPERS ON");
+    assert!(said.contains(&cluster[2].id()) && said.contains("Upgrade it"), "{said}");
 }

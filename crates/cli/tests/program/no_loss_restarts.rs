@@ -4,16 +4,16 @@ use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::PathBuf;
 
-use larder_testing::free_port;
+use larder_testing::{free_port, until};
 
+use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
 use crate::harness::web::get;
-use crate::harness::{PROGRAM, until};
 use crate::no_loss::Trial;
 
 /// The file of a node's AOF that is written to.
 fn increment(trial: &Trial, node: usize) -> PathBuf {
-    let home = trial.cluster.folder.path(&trial.cluster.nodes[node].port.to_string());
+    let home = trial.cluster.folder.path(&trial.cluster[node].port.to_string());
     let files = fs::read_dir(home.join("appendonlydir")).unwrap().map(|it| it.unwrap().path());
     files.filter(|path| path.to_string_lossy().ends_with(".incr.aof")).max().unwrap()
 }
@@ -38,8 +38,8 @@ fn with_probes(zones: &str, lines: &str) -> (Operated, Vec<u16>) {
 fn with_witness(lines: &str) -> (Trial, Vec<u16>) {
     let (cluster, ports) = with_probes("abc", &format!("cluster-balance no\n{lines}"));
     cluster.expect("create @0 @1 --replicas 1 --yes", 0, &[]);
-    assert_eq!(cluster.ask(2, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "OK");
-    until("the witness is known", || cluster.ask(0, "CLUSTER NODES").contains(&cluster.id(2)));
+    assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
+    until("the witness is known", || cluster[0].ask("CLUSTER NODES").contains(&cluster[2].id()));
     cluster.expect("no-loss @0 on --yes", 0, &[]);
     let trial = Trial { cluster, down: Vec::new() };
     until("both are members", || (0..2).all(|node| trial.has(node, "no_loss_in_sync:1")));
@@ -112,11 +112,11 @@ fn a_removed_node_is_not_ready_until_it_is_added_again() {
     cluster.expect("create @0 @1 @2 --replicas 2 --yes", 0, &[]);
     cluster.expect("remove @0 @2 --yes", 0, &[]);
     until("it is not ready", || readiness().1.contains("was removed"));
-    cluster.nodes[2].signal("-KILL");
+    cluster.nodes[2].signal("-KILL").unwrap();
     cluster.nodes[2].ended();
     cluster.nodes[2].start_again().unwrap();
     until("it is still not ready", || readiness().1.contains("was removed"));
     assert_eq!(readiness().0, 503);
-    assert_eq!(cluster.ask(2, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "OK");
+    assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
     until("it is ready again", || readiness().0 == 200);
 }

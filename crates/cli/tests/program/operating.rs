@@ -5,11 +5,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use larder_testing::Peer;
+use larder_testing::{ClusterClient, Peer, free_port, until};
 
-use crate::harness::follower::{Follower, check_all_the_time};
+use crate::harness::nodes::check_all_the_time;
 use crate::harness::operated::Operated;
-use crate::harness::{PROGRAM, run, until};
+use crate::harness::{PROGRAM, run};
 
 #[test]
 fn status_names_the_risk_of_a_failover_and_rebalance_cures_it() {
@@ -42,43 +42,43 @@ fn fix_completes_open_moves_without_losing_a_write() {
     let cluster = Operated::start("abc", "");
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
     let ends = Arc::new(AtomicBool::new(false));
-    let load = check_all_the_time(cluster.nodes[0].port, 4, Arc::clone(&ends));
-    let mut client = Follower::to(cluster.nodes[0].port);
+    let load = check_all_the_time(cluster[0].port, 4, Arc::clone(&ends));
+    let mut client = ClusterClient::to(cluster[0].port);
     let mut open = |key: &str, is_migrating: bool| {
-        let (from, slot) = (cluster.owner(key), cluster.ask(0, &format!("CLUSTER KEYSLOT {key}")));
+        let (from, slot) = (cluster.owner(key), cluster[0].ask(format!("CLUSTER KEYSLOT {key}")));
         let (to, tagged) = ((from + 1) % 3, format!("{{{key}}}"));
-        assert_eq!(client.ask(key, &format!("MSET {tagged}a 1 {tagged}b 2")), "OK");
+        assert_eq!(client.ask(format!("MSET {tagged}a 1 {tagged}b 2")), "OK");
         assert_eq!(
-            cluster.ask(to, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", cluster.id(from))),
+            cluster[to].ask(format!("CLUSTER SETSLOT {slot} IMPORTING {}", cluster[from].id())),
             "OK"
         );
         if is_migrating {
             assert_eq!(
-                cluster.ask(from, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", cluster.id(to))),
+                cluster[from].ask(format!("CLUSTER SETSLOT {slot} MIGRATING {}", cluster[to].id())),
                 "OK"
             );
         }
-        let migrate = format!("MIGRATE 127.0.0.1 {} \"\" 0 60000", cluster.nodes[to].port);
-        assert_eq!(cluster.ask(from, &format!("{migrate} KEYS {tagged}a")), "OK");
+        let migrate = format!("MIGRATE 127.0.0.1 {} \"\" 0 60000", cluster[to].port);
+        assert_eq!(cluster[from].ask(format!("{migrate} KEYS {tagged}a")), "OK");
         // An interrupted MIGRATE leaves a copy on the target, which the next write makes stale.
-        assert_eq!(cluster.ask(from, &format!("{migrate} COPY KEYS {tagged}b")), "OK");
-        assert_eq!(cluster.ask(from, &format!("INCR {tagged}b")), "3");
+        assert_eq!(cluster[from].ask(format!("{migrate} COPY KEYS {tagged}b")), "OK");
+        assert_eq!(cluster[from].ask(format!("INCR {tagged}b")), 3);
         if is_migrating { to } else { from }
     };
     let owners = [("key:0", open("key:0", true)), ("key:1", open("key:1", false))];
     cluster.expect("status @0", 1, &["is open; `larder cluster fix`"]);
     cluster.expect("fix @0 --yes", 0, &["Complete the move of slot", "Close slot"]);
     for (key, owner) in owners {
-        assert_eq!(cluster.ask(owner, &format!("MGET {{{key}}}a {{{key}}}b")), "1 3");
+        assert_eq!(cluster[owner].ask(format!("MGET {{{key}}}a {{{key}}}b")), "1 3");
     }
     ends.store(true, Ordering::Release);
     assert!(load.join().unwrap() > 0);
 
     let owner = cluster.owner("b");
-    assert_eq!(cluster.ask(owner, "SET b kept"), "OK");
-    assert_eq!(cluster.ask(owner, "CLUSTER DELSLOTS 3300"), "OK");
+    assert_eq!(cluster[owner].ask("SET b kept"), "OK");
+    assert_eq!(cluster[owner].ask("CLUSTER DELSLOTS 3300"), "OK");
     cluster.expect("fix @1 --yes", 0, &["Assign slot 3300"]);
-    assert_eq!(cluster.ask(owner, "GET b"), "kept");
+    assert_eq!(cluster[owner].ask("GET b"), "kept");
     cluster.expect("fix @2 --yes", 0, &["Nothing to do"]);
 }
 
@@ -102,37 +102,38 @@ fn rebalance_separates_heavy_slots() {
     let keys: Vec<String> =
         (0..).map(|n| format!("big:{n}")).filter(|key| cluster.owner(key) == 0).take(6).collect();
     for key in &keys {
-        assert_eq!(cluster.ask(0, &format!("SETRANGE {key} 1999999 x")), "2000000");
+        assert_eq!(cluster[0].ask(format!("SETRANGE {key} 1999999 x")), 2000000);
     }
     cluster.expect("rebalance @1 --yes", 0, &["Move"]);
     for node in 0..3 {
-        assert_eq!(cluster.ask(node, "DBSIZE"), "2");
+        assert_eq!(cluster[node].ask("DBSIZE"), 2);
     }
     cluster.expect("rebalance @1 --yes", 0, &["Nothing to do"]);
 }
 
 #[test]
+#[ignore = "needs Redis 7.4"]
 fn a_redis_shard_gives_up_its_keys_and_functions_and_can_return() {
-    let Some(redis) = Peer::Redis74.program() else { return };
+    let redis = Peer::Redis74.server();
     let mut cluster = Operated::start("ab", "");
     cluster.add(&redis, "");
-    assert_eq!(cluster.ask(0, "CLUSTER ADDSLOTSRANGE 100 16383"), "OK");
-    assert_eq!(cluster.ask(2, "CLUSTER ADDSLOTSRANGE 0 99"), "OK");
-    assert_eq!(cluster.ask(2, &format!("CLUSTER MEET 127.0.0.1 {}", cluster.nodes[0].port)), "OK");
+    assert_eq!(cluster[0].ask("CLUSTER ADDSLOTSRANGE 100 16383"), "OK");
+    assert_eq!(cluster[2].ask("CLUSTER ADDSLOTSRANGE 0 99"), "OK");
+    assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
     until("the cluster serves", || {
         cluster.command("status @0").output().unwrap().status.code() == Some(1)
     });
     let library = r##""#!lua name=one\nredis.register_function('one', function() return 1 end)""##;
-    assert_eq!(cluster.ask(2, &format!("FUNCTION LOAD {library}")), "one");
+    assert_eq!(cluster[2].ask(format!("FUNCTION LOAD {library}")), "one");
     let key = (0..).map(|n| format!("k{n}")).find(|key| cluster.owner(key) == 2).unwrap();
-    assert_eq!(cluster.ask(2, &format!("SET {key} moved")), "OK");
+    assert_eq!(cluster[2].ask(format!("SET {key} moved")), "OK");
 
     cluster.expect("remove @2 @2 --yes", 0, &["Move 100 slots", "1 node, 1 shard"]);
-    assert_eq!(cluster.ask(0, &format!("GET {key}")), "moved");
-    assert_eq!(cluster.ask(0, "FCALL one 0"), "1");
+    assert_eq!(cluster[0].ask(format!("GET {key}")), "moved");
+    assert_eq!(cluster[0].ask("FCALL one 0"), "1");
     cluster.expect("remove @2 @2 --yes", 0, &["Nothing to do"]);
     cluster.expect("add @0 @1 @2 --replica-of @0 --yes", 0, &["3 nodes, 1 shard"]);
-    assert_eq!(cluster.ask(2, "DBSIZE"), "1");
+    assert_eq!(cluster[2].ask("DBSIZE"), 1);
 }
 
 #[test]
@@ -143,7 +144,7 @@ fn options_and_passwords_last_over_a_restart_by_command() {
     let text =
         cluster.expect("rotate-password @0 --new-pass fresh --keep-old --yes -a old", 0, &[]);
     assert!(!text.contains("fresh"), "{text}");
-    assert_eq!([cluster.ask(1, "AUTH old"), cluster.ask(1, "AUTH fresh")], ["OK", "OK"]);
+    assert_eq!([cluster[1].ask("AUTH old"), cluster[1].ask("AUTH fresh")], ["OK", "OK"]);
     for _ in 0..2 {
         cluster.expect("rotate-password @0 --new-pass fresh --yes -a old", 0, &["Done"]);
     }
@@ -174,8 +175,8 @@ fn options_and_passwords_last_over_a_restart_by_command() {
     assert!(ports.len() == 3 && ports[0] != ports[1] && ports[1] == ports[2], "{ports:?}");
     for node in &cluster.nodes {
         let mut client = node.connect();
-        assert!(client.ask("AUTH old")[0].starts_with("WRONGPASS"));
-        assert_eq!(client.ask("AUTH fresh"), ["OK"]);
+        assert!(client.ask_error("AUTH old").starts_with("WRONGPASS"));
+        assert_eq!(client.ask("AUTH fresh"), "OK");
         assert_eq!(client.ask("CONFIG GET maxmemory")[1], (77 << 20).to_string());
     }
 }
@@ -185,13 +186,13 @@ fn options_and_passwords_change_on_nodes_that_cannot_write_their_files() {
     let cluster = Operated::start("ab", "requirepass old\nmasterauth old");
     cluster.expect("create @0 @1 --replicas 1 --yes -a old", 0, &[]);
     let logged_in = |node: usize, password: &str| {
-        let mut client = cluster.nodes[node].connect();
-        assert_eq!(client.ask(&format!("AUTH {password}")), ["OK"]);
+        let mut client = cluster[node].connect();
+        assert_eq!(client.ask(format!("AUTH {password}")), "OK");
         client
     };
     for node in 0..2 {
         // A folder in the file's place stops root too, which permissions would not.
-        let info = logged_in(node, "old").ask("INFO server").concat();
+        let info = logged_in(node, "old").ask("INFO server").text();
         let file = info.lines().find_map(|line| line.strip_prefix("config_file:")).unwrap();
         fs::remove_file(file).unwrap();
         fs::create_dir(file).unwrap();
@@ -200,7 +201,7 @@ fn options_and_passwords_change_on_nodes_that_cannot_write_their_files() {
         cluster.expect(&format!("{command} --yes -a old"), 0, &["Done"]);
     }
     for node in 0..2 {
-        assert!(cluster.ask(node, "AUTH old").starts_with("WRONGPASS"));
+        assert!(cluster[node].ask_error("AUTH old").starts_with("WRONGPASS"));
         let mut client = logged_in(node, "fresh");
         assert_eq!(client.ask("CONFIG GET timeout")[1], "300");
         assert_eq!(client.ask("CONFIG GET masterauth")[1], "fresh");
@@ -212,7 +213,7 @@ fn commands_work_over_tls_with_a_user_and_host_names() {
     let mut cluster = Operated::start("", "");
     let tls = cluster.folder.path("tls").display().to_string();
     assert!(run(&["tls-init", &tls]).status.success());
-    let ports = [(); 2].map(|()| larder_testing::free_port());
+    let ports = [(); 2].map(|()| free_port());
     for port in ports {
         let lines = format!(
             "tls-port {port}\ntls-cluster yes\ntls-replication yes\ntls-cert-file {tls}/server.crt\n\
@@ -224,9 +225,9 @@ fn commands_work_over_tls_with_a_user_and_host_names() {
     let [first, second] = ports.map(|port| format!("localhost:{port}"));
     let login = format!("--tls --cacert {tls}/ca.crt --user ops -a pw");
     cluster.expect(&format!("create {first} --yes {login}"), 0, &["1 shard"]);
-    let mut client = cluster.nodes[0].connect();
+    let mut client = cluster[0].connect();
     assert_eq!([client.ask("AUTH ops pw"), client.ask("SET foo bar")], [["OK"], ["OK"]]);
     cluster.expect(&format!("add {first} {second} --yes {login}"), 0, &["2 shards"]);
-    assert!(client.ask("GET foo")[0].starts_with("MOVED"));
+    assert!(client.ask_error("GET foo").starts_with("MOVED"));
     cluster.expect(&format!("status {first} --user ops -a pw"), 2, &["--tls"]);
 }

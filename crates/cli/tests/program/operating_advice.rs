@@ -10,7 +10,7 @@ fn no_command_that_needs_all_nodes_passes_over_one_that_refuses_the_login() {
     cluster.expect(&format!("backup @0 {backup} --yes"), 0, &[]);
     let primary = cluster.primaries()[0];
     let locked = (primary + 1) % 3;
-    assert_eq!(cluster.ask(locked, "CONFIG SET requirepass secret"), "OK");
+    assert_eq!(cluster[locked].ask("CONFIG SET requirepass secret"), "OK");
     for line in [
         "remove SEED LOCKED",
         "add SEED @3",

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Stdio;
 
-use larder_testing::free_port;
+use larder_testing::{free_port, until};
 
 use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
@@ -29,16 +29,16 @@ fn unfit_nodes_are_refused() {
     cluster.expect("remove @0 @2 --yes", 1, &["@2 is not a member"]);
     cluster.expect("remove @0 @0 --yes", 1, &["No shard would be left"]);
     cluster.expect("restart @0 --yes", 1, &["has no replica", "--allow-downtime"]);
-    assert_eq!(cluster.ask(0, "SETRANGE foo 19999999 x"), "20000000");
+    assert_eq!(cluster[0].ask("SETRANGE foo 19999999 x"), 20000000);
     cluster.expect("add @1 @0 --yes", 1, &["@0 is not empty: it holds 1 key"]);
-    assert_eq!(cluster.ask(3, "CONFIG SET maxmemory 16mb"), "OK");
+    assert_eq!(cluster[3].ask("CONFIG SET maxmemory 16mb"), "OK");
     cluster.expect("add @0 @3 --yes", 1, &["@3 is too full", UNCHANGED, "maxmemory"]);
-    assert_eq!(cluster.ask(3, "CLUSTER NODES").lines().count(), 1);
+    assert_eq!(cluster[3].ask("CLUSTER NODES").text().lines().count(), 1);
 
     cluster.expect("config set @1 no-such-option 1 --yes", 1, &["has no option", UNCHANGED]);
     cluster.expect("config set @1 requirepass x --yes", 1, &["rotate-password"]);
     cluster.expect("config set @1 port 1 --yes", 1, &["its own value"]);
-    let replica = if cluster.ask(1, "ROLE").starts_with("slave") { 1 } else { 2 };
+    let replica = if cluster[1].ask("ROLE").starts_with("slave") { 1 } else { 2 };
     let seed = format!("@{}", 3 - replica);
     cluster.nodes[replica].kill().unwrap();
     let by_node = format!("config set {seed} timeout 9 --no-save --yes");
@@ -66,17 +66,17 @@ fn a_second_command_is_refused_while_the_first_runs() {
     cluster.expect("status @1", 1, &[]);
     first.stdin.take().unwrap().write_all(b"yes\n").unwrap();
     assert!(first.wait().unwrap().success());
-    assert_eq!(cluster.ask(1, "CONFIG GET timeout"), "timeout 1000");
+    assert_eq!(cluster[1].ask("CONFIG GET timeout"), "timeout 1000");
     cluster.expect("fix @1 --yes", 0, &["Nothing to do"]);
 }
 
 #[test]
 fn a_standalone_server_has_a_status_and_takes_a_first_password() {
     let mut cluster = Operated::start("a", "cluster-enabled no");
-    let primary = cluster.nodes[0].port;
+    let primary = cluster[0].port;
     cluster.add(PROGRAM, &format!("cluster-enabled no\nreplicaof 127.0.0.1 {primary}"));
-    crate::harness::until("the replica syncs", || {
-        cluster.ask(1, "INFO replication").contains("master_link_status:up")
+    until("the replica syncs", || {
+        cluster[1].ask("INFO replication").contains("master_link_status:up")
     });
     cluster.expect("status @1", 0, &["standalone server is healthy: 2 nodes"]);
     cluster.expect("rebalance @0 --yes", 1, &["not in cluster mode"]);

@@ -1,23 +1,20 @@
 //! Starts the real program with several workers and sends it commands on several connections, without waiting for replies: what
 //! was sent first runs first. It must never touch a server that it did not start.
 
-use std::io::Write;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::harness::{Client, Folder, Server, until};
+use larder_testing::{Server, until};
 
-fn send(client: &mut Client, text: &str) {
-    client.0.get_mut().write_all(text.as_bytes()).unwrap();
-}
+use crate::harness::larder;
 
 /// Messages that a subscriber missed who had subscribed, on a connection of its own, just before they were published.
 fn missed(server: &Server, messages: usize) -> usize {
     let (mut listening, mut speaking) = (server.connect(), server.connect());
     let heard = (0..messages).filter(|number| {
-        send(&mut listening, &format!("SUBSCRIBE channel:{number}\r\n"));
-        let is_heard = speaking.ask(&format!("PUBLISH channel:{number} text")) == ["1"];
+        listening.send(format!("SUBSCRIBE channel:{number}"));
+        let is_heard = speaking.ask(format!("PUBLISH channel:{number} text")) == 1;
         // The server does not go on with one who never reads.
-        (0..=usize::from(is_heard)).for_each(|_| listening.reply(&mut Vec::new()));
+        (0..=usize::from(is_heard)).for_each(|_| drop(listening.read()));
         is_heard
     });
     messages - heard.count()
@@ -31,24 +28,21 @@ fn assert_in_order(server: &Server) {
 }
 
 /// Workers that serve connections.
-fn serving(server: &Server) -> usize {
-    let info = server.ask("INFO everything").remove(0);
-    let line = info.lines().find_map(|line| line.strip_prefix("workers_serving:")).unwrap();
-    line.parse().unwrap()
+fn serving(server: &Server) -> u64 {
+    server.figure("workers_serving")
 }
 
 #[test]
 fn what_was_sent_first_on_another_connection_runs_first() {
-    let folder = Folder::new("order");
-    let server = Server::in_folder(&folder, &["--workers", "4"]);
+    let server = larder().option("workers", "4").start();
     assert_in_order(&server);
     let (mut writing, mut reading) = (server.connect(), server.connect());
     for number in 0..100 {
         // So many bytes are read at once.
         let filler = "SET filler 1\r\n".repeat(1000);
-        send(&mut writing, &format!("{filler}SET key {number}\r\n"));
-        assert_eq!(reading.ask("GET key"), [number.to_string()]);
-        (0..=1000).for_each(|_| writing.reply(&mut Vec::new()));
+        writing.send_bytes(format!("{filler}SET key {number}\r\n"));
+        assert_eq!(reading.ask("GET key"), number.to_string());
+        (0..=1000).for_each(|_| drop(writing.read()));
     }
 }
 
@@ -56,9 +50,8 @@ fn what_was_sent_first_on_another_connection_runs_first() {
 /// listen and those that cache are told everything wherever they are.
 #[test]
 fn connections_are_spread_while_a_core_is_not_enough() {
-    let folder = Folder::new("spread");
-    let server = Server::in_folder(&folder, &["--workers", "2"]);
-    assert_eq!(server.ask("SETRANGE long 1999999 x"), ["2000000"]);
+    let server = larder().option("workers", "2").start();
+    assert_eq!(server.ask("SETRANGE long 1999999 x"), 2000000);
     let mut listening: Vec<_> = (0..4).map(|_| server.connect()).collect();
     let mut caching: Vec<_> = (0..4).map(|_| server.connect()).collect();
     for client in &mut listening {
@@ -66,21 +59,18 @@ fn connections_are_spread_while_a_core_is_not_enough() {
     }
     for client in &mut caching {
         client.ask("HELLO 3");
-        assert_eq!(client.ask("CLIENT TRACKING ON BCAST"), ["OK"]);
+        assert_eq!(client.ask("CLIENT TRACKING ON BCAST"), "OK");
     }
     let mut tell = |text: &str| {
-        assert_eq!(server.ask(&format!("PUBLISH news {text}")), ["4"]);
-        assert_eq!(server.ask(&format!("SET key {text}")), ["OK"]);
+        assert_eq!(server.ask(format!("PUBLISH news {text}")), 4);
+        assert_eq!(server.ask(format!("SET key {text}")), "OK");
         for client in &mut listening {
             assert_eq!(client.ask("PING"), ["message", "news", text]);
-            let mut answer = Vec::new();
-            client.reply(&mut answer);
-            assert_eq!(answer, ["pong", ""]);
+            assert_eq!(client.read(), ["pong", ""]);
         }
         for client in &mut caching {
-            let mut answer = client.ask("PING");
-            (0..3).for_each(|_| client.reply(&mut answer));
-            assert_eq!(answer, ["2", "invalidate", "key", "PONG"]);
+            assert_eq!(client.ask("PING"), ["invalidate", "key"]);
+            assert_eq!(client.read(), "PONG");
         }
     };
     let over = AtomicBool::new(false);
@@ -89,8 +79,8 @@ fn connections_are_spread_while_a_core_is_not_enough() {
             scope.spawn(|| {
                 let mut client = server.connect();
                 while !over.load(Ordering::Relaxed) {
-                    send(&mut client, &"BITCOUNT long\r\n".repeat(20));
-                    (0..20).for_each(|_| client.reply(&mut Vec::new()));
+                    client.send_bytes("BITCOUNT long\r\n".repeat(20));
+                    (0..20).for_each(|_| drop(client.read()));
                 }
             });
         }

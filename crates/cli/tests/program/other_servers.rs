@@ -4,9 +4,9 @@
 use std::fs;
 use std::process::Command;
 
-use larder_testing::{Peer, free_port};
+use larder_testing::{Client, Folder, Peer, Server, free_port, until};
 
-use crate::harness::{Client, Folder, PROGRAM, Server, in_log, refusal, run, until};
+use crate::harness::{PROGRAM, in_log, larder, refusal, run, start_exactly};
 
 /// The same text with other line ends and encodings.
 fn forms(text: &str) -> Vec<Vec<u8>> {
@@ -17,14 +17,14 @@ fn forms(text: &str) -> Vec<Vec<u8>> {
 }
 
 fn assert_needs(client: &mut Client, password: &str) {
-    assert!(client.ask("GET a")[0].starts_with("NOAUTH"));
-    assert_eq!(client.ask(&format!("AUTH {password}")), ["OK"]);
+    assert!(client.ask_error("GET a").starts_with("NOAUTH"));
+    assert_eq!(client.ask(format!("AUTH {password}")), "OK");
 }
 
 /// Starts the program with these words, and a free port after them.
 fn start(program: &str, words: &[&str]) -> Server {
     let port = free_port();
-    Server::start(program, &[words, &["--port", &port.to_string()]].concat(), port, None)
+    start_exactly(program, &[words, &["--port", &port.to_string()]].concat(), port)
 }
 
 #[test]
@@ -37,8 +37,8 @@ fn a_password_holds_in_every_form_of_the_file_and_after_a_rewrite() {
         let server = start(PROGRAM, &[&file]);
         let mut client = server.connect();
         assert_needs(&mut client, "first");
-        assert_eq!(client.ask("CONFIG SET requirepass second"), ["OK"]);
-        assert_eq!(client.ask("CONFIG REWRITE"), ["OK"]);
+        assert_eq!(client.ask("CONFIG SET requirepass second"), "OK");
+        assert_eq!(client.ask("CONFIG REWRITE"), "OK");
         let text = fs::read_to_string(&file).unwrap();
         assert!(text.starts_with("# Café\nrequirepass \"second\"\nsave \"\"\n"), "{text}");
     }
@@ -49,10 +49,10 @@ fn users_hold_in_every_form_of_the_acl_file() {
     let folder = Folder::new("forms-acl");
     for bytes in forms("# Users\nuser default on >secret ~* +@all\nuser app off\n") {
         fs::write(folder.path("users.acl"), bytes).unwrap();
-        let server = Server::in_folder(&folder, &["--aclfile", "users.acl"]);
+        let server = larder().dir(&folder).option("aclfile", "users.acl").start();
         let mut client = server.connect();
         assert_needs(&mut client, "secret");
-        assert_eq!(client.ask("ACL LOAD"), ["OK"]);
+        assert_eq!(client.ask("ACL LOAD"), "OK");
         assert_eq!(client.ask("ACL USERS"), ["app", "default"]);
     }
 }
@@ -76,7 +76,8 @@ fn an_include_finds_the_password_or_says_that_it_found_nothing() {
 fn a_password_that_a_user_line_overrides_is_reported() {
     let folder = Folder::new("overridden");
     let users = folder.file("users.acl", "user default on nopass ~* +@all\n");
-    let _server = Server::in_folder(&folder, &["--requirepass", "secret", "--aclfile", &users]);
+    let _server =
+        larder().dir(&folder).args(&["--requirepass", "secret", "--aclfile", &users]).start();
     until("it is logged", || in_log(&folder, "clients need NO password"));
     let file = folder.file("a.conf", "requirepass secret\nuser default on >other\n");
     let said = String::from_utf8(run(&["check", &file]).stdout).unwrap();
@@ -91,33 +92,34 @@ fn denials_of_commands_that_larder_lacks_are_saved_and_loaded() {
     let folder = Folder::new("absent-rules");
     let users = folder.file("users.acl", &format!("user app on {RULES}\n"));
     let options = ["--aclfile", &users, "--rename-command", "HOTKEYS", ""];
-    let server = Server::in_folder(&folder, &options);
+    let server = larder().dir(&folder).args(&options).start();
     assert_eq!([server.ask("ACL SAVE"), server.ask("ACL LOAD")], [["OK"], ["OK"]]);
-    assert!(server.ask("ACL LIST")[0].ends_with(RULES));
+    assert!(server.ask("ACL LIST").text().ends_with(RULES));
     assert!(fs::read_to_string(&users).unwrap().contains(RULES));
 }
 
 #[test]
+#[ignore = "needs Redis 8.8 and Valkey 9.1"]
 fn the_options_and_commands_of_other_servers_are_known() {
     for peer in [Peer::Redis88, Peer::Valkey91] {
-        let Some(program) = peer.program() else { return };
+        let program = peer.server();
         let folder = Folder::new("peer-options");
         let (own, users) = (folder.file("peer.conf", ""), folder.file("users.acl", ""));
         let other = start(&program, &[&own, "--bind", "127.0.0.1", "--aclfile", &users]);
         let mut client = other.connect();
-        let mut rules: Vec<String> = client.ask("COMMAND LIST");
-        rules.extend(client.ask("ACL CAT").iter().map(|name| format!("@{name}")));
+        let mut rules: Vec<String> = client.ask("COMMAND LIST").texts();
+        rules.extend(client.ask("ACL CAT").texts().iter().map(|name| format!("@{name}")));
         for (number, rule) in rules.iter().enumerate() {
-            assert_eq!(client.ask(&format!("ACL SETUSER u{number:04} +@all -{rule}")), ["OK"]);
+            assert_eq!(client.ask(format!("ACL SETUSER u{number:04} +@all -{rule}")), "OK");
         }
         assert_eq!([client.ask("ACL SAVE"), client.ask("CONFIG REWRITE")], [["OK"], ["OK"]]);
         let all = client.ask("CONFIG GET *");
         let all: String =
-            all.chunks(2).map(|pair| format!("{} '{}'\n", pair[0], pair[1])).collect();
+            all.texts().chunks(2).map(|pair| format!("{} '{}'\n", pair[0], pair[1])).collect();
 
         for file in [own, folder.file("all.conf", &all)] {
             let larder = start(PROGRAM, &[&file]);
-            let listed = larder.ask("ACL LIST");
+            let listed = larder.ask("ACL LIST").texts();
             assert_eq!(listed.len(), 1 + rules.len());
             for (line, rule) in listed[1..].iter().zip(&rules) {
                 assert!(line.ends_with(&format!("+@all -{}", rule.to_lowercase())), "{line}");
@@ -152,7 +154,7 @@ fn the_image_takes_the_commands_of_other_images() {
         let server = start(PROGRAM, &[&entry, command].concat());
         assert_eq!(server.ask("CONFIG GET appendonly hz"), ["appendonly", "yes", "hz", "11"]);
         let main = if command.contains(&own.as_str()) { &own } else { entry[1] };
-        assert!(server.ask("INFO server")[0].contains(&format!("config_file:{main}")));
+        assert!(server.ask("INFO server").contains(&format!("config_file:{main}")));
     }
     let version = run(&[&entry[..], &["redis-server", "--version"]].concat()).stdout;
     assert!(version.starts_with(b"Redis server v="));

@@ -6,8 +6,9 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Client, Folder, Server, until};
-use larder_testing::{PATIENCE, checks_timing};
+use larder_testing::{Client, Folder, PATIENCE, checks_timing, until};
+
+use crate::harness::larder;
 
 /// Many client libraries send a whole pipeline before they read its first reply. More of it than the kernel holds on its way.
 const REQUESTS: usize = 300_000;
@@ -15,8 +16,7 @@ const TEXT: &str = "forty bytes that come back as they came.";
 
 #[test]
 fn a_long_pipeline_is_served_before_its_replies_are_read() {
-    let folder = Folder::new("pipeline");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut stream = TcpStream::connect(("127.0.0.1", server.port)).unwrap();
     stream.set_write_timeout(Some(PATIENCE)).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -31,46 +31,44 @@ fn a_long_pipeline_is_served_before_its_replies_are_read() {
 /// Its requests wait for room that another takes, who leaves it without a word to this one.
 #[test]
 fn all_that_came_runs_though_no_more_will_come() {
-    let folder = Folder::new("half-closed");
-    let server = Server::in_folder(&folder, &["--workers", "1"]);
-    assert_eq!(server.ask("SETRANGE huge 99999999 x"), ["100000000"]);
-    assert_eq!(server.ask("SETRANGE long 999999 x"), ["1000000"]);
+    let server = larder().option("workers", "1").start();
+    assert_eq!(server.ask("SETRANGE huge 99999999 x"), 100000000);
+    assert_eq!(server.ask("SETRANGE long 999999 x"), 1000000);
     let (mut other, mut client) = (server.connect(), server.connect());
-    other.0.get_mut().write_all(b"GET huge\r\n").unwrap();
+    other.send("GET huge");
     until("it takes all room", || {
-        server.ask("CLIENT LIST")[0].lines().any(|line| line.contains("cmd=get "))
+        server.ask("CLIENT LIST").text().lines().any(|line| line.contains("cmd=get "))
     });
     let requests = format!("{}SET late 1\r\n", "GET long\r\n".repeat(30));
-    client.0.get_mut().write_all(requests.as_bytes()).unwrap();
+    client.send_bytes(&requests);
     // What the kernel takes leaves room for some more.
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(server.ask("EXISTS late"), ["0"]);
-    other.reply(&mut Vec::new());
-    client.0.get_ref().shutdown(Shutdown::Write).unwrap();
-    assert_eq!(server.ask("PING"), ["PONG"]);
+    assert_eq!(server.ask("EXISTS late"), 0);
+    other.read();
+    client.socket().shutdown(Shutdown::Write).unwrap();
+    assert_eq!(server.ask("PING"), "PONG");
     // It is closed when all has run: nobody waits for the rest of the replies to leave.
-    let _ = client.0.read_to_end(&mut Vec::new());
-    assert_eq!(server.ask("GET late"), ["1"]);
+    let _ = client.read_to_end(&mut Vec::new());
+    assert_eq!(server.ask("GET late"), "1");
 }
 
 /// Its last replies wait for a reader who never comes, and what it sends behind QUIT or an error never runs.
 #[test]
 fn who_sends_more_after_its_end_keeps_nobody_busy() {
-    let folder = Folder::new("after-quit");
-    let server = Server::in_folder(&folder, &["--workers", "1"]);
-    assert_eq!(server.ask("SETRANGE long 19999999 x"), ["20000000"]);
+    let server = larder().option("workers", "1").start();
+    assert_eq!(server.ask("SETRANGE long 19999999 x"), 20000000);
     for last in ["QUIT\r\n", "*x\r\n"] {
         let mut client = server.connect();
-        let id = client.ask("CLIENT ID").remove(0);
-        client.0.get_mut().write_all(format!("GET long\r\n{last}").as_bytes()).unwrap();
+        let id = client.ask("CLIENT ID").text();
+        client.send_bytes(format!("GET long\r\n{last}"));
         until("it is to be closed", || {
-            server.ask(&format!("CLIENT LIST ID {id}"))[0].contains("flags=c")
+            server.ask(format!("CLIENT LIST ID {id}")).contains("flags=c")
         });
-        client.0.get_mut().write_all(b"PING\r\n").unwrap();
-        client.0.get_ref().shutdown(Shutdown::Write).unwrap();
-        let before = server.turns();
+        client.send("PING");
+        client.socket().shutdown(Shutdown::Write).unwrap();
+        let before = server.figure("eventloop_cycles");
         std::thread::sleep(Duration::from_millis(300));
-        let many = server.turns() - before;
+        let many = server.figure("eventloop_cycles") - before;
         assert!(many < 1000, "{many} turns for nothing after {last:?}");
     }
 }
@@ -79,9 +77,8 @@ fn who_sends_more_after_its_end_keeps_nobody_busy() {
 #[test]
 fn who_publishes_to_many_lets_others_in_between() {
     const MESSAGES: usize = 20;
-    let folder = Folder::new("publisher");
     let options = ["--client-output-buffer-limit", "pubsub 0 0 0", "--enable-debug-command", "yes"];
-    let server = Server::in_folder(&folder, &[&options[..], &["--workers", "1"]].concat());
+    let server = larder().args(&[&options[..], &["--workers", "1"]].concat()).start();
     let (mut listening, mut sleeping) = (server.connect(), server.connect());
     let (mut publishing, mut other) = (server.connect(), server.connect());
     // Each of them matches the channel.
@@ -89,19 +86,19 @@ fn who_publishes_to_many_lets_others_in_between() {
         (0..13).map(|bit| if number >> bit & 1 == 0 { 'a' } else { '?' }).collect()
     };
     for number in 0..5000 {
-        listening.ask(&format!("PSUBSCRIBE {}", pattern(number)));
+        listening.ask(format!("PSUBSCRIBE {}", pattern(number)));
     }
-    assert_eq!([publishing.ask("PING"), other.ask("PING")].concat(), ["PONG", "PONG"]);
-    std::thread::spawn(move || std::io::copy(&mut listening.0, &mut std::io::sink()));
+    assert_eq!([publishing.ask("PING"), other.ask("PING")], ["PONG", "PONG"]);
+    std::thread::spawn(move || std::io::copy(&mut listening, &mut std::io::sink()));
     // What comes meanwhile is read in one turn, in this order.
-    sleeping.0.get_mut().write_all(b"DEBUG SLEEP 0.3\r\n").unwrap();
+    sleeping.send("DEBUG SLEEP 0.3");
     std::thread::sleep(Duration::from_millis(100));
     let message = format!("PUBLISH {} {}\r\n", pattern(0), "x".repeat(7000));
-    publishing.0.get_mut().write_all(message.repeat(MESSAGES).as_bytes()).unwrap();
+    publishing.send_bytes(message.repeat(MESSAGES));
     let publisher = std::thread::spawn(move || {
-        (0..MESSAGES).for_each(|_| publishing.reply(&mut Vec::new()));
+        (0..MESSAGES).for_each(|_| drop(publishing.read()));
     });
-    assert_eq!(other.ask("PING"), ["PONG"]);
+    assert_eq!(other.ask("PING"), "PONG");
     assert!(!checks_timing() || !publisher.is_finished());
     publisher.join().unwrap();
 }
@@ -110,12 +107,11 @@ fn who_publishes_to_many_lets_others_in_between() {
 #[test]
 fn who_looks_at_the_configuration_waits_for_nobody() {
     const COUNTS: usize = 100;
-    let folder = Folder::new("looks");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes"]);
+    let server = larder().args(&["--workers", "2", "--spread-connections", "yes"]).start();
     let mut counting = server.connect();
     counting.ask("SETRANGE long 100000000 x");
     let others: Vec<_> = (0..4).map(|_| server.connect()).collect();
-    counting.0.get_mut().write_all("BITCOUNT long\r\n".repeat(COUNTS).as_bytes()).unwrap();
+    counting.send_bytes("BITCOUNT long\r\n".repeat(COUNTS));
     std::thread::sleep(Duration::from_millis(50));
     let asking = others.into_iter().map(|mut client| {
         std::thread::spawn(move || {
@@ -124,7 +120,7 @@ fn who_looks_at_the_configuration_waits_for_nobody() {
         })
     });
     let asking: Vec<_> = asking.collect();
-    (0..COUNTS).for_each(|_| counting.reply(&mut Vec::new()));
+    (0..COUNTS).for_each(|_| drop(counting.read()));
     let counted = Instant::now();
     let first = asking.into_iter().map(|answered| answered.join().unwrap()).min();
     assert!(!checks_timing() || first.unwrap() < counted);
@@ -132,21 +128,20 @@ fn who_looks_at_the_configuration_waits_for_nobody() {
 
 #[test]
 fn who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
-    let folder = Folder::new("unpaused");
     let server =
-        Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes", "--hz", "1"]);
+        larder().args(&["--workers", "2", "--spread-connections", "yes", "--hz", "1"]).start();
     let (mut pausing, mut held) = (server.connect(), [server.connect(), server.connect()]);
     for _ in 0..4 {
-        assert_eq!(pausing.ask("CLIENT PAUSE 1000000 WRITE"), ["OK"]);
+        assert_eq!(pausing.ask("CLIENT PAUSE 1000000 WRITE"), "OK");
         for client in &mut held {
-            client.0.get_mut().write_all(b"SET key 1\r\n").unwrap();
+            client.send("SET key 1");
         }
         until("both are held back", || {
-            pausing.ask("CLIENT LIST")[0].matches("flags=b").count() == 2
+            pausing.ask("CLIENT LIST").text().matches("flags=b").count() == 2
         });
         let begun = Instant::now();
-        assert_eq!(pausing.ask("CLIENT UNPAUSE"), ["OK"]);
-        held.iter_mut().for_each(|client| client.reply(&mut Vec::new()));
+        assert_eq!(pausing.ask("CLIENT UNPAUSE"), "OK");
+        held.iter_mut().for_each(|client| drop(client.read()));
         let limit = if checks_timing() { Duration::from_millis(400) } else { PATIENCE };
         assert!(begun.elapsed() < limit, "{:?}", begun.elapsed());
     }
@@ -156,8 +151,7 @@ fn who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
 /// among the replies to its next commands.
 #[test]
 fn nothing_is_heard_of_a_channel_after_leaving_it() {
-    let folder = Folder::new("left-channel");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes"]);
+    let server = larder().args(&["--workers", "2", "--spread-connections", "yes"]).start();
     let (over, mut late) = (AtomicBool::new(false), Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..2 {
@@ -173,8 +167,7 @@ fn nothing_is_heard_of_a_channel_after_leaving_it() {
             client.ask("SUBSCRIBE news");
             let mut answer = client.ask("UNSUBSCRIBE news");
             while answer[0] != "unsubscribe" {
-                answer.clear();
-                client.reply(&mut answer);
+                answer = client.read();
             }
             late.extend((0..3).map(|_| client.ask("PING")).find(|answer| answer != &["PONG"]));
         }
@@ -187,84 +180,71 @@ fn nothing_is_heard_of_a_channel_after_leaving_it() {
 #[test]
 fn many_keys_that_somebody_caches_are_deleted_at_once() {
     const KEYS: usize = 100_000;
-    let folder = Folder::new("many-cached");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let (mut caching, mut other) = (server.connect(), server.connect());
     caching.ask("HELLO 3");
-    assert_eq!(caching.ask("CLIENT TRACKING ON"), ["OK"]);
+    assert_eq!(caching.ask("CLIENT TRACKING ON"), "OK");
     let ask = |client: &mut Client, name: &str, value: &str| {
-        let words = KEYS * if value.is_empty() { 1 } else { 2 };
-        let mut request = format!("*{}\r\n${}\r\n{name}\r\n", words + 1, name.len());
-        for key in 0..KEYS {
-            request.push_str(&format!("$5\r\n{key:05}\r\n{value}"));
-        }
-        client.0.get_mut().write_all(request.as_bytes()).unwrap();
-        let mut texts = Vec::new();
-        client.reply(&mut texts);
-        texts
+        let keys: String = (0..KEYS).map(|key| format!(" {key:05} {value}")).collect();
+        client.ask(format!("{name}{keys}"))
     };
-    assert_eq!(ask(&mut other, "MSET", "$1\r\nv\r\n"), ["OK"]);
-    assert_eq!(ask(&mut caching, "MGET", "").len(), KEYS);
+    assert_eq!(ask(&mut other, "MSET", "v"), "OK");
+    assert_eq!(ask(&mut caching, "MGET", "").array().len(), KEYS);
     let begun = Instant::now();
-    assert_eq!(ask(&mut other, "DEL", ""), [KEYS.to_string()]);
+    assert_eq!(ask(&mut other, "DEL", ""), KEYS.to_string());
     assert!(!checks_timing() || begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
 }
 
 /// Those of a TLS greeting come first on a connection, or are none.
 #[test]
 fn any_bytes_may_stand_in_a_long_first_value() {
-    let folder = Folder::new("greeting");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut client = server.connect();
     let head = "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$4\r\n";
-    client.0.get_mut().write_all(head.as_bytes()).unwrap();
+    client.send_bytes(&head);
     let read = format!("tot-net-in={} ", head.len());
-    until("its beginning is read", || server.ask("CLIENT LIST")[0].contains(&read));
-    client.0.get_mut().write_all(b"\x16\x03\x01\x02\r\n").unwrap();
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    assert_eq!(texts, ["OK"]);
+    until("its beginning is read", || server.ask("CLIENT LIST").contains(&read));
+    client.send_bytes(b"\x16\x03\x01\x02\r\n");
+    assert_eq!(client.read(), "OK");
 }
 
 /// What is sent while the server is stopped is read in one turn, in the order in which it came.
 #[test]
 fn who_is_killed_runs_nothing_more() {
-    let folder = Folder::new("killed");
-    let server = Server::in_folder(&folder, &["--workers", "1", "--enable-debug-command", "yes"]);
+    let server = larder().args(&["--workers", "1", "--enable-debug-command", "yes"]).start();
     let (mut killing, mut killed) = (server.connect(), server.connect());
-    let id = killed.ask("CLIENT ID").remove(0);
-    assert_eq!(killing.ask("PING"), ["PONG"]);
-    server.signal("-STOP");
-    killing.0.get_mut().write_all(format!("CLIENT KILL ID {id}\r\n").as_bytes()).unwrap();
-    killed.0.get_mut().write_all(b"SET key 1\r\n").unwrap();
-    server.signal("-CONT");
-    assert!(killed.is_closed_within(PATIENCE));
-    assert_eq!(server.ask("EXISTS key"), ["0"]);
+    let id = killed.ask("CLIENT ID").text();
+    assert_eq!(killing.ask("PING"), "PONG");
+    server.signal("-STOP").unwrap();
+    killing.send(format!("CLIENT KILL ID {id}"));
+    killed.send("SET key 1");
+    server.signal("-CONT").unwrap();
+    assert!(killed.is_closed());
+    assert_eq!(server.ask("EXISTS key"), 0);
 }
 
 #[test]
 fn nothing_runs_behind_a_reply_that_is_too_long() {
-    let folder = Folder::new("too-long");
     let limit = ["--client-output-buffer-limit", "normal 100kb 0 0"];
-    let server = Server::in_folder(&folder, &limit);
-    assert_eq!(server.ask(&format!("SET key {}", "x".repeat(50_000))), ["OK"]);
+    let server = larder().args(&limit).start();
+    assert_eq!(server.ask(format!("SET key {}", "x".repeat(50_000))), "OK");
     let mut client = server.connect();
-    client.0.get_mut().write_all(b"MGET key key key key key\r\nDEL key\r\n").unwrap();
-    assert!(client.is_closed_within(PATIENCE));
-    assert_eq!(server.ask("EXISTS key"), ["1"]);
+    client.send_bytes(b"MGET key key key key key\r\nDEL key\r\n");
+    assert!(client.is_closed());
+    assert_eq!(server.ask("EXISTS key"), 1);
 }
 
 #[test]
 fn who_redirects_its_news_knows_when_the_other_has_gone() {
-    let folder = Folder::new("redirects");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     for options in ["", "BCAST"] {
         let (mut reading, mut told) = (server.connect(), server.connect());
-        let id = told.ask("CLIENT ID").remove(0);
-        assert_eq!(reading.ask(&format!("CLIENT TRACKING ON REDIRECT {id} {options}")), ["OK"]);
+        let id = told.ask("CLIENT ID").text();
+        assert_eq!(reading.ask(format!("CLIENT TRACKING ON REDIRECT {id} {options}")), "OK");
         drop(told);
-        let broken = |line: &Vec<String>| line.iter().any(|text| text == "broken_redirect");
-        until("it knows", || broken(&reading.ask("CLIENT TRACKINGINFO")));
+        until("it knows", || {
+            reading.ask("CLIENT TRACKINGINFO")["flags"].contains("broken_redirect")
+        });
     }
 }
 
@@ -272,8 +252,7 @@ fn who_redirects_its_news_knows_when_the_other_has_gone() {
 /// other worker, and who has seen that sends one more request.
 #[test]
 fn news_come_before_the_reply_to_what_was_sent_later() {
-    let folder = Folder::new("news-first");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes"]);
+    let server = larder().args(&["--workers", "2", "--spread-connections", "yes"]).start();
     let (mut busy, mut others) = (Vec::new(), Vec::new());
     for _ in 0..19 {
         // They are given to the workers in turn.
@@ -281,42 +260,41 @@ fn news_come_before_the_reply_to_what_was_sent_later() {
         others.push(server.connect());
     }
     let send = |client: &mut Client, text: &str| {
-        client.0.get_mut().write_all(text.as_bytes()).unwrap();
+        client.send_bytes(&text);
     };
-    assert_eq!(others[0].ask("SETRANGE long 999999 x"), ["1000000"]);
-    assert_eq!(others[0].ask("SETRANGE short 199999 x"), ["200000"]);
+    assert_eq!(others[0].ask("SETRANGE long 999999 x"), 1000000);
+    assert_eq!(others[0].ask("SETRANGE short 199999 x"), 200000);
     let (mut told, mut first) = (busy.pop().unwrap(), busy.pop().unwrap());
     told.ask("HELLO 3");
-    assert_eq!(told.ask("CLIENT TRACKING ON BCAST"), ["OK"]);
+    assert_eq!(told.ask("CLIENT TRACKING ON BCAST"), "OK");
     send(&mut first, &"BITCOUNT long\r\n".repeat(255));
     std::thread::sleep(Duration::from_millis(5));
     busy.iter_mut().for_each(|client| send(client, &"BITCOUNT short\r\n".repeat(255)));
     send(&mut told, "PING\r\n");
-    first.reply(&mut Vec::new());
+    first.read();
     std::thread::sleep(Duration::from_millis(20));
-    assert_eq!(others[0].ask("SET key 1"), ["OK"]);
+    assert_eq!(others[0].ask("SET key 1"), "OK");
     send(&mut told, "ECHO late\r\n");
     let mut texts = Vec::new();
-    (0..5).for_each(|_| told.reply(&mut texts));
+    (0..5).for_each(|_| texts.extend(told.read().texts()));
     assert_eq!(texts[4], "late", "{texts:?}");
 }
 
 /// A client that takes a lock for 200 ms has it for so long after the reply, whatever held the command up.
 #[test]
 fn a_key_lives_as_long_as_promised_behind_a_slow_command() {
-    let folder = Folder::new("held-up");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--enable-debug-command", "yes"]);
+    let server = larder().args(&["--workers", "2", "--enable-debug-command", "yes"]).start();
     let (mut slow, mut beside) = (server.connect(), server.connect());
     let taken = "SET lock me NX PX 200\r\nGET lock\r\nDEL lock\r\n";
-    slow.0.get_mut().write_all(format!("DEBUG SLEEP 0.3\r\n{taken}").as_bytes()).unwrap();
+    slow.send_bytes(format!("DEBUG SLEEP 0.3\r\n{taken}"));
     let mut texts = Vec::new();
-    (0..4).for_each(|_| slow.reply(&mut texts));
+    (0..4).for_each(|_| texts.extend(slow.read().texts()));
     assert_eq!(texts, ["OK", "OK", "me", "1"]);
-    slow.0.get_mut().write_all(b"DEBUG SLEEP 0.4\r\n").unwrap();
+    slow.send("DEBUG SLEEP 0.4");
     std::thread::sleep(Duration::from_millis(100));
-    beside.0.get_mut().write_all(taken.as_bytes()).unwrap();
+    beside.send_bytes(&taken);
     texts.clear();
-    (0..3).for_each(|_| beside.reply(&mut texts));
+    (0..3).for_each(|_| texts.extend(beside.read().texts()));
     assert_eq!(texts, ["OK", "me", "1"]);
 }
 
@@ -327,13 +305,13 @@ fn what_arrived_before_the_close_is_run() {
     const COMMANDS: usize = 3_000;
     let folder = Folder::new("before-close");
     for options in [&[][..], &["--appendonly", "yes", "--appendfsync", "always"]] {
-        let server = Server::in_folder(&folder, options);
+        let server = larder().dir(&folder).args(options).start();
         for round in 1..=5 {
             let mut client = server.connect();
-            client.0.get_mut().write_all("RPUSH list x\r\n".repeat(COMMANDS).as_bytes()).unwrap();
+            client.send_bytes("RPUSH list x\r\n".repeat(COMMANDS));
             drop(client);
             let wanted = (round * COMMANDS).to_string();
-            until("all have run", || server.ask("LLEN list") == [wanted.clone()]);
+            until("all have run", || server.ask_any("LLEN list") == wanted.clone());
         }
     }
 }
@@ -341,15 +319,14 @@ fn what_arrived_before_the_close_is_run() {
 /// Client libraries count replies: a line too many is taken for one.
 #[test]
 fn nothing_follows_the_answer_to_the_last_command_of_a_monitor() {
-    let folder = Folder::new("monitor");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut client = server.connect();
-    assert_eq!(client.ask("MONITOR"), ["OK"]);
+    assert_eq!(client.ask("MONITOR"), "OK");
     // The second is not answered.
-    client.0.get_mut().write_all(b"MONITOR\r\nQUIT\r\n").unwrap();
+    client.send_bytes(b"MONITOR\r\nQUIT\r\n");
     let mut rest = String::new();
-    client.0.read_to_string(&mut rest).unwrap();
+    client.read_to_string(&mut rest).unwrap();
     assert_eq!(rest, "+OK\r\n");
     // The client libraries of some languages look for the version here.
-    assert!(server.ask("LOLWUT")[0].lines().last().unwrap().starts_with("Redis ver. "));
+    assert!(server.ask("LOLWUT").text().lines().last().unwrap().starts_with("Redis ver. "));
 }

@@ -1,49 +1,41 @@
 //! In the default mode, a crash of the primary's process loses no acknowledged write while the replica keeps up.
 
-use std::io::{BufRead, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::harness::{Client, Folder, Server, until};
+use larder_testing::{Client, Reply, Server, until};
+
+use crate::harness::larder;
 
 struct Pair {
     primary: Server,
     replica: Server,
-    _folders: [Folder; 2],
 }
 
 impl Pair {
     fn start() -> Pair {
-        let folders = [Folder::new("crash-primary"), Folder::new("crash-replica")];
-        let primary = Server::in_folder(&folders[0], &["--repl-diskless-sync-delay", "0"]);
-        let port = primary.port.to_string();
-        let replica = Server::in_folder(&folders[1], &["--replicaof", "127.0.0.1", &port]);
-        until("the replica streams", || link_is(&replica, "up"));
+        let primary = larder().start();
+        let replica = larder().start_replica_of(&primary);
         let mut client = primary.connect();
-        assert_eq!(client.ask("SET ready 1"), ["OK"]);
-        assert_eq!(client.ask("WAIT 1 0"), ["1"]);
-        Pair { primary, replica, _folders: folders }
+        assert_eq!(client.ask("SET ready 1"), "OK");
+        assert_eq!(client.ask("WAIT 1 0"), 1);
+        Pair { primary, replica }
     }
 
     /// Increments `counter` so many times, and returns the last reply.
-    fn count(&self, times: usize) -> Vec<String> {
+    fn count(&self, times: usize) -> Reply {
         let mut client = self.primary.connect();
         (0..times).map(|_| client.ask("INCR counter")).last().unwrap()
     }
 }
 
 fn link_is(replica: &Server, status: &str) -> bool {
-    replica.ask("INFO replication")[0].contains(&format!("master_link_status:{status}"))
+    replica.ask("INFO replication").contains(&format!("master_link_status:{status}"))
 }
 
 /// Increments a key until the connection breaks, and keeps the last acknowledged value.
 fn count_until_crash(mut client: Client, key: usize, acknowledged: &AtomicU64) {
-    let mut line = String::new();
-    while client.0.get_mut().write_all(format!("INCR counter:{key}\r\n").as_bytes()).is_ok() {
-        line.clear();
-        if !client.0.read_line(&mut line).is_ok_and(|_| line.ends_with("\r\n")) {
-            return;
-        }
-        acknowledged.store(line[1..].trim_end().parse().unwrap(), Ordering::Relaxed);
+    while let Ok(reply) = client.try_ask_any(format!("INCR counter:{key}")) {
+        acknowledged.store(reply.number(), Ordering::Relaxed);
     }
 }
 
@@ -65,9 +57,9 @@ fn a_killed_primary_has_sent_every_acknowledged_write() {
             });
             pair.primary.kill().unwrap();
         });
-        assert_eq!(pair.replica.ask("REPLICAOF NO ONE"), ["OK"]);
+        assert_eq!(pair.replica.ask("REPLICAOF NO ONE"), "OK");
         for (key, last) in acknowledged.into_iter().enumerate() {
-            let kept: u64 = pair.replica.ask(&format!("GET counter:{key}"))[0].parse().unwrap();
+            let kept: u64 = pair.replica.ask(format!("GET counter:{key}")).number();
             let last = last.into_inner();
             assert!(kept >= last, "round {round}: {last} was acknowledged, and {kept} is left");
         }
@@ -77,10 +69,10 @@ fn a_killed_primary_has_sent_every_acknowledged_write() {
 #[test]
 fn a_replica_applies_what_its_socket_holds_when_the_link_breaks() {
     let mut pair = Pair::start();
-    pair.replica.signal("-STOP");
+    pair.replica.signal("-STOP").unwrap();
     let last = pair.count(500);
     pair.primary.kill().unwrap();
-    pair.replica.signal("-CONT");
+    pair.replica.signal("-CONT").unwrap();
     until("the link is down", || link_is(&pair.replica, "down"));
     assert_eq!(pair.replica.ask("GET counter"), last);
 }
@@ -89,22 +81,22 @@ fn a_replica_applies_what_its_socket_holds_when_the_link_breaks() {
 fn writes_that_a_pause_holds_back_outlive_the_link() {
     for end_of_pause in ["CLIENT UNPAUSE", "REPLICAOF NO ONE"] {
         let mut pair = Pair::start();
-        assert_eq!(pair.replica.ask("CLIENT PAUSE 600000 WRITE"), ["OK"]);
+        assert_eq!(pair.replica.ask("CLIENT PAUSE 600000 WRITE"), "OK");
         let last = pair.count(100);
         pair.primary.kill().unwrap();
         until("the link is down", || link_is(&pair.replica, "down"));
-        assert_eq!(pair.replica.ask("GET counter"), ["nil"]);
-        assert_eq!(pair.replica.ask(end_of_pause), ["OK"]);
-        until(end_of_pause, || pair.replica.ask("GET counter") == last);
+        assert_eq!(pair.replica.ask("GET counter"), "nil");
+        assert_eq!(pair.replica.ask(end_of_pause), "OK");
+        until(end_of_pause, || pair.replica.ask_any("GET counter") == last);
     }
 }
 
 #[test]
 fn a_promotion_beside_a_live_primary_keeps_what_has_arrived() {
     let pair = Pair::start();
-    assert_eq!(pair.replica.ask("CLIENT PAUSE 600000 WRITE"), ["OK"]);
+    assert_eq!(pair.replica.ask("CLIENT PAUSE 600000 WRITE"), "OK");
     let last = pair.count(100);
-    assert_eq!(pair.replica.ask("REPLICAOF NO ONE"), ["OK"]);
+    assert_eq!(pair.replica.ask("REPLICAOF NO ONE"), "OK");
     assert_eq!(pair.replica.ask("GET counter"), last);
     assert_eq!(pair.replica.ask("ROLE")[0], "master");
 }
@@ -112,17 +104,17 @@ fn a_promotion_beside_a_live_primary_keeps_what_has_arrived() {
 #[test]
 fn a_replica_that_reads_nothing_delays_no_client_and_catches_up() {
     let mut pair = Pair::start();
-    pair.replica.signal("-STOP");
+    pair.replica.signal("-STOP").unwrap();
     let mut client = pair.primary.connect();
     // Far more than the sockets of both sides hold.
     let value = "x".repeat(50_000);
     for key in 0..600 {
-        assert_eq!(client.ask(&format!("SET big:{key} {value}")), ["OK"]);
+        assert_eq!(client.ask(format!("SET big:{key} {value}")), "OK");
     }
-    pair.replica.signal("-CONT");
-    assert_eq!(client.ask("WAIT 1 0"), ["1"]);
-    assert_eq!(pair.replica.ask("DBSIZE"), ["601"]);
-    assert!(pair.primary.ask("INFO stats")[0].contains("sync_partial_ok:0"), "the link has lasted");
+    pair.replica.signal("-CONT").unwrap();
+    assert_eq!(client.ask("WAIT 1 0"), 1);
+    assert_eq!(pair.replica.ask("DBSIZE"), 601);
+    assert!(pair.primary.ask("INFO stats").contains("sync_partial_ok:0"), "the link has lasted");
 
     // The workers have taken over again.
     let last = pair.count(200);

@@ -2,12 +2,13 @@
 //! fail, a save has no half transaction, an append-only file that only waits for its sync costs nothing, the log tells local time.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Folder, PROGRAM, Server};
-use larder_testing::{PATIENCE, checks_timing, free_port};
+use larder_testing::{Folder, PATIENCE, checks_timing, free_port};
+
+use crate::harness::{PROGRAM, start_exactly};
 
 #[test]
 fn no_secret_is_shown_whatever_the_commands_are_called() {
@@ -19,29 +20,29 @@ fn no_secret_is_shown_whatever_the_commands_are_called() {
          rename-command CONFIG setup\nrename-command HELLO greet\nslowlog-log-slower-than 0\nslowlog-max-len 1000\n",
         log.display()
     );
-    let server = Server::larder(&[&folder.file("larder.conf", &conf)], port);
+    let server = start_exactly(PROGRAM, &[&folder.file("larder.conf", &conf)], port);
     let mut watcher = server.connect();
-    assert_eq!(watcher.ask("letmein s3cret-one"), ["OK"]);
-    assert_eq!(watcher.ask("MONITOR"), ["OK"]);
+    assert_eq!(watcher.ask("letmein s3cret-one"), "OK");
+    assert_eq!(watcher.ask("MONITOR"), "OK");
     let mut client = server.connect();
-    assert!(client.ask("letmein s3cret-wrong")[0].starts_with("WRONGPASS"));
-    assert_eq!(client.ask("letmein default s3cret-one"), ["OK"]);
+    assert!(client.ask_error("letmein s3cret-wrong").starts_with("WRONGPASS"));
+    assert_eq!(client.ask("letmein default s3cret-one"), "OK");
     client.ask("greet 2 AUTH default s3cret-one SETNAME me");
     client.ask("greet 2 AUTH default s3cret-wrong");
-    assert_eq!(client.ask("setup SET requirepass s3cret-two masterauth s3cret-three"), ["OK"]);
+    assert_eq!(client.ask("setup SET requirepass s3cret-two masterauth s3cret-three"), "OK");
     client.ask("setup SET requirepass s3cret-four nosuchoption x");
     client.ask("setup SET requirepass s3cret-four port abc");
     client.ask("letmein s3cret-two s3cret-two s3cret-two");
-    assert_eq!(client.ask("letmein s3cret-two"), ["OK"]);
+    assert_eq!(client.ask("letmein s3cret-two"), "OK");
     client.ask("ACL SETUSER someone on >s3cret-six <s3cret-seven");
-    assert_eq!(client.ask("ACL SETUSER someone on >s3cret-six"), ["OK"]);
+    assert_eq!(client.ask("ACL SETUSER someone on >s3cret-six"), "OK");
     client.ask("letmein someone s3cret-eight");
     client.ask("MIGRATE nowhere 1 k 0 1 AUTH2 someone s3cret-nine NOPE");
     client.ask("MULTI");
     client.ask("letmein s3cret-two");
     client.ask("setup SET requirepass s3cret-five");
     client.ask("EXEC");
-    let mut shown = client.ask("SLOWLOG GET -1");
+    let mut shown = client.ask("SLOWLOG GET -1").texts();
     assert!(shown.iter().any(|text| text == "(redacted)"), "{shown:?}");
     for asked in [
         "CLIENT LIST",
@@ -53,11 +54,11 @@ fn no_secret_is_shown_whatever_the_commands_are_called() {
         "COMMANDLOG GET -1 large-request",
         "PING seen",
     ] {
-        shown.extend(client.ask(asked));
+        shown.extend(client.ask(asked).texts());
     }
     loop {
         let mut line = String::new();
-        watcher.0.read_line(&mut line).unwrap();
+        watcher.read_line(&mut line).unwrap();
         let last = line.contains("seen");
         shown.push(line);
         if last {
@@ -87,27 +88,23 @@ fn a_flush_begins_a_save_anew() {
         "--enable-debug-command",
         "yes",
     ];
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     let mut client = server.connect();
     for database in 0..3 {
-        assert_eq!(client.ask(&format!("SELECT {database}")), ["OK"]);
-        assert_eq!(client.ask("DEBUG POPULATE 200000"), ["OK"]);
+        assert_eq!(client.ask(format!("SELECT {database}")), "OK");
+        assert_eq!(client.ask("DEBUG POPULATE 200000"), "OK");
     }
     // The flush comes while the save has just begun: they are sent together.
     let flushes = "FLUSHDB\r\n".repeat(3);
-    client
-        .0
-        .get_mut()
-        .write_all(format!("BGSAVE\r\n{flushes}SET after flush\r\n").as_bytes())
-        .unwrap();
+    client.send_bytes(format!("BGSAVE\r\n{flushes}SET after flush\r\n"));
     let mut replies = Vec::new();
     for _ in 0..5 {
-        client.reply(&mut replies);
+        replies.extend(client.read().texts());
     }
     assert_eq!(replies, ["Background saving started", "OK", "OK", "OK", "OK"]);
     let begun = Instant::now();
     let info = loop {
-        let info = client.ask("INFO persistence").concat();
+        let info = client.ask("INFO persistence").text();
         if info.contains("rdb_bgsave_in_progress:0") {
             break info;
         }
@@ -115,7 +112,7 @@ fn a_flush_begins_a_save_anew() {
         std::thread::sleep(Duration::from_millis(20));
     };
     assert!(info.contains("rdb_last_bgsave_status:ok"), "{info}");
-    assert_eq!(client.ask("SET more writes"), ["OK"]);
+    assert_eq!(client.ask("SET more writes"), "OK");
     assert!(folder.path("dump.rdb").exists());
 }
 
@@ -125,24 +122,24 @@ fn a_save_within_a_transaction_has_all_of_it() {
     let dir = folder.0.display().to_string();
     let start = || {
         let port = free_port();
-        Server::larder(&["--port", &port.to_string(), "--dir", &dir, "--save", ""], port)
+        start_exactly(PROGRAM, &["--port", &port.to_string(), "--dir", &dir, "--save", ""], port)
     };
     let server = start();
     let mut client = server.connect();
     for (line, answer) in
         [("MULTI", "OK"), ("SET a 1", "QUEUED"), ("BGSAVE", "QUEUED"), ("SET b 1", "QUEUED")]
     {
-        assert_eq!(client.ask(line), [answer]);
+        assert_eq!(client.ask(line), answer);
     }
     assert_eq!(client.ask("EXEC"), ["OK", "Background saving scheduled", "OK"]);
     let begun = Instant::now();
-    while !client.ask("INFO persistence").concat().contains("rdb_saves:1") {
+    while !client.ask("INFO persistence").contains("rdb_saves:1") {
         assert!(begun.elapsed() < PATIENCE, "no save");
         std::thread::sleep(Duration::from_millis(10));
     }
     drop((client, server));
     let server = start();
-    while server.ask("DBSIZE")[0].contains("LOADING") {
+    while server.ask_error("DBSIZE").contains("LOADING") {
         std::thread::sleep(Duration::from_millis(10));
     }
     assert_eq!(server.ask("MGET a b"), ["1", "1"]);
@@ -171,15 +168,15 @@ fn a_log_that_waits_for_its_sync_costs_nothing() {
     let port = free_port();
     let (port_text, dir) = (port.to_string(), folder.0.display().to_string());
     let args = ["--port", &port_text, "--dir", &dir, "--appendonly", "yes"];
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     let mut client = server.connect();
-    while client.ask("SET key begins") != ["OK"] {
+    while client.ask("SET key begins") != "OK" {
         // It answers while it loads what is there, be it nothing.
         std::thread::sleep(Duration::from_millis(10));
     }
     let (before, begun) = (thread_time(server.child.id(), "aof"), Instant::now());
     for number in 0..5 {
-        assert_eq!(client.ask(&format!("SET key {number}")), ["OK"]);
+        assert_eq!(client.ask(format!("SET key {number}")), "OK");
         std::thread::sleep(Duration::from_millis(300));
     }
     let ran = Duration::from_nanos(thread_time(server.child.id(), "aof") - before);

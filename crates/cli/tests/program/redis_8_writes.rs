@@ -1,8 +1,9 @@
 //! The writes of Redis 8.8 reach every kind of copy, in both directions. It must never touch a server that it did not start.
 
-use larder_testing::{Peer, free_port};
+use larder_testing::{Folder, Peer, Reply, Server, Setup, free_ports, until};
 
-use crate::harness::{Folder, PROGRAM, Server, run, until};
+use crate::harness::nodes::ask_any;
+use crate::harness::{PROGRAM, run};
 
 const WRITES: &[&str] = &[
     "MSET a abcd b bc c xyz12 gone 1",
@@ -32,36 +33,28 @@ const WRITES: &[&str] = &[
 ];
 
 fn start(program: &str, folder: &Folder, options: &[&str]) -> Server {
-    let (port, place) = (free_port(), folder.0.display().to_string());
-    let text = port.to_string();
-    let args = ["--port", &text, "--dir", &place, "--save", "", "--repl-diskless-sync-delay", "0"];
-    Server::start(
-        program,
-        &[&args[..], &["--enable-debug-command", "yes"], options].concat(),
-        port,
-        None,
-    )
+    Setup::new(program).dir(folder).option("enable-debug-command", "yes").args(options).start()
 }
 
 fn says(server: &Server, words: &str) -> bool {
-    server.ask("INFO everything")[0].contains(words)
+    server.ask("INFO everything").contains(words)
 }
 
 fn follow(replica: &Server, primary: &Server) {
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port));
     until("the link is up", || says(replica, "master_link_status:up"));
 }
 
 fn write(server: &Server) {
     for line in WRITES {
-        assert!(!server.connect().ask_bytes(line)[0].starts_with(b"ERR"), "{line}");
+        server.ask(line);
     }
     server.ask("SET last 1");
 }
 
 /// What every server can show of the writes.
-fn picture(server: &Server) -> Vec<Vec<Vec<u8>>> {
-    until("the last write is there", || server.ask("GET last") == ["1"]);
+fn picture(server: &Server) -> Vec<Reply> {
+    until("the last write is there", || server.ask_any("GET last") == "1");
     let reads = [
         "MGET diff diff1 andor one gone n f",
         "EXPIRETIME n",
@@ -69,32 +62,33 @@ fn picture(server: &Server) -> Vec<Vec<Vec<u8>>> {
         "ZRANGE inter 0 -1 WITHSCORES",
         "XRANGE s - +",
     ];
-    reads.map(|line| server.connect().ask_bytes(line)).to_vec()
+    reads.map(|line| server.ask(line)).to_vec()
 }
 
 /// Checks what only servers with XNACK and idempotent producers keep. The server must accept writes.
 #[track_caller]
 fn assert_remembers(server: &Server, key: &str) {
-    let pending = server.ask(&format!("XPENDING {key} g - + 2"));
-    assert_eq!(pending.join(","), "1-0,,-1,0,2-0,,-1,9223372036854775807");
-    assert!(server.ask(&format!("XINFO GROUPS {key}")).join(" ").contains("consumers 1 pending 3"));
-    server.ask(&format!("XADD {key} IDMP shop 17 * item book"));
-    server.ask(&format!("XADD {key} IDMPAUTO shop * colour red item pen"));
-    let info = server.ask(&format!("XINFO STREAM {key}")).join(" ");
+    let pending = server.ask(format!("XPENDING {key} g - + 2"));
+    assert_eq!(pending.texts().join(","), "1-0,,-1,0,2-0,,-1,9223372036854775807");
+    assert!(server.ask(format!("XINFO GROUPS {key}")).contains("consumers 1 pending 3"));
+    server.ask(format!("XADD {key} IDMP shop 17 * item book"));
+    server.ask(format!("XADD {key} IDMPAUTO shop * colour red item pen"));
+    let info = server.ask(format!("XINFO STREAM {key}")).text();
     let producers = "idmp-duration 5000 idmp-maxsize 7 pids-tracked 1 iids-tracked 2 iids-added 2";
     assert!(info.starts_with("length 5 ") && info.contains(producers), "{info}");
 }
 
 #[test]
+#[ignore = "needs Redis 8.8"]
 fn larder_follows_redis_8_by_stream_full_sync_and_aof() {
-    let Some(redis) = Peer::Redis88.program() else { return };
+    let redis = Peer::Redis88.server();
     let folders = ["redis", "stream", "sync"].map(|name| Folder::new(&format!("from-8-{name}")));
     let mut primary = start(&redis, &folders[0], &["--appendonly", "yes"]);
     let [early, late] = [1, 2].map(|at| start(PROGRAM, &folders[at], &[]));
     follow(&early, &primary);
     // Redis propagates these options behind the fields, where clients of Larder cannot put them.
-    assert_eq!(primary.ask("HSETEX h FIELDS 2 a 1 b 2 EXAT 4000000000 FNX"), ["1"]);
-    assert_eq!(primary.ask("HEXPIREAT h 4000000001 FIELDS 1 b GT"), ["1"]);
+    assert_eq!(primary.ask("HSETEX h FIELDS 2 a 1 b 2 EXAT 4000000000 FNX"), "1");
+    assert_eq!(primary.ask("HEXPIREAT h 4000000001 FIELDS 1 b GT"), "1");
     write(&primary);
     let wanted = picture(&primary);
     follow(&late, &primary);
@@ -105,7 +99,7 @@ fn larder_follows_redis_8_by_stream_full_sync_and_aof() {
         replica.ask("REPLICAOF NO ONE");
         assert_remembers(replica, "s");
     }
-    primary.ask("SHUTDOWN");
+    primary.ask_closing("SHUTDOWN");
     primary.ended();
     let manifest = folders[0].path("appendonlydir/appendonly.aof.manifest");
     assert!(run(&["check", &manifest.display().to_string()]).status.success());
@@ -115,9 +109,10 @@ fn larder_follows_redis_8_by_stream_full_sync_and_aof() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0 and Valkey 9.1"]
 fn servers_without_these_commands_follow_larder() {
     for peer in [Peer::Redis70, Peer::Valkey91] {
-        let Some(program) = peer.program() else { continue };
+        let program = peer.server();
         let folders =
             ["larder", "stream", "sync"].map(|name| Folder::new(&format!("to-old-{name}")));
         let primary = start(PROGRAM, &folders[0], &[]);
@@ -132,7 +127,7 @@ fn servers_without_these_commands_follow_larder() {
             let claimed = replica.ask("XAUTOCLAIM s g other 3600000 0 JUSTID");
             assert_eq!(claimed, ["0-0", "1-0", "2-0"], "released entries can be claimed at once");
         }
-        assert_eq!(primary.ask(&format!("MIGRATE 127.0.0.1 {} s 1 60000", late.port)), ["OK"]);
+        assert_eq!(primary.ask(format!("MIGRATE 127.0.0.1 {} s 1 60000", late.port)), "OK");
     }
 }
 
@@ -145,20 +140,20 @@ fn every_copy_in_larder_keeps_producers_and_released_entries() {
     follow(&replica, &primary);
     write(&primary);
     let script = "redis.call('RESTORE', KEYS[2], 0, redis.call('DUMP', KEYS[1]))";
-    primary.ask(&format!("EVAL \"{script}\" 2 s restored"));
-    until("the replica has all", || replica.ask("EXISTS restored") == ["1"]);
+    primary.ask(format!("EVAL \"{script}\" 2 s restored"));
+    until("the replica has all", || replica.ask_any("EXISTS restored") == 1);
     replica.ask("REPLICAOF NO ONE");
     let remember_all = |server: &Server| ["s", "restored"].map(|key| assert_remembers(server, key));
     remember_all(&replica);
-    assert_eq!(replica.ask("DEBUG RELOAD"), ["OK"]);
+    assert_eq!(replica.ask("DEBUG RELOAD"), "OK");
     remember_all(&replica);
-    assert_eq!(primary.ask("DEBUG LOADAOF"), ["OK"]);
+    assert_eq!(primary.ask("DEBUG LOADAOF"), "OK");
     remember_all(&primary);
     primary.ask("BGREWRITEAOF");
     until("the AOF is rewritten", || {
         says(&primary, "aof_rewrite_in_progress:0") && says(&primary, "aof_rewrite_scheduled:0")
     });
-    assert_eq!(primary.ask("DEBUG LOADAOF"), ["OK"]);
+    assert_eq!(primary.ask("DEBUG LOADAOF"), "OK");
     remember_all(&primary);
 }
 
@@ -166,7 +161,7 @@ fn every_copy_in_larder_keeps_producers_and_released_entries() {
 fn a_slot_move_keeps_producers_and_released_entries() {
     use crate::harness::nodes::{ask, id_of, join};
 
-    let (folder, first) = (Folder::new("move-8"), larder_testing::free_ports(2));
+    let (folder, first) = (Folder::new("move-8"), free_ports(2));
     let nodes = join(&folder, first, 2);
     // The key `s` is in slot 3828, which the first node owns.
     for line in WRITES.iter().filter(|line| line.starts_with('X')) {
@@ -174,9 +169,9 @@ fn a_slot_move_keeps_producers_and_released_entries() {
     }
     let target = id_of(first + 1);
     assert_eq!(
-        ask(first, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3828 3828 NODE {target}")),
+        ask(first, format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3828 3828 NODE {target}")),
         "OK"
     );
-    until("the slot has moved", || ask(first + 1, "EXISTS s") == "1");
+    until("the slot has moved", || ask_any(first + 1, "EXISTS s") == 1);
     assert_remembers(&nodes[1], "s");
 }

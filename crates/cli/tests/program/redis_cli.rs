@@ -6,9 +6,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::harness::follower::{Follower, check_all_the_time};
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
-use larder_testing::{Peer, free_port, free_ports};
+use larder_testing::{Client, ClusterClient, Folder, Peer, Server, Setup, free_ports, until};
+
+use crate::harness::larder;
+use crate::harness::nodes::{check_all_the_time, id_of, placed};
 
 const KEYS: usize = 200;
 
@@ -27,32 +28,19 @@ fn cluster(words: &[&str]) -> String {
 
 /// A node with a file of options, which `set-timeout` writes anew.
 fn node(folder: &Folder, port: u16) -> Server {
-    let home = folder.path(&port.to_string());
-    fs::create_dir(&home).unwrap();
-    let options = format!(
-        "port {port}\ndir {}\nsave \"\"\ncluster-enabled yes\ncluster-node-timeout 5000\n",
-        home.display()
-    );
-    let file = folder.file(&format!("{port}.conf"), &options);
-    Server::start(PROGRAM, &["server", &file], port, None)
-}
-
-fn id_of(port: u16) -> String {
-    Client::to(port).ask("CLUSTER MYID").remove(0)
+    placed(larder(), folder, port).config("cluster-node-timeout 5000").start()
 }
 
 /// The slots of a node, as `CLUSTER NODES` of another one lists them.
 fn slots_of(asked: u16, id: &str) -> Vec<String> {
-    let nodes = Client::to(asked).ask("CLUSTER NODES").remove(0);
+    let nodes = Client::to(asked).ask("CLUSTER NODES").text();
     let line = nodes.lines().find(|line| line.starts_with(id)).unwrap().to_owned();
     line.split(' ').skip(8).map(str::to_owned).collect()
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn redis_cli_does_all_that_it_can_do_to_a_cluster() {
-    if Peer::Redis70.is_missing() {
-        return;
-    }
     let folder = Folder::new("redis-cli");
     let first = free_ports(5);
     let nodes: Vec<Server> = (first..first + 5).map(|port| node(&folder, port)).collect();
@@ -88,7 +76,7 @@ fn wait_until_all_agree(any: &str) {
 fn grow(any: &str, added: &str, spare: &str, first: u16) {
     cluster(&["add-node", added, any]);
     let id = id_of(first + 3);
-    let knows = |port: u16, id: &str| Client::to(port).ask("CLUSTER NODES")[0].contains(id);
+    let knows = |port: u16, id: &str| Client::to(port).ask("CLUSTER NODES").contains(id);
     until("all know it", || (first..first + 4).all(|port| knows(port, &id)));
     wait_until_all_agree(any);
     let moves = ["--cluster-from", "all", "--cluster-to", &id, "--cluster-slots", "30"];
@@ -97,7 +85,7 @@ fn grow(any: &str, added: &str, spare: &str, first: u16) {
     wait_until_all_agree(any);
     cluster(&["add-node", spare, any, "--cluster-slave", "--cluster-master-id", &id]);
     until("it follows", || {
-        Client::to(first + 4).ask("INFO replication")[0].contains("master_link_status:up")
+        Client::to(first + 4).ask("INFO replication").contains("master_link_status:up")
     });
     until("all know it", || (first..first + 5).all(|port| knows(port, &id_of(first + 4))));
     wait_until_all_agree(any);
@@ -113,23 +101,23 @@ fn grow(any: &str, added: &str, spare: &str, first: u16) {
 /// `fix`, after a move that was broken off with some keys on either side.
 fn mend(any: &str, first: u16) {
     let key = "key:1";
-    let slot = Client::to(first).ask(&format!("CLUSTER KEYSLOT {key}")).remove(0);
-    let mut follower = Follower::to(first);
-    assert!(!follower.ask(key, &format!("GET {key}")).is_empty());
-    let owner = follower.places.get(key).copied().unwrap_or(first);
+    let slot = Client::to(first).ask(format!("CLUSTER KEYSLOT {key}")).text();
+    let mut follower = ClusterClient::to(first);
+    follower.ask(["GET", key]);
+    let owner = follower.last_port();
     let target = (first..first + 3).find(|port| *port != owner).unwrap();
     let (from, to) = (id_of(owner), id_of(target));
     let set = |port: u16, change: &str| {
-        assert_eq!(Client::to(port).ask(&format!("CLUSTER SETSLOT {slot} {change}")), ["OK"]);
+        assert_eq!(Client::to(port).ask(format!("CLUSTER SETSLOT {slot} {change}")), "OK");
     };
     set(target, &format!("IMPORTING {from}"));
     set(owner, &format!("MIGRATING {to}"));
     let migrate = format!("MIGRATE 127.0.0.1 {target} {key} 0 5000");
-    assert_eq!(Client::to(owner).ask(&migrate), ["OK"]);
+    assert_eq!(Client::to(owner).ask(&migrate), "OK");
     let (is_content, text) = try_cluster(&["check", any]);
     assert!(!is_content || text.contains("in migrating state"), "{text}");
     cluster(&["fix", any]);
-    let open = |port| Client::to(port).ask("CLUSTER NODES")[0].contains('[');
+    let open = |port| Client::to(port).ask("CLUSTER NODES").text().contains('[');
     until("no slot is open", || !(first..first + 5).any(open));
 }
 
@@ -142,7 +130,7 @@ fn look_and_keep(folder: &Folder, any: &str) {
     let text = cluster(&["set-timeout", any, "4000"]);
     assert!(text.contains("5 OK, 0 ERR"), "{text}");
     let port = any.rsplit_once(':').unwrap().1;
-    let options = fs::read_to_string(folder.path(&format!("{port}.conf"))).unwrap();
+    let options = fs::read_to_string(folder.path(&format!("{port}/server.conf"))).unwrap();
     assert!(options.contains("cluster-node-timeout 4000"), "{options}");
     let copy = folder.path("backup");
     fs::create_dir(&copy).unwrap();
@@ -160,19 +148,17 @@ fn look_and_keep(folder: &Folder, any: &str) {
 
 /// `import`, from a redis-server that is in no cluster.
 fn bring_keys(any: &str, first: u16) {
-    let port = free_port();
-    let options = ["--port", &port.to_string(), "--save", ""];
-    let redis = Server::start(&Peer::Redis70.tool("redis-server"), &options, port, None);
+    let redis = Setup::peer(Peer::Redis70).start();
     for number in 0..50 {
-        assert_eq!(redis.ask(&format!("SET other:{number} {number}")), ["OK"]);
+        assert_eq!(redis.ask(format!("SET other:{number} {number}")), "OK");
     }
-    cluster(&["import", any, "--cluster-from", &format!("127.0.0.1:{port}")]);
-    let mut follower = Follower::to(first);
+    cluster(&["import", any, "--cluster-from", &redis.address()]);
+    let mut follower = ClusterClient::to(first);
     for number in 0..50 {
         let key = format!("other:{number}");
-        assert_eq!(follower.ask(&key, &format!("GET {key}")), number.to_string());
+        assert_eq!(follower.ask(format!("GET {key}")), number.to_string());
     }
-    assert_eq!(redis.ask("DBSIZE"), ["0"]);
+    assert_eq!(redis.ask("DBSIZE"), 0);
 }
 
 /// `del-node`: a replica, and a primary whose slots went elsewhere.
@@ -187,7 +173,7 @@ fn shrink(any: &str, first: u16) {
     wait_until_all_agree(any);
     // Without slots it follows the primary that took the last of them, and is not reset while it loads the data.
     until("it follows", || {
-        Client::to(first + 3).ask("INFO replication")[0].contains("master_link_status:up")
+        Client::to(first + 3).ask("INFO replication").contains("master_link_status:up")
     });
     cluster(&["del-node", any, &primary]);
     let text = cluster(&["info", any]);

@@ -1,15 +1,17 @@
 //! Data that earlier releases stored opens whole. `released` has a folder for each release, named by its commit: the files that it
 //! left (`dump.rdb` and `appendonlydir`, which hold the same, and perhaps `users.acl`), and what it answered of each key
-//! (`expected.tsv`: database, type, key, deadline, and the value's parts, all escaped as Rust escapes bytes). Libraries of functions
-//! and users have lines there, too. `cluster`, where a release has it, is a folder of `larder up` with its own `expected.tsv`.
+//! (`expected.tsv`: database, type, key, deadline, and the value's parts, all escaped as Rust escapes bytes). Libraries of functions,
+//! users and indexes have lines there, too. `cluster`, where a release has it, is a folder of `larder up` with its own `expected.tsv`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
-use larder_testing::{Probe, free_ports, probe};
+use larder_testing::{Client, Folder, Reply, Server, free_ports, try_settled_at};
 
-use crate::harness::nodes::{ask, id_of};
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::memcached::Memcached;
+use crate::harness::nodes::id_of;
+use crate::harness::{PROGRAM, larder};
 
 /// The first port of a stored cluster, and the number of its nodes.
 const STORED_PORT: u16 = 7300;
@@ -18,19 +20,21 @@ const NODES: u16 = 6;
 /// A line for each library, user and key that a server holds, as `expected.tsv` has them.
 pub fn content(client: &mut Client, databases: u16) -> Vec<String> {
     let mut lines = Vec::new();
-    let libraries = client.ask("FUNCTION LIST WITHCODE");
+    let libraries = client.ask("FUNCTION LIST WITHCODE").texts();
     let field = |name| libraries.windows(2).filter(move |pair| pair[0] == name);
     for (name, code) in field("library_name").zip(field("library_code")) {
         lines.push(format!("-\tlibrary\t{}\t{}", name[1], code[1].as_bytes().escape_ascii()));
     }
-    for user in client.ask("ACL LIST").iter().filter(|user| !user.starts_with("user default ")) {
+    for user in
+        client.ask("ACL LIST").texts().iter().filter(|user| !user.starts_with("user default "))
+    {
         lines.push(format!("-\tuser\t{}\t{user}", user.split(' ').nth(1).unwrap()));
     }
     for db in 0..databases {
-        client.ask(&format!("SELECT {db}"));
-        for key in client.ask("KEYS *") {
-            let kind = client.ask(&format!("TYPE {key}")).concat();
-            let deadline = client.ask(&format!("PEXPIRETIME {key}")).concat();
+        client.ask(format!("SELECT {db}"));
+        for key in client.ask("KEYS *").texts() {
+            let kind = client.ask(format!("TYPE {key}")).text();
+            let deadline = client.ask(format!("PEXPIRETIME {key}")).text();
             let parts = parts(client, &key, &kind);
             let parts: Vec<String> =
                 parts.iter().map(|part| part.escape_ascii().to_string()).collect();
@@ -41,29 +45,46 @@ pub fn content(client: &mut Client, databases: u16) -> Vec<String> {
     lines
 }
 
+/// A line for each index, with the keys that a query of its tag and its vectors finds.
+fn indexes(server: &Server) -> Vec<String> {
+    let line = |index: &Reply| {
+        let query = format!("'@kind:{{odd}}=>[KNN 50 @place $to]' PARAMS 2 to {}", "\0".repeat(8));
+        let found = server.ask(format!("FT.SEARCH {index} {query} NOCONTENT LIMIT 0 50 DIALECT 2"));
+        let mut keys = found.texts().split_off(1);
+        keys.sort();
+        format!("-\tindex\t{index}\t{}", keys.join("\t"))
+    };
+    server.ask("FT._LIST").array().iter().map(line).collect()
+}
+
 /// What a key holds, in an order of its own; fields of hashes with value and deadline.
 fn parts(client: &mut Client, key: &str, kind: &str) -> Vec<Vec<u8>> {
     match kind {
-        "string" => client.ask_bytes(&format!("GET {key}")),
-        "list" => client.ask_bytes(&format!("LRANGE {key} 0 -1")),
-        "zset" => client.ask_bytes(&format!("ZRANGE {key} 0 -1 WITHSCORES")),
+        "string" => flat(client, &format!("GET {key}")),
+        "list" => flat(client, &format!("LRANGE {key} 0 -1")),
+        "zset" => flat(client, &format!("ZRANGE {key} 0 -1 WITHSCORES")),
         "set" => {
-            let mut members = client.ask_bytes(&format!("SMEMBERS {key}"));
+            let mut members = flat(client, &format!("SMEMBERS {key}"));
             members.sort();
             members
         }
         "hash" => {
-            let mut fields = client.ask(&format!("HKEYS {key}"));
+            let mut fields = client.ask(format!("HKEYS {key}")).texts();
             fields.sort();
             let mut parts = Vec::new();
             for field in fields {
                 parts.push(field.clone().into_bytes());
-                parts.extend(client.ask_bytes(&format!("HGET {key} {field}")));
-                parts.extend(client.ask_bytes(&format!("HPEXPIRETIME {key} FIELDS 1 {field}")));
+                parts.extend(flat(client, &format!("HGET {key} {field}")));
+                parts.extend(flat(client, &format!("HPEXPIRETIME {key} FIELDS 1 {field}")));
             }
             parts
         }
-        "stream" => [client.ask_bytes(&format!("XRANGE {key} - +")), groups(client, key)].concat(),
+        "stream" => [flat(client, &format!("XRANGE {key} - +")), groups(client, key)].concat(),
+        "ReJSON-RL" => flat(client, &format!("JSON.GET {key}")),
+        "MBbloom--" => {
+            let items: String = (0..600).step_by(5).map(|item| format!(" {item}")).collect();
+            flat(client, &format!("BF.MEXISTS {key}{items}"))
+        }
         other => panic!("{key} is a {other}"),
     }
 }
@@ -71,9 +92,9 @@ fn parts(client: &mut Client, key: &str, kind: &str) -> Vec<Vec<u8>> {
 /// Of each group of a stream: name, number of consumers, last ID, and the pending entries with consumer and number of deliveries.
 fn groups(client: &mut Client, key: &str) -> Vec<Vec<u8>> {
     let mut parts = Vec::new();
-    for group in client.ask(&format!("XINFO GROUPS {key}")).chunks(12) {
+    for group in client.ask(format!("XINFO GROUPS {key}")).texts().chunks(12) {
         parts.extend([1, 3, 7].map(|at| group[at].clone()));
-        for entry in client.ask(&format!("XPENDING {key} {} - + 1000", group[1])).chunks(4) {
+        for entry in client.ask(format!("XPENDING {key} {} - + 1000", group[1])).texts().chunks(4) {
             parts.extend([0, 1, 3].map(|at| entry[at].clone()));
         }
     }
@@ -81,6 +102,12 @@ fn groups(client: &mut Client, key: &str) -> Vec<Vec<u8>> {
 }
 
 /// The test may change the files: it gets a copy of them.
+/// All values in the reply to a command, as bytes.
+fn flat(client: &mut Client, line: &str) -> Vec<Vec<u8>> {
+    let bytes = |leaf: &Reply| leaf.as_bytes().map_or_else(|| leaf.text().into(), <[u8]>::to_vec);
+    client.ask(line).leaves().into_iter().map(bytes).collect()
+}
+
 pub fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
@@ -129,13 +156,25 @@ fn what_earlier_releases_stored_opens_whole() {
             copy(&release, &folder.0);
             let users = if release.join("users.acl").exists() { "users.acl" } else { "" };
             let options = ["--appendonly", appendonly, "--aclfile", users];
-            let server = Server::in_folder(&folder, &options);
-            until("it has loaded", || server.ask("DBSIZE").concat().parse::<u64>().is_ok());
-            assert_holds(content(&mut server.connect(), 16), &release, file);
+            let server = larder().dir(&folder).args(&options).start();
+            let found = [content(&mut server.connect(), 16), indexes(&server)].concat();
+            assert_holds(found, &release, file);
             count += 1;
         }
     }
-    assert!(count >= 4, "a release was not looked at");
+    assert!(count >= 6, "a release was not looked at");
+}
+
+#[test]
+fn memcached_items_of_version_0_2_keep_their_flags() {
+    let release = releases().find(|release| release.ends_with("f8d9da3")).unwrap();
+    for appendonly in ["no", "yes"] {
+        let folder = Folder::new("released-flags");
+        copy(&release, &folder.0);
+        let server = larder().dir(&folder).option("appendonly", appendonly).start();
+        let items = Memcached::of(&server).ask("mg item:base f s|mg item:later f s");
+        assert_eq!(items, "HD f17 s600|HD f4294967295 s600", "appendonly {appendonly}");
+    }
 }
 
 /// Copies a stored cluster so that its ports begin at `first`: they are in the names of its folders and in each nodes.conf.
@@ -152,13 +191,6 @@ fn copy_cluster(stored: &Path, folder: &Folder, first: u16) {
     }
 }
 
-/// Whether the node has loaded its data, serves, and is linked to its primary if it has one.
-fn is_ready(port: u16) -> bool {
-    probe(port) == Probe::Serving
-        && ask(port, "CLUSTER INFO").contains("cluster_state:ok")
-        && !ask(port, "INFO replication").contains("master_link_status:down")
-}
-
 #[test]
 fn a_cluster_that_an_earlier_release_stored_starts_again() {
     let mut count = 0;
@@ -169,8 +201,10 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         let args = ["up", "--port", &port, "--dir", &place, "--appendonly", "yes"];
         // A busy machine must not cause a failover.
         let args = [&args[..], &["--cluster-node-timeout", "15000"]].concat();
-        let mut up = Server::launch(PROGRAM, &args, first, None);
-        until("all nodes serve", || (first..first + NODES).all(is_ready));
+        let mut command = Command::new(PROGRAM);
+        command.args(args).stdin(Stdio::null()).stdout(Stdio::null());
+        let mut up = Server::launch_cluster(command, first).unwrap();
+        try_settled_at(first..first + NODES, Client::try_to).unwrap();
 
         let (mut of_primaries, mut of_replicas) = (Vec::new(), Vec::new());
         for node in 0..NODES {
@@ -179,16 +213,21 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
             let own = text.lines().find(|line| line.contains("myself")).unwrap();
             assert!(own.starts_with(&id_of(first + node)), "{own}");
             let mut client = Client::to(first + node);
-            assert_eq!(client.ask("READONLY"), ["OK"]);
+            assert_eq!(client.ask("READONLY"), "OK");
+            if stored.ends_with("f8d9da3/cluster") {
+                // These options, like the user in `expected.tsv`, are only in the stored settings.
+                assert_eq!(client.ask("CONFIG GET user-limits")[1], "shop max-rate=500");
+                assert_eq!(client.figure("maxmemory"), 1 << 30);
+            }
             let is_primary = client.ask("ROLE")[0] == "master";
             let lines = if is_primary { &mut of_primaries } else { &mut of_replicas };
             lines.extend(content(&mut client, 1));
         }
         assert_holds(of_primaries, &stored, "the primaries");
         assert_holds(of_replicas, &stored, "the replicas");
-        up.signal("-TERM");
+        up.signal("-TERM").unwrap();
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 1, "no cluster was looked at");
+    assert!(count >= 2, "a cluster was not looked at");
 }

@@ -2,26 +2,26 @@
 //! one goes when it is due.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use crate::harness::{Client, Folder, PROGRAM, Server, in_log, until};
-use larder_testing::{checks_timing, free_port};
+use larder_testing::{Client, Folder, Probe, Server, checks_timing, free_port, probe, until};
+
+use crate::harness::{PROGRAM, in_log, larder, launch_exactly, until_backlog_below};
 
 fn asking(server: &Server) -> Client {
     let mut client = server.connect();
-    assert_eq!(client.ask("REPLCONF capa eof capa psync2"), ["OK"]);
-    client.0.get_mut().write_all(b"PSYNC ? -1\r\n").unwrap();
+    assert_eq!(client.ask("REPLCONF capa eof capa psync2"), "OK");
+    client.send("PSYNC ? -1");
     client
 }
 
 /// The first line that is no sign of life.
 fn line(client: &mut Client) -> String {
     loop {
-        let mut line = String::new();
-        client.0.read_line(&mut line).unwrap();
-        if !line.trim().is_empty() {
+        let line = client.try_read_line().unwrap();
+        if !line.is_empty() {
             return line;
         }
     }
@@ -31,13 +31,13 @@ fn line(client: &mut Client) -> String {
 fn those_who_wait_for_a_copy_share_it() {
     let folder = Folder::new("shared-copy");
     let options = ["--repl-diskless-sync-delay", "3600", "--repl-diskless-sync-max-replicas", "2"];
-    let server = Server::in_folder(&folder, &options);
-    assert_eq!(server.ask("SET key 1"), ["OK"]);
-    let waits = || server.ask("INFO replication")[0].contains("slave0:");
+    let server = larder().dir(&folder).args(&options).start();
+    assert_eq!(server.ask("SET key 1"), "OK");
+    let waits = || server.ask("INFO replication").contains("slave0:");
     let mut one = asking(&server);
-    until("it waits", || server.ask("INFO replication")[0].contains("state=wait_bgsave"));
+    until("it waits", || server.ask("INFO replication").contains("state=wait_bgsave"));
     std::thread::sleep(Duration::from_millis(300));
-    assert!(waits() && server.ask("INFO stats")[0].contains("sync_full:0"));
+    assert!(waits() && server.ask("INFO stats").contains("sync_full:0"));
     let mut two = asking(&server);
     let (first, second) = (line(&mut one), line(&mut two));
     assert!(first.starts_with("+FULLRESYNC"), "{first}");
@@ -50,19 +50,19 @@ fn those_who_wait_for_a_copy_share_it() {
 fn a_flush_reaches_replicas_after_a_crash() {
     let folder = Folder::new("flush-and-crash");
     let options = ["--save", "3600 100000", "--repl-diskless-sync-delay", "0"];
-    let server = Server::in_folder(&folder, &options);
-    assert_eq!(server.ask("SET key 1"), ["OK"]);
+    let server = larder().dir(&folder).args(&options).start();
+    assert_eq!(server.ask("SET key 1"), "OK");
     let head = line(&mut asking(&server));
     let [_, history, offset] = head.split_whitespace().collect::<Vec<_>>()[..] else {
         panic!("{head}")
     };
     let next = offset.parse::<u64>().unwrap() + 1;
-    assert_eq!(server.ask("FLUSHALL"), ["OK"]);
+    assert_eq!(server.ask("FLUSHALL"), "OK");
     drop(server);
-    let server = Server::in_folder(&folder, &options);
+    let server = larder().dir(&folder).args(&options).start();
     let mut replica = server.connect();
-    assert_eq!(replica.ask("REPLCONF capa eof capa psync2"), ["OK"]);
-    replica.0.get_mut().write_all(format!("PSYNC {history} {next}\r\n").as_bytes()).unwrap();
+    assert_eq!(replica.ask("REPLCONF capa eof capa psync2"), "OK");
+    replica.send(format!("PSYNC {history} {next}"));
     let answer = line(&mut replica);
     assert!(answer.starts_with("+FULLRESYNC"), "{answer}");
     // Within a transaction it is saved when that is over.
@@ -72,91 +72,91 @@ fn a_flush_reaches_replicas_after_a_crash() {
     }
     assert_eq!(client.ask("EXEC"), ["OK", "OK"]);
     let saved = "rdb_changes_since_last_save:0\r";
-    until("it is saved", || client.ask("INFO persistence")[0].contains(saved));
+    until("it is saved", || client.ask("INFO persistence").contains(saved));
 }
 
 #[test]
 fn a_replica_that_is_killed_right_after_an_aof_rewrite_resumes() {
     let folders = ["rewrite-kill-primary", "rewrite-kill-replica"].map(Folder::new);
     let quiet = ["--repl-diskless-sync-delay", "0", "--repl-ping-replica-period", "3600"];
-    let primary = Server::in_folder(&folders[0], &quiet);
-    assert_eq!(primary.ask("SET key 1"), ["OK"]);
+    let primary = larder().dir(&folders[0]).args(&quiet).start();
+    assert_eq!(primary.ask("SET key 1"), "OK");
     let follow = format!("127.0.0.1 {}", primary.port);
     let start = || {
-        let replica =
-            Server::in_folder(&folders[1], &["--replicaof", &follow, "--appendonly", "yes"]);
-        until("it follows", || {
-            replica.ask("INFO replication")[0].contains("master_link_status:up")
-        });
+        let replica = larder()
+            .dir(&folders[1])
+            .args(&["--replicaof", &follow, "--appendonly", "yes"])
+            .start();
+        until("it follows", || replica.ask("INFO replication").contains("master_link_status:up"));
         replica
     };
     let kill_after_rewrite = |replica: Server| {
-        let is_over = || replica.ask("INFO persistence")[0].contains("aof_rewrite_in_progress:0");
+        let is_over = || replica.ask("INFO persistence").contains("aof_rewrite_in_progress:0");
         until("the rewrite ends", is_over);
     };
     // The first rewrite follows the full sync.
     kill_after_rewrite(start());
     let replica = start();
-    assert!(replica.ask("BGREWRITEAOF")[0].contains("rewriting"));
+    assert!(replica.ask("BGREWRITEAOF").contains("rewriting"));
     kill_after_rewrite(replica);
-    assert_eq!(start().ask("GET key"), ["1"]);
-    let stats = primary.ask("INFO stats").remove(0);
+    assert_eq!(start().ask("GET key"), "1");
+    let stats = primary.ask("INFO stats").text();
     assert!(stats.contains("sync_full:1\r") && stats.contains("sync_partial_ok:2\r"), "{stats}");
 }
 
 #[test]
 fn a_replica_that_asks_is_shown_out() {
     let folder = Folder::new("asking-replica");
-    let server = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "3600"]);
+    let server = larder().dir(&folder).option("repl-diskless-sync-delay", "3600").start();
     let mut replica = asking(&server);
-    replica.0.get_mut().write_all(b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n").unwrap();
+    replica.send_bytes(b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n");
     until("it is told", || in_log(&folder, "Replica generated a reply to command 'get'"));
-    until("it goes", || server.ask("INFO replication")[0].contains("connected_slaves:0"));
+    until("it goes", || server.ask("INFO replication").contains("connected_slaves:0"));
     let mut unknown = asking(&server);
-    unknown.0.get_mut().write_all(b"*1\r\n$6\r\nNOSUCH\r\n").unwrap();
+    unknown.send_bytes(b"*1\r\n$6\r\nNOSUCH\r\n");
     until("it is told", || in_log(&folder, "Replica generated a reply to command '<unset>'"));
-    until("it goes", || server.ask("INFO replication")[0].contains("connected_slaves:0"));
+    until("it goes", || server.ask("INFO replication").contains("connected_slaves:0"));
     let wrong = "asks for synchronization but with a wrong offset";
-    assert_eq!(server.ask("PSYNC ? ? ?"), ["ERR syntax error"]);
+    assert_eq!(server.ask_error("PSYNC ? ? ?"), "ERR syntax error");
     assert!(!in_log(&folder, wrong));
-    assert_eq!(server.ask("PSYNC ? none"), ["ERR value is not an integer or out of range"]);
+    assert_eq!(server.ask_error("PSYNC ? none"), "ERR value is not an integer or out of range");
     assert!(in_log(&folder, wrong));
 }
 
 #[test]
 fn what_clients_write_into_a_replica_goes_when_it_is_due() {
     let (folder, other) = (Folder::new("of-replica"), Folder::new("of-replica-primary"));
-    let primary = Server::in_folder(&other, &[]);
+    let primary = larder().dir(&other).start();
     let replicaof = format!("127.0.0.1 {}", primary.port);
-    let replica =
-        Server::in_folder(&folder, &["--replicaof", &replicaof, "--replica-read-only", "no"]);
-    until("it follows", || replica.ask("INFO replication")[0].contains("master_link_status:up"));
-    assert_eq!(primary.ask("SET theirs 1"), ["OK"]);
-    until("it came", || replica.ask("DBSIZE") == ["1"]);
+    let replica = larder()
+        .dir(&folder)
+        .args(&["--replicaof", &replicaof, "--replica-read-only", "no"])
+        .start();
+    until("it follows", || replica.ask("INFO replication").contains("master_link_status:up"));
+    assert_eq!(primary.ask("SET theirs 1"), "OK");
+    until("it came", || replica.ask_any("DBSIZE") == 1);
     let mut client = replica.connect();
-    assert_eq!(client.ask("SET own 1 PX 2000"), ["OK"]);
-    assert_eq!(client.ask("SET longer 1 PX 2000"), ["OK"]);
-    assert_eq!(client.ask("PEXPIRE longer 3600000"), ["1"]);
+    assert_eq!(client.ask("SET own 1 PX 2000"), "OK");
+    assert_eq!(client.ask("SET longer 1 PX 2000"), "OK");
+    assert_eq!(client.ask("PEXPIRE longer 3600000"), 1);
     client.ask("MULTI");
     client.ask("SET within 1");
     client.ask("PEXPIRE within 2000");
     assert_eq!(client.ask("EXEC"), ["OK", "1"]);
-    assert_eq!(client.ask("DBSIZE"), ["4"]);
-    assert!(client.ask("INFO stats")[0].contains("slave_expires_tracked_keys:3\r\n"));
-    until("two go", || client.ask("DBSIZE") == ["2"]);
-    assert_eq!(client.ask("EXISTS theirs longer"), ["2"]);
+    assert_eq!(client.ask("DBSIZE"), 4);
+    assert!(client.ask("INFO stats").contains("slave_expires_tracked_keys:3\r\n"));
+    until("two go", || client.ask_any("DBSIZE") == 2);
+    assert_eq!(client.ask("EXISTS theirs longer"), 2);
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(client.ask("DBSIZE"), ["2"]);
+    assert_eq!(client.ask("DBSIZE"), 2);
 }
 
 /// A replica that takes writes, and its primary, which leaves what is due where it is.
 fn writable_replica(folders: &[Folder; 2]) -> (Server, Server) {
-    let primary = Server::in_folder(&folders[1], &["--enable-debug-command", "yes"]);
-    assert_eq!(primary.ask("DEBUG SET-ACTIVE-EXPIRE 0"), ["OK"]);
-    let follow = format!("127.0.0.1 {}", primary.port);
-    let options = ["--replicaof", &follow, "--replica-read-only", "no"];
-    let replica = Server::in_folder(&folders[0], &options);
-    until("it follows", || replica.ask("INFO replication")[0].contains("master_link_status:up"));
+    let primary = larder().dir(&folders[1]).option("enable-debug-command", "yes").start();
+    assert_eq!(primary.ask("DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    let replica =
+        larder().dir(&folders[0]).option("replica-read-only", "no").start_replica_of(&primary);
     (replica, primary)
 }
 
@@ -166,12 +166,12 @@ fn debug_deletes_no_due_key_behind_the_back_of_a_replica() {
     let (replica, primary) = writable_replica(&folders);
     let mut client = primary.connect();
     for (key, subcommand) in [("a", "DIGEST-VALUE"), ("b", "LISTPACK")] {
-        assert_eq!(client.ask(&format!("HSET {key} old 1")), ["1"]);
-        assert_eq!(client.ask(&format!("PEXPIRE {key} 20")), ["1"]);
+        assert_eq!(client.ask(format!("HSET {key} old 1")), 1);
+        assert_eq!(client.ask(format!("PEXPIRE {key} 20")), 1);
         std::thread::sleep(Duration::from_millis(40));
-        client.ask(&format!("DEBUG {subcommand} {key}"));
-        assert_eq!(client.ask(&format!("HSET {key} new 1")), ["1"]);
-        until("the replica has it", || replica.ask(&format!("HKEYS {key}")) == ["new"]);
+        client.ask(format!("DEBUG {subcommand} {key}"));
+        assert_eq!(client.ask(format!("HSET {key} new 1")), 1);
+        until("the replica has it", || replica.ask_any(format!("HKEYS {key}")) == "new");
     }
 }
 
@@ -182,8 +182,8 @@ fn what_a_primary_sends_counts_as_commands_and_bytes() {
     let (mut writer, mut reader) = (primary.connect(), replica.connect());
     let request = format!("SET key {}", "x".repeat(1000));
     until("it counts", || {
-        (0..50).for_each(|_| assert_eq!(writer.ask(&request), ["OK"]));
-        let text = reader.ask("INFO stats").remove(0);
+        (0..50).for_each(|_| assert_eq!(writer.ask_any(&request), "OK"));
+        let text = reader.ask("INFO stats").text();
         let figure = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
             line.unwrap().parse::<f64>().unwrap()
@@ -201,19 +201,19 @@ fn what_a_primary_sends_counts_as_commands_and_bytes() {
 fn a_write_into_a_replica_begins_where_what_is_due_ends() {
     let folders = ["of-writer", "of-writer-primary"].map(Folder::new);
     let (replica, primary) = writable_replica(&folders);
-    assert_eq!(primary.ask("SET one 5 PX 20"), ["OK"]);
-    assert_eq!(primary.ask("SET two 5 PX 20"), ["OK"]);
+    assert_eq!(primary.ask("SET one 5 PX 20"), "OK");
+    assert_eq!(primary.ask("SET two 5 PX 20"), "OK");
     until("they came and are due", || {
-        replica.ask("DBSIZE") == ["2"] && replica.ask("EXISTS one two") == ["0"]
+        replica.ask_any("DBSIZE") == 2 && replica.ask_any("EXISTS one two") == 0
     });
     let mut client = replica.connect();
-    assert_eq!(client.ask("INCR one"), ["1"]);
-    assert_eq!(client.ask("TTL one"), ["-1"]);
-    assert_eq!(client.ask("MULTI"), ["OK"]);
+    assert_eq!(client.ask("INCR one"), 1);
+    assert_eq!(client.ask("TTL one"), -1);
+    assert_eq!(client.ask("MULTI"), "OK");
     client.ask("EXISTS two");
     client.ask("INCR two");
     assert_eq!(client.ask("EXEC"), ["0", "1"]);
-    assert_eq!(client.ask("TTL two"), ["-1"]);
+    assert_eq!(client.ask("TTL two"), -1);
 }
 
 /// A client that is served after a wait writes as any other: beside a hidden key there would be a second one of its name.
@@ -221,71 +221,70 @@ fn a_write_into_a_replica_begins_where_what_is_due_ends() {
 fn a_late_move_into_a_replica_begins_where_what_is_due_ends() {
     let folders = ["of-waiter", "of-waiter-primary"].map(Folder::new);
     let (replica, primary) = writable_replica(&folders);
-    assert_eq!(primary.ask("RPUSH to old"), ["1"]);
-    assert_eq!(primary.ask("PEXPIRE to 20"), ["1"]);
+    assert_eq!(primary.ask("RPUSH to old"), 1);
+    assert_eq!(primary.ask("PEXPIRE to 20"), 1);
     until("it came and is due", || {
-        replica.ask("DBSIZE") == ["1"] && replica.ask("EXISTS to") == ["0"]
+        replica.ask_any("DBSIZE") == 1 && replica.ask_any("EXISTS to") == 0
     });
     let mut waiting = replica.connect();
-    waiting.0.get_mut().write_all(b"BLMOVE from to LEFT RIGHT 0\r\n").unwrap();
-    until("it waits", || replica.ask("INFO clients")[0].contains("blocked_clients:1"));
-    assert_eq!(replica.ask("RPUSH from new"), ["1"]);
-    waiting.reply(&mut Vec::new());
-    assert_eq!(replica.ask("LRANGE to 0 -1"), ["new"]);
-    assert_eq!(replica.ask("DBSIZE"), ["1"]);
+    waiting.send("BLMOVE from to LEFT RIGHT 0");
+    until("it waits", || replica.ask("INFO clients").contains("blocked_clients:1"));
+    assert_eq!(replica.ask("RPUSH from new"), 1);
+    waiting.read();
+    assert_eq!(replica.ask("LRANGE to 0 -1"), "new");
+    assert_eq!(replica.ask("DBSIZE"), 1);
 }
 
 /// A pause is to keep the data still, whichever client writes.
 #[test]
 fn a_paused_replica_holds_its_primarys_writes_back() {
     let folders = ["pause-primary", "pause-replica"].map(Folder::new);
-    let primary = Server::in_folder(&folders[0], &[]);
+    let primary = larder().dir(&folders[0]).start();
     let follow = format!("127.0.0.1 {}", primary.port);
-    let replica = Server::in_folder(&folders[1], &["--replicaof", &follow]);
-    assert_eq!(primary.ask("SET key 1"), ["OK"]);
-    until("the replica has it", || replica.ask("GET key") == ["1"]);
-    assert_eq!(replica.ask("CLIENT PAUSE 100000 WRITE"), ["OK"]);
+    let replica = larder().dir(&folders[1]).args(&["--replicaof", &follow]).start();
+    assert_eq!(primary.ask("SET key 1"), "OK");
+    until("the replica has it", || replica.ask_any("GET key") == "1");
+    assert_eq!(replica.ask("CLIENT PAUSE 100000 WRITE"), "OK");
     let mut writer = primary.connect();
-    assert_eq!(writer.ask("SET key 2"), ["OK"]);
-    assert_eq!(writer.ask("WAIT 1 300"), ["0"]);
-    assert_eq!(replica.ask("GET key"), ["1"]);
-    assert_eq!(replica.ask("CLIENT UNPAUSE"), ["OK"]);
-    until("it follows again", || replica.ask("GET key") == ["2"]);
+    assert_eq!(writer.ask("SET key 2"), "OK");
+    assert_eq!(writer.ask("WAIT 1 300"), 0);
+    assert_eq!(replica.ask("GET key"), "1");
+    assert_eq!(replica.ask("CLIENT UNPAUSE"), "OK");
+    until("it follows again", || replica.ask_any("GET key") == "2");
 }
 
 /// `redis-cli --replica` shows the stream, and asks for a copy without data before it.
 #[test]
 fn who_wants_the_stream_alone_gets_no_data() {
-    let folder = Folder::new("stream-alone");
-    let server = Server::in_folder(&folder, &["--rdbcompression", "no"]);
-    assert_eq!(server.ask(&format!("SET key {}", "x".repeat(50_000))), ["OK"]);
+    let server = larder().option("rdbcompression", "no").start();
+    assert_eq!(server.ask(format!("SET key {}", "x".repeat(50_000))), "OK");
     let mut client = server.connect();
-    assert_eq!(client.ask("REPLCONF capa eof"), ["OK"]);
-    assert_eq!(client.ask("REPLCONF rdb-filter-only \"\""), ["OK"]);
-    client.0.get_mut().write_all(b"SYNC\r\n").unwrap();
+    assert_eq!(client.ask("REPLCONF capa eof"), "OK");
+    assert_eq!(client.ask("REPLCONF rdb-filter-only \"\""), "OK");
+    client.send("SYNC");
     let head = line(&mut client);
     let mark = head.strip_prefix("$EOF:").unwrap().trim_end();
     let mut copy = Vec::new();
     while !copy.ends_with(mark.as_bytes()) {
         let mut byte = [0];
-        client.0.read_exact(&mut byte).unwrap();
+        client.read_exact(&mut byte).unwrap();
         copy.extend(byte);
     }
     assert!(copy.starts_with(b"REDIS") && copy.len() < 1000, "{} bytes", copy.len());
-    assert_eq!(server.ask("SET later 1"), ["OK"]);
+    assert_eq!(server.ask("SET later 1"), "OK");
     while line(&mut client).trim_end() != "later" {}
 }
 
 #[test]
 fn a_replica_shows_what_its_primary_sends() {
     let (folder, other) = (Folder::new("shown-stream"), Folder::new("shown-stream-primary"));
-    let primary = Server::in_folder(&other, &[]);
+    let primary = larder().dir(&other).start();
     let replicaof = format!("127.0.0.1 {}", primary.port);
-    let replica = Server::in_folder(&folder, &["--replicaof", &replicaof]);
-    until("it follows", || replica.ask("INFO replication")[0].contains("master_link_status:up"));
+    let replica = larder().dir(&folder).args(&["--replicaof", &replicaof]).start();
+    until("it follows", || replica.ask("INFO replication").contains("master_link_status:up"));
     let mut watcher = replica.connect();
-    assert_eq!(watcher.ask("MONITOR"), ["OK"]);
-    assert_eq!(primary.ask("SET key text"), ["OK"]);
+    assert_eq!(watcher.ask("MONITOR"), "OK");
+    assert_eq!(primary.ask("SET key text"), "OK");
     let shown = format!("[0 127.0.0.1:{}] \"SET\" \"key\" \"text\"", primary.port);
     while !line(&mut watcher).contains(&shown) {}
 }
@@ -294,24 +293,24 @@ fn a_replica_shows_what_its_primary_sends() {
 fn a_pop_of_more_members_than_a_request_may_name_reaches_replicas_and_the_log() {
     let (folder, other) = (Folder::new("long-repeat"), Folder::new("long-repeat-replica"));
     let options = ["--appendonly", "yes"];
-    let mut server = Server::in_folder(&folder, &options);
-    let replica = Server::in_folder(&other, &[]);
-    assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {}", server.port)), ["OK"]);
+    let mut server = larder().dir(&folder).args(&options).start();
+    let replica = larder().dir(&other).start();
+    assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {}", server.port)), "OK");
     let mut client = server.connect();
     for part in 0..10 {
         let mut request = String::from("*105002\r\n$4\r\nSADD\r\n$1\r\ns\r\n");
         for number in part * 105_000..(part + 1) * 105_000 {
             request.push_str(&format!("$7\r\n{number:07}\r\n"));
         }
-        client.0.get_mut().write_all(request.as_bytes()).unwrap();
-        client.reply(&mut Vec::new());
+        client.send_bytes(&request);
+        client.read();
     }
     // The answer is too long to be read.
-    client.0.get_mut().write_all(b"CLIENT REPLY OFF\r\nSPOP s 1049000\r\n").unwrap();
-    until("the replica has heard of it", || replica.ask("SCARD s") == ["1000"]);
-    server.signal("-TERM");
+    client.send_bytes(b"CLIENT REPLY OFF\r\nSPOP s 1049000\r\n");
+    until("the replica has heard of it", || replica.ask_any("SCARD s") == 1000);
+    server.signal("-TERM").unwrap();
     assert_eq!(server.ended(), Some(0));
-    assert_eq!(Server::in_folder(&folder, &options).ask("SCARD s"), ["1000"]);
+    assert_eq!(larder().dir(&folder).args(&options).start().ask("SCARD s"), 1000);
 }
 
 /// Lets a server follow this test, which hands it what it has saved as a copy at this offset, and is silent from then
@@ -320,19 +319,18 @@ fn led(server: &Server, folder: &Folder, offset: u64) -> Client {
     let copy = fs::read(folder.path("dump.rdb")).unwrap();
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
-    assert_eq!(server.ask(&format!("REPLICAOF 127.0.0.1 {port}")), ["OK"]);
-    let mut link = Client(BufReader::new(listener.accept().unwrap().0));
-    link.0.get_ref().set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    assert_eq!(server.ask(format!("REPLICAOF 127.0.0.1 {port}")), "OK");
+    let mut link = Client::over(listener.accept().unwrap().0).unwrap();
     loop {
         let word = line(&mut link);
         match word.trim_end() {
-            "PING" | "REPLCONF" => link.0.get_mut().write_all(b"+OK\r\n").unwrap(),
+            "PING" | "REPLCONF" => link.send_bytes(b"+OK\r\n"),
             "PSYNC" => break,
             _ => {}
         }
     }
     let head = format!("+FULLRESYNC {} {offset}\r\n${}\r\n", "a".repeat(40), copy.len());
-    link.0.get_mut().write_all(&[head.as_bytes(), &copy].concat()).unwrap();
+    link.send_bytes([head.as_bytes(), &copy].concat());
     link
 }
 
@@ -341,14 +339,14 @@ fn led(server: &Server, folder: &Folder, offset: u64) -> Client {
 fn a_replica_that_loads_gives_signs_of_life() {
     let folder = Folder::new("long-load");
     // Ten minutes a key.
-    let server = Server::in_folder(&folder, &["--key-load-delay", "600000000"]);
-    assert_eq!(server.ask("SET key 1"), ["OK"]);
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    let server = larder().dir(&folder).option("key-load-delay", "600000000").start();
+    assert_eq!(server.ask("SET key 1"), "OK");
+    assert_eq!(server.ask("SAVE"), "OK");
     let mut link = led(&server, &folder, 0);
     let mut line = String::new();
     while line != "\n" {
         line.clear();
-        assert_ne!(link.0.read_line(&mut line).unwrap(), 0);
+        assert_ne!(link.read_line(&mut line).unwrap(), 0);
     }
 }
 
@@ -356,30 +354,31 @@ fn a_replica_that_loads_gives_signs_of_life() {
 #[test]
 fn a_replica_is_one_while_it_loads() {
     let folder = Folder::new("loading-replica");
-    let server = Server::in_folder(&folder, &[]);
-    assert_eq!(server.ask("SET key 1"), ["OK"]);
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    let server = larder().dir(&folder).start();
+    assert_eq!(server.ask("SET key 1"), "OK");
+    assert_eq!(server.ask("SAVE"), "OK");
     drop(server);
     let (port, place) = (free_port(), folder.0.display().to_string());
     let text = port.to_string();
     let options = ["--replicaof", "127.0.0.1 1", "--key-load-delay", "600000000"];
     let args = [&["--port", &text, "--dir", &place][..], &options].concat();
-    let server = Server::launch(PROGRAM, &args, port, None);
-    until("it loads", || server.loads());
-    assert_eq!(server.ask("ROLE")[..2], ["slave", "127.0.0.1"]);
-    assert!(server.ask("INFO replication")[0].contains("role:slave\r\n"));
+    let server = launch_exactly(PROGRAM, &args, port);
+    until("it loads", || probe(server.port) == Probe::Loading);
+    assert_eq!(server.ask("ROLE").texts()[..2], ["slave", "127.0.0.1"]);
+    assert!(server.ask("INFO replication").contains("role:slave\r\n"));
 }
 
 /// All who share its copy wait for it, whatever it says.
 #[test]
 fn who_does_not_read_its_copy_goes() {
     let folder = Folder::new("unread-copy");
-    let server = Server::in_folder(&folder, &["--repl-timeout", "1", "--rdbcompression", "no"]);
-    assert_eq!(server.ask("SETRANGE key 30000000 x"), ["30000001"]);
+    let server =
+        larder().dir(&folder).args(&["--repl-timeout", "1", "--rdbcompression", "no"]).start();
+    assert_eq!(server.ask("SETRANGE key 30000000 x"), 30000001);
     let mut replica = asking(&server);
     until("it goes", || {
         // An error is one of a connection that was ended.
-        let _ = replica.0.get_mut().write_all(b"\n");
+        let _ = replica.write_all(b"\n");
         in_log(&folder, "Disconnecting timedout replica (full sync)")
     });
 }
@@ -388,7 +387,7 @@ fn who_does_not_read_its_copy_goes() {
 #[test]
 fn an_empty_copy_ends_the_link() {
     let folder = Folder::new("empty-copy");
-    let server = Server::in_folder(&folder, &["--repl-diskless-load", "swapdb"]);
+    let server = larder().dir(&folder).option("repl-diskless-load", "swapdb").start();
     folder.file("dump.rdb", "");
     let _link = led(&server, &folder, 0);
     until("it is told", || in_log(&folder, "is empty"));
@@ -398,20 +397,20 @@ fn an_empty_copy_ends_the_link() {
 #[test]
 fn a_log_that_begins_anew_far_on_holds_nobody_back() {
     let folder = Folder::new("log-far-on");
-    let server = Server::in_folder(&folder, &["--appendonly", "yes"]);
-    assert_eq!(server.ask("MSET key 1 other 2"), ["OK"]);
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    let server = larder().dir(&folder).option("appendonly", "yes").start();
+    assert_eq!(server.ask("MSET key 1 other 2"), "OK");
+    assert_eq!(server.ask("SAVE"), "OK");
     let look = || {
         until("it has the copy", || server.ask("ROLE")[3] == "connected");
         let (mut client, begun) = (server.connect(), Instant::now());
         for _ in 0..100 {
-            assert_eq!(client.ask("GET key"), ["1"]);
+            assert_eq!(client.ask("GET key"), "1");
         }
         // A client that is held back waits for a tenth of a second each time.
         assert!(!checks_timing() || begun.elapsed() < Duration::from_secs(10));
     };
     // The new log's first base is not there for ten minutes.
-    assert_eq!(server.ask("CONFIG SET rdb-key-save-delay 600000000"), ["OK"]);
+    assert_eq!(server.ask("CONFIG SET rdb-key-save-delay 600000000"), "OK");
     let _link = led(&server, &folder, 5_000_000_000);
     until("it begins anew", || in_log(&folder, "The journal began anew"));
     look();
@@ -428,13 +427,15 @@ fn a_log_that_begins_anew_far_on_holds_nobody_back() {
 #[test]
 fn silence_counts_from_the_end_of_a_copy_on() {
     let folder = Folder::new("silent-while-copied");
-    let server =
-        Server::in_folder(&folder, &["--repl-timeout", "2", "--rdb-key-save-delay", "150000"]);
-    assert_eq!(server.ask("MSET a 1 b 2 c 3 d 4"), ["OK"]);
+    let server = larder()
+        .dir(&folder)
+        .args(&["--repl-timeout", "2", "--rdb-key-save-delay", "150000"])
+        .start();
+    assert_eq!(server.ask("MSET a 1 b 2 c 3 d 4"), "OK");
     let mut replica = server.connect();
-    assert_eq!(replica.ask("REPLCONF capa psync2"), ["OK"]);
-    replica.0.get_mut().write_all(b"PSYNC ? -1\r\n").unwrap();
-    std::io::copy(&mut replica.0, &mut std::io::sink()).unwrap();
+    assert_eq!(replica.ask("REPLCONF capa psync2"), "OK");
+    replica.send("PSYNC ? -1");
+    std::io::copy(&mut replica, &mut std::io::sink()).unwrap();
     let log = fs::read_to_string(folder.path("log")).unwrap();
     // By the server's clock, in milliseconds of the day.
     let [has, goes] =
@@ -451,15 +452,15 @@ fn silence_counts_from_the_end_of_a_copy_on() {
 #[test]
 fn a_paused_replica_can_take_over() {
     let folders = ["paused-old", "paused-new"].map(Folder::new);
-    let primary = Server::in_folder(&folders[0], &[]);
+    let primary = larder().dir(&folders[0]).start();
     let follow = format!("127.0.0.1 {}", primary.port);
-    let replica = Server::in_folder(&folders[1], &["--replicaof", &follow]);
-    assert_eq!(primary.ask("SET key 1"), ["OK"]);
-    until("the replica has it", || replica.ask("GET key") == ["1"]);
-    assert_eq!(replica.ask("CLIENT PAUSE 1000000 WRITE"), ["OK"]);
+    let replica = larder().dir(&folders[1]).args(&["--replicaof", &follow]).start();
+    assert_eq!(primary.ask("SET key 1"), "OK");
+    until("the replica has it", || replica.ask_any("GET key") == "1");
+    assert_eq!(replica.ask("CLIENT PAUSE 1000000 WRITE"), "OK");
     // There is no second replica: the first is asked how far it is.
-    assert_eq!(primary.ask("WAIT 2 500"), ["1"]);
-    assert_eq!(primary.ask("FAILOVER"), ["OK"]);
+    assert_eq!(primary.ask("WAIT 2 500"), 1);
+    assert_eq!(primary.ask("FAILOVER"), "OK");
     until("it takes over", || replica.ask("ROLE")[0] == "master");
 }
 
@@ -467,47 +468,47 @@ fn a_paused_replica_can_take_over() {
 #[test]
 fn a_paused_replica_keeps_its_link() {
     let folder = Folder::new("paused-link");
-    let server = Server::in_folder(&folder, &["--client-query-buffer-limit", "1mb"]);
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    let server = larder().dir(&folder).option("client-query-buffer-limit", "1mb").start();
+    assert_eq!(server.ask("SAVE"), "OK");
     let mut link = led(&server, &folder, 0);
     until("it follows", || server.ask("ROLE")[3] == "connected");
-    assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), ["OK"]);
+    assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), "OK");
     let size = 20 << 20;
     let head = format!("*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n${size}\r\n");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let text = [head.as_bytes(), &vec![b'x'; size], b"\r\n"].concat();
-            link.0.get_mut().write_all(&text).unwrap();
+            link.send_bytes(&text);
         });
-        assert_eq!(server.ask("CONFIG SET repl-timeout 1"), ["OK"]);
+        assert_eq!(server.ask("CONFIG SET repl-timeout 1"), "OK");
         std::thread::sleep(Duration::from_millis(1300));
-        assert_eq!(server.ask("CLIENT UNPAUSE"), ["OK"]);
+        assert_eq!(server.ask("CLIENT UNPAUSE"), "OK");
     });
-    until("it follows again", || server.ask("STRLEN key") == [size.to_string()]);
+    until("it follows again", || server.ask_any("STRLEN key") == size.to_string());
 }
 
 /// Lets a replica be away while something changes, for longer than the backlog lasts, and come back.
 fn change_without(replica: &Server, primary: &Server, line: &str) {
-    assert_eq!(replica.ask("REPLICAOF 127.0.0.1 1"), ["OK"]);
-    until("it is away", || primary.ask("INFO replication")[0].contains("connected_slaves:0"));
+    assert_eq!(replica.ask("REPLICAOF 127.0.0.1 1"), "OK");
+    until("it is away", || primary.ask("INFO replication").contains("connected_slaves:0"));
     let piece = "x".repeat(20_000);
     for _ in 0..20 {
-        assert_eq!(primary.ask(&format!("SET long {piece}")), ["OK"]);
+        assert_eq!(primary.ask(format!("SET long {piece}")), "OK");
     }
-    assert_eq!(primary.ask(line), ["OK"]);
-    primary.until_backlog_below(20 * piece.len());
-    assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port)), ["OK"]);
-    until("it is back", || replica.ask("INFO replication")[0].contains("master_link_status:up"));
+    assert_eq!(primary.ask(line), "OK");
+    until_backlog_below(&primary, 20 * piece.len());
+    assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port)), "OK");
+    until("it is back", || replica.ask("INFO replication").contains("master_link_status:up"));
 }
 
 /// Two servers of which the first follows the second, both with a few keys and a short backlog.
 fn pair(folders: &[Folder; 2]) -> [Server; 2] {
     let options = ["--repl-backlog-size", "16kb", "--repl-diskless-sync-delay", "0"];
-    let servers = [0, 1].map(|at| Server::in_folder(&folders[at], &options));
+    let servers = [0, 1].map(|at| larder().dir(&folders[at]).args(&options).start());
     let [replica, primary] = &servers;
-    assert_eq!(primary.ask("MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8"), ["OK"]);
-    assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port)), ["OK"]);
-    until("it has the data", || replica.ask("GET a") == ["1"]);
+    assert_eq!(primary.ask("MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8"), "OK");
+    assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port)), "OK");
+    until("it has the data", || replica.ask_any("GET a") == "1");
     servers
 }
 
@@ -516,33 +517,33 @@ fn who_watches_or_caches_hears_of_what_changed_while_a_replica_was_away() {
     let folders = ["changes-replica", "changes-primary"].map(Folder::new);
     let [replica, primary] = pair(&folders);
     let (mut watcher, mut cache) = (replica.connect(), replica.connect());
-    assert_eq!(watcher.ask("WATCH a"), ["OK"]);
+    assert_eq!(watcher.ask("WATCH a"), "OK");
     cache.ask("HELLO 3");
-    assert_eq!(cache.ask("CLIENT TRACKING ON"), ["OK"]);
-    assert_eq!(cache.ask("GET a"), ["1"]);
+    assert_eq!(cache.ask("CLIENT TRACKING ON"), "OK");
+    assert_eq!(cache.ask("GET a"), "1");
     change_without(&replica, &primary, "SET a 5");
-    assert!(primary.ask("INFO stats")[0].contains("sync_changes_ok:1\r\n"));
-    assert_eq!(watcher.ask("MULTI"), ["OK"]);
+    assert!(primary.ask("INFO stats").contains("sync_changes_ok:1\r\n"));
+    assert_eq!(watcher.ask("MULTI"), "OK");
     watcher.ask("PING");
-    assert_eq!(watcher.ask("EXEC"), ["nil"]);
+    assert_eq!(watcher.ask("EXEC"), "nil");
     while line(&mut cache).trim_end() != "invalidate" {}
     // Nothing is noted any more.
-    assert_eq!(primary.ask("CONFIG SET repl-changed-keys 0"), ["OK"]);
+    assert_eq!(primary.ask("CONFIG SET repl-changed-keys 0"), "OK");
     change_without(&replica, &primary, "SET a 6");
-    assert_eq!(replica.ask("GET a"), ["6"]);
-    assert!(primary.ask("INFO stats")[0].contains("sync_changes_ok:1\r\n"));
+    assert_eq!(replica.ask("GET a"), "6");
+    assert!(primary.ask("INFO stats").contains("sync_changes_ok:1\r\n"));
 }
 
 #[test]
 fn a_new_primary_knows_what_changed_since_its_replicas_came_over() {
     let folders = ["changes-new", "changes-old"].map(Folder::new);
     let [new, old] = pair(&folders);
-    assert_eq!(new.ask("REPLICAOF NO ONE"), ["OK"]);
-    assert_eq!(old.ask(&format!("REPLICAOF 127.0.0.1 {}", new.port)), ["OK"]);
-    until("it follows", || old.ask("INFO replication")[0].contains("master_link_status:up"));
+    assert_eq!(new.ask("REPLICAOF NO ONE"), "OK");
+    assert_eq!(old.ask(format!("REPLICAOF 127.0.0.1 {}", new.port)), "OK");
+    until("it follows", || old.ask("INFO replication").contains("master_link_status:up"));
     change_without(&old, &new, "SET a 5");
-    assert_eq!(old.ask("GET a"), ["5"]);
-    let stats = new.ask("INFO stats").remove(0);
+    assert_eq!(old.ask("GET a"), "5");
+    let stats = new.ask("INFO stats").text();
     assert!(
         stats.contains("sync_full:0\r\n") && stats.contains("sync_changes_ok:1\r\n"),
         "{stats}"
@@ -554,12 +555,10 @@ fn who_waits_at_a_replica_is_served_by_its_primary() {
     let folders = ["fed-waiter", "fed-waiter-primary"].map(Folder::new);
     let (replica, primary) = writable_replica(&folders);
     let mut waiting = replica.connect();
-    waiting.0.get_mut().write_all(b"BLPOP list 0\r\n").unwrap();
-    until("it waits", || replica.ask("INFO clients")[0].contains("blocked_clients:1"));
-    assert_eq!(primary.ask("RPUSH list one"), ["1"]);
-    let mut answer = Vec::new();
-    waiting.reply(&mut answer);
-    assert_eq!(answer, ["list", "one"]);
+    waiting.send("BLPOP list 0");
+    until("it waits", || replica.ask("INFO clients").contains("blocked_clients:1"));
+    assert_eq!(primary.ask("RPUSH list one"), 1);
+    assert_eq!(waiting.read(), ["list", "one"]);
 }
 
 /// A replica that loads says so from time to time.
@@ -567,9 +566,9 @@ fn who_waits_at_a_replica_is_served_by_its_primary() {
 fn who_is_silent_after_its_copy_goes() {
     let folder = Folder::new("silent-after-copy");
     let options = ["--repl-timeout", "1", "--repl-diskless-sync-delay", "0"];
-    let server = Server::in_folder(&folder, &options);
+    let server = larder().dir(&folder).args(&options).start();
     let mut replica = asking(&server);
-    std::io::copy(&mut replica.0, &mut std::io::sink()).unwrap();
+    std::io::copy(&mut replica, &mut std::io::sink()).unwrap();
     until("it is logged", || in_log(&folder, "Disconnecting timedout replica (full sync)"));
 }
 
@@ -577,35 +576,25 @@ fn who_is_silent_after_its_copy_goes() {
 #[test]
 fn who_follows_redirections_is_sent_to_the_primary() {
     let folders = [Folder::new("sent-from"), Folder::new("sent-to")];
-    let primary = Server::in_folder(&folders[0], &[]);
+    let primary = larder().dir(&folders[0]).start();
     let follow = format!("127.0.0.1 {}", primary.port);
-    let replica = Server::in_folder(&folders[1], &["--replicaof", &follow]);
+    let replica = larder().dir(&folders[1]).args(&["--replicaof", &follow]).start();
     let (mut client, mut other) = (replica.connect(), replica.connect());
-    assert!(client.ask("READONLY")[0].contains("cluster support disabled"));
-    assert_eq!(client.ask("CLIENT CAPA redirect"), ["OK"]);
+    assert!(client.ask("READONLY").contains("cluster support disabled"));
+    assert_eq!(client.ask("CLIENT CAPA redirect"), "OK");
     let redirect = format!("REDIRECT 127.0.0.1:{}", primary.port);
-    assert_eq!(primary.ask("SET key 0"), ["OK"]);
-    until("it follows", || other.ask("GET key") == ["0"]);
+    assert_eq!(primary.ask("SET key 0"), "OK");
+    until("it follows", || other.ask_any("GET key") == "0");
     for writable in ["no", "yes"] {
-        other.ask(&format!("CONFIG SET replica-read-only {writable}"));
-        assert_eq!([client.ask("GET key"), client.ask("SET key 1")].concat(), [&redirect[..]; 2]);
+        other.ask(format!("CONFIG SET replica-read-only {writable}"));
+        assert_eq!([client.ask("GET key"), client.ask("SET key 1")], [&redirect[..]; 2]);
     }
-    assert_eq!(client.ask("READONLY"), ["OK"]);
-    assert_eq!(client.ask("GET key"), ["0"]);
-    assert_eq!([client.ask("SET key 1"), client.ask("PING")].concat(), [&redirect[..], "PONG"]);
-    assert!(other.ask("SET key 1")[0].starts_with("READONLY"));
-    assert_eq!(replica.ask("REPLICAOF NO ONE"), ["OK"]);
-    assert_eq!(client.ask("SET key 1"), ["OK"]);
-}
-
-/// Sends a command with many or long words; the first line of its answer.
-fn send(client: &mut Client, words: &[&str]) -> String {
-    let mut bytes = format!("*{}\r\n", words.len());
-    words.iter().for_each(|word| bytes += &format!("${}\r\n{word}\r\n", word.len()));
-    client.0.get_mut().write_all(bytes.as_bytes()).unwrap();
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    texts.remove(0)
+    assert_eq!(client.ask("READONLY"), "OK");
+    assert_eq!(client.ask("GET key"), "0");
+    assert_eq!([client.ask("SET key 1"), client.ask("PING")], [&redirect[..], "PONG"]);
+    assert!(other.ask_error("SET key 1").starts_with("READONLY"));
+    assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
+    assert_eq!(client.ask("SET key 1"), "OK");
 }
 
 /// Neither the append-only file nor the backlog nor the replica's input keeps what one command made grow.
@@ -614,23 +603,19 @@ fn a_huge_command_leaves_no_memory_behind() {
     const ROOM: u64 = 8 << 20;
     let folders = ["huge-primary", "huge-replica"].map(Folder::new);
     let servers =
-        folders.each_ref().map(|folder| Server::in_folder(folder, &["--appendonly", "yes"]));
+        folders.each_ref().map(|folder| larder().dir(folder).option("appendonly", "yes").start());
     let [primary, replica] = &servers;
-    assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port)), ["OK"]);
-    until("it follows", || replica.ask("INFO replication")[0].contains("master_link_status:up"));
-    let used = |server: &Server| -> u64 {
-        let info = server.ask("INFO memory").remove(0);
-        let line = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
-        line.parse().unwrap()
-    };
+    assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port)), "OK");
+    until("it follows", || replica.ask("INFO replication").contains("master_link_status:up"));
+    let used = |server: &Server| -> u64 { server.figure("used_memory") };
     let before = [used(primary), used(replica)];
     let (text, element) = ("x".repeat(30 << 20), "y".repeat(20 << 10));
     let push = [&["RPUSH", "list"][..], &vec![element.as_str(); 1000]].concat();
     for words in [&["SET", "text", &text][..], &["DEL", "text"], &push, &["LPOP", "list", "1000"]] {
-        assert!(!send(&mut primary.connect(), words).starts_with("ERR"));
+        primary.ask(words);
     }
-    assert_eq!(primary.ask("SET last 1"), ["OK"]);
-    until("it has all", || replica.ask("GET last") == ["1"]);
+    assert_eq!(primary.ask("SET last 1"), "OK");
+    until("it has all", || replica.ask_any("GET last") == "1");
     for (server, before) in servers.iter().zip(before) {
         until("memory is as it was", || used(server) < before + ROOM);
     }
@@ -641,13 +626,13 @@ fn a_huge_command_leaves_no_memory_behind() {
 fn the_log_warns_where_a_replica_may_lose_the_ttl_of_fields() {
     const WARNING: &str = "Hash fields have TTLs, which Redis before 7.4";
     let folder = Folder::new("field-ttl");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().dir(&folder).start();
     let mut replica = server.connect();
-    assert_eq!(replica.ask("REPLCONF capa psync2"), ["OK"]);
-    replica.0.get_mut().write_all(b"PSYNC ? -1\r\n").unwrap();
-    until("it follows", || server.ask("INFO replication")[0].contains("state=online"));
-    assert_eq!(server.ask("HSET h f v"), ["1"]);
+    assert_eq!(replica.ask("REPLCONF capa psync2"), "OK");
+    replica.send("PSYNC ? -1");
+    until("it follows", || server.ask("INFO replication").contains("state=online"));
+    assert_eq!(server.ask("HSET h f v"), 1);
     assert!(!in_log(&folder, WARNING));
-    assert_eq!(server.ask("HEXPIRE h 1000 FIELDS 1 f"), ["1"]);
+    assert_eq!(server.ask("HEXPIRE h 1000 FIELDS 1 f"), "1");
     until("it is told", || in_log(&folder, WARNING));
 }

@@ -1,13 +1,14 @@
 //! Replies that contain times, addresses or IDs, so that the conformance scripts cannot compare them with those of Redis 7.4.
 
-use crate::harness::{Folder, Server, until};
+use larder_testing::until;
+
+use crate::harness::larder;
 
 #[test]
 fn monitor_shows_scripts_that_fail_before_they_run() {
-    let folder = Folder::new("monitor");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let (mut monitor, mut client) = (server.connect(), server.connect());
-    assert_eq!(monitor.ask("MONITOR"), ["OK"]);
+    assert_eq!(monitor.ask("MONITOR"), "OK");
     let lines = [
         "EVALSHA unknown 0",
         "FCALL unknown 0",
@@ -24,20 +25,18 @@ fn monitor_shows_scripts_that_fail_before_they_run() {
         client.ask(line);
     }
     for line in lines {
-        let mut shown = Vec::new();
-        monitor.reply(&mut shown);
+        let shown = monitor.read().texts();
         assert_eq!(shown[0].split('"').nth(1), line.split(' ').next(), "{shown:?}");
     }
 }
 
 #[test]
 fn the_acl_log_numbers_and_dates_its_entries() {
-    let folder = Folder::new("acl-log");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     for user in ["first", "second", "first"] {
-        server.ask(&format!("AUTH {user} wrong"));
+        server.ask(format!("AUTH {user} wrong"));
     }
-    let log = server.ask("ACL LOG");
+    let log = server.ask("ACL LOG").texts();
     let values = |name: &str| -> Vec<i64> {
         let pairs = log.chunks(2).filter(|pair| pair[0] == name);
         pairs.map(|pair| pair[1].parse().unwrap()).collect()
@@ -49,11 +48,10 @@ fn the_acl_log_numbers_and_dates_its_entries() {
 
 #[test]
 fn an_option_hides_the_fields_that_only_valkey_has() {
-    let folder = Folder::new("valkey-fields");
     let server =
-        Server::in_folder(&folder, &["--cluster-enabled", "yes", "--availability-zone", "west"]);
+        larder().args(&["--cluster-enabled", "yes", "--availability-zone", "west"]).start();
     server.ask("AUTH nobody wrong");
-    until("the node has a slot", || server.ask("CLUSTER ADDSLOTS 1") == ["OK"]);
+    until("the node has a slot", || server.ask_any("CLUSTER ADDSLOTS 1") == "OK");
     let cases = [
         ("CLIENT INFO", "capa="),
         ("CLIENT INFO", "tot-cmds="),
@@ -63,14 +61,10 @@ fn an_option_hides_the_fields_that_only_valkey_has() {
         ("CLUSTER SLOTS", "availability-zone"),
     ];
     for (value, is_shown) in [("no", true), ("yes", false)] {
-        assert_eq!(server.ask(&format!("CONFIG SET extended-redis-compatibility {value}")), ["OK"]);
+        assert_eq!(server.ask(format!("CONFIG SET extended-redis-compatibility {value}")), "OK");
         for (command, field) in cases {
-            assert_eq!(
-                server.ask(command).join(" ").contains(field),
-                is_shown,
-                "{command}: {field}"
-            );
+            assert_eq!(server.ask(command).contains(field), is_shown, "{command}: {field}");
         }
     }
-    assert!(server.ask("CLIENT INFO")[0].ends_with(" resp=2 lib-name= lib-ver=\n"));
+    assert!(server.ask("CLIENT INFO").text().ends_with(" resp=2 lib-name= lib-ver=\n"));
 }

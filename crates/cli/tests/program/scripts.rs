@@ -1,30 +1,19 @@
 //! Starts the real program with several workers and sends it scripts from several connections: they are atomic beside each other,
 //! and a slow one can be ended. It must never touch a server that it did not start.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, BufReader};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Client, Folder, Server};
-use larder_testing::checks_timing;
+use larder_testing::{Client, Folder, Server, checks_timing, until};
+
+use crate::harness::larder;
 
 const BUSY: &str =
     "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 
-pub fn send(client: &mut Client, text: &str) {
-    client.0.get_mut().write_all(text.as_bytes()).unwrap();
-}
-
-pub fn reply(client: &mut Client) -> String {
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    texts.join(" ")
-}
-
 /// Asks until the script is slow enough to be told of, on whichever worker it runs.
 fn wait_for_busy(server: &Server) {
-    crate::harness::until("the server is busy", || {
-        server.ask("CLIENT LIST")[0].starts_with("BUSY")
-    });
+    until("the server is busy", || server.ask_any("CLIENT LIST").starts_with("BUSY"));
 }
 
 #[test]
@@ -38,8 +27,8 @@ fn a_slow_script_can_be_ended_by_others() {
 fn is_ended_by_others(workers: &str, appends: &str, pong: &str) {
     let folder = Folder::new(&format!("slow-script-{workers}-{appends}"));
     let options = ["--workers", workers, "--busy-reply-threshold", "50", "--appendonly", appends];
-    let server = Server::in_folder(&folder, &options);
-    assert_eq!(server.ask("SET key 1"), ["OK"]);
+    let server = larder().dir(&folder).args(&options).start();
+    assert_eq!(server.ask("SET key 1"), "OK");
     let (mut running, mut waiting) = (server.connect(), server.connect());
     for (source, keys, pong) in [
         ("while true do end", "0", pong),
@@ -48,38 +37,36 @@ fn is_ended_by_others(workers: &str, appends: &str, pong: &str) {
         // It has the server to itself.
         ("redis.call('keys', '*') while true do end", "0", BUSY),
     ] {
-        send(&mut running, &format!("EVAL \"{source}\" {keys}\r\n"));
+        running.send(format!("EVAL \"{source}\" {keys}"));
         wait_for_busy(&server);
-        assert_eq!(waiting.ask("PING"), [pong]);
-        assert_eq!(server.ask("FUNCTION KILL"), [BUSY]);
-        assert_eq!(server.ask("SCRIPT KILL"), ["OK"]);
-        assert!(reply(&mut running).starts_with("ERR Script killed by user with SCRIPT KILL..."));
-        assert_eq!(waiting.ask("PING"), ["PONG"]);
+        assert_eq!(waiting.ask("PING"), pong);
+        assert_eq!(server.ask_error("FUNCTION KILL"), BUSY);
+        assert_eq!(server.ask("SCRIPT KILL"), "OK");
+        assert!(running.read_error().starts_with("ERR Script killed by user with SCRIPT KILL..."));
+        assert_eq!(waiting.ask("PING"), "PONG");
     }
-    assert_eq!(server.ask("SCRIPT KILL"), ["NOTBUSY No scripts in execution right now."]);
+    assert_eq!(server.ask_error("SCRIPT KILL"), "NOTBUSY No scripts in execution right now.");
 }
 
 #[test]
 fn a_script_that_has_written_is_ended_with_the_server_alone() {
-    let folder = Folder::new("unkillable");
-    let mut server = Server::in_folder(&folder, &["--busy-reply-threshold", "50"]);
+    let mut server = larder().option("busy-reply-threshold", "50").start();
     let mut running = server.connect();
-    send(&mut running, "EVAL \"redis.call('set', KEYS[1], 1) while true do end\" 1 key\r\n");
+    running.send("EVAL \"redis.call('set', KEYS[1], 1) while true do end\" 1 key");
     wait_for_busy(&server);
-    assert!(server.ask("SCRIPT KILL")[0].starts_with("UNKILLABLE "));
-    assert_eq!(server.ask("SHUTDOWN"), [BUSY]);
-    send(&mut server.connect(), "SHUTDOWN NOSAVE\r\n");
+    assert!(server.ask_error("SCRIPT KILL").starts_with("UNKILLABLE "));
+    assert_eq!(server.ask_error("SHUTDOWN"), BUSY);
+    server.connect().send("SHUTDOWN NOSAVE");
     assert_eq!(server.ended(), Some(0));
 }
 
 #[test]
 fn a_script_ends_by_itself_in_the_end() {
-    let folder = Folder::new("script-limit");
     let options = ["--busy-reply-threshold", "0", "--script-time-limit", "100"];
-    let server = Server::in_folder(&folder, &options);
+    let server = larder().args(&options).start();
     let begun = Instant::now();
     assert!(
-        server.ask("EVAL \"while true do end\" 0")[0].starts_with("ERR Script ran for too long")
+        server.ask_error("EVAL \"while true do end\" 0").starts_with("ERR Script ran for too long")
     );
     assert!(begun.elapsed() >= Duration::from_millis(100));
 }
@@ -101,17 +88,13 @@ fn hold_while(server: &Server, key: &str, condition: &str) -> Client {
     let (mut running, mut listening) = (server.connect(), server.connect());
     listening.ask("SUBSCRIBE begun");
     let source = format!("redis.call('publish', 'begun', '') while {condition} do end");
-    send(&mut running, &format!("EVAL \"{source}\" 1 {key}\r\n"));
-    assert_eq!(reply(&mut listening), "message begun ");
+    running.send(format!("EVAL \"{source}\" 1 {key}"));
+    assert_eq!(listening.read(), "message begun ");
     running
 }
 
-fn has_reply(client: &Client) -> bool {
-    let stream = client.0.get_ref();
-    stream.set_nonblocking(true).unwrap();
-    let has_reply = stream.peek(&mut [0]).is_ok();
-    stream.set_nonblocking(false).unwrap();
-    has_reply
+fn has_reply(client: &mut Client) -> bool {
+    !client.is_silent_for(Duration::from_millis(1))
 }
 
 /// Whatever needs a slot that a script holds, or the server to itself, waits aside, on the script's worker as on another.
@@ -121,14 +104,14 @@ fn what_waits_for_a_script_holds_up_nobody() {
         let folder = Folder::new(&format!("beside-scripts-{spreads}"));
         let options =
             ["--workers", "2", "--spread-connections", spreads, "--busy-reply-threshold", "0"];
-        waits_aside(&Server::in_folder(&folder, &options));
+        waits_aside(&larder().dir(&folder).args(&options).start());
     }
 }
 
 fn waits_aside(server: &Server) {
     let mut free = server.connect();
-    assert_eq!(free.ask("MSET {held}text 1 free 2"), ["OK"]);
-    assert_eq!(free.ask("SET {held}brief 1 PX 100"), ["OK"]);
+    assert_eq!(free.ask("MSET {held}text 1 free 2"), "OK");
+    assert_eq!(free.ask("SET {held}brief 1 PX 100"), "OK");
     let mut running = hold_while(server, "{held}", "redis.call('publish', 'over', '') == 0");
     let requests = [
         ("MULTI\r\nAPPEND {held}text 1\r\nGET free\r\nEXEC\r\n", "OK QUEUED QUEUED 2 2"),
@@ -141,35 +124,34 @@ fn waits_aside(server: &Server) {
     ];
     let mut waiting = requests.map(|_| server.connect());
     for (client, (request, _)) in waiting.iter_mut().zip(&requests) {
-        send(client, request);
+        client.send_bytes(request);
         for _ in 0..20 {
-            assert_eq!(free.ask("GET free"), ["2"], "beside {request}");
+            assert_eq!(free.ask("GET free"), "2", "beside {request}");
         }
-        send(client, "ECHO later\r\n");
+        client.send("ECHO later");
     }
-    send(&mut server.connect(), "SET {held}left 1\r\n");
-    assert_eq!(free.ask("RPUSH list element"), ["1"]);
+    server.connect().send("SET {held}left 1");
+    assert_eq!(free.ask("RPUSH list element"), 1);
     // The key that is due is not waited for, either.
-    assert_eq!(free.ask("BLPOP nothing 0.2"), ["nil"]);
-    assert_eq!(free.ask("LLEN list"), ["1"]);
-    assert!(!has_reply(&running), "the script was waited for");
+    assert_eq!(free.ask("BLPOP nothing 0.2"), "nil");
+    assert_eq!(free.ask("LLEN list"), 1);
+    assert!(!has_reply(&mut running), "the script was waited for");
     let mut releasing = server.connect();
     releasing.ask("SUBSCRIBE over");
-    assert_eq!(reply(&mut running), "nil");
+    assert_eq!(running.read(), "nil");
     for (client, (request, expected)) in waiting.iter_mut().zip(&requests) {
-        let replies: Vec<String> = request.trim().lines().map(|_| reply(client)).collect();
+        let replies: Vec<String> = request.trim().lines().map(|_| client.read().text()).collect();
         assert_eq!(replies.join(" "), *expected, "{request}");
-        assert_eq!(reply(client), "later");
+        assert_eq!(client.read(), "later");
     }
-    crate::harness::until("who has left has written", || free.ask("GET {held}left") == ["1"]);
-    crate::harness::until("what was due is gone", || server.ask("DBSIZE") == ["4"]);
+    until("who has left has written", || free.ask_any("GET {held}left") == "1");
+    until("what was due is gone", || server.ask_any("DBSIZE") == 4);
 }
 
 #[test]
 fn scripts_write_to_a_full_cache_that_evicts() {
-    let folder = Folder::new("scripts-in-full-cache");
     let server =
-        Server::in_folder(&folder, &["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]);
+        larder().args(&["--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"]).start();
     let mut client = server.connect();
     let requests = |number: usize| {
         let source = format!("return redis.call('setrange', 'key{number}', 19999, 'x')");
@@ -177,31 +159,30 @@ fn scripts_write_to_a_full_cache_that_evicts() {
             .map(|head| format!("EVAL \"{head} {source}\" 0"))
     };
     for number in 0..1500 {
-        assert_eq!(client.ask(&requests(number)[number % 3]), ["20000"]);
+        assert_eq!(client.ask(&requests(number)[number % 3]), "20000");
     }
-    assert_eq!(client.ask("CONFIG SET maxmemory-policy noeviction maxmemory 1"), ["OK"]);
-    assert!(requests(0).iter().all(|request| client.ask(request)[0].starts_with("OOM ")));
+    assert_eq!(client.ask("CONFIG SET maxmemory-policy noeviction maxmemory 1"), "OK");
+    assert!(requests(0).iter().all(|request| client.ask_error(request).starts_with("OOM ")));
 }
 
 #[test]
 fn eviction_passes_over_the_slot_of_a_script() {
-    let folder = Folder::new("eviction-beside-scripts");
     let options = ["--workers", "2", "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"];
-    let server = Server::in_folder(&folder, &options);
+    let server = larder().args(&options).start();
     let mut client = server.connect();
     let value = "x".repeat(20_000);
     let mut fill = |first: usize| {
         let begun = Instant::now();
         for number in first..first + 1000 {
-            assert_eq!(client.ask(&format!("SET {{{}}}{number} {value}", number % 3)), ["OK"]);
+            assert_eq!(client.ask(format!("SET {{{}}}{number} {value}", number % 3)), "OK");
         }
         begun.elapsed()
     };
     let alone = fill(0);
     // Nearly all keys are in it, and eviction has met it.
     let swell = "EVAL \"for i = 1, 20000 do redis.call('set', '{held}' .. i, 1) end\" 0";
-    assert_eq!(server.ask(swell), ["nil"]);
-    assert_eq!(server.ask(&format!("SET one {value}")), ["OK"]);
+    assert_eq!(server.ask(swell), "nil");
+    assert_eq!(server.ask(format!("SET one {value}")), "OK");
     let _running = hold(&server, "held");
     let beside = fill(1000);
     assert!(
@@ -212,39 +193,38 @@ fn eviction_passes_over_the_slot_of_a_script() {
 
 #[test]
 fn who_waits_for_a_slow_script_is_told_so() {
-    let folder = Folder::new("slots-of-scripts");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--busy-reply-threshold", "200"]);
+    let server = larder().args(&["--workers", "2", "--busy-reply-threshold", "200"]).start();
     let mut running = [hold(&server, "one"), hold(&server, "two")];
     let mut client = server.connect();
-    send(
-        &mut client,
+    client.send_bytes(
         "GET one\r\nSET free 1\r\nMULTI\r\nINCR free\r\nINCR two\r\nEXEC\r\nGET free\r\n",
     );
     let aborted = format!("EXECABORT Transaction discarded because of: {BUSY}");
     for expected in [BUSY, "OK", "OK", "QUEUED", "QUEUED", &aborted, "1"] {
-        assert_eq!(reply(&mut client), expected);
+        assert_eq!(client.read(), expected);
     }
-    crate::harness::until("both are ended", || client.ask("SCRIPT KILL")[0].starts_with("NOTBUSY"));
-    assert!(running.iter_mut().all(|running| reply(running).starts_with("ERR Script killed")));
+    until("both are ended", || client.ask_any("SCRIPT KILL").starts_with("NOTBUSY"));
+    assert!(
+        running.iter_mut().all(|running| running.read_error().starts_with("ERR Script killed"))
+    );
     // It waits until it may.
     let mut running = hold(&server, "one");
-    assert_eq!(client.ask("SCRIPT KILL"), ["OK"]);
-    assert!(reply(&mut running).starts_with("ERR Script killed"));
+    assert_eq!(client.ask("SCRIPT KILL"), "OK");
+    assert!(running.read_error().starts_with("ERR Script killed"));
 }
 
 #[test]
 fn the_connection_of_a_long_script_misses_nothing() {
-    let folder = Folder::new("mail-of-scripts");
-    let server = Server::in_folder(&folder, &["--workers", "2"]);
+    let server = larder().option("workers", "2").start();
     let (mut running, mut other) = (server.connect(), server.connect());
-    send(&mut running, "HELLO 3\r\nSUBSCRIBE news\r\n");
+    running.send_bytes("HELLO 3\r\nSUBSCRIBE news\r\n");
     let mut lines =
-        BufReader::new(running.0.get_ref().try_clone().unwrap()).lines().map(Result::unwrap);
+        BufReader::new(running.socket().try_clone().unwrap()).lines().map(Result::unwrap);
     assert!(lines.any(|line| line == "news"));
-    send(&mut running, &(spin("key", 300) + "UNSUBSCRIBE\r\n"));
+    running.send_bytes(spin("key", 300) + "UNSUBSCRIBE\r\n");
     std::thread::sleep(Duration::from_millis(30));
-    let is_heard = other.ask("PUBLISH news meanwhile") == ["1"];
-    send(&mut running, "ECHO later\r\n");
+    let is_heard = other.ask("PUBLISH news meanwhile") == 1;
+    running.send("ECHO later");
     let before: Vec<String> = lines.by_ref().take_while(|line| line != "unsubscribe").collect();
     assert_eq!(before.iter().any(|line| line == "meanwhile"), is_heard, "{before:?}");
     assert!(lines.any(|line| line == "later"));
@@ -256,8 +236,7 @@ fn requests_beside_long_scripts_run_once_and_in_order() {
     const CLIENTS: usize = 16;
     const ROUNDS: usize = 4;
     const DEPTH: usize = 600;
-    let folder = Folder::new("batches-of-scripts");
-    let server = Server::in_folder(&folder, &["--workers", "2"]);
+    let server = larder().option("workers", "2").start();
     std::thread::scope(|scope| {
         for number in 0..CLIENTS {
             let mut client = server.connect();
@@ -266,15 +245,15 @@ fn requests_beside_long_scripts_run_once_and_in_order() {
                 requests[number * 30] =
                     spin(&number.to_string(), 15 + 30 * u32::from(number % 4 == 0));
                 for round in 0..ROUNDS {
-                    send(&mut client, &requests.concat());
+                    client.send_bytes(requests.concat());
                     for count in round * DEPTH + 1..=(round + 1) * DEPTH {
-                        assert_eq!(reply(&mut client), count.to_string());
+                        assert_eq!(client.read(), count.to_string());
                     }
                 }
             });
         }
     });
-    let stats = server.ask("INFO commandstats").remove(0);
+    let stats = server.ask("INFO commandstats").text();
     assert!(
         stats.contains(&format!("cmdstat_incr:calls={},", CLIENTS * ROUNDS * DEPTH)),
         "{stats}"
@@ -285,14 +264,13 @@ fn requests_beside_long_scripts_run_once_and_in_order() {
 #[test]
 fn long_scripts_that_follow_each_other_let_others_in_between() {
     const SCRIPTS: usize = 200;
-    let folder = Folder::new("gaps-of-scripts");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes"]);
+    let server = larder().args(&["--workers", "2", "--spread-connections", "yes"]).start();
     let [mut running, one, two] = [(); 3].map(|()| server.connect());
-    send(&mut running, &spin("key", 30).repeat(SCRIPTS));
-    assert_eq!(reply(&mut running), "1");
+    running.send_bytes(spin("key", 30).repeat(SCRIPTS));
+    assert_eq!(running.read(), "1");
     for mut client in [one, two] {
-        assert_eq!(client.ask("CONFIG SET hz 10"), ["OK"]);
-        assert!(client.ask("GET key")[0].parse::<usize>().unwrap() < SCRIPTS / 2);
+        assert_eq!(client.ask("CONFIG SET hz 10"), "OK");
+        assert!(client.ask("GET key").number::<usize>() < SCRIPTS / 2);
     }
 }
 
@@ -304,9 +282,8 @@ fn scripts_of_several_workers_are_atomic() {
     const MOVE_NAMED: &str = "local one, two = 'a' .. '', 'b' .. '' if ARGV[1] == 'b' then one, two = two, one end \
         local sum = redis.call('get', one) + redis.call('get', two) \
         redis.call('decr', one) redis.call('incr', two) return sum";
-    let folder = Folder::new("atomic-scripts");
-    let server = Server::in_folder(&folder, &["--workers", "2", "--spread-connections", "yes"]);
-    assert_eq!(server.ask("MSET a 500 b 500"), ["OK"]);
+    let server = larder().args(&["--workers", "2", "--spread-connections", "yes"]).start();
+    assert_eq!(server.ask("MSET a 500 b 500"), "OK");
     std::thread::scope(|scope| {
         for (number, keys) in ["a b", "b a", "a b", "b a"].into_iter().enumerate() {
             let mut client = server.connect();
@@ -318,7 +295,7 @@ fn scripts_of_several_workers_are_atomic() {
                         1..=4 => &format!("EVAL \"{MOVE_NAMED}\" 0 {}", &keys[..1]),
                         _ => &format!("EVAL \"{MOVE}\" 2 {keys}"),
                     };
-                    assert_eq!(client.ask(sum), ["1000"]);
+                    assert_eq!(client.ask(sum), "1000");
                 }
             });
         }
@@ -329,79 +306,77 @@ fn scripts_of_several_workers_are_atomic() {
 fn a_script_chooses_which_copies_get_its_writes() {
     let (folder, other) = (Folder::new("set-repl"), Folder::new("set-repl-replica"));
     let options = ["--appendonly", "yes", "--appendfsync", "always"];
-    let mut primary = Server::in_folder(&folder, &options);
+    let mut primary = larder().dir(&folder).args(&options).start();
     let port = primary.port.to_string();
-    let replica = Server::in_folder(&other, &["--replicaof", "127.0.0.1", &port]);
-    crate::harness::until("it follows", || {
-        replica.ask("INFO")[0].contains("master_link_status:up")
-    });
+    let replica = larder().dir(&other).args(&["--replicaof", "127.0.0.1", &port]).start();
+    until("it follows", || replica.ask("INFO").contains("master_link_status:up"));
     let write = |to: &str| format!("redis.set_repl(redis.REPL_{to}) redis.call('incr', '{to}') ");
     let each = ["ALL", "REPLICA", "NONE", "AOF"].map(write);
     // Under the locks of its slots and in the exclusive section; all together and each alone.
     for first in ["", "redis.call('keys', '*')"] {
         for writes in [each.concat()].iter().chain(&each) {
-            assert_eq!(primary.ask(&format!("EVAL \"{first} {writes} return 1\" 0")), ["1"]);
+            assert_eq!(primary.ask(format!("EVAL \"{first} {writes} return 1\" 0")), "1");
         }
     }
     let offset = |server: &Server| {
-        let info = server.ask("INFO replication").remove(0);
+        let info = server.ask("INFO replication").text();
         info.lines().find(|line| line.starts_with("master_repl_offset")).unwrap().to_owned()
     };
     let holds = |server: &Server, there: &str, missing: &str| {
-        assert_eq!(server.ask(&format!("MGET ALL {there}")), ["4", "4"]);
-        assert_eq!(server.ask(&format!("EXISTS NONE {missing}")), ["0"]);
+        assert_eq!(server.ask(format!("MGET ALL {there}")), ["4", "4"]);
+        assert_eq!(server.ask(format!("EXISTS NONE {missing}")), 0);
     };
-    crate::harness::until("it has caught up", || offset(&replica) == offset(&primary));
+    until("it has caught up", || offset(&replica) == offset(&primary));
     holds(&replica, "REPLICA", "AOF");
-    primary.signal("-KILL");
+    primary.signal("-KILL").unwrap();
     primary.ended();
-    holds(&Server::in_folder(&folder, &options), "AOF", "REPLICA");
+    holds(&larder().dir(&folder).args(&options).start(), "AOF", "REPLICA");
 }
 
 #[test]
 fn info_tells_what_interpreters_keep() {
-    let folder = Folder::new("interpreter-memory");
-    let server = Server::in_folder(&folder, &["--workers", "1"]);
+    let server = larder().option("workers", "1").start();
     let bytes = |name: &str| -> usize {
-        let info = server.ask("INFO memory").remove(0);
+        let info = server.ask("INFO memory").text();
         let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
         value.unwrap().parse().unwrap()
     };
     assert_eq!(bytes("used_memory_vm_total"), 0);
-    assert_eq!(server.ask("EVAL \"return 1\" 0"), ["1"]);
+    assert_eq!(server.ask("EVAL \"return 1\" 0"), "1");
     let for_scripts = bytes("used_memory_lua");
     assert!((1000..100_000).contains(&for_scripts), "{for_scripts}");
     let library = "#!lua name=l\\nlocal kept redis.register_function('keep', function() kept = string.rep('x', 1e6) return 1 end)";
-    assert_eq!(server.ask(&format!("FUNCTION LOAD \"{library}\"")), ["l"]);
-    assert_eq!(server.ask("FCALL keep 0"), ["1"]);
+    assert_eq!(server.ask(format!("FUNCTION LOAD \"{library}\"")), "l");
+    assert_eq!(server.ask("FCALL keep 0"), "1");
     let for_functions = bytes("used_memory_vm_functions");
     assert!((1_000_000..1_100_000).contains(&for_functions), "{for_functions}");
     assert_eq!(bytes("used_memory_vm_total"), for_scripts + for_functions);
-    assert_eq!(server.ask("FUNCTION FLUSH"), ["OK"]);
+    assert_eq!(server.ask("FUNCTION FLUSH"), "OK");
     assert_eq!(bytes("used_memory_vm_functions"), 0);
 }
 
 #[test]
 fn monitor_shows_the_commands_of_scripts() {
-    let folder = Folder::new("script-monitor");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut monitor = server.connect();
-    assert_eq!(monitor.ask("MONITOR"), ["OK"]);
+    assert_eq!(monitor.ask("MONITOR"), "OK");
     // Under the lock of its slot, and in the exclusive section.
     for (first, db) in [("ping", 0), ("select', '3", 3)] {
         let script = format!("redis.call('{first}') return redis.call('set', KEYS[1], 'value')");
-        assert_eq!(server.ask(&format!("EVAL \"{script}\" 1 key")), ["OK"]);
-        let lines = [(); 3].map(|()| reply(&mut monitor));
+        assert_eq!(server.ask(format!("EVAL \"{script}\" 1 key")), "OK");
+        let lines = [(); 3].map(|()| monitor.read());
         assert!(lines[0].contains("] \"EVAL\" ") && lines[1].contains(" lua] "), "{lines:?}");
-        assert!(lines[2].ends_with(&format!("[{db} lua] \"set\" \"key\" \"value\"")), "{lines:?}");
+        assert!(
+            lines[2].text().ends_with(&format!("[{db} lua] \"set\" \"key\" \"value\"")),
+            "{lines:?}"
+        );
     }
 }
 
 #[test]
 fn commands_that_would_wait_answer_a_script_at_once() {
-    let folder = Folder::new("script-waits");
-    let server = Server::in_folder(&folder, &[]);
-    let call = |words: &str| server.ask(&format!("EVAL \"return redis.call({words})\" 2 from to"));
+    let server = larder().start();
+    let call = |words: &str| server.ask(format!("EVAL \"return redis.call({words})\" 2 from to"));
     for words in [
         "'blpop', KEYS[1], 0",
         "'brpop', KEYS[1], 'undeclared', 0",
@@ -414,6 +389,6 @@ fn commands_that_would_wait_answer_a_script_at_once() {
     }
     assert_eq!(call("'wait', 1, 0"), ["0"]);
     assert_eq!(call("'waitaof', 0, 1, 0"), ["0", "0"]);
-    assert_eq!(server.ask("RPUSH from element"), ["1"]);
+    assert_eq!(server.ask("RPUSH from element"), 1);
     assert_eq!(call("'blpop', KEYS[1], 0"), ["from", "element"]);
 }

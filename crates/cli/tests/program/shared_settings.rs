@@ -2,19 +2,20 @@
 
 use std::fs;
 
-use larder_testing::Peer;
+use larder_testing::{Peer, until};
 
+use crate::harness::PROGRAM;
 use crate::harness::operated::Operated;
-use crate::harness::{PROGRAM, until};
 
 const TEMPLATE: &str = "requirepass old\nmasterauth old\nuser leaver on >word ~* +@all";
 const UNCHANGED: &str = "Nothing was changed.";
 
 /// The reply of a node to a command after this login, or the refusal of the login.
+#[must_use]
 fn ask_as(cluster: &Operated, node: usize, login: &str, line: &str) -> String {
-    let mut client = cluster.nodes[node].connect();
-    let answer = client.ask(&format!("AUTH {login}")).join(" ");
-    if answer == "OK" { client.ask(line).join(" ") } else { answer }
+    let mut client = cluster[node].connect();
+    let answer = client.ask_any(format!("AUTH {login}")).text();
+    if answer == "OK" { client.ask_any(line).text() } else { answer }
 }
 
 #[test]
@@ -59,8 +60,7 @@ fn nodes_that_return_or_join_from_the_first_template_get_the_changes() {
 #[test]
 fn bad_changes_and_lockouts_alter_no_node() {
     let mut pair = Operated::start("a", &format!("cluster-enabled no\n{TEMPLATE}"));
-    let follow =
-        format!("cluster-enabled no\n{TEMPLATE}\nreplicaof 127.0.0.1 {}", pair.nodes[0].port);
+    let follow = format!("cluster-enabled no\n{TEMPLATE}\nreplicaof 127.0.0.1 {}", pair[0].port);
     pair.add(PROGRAM, &follow);
     until("the replica syncs", || {
         ask_as(&pair, 1, "old", "INFO replication").contains("link_status:up")
@@ -113,12 +113,13 @@ fn bad_changes_and_lockouts_alter_no_node() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn with_a_redis_replica_the_commands_work_node_by_node() {
-    let Some(redis) = Peer::Redis70.program() else { return };
+    let redis = Peer::Redis70.server();
     let mut pair = Operated::start("a", &format!("cluster-enabled no\n{TEMPLATE}"));
     pair.add(
         &redis,
-        &format!("cluster-enabled no\n{TEMPLATE}\nreplicaof 127.0.0.1 {}", pair.nodes[0].port),
+        &format!("cluster-enabled no\n{TEMPLATE}\nreplicaof 127.0.0.1 {}", pair[0].port),
     );
     until("the replica syncs", || {
         ask_as(&pair, 1, "old", "INFO replication").contains("link_status:up")
@@ -139,7 +140,7 @@ fn with_a_redis_replica_the_commands_work_node_by_node() {
     assert!(!text.contains("differ"), "{text}");
     pair.expect("user delete @0 leaver --yes -a old", 0, &[]);
     pair.expect("rotate-password @0 --new-pass fresh --yes -a old", 0, &[]);
-    let file = |node: usize| pair.folder.path(&format!("{}.conf", pair.nodes[node].port));
+    let file = |node: usize| pair[node].path("server.conf");
     for saved in [0, 1].map(|node| fs::read_to_string(file(node)).unwrap()) {
         assert!(
             saved.contains("user shop") && !saved.contains("leaver") && !saved.contains("pass old"),

@@ -10,8 +10,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::harness::{Client, Folder, PROGRAM, Server, refusal, run, until};
-use larder_testing::{PATIENCE, Peer, free_port};
+use larder_testing::{Client, Folder, Peer, Probe, free_port, probe, until};
+
+use crate::harness::{PROGRAM, larder, launch_exactly, refusal, run, start_exactly};
 
 #[test]
 fn what_is_wrong_is_said_with_file_line_and_reason() {
@@ -64,14 +65,14 @@ fn it_goes_to_the_background_when_it_listens() {
     assert_eq!(client.ask("CONFIG GET hz"), ["hz", "17"]);
     assert_eq!(client.ask("CONFIG GET daemonize"), ["daemonize", "yes"]);
     let own = fs::read_to_string(&pid).unwrap();
-    assert!(client.ask("INFO server")[0].contains(&format!("process_id:{}\r\n", own.trim())));
+    assert!(client.ask("INFO server").contains(&format!("process_id:{}\r\n", own.trim())));
     // As `pkill` looks for it.
     let name = fs::read_to_string(format!("/proc/{}/comm", own.trim())).unwrap();
     assert_eq!(name, "redis-server\n");
     // Field 6 is the session, whose leader it is: nobody's terminal ends it.
     let stat = fs::read_to_string(format!("/proc/{}/stat", own.trim())).unwrap();
     assert_eq!(stat.split(' ').nth(5), Some(own.trim()));
-    assert_eq!(client.ask("SHUTDOWN"), ["closed"]);
+    client.ask_closing("SHUTDOWN");
     until("its end", || !pid.exists());
 }
 
@@ -96,16 +97,15 @@ fn file_then_standard_input_then_arguments() {
     let port = free_port();
     let file = folder.file("a.conf", "port 1\ntimeout 5\nhz 20\nmaxmemory 100mb\n");
     let args = [&file, "-", "--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"];
-    let server = Server::start(PROGRAM, &args, port, Some("timeout 6\nmaxmemory 200mb\n"));
+    let mut server = launch_exactly(PROGRAM, &args, port);
+    server.child.stdin.take().unwrap().write_all(b"timeout 6\nmaxmemory 200mb\n").unwrap();
+    server.wait_until_serving().unwrap();
     let options = server.ask("CONFIG GET timeout hz maxmemory save bind");
-    let value = |name: &str| {
-        let at = options.iter().position(|text| text == name).unwrap();
-        options[at + 1].clone()
-    };
+    let value = |name: &str| options[name].text();
     assert_eq!((value("timeout"), value("hz")), ("6".to_owned(), "20".to_owned()));
     assert_eq!((value("maxmemory"), value("save")), ("209715200".to_owned(), String::new()));
     assert_eq!(value("bind"), "127.0.0.1");
-    assert!(server.ask("INFO server")[0].contains(&format!("config_file:{file}")));
+    assert!(server.ask("INFO server").contains(&format!("config_file:{file}")));
 }
 
 #[test]
@@ -127,8 +127,8 @@ fn arguments_are_parted_as_redis_parts_them() {
         (&["--shutdown-on-sigint", "now force", "--hz", "20"], "shutdown-on-sigint", "now force"),
     ] {
         let port = free_port();
-        let server = Server::larder(&[args, &["--port", &port.to_string()]].concat(), port);
-        assert_eq!(server.ask(&format!("CONFIG GET {option}")), [option, value], "{args:?}");
+        let server = start_exactly(PROGRAM, &[args, &["--port", &port.to_string()]].concat(), port);
+        assert_eq!(server.ask(format!("CONFIG GET {option}")), [option, value], "{args:?}");
         assert_eq!(server.ask("CONFIG GET hz"), ["hz", "20"], "{args:?}");
     }
     let text = refusal(&["--port", "--loglevel", "verbose"]);
@@ -148,9 +148,9 @@ fn includes_among_the_arguments_are_read_where_they_stand() {
     let port = free_port();
     let args =
         ["--port", &port.to_string(), "--include", &first, "--include", &second, "--timeout", "7"];
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     for (option, value) in [("hz", "30"), ("timeout", "7"), ("maxclients", "100")] {
-        assert_eq!(server.ask(&format!("CONFIG GET {option}")), [option, value]);
+        assert_eq!(server.ask(format!("CONFIG GET {option}")), [option, value]);
     }
     let wrong = folder.file("wrong.conf", "\nmaxmemry 1\n");
     assert!(refusal(&["--include", &wrong]).contains(&format!("file {wrong}, at line 2")));
@@ -158,6 +158,7 @@ fn includes_among_the_arguments_are_read_where_they_stand() {
 
 /// As under `SystemCallFilter=~@resources`, which Debian's unit for redis-server has.
 #[test]
+#[ignore = "needs Python 3"]
 fn a_filter_of_system_calls_that_kills_is_not_met() {
     const FILTERED: &str = "
 import ctypes, os, platform, struct, sys
@@ -172,23 +173,24 @@ os.execve(sys.argv[1], sys.argv[1:], {'INVOCATION_ID': 'x'})
     let folder = Folder::new("filtered");
     let (port, place) = (free_port(), folder.0.display().to_string());
     let args = ["-c", FILTERED, PROGRAM, "--port", &port.to_string(), "--dir", &place];
-    let server = Server::start("python3", &args, port, None);
-    assert_eq!(server.ask("SET key 1"), ["OK"]);
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    let server = start_exactly("python3", &args, port);
+    assert_eq!(server.ask("SET key 1"), "OK");
+    assert_eq!(server.ask("SAVE"), "OK");
 }
 
 #[test]
 fn nobody_else_sees_the_passwords_among_the_arguments() {
     let port = free_port();
     let args = ["--requirepass", "a-secret", "--port", &port.to_string(), "--masterauth", "--xy"];
-    let server = Server::larder(&args, port);
-    assert_eq!(server.ask("AUTH a-secret"), ["OK"]);
+    let server = start_exactly(PROGRAM, &args, port);
+    assert_eq!(server.ask("AUTH a-secret"), "OK");
     let shown = fs::read(format!("/proc/{}/cmdline", server.child.id())).unwrap();
     let shown: Vec<_> = shown.split(|byte| *byte == 0).skip(1).collect();
     let expected = ["--requirepass", "********", "--port", args[3], "--masterauth", "****", ""];
     assert_eq!(shown, expected.map(str::as_bytes));
     let args = ["--requirepass another", "--port", &free_port().to_string()].map(str::to_owned);
-    let server = Server::larder(&args.each_ref().map(String::as_str), args[2].parse().unwrap());
+    let server =
+        start_exactly(PROGRAM, &args.each_ref().map(String::as_str), args[2].parse().unwrap());
     let shown = fs::read(format!("/proc/{}/cmdline", server.child.id())).unwrap();
     assert!(!String::from_utf8(shown).unwrap().contains("another"));
 }
@@ -208,8 +210,9 @@ fn an_argument_in_another_encoding_is_refused_and_not_told() {
 #[test]
 fn a_name_to_listen_on_is_an_address_of_ipv4() {
     let port = free_port();
-    let server = Server::larder(&["--port", &port.to_string(), "--bind", "localhost"], port);
-    assert_eq!(server.ask("PING"), ["PONG"]);
+    let server =
+        start_exactly(PROGRAM, &["--port", &port.to_string(), "--bind", "localhost"], port);
+    assert_eq!(server.ask("PING"), "PONG");
 }
 
 #[test]
@@ -235,8 +238,8 @@ fn a_supervisor_is_told_and_a_later_line_takes_back_what_an_earlier_one_asked_fo
     };
     assert!(told().starts_with("READY=1\n"));
     let mut client = Client::to(port.parse().unwrap());
-    assert!(client.ask("INFO server")[0].contains("process_supervised:systemd"));
-    assert_eq!(client.ask("SHUTDOWN"), ["closed"]);
+    assert!(client.ask("INFO server").contains("process_supervised:systemd"));
+    client.ask_closing("SHUTDOWN");
     assert!(told().starts_with("STOPPING=1\n"));
     assert!(child.wait().unwrap().success());
     let text = refusal(&[&file, "--daemonize", "no"]);
@@ -247,23 +250,24 @@ fn a_supervisor_is_told_and_a_later_line_takes_back_what_an_earlier_one_asked_fo
 fn the_kernel_is_told_the_score() {
     let port = free_port();
     let args = ["--port", &port.to_string(), "--oom-score-adj-values", "700", "750", "0"];
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     let path = format!("/proc/{}/oom_score_adj", server.child.id());
     let score = || fs::read_to_string(&path).unwrap().trim().parse::<i64>().unwrap();
     let first = score();
-    assert_eq!(server.ask("CONFIG SET oom-score-adj absolute"), ["OK"]);
+    assert_eq!(server.ask("CONFIG SET oom-score-adj absolute"), "OK");
     assert_eq!(score(), 700);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken_port = taken.local_addr().unwrap().port();
     let refused =
-        server.ask(&format!("CONFIG SET oom-score-adj-values \"800 0 0\" port {taken_port} hz 33"));
+        server.ask(format!("CONFIG SET oom-score-adj-values \"800 0 0\" port {taken_port} hz 33"));
     assert!(refused[0].contains("'port'"), "{refused:?}");
-    assert_eq!((score(), server.ask("CONFIG GET hz")[1].as_str()), (700, "10"));
-    assert_eq!(server.ask(&format!("REPLICAOF 127.0.0.1 {taken_port}")), ["OK"]);
-    assert_eq!(score(), 750);
-    assert_eq!(server.ask("REPLICAOF NO ONE"), ["OK"]);
     assert_eq!(score(), 700);
-    assert_eq!(server.ask("CONFIG SET oom-score-adj no"), ["OK"]);
+    assert_eq!(server.ask("CONFIG GET hz")[1], "10");
+    assert_eq!(server.ask(format!("REPLICAOF 127.0.0.1 {taken_port}")), "OK");
+    assert_eq!(score(), 750);
+    assert_eq!(server.ask("REPLICAOF NO ONE"), "OK");
+    assert_eq!(score(), 700);
+    assert_eq!(server.ask("CONFIG SET oom-score-adj no"), "OK");
     assert_eq!(score(), first);
 }
 
@@ -273,7 +277,7 @@ fn it_starts_under_the_name_of_redis_server() {
     let program = linked(&folder, "redis-server");
     let port = free_port();
     let file = folder.file("redis.conf", &format!("port {port}\nbind 127.0.0.1\n"));
-    let server = Server::start(&program, &[&file, "--hz", "11"], port, None);
+    let server = start_exactly(&program, &[&file, "--hz", "11"], port);
     assert_eq!(server.ask("CONFIG GET hz"), ["hz", "11"]);
 }
 
@@ -304,12 +308,12 @@ fn linked(folder: &Folder, name: &str) -> String {
 #[test]
 fn a_signal_behind_shutdown_saves_nothing_more() {
     let folder = Folder::new("twice");
-    let mut server = Server::in_folder(&folder, &["--save", "3600 1"]);
+    let mut server = larder().dir(&folder).option("save", "3600 1").start();
     let mut client = server.connect();
-    assert_eq!(client.ask("SET key 1"), ["OK"]);
-    client.0.get_mut().write_all(b"SHUTDOWN NOSAVE\r\n").unwrap();
+    assert_eq!(client.ask("SET key 1"), "OK");
+    client.send("SHUTDOWN NOSAVE");
     std::thread::sleep(Duration::from_millis(15));
-    server.signal("-TERM");
+    server.signal("-TERM").unwrap();
     assert_eq!(server.ended(), Some(0));
     assert!(!folder.path("dump.rdb").exists());
 }
@@ -317,54 +321,51 @@ fn a_signal_behind_shutdown_saves_nothing_more() {
 #[test]
 fn settings_take_effect_at_once_and_all_or_none() {
     let port = free_port();
-    let server = Server::larder(&["--port", &port.to_string()], port);
+    let server = start_exactly(PROGRAM, &["--port", &port.to_string()], port);
     let mut client = server.connect();
-    assert_eq!(client.ask("RPUSH l a b c"), ["3"]);
-    assert_eq!(
-        client.ask("CONFIG SET list-max-listpack-size 2 hash-max-listpack-entries 1"),
-        ["OK"]
-    );
-    assert_eq!(client.ask("RPUSH l d"), ["4"]);
-    assert_eq!(client.ask("OBJECT ENCODING l"), ["quicklist"]);
-    assert_eq!(client.ask("HSET h a 1 b 2"), ["2"]);
-    assert_eq!(client.ask("OBJECT ENCODING h"), ["hashtable"]);
+    assert_eq!(client.ask("RPUSH l a b c"), 3);
+    assert_eq!(client.ask("CONFIG SET list-max-listpack-size 2 hash-max-listpack-entries 1"), "OK");
+    assert_eq!(client.ask("RPUSH l d"), 4);
+    assert_eq!(client.ask("OBJECT ENCODING l"), "quicklist");
+    assert_eq!(client.ask("HSET h a 1 b 2"), 2);
+    assert_eq!(client.ask("OBJECT ENCODING h"), "hashtable");
     let refused = client.ask("CONFIG SET hz 50 maxmemory x");
     assert!(refused[0].contains("possibly related to argument 'maxmemory'"), "{refused:?}");
     assert_eq!(client.ask("CONFIG GET hz"), ["hz", "10"]);
-    assert_eq!(client.ask("CONFIG SET proto-max-bulk-len 1mb"), ["OK"]);
-    let stream = client.0.get_mut();
-    stream.write_all(b"*2\r\n$4\r\necho\r\n$2000000\r\n").unwrap();
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    assert_eq!(texts, ["ERR Protocol error: invalid bulk length"]);
+    assert_eq!(client.ask("CONFIG SET proto-max-bulk-len 1mb"), "OK");
+    client.send_bytes(b"*2\r\n$4\r\necho\r\n$2000000\r\n");
+    assert_eq!(client.read_error(), "ERR Protocol error: invalid bulk length");
     let refused = server.ask("CONFIG SET maxclients 4000000000");
     assert!(refused[0].contains("The operating system is not able to handle"), "{refused:?}");
     assert_eq!(
-        server.ask("CONFIG SET daemonize yes")[0].split(" - ").last().unwrap(),
+        server.ask("CONFIG SET daemonize yes").text().split(" - ").last().unwrap(),
         "can't set immutable config"
     );
     assert_eq!(
-        server.ask("CONFIG SET dir /tmp")[0].split(" - ").last().unwrap(),
+        server.ask("CONFIG SET dir /tmp").text().split(" - ").last().unwrap(),
         "can't set protected config"
     );
-    assert_eq!(server.ask("CONFIG REWRITE"), ["ERR The server is running without a config file"]);
+    assert_eq!(
+        server.ask_error("CONFIG REWRITE"),
+        "ERR The server is running without a config file"
+    );
 }
 
 #[test]
 fn clients_are_limited_dropped_and_asked_for_passwords() {
     let port = free_port();
-    let server = Server::larder(&["--port", &port.to_string(), "--maxclients", "3"], port);
+    let server = start_exactly(PROGRAM, &["--port", &port.to_string(), "--maxclients", "3"], port);
     let mut first = server.connect();
-    assert_eq!(first.ask("PING"), ["PONG"]);
-    assert_eq!(first.ask("CONFIG SET maxclients 1"), ["OK"]);
-    assert_eq!(server.ask("PING"), ["ERR max number of clients reached"]);
-    assert_eq!(first.ask("CONFIG SET maxclients 10"), ["OK"]);
-    assert_eq!(first.ask("CONFIG SET requirepass p"), ["OK"]);
-    assert_eq!(first.ask("PING"), ["PONG"], "who is in stays in");
+    assert_eq!(first.ask("PING"), "PONG");
+    assert_eq!(first.ask("CONFIG SET maxclients 1"), "OK");
+    assert_eq!(server.ask_error("PING"), "ERR max number of clients reached");
+    assert_eq!(first.ask("CONFIG SET maxclients 10"), "OK");
+    assert_eq!(first.ask("CONFIG SET requirepass p"), "OK");
+    assert_eq!(first.ask("PING"), "PONG", "who is in stays in");
     let mut second = server.connect();
-    assert!(second.ask("PING")[0].starts_with("NOAUTH"));
-    assert_eq!(first.ask("CONFIG SET requirepass \"\""), ["OK"]);
-    assert_eq!(second.ask("PING"), ["PONG"], "no password is asked for any more");
+    assert!(second.ask_error("PING").starts_with("NOAUTH"));
+    assert_eq!(first.ask("CONFIG SET requirepass \"\""), "OK");
+    assert_eq!(second.ask("PING"), "PONG", "no password is asked for any more");
 }
 
 /// What is sent while the server sleeps is read in one turn, and who comes meanwhile is served in the next.
@@ -373,35 +374,33 @@ fn who_comes_while_the_password_goes_needs_none() {
     let port = free_port();
     let (words, text) = (["--workers", "1", "--enable-debug-command", "yes"], port.to_string());
     let args = [&words[..], &["--port", &text, "--requirepass", "p"]].concat();
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     let [mut sleeping, mut opening] = [(); 2].map(|()| server.connect());
-    assert_eq!(
-        (sleeping.ask("AUTH p"), opening.ask("AUTH p")),
-        (vec!["OK".into()], vec!["OK".into()])
-    );
-    sleeping.0.get_mut().write_all(b"DEBUG SLEEP 0.3\r\n").unwrap();
+    assert_eq!(sleeping.ask("AUTH p"), "OK");
+    assert_eq!(opening.ask("AUTH p"), "OK");
+    sleeping.send("DEBUG SLEEP 0.3");
     std::thread::sleep(Duration::from_millis(100));
-    opening.0.get_mut().write_all(b"CONFIG SET requirepass \"\"\r\n").unwrap();
-    assert_eq!(server.ask("PING"), ["PONG"]);
+    opening.send("CONFIG SET requirepass \"\"");
+    assert_eq!(server.ask("PING"), "PONG");
 }
 
 #[test]
 fn who_is_idle_is_closed_and_nobody_else() {
     let port = free_port();
     // All are looked at ten times a second.
-    let server = Server::larder(&["--port", &port.to_string(), "--hz", "100"], port);
+    let server = start_exactly(PROGRAM, &["--port", &port.to_string(), "--hz", "100"], port);
     let [mut idle, mut listening, mut waiting, mut held] = [(); 4].map(|()| server.connect());
-    assert_eq!(listening.ask("SUBSCRIBE c").len(), 3);
-    waiting.0.get_mut().write_all(b"BLPOP list 0\r\n").unwrap();
-    until("it waits", || server.ask("CLIENT LIST")[0].contains("cmd=blpop"));
-    assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), ["OK"]);
-    held.0.get_mut().write_all(b"RPUSH list a\r\n").unwrap();
-    assert_eq!(server.ask("CONFIG SET timeout 1"), ["OK"]);
-    assert!(idle.is_closed_within(PATIENCE));
-    assert_eq!(server.ask("CLIENT UNPAUSE"), ["OK"]);
+    assert_eq!(listening.ask("SUBSCRIBE c"), ["subscribe", "c", "1"]);
+    waiting.send("BLPOP list 0");
+    until("it waits", || server.ask("CLIENT LIST").contains("cmd=blpop"));
+    assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), "OK");
+    held.send("RPUSH list a");
+    assert_eq!(server.ask("CONFIG SET timeout 1"), "OK");
+    assert!(idle.is_closed());
+    assert_eq!(server.ask("CLIENT UNPAUSE"), "OK");
     let mut texts = Vec::new();
-    held.reply(&mut texts);
-    waiting.reply(&mut texts);
+    texts.extend(held.read().texts());
+    texts.extend(waiting.read().texts());
     assert_eq!(texts, ["1", "list", "a"]);
     for mut client in [listening, waiting, held] {
         assert!(!client.is_closed_within(Duration::from_millis(200)));
@@ -411,27 +410,27 @@ fn who_is_idle_is_closed_and_nobody_else() {
 #[test]
 fn it_moves_to_another_port_and_back() {
     let (old, new) = (free_port(), free_port());
-    let server = Server::larder(&["--port", &old.to_string(), "--bind", "127.0.0.1"], old);
+    let server = start_exactly(PROGRAM, &["--port", &old.to_string(), "--bind", "127.0.0.1"], old);
     let mut client = server.connect();
-    assert_eq!(client.ask(&format!("CONFIG SET port {new}")), ["OK"]);
-    assert_eq!(client.ask("PING"), ["PONG"], "connections stay");
-    assert_eq!(Client::to(new).ask("PING"), ["PONG"]);
+    assert_eq!(client.ask(format!("CONFIG SET port {new}")), "OK");
+    assert_eq!(client.ask("PING"), "PONG", "connections stay");
+    assert_eq!(Client::to(new).ask("PING"), "PONG");
     assert!(TcpStream::connect(("127.0.0.1", old)).is_err());
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let refused = client.ask(&format!("CONFIG SET port {port}"));
+    let refused = client.ask(format!("CONFIG SET port {port}"));
     assert!(
-        refused[0].ends_with("Unable to listen on this port. Check server logs."),
+        refused[0].text().ends_with("Unable to listen on this port. Check server logs."),
         "{refused:?}"
     );
     assert_eq!(client.ask("CONFIG GET port"), ["port", &new.to_string()]);
-    assert_eq!(Client::to(new).ask("PING"), ["PONG"]);
-    assert_eq!(client.ask("CONFIG SET bind *"), ["OK"]);
-    assert_eq!(Client::to(new).ask("PING"), ["PONG"]);
+    assert_eq!(Client::to(new).ask("PING"), "PONG");
+    assert_eq!(client.ask("CONFIG SET bind *"), "OK");
+    assert_eq!(Client::to(new).ask("PING"), "PONG");
     let refused = client.ask("CONFIG SET bind 203.0.113.7");
-    assert!(refused[0].ends_with("Failed to bind to specified addresses."), "{refused:?}");
+    assert!(refused[0].text().ends_with("Failed to bind to specified addresses."), "{refused:?}");
     assert_eq!(Client::to(new).ask("CONFIG GET bind"), ["bind", "*"]);
-    assert_eq!(client.ask("CONFIG SET bind \"\""), ["OK"]);
+    assert_eq!(client.ask("CONFIG SET bind \"\""), "OK");
     assert!(TcpStream::connect(("127.0.0.1", new)).is_err(), "on no address");
 }
 
@@ -446,20 +445,20 @@ fn it_ends_in_order() {
         let port_text = port.to_string();
         let args = ["--port", &port_text, "--logfile", &log_text, "--pidfile", &pid_text];
         let args = [&args[..], &["--unixsocket", socket.to_str().unwrap()]].concat();
-        let mut server = Server::larder(&args, port);
+        let mut server = start_exactly(PROGRAM, &args, port);
         assert_eq!(fs::read_to_string(&pid).unwrap().trim(), server.child.id().to_string());
         assert!(socket.exists());
         let mut client = server.connect();
-        assert_eq!(client.ask("SHUTDOWN ABORT"), ["ERR No shutdown in progress."]);
+        assert_eq!(client.ask_error("SHUTDOWN ABORT"), "ERR No shutdown in progress.");
         // The terminal closes: it serves on.
-        server.signal("-HUP");
+        server.signal("-HUP").unwrap();
         for wrong in ["SHUTDOWN x", "SHUTDOWN SAVE NOSAVE", "SHUTDOWN ABORT NOW"] {
-            assert_eq!(client.ask(wrong), ["ERR syntax error"]);
+            assert_eq!(client.ask_error(wrong), "ERR syntax error");
         }
         match way {
-            "-TERM" | "-INT" => server.signal(way),
+            "-TERM" | "-INT" => server.signal(way).unwrap(),
             _ => {
-                assert_eq!(client.ask(way), ["closed"]);
+                client.ask_closing(way);
                 // `redis-cli shutdown && redis-server ...`
                 assert!(TcpListener::bind(("127.0.0.1", port)).is_ok(), "{way}");
                 assert!(!pid.exists(), "{way}");
@@ -479,25 +478,25 @@ fn it_ends_in_order() {
 #[test]
 fn it_ends_while_it_loads() {
     let folder = Folder::new("end-of-load");
-    let server = Server::in_folder(&folder, &[]);
-    assert_eq!(server.ask("MSET one 1 two 2"), ["OK"]);
-    assert_eq!(server.ask("SAVE"), ["OK"]);
+    let server = larder().dir(&folder).start();
+    assert_eq!(server.ask("MSET one 1 two 2"), "OK");
+    assert_eq!(server.ask("SAVE"), "OK");
     drop(server);
     let (port, place) = (free_port(), folder.0.display().to_string());
     let text = port.to_string();
     let args = ["--port", &text, "--dir", &place, "--key-load-delay", "1800000000"];
     for way in ["-TERM", "SHUTDOWN"] {
-        let mut server = Server::launch(PROGRAM, &args, port, None);
-        until("it loads", || server.loads());
+        let mut server = launch_exactly(PROGRAM, &args, port);
+        until("it loads", || probe(server.port) == Probe::Loading);
         let size = fs::metadata(folder.path("dump.rdb")).unwrap().len();
         until("it says how much", || {
-            let text = server.ask("INFO persistence").remove(0);
+            let text = server.ask("INFO persistence").text();
             text.contains(&format!("loading_total_bytes:{size}\r\n"))
                 && text.contains("\r\nloading_eta_seconds:")
         });
         match way {
-            "-TERM" => server.signal(way),
-            _ => assert_eq!(server.ask(way), ["closed"]),
+            "-TERM" => server.signal(way).unwrap(),
+            _ => server.ask_closing(way),
         }
         assert_eq!(server.ended(), Some(0), "{way}");
     }
@@ -508,16 +507,16 @@ fn the_data_moves_to_another_directory_unless_files_are_being_written() {
     let folder = Folder::new("moves");
     let there = folder.path("there");
     fs::create_dir(&there).unwrap();
-    let server = Server::in_folder(&folder, &["--enable-protected-configs", "yes"]);
+    let server = larder().dir(&folder).option("enable-protected-configs", "yes").start();
     let mut client = server.connect();
-    assert!(client.ask("CONFIG SET dir nowhere")[0].ends_with(" - No such file or directory"));
-    assert_eq!(client.ask("CONFIG SET dir there"), ["OK"]);
+    assert!(client.ask("CONFIG SET dir nowhere").text().ends_with(" - No such file or directory"));
+    assert_eq!(client.ask("CONFIG SET dir there"), "OK");
     assert_eq!(client.ask("CONFIG GET dir"), ["dir", there.to_str().unwrap()]);
-    assert_eq!(client.ask("SAVE"), ["OK"]);
+    assert_eq!(client.ask("SAVE"), "OK");
     assert!(there.join("dump.rdb").exists() && !folder.path("dump.rdb").exists());
-    assert_eq!(client.ask("CONFIG SET appendonly yes"), ["OK"]);
-    assert!(client.ask("CONFIG SET dir ..")[0].contains("Files are being written"));
-    assert_eq!(client.ask("CONFIG SET dir ."), ["OK"]);
+    assert_eq!(client.ask("CONFIG SET appendonly yes"), "OK");
+    assert!(client.ask("CONFIG SET dir ..").contains("Files are being written"));
+    assert_eq!(client.ask("CONFIG SET dir ."), "OK");
 }
 
 #[test]
@@ -531,19 +530,19 @@ fn the_log_obeys_its_level_and_a_rotation() {
     let port = free_port();
     let args = ["--port", &port.to_string(), "--logfile", log.to_str().unwrap()];
     let args = [&args[..], &["--io-threads", "4", "--loglevel", "notice"]].concat();
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     fs::rename(&log, &old).unwrap();
-    assert_eq!(server.ask("CONFIG SET maxmemory-policy allkeys-lru dynamic-hz no"), ["OK"]);
+    assert_eq!(server.ask("CONFIG SET maxmemory-policy allkeys-lru dynamic-hz no"), "OK");
     let (before, after) = (fs::read_to_string(&old).unwrap(), fs::read_to_string(&log).unwrap());
     assert!(before.contains("The option 'io-threads' has no effect"), "{before}");
     assert!(after.contains("The option 'dynamic-hz' has no effect"), "{after}");
     assert!(marked(":M ") && !marked(":S "));
-    assert_eq!(server.ask("REPLICAOF 127.0.0.1 1"), ["OK"]);
-    assert_eq!(server.ask("CONFIG SET dynamic-hz yes"), ["OK"]);
-    assert_eq!(server.ask("CONFIG SET dynamic-hz no"), ["OK"]);
+    assert_eq!(server.ask("REPLICAOF 127.0.0.1 1"), "OK");
+    assert_eq!(server.ask("CONFIG SET dynamic-hz yes"), "OK");
+    assert_eq!(server.ask("CONFIG SET dynamic-hz no"), "OK");
     assert!(marked(":S "));
-    assert_eq!(server.ask("CONFIG SET loglevel warning"), ["OK"]);
-    assert_eq!(server.ask("CONFIG SET lazyfree-lazy-user-del no"), ["OK"]);
+    assert_eq!(server.ask("CONFIG SET loglevel warning"), "OK");
+    assert_eq!(server.ask("CONFIG SET lazyfree-lazy-user-del no"), "OK");
     assert!(!fs::read_to_string(&log).unwrap().contains("lazyfree"));
 }
 
@@ -551,25 +550,26 @@ fn the_log_obeys_its_level_and_a_rotation() {
 fn durations_are_counted_as_configured() {
     let port = free_port();
     let args = ["--port", &port.to_string(), "--availability-zone", "zone-1"];
-    let server = Server::larder(&args, port);
+    let server = start_exactly(PROGRAM, &args, port);
     let mut client = server.connect();
     client.ask("PING");
-    assert!(client.ask("INFO latencystats")[0].contains("usec_ping:p50="));
-    assert_eq!(client.ask("CONFIG SET latency-tracking-info-percentiles \"25 99.99\""), ["OK"]);
-    let text = client.ask("INFO latencystats").remove(0);
+    assert!(client.ask("INFO latencystats").contains("usec_ping:p50="));
+    assert_eq!(client.ask("CONFIG SET latency-tracking-info-percentiles \"25 99.99\""), "OK");
+    let text = client.ask("INFO latencystats").text();
     assert!(text.contains("usec_ping:p25=") && text.contains(",p99.99="), "{text}");
-    assert_eq!(client.ask("CONFIG SET latency-tracking no"), ["OK"]);
-    assert!(!client.ask("INFO latencystats")[0].contains("ping"));
-    assert!(client.ask("INFO server")[0].contains("availability_zone:zone-1"));
+    assert_eq!(client.ask("CONFIG SET latency-tracking no"), "OK");
+    assert!(!client.ask("INFO latencystats").contains("ping"));
+    assert!(client.ask("INFO server").contains("availability_zone:zone-1"));
     let hello = client.ask("HELLO 2");
-    let at = hello.iter().position(|text| text == "availability_zone").unwrap();
+    let at = hello.texts().iter().position(|text| text == "availability_zone").unwrap();
     assert_eq!(hello[at + 1], "zone-1");
 }
 
 /// Both servers rewrite the same file; what they make of it must set the same options to the same values.
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn a_rewritten_file_means_the_same_to_redis_server() {
-    let Some(redis) = Peer::Redis70.program() else { return };
+    let redis = Peer::Redis70.server();
     let folder = Folder::new("rewrite");
     let changes = "CONFIG SET maxmemory 123mb maxmemory-policy allkeys-lfu timeout 7 \
          notify-keyspace-events KEA client-output-buffer-limit \"pubsub 1mb 2mb 30\" masterauth secret \
@@ -581,10 +581,10 @@ fn a_rewritten_file_means_the_same_to_redis_server() {
             "# first\nport {port}\n\n# second\nbind 127.0.0.1\nhz 20\nbio_cpulist 0\nsave \"\"\n# last\ntimeout 3\n"
         );
         let file = folder.file("rewrite.conf", &text);
-        let server = Server::start(program, &[&file], port, None);
+        let server = start_exactly(program, &[&file], port);
         let mut client = server.connect();
-        assert_eq!(client.ask(changes), ["OK"]);
-        assert_eq!(client.ask("CONFIG REWRITE"), ["OK"]);
+        assert_eq!(client.ask(changes), "OK");
+        assert_eq!(client.ask("CONFIG REWRITE"), "OK");
         drop(server);
         let text = fs::read_to_string(&file).unwrap();
         for comment in ["# first\n", "# second\n", "# last\n"] {
@@ -596,16 +596,16 @@ fn a_rewritten_file_means_the_same_to_redis_server() {
     for (port, text) in &rewritten {
         for program in [PROGRAM, &redis] {
             let file = folder.file("again.conf", text);
-            let server = Server::start(program, &[&file], *port, None);
+            let server = start_exactly(program, &[&file], *port);
             let mut client = server.connect();
-            assert_eq!(client.ask("AUTH \"a \\\"b\""), ["OK"], "{program}: {text}");
+            assert_eq!(client.ask("AUTH \"a \\\"b\""), "OK", "{program}: {text}");
             let mut options = Vec::new();
             for name in ["maxmemory", "maxmemory-policy", "timeout", "hz", "bind", "save"] {
-                options.extend(client.ask(&format!("CONFIG GET {name}")));
+                options.push(client.ask(format!("CONFIG GET {name}")));
             }
-            options.extend(client.ask("CONFIG GET notify-keyspace-events"));
-            options.extend(client.ask("CONFIG GET masterauth"));
-            options.extend(client.ask("CONFIG GET client-output-buffer-limit"));
+            options.push(client.ask("CONFIG GET notify-keyspace-events"));
+            options.push(client.ask("CONFIG GET masterauth"));
+            options.push(client.ask("CONFIG GET client-output-buffer-limit"));
             shown.push(options);
         }
     }
@@ -619,24 +619,23 @@ fn files_are_named_from_the_folder_of_the_data() {
     let (port, dir) = (free_port(), folder.0.display().to_string());
     let args = ["--port", &port.to_string(), "--dir", &dir, "--save", ""];
     let files = ["--logfile", "log", "--pidfile", "pid", "--unixsocket", "socket"];
-    let mut server = Server::larder(&[&args[..], &files].concat(), port);
+    let mut server = start_exactly(PROGRAM, &[&args[..], &files].concat(), port);
     for name in ["log", "pid", "socket"] {
         assert!(folder.path(name).exists(), "{name}");
     }
-    assert_eq!(server.ask("SHUTDOWN"), ["closed"]);
+    server.ask_closing("SHUTDOWN");
     assert_eq!(server.ended(), Some(0));
     assert!(!folder.path("pid").exists() && !folder.path("socket").exists());
 }
 
 #[test]
 fn a_refused_setting_leaves_the_log_on() {
-    let folder = Folder::new("refused-log");
-    let server = Server::in_folder(&folder, &["--appendonly", "yes"]);
+    let server = larder().option("appendonly", "yes").start();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let refused = server.ask(&format!("CONFIG SET appendonly no port {port}"));
+    let refused = server.ask(format!("CONFIG SET appendonly no port {port}"));
     assert!(refused[0].contains("Unable to listen"), "{refused:?}");
-    assert!(server.ask("INFO persistence")[0].contains("aof_enabled:1"));
+    assert!(server.ask("INFO persistence").contains("aof_enabled:1"));
 }
 
 #[test]
@@ -646,27 +645,26 @@ fn comments_of_any_encoding_outlive_a_rewrite() {
     let file = folder.path("redis.conf");
     let comment = b"# f\xfcr alle, \xe2\x82\xac\n".as_slice();
     fs::write(&file, [comment, format!("port {port}\nsave \"\"\n").as_bytes()].concat()).unwrap();
-    let server = Server::larder(&[file.to_str().unwrap()], port);
-    assert_eq!(server.ask("CONFIG SET hz 17"), ["OK"]);
-    assert_eq!(server.ask("CONFIG REWRITE"), ["OK"]);
+    let server = start_exactly(PROGRAM, &[file.to_str().unwrap()], port);
+    assert_eq!(server.ask("CONFIG SET hz 17"), "OK");
+    assert_eq!(server.ask("CONFIG REWRITE"), "OK");
     let text = fs::read(&file).unwrap();
     assert!(text.starts_with(comment), "{}", text.escape_ascii());
     // A later start may begin in another folder.
     let text = String::from_utf8_lossy(&text);
-    let dir = server.ask("CONFIG GET dir").remove(1);
+    let dir = server.ask("CONFIG GET dir")[1].text();
     assert!(Path::new(&dir).is_absolute(), "{dir}");
     assert!(text.contains("\nhz 17\n") && text.contains(&format!("\ndir \"{dir}\"\n")), "{text}");
 }
 
 #[test]
 fn a_read_only_command_is_one_by_any_name() {
-    let folder = Folder::new("renamed");
     let names =
         ["--rename-command", "bitfield_ro", "bits", "--rename-command", "sort_ro", "ordered"];
-    let server = Server::in_folder(&folder, &names);
-    assert_eq!(server.ask("RPUSH list 2 1"), ["2"]);
-    assert!(server.ask("bits key SET u8 0 255")[0].contains("only supports the GET"));
-    assert!(server.ask("ordered list STORE key")[0].contains("syntax"));
+    let server = larder().args(&names).start();
+    assert_eq!(server.ask("RPUSH list 2 1"), 2);
+    assert!(server.ask("bits key SET u8 0 255").contains("only supports the GET"));
+    assert!(server.ask("ordered list STORE key").contains("syntax"));
     assert_eq!(server.ask("ordered list"), ["1", "2"]);
-    assert_eq!(server.ask("EXISTS key"), ["0"]);
+    assert_eq!(server.ask("EXISTS key"), 0);
 }

@@ -1,14 +1,14 @@
 //! The data behind the status page, and KEYSTATS. `cargo xtask monitoring` tests the page itself in a browser.
 
-use std::process::Command;
+use std::io::Read;
 
-use larder_testing::free_port;
+use larder_testing::{Client, free_port, until};
 use serde_json::Value;
 
+use crate::harness::larder;
+use crate::harness::tls::connect_tls;
 use crate::harness::web::Web;
-use crate::harness::{Client, Folder, Server, until};
-use crate::scripts::{reply, send};
-use crate::tls::{Encrypted, fed};
+use crate::tls::Encrypted;
 
 fn status(web: &Web, login: &str) -> Value {
     let (status, body) = web.get_as(login, "/api/status");
@@ -23,38 +23,37 @@ fn keys(status: &Value, list: &str) -> Vec<String> {
     keys.map(|key| key["name"].as_str().unwrap().to_owned()).collect()
 }
 
+#[track_caller]
 fn repeat(client: &mut Client, line: &str, times: usize) {
-    send(client, &format!("{line}\r\n").repeat(times));
-    (0..times).for_each(|_| drop(reply(client)));
+    client.pipeline(vec![line; times]);
 }
 
 fn logged_in(web: &Web) -> Client {
     let mut client = web.server.connect();
-    assert_eq!(client.ask("AUTH secret"), ["OK"]);
+    assert_eq!(client.ask("AUTH secret"), "OK");
     client
 }
 
 #[test]
 fn keystats_finds_hot_and_big_keys_under_every_kind_of_policy() {
-    let folder = Folder::new("keystats");
-    let server = Server::in_folder(&folder, &[]);
+    let server = larder().start();
     let mut client = server.connect();
     repeat(&mut client, "GET unwatched", 200);
     client.ask("SETRANGE large 100000 x");
     assert!(!client.ask("KEYSTATS").contains(&"unwatched".to_owned()), "nothing is sampled before");
     for policy in ["noeviction", "allkeys-lru", "volatile-lfu", "allkeys-random"] {
-        assert_eq!(client.ask(&format!("CONFIG SET maxmemory-policy {policy}")), ["OK"]);
+        assert_eq!(client.ask(format!("CONFIG SET maxmemory-policy {policy}")), "OK");
         repeat(&mut client, &format!("GET {policy}"), 400);
         assert!(client.ask("KEYSTATS").contains(&policy.to_owned()), "{policy}");
     }
-    let bytes = client.ask("MEMORY USAGE large").remove(0);
+    let bytes = client.ask("MEMORY USAGE large").text();
     let wanted = format!("big-keys key large db 0 type string bytes {bytes} hot-slots");
-    until("the scan finds it", || client.ask("KEYSTATS").join(" ").contains(&wanted));
+    until("the scan finds it", || client.ask_any("KEYSTATS").contains(&wanted));
 }
 
 #[test]
 fn a_user_sees_no_key_name_that_the_permissions_hide() {
-    let web = Web::start("page-rights", &["--requirepass", "secret"]);
+    let web = Web::start(&["--requirepass", "secret"]);
     let mut client = logged_in(&web);
     client.ask("ACL SETUSER app on >pass ~app:* ~*) %W~drop:* +info +keystats +slowlog");
     client.ask("ACL SETUSER plain on >pass +info");
@@ -73,7 +72,7 @@ fn a_user_sees_no_key_name_that_the_permissions_hide() {
     let text = limited.to_string();
     assert!(text.contains(r#"["MSET","app:1",null]"#) && !text.contains("hidden"), "{text}");
     client.ask("AUTH app pass");
-    assert!(!client.ask("KEYSTATS").concat().contains("hidden"));
+    assert!(!client.ask("KEYSTATS").contains("hidden"));
 
     let plain = status(&web, "plain:pass");
     assert_eq!(plain["denied"].to_string(), r#"["LATENCY HISTOGRAM","KEYSTATS","SLOWLOG GET"]"#);
@@ -82,28 +81,19 @@ fn a_user_sees_no_key_name_that_the_permissions_hide() {
 
 #[test]
 fn the_status_covers_all_nodes_and_the_timeline_records_a_move_and_a_failover() {
-    let nodes = ["a", "b", "c"].map(|zone| {
-        let options =
-            ["--cluster-enabled", "yes", "--cluster-balance", "no", "--availability-zone", zone];
-        let logins = [
-            "--requirepass",
-            "secret",
-            "--masterauth",
-            "secret",
-            "--repl-diskless-sync-delay",
-            "0",
-        ];
-        Web::start(&format!("page-cluster-{zone}"), &[&options[..], &logins].concat())
-    });
-    let [mut first, mut second, mut third] = nodes.each_ref().map(logged_in);
-    first.ask("CLUSTER ADDSLOTSRANGE 0 8191");
-    second.ask("CLUSTER ADDSLOTSRANGE 8192 16383");
-    for client in [&mut second, &mut third] {
-        client.ask(&format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].server.port));
-    }
-    let [first_id, second_id] =
-        [&mut first, &mut second].map(|one| one.ask("CLUSTER MYID").remove(0));
-    until("it replicates", || third.ask(&format!("CLUSTER REPLICATE {second_id}")) == ["OK"]);
+    let ports = [(); 3].map(|()| free_port());
+    let setup = larder()
+        .password("secret")
+        .option("cluster-balance", "no")
+        .cluster(2, 0)
+        .replica_of(1)
+        .each(|at, node| {
+            node.option("availability-zone", ["a", "b", "c"][at]).option("http-port", ports[at])
+        });
+    let mut servers = setup.start().nodes;
+    let nodes = ports.map(|port| Web { server: servers.remove(0), port });
+    let [mut first, mut second, mut third] = nodes.each_ref().map(|node| node.server.connect());
+    let first_id = nodes[0].server.id();
     until("all are ready", || {
         nodes.iter().all(|node| {
             node.get("/readyz").0 == 200
@@ -129,16 +119,15 @@ fn the_status_covers_all_nodes_and_the_timeline_records_a_move_and_a_failover() 
 
     let [a, b, c] = nodes.each_ref().map(|node| format!("127.0.0.1:{}", node.server.port));
     let has_event = |text: &str| seen()["events"].to_string().contains(text);
-    until("the replica is known", || first.ask("CLUSTER NODES")[0].contains("slave"));
     until("all nodes answer", || seen()["details"].as_object().unwrap().len() == 3);
     for (slot, moved) in [(8192, "slot 8192"), (8193, "slots 8192-8193")] {
         let line = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {slot} {slot} NODE {first_id}");
-        until("the move starts", || second.ask(&line) == ["OK"]);
+        until("the move starts", || second.ask_any(&line) == "OK");
         until("the move is recorded", || has_event(&format!("{b} handed {moved} to {a}.")));
     }
     assert!(!has_event("slot 8192"), "both moves are one event");
-    until("the replica has the new table", || third.ask("CLUSTER NODES")[0].contains("8194-16383"));
-    assert_eq!(third.ask("CLUSTER FAILOVER"), ["OK"]);
+    until("the replica has the new table", || third.ask("CLUSTER NODES").contains("8194-16383"));
+    assert_eq!(third.ask("CLUSTER FAILOVER"), "OK");
     until("the failover is recorded", || {
         has_event(&format!("{c} took over slots 8194-16383 from {b}."))
     });
@@ -156,28 +145,31 @@ fn https_follows_the_tls_options_and_a_certificate_names_the_user() {
     let port = free_port();
     let options = ["--http-port", &port.to_string(), "--tls-auth-clients-user", "cn"];
     let encrypted = Encrypted::start("page-tls", &options);
-    let over_tls = |path: &str, identity: &[&str]| {
-        let mut openssl = Command::new("openssl");
-        openssl.args(["s_client", "-quiet", "-verify_return_error", "-CAfile", "ca.crt"]);
-        openssl.args(identity).arg(format!("127.0.0.1:{port}")).current_dir(&encrypted.folder.0);
+    let over_tls = |path: &str, identity| {
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        String::from_utf8(fed(&mut openssl, request.into()).stdout).unwrap()
+        let mut client = connect_tls(port, &encrypted.folder.0, "ca", identity).unwrap();
+        let mut response = String::new();
+        // A refused certificate ends the connection with an alert.
+        let _ = client
+            .try_send_bytes(request.as_bytes())
+            .and_then(|()| client.read_to_string(&mut response));
+        response
     };
     let plain = |path| crate::harness::web::get(port, path).0;
-    let certificate = ["-cert", "client.crt", "-key", "client.key"];
-    assert!(over_tls("/metrics", &certificate).contains("redis_tls_cert_expires_in_seconds"));
-    assert_eq!(over_tls("/metrics", &[]), "", "a certificate is required");
+    let certificate = Some("client");
+    assert!(over_tls("/metrics", certificate).contains("redis_tls_cert_expires_in_seconds"));
+    assert_eq!(over_tls("/metrics", None), "", "a certificate is required");
     assert_eq!(plain("/metrics"), 200);
 
     let mut client = encrypted.server.connect();
-    assert_eq!(client.ask("CONFIG SET port 0"), ["OK"]);
+    assert_eq!(client.ask("CONFIG SET port 0"), "OK");
     assert_eq!([plain("/metrics"), plain("/"), plain("/readyz")], [403, 307, 200]);
     client.ask("CONFIG SET requirepass secret");
-    assert!(over_tls("/api/status", &certificate).starts_with("HTTP/1.1 401"));
+    assert!(over_tls("/api/status", certificate).starts_with("HTTP/1.1 401"));
     client.ask("ACL SETUSER client on +info");
-    assert!(over_tls("/api/status", &certificate).contains(r#""verdict":"healthy""#));
-    let page = over_tls("/", &certificate);
+    assert!(over_tls("/api/status", certificate).contains(r#""verdict":"healthy""#));
+    let page = over_tls("/", certificate);
     assert!(
         page.contains("content-security-policy: default-src 'none'") && page.contains("<title>")
     );

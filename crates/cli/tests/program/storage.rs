@@ -1,28 +1,18 @@
 //! The storage tier: cold values look like any others to commands, files and replicas, and memory stays within its limit.
 //! `storage_faults` has the faults of the disk.
 
-use std::io::Write;
 use std::ops::Range;
 
-use larder_testing::free_port;
+use larder_testing::{Folder, Reply, Request, Server, free_port, until};
 
 use crate::harness::memcached::Memcached;
-use crate::harness::{Client, Folder, Server, refusal, until};
+use crate::harness::{larder, refusal};
 
 pub const TIER: [&str; 7] =
     ["--storage-provider", "flash", "cold", "--enable-debug-command", "yes", "--workers", "2"];
 
 pub fn tiered(folder: &Folder, options: &[&str]) -> Server {
-    Server::in_folder(folder, &[&TIER[..], options].concat())
-}
-
-pub fn text(server: &Server, name: &str) -> String {
-    let info = server.ask("INFO everything").remove(0);
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().to_owned()
-}
-
-pub fn number(server: &Server, name: &str) -> usize {
-    text(server, name).parse().unwrap()
+    larder().dir(folder).args(&[&TIER[..], options].concat()).start()
 }
 
 /// A value that depends on its key and on the round in which it was written.
@@ -31,33 +21,23 @@ pub fn value(key: usize, round: usize, len: usize) -> String {
     unit.repeat(len / unit.len() + 1)[..len].to_owned()
 }
 
-pub fn send(client: &mut Client, lines: &str) {
-    client.0.get_mut().write_all(format!("{lines}\r\n").as_bytes()).unwrap();
-}
-
-pub fn receive(client: &mut Client) -> String {
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    texts.join(" ")
-}
-
 /// Sends the lines in pipelines, and returns their replies.
-pub fn pipeline(server: &Server, lines: impl Iterator<Item = String>) -> Vec<String> {
-    let (mut client, lines, mut replies) =
-        (server.connect(), lines.collect::<Vec<_>>(), Vec::new());
-    for part in lines.chunks(50) {
-        send(&mut client, &part.join("\r\n"));
-        replies.extend(part.iter().map(|_| receive(&mut client)));
-    }
-    replies
+#[must_use]
+pub fn pipeline(server: &Server, requests: impl Iterator<Item: Request>) -> Vec<Reply> {
+    let (mut client, requests) = (server.connect(), requests.collect::<Vec<_>>());
+    requests.chunks(50).flat_map(|part| client.pipeline_any(part)).collect()
 }
 
-pub fn fill(server: &Server, keys: Range<usize>, round: usize, len: usize) -> Vec<String> {
-    let set = |key| {
-        let (name, value) = (format!("k{key}"), value(key, round, len));
-        format!("*3\r\n$3\r\nSET\r\n${}\r\n{name}\r\n${len}\r\n{value}", name.len())
-    };
-    pipeline(server, keys.map(set))
+#[must_use]
+pub fn try_fill(server: &Server, keys: Range<usize>, round: usize, len: usize) -> Vec<Reply> {
+    pipeline(server, keys.map(|key| ["SET".to_owned(), format!("k{key}"), value(key, round, len)]))
+}
+
+#[track_caller]
+pub fn fill(server: &Server, keys: Range<usize>, round: usize, len: usize) {
+    for reply in try_fill(server, keys, round, len) {
+        assert_eq!(reply, "OK");
+    }
 }
 
 #[track_caller]
@@ -69,11 +49,11 @@ pub fn verify(server: &Server, keys: Range<usize>, round: usize, len: usize) {
 }
 
 /// Lowers `maxmemory` to so many MiB above what the server takes now, and returns it.
-pub fn limit_memory(server: &Server, mib: usize) -> usize {
+pub fn limit_memory(server: &Server, mib: u64) -> u64 {
     // The first key allocates the slots of its database.
     server.ask("SET first 1");
-    let limit = number(server, "used_memory") + (mib << 20);
-    assert_eq!(server.ask(&format!("CONFIG SET maxmemory {limit}")), ["OK"]);
+    let limit = server.figure("used_memory") + (mib << 20);
+    assert_eq!(server.ask(format!("CONFIG SET maxmemory {limit}")), "OK");
     limit
 }
 
@@ -81,7 +61,8 @@ pub fn limit_memory(server: &Server, mib: usize) -> usize {
 fn commands_answer_the_same_for_cold_values() {
     let folders = [Folder::new("tier-same"), Folder::new("tier-plain")];
     let compression = ["--value-compression", "lz4", "--enable-debug-command", "yes"];
-    let servers = [tiered(&folders[0], &compression), Server::in_folder(&folders[1], &compression)];
+    let servers =
+        [tiered(&folders[0], &compression), larder().dir(&folders[1]).args(&compression).start()];
     let [mut cold, mut plain] = [0, 1].map(|at| servers[at].connect());
     let long = format!("SET long {}", value(1, 1, 900));
     let document = format!("JSON.SET doc $ [{}1]", "1234,".repeat(200));
@@ -114,8 +95,11 @@ fn commands_answer_the_same_for_cold_values() {
         assert_eq!(cold.ask(line), plain.ask(line), "{line}");
     }
     servers[0].ask("DEBUG STORAGE SPILL");
-    assert_eq!(number(&servers[0], "storage_cold_keys"), 1 + plain.ask("KEYS *").len());
-    assert_eq!(text(&servers[1], "storage_provider"), "none");
+    assert_eq!(
+        servers[0].figure("storage_cold_keys"),
+        1 + plain.ask("KEYS *").array().len() as u64
+    );
+    assert_eq!(servers[1].field("storage_provider"), "none");
 }
 
 #[test]
@@ -123,20 +107,20 @@ fn only_commands_that_need_a_value_read_it_and_the_second_read_keeps_it() {
     let folder = Folder::new("tier-reads");
     let server = tiered(&folder, &[]);
     fill(&server, 0..200, 0, 1000);
-    assert_eq!(server.ask("DEBUG STORAGE SPILL"), ["200"]);
+    assert_eq!(server.ask("DEBUG STORAGE SPILL"), "200");
     let lines = "EXISTS k0;TYPE k0;EXPIRE k0 999;TTL k0;PERSIST k0;OBJECT IDLETIME k0;WATCH k0;\
         SCAN 0;SET k1 x;SET k2 x NX EX 9;MSET k3 x k4 x;DEL k5;SETEX k6 9 x";
-    pipeline(&server, lines.split(';').map(str::to_owned));
-    assert!(server.ask("MEMORY USAGE k0")[0].parse::<usize>().unwrap() > 1000);
-    assert_eq!(number(&server, "storage_reads"), 0);
+    server.connect().pipeline(lines.split(';'));
+    assert!(server.ask("MEMORY USAGE k0").number::<usize>() > 1000);
+    assert_eq!(server.figure("storage_reads"), 0);
     for place in ["disk", "memory"] {
         verify(&server, 100..200, 0, 1000);
-        assert!(server.ask("DEBUG STORAGE WHERE k150")[0].starts_with(place));
+        assert!(server.ask("DEBUG STORAGE WHERE k150").starts_with(place));
     }
     let counts = ["storage_reads", "storage_disk_hits", "storage_blocking_reads"];
-    assert_eq!(counts.map(|name| number(&server, name)), [200, 200, 0]);
-    assert_eq!(server.ask("EVAL \"return #redis.call('GET', 'k9')\" 0"), ["1000"]);
-    assert_eq!(number(&server, "storage_blocking_reads"), 1);
+    assert_eq!(counts.map(|name| server.figure(name)), [200, 200, 0]);
+    assert_eq!(server.ask("EVAL \"return #redis.call('GET', 'k9')\" 0"), "1000");
+    assert_eq!(server.figure("storage_blocking_reads"), 1);
 }
 
 #[test]
@@ -147,19 +131,19 @@ fn a_blocked_client_and_a_memcached_client_get_cold_values() {
     assert_eq!(memcached.ask("set a 7 0 2\r\nhi\r\nset b 0 0 2\r\nho"), "STORED|STORED");
     let before = memcached.ask("gets a b");
     server.ask("RPUSH target old");
-    assert_eq!(server.ask("DEBUG STORAGE SPILL"), ["3"]);
+    assert_eq!(server.ask("DEBUG STORAGE SPILL"), "3");
     assert_eq!(memcached.ask("gets a b"), before);
     assert_eq!(memcached.ask("set b 0 0 1\r\nx"), "STORED");
     server.ask("DEBUG STORAGE SPILL");
     assert_eq!(memcached.ask("lru_crawler metadump all").matches("key=").count(), 2);
     assert_eq!(memcached.ask("append a 0 0 1\r\n!"), "STORED");
     assert_eq!(memcached.ask("get a"), "VALUE a 7 3|hi!|END");
-    send(&mut blocked, "BLMOVE source target LEFT RIGHT 0");
-    until("the client blocks", || number(&server, "blocked_clients") == 1);
+    blocked.send("BLMOVE source target LEFT RIGHT 0");
+    until("the client blocks", || server.figure("blocked_clients") == 1);
     server.ask("RPUSH source new");
-    assert_eq!(receive(&mut blocked), "new");
+    assert_eq!(blocked.read(), "new");
     assert_eq!(server.ask("LRANGE target 0 -1"), ["old", "new"]);
-    assert_eq!(number(&server, "storage_blocking_reads"), 0);
+    assert_eq!(server.figure("storage_blocking_reads"), 0);
 }
 
 #[test]
@@ -170,22 +154,22 @@ fn keys_that_a_command_does_not_name_are_fetched_without_holding_the_worker() {
         (Memcached::of(&server), server.connect(), server.connect());
     let lines =
         "RPUSH l a b c;MSET w_a 3 w_b 2 w_c 1 n_a x n_b y;SELECT 1;RPUSH source s;RPUSH target t";
-    pipeline(&server, lines.split(';').map(str::to_owned));
+    server.connect().pipeline(lines.split(';'));
     let listing = memcached.ask("lru_crawler metadump all");
     client.ask("DEBUG STORAGE SPILL");
     assert_eq!(memcached.ask("lru_crawler metadump all"), listing);
     client.ask("CONFIG RESETSTAT");
     assert_eq!(client.ask("SORT l BY w_* LIMIT 0 2 GET n_*"), ["nil", "y"]);
     let counts = ["storage_reads", "keyspace_hits", "keyspace_misses"];
-    assert_eq!(counts.map(|name| number(&server, name)), [5, 5, 1]);
+    assert_eq!(counts.map(|name| server.figure(name)), [5, 5, 1]);
 
-    send(&mut blocked, "BLMOVE source target LEFT RIGHT 0");
-    until("the client blocks", || number(&server, "blocked_clients") == 1);
+    blocked.send("BLMOVE source target LEFT RIGHT 0");
+    until("the client blocks", || server.figure("blocked_clients") == 1);
     client.ask("DEBUG STORAGE SPILL");
     ["MULTI", "SWAPDB 0 1", "SELECT 1", "GET n_a"].iter().for_each(|line| drop(client.ask(line)));
     assert_eq!(client.ask("EXEC"), ["OK", "OK", "x"]);
-    assert_eq!(receive(&mut blocked), "s");
-    assert_eq!(number(&server, "storage_blocking_reads"), 0);
+    assert_eq!(blocked.read(), "s");
+    assert_eq!(server.figure("storage_blocking_reads"), 0);
 }
 
 #[test]
@@ -194,13 +178,13 @@ fn a_filter_moves_to_disk_unless_it_is_probed_all_the_time() {
     let server = tiered(&folder, &[]);
     let mut client = server.connect();
     for name in ["idle", "busy"] {
-        client.ask(&format!("BF.INSERT {name} CAPACITY 100000 ITEMS a"));
+        client.ask(format!("BF.INSERT {name} CAPACITY 100000 ITEMS a"));
     }
     client.ask("CONFIG SET maxmemory 1");
     until("the idle filter is on disk, and the busy one is not", || {
-        assert_eq!(client.ask("BF.EXISTS busy a"), ["1"]);
+        assert_eq!(client.ask_any("BF.EXISTS busy a"), "1");
         let [idle, busy] =
-            ["idle", "busy"].map(|it| client.ask(&format!("DEBUG STORAGE WHERE {it}")));
+            ["idle", "busy"].map(|it| client.ask_any(format!("DEBUG STORAGE WHERE {it}")));
         idle[0].starts_with("disk") && busy == ["memory"]
     });
     assert_eq!(client.ask("BF.MEXISTS idle a b"), ["1", "0"]);
@@ -216,12 +200,12 @@ fn migrate_moves_cold_values_and_keeps_those_that_it_cannot_read() {
     let keys: String = (0..20).map(|key| format!(" k{key}")).collect();
     let line = format!("MIGRATE 127.0.0.1 {} \"\" 0 60000 REPLACE KEYS{keys}", target.port);
     source.ask("DEBUG STORAGE FAULT read-error");
-    assert!(source.ask(&line)[0].starts_with("IOERR The value cannot be read"));
+    assert!(source.ask_error(&line).starts_with("IOERR The value cannot be read"));
     source.ask("DEBUG STORAGE FAULT none");
-    assert_eq!(source.ask(&line), ["OK"]);
+    assert_eq!(source.ask(&line), "OK");
     verify(&target, 0..20, 0, 500);
     let counts = ["storage_cold_keys", "storage_live_bytes", "storage_blocking_reads"];
-    assert_eq!(counts.map(|name| number(&source, name)), [0; 3]);
+    assert_eq!(counts.map(|name| source.figure(name)), [0; 3]);
 }
 
 #[test]
@@ -233,23 +217,25 @@ fn data_larger_than_memory_is_written_saved_synced_and_loaded_within_the_limit()
     let sync = ["--repl-diskless-sync-delay", "0", "--repl-diskless-load", "swapdb"];
     let [mut primary, replica] =
         [0, 1].map(|at| tiered(&folders[at], &[&options[..], &sync].concat()));
-    let is_within_limit = |server: &Server| number(server, "used_memory_peak") < 30 << 20;
-    assert!(fill(&primary, 0..KEYS, 0, LEN).iter().all(|reply| reply == "OK"));
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
-    until("the replica is in sync", || text(&replica, "master_link_status") == "up");
-    pipeline(&primary, (0..200).map(|key| format!("SETRANGE k{key} 0 {}", value(key, 0, 9))));
+    let is_within_limit = |server: &Server| server.figure("used_memory_peak") < 30 << 20;
+    fill(&primary, 0..KEYS, 0, LEN);
+    replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    until("the replica is in sync", || replica.field("master_link_status") == "up");
+    primary
+        .connect()
+        .pipeline((0..200).map(|key| format!("SETRANGE k{key} 0 {}", value(key, 0, 9))));
     primary.ask("SET done 1");
-    until("the replica has the stream", || replica.ask("GET done") == ["1"]);
+    until("the replica has the stream", || replica.ask_any("GET done") == "1");
     verify(&replica, 0..KEYS, 0, LEN);
     assert!(is_within_limit(&primary) && is_within_limit(&replica));
-    assert_eq!((number(&primary, "sync_full"), number(&primary, "evicted_keys")), (1, 0));
-    assert_eq!(primary.ask("SAVE"), ["OK"]);
+    assert_eq!((primary.figure("sync_full"), primary.figure("evicted_keys")), (1, 0));
+    assert_eq!(primary.ask("SAVE"), "OK");
     primary.kill().unwrap();
     primary.start_again().unwrap();
     verify(&primary, 0..KEYS, 0, LEN);
     assert!(is_within_limit(&primary));
     let keys: String = (0..KEYS).map(|key| format!(" k{key}")).collect();
-    assert!(primary.ask(&format!("MGET{keys}"))[0].starts_with("OOM The values that this request"));
+    assert!(primary.ask(format!("MGET{keys}"))[0].starts_with("OOM The values that this request"));
 }
 
 #[test]
@@ -265,14 +251,14 @@ fn a_snapshot_keeps_the_cold_values_of_its_cut() {
         fill(&server, 0..100, 0, 500);
         server.ask("DEBUG STORAGE SPILL");
         server.ask("DEBUG STORAGE FAULT hang-reads");
-        assert!(server.ask(save)[0].starts_with("Background"));
+        assert!(server.ask(save).starts_with("Background"));
         fill(&server, 0..50, 1, 500);
         if save == "BGSAVE" {
             server.ask("FLUSHDB");
         }
         server.ask("DEBUG STORAGE FAULT none");
         server.ask("DEBUG STORAGE COMPACT");
-        until("the snapshot is written", || number(&server, progress) == 0);
+        until("the snapshot is written", || server.figure(progress) == 0);
         server.kill().unwrap();
         server.start_again().unwrap();
         verify(&server, 0..50, usize::from(save != "BGSAVE"), 500);
@@ -286,13 +272,13 @@ fn space_returns_by_compaction_and_by_a_flush() {
     let server = tiered(&folder, &["--maxstorage", "8mb"]);
     fill(&server, 0..1000, 0, 2000);
     server.ask("DEBUG STORAGE SPILL");
-    let files = number(&server, "storage_file_bytes");
-    pipeline(&server, (200..1000).map(|key| format!("DEL k{key}")));
-    until("the files shrink", || number(&server, "storage_file_bytes") < files / 2);
+    let files = server.figure("storage_file_bytes");
+    server.connect().pipeline((200..1000).map(|key| format!("DEL k{key}")));
+    until("the files shrink", || server.figure("storage_file_bytes") < files / 2);
     verify(&server, 0..200, 0, 2000);
     server.ask("FLUSHALL");
     until("the files are gone", || std::fs::read_dir(folder.path("cold")).unwrap().count() == 1);
-    assert_eq!(number(&server, "storage_live_bytes"), 0);
+    assert_eq!(server.figure("storage_live_bytes"), 0);
 }
 
 #[test]
@@ -301,14 +287,14 @@ fn the_policy_applies_only_when_the_disk_is_full() {
         let folder = Folder::new("tier-full");
         let server = tiered(&folder, &["--maxstorage", "8mb", "--maxmemory-policy", policy]);
         limit_memory(&server, 2);
-        assert!(fill(&server, 0..700, 0, 8000).iter().all(|reply| reply == "OK"));
-        assert_eq!(number(&server, "evicted_keys"), 0);
-        let replies = fill(&server, 700..1500, 0, 8000);
+        fill(&server, 0..700, 0, 8000);
+        assert_eq!(server.figure("evicted_keys"), 0);
+        let replies = try_fill(&server, 700..1500, 0, 8000);
         let refused = replies.iter().filter(|reply| reply.starts_with("OOM")).count();
-        let evicted = number(&server, "evicted_keys");
+        let evicted = server.figure("evicted_keys");
         assert_eq!((refused > 0, evicted > 0), (policy == "noeviction", policy != "noeviction"));
-        assert!(number(&server, "storage_file_bytes") <= 8 << 20);
-        assert!(number(&server, "storage_cold_keys") > 600);
+        assert!(server.figure("storage_file_bytes") <= 8 << 20);
+        assert!(server.figure("storage_cold_keys") > 600);
     }
 }
 

@@ -4,17 +4,19 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use crate::harness::{Folder, Server, in_log, until};
+use larder_testing::{Folder, Server, until};
+
+use crate::harness::in_log;
 use crate::no_loss::Trial;
-use crate::storage::{fill, limit_memory, number, receive, send, text, tiered, value, verify};
+use crate::storage::{fill, limit_memory, tiered, try_fill, value, verify};
 
 /// Overwrites the last byte of a cold value.
 fn damage(server: &Server, key: &str) {
-    let place = server.ask(&format!("DEBUG STORAGE WHERE {key}")).remove(0);
+    let place = server.ask(format!("DEBUG STORAGE WHERE {key}")).text();
     let ["disk", name, offset, len] = place.split(' ').collect::<Vec<_>>()[..] else {
         panic!("{key} is in {place}")
     };
-    let path = Path::new(&server.ask("CONFIG GET dir")[1]).join("cold").join(name);
+    let path = Path::new(&server.ask("CONFIG GET dir")[1].text()).join("cold").join(name);
     let end = offset.parse::<u64>().unwrap() + len.parse::<u64>().unwrap();
     OpenOptions::new().write(true).open(path).unwrap().write_all_at(b"!", end - 1).unwrap();
 }
@@ -30,16 +32,17 @@ fn hot_keys_are_served_while_reads_hang_and_requests_on_one_key_keep_their_order
     // Each PING is answered in the turn in which the request behind it is parked.
     let requests = ["APPEND cold b\r\nGET other", "SET cold c", "APPEND other c"];
     for (client, line) in [&mut first, &mut second, &mut leaving].into_iter().zip(requests) {
-        send(client, &format!("PING\r\n{line}"));
-        assert_eq!(receive(client), "PONG");
+        client.send_all(format!("PING\r\n{line}").lines());
+        assert_eq!(client.read(), "PONG");
     }
     drop(leaving);
-    assert_eq!((hot.ask("SET hot 1"), hot.ask("INCR hot")), (vec!["OK".into()], vec!["2".into()]));
+    assert_eq!(hot.ask("SET hot 1"), "OK");
+    assert_eq!(hot.ask("INCR hot"), "2");
     server.ask("DEBUG STORAGE FAULT none");
-    assert_eq!([receive(&mut first), receive(&mut second)], ["2", "OK"]);
-    assert!(receive(&mut first).starts_with('b'));
-    until("the request of the client that left has run", || hot.ask("GET other") == ["bc"]);
-    assert_eq!(hot.ask("GET cold"), ["c"]);
+    assert_eq!([first.read(), second.read()], ["2", "OK"]);
+    assert!(first.read().starts_with("b"));
+    until("the request of the client that left has run", || hot.ask_any("GET other") == "bc");
+    assert_eq!(hot.ask("GET cold"), "c");
 }
 
 #[test]
@@ -55,15 +58,15 @@ fn a_read_error_changes_nothing() {
     for line in
         ["GET k", "INCR k", "RENAME k j", script, "SORT list ALPHA GET w_* STORE j", "DEBUG DIGEST"]
     {
-        assert!(client.ask(line)[0].starts_with("IOERR The value cannot be read"), "{line}");
+        assert!(client.ask_error(line).starts_with("IOERR The value cannot be read"), "{line}");
     }
     ["MULTI", "SET j 1", "INCR k"].iter().for_each(|line| drop(client.ask(line)));
-    assert!(client.ask("EXEC")[0].starts_with("EXECABORT"));
-    assert!(client.ask("SAVE")[0].starts_with("ERR"));
-    assert_eq!(text(&server, "storage_state"), "failing");
+    assert!(client.ask_error("EXEC").starts_with("EXECABORT"));
+    assert!(client.ask_error("SAVE").starts_with("ERR"));
+    assert_eq!(server.field("storage_state"), "failing");
     client.ask("DEBUG STORAGE FAULT none");
     assert_eq!(client.ask("MGET k j"), ["1", "nil"]);
-    assert_eq!(text(&server, "storage_state"), "ok");
+    assert_eq!(server.field("storage_state"), "ok");
 }
 
 #[test]
@@ -72,15 +75,15 @@ fn a_failed_write_leaves_the_values_in_memory() {
         let folder = Folder::new("tier-write-error");
         let server = tiered(&folder, &[]);
         limit_memory(&server, 1);
-        server.ask(&format!("DEBUG STORAGE FAULT {fault}"));
-        let replies = fill(&server, 0..300, 0, 8000);
+        server.ask(format!("DEBUG STORAGE FAULT {fault}"));
+        let replies = try_fill(&server, 0..300, 0, 8000);
         let stored = replies.iter().take_while(|reply| *reply == "OK").count();
         assert!(stored > 0 && replies[stored].starts_with("OOM"), "{}", replies[stored]);
-        assert_eq!(text(&server, "storage_state"), state);
+        assert_eq!(server.field("storage_state"), state);
         verify(&server, 0..stored, 0, 8000);
         server.ask("DEBUG STORAGE FAULT none");
-        until("the tier recovers", || text(&server, "storage_state") == "ok");
-        assert!(fill(&server, stored..300, 0, 8000).iter().all(|reply| reply == "OK"));
+        until("the tier recovers", || server.field("storage_state") == "ok");
+        fill(&server, stored..300, 0, 8000);
         verify(&server, 0..300, 0, 8000);
     }
 }
@@ -91,25 +94,23 @@ fn a_primary_deletes_damaged_keys_and_a_replica_syncs_again() {
     let [primary, replica] =
         [0, 1].map(|at| tiered(&folders[at], &["--repl-diskless-sync-delay", "0"]));
     fill(&primary, 0..50, 0, 300);
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.port));
-    until("the replica is in sync", || text(&replica, "master_link_status") == "up");
+    replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port));
+    until("the replica is in sync", || replica.field("master_link_status") == "up");
     primary.ask("DEBUG STORAGE SPILL");
     // Nobody asks for the second one: checking the whole segment finds it.
     ["k0", "k1"].iter().for_each(|key| damage(&primary, key));
-    assert!(primary.ask("GET k0")[0].starts_with("IOERR The value is damaged"));
-    until("both keys are deleted on the replica", || replica.ask("DBSIZE") == ["48"]);
-    assert_eq!(
-        (number(&primary, "storage_damaged_values"), primary.ask("SAVE")),
-        (2, vec!["OK".into()])
-    );
+    assert!(primary.ask_error("GET k0").starts_with("IOERR The value is damaged"));
+    until("both keys are deleted on the replica", || replica.ask_any("DBSIZE") == 48);
+    assert_eq!(primary.figure("storage_damaged_values"), 2);
+    assert_eq!(primary.ask("SAVE"), "OK");
     verify(&primary, 2..50, 0, 300);
     assert!(in_log(&folders[0], "damaged in the storage tier"));
 
     replica.ask("DEBUG STORAGE SPILL");
     damage(&replica, "k2");
-    assert!(replica.ask("GET k2")[0].starts_with("IOERR The value is damaged"));
-    until("the replica has the value again", || replica.ask("GET k2") == [value(2, 0, 300)]);
-    assert_eq!(number(&primary, "sync_full"), 2);
+    assert!(replica.ask_error("GET k2").starts_with("IOERR The value is damaged"));
+    until("the replica has the value again", || replica.ask_any("GET k2") == value(2, 0, 300));
+    assert_eq!(primary.figure("sync_full"), 2);
 }
 
 #[test]
@@ -120,13 +121,13 @@ fn in_no_loss_mode_a_damaged_value_comes_back_from_another_member() {
     trial.await_members();
     let (old, _) = trial.run("SET k precious");
     let node = &trial.cluster.nodes[old];
-    assert_eq!(node.ask("DEBUG STORAGE SPILL"), ["1"]);
+    assert_eq!(node.ask("DEBUG STORAGE SPILL"), "1");
     damage(node, "k");
-    assert!(node.ask("GET k")[0].starts_with("IOERR The value is damaged"));
+    assert!(node.ask_error("GET k").starts_with("IOERR The value is damaged"));
     until("the node has the value again", || {
         let mut client = node.connect();
         client.ask("READONLY");
-        client.ask("GET k") == ["precious"]
+        client.ask_any("GET k") == "precious"
     });
     trial.await_members();
     assert_eq!(trial.run("GET k").1, "precious");

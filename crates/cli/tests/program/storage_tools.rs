@@ -3,12 +3,13 @@
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use larder_testing::{free_port, free_ports};
+use larder_testing::{Folder, Server, free_port, free_ports, until};
 
 use crate::harness::cold::{ALL_COLD, damage, field, figure, fill, try_fill, value, verify};
 use crate::harness::memcached::Memcached;
 use crate::harness::operated::Operated;
-use crate::harness::{Folder, PROGRAM, run, until, web};
+use crate::harness::web::get;
+use crate::harness::{PROGRAM, run};
 use crate::up::Up;
 
 /// About 1,000 values fit into the memory, and 6,000 onto the disk.
@@ -37,13 +38,13 @@ fn a_shard_is_merged_into_a_node_whose_disk_has_room() {
     cluster.expect("config set @0 maxstorage 2mb --dry-run", 0, &["@0 will refuse writes"]);
     cluster.expect("config set @0 maxstorage 32mb --yes", 0, &[]);
     assert!(!cluster.expect("remove @0 @1 --yes", 0, &[]).contains("evict"));
-    tags.iter().for_each(|(tag, _)| verify(cluster.nodes[0].port, tag, 0..2000));
+    tags.iter().for_each(|(tag, _)| verify(cluster[0].port, tag, 0..2000));
 }
 
 #[test]
 fn backups_imports_and_the_census_count_the_values_on_disk() {
     let nodes = Operated::start("abc", &format!("cluster-enabled no\n{SMALL}"));
-    let ports = [0, 1, 2].map(|node| nodes.nodes[node].port);
+    let ports = [0, 1, 2].map(|node| nodes[node].port);
     fill(ports[0], "k", 0..4000);
 
     let reads = figure(ports[0], "storage_reads");
@@ -62,14 +63,14 @@ fn backups_imports_and_the_census_count_the_values_on_disk() {
     let backup = nodes.folder.path("backup").display().to_string();
     nodes.expect(&format!("backup @0 {backup} --yes"), 0, &[]);
     for node in [1, 2] {
-        assert_eq!(nodes.ask(node, "CONFIG SET maxstorage 2mb"), "OK");
+        assert_eq!(nodes[node].ask("CONFIG SET maxstorage 2mb"), "OK");
     }
     nodes.expect(&format!("restore @1 {backup} --yes"), 1, &["on disk", "maxstorage", UNCHANGED]);
     let (code, said) = tool(&nodes, "import @0 @2 --yes");
     assert!(code == Some(1) && said.contains("maxstorage"), "{said}");
 
     for node in [1, 2] {
-        assert_eq!(nodes.ask(node, "CONFIG SET maxstorage 32mb"), "OK");
+        assert_eq!(nodes[node].ask("CONFIG SET maxstorage 32mb"), "OK");
     }
     nodes.expect(&format!("restore @1 {backup} --yes"), 0, &[]);
     let (code, said) = tool(&nodes, "import @0 @2 --yes");
@@ -82,36 +83,36 @@ fn status_and_the_page_name_a_failing_a_full_and_a_damaged_tier() {
     let http = free_port();
     let lines = format!("cluster-enabled no\n{SMALL}\nmaxstorage 4mb\nhttp-port {http}");
     let nodes = Operated::start("a", &lines);
-    let port = nodes.nodes[0].port;
+    let port = nodes[0].port;
 
-    assert_eq!(nodes.ask(0, "DEBUG STORAGE FAULT write-error"), "OK");
+    assert_eq!(nodes[0].ask("DEBUG STORAGE FAULT write-error"), "OK");
     fill(port, "k", 0..500);
     assert!(try_fill(port, "more", 0..2000) > 0);
     nodes.expect_soon("status @0", 1, &["The storage disk of node @0 is failing"]);
-    assert!(web::get(http, "/metrics").1.contains("redis_storage_state_info{value=\"failing\"} 1"));
+    assert!(get(http, "/metrics").1.contains("redis_storage_state_info{value=\"failing\"} 1"));
     verify(port, "k", 0..500);
 
-    assert_eq!(nodes.ask(0, "DEBUG STORAGE FAULT none"), "OK");
+    assert_eq!(nodes[0].ask("DEBUG STORAGE FAULT none"), "OK");
     until("the tier fills up", || {
         try_fill(port, "more", 0..3000) > 0 && field(port, "storage_state") == "full"
     });
     nodes.expect_soon("status @0", 1, &["The storage tier of node @0 is full"]);
     verify(port, "k", 0..500);
-    assert_eq!(nodes.ask(0, "CONFIG SET maxstorage 32mb"), "OK");
+    assert_eq!(nodes[0].ask("CONFIG SET maxstorage 32mb"), "OK");
     nodes.expect_soon("status @0", 0, &[]);
     fill(port, "more", 0..3000);
 
     damage(&nodes.nodes[0], "k7");
-    assert!(nodes.ask(0, "GET k7").starts_with("IOERR"));
+    assert!(nodes[0].ask_error("GET k7").starts_with("IOERR"));
     nodes.expect_soon("status @0", 1, &["Node @0 has found 1 damaged value"]);
-    let page: serde_json::Value = serde_json::from_str(&web::get(http, "/api/status").1).unwrap();
+    let page: serde_json::Value = serde_json::from_str(&get(http, "/api/status").1).unwrap();
     let node = &page["survey"]["nodes"][0];
     assert_eq!(node["storage"]["damaged_values"], 1, "{page}");
     let fields = &page["details"][node["id"].as_str().unwrap()]["fields"];
     for name in ["memory_hits", "disk_hits", "read_p50_usec", "read_p99_usec", "written_bytes"] {
         assert!(fields[format!("storage_{name}")].is_string(), "{name}: {fields}");
     }
-    assert_eq!(nodes.ask(0, "CONFIG RESETSTAT"), "OK");
+    assert_eq!(nodes[0].ask("CONFIG RESETSTAT"), "OK");
     nodes.expect_soon("status @0", 0, &[]);
 }
 
@@ -122,19 +123,19 @@ fn larder_memcached_keeps_items_on_disk_with_extstores_options() {
     let mut command = Command::new(PROGRAM);
     command.args(["memcached", "-m", "10", "-t", "1", "-p", &port.to_string(), "-o", &options]);
     command.stdout(Stdio::null()).stderr(std::fs::File::create(folder.path("log")).unwrap());
-    let _server = larder_testing::Server::launch(command, port).unwrap();
+    let _server = Server::launch(command, port).unwrap();
     until("it listens", || TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut client = Memcached::to(port);
     for number in 0..3000 {
         assert_eq!(
-            client.ask(&format!("set k{number} {number} 0 4000|{}", value(number))),
+            client.ask(format!("set k{number} {number} 0 4000|{}", value(number))),
             "STORED"
         );
     }
     assert!(client.stat("extstore_objects_used") > 1000);
     for number in 0..3000 {
         let wanted = format!("VALUE k{number} {number} 4000|{}|END", value(number));
-        assert!(client.ask(&format!("get k{number}")) == wanted, "k{number}");
+        assert!(client.ask(format!("get k{number}")) == wanted, "k{number}");
     }
     assert_eq!((client.stat("evictions"), client.stat("extstore_limit_maxbytes")), (0, 32 << 20));
     assert!(client.stat("get_extstore") > 1000);

@@ -2,20 +2,17 @@
 //! DUMP, the RDB file or the append-only file. It must never touch a server that it did not start.
 
 use std::fs;
-use std::io::Write;
 use std::path::Path;
 
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
 use larder_base::rng::Rng;
-use larder_testing::{Peer, free_port};
+use larder_testing::{Folder, Peer, Server, Setup, until};
+
+use crate::harness::PROGRAM;
 
 const KEYS: [&str; 3] = ["jobs", "log", "empty"];
 
 fn start(program: &str, folder: &Folder, options: &[&str]) -> Server {
-    let (port, place) = (free_port(), folder.0.display().to_string());
-    let text = port.to_string();
-    let args = ["--port", &text, "--dir", &place, "--save", "", "--repl-diskless-sync-delay", "0"];
-    Server::start(program, &[&args[..], options].concat(), port, None)
+    Setup::new(program).dir(folder).args(options).start()
 }
 
 /// Entries in several blocks, with holes; groups whose consumers read, acknowledge, claim and hand over.
@@ -23,7 +20,7 @@ fn write_first(server: &Server) {
     let mut client = server.connect();
     for n in 1..=350 {
         let fields = if n % 7 == 0 { "other 1 more 22 name x" } else { "name value count 12345" };
-        client.ask(&format!("XADD jobs {}-{n} {fields}", 1 + n / 5));
+        client.ask(format!("XADD jobs {}-{n} {fields}", 1 + n / 5));
     }
     for line in [
         "XDEL jobs 1-3 3-14 41-201",
@@ -35,7 +32,7 @@ fn write_first(server: &Server) {
         "XCLAIM jobs workers bob 0 3-11 3-12 RETRYCOUNT 5",
         "XGROUP CREATE empty none $ MKSTREAM",
     ] {
-        assert!(!client.ask(line)[0].starts_with("ERR"), "{line}");
+        client.ask(line);
     }
 }
 
@@ -53,7 +50,7 @@ fn write_more(server: &Server) {
         "XADD jobs 90-1 last one",
         "XSETID jobs 99-5 ENTRIESADDED 400 MAXDELETEDID 41-201",
     ] {
-        assert!(!client.ask(line)[0].starts_with("ERR"), "{line}");
+        client.ask(line);
     }
 }
 
@@ -62,7 +59,8 @@ fn picture(server: &Server) -> String {
     let mut client = server.connect();
     let mut text = String::new();
     for key in KEYS {
-        let mut words = client.ask(&format!("XINFO STREAM {key} FULL COUNT 0")).into_iter();
+        let mut words =
+            client.ask_any(format!("XINFO STREAM {key} FULL COUNT 0")).texts().into_iter();
         text.push_str(&format!("\n{key}"));
         while let Some(word) = words.next() {
             match word.as_str() {
@@ -83,23 +81,10 @@ fn assert_same(way: &str, copy: &Server, source: &str) {
 }
 
 fn restore(from: &Server, to: &Server) {
-    let mut target = to.connect();
     for key in KEYS {
-        let payload = from.connect().ask_bytes(&format!("DUMP {key}")).remove(0);
-        let head = format!(
-            "*4\r\n$7\r\nRESTORE\r\n${}\r\n{key}\r\n$1\r\n0\r\n${}\r\n",
-            key.len(),
-            payload.len()
-        );
-        target.0.get_mut().write_all(&[head.as_bytes(), &payload, b"\r\n"].concat()).unwrap();
-        assert_eq!(answer(&mut target), "OK", "{key}");
+        let payload = from.ask(["DUMP", key]);
+        assert_eq!(to.ask([b"RESTORE", key.as_bytes(), b"0", payload.bytes()]), "OK", "{key}");
     }
-}
-
-fn answer(client: &mut Client) -> String {
-    let mut texts = Vec::new();
-    client.reply(&mut texts);
-    texts.join(" ")
 }
 
 fn copy_folder(from: &Path, to: &Path) {
@@ -111,20 +96,17 @@ fn copy_folder(from: &Path, to: &Path) {
 }
 
 fn says(server: &Server, words: &str) -> bool {
-    server.ask("INFO")[0].lines().any(|line| line == words)
+    server.ask("INFO").text().lines().any(|line| line == words)
 }
 
 fn every_way(writes: &str, reads: &str, name: &str) {
-    if Peer::Redis70.is_missing() {
-        return;
-    }
     let folders = ["source", "copy", "rdb", "aof"].map(|way| Folder::new(&format!("{name}-{way}")));
     let [own, other, saved, logged] = &folders;
     let as_commands = ["--aof-use-rdb-preamble", "no"];
     let source = start(writes, own, &as_commands);
     let copy = start(reads, other, &[]);
     write_first(&source);
-    assert_eq!(copy.ask(&format!("REPLICAOF 127.0.0.1 {}", source.port)), ["OK"]);
+    assert_eq!(copy.ask(format!("REPLICAOF 127.0.0.1 {}", source.port)), "OK");
     until("it is linked", || says(&copy, "master_link_status:up"));
     write_more(&source);
     let expected = picture(&source);
@@ -132,44 +114,46 @@ fn every_way(writes: &str, reads: &str, name: &str) {
     until("it has all", || picture(&copy) == expected || !says(&copy, "master_link_status:up"));
     assert_same("replication", &copy, &expected);
 
-    assert_eq!(copy.ask("REPLICAOF NO ONE"), ["OK"]);
-    assert_eq!(copy.ask("FLUSHALL"), ["OK"]);
+    assert_eq!(copy.ask("REPLICAOF NO ONE"), "OK");
+    assert_eq!(copy.ask("FLUSHALL"), "OK");
     restore(&source, &copy);
     assert_same("DUMP", &copy, &expected);
 
-    assert_eq!(source.ask("SAVE"), ["OK"]);
+    assert_eq!(source.ask("SAVE"), "OK");
     fs::copy(own.path("dump.rdb"), saved.path("dump.rdb")).unwrap();
     assert_same("RDB", &start(reads, saved, &[]), &expected);
 
     // What there is as commands that make it, and a write behind them.
-    assert_eq!(source.ask("CONFIG SET appendonly yes"), ["OK"]);
+    assert_eq!(source.ask("CONFIG SET appendonly yes"), "OK");
     until("the file is written", || {
         says(&source, "aof_rewrite_in_progress:0") && says(&source, "aof_rewrite_scheduled:0")
     });
-    assert_eq!(source.ask("XADD log 8-1 level info"), ["8-1"]);
+    assert_eq!(source.ask("XADD log 8-1 level info"), "8-1");
     let expected = picture(&source);
-    assert_eq!(source.ask("SHUTDOWN"), ["closed"]);
+    source.ask_closing("SHUTDOWN");
     drop(source);
     copy_folder(&own.path("appendonlydir"), &logged.path("appendonlydir"));
     assert_same("AOF", &start(reads, logged, &["--appendonly", "yes"]), &expected);
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn streams_of_redis_are_the_same_here() {
-    every_way(&Peer::Redis70.tool("redis-server"), PROGRAM, "streams-here");
+    every_way(&Peer::Redis70.server(), PROGRAM, "streams-here");
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn streams_of_ours_are_the_same_in_redis() {
-    every_way(PROGRAM, &Peer::Redis70.tool("redis-server"), "streams-there");
+    every_way(PROGRAM, &Peer::Redis70.server(), "streams-there");
 }
 
 /// Random deletions and conditional writes of Redis 8, mixed with the commands that give them something to work on.
 fn write_as_for_redis_8(server: &Server) {
     let (mut client, mut rng) = (server.connect(), Rng::new(1));
     for key in KEYS {
-        client.ask(&format!("XGROUP CREATE {key} g0 0 MKSTREAM"));
-        client.ask(&format!("XGROUP CREATE {key} g1 0"));
+        client.ask(format!("XGROUP CREATE {key} g0 0 MKSTREAM"));
+        client.ask(format!("XGROUP CREATE {key} g1 0"));
     }
     for step in 30..1_500 {
         let (key, group) = (KEYS[rng.below_usize(KEYS.len())], rng.below(2));
@@ -187,28 +171,29 @@ fn write_as_for_redis_8(server: &Server) {
             14 => format!("SET text{len} {value} IFNE {group}"),
             _ => format!("DELEX text{len} IFEQ {value}"),
         };
-        assert!(!client.ask(&line)[0].starts_with("ERR"), "{line}");
+        client.ask(&line);
     }
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn redis_7_0_replays_the_commands_of_redis_8() {
-    let Some(redis) = Peer::Redis70.program() else { return };
+    let redis = Peer::Redis70.server();
     let [own, other, logged] = ["source", "copy", "aof"].map(Folder::new);
     let source = start(PROGRAM, &own, &["--appendonly", "yes", "--stream-node-max-entries", "5"]);
     let copy = start(&redis, &other, &["--replicaof", "127.0.0.1", &source.port.to_string()]);
     until("it is linked", || says(&copy, "master_link_status:up"));
     write_as_for_redis_8(&source);
     let names: Vec<String> = (3..23).map(|number| format!("text{number}")).collect();
-    let texts = |server: &Server| server.ask(&format!("MGET {}", names.join(" ")));
+    let texts = |server: &Server| server.ask(format!("MGET {}", names.join(" ")));
     let (streams, strings) = (picture(&source), texts(&source));
     source.ask("SET done 1");
-    until("it has all", || copy.ask("GET done") == ["1"]);
+    until("it has all", || copy.ask_any("GET done") == "1");
     assert_same("replication", &copy, &streams);
     assert_eq!(texts(&copy), strings);
     assert!(says(&source, "sync_full:1") && says(&copy, "unexpected_error_replies:0"));
 
-    assert_eq!(source.ask("SHUTDOWN"), ["closed"]);
+    source.ask_closing("SHUTDOWN");
     drop(source);
     copy_folder(&own.path("appendonlydir"), &logged.path("appendonlydir"));
     let loaded = start(&redis, &logged, &["--appendonly", "yes"]);

@@ -1,14 +1,16 @@
-//! TLS as users meet it: redis-cli with and without certificates, large values, pipelines, messages, certificates that are
+//! TLS as users meet it: clients with and without certificates, large values, pipelines, messages, certificates that are
 //! exchanged while connections go on, and mistakes.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::harness::{Client, Folder, Server, in_log, until};
 use larder_net::{KeyFile, ReadOutcome, Stream, TlsConfig, Until};
-use larder_testing::free_port;
+use larder_testing::{Client, Folder, Peer, Reply, Request, Server, free_port, until};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+use crate::harness::tls::connect_tls;
+use crate::harness::{in_log, larder};
 
 /// An authority that signs certificates into a folder.
 struct Authority(Issuer<'static, KeyPair>);
@@ -53,14 +55,14 @@ impl Encrypted {
         // Names without a folder lie in `dir`.
         let tls = ["--tls-port", &text, "--tls-cert-file", "server.crt", "--tls-key-file"];
         let rest = ["server.key", "--tls-ca-cert-file", "ca.crt"];
-        let server = Server::in_folder(&folder, &[&tls[..], &rest, options].concat());
+        let server = larder().dir(&folder).args(&[&tls[..], &rest, options].concat()).start();
         Encrypted { server, port, folder, authority }
     }
 
     /// redis-cli that trusts this authority and, with a name, shows the certificate of that name.
     fn cli(&self, authority: &str, identity: Option<&str>) -> Command {
         let file = |name: String| self.folder.path(&name);
-        let mut command = Command::new("redis-cli");
+        let mut command = Command::new(Peer::Redis70.tool("redis-cli"));
         command.args(["--tls", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
         command.arg("--cacert").arg(file(format!("{authority}.crt")));
         if let Some(name) = identity {
@@ -70,9 +72,21 @@ impl Encrypted {
         command
     }
 
-    /// What a command answers to a client with a certificate.
-    fn ask(&self, args: &[&str]) -> String {
-        text(&self.cli("ca", Some("client")).args(args).output().unwrap())
+    /// Connects with the certificate of this name.
+    #[track_caller]
+    fn connect(&self, identity: &str) -> Client {
+        connect_tls(self.port, &self.folder.0, "ca", Some(identity)).unwrap()
+    }
+
+    #[track_caller]
+    fn ask(&self, request: impl Request) -> Reply {
+        self.connect("client").ask(request)
+    }
+
+    /// Whether it serves a client that trusts this authority and shows this certificate.
+    fn serves(&self, authority: &str, identity: Option<&str>) -> bool {
+        let client = connect_tls(self.port, &self.folder.0, authority, identity);
+        client.and_then(|mut client| client.try_ask("PING")).is_ok_and(|reply| reply == "PONG")
     }
 }
 
@@ -83,7 +97,7 @@ fn text(output: &Output) -> String {
 }
 
 /// What a program answers to this input.
-pub fn fed(command: &mut Command, input: Vec<u8>) -> Output {
+fn fed(command: &mut Command, input: Vec<u8>) -> Output {
     let pipes = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = pipes.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
@@ -98,22 +112,45 @@ pub fn fed(command: &mut Command, input: Vec<u8>) -> Output {
 
 #[test]
 fn certificates_of_clients_are_required_optional_or_ignored() {
+    check_client_certificates(|encrypted, identity| encrypted.serves("ca", identity));
+}
+
+#[test]
+#[ignore = "needs Redis 7.0"]
+fn certificates_of_redis_cli_are_required_optional_or_ignored() {
+    check_client_certificates(|encrypted, identity| {
+        text(&encrypted.cli("ca", identity).arg("ping").output().unwrap()) == "PONG"
+    });
+}
+
+fn check_client_certificates(serves: impl Fn(&Encrypted, Option<&str>) -> bool) {
     let encrypted = Encrypted::start("tls-clients", &[]);
     Authority::new(&encrypted.folder, "foreign").sign(&encrypted.folder, "stranger");
-    let answer = |identity| text(&encrypted.cli("ca", identity).arg("ping").output().unwrap());
-    assert_eq!(answer(Some("client")), "PONG");
-    assert_ne!(answer(None), "PONG");
-    assert_ne!(answer(Some("stranger")), "PONG");
-    assert!(encrypted.ask(&["client", "list"]).contains("addr=127.0.0.1:"));
+    assert!(serves(&encrypted, Some("client")));
+    assert!(!serves(&encrypted, None));
+    assert!(!serves(&encrypted, Some("stranger")));
+    assert!(encrypted.ask("CLIENT LIST").contains("addr=127.0.0.1:"));
     encrypted.server.ask("CONFIG SET tls-auth-clients optional");
-    assert_eq!(answer(None), "PONG");
-    assert_ne!(answer(Some("stranger")), "PONG");
+    assert!(serves(&encrypted, None));
+    assert!(!serves(&encrypted, Some("stranger")));
     encrypted.server.ask("CONFIG SET tls-auth-clients no");
-    assert_eq!(answer(Some("stranger")), "PONG");
+    assert!(serves(&encrypted, Some("stranger")));
 }
 
 #[test]
 fn large_values_and_long_pipelines_go_there_and_back() {
+    let encrypted = Encrypted::start("tls-large", &["--workers", "2"]);
+    let value: Vec<u8> = (b'a'..b'x').cycle().take(10_000_000).collect();
+    let mut client = encrypted.connect("client");
+    client.ask([b"SET".as_slice(), b"large", &value]);
+    assert!(client.ask("GET large").bytes() == value);
+    client.pipeline((0..100_000).map(|at| format!("SET key:{at} {at}")));
+    assert_eq!(client.ask("DBSIZE"), 100_001);
+}
+
+#[test]
+#[ignore = "needs Redis 7.0"]
+fn redis_cli_sends_large_values_and_long_pipelines() {
     let encrypted = Encrypted::start("tls-large", &["--workers", "2"]);
     let value: Vec<u8> = (0..10_000_000u32).map(|at| b'a' + (at % 23) as u8).collect();
     let mut set = encrypted.cli("ca", Some("client"));
@@ -124,47 +161,37 @@ fn large_values_and_long_pipelines_go_there_and_back() {
     let mut pipe = encrypted.cli("ca", Some("client"));
     let said = text(&fed(pipe.arg("--pipe"), commands.into_bytes()));
     assert!(said.contains("errors: 0, replies: 100000"), "{said}");
-    assert_eq!(encrypted.ask(&["dbsize"]), "100001");
+    assert_eq!(encrypted.ask("DBSIZE"), 100001);
 }
 
 #[test]
 fn new_certificates_are_for_new_connections_and_bad_ones_are_refused() {
     let encrypted = Encrypted::start("tls-exchange", &[]);
     let folder = &encrypted.folder;
-    let mut listener = encrypted.cli("ca", Some("client"));
-    let listener = listener.args(["subscribe", "news"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut listener = Killed(listener);
-    until("it listens", || encrypted.server.ask("PUBSUB NUMSUB news")[1] == "1");
+    let mut listener = encrypted.connect("client");
+    listener.ask("SUBSCRIBE news");
 
     // A file that is bad changes nothing.
     folder.file("bad.crt", "nothing");
-    let refused = encrypted.server.ask("CONFIG SET tls-cert-file bad.crt").remove(0);
+    let refused = encrypted.server.ask("CONFIG SET tls-cert-file bad.crt").text();
     assert!(refused.contains("bad.crt: there is no certificate in it"), "{refused}");
     assert_eq!(encrypted.server.ask("CONFIG GET tls-cert-file")[1], "server.crt");
-    assert_eq!(encrypted.ask(&["ping"]), "PONG");
+    assert_eq!(encrypted.ask("PING"), "PONG");
 
     // The same names with other contents, of another authority.
     let other = Authority::new(folder, "other");
     other.sign(folder, "server");
     let both = "CONFIG SET tls-cert-file server.crt tls-key-file server.key";
-    assert_eq!(encrypted.server.ask(both), ["OK"]);
-    assert_ne!(encrypted.ask(&["ping"]), "PONG", "this client does not trust the new one");
-    let trusting = encrypted.cli("other", Some("client")).arg("ping").output().unwrap();
-    assert_eq!(text(&trusting), "PONG");
+    assert_eq!(encrypted.server.ask(both), "OK");
+    assert!(!encrypted.serves("ca", Some("client")), "this client does not trust the new one");
+    assert!(encrypted.serves("other", Some("client")));
 
     // Clients that were there before are served as before.
-    assert_eq!(encrypted.server.ask("PUBLISH news hello"), ["1"]);
-    let mut heard = Vec::new();
-    let output = listener.0.stdout.take().unwrap();
-    for line in std::io::BufRead::lines(std::io::BufReader::new(output)) {
-        heard.push(line.unwrap());
-        if heard.last().unwrap() == "hello" {
-            break;
-        }
-    }
+    assert_eq!(encrypted.server.ask("PUBLISH news hello"), 1);
+    assert_eq!(listener.read(), ["message", "news", "hello"]);
     encrypted.authority.sign(folder, "server");
-    assert_eq!(encrypted.server.ask(both), ["OK"]);
-    assert_eq!(encrypted.ask(&["ping"]), "PONG");
+    assert_eq!(encrypted.server.ask(both), "OK");
+    assert_eq!(encrypted.ask("PING"), "PONG");
 }
 
 /// A program that is ended with the test.
@@ -181,26 +208,26 @@ impl Drop for Killed {
 fn a_plain_client_at_the_port_for_tls_is_closed_and_logged_once() {
     let encrypted = Encrypted::start("tls-plain", &[]);
     for _ in 0..3 {
-        assert_eq!(Client::to(encrypted.port).ask("PING"), ["closed"]);
+        Client::to(encrypted.port).ask_closing("PING");
     }
     let log = std::fs::read_to_string(encrypted.folder.path("log")).unwrap();
     assert_eq!(log.matches("it does not speak TLS").count(), 1, "{log}");
-    assert_eq!(encrypted.ask(&["ping"]), "PONG");
+    assert_eq!(encrypted.ask("PING"), "PONG");
 }
 
 #[test]
 fn it_may_be_the_only_port_and_moves() {
     let encrypted = Encrypted::start("tls-only", &[]);
     until("it is logged", || in_log(&encrypted.folder, "(TLS)"));
-    assert_eq!(encrypted.ask(&["config", "set", "port", "0"]), "OK");
+    assert_eq!(encrypted.ask("CONFIG SET port 0"), "OK");
     assert!(std::net::TcpStream::connect(("127.0.0.1", encrypted.server.port)).is_err());
-    assert_eq!(encrypted.ask(&["ping"]), "PONG");
+    assert_eq!(encrypted.ask("PING"), "PONG");
     let port = encrypted.server.port.to_string();
-    assert_eq!(encrypted.ask(&["config", "set", "port", &port]), "OK");
+    assert_eq!(encrypted.ask(["config", "set", "port", &port]), "OK");
     // The bus stays as it is for as long as the node lives.
-    let refused = encrypted.server.ask("CONFIG SET tls-cluster yes").remove(0);
+    let refused = encrypted.server.ask("CONFIG SET tls-cluster yes").text();
     assert!(refused.contains("can't set immutable config"), "{refused}");
-    assert_eq!(encrypted.server.ask("CONFIG SET tls-port 0"), ["OK"]);
+    assert_eq!(encrypted.server.ask("CONFIG SET tls-port 0"), "OK");
     assert!(std::net::TcpStream::connect(("127.0.0.1", encrypted.port)).is_err());
 }
 
@@ -208,24 +235,21 @@ fn it_may_be_the_only_port_and_moves() {
 fn clients_of_a_cluster_are_shown_the_ports_of_their_kind() {
     let encrypted = Encrypted::start("tls-cluster", &["--cluster-enabled", "yes"]);
     let (plain, tls) = (encrypted.server.port.to_string(), encrypted.port.to_string());
-    assert_eq!(encrypted.ask(&["cluster", "addslotsrange", "0", "16383"]), "OK");
+    assert_eq!(encrypted.ask("CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
     let shown = |text: &str| (text.contains(&plain), text.contains(&tls));
-    assert_eq!(shown(&encrypted.ask(&["cluster", "slots"])), (false, true));
-    assert_eq!(shown(&encrypted.server.ask("CLUSTER SLOTS").join(" ")), (true, false));
-    assert_eq!(shown(&encrypted.ask(&["cluster", "shards"])), (true, true));
+    assert_eq!(shown(&encrypted.ask("CLUSTER SLOTS").text()), (false, true));
+    assert_eq!(shown(&encrypted.server.ask("CLUSTER SLOTS").text()), (true, false));
+    assert_eq!(shown(&encrypted.ask("CLUSTER SHARDS").text()), (true, true));
     let own = |text: &str| text.split('@').next().unwrap().to_owned();
-    assert!(own(&encrypted.ask(&["cluster", "nodes"])).ends_with(&tls));
-    assert!(own(&encrypted.server.ask("CLUSTER NODES")[0]).ends_with(&plain));
+    assert!(own(&encrypted.ask("CLUSTER NODES").text()).ends_with(&tls));
+    assert!(own(&encrypted.server.ask("CLUSTER NODES").text()).ends_with(&plain));
 }
 
 #[test]
 fn files_that_change_are_read_by_themselves_and_bad_ones_are_told_once() {
     let encrypted = Encrypted::start("tls-files", &[]);
     let folder = &encrypted.folder;
-    let trusting = |name| {
-        let output = encrypted.cli(name, Some("client")).arg("ping").output().unwrap();
-        text(&output) == "PONG"
-    };
+    let trusting = |name| encrypted.serves(name, Some("client"));
     Authority::new(folder, "other").sign(folder, "server");
     until("the new one is shown", || trusting("other"));
     folder.file("server.crt", "nothing");
@@ -240,27 +264,24 @@ fn files_that_change_are_read_by_themselves_and_bad_ones_are_told_once() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn a_certificate_is_exchanged_a_hundred_times_under_load() {
     let encrypted = Encrypted::start("tls-load", &["--workers", "2"]);
     let file = |name: &str| encrypted.folder.path(name);
     // Some stay connected, others connect for each request. Both end at the first error.
     let mut loads = ["1", "0"].map(|keeps| {
-        let mut command = Command::new("redis-benchmark");
+        let mut command = Command::new(Peer::Redis70.tool("redis-benchmark"));
         command.args(["--tls", "-p", &encrypted.port.to_string(), "-c", "5", "-k", keeps]);
         command.arg("--cacert").arg(file("ca.crt")).arg("--cert").arg(file("client.crt"));
         command.arg("--key").arg(file("client.key")).args(["-l", "-q", "-t", "set,get"]);
         Killed(command.stdout(Stdio::null()).spawn().unwrap())
     });
-    let connections = || {
-        let info = encrypted.server.ask("INFO stats").remove(0);
-        let line = info.lines().find_map(|line| line.strip_prefix("total_connections_received:"));
-        line.unwrap().parse::<u64>().unwrap()
-    };
+    let connections = || encrypted.server.figure("total_connections_received");
     until("they run", || connections() > 100);
     for _ in 0..100 {
         encrypted.authority.sign(&encrypted.folder, "server");
         let both = "CONFIG SET tls-cert-file server.crt tls-key-file server.key";
-        assert_eq!(encrypted.server.ask(both), ["OK"]);
+        assert_eq!(encrypted.server.ask(both), "OK");
         let before = connections();
         until("it is shown", || connections() > before + 3);
     }
@@ -300,27 +321,30 @@ fn clients_that_kill_each_other_leave_the_server_whole() {
             scope.spawn(|| (0..20).for_each(|_| kill()));
         }
     });
-    assert_eq!(encrypted.ask(&["get", "a"]), "b");
+    assert_eq!(encrypted.ask("GET a"), "b");
     let alone = |info: String| info.contains("connected_clients:1\r\n");
-    until("they are gone", || alone(encrypted.server.ask("INFO clients").remove(0)));
+    until("they are gone", || alone(encrypted.server.ask("INFO clients").text()));
 }
 
 #[test]
 fn a_certificate_may_name_its_user() {
     let encrypted = Encrypted::start("tls-user", &["--tls-auth-clients-user", "cn"]);
     encrypted.authority.sign(&encrypted.folder, "nobody");
-    let ask =
-        |name, args: &[&str]| text(&encrypted.cli("ca", Some(name)).args(args).output().unwrap());
-    assert_eq!(ask("client", &["acl", "whoami"]), "default", "there is no such user yet");
-    assert_eq!(encrypted.server.ask("ACL SETUSER client on >secret ~own:* +@all"), ["OK"]);
-    assert_eq!(encrypted.server.ask("CONFIG SET requirepass other"), ["OK"]);
-    assert_eq!(ask("client", &["acl", "whoami"]), "client");
-    assert!(ask("client", &["get", "foreign"]).starts_with("NOPERM"));
-    assert!(ask("nobody", &["acl", "whoami"]).starts_with("NOAUTH"));
-    let refusal = ask("client", &["acl", "log", "1"]);
+
+    assert_eq!(
+        encrypted.connect("client").ask("ACL WHOAMI"),
+        "default",
+        "there is no such user yet"
+    );
+    assert_eq!(encrypted.server.ask("ACL SETUSER client on >secret ~own:* +@all"), "OK");
+    assert_eq!(encrypted.server.ask("CONFIG SET requirepass other"), "OK");
+    assert_eq!(encrypted.connect("client").ask("ACL WHOAMI"), "client");
+    assert!(encrypted.connect("client").ask_error("GET foreign").starts_with("NOPERM"));
+    assert!(encrypted.connect("nobody").ask_error("ACL WHOAMI").starts_with("NOAUTH"));
+    let refusal = encrypted.connect("client").ask("ACL LOG 1");
     assert!(refusal.contains("tls-cert") && refusal.contains("nobody"), "{refusal}");
-    assert_eq!(ask("client", &["acl", "setuser", "client", "off"]), "OK");
-    assert!(ask("client", &["acl", "whoami"]).starts_with("NOAUTH"));
+    assert_eq!(encrypted.connect("client").ask("ACL SETUSER client off"), "OK");
+    assert!(encrypted.connect("client").ask_error("ACL WHOAMI").starts_with("NOAUTH"));
 }
 
 #[test]
@@ -329,15 +353,15 @@ fn the_user_of_a_certificate_keeps_its_rate() {
     let encrypted =
         Encrypted::start("tls-rate", &[&user[..], &["--tls-auth-clients-user", "cn"]].concat());
     // Several reads long, so that decrypted requests wait in the TLS layer as well as in the socket.
-    let requests = format!("APPEND log {}\r\n", "x".repeat(500)).repeat(800);
-    let begun = std::time::Instant::now();
-    let output = fed(encrypted.cli("ca", Some("client")).arg("--pipe"), requests.into_bytes());
-    assert!(text(&output).contains("errors: 0, replies: 800"), "{}", text(&output));
+    let requests = vec![format!("APPEND log {}", "x".repeat(500)); 800];
+    let (mut client, begun) = (encrypted.connect("client"), Instant::now());
+    client.pipeline(requests);
     assert!(begun.elapsed().as_millis() >= 290, "200 requests are a burst");
-    assert_eq!(encrypted.server.ask("STRLEN log"), ["400000"]);
+    assert_eq!(encrypted.server.ask("STRLEN log"), 400000);
 }
 
 #[test]
+#[ignore = "needs openssl and Redis 7.0"]
 fn a_key_may_have_a_pass_phrase_and_ciphers_are_chosen() {
     let encrypted = Encrypted::start("tls-locked", &[]);
     let file = |name: &str| encrypted.folder.path(name).display().to_string();
@@ -346,12 +370,12 @@ fn a_key_may_have_a_pass_phrase_and_ciphers_are_chosen() {
         .args(["pkcs8", "-topk8", "-in", &open, "-out", &locked, "-passout", "pass:word"])
         .output();
     assert!(made.unwrap().status.success());
-    let set = |options: &str| encrypted.server.ask(&format!("CONFIG SET {options}")).remove(0);
+    let set = |options: &str| encrypted.server.ask(format!("CONFIG SET {options}")).text();
     assert!(set("tls-key-file locked.key").contains("locked.key: the key has a pass phrase"));
     let wrong = set("tls-key-file-pass no tls-key-file locked.key");
     assert!(wrong.contains("locked.key: tls-key-file-pass does not open the key"), "{wrong}");
     assert_eq!(set("tls-key-file-pass word tls-key-file locked.key"), "OK");
-    assert_eq!(encrypted.ask(&["ping"]), "PONG");
+    assert_eq!(encrypted.ask("PING"), "PONG");
 
     assert_eq!(set("tls-protocols TLSv1.2 tls-ciphers ECDHE+AES128"), "OK");
     let with = |cipher| {
@@ -371,22 +395,22 @@ fn a_key_may_have_a_pass_phrase_and_ciphers_are_chosen() {
 #[test]
 fn who_does_not_begin_to_speak_tls_is_closed_in_time() {
     let encrypted = Encrypted::start("tls-silent", &[]);
-    let mut idle = encrypted.cli("ca", Some("client"));
-    let _idle = Killed(idle.args(["subscribe", "news"]).stdout(Stdio::null()).spawn().unwrap());
-    until("it listens", || encrypted.server.ask("PUBSUB NUMSUB news")[1] == "1");
+    let mut idle = encrypted.connect("client");
+    idle.ask("SUBSCRIBE news");
     let mut silent = Client::to(encrypted.port);
     let begun = Instant::now();
     let mut told = Vec::new();
-    std::io::Read::read_to_end(&mut silent.0, &mut told).unwrap();
+    std::io::Read::read_to_end(&mut silent, &mut told).unwrap();
     assert!(told.is_empty() || told.starts_with(&[0x15]), "an alert of TLS at most: {told:?}");
     assert!(begun.elapsed().as_secs() >= 9, "{:?}", begun.elapsed());
     assert_eq!(encrypted.server.ask("PUBSUB NUMSUB news")[1], "1", "who is silent later may be");
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn info_tells_which_certificates_are_in_force_and_for_how_long() {
     let encrypted = Encrypted::start("tls-info", &[]);
-    let info = encrypted.ask(&["info", "tls"]);
+    let info = encrypted.ask("INFO tls").text();
     for name in ["server", "ca"] {
         let file = encrypted.folder.path(&format!("{name}.crt"));
         let openssl = |args: &[&str]| {

@@ -4,9 +4,10 @@
 use std::fs;
 use std::process::Command;
 
-use crate::harness::{Folder, PROGRAM, Server, run, until};
+use larder_testing::{Folder, Peer, free_port, free_ports, until};
+
+use crate::harness::{PROGRAM, run, start_exactly};
 use crate::up::Up;
-use larder_testing::{free_port, free_ports};
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost";
 
@@ -39,6 +40,7 @@ fn version_1() -> Folder {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_cluster_and_larder_top_use_them() {
     for folder in [self_signed(), version_1()] {
         let port = free_ports(2);
@@ -67,9 +69,10 @@ fn a_cluster_and_larder_top_use_them() {
 }
 
 #[test]
+#[ignore = "needs openssl and Redis 7.0"]
 fn keys_move_to_redis_and_back_with_them() {
     for folder in [self_signed(), version_1()] {
-        let start = |program| {
+        let start = |program: &str| {
             let (plain, tls) = (free_port(), free_port());
             let line = format!(
                 "--port {plain} --tls-port {tls} --tls-cluster yes --tls-cert-file both.pem --tls-key-file both.pem \
@@ -78,12 +81,13 @@ fn keys_move_to_redis_and_back_with_them() {
             let mut args: Vec<&str> = line.split(' ').collect();
             args.extend(["--dir", folder.0.to_str().unwrap(), "--save", ""]);
             args.extend(["--tls-protocols", "TLSv1.1 TLSv1.2"]);
-            (Server::start(program, &args, plain, None), tls)
+            (start_exactly(program, &args, plain), tls)
         };
-        let ((ours, our_port), (theirs, their_port)) = (start(PROGRAM), start("redis-server"));
-        assert_eq!(ours.ask("SET key value"), ["OK"]);
-        assert_eq!(ours.ask(&format!("MIGRATE 127.0.0.1 {their_port} key 0 60000")), ["OK"]);
-        assert_eq!(theirs.ask(&format!("MIGRATE 127.0.0.1 {our_port} key 0 60000")), ["OK"]);
-        assert_eq!(ours.ask("GET key"), ["value"]);
+        let ((ours, our_port), (theirs, their_port)) =
+            (start(PROGRAM), start(&Peer::Redis70.server()));
+        assert_eq!(ours.ask("SET key value"), "OK");
+        assert_eq!(ours.ask(format!("MIGRATE 127.0.0.1 {their_port} key 0 60000")), "OK");
+        assert_eq!(theirs.ask(format!("MIGRATE 127.0.0.1 {our_port} key 0 60000")), "OK");
+        assert_eq!(ours.ask("GET key"), "value");
     }
 }

@@ -3,9 +3,10 @@
 
 use std::process::{Command, Stdio};
 
+use larder_testing::{Folder, Server, free_port, free_ports, until};
+
 use crate::harness::nodes::join;
-use crate::harness::{Folder, PROGRAM, Server, run, until};
-use larder_testing::{free_port, free_ports};
+use crate::harness::{PROGRAM, larder, run};
 
 /// What `larder top` prints, with these arguments and this password.
 fn top(args: &[&str], password: Option<&str>) -> Result<String, String> {
@@ -35,13 +36,10 @@ fn a_server_is_seen_by_a_user_over_tls() {
     let port = free_port().to_string();
     let options = ["--tls-port", &port, "--tls-cert-file", &server, "--tls-key-file", &key];
     let options = [&options[..], &["--tls-ca-cert-file", &authority]].concat();
-    let server = Server::in_folder(&folder, &options);
-    assert_eq!(server.ask("SET greeting hello"), ["OK"]);
-    assert_eq!(
-        server.ask("ACL SETUSER watcher on >secret ~* +info +latency +scan +memory"),
-        ["OK"]
-    );
-    assert_eq!(server.ask("ACL SETUSER default off"), ["OK"]);
+    let server = larder().dir(&folder).args(&options).start();
+    assert_eq!(server.ask("SET greeting hello"), "OK");
+    assert_eq!(server.ask("ACL SETUSER watcher on >secret ~* +info +latency +scan +memory"), "OK");
+    assert_eq!(server.ask("ACL SETUSER default off"), "OK");
 
     let tls = ["-p", &port, "--tls", "--cacert", &authority];
     let shown = [&tls[..], &["--cert", &client, "--key", &client_key]].concat();
@@ -82,7 +80,7 @@ fn an_encrypted_cluster_is_found_from_one_node() {
     let mut up = Command::new(PROGRAM);
     up.args(["up", "--tls", "--replicas", "0", "--save", "", "--port", &port, "--dir", &dir]);
     up.stdin(Stdio::null()).stdout(Stdio::null());
-    let _cluster = larder_testing::Server::launch_cluster(up, first).unwrap();
+    let _cluster = Server::launch_cluster(up, first).unwrap();
     let file = |name: &str| format!("{dir}/tls/{name}");
     let (authority, client, key) = (file("ca.crt"), file("client.crt"), file("client.key"));
     let args = ["-p", &port, "--tls", "--cacert", &authority, "--cert", &client, "--key", &key];

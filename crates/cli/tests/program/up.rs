@@ -1,11 +1,12 @@
 //! `larder up` with server options: it gets ready, keeps its data, names what is wrong, and prints no secret.
 
 use std::fs;
-use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use crate::harness::{Client, Folder, PROGRAM, in_log, until};
-use larder_testing::{Server, free_ports};
+use larder_testing::{Client, Folder, Server, free_ports, signal, until};
+
+use crate::harness::nodes::process_of;
+use crate::harness::{PROGRAM, in_log};
 
 const SECRET: &str = "hunter2";
 const ONE_SHARD: &str = "--shards 1 --replicas 1";
@@ -66,16 +67,15 @@ impl Up<'_> {
     }
 
     pub fn stop(self) -> String {
-        self.process.signal("-TERM").unwrap();
+        self.stop_with("-TERM")
+    }
+
+    pub fn stop_with(self, signal: &str) -> String {
+        self.process.signal(signal).unwrap();
         let (code, output) = self.exited();
         assert_eq!(code, Some(0), "{output}");
         output
     }
-}
-
-fn process_of(port: u16) -> String {
-    let info = Client::to(port).ask("INFO server").remove(0);
-    info.lines().find_map(|line| line.strip_prefix("process_id:")).unwrap().to_owned()
 }
 
 fn refusal(folder: &Folder, options: &str) -> String {
@@ -133,15 +133,22 @@ fn a_replica_that_cannot_log_in_is_shown_with_the_cure() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
 fn the_nodes_move_to_the_address_of_each_start() {
+    move_through(&[("127.0.0.2", "127.0.0.2"), ("localhost -::1", "127.0.0.1")]);
+}
+
+#[test]
+#[ignore = "needs IPv6 on loopback"]
+fn the_nodes_move_to_an_ipv6_address_and_back() {
+    move_through(&[("127.0.0.1", "127.0.0.1"), ("::1", "::1"), ("localhost -::1", "127.0.0.1")]);
+}
+
+/// Starts one cluster with each value of `bind` in turn, and expects the nodes to announce the host beside it.
+fn move_through(starts: &[(&str, &str)]) {
     let (folder, port) = (Folder::new("up-bind"), free_ports(3));
     let mut first = true;
-    for (bind, host) in
-        [("127.0.0.2", "127.0.0.2"), ("::1", "::1"), ("localhost -::1", "127.0.0.1")]
-    {
-        if TcpListener::bind((host, 0)).is_err() {
-            continue;
-        }
+    for (bind, host) in starts {
         let up = Up::start(&folder, &format!("--port {port} --replicas 0 --bind {bind}"));
         for key in ["a", "b", "c"] {
             let expected = if first { "" } else { "kept" };
@@ -171,7 +178,7 @@ fn ports_count_up_and_each_node_gets_files_of_its_own() {
         assert!(up.cli("cluster nodes").contains(&format!(":{node}@{}", node + 2)));
         assert!(folder.path(&format!("s-{node}.sock")).exists());
         let pid = fs::read_to_string(folder.path(&format!("larder-cluster/{node}/pid"))).unwrap();
-        assert_eq!(pid.trim(), process_of(node));
+        assert_eq!(pid.trim(), process_of(node).to_string());
     }
     assert!(up.stop().contains("1 shard, 1 replica each, 1 zone\n"));
     assert!(refusal(&folder, &format!("--port {port}")).contains("cluster-config-file"));
@@ -199,7 +206,7 @@ fn the_announced_shape_is_the_one_that_runs() {
     let (folder, port) = (Folder::new("up-shape"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD}"));
     up.wait_for_replica();
-    assert_eq!(Client::to(port + 1).ask("CLUSTER FAILOVER TAKEOVER"), ["OK"]);
+    assert_eq!(Client::to(port + 1).ask("CLUSTER FAILOVER TAKEOVER"), "OK");
     until("the change is shown", || in_log(&folder, "has the slots 0-16383 now"));
     up.stop();
     for shape in ["--shards 2 --replicas 0", "--shards 2", "--replicas 0"] {
@@ -253,7 +260,7 @@ fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
     // No file can replace a folder.
     let snapshot = folder.path(&format!("larder-cluster/{port}/dump.rdb"));
     fs::create_dir_all(snapshot.join("in-the-way")).unwrap();
-    assert!(Command::new("kill").args(["-STOP", &process_of(port)]).status().unwrap().success());
+    signal(process_of(port), "-STOP").unwrap();
     up.process.signal("-INT").unwrap();
     until("the reason is shown", || in_log(&folder, "is still running: Error trying to save"));
     fs::remove_dir_all(snapshot).unwrap();
@@ -269,13 +276,13 @@ fn a_node_restarts_after_a_kill_or_a_shutdown_with_its_rewritten_configuration()
     let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD} --maxmemory 100mb"));
     up.wait_for_replica();
     let replica = port + 1;
-    assert_eq!(Client::to(replica).ask("CONFIG SET maxmemory 0"), ["OK"]);
-    assert_eq!(Client::to(replica).ask("CONFIG REWRITE"), ["OK"]);
+    assert_eq!(Client::to(replica).ask("CONFIG SET maxmemory 0"), "OK");
+    assert_eq!(Client::to(replica).ask("CONFIG REWRITE"), "OK");
     let is_back =
         |times| up.output().matches(&format!(":{replica} is in sync now")).count() == times;
-    assert!(Command::new("kill").args(["-KILL", &process_of(replica)]).status().unwrap().success());
+    signal(process_of(replica), "-KILL").unwrap();
     until("it is back after the kill", || is_back(1));
-    assert_eq!(Client::to(replica).ask("SHUTDOWN"), ["closed"]);
+    Client::to(replica).ask_closing("SHUTDOWN");
     until("it is back after the shutdown", || is_back(2));
     assert_eq!(Client::to(replica).ask("CONFIG GET maxmemory"), ["maxmemory", "0"]);
     let output = up.stop();
@@ -291,18 +298,18 @@ fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
     let (folder, port) = (Folder::new("up-removed"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD}"));
     up.wait_for_replica();
-    let id = Client::to(port + 1).ask("CLUSTER MYID").remove(0);
-    assert_eq!(Client::to(port + 1).ask("CLUSTER RESET HARD"), ["OK"]);
-    assert_eq!(Client::to(port).ask(&format!("CLUSTER FORGET {id}")), ["OK"]);
-    assert_eq!(Client::to(port + 1).ask("SHUTDOWN"), ["closed"]);
+    let id = Client::to(port + 1).ask("CLUSTER MYID").text();
+    assert_eq!(Client::to(port + 1).ask("CLUSTER RESET HARD"), "OK");
+    assert_eq!(Client::to(port).ask(format!("CLUSTER FORGET {id}")), "OK");
+    Client::to(port + 1).ask_closing("SHUTDOWN");
     until("it is left alone", || in_log(&folder, "removed from the cluster, and stays down"));
     // The shutdown of the last node ends the run.
-    assert_eq!(Client::to(port).ask("SHUTDOWN"), ["closed"]);
+    Client::to(port).ask_closing("SHUTDOWN");
     assert_eq!(up.exited().0, Some(0));
 
     let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 0 --no-restart"));
     assert!(up.output().contains("zone-2  removed from the cluster"), "{}", up.output());
-    assert!(Command::new("kill").args(["-KILL", &process_of(port)]).status().unwrap().success());
+    signal(process_of(port), "-KILL").unwrap();
     until("no restart is planned", || in_log(&folder, "died (signal 9)\n"));
     up.stop();
 }
@@ -311,7 +318,8 @@ fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
 fn all_nodes_start_with_the_same_secret() {
     let (folder, port) = (Folder::new("up-secret"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 1"));
-    let [first, second] = [port, port + 1].map(|port| Client::to(port).ask("SETTINGS SECRET"));
-    assert_eq!((first[0].len(), &first), (64, &second));
-    assert!(!up.stop().contains(&first[0]));
+    let [first, second] =
+        [port, port + 1].map(|port| Client::to(port).ask("SETTINGS SECRET").text());
+    assert_eq!((first.len(), &first), (64, &second));
+    assert!(!up.stop().contains(&first));
 }

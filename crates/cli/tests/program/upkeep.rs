@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use larder_testing::{Peer, free_ports};
+use larder_testing::{Client, Folder, Peer, Server, Setup, free_ports, until};
 
 use crate::addresses::start_node;
-use crate::harness::nodes::{ask, id_of, join};
-use crate::harness::{Client, Folder, PROGRAM, Server, until};
+use crate::harness::larder;
+use crate::harness::nodes::{ask, ask_any, id_of, join, placed};
 
 const SECRET: &str = "correct-horse-battery";
 const FAST: [&str; 6] =
@@ -18,7 +18,11 @@ fn log(folder: &Folder, port: u16) -> String {
 
 /// A replica refuses to shut down while it rewrites its append-only file after a full sync.
 fn shut_down(port: u16) {
-    until("it shuts down", || ask(port, "SHUTDOWN") == "closed");
+    until("it shuts down", || {
+        let mut client = Client::to(port);
+        client.send("SHUTDOWN");
+        client.is_closed()
+    });
 }
 
 fn is_primary(port: u16) -> bool {
@@ -30,37 +34,31 @@ fn is_whole(first: u16, count: u16) -> bool {
     (first..first + count).all(|port| {
         let nodes = ask(port, "CLUSTER NODES");
         ask(port, "CLUSTER INFO").contains("cluster_state:ok")
-            && nodes.lines().count() == usize::from(count)
+            && nodes.text().lines().count() == usize::from(count)
             && !["fail", "handshake", "disconnected"].iter().any(|word| nodes.contains(word))
             && !ask(port, "INFO replication").contains("master_link_status:down")
     })
 }
 
-/// Makes the first three nodes primaries, and the following ones their replicas in turn.
-fn create(first: u16, count: u16) {
-    for (port, range) in (first..).zip(["0 5460", "5461 10922", "10923 16383"]) {
-        assert_eq!(ask(port, &format!("CLUSTER SET-CONFIG-EPOCH {port}")), "OK");
-        assert_eq!(ask(port, &format!("CLUSTER ADDSLOTSRANGE {range}")), "OK");
-    }
-    for port in first + 1..first + count {
-        assert_eq!(ask(port, &format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
-    }
-    until("all know each other", || is_whole(first, count));
-    for offset in 3..count {
-        let primary = id_of(first + offset % 3);
-        assert_eq!(ask(first + offset, &format!("CLUSTER REPLICATE {primary}")), "OK");
-    }
-    until("the replicas are in sync", || {
-        is_whole(first, count)
-            && (first..first + count).all(|port| {
-                ask(port, "CLUSTER NODES").matches("slave").count() + 3 == usize::from(count)
-            })
-    });
+/// Three primaries, and then replicas of each in turn. `own` adds the options of a node.
+fn create(
+    folder: &Folder,
+    first: u16,
+    count: usize,
+    own: impl Fn(usize, Setup) -> Setup,
+) -> Vec<Server> {
+    let setup =
+        (3..count).fold(larder().args(&FAST).cluster(3, 0), |setup, at| setup.replica_of(at % 3));
+    let mut ports = first..;
+    setup.each(|at, node| own(at, placed(node, folder, ports.next().unwrap()))).start().nodes
 }
 
 fn start_with_seeds(folder: &Folder, port: u16, seeds: &str, secret: &str) -> Server {
-    let options = ["--cluster-seeds", seeds, "--cluster-secret", secret, "--loglevel", "debug"];
-    start_node(PROGRAM, folder, port, &[&FAST[..], &options].concat())
+    with_seeds(placed(larder(), folder, port).args(&FAST), seeds, secret).start()
+}
+
+fn with_seeds(setup: Setup, seeds: &str, secret: &str) -> Setup {
+    setup.args(&["--cluster-seeds", seeds, "--cluster-secret", secret, "--loglevel", "debug"])
 }
 
 fn seeds(first: u16, count: u16) -> String {
@@ -72,8 +70,7 @@ fn a_cluster_finds_itself_at_new_addresses_and_replaces_a_node_that_lost_its_fil
     let (folder, old) = (Folder::new("seeds"), free_ports(8));
     let (new, seeds) = (old + 4, seeds(old, 8));
     let start = |port| start_with_seeds(&folder, port, &seeds, SECRET);
-    let nodes: Vec<Server> = (old..new).map(start).collect();
-    create(old, 4);
+    let nodes = create(&folder, old, 4, |_, node| with_seeds(node, &seeds, SECRET));
     // The key is in slot 3300, on the first node.
     assert_eq!(ask(old, "SET b kept"), "OK");
     for mut node in nodes.into_iter().rev() {
@@ -92,7 +89,8 @@ fn a_cluster_finds_itself_at_new_addresses_and_replaces_a_node_that_lost_its_fil
     nodes[0] = start(new);
     until("it replicates, and its old ID is forgotten", || !is_primary(new) && is_whole(new, 4));
     assert!(!ask(new + 1, "CLUSTER NODES").contains(&old_id));
-    assert_eq!((ask(new + 3, "GET b"), ask(new, "DBSIZE")), ("kept".to_owned(), "1".to_owned()));
+    assert_eq!(ask(new + 3, "GET b"), "kept");
+    assert_eq!(ask(new, "DBSIZE"), 1);
     assert!((new..new + 4).all(|port| !log(&folder, port).contains(SECRET)));
 }
 
@@ -107,15 +105,15 @@ fn a_node_joins_only_with_the_secret_and_stays_out_after_a_reset() {
     until("both report the secret", || is_logged(first) && is_logged(guest));
     assert!(is_whole(first, 1));
 
-    assert_eq!(ask(guest, &format!("CONFIG SET cluster-secret {SECRET}")), "OK");
+    assert_eq!(ask(guest, format!("CONFIG SET cluster-secret {SECRET}")), "OK");
     until("it has joined", || is_whole(first, 2));
-    assert_eq!(ask(first, &format!("CLUSTER FORGET {}", id_of(guest))), "OK");
+    assert_eq!(ask(first, format!("CLUSTER FORGET {}", id_of(guest))), "OK");
     assert_eq!(ask(guest, "CLUSTER RESET"), "OK");
     node.kill().unwrap();
     let _node = start_with_seeds(&folder, guest, &seeds, SECRET);
     until("it reports that it stays out", || log(&folder, guest).contains("it was removed"));
     assert!(is_whole(first, 1));
-    assert_eq!(ask(guest, &format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
+    assert_eq!(ask(guest, format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
     until("it is back", || is_whole(first, 2));
 }
 
@@ -124,26 +122,23 @@ fn a_replica_that_leaves_its_shard_is_still_empty_after_a_restart() {
     for command in ["CLUSTER RESET HARD", "CLUSTER REPLICATE NO ONE"] {
         let (folder, first) = (Folder::new("reset-replica"), free_ports(3));
         let (mut nodes, replica) = (join(&folder, first, 3), first + 2);
-        assert_eq!(ask(replica, &format!("CLUSTER REPLICATE {}", id_of(first))), "OK");
+        assert_eq!(ask(replica, format!("CLUSTER REPLICATE {}", id_of(first))), "OK");
         until("it is in sync", || ask(replica, "ROLE").contains("connected"));
         assert_eq!(ask(first, "SET b value"), "OK");
-        until("it has the key", || ask(replica, "DBSIZE") == "1");
+        until("it has the key", || ask_any(replica, "DBSIZE") == 1);
         assert_eq!(ask(replica, command), "OK");
         shut_down(replica);
         nodes[2].start_again().unwrap();
-        assert_eq!(ask(replica, "DBSIZE"), "0", "{command}");
+        assert_eq!(ask(replica, "DBSIZE"), 0, "{command}");
     }
 }
 
 /// Three primaries in the zones b, a and b. The first one has a replica in zone c, which the cluster should promote.
 fn lopsided(folder: &Folder, first: u16) -> Vec<Server> {
-    let start = |(port, zone)| {
-        let options = ["--availability-zone", zone, "--cluster-balance-delay", "3600000"];
-        start_node(PROGRAM, folder, port, &[&FAST[..], &options].concat())
-    };
-    let nodes = (first..).zip(["b", "a", "b", "c"]).map(start).collect();
-    create(first, 4);
-    nodes
+    create(folder, first, 4, |at, node| {
+        node.option("availability-zone", ["b", "a", "b", "c"][at])
+            .option("cluster-balance-delay", 3_600_000)
+    })
 }
 
 #[test]
@@ -152,9 +147,9 @@ fn balancing_waits_for_the_connection_of_an_administrators_command() {
     let (_nodes, replica) = (lopsided(&folder, first), first + 3);
     assert_eq!(ask(first + 1, "ACL SETUSER app on >pass ~* +@all -@admin"), "OK");
     let (mut tool, mut impostor) = (Client::to(first + 1), Client::to(first + 1));
-    assert_eq!(tool.ask("CLIENT SETNAME larder-cluster:1"), ["OK"]);
-    assert_eq!(impostor.ask("CLIENT SETNAME larder-cluster:2"), ["OK"]);
-    assert_eq!(impostor.ask("AUTH app pass"), ["OK"]);
+    assert_eq!(tool.ask("CLIENT SETNAME larder-cluster:1"), "OK");
+    assert_eq!(impostor.ask("CLIENT SETNAME larder-cluster:2"), "OK");
+    assert_eq!(impostor.ask("AUTH app pass"), "OK");
     assert_eq!(ask(replica, "CONFIG SET cluster-balance-delay 100"), "OK");
     until("it waits", || log(&folder, replica).contains("is busy with a 'larder cluster' command"));
     assert!(!is_primary(replica));
@@ -164,12 +159,13 @@ fn balancing_waits_for_the_connection_of_an_administrators_command() {
 }
 
 #[test]
+#[ignore = "needs Valkey 9.1"]
 fn a_member_of_another_kind_stops_balancing() {
-    let Some(valkey) = Peer::Valkey91.program() else { return };
+    let valkey = Peer::Valkey91.server();
     let (folder, first) = (Folder::new("balance-mixed"), free_ports(5));
     let (_nodes, replica, other) = (lopsided(&folder, first), first + 3, first + 4);
     let _other = start_node(&valkey, &folder, other, &FAST);
-    assert_eq!(ask(other, &format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
+    assert_eq!(ask(other, format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
     until("it has joined", || is_whole(first, 5));
     assert_eq!(ask(replica, "CONFIG SET cluster-balance-delay 100"), "OK");
     until("it waits", || log(&folder, replica).contains("cannot take part"));
@@ -182,17 +178,14 @@ fn a_new_shard_gets_the_functions_with_its_first_slots() {
     let (folder, first) = (Folder::new("shard-functions"), free_ports(4));
     let (_nodes, whole, by_key) = (join(&folder, first, 4), first + 2, first + 3);
     let library = "\"#!lua name=lib\\nredis.register_function('one', function() return 1 end)\"";
-    assert_eq!(ask(first, &format!("FUNCTION LOAD {library}")), "lib");
+    assert_eq!(ask(first, format!("FUNCTION LOAD {library}")), "lib");
     let moves = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id_of(whole));
     assert_eq!(ask(first, &moves), "OK");
-    until("the move is done", || ask(first, "CLUSTER GETSLOTMIGRATIONS").contains("success"));
+    until("the move is done", || ask_any(first, "CLUSTER GETSLOTMIGRATIONS").contains("success"));
     assert_eq!(ask(whole, "FCALL one 1 b"), "1");
 
     for (slot, target, has_it) in [(1, by_key, true), (2, first + 1, false)] {
-        assert_eq!(
-            ask(first, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", id_of(target))),
-            "OK"
-        );
+        assert_eq!(ask(first, format!("CLUSTER SETSLOT {slot} MIGRATING {}", id_of(target))), "OK");
         assert_eq!(ask(target, "FUNCTION LIST").contains("one"), has_it, "slot {slot}");
     }
 }

@@ -6,35 +6,34 @@ use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
 use larder_base::limits::RESERVED_CONNECTIONS;
-use larder_testing::free_port;
+use larder_testing::{Client, Folder, Server, free_port, until};
 
 use crate::harness::memcached::Memcached;
 use crate::harness::operated::Operated;
 use crate::harness::web::Web;
-use crate::harness::{Client, Folder, PATIENCE, Server, until};
+use crate::harness::{PROGRAM, larder, start_exactly};
 
 const FULL: &str = "ERR max number of clients reached";
 
 /// A server with the user `app`, whose password is `pw`.
 fn server_with(folder: &Folder, limits: &str, options: &[&str]) -> Server {
     let user = ["--user", "app", "on", ">pw", "~*", "&*", "+@all", "--user-limits", limits];
-    Server::in_folder(folder, &[&user, options].concat())
+    larder().dir(folder).args(&[&user, options].concat()).start()
 }
 
 fn logged_in(server: &Server, login: &str) -> Client {
     let mut client = server.connect();
-    assert_eq!(client.ask(&format!("AUTH {login}")), ["OK"]);
+    assert_eq!(client.ask(format!("AUTH {login}")), "OK");
     client
 }
 
 fn send(client: &mut Client, lines: &str) {
-    client.0.get_mut().write_all(lines.replace('|', "\r\n").as_bytes()).unwrap();
+    client.send_bytes(lines.replace('|', "\r\n"));
 }
 
+#[must_use]
 fn replies(client: &mut Client, count: usize) -> Vec<String> {
-    let mut texts = Vec::new();
-    (0..count).for_each(|_| client.reply(&mut texts));
-    texts
+    (0..count).flat_map(|_| client.read_any().texts()).collect()
 }
 
 /// A field of a user's line in INFO.
@@ -45,7 +44,7 @@ pub fn user_figure(info: &str, user: &str, field: &str) -> u64 {
 }
 
 fn figure(server: &Server, field: &str) -> u64 {
-    user_figure(&server.ask("INFO userstats")[0], "app", field)
+    user_figure(&server.ask("INFO userstats").text(), "app", field)
 }
 
 #[test]
@@ -63,14 +62,14 @@ fn connections_on_all_workers_share_one_rate_and_lose_nothing() {
         "MULTI|INCR mixed|EXEC|EVAL \"return redis.call('RPUSH', 'list', 7)\" 0|BLPOP list 0|";
     send(mixed, &round.repeat(40));
     send(ended, &format!("CLIENT REPLY OFF|{}", "INCR ended|".repeat(200)));
-    ended.0.get_ref().shutdown(Shutdown::Write).unwrap();
+    ended.socket().shutdown(Shutdown::Write).unwrap();
     (0..20).for_each(|_| assert_eq!(memcached.ask_binary(0, [b"", b"absent", b""]).0, 1));
     assert!(replies(plain, 200).into_iter().eq((1..=200).map(|count| count.to_string())));
     for count in 1..=40 {
         assert_eq!(replies(mixed, 5), ["OK", "QUEUED", &count.to_string(), "1", "list", "7"]);
     }
-    assert!(ended.is_closed_within(PATIENCE));
-    assert_eq!(server.ask("GET ended"), ["200"]);
+    assert!(ended.is_closed());
+    assert_eq!(server.ask("GET ended"), "200");
     // The first 100 of the 620 requests are a burst.
     assert!(begun.elapsed() >= Duration::from_millis(510), "{:?}", begun.elapsed());
     assert_eq!(figure(&server, "requests"), 620 + 4 + 1, "with the logins and CLIENT REPLY");
@@ -81,29 +80,29 @@ fn a_flood_stays_in_its_socket_until_the_limit_is_lifted() {
     let folder = Folder::new("flood");
     let server = server_with(&folder, "", &["--workers", "1"]);
     let (mut flood, mut admin) = (logged_in(&server, "app pw"), logged_in(&server, "app pw"));
-    assert_eq!(flood.ask("SET key 0"), ["OK"]);
-    assert_eq!(admin.ask("CONFIG SET user-limits \"app max-rate=1\""), ["OK"]);
+    assert_eq!(flood.ask("SET key 0"), "OK");
+    assert_eq!(admin.ask("CONFIG SET user-limits \"app max-rate=1\""), "OK");
     let request = format!("SET key {}\r\n", "x".repeat(1000));
     let (chunk, mut sent) = (request.repeat(64), 0);
-    flood.0.get_ref().set_nonblocking(true).unwrap();
+    flood.socket().set_nonblocking(true).unwrap();
     loop {
-        match flood.0.get_mut().write(&chunk.as_bytes()[sent % chunk.len()..]) {
+        match flood.write(&chunk.as_bytes()[sent % chunk.len()..]) {
             Ok(count) => sent += count,
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             Err(error) => assert_eq!(error.kind(), ErrorKind::Interrupted),
         }
         assert!(sent < 256 << 20, "the server reads on");
     }
-    flood.0.get_ref().set_nonblocking(false).unwrap();
-    let (begun, turns) = (Instant::now(), server.turns());
+    flood.socket().set_nonblocking(false).unwrap();
+    let (begun, turns) = (Instant::now(), server.figure("eventloop_cycles"));
     assert_eq!(replies(&mut flood, 2), ["OK", "OK"]);
-    let turns = u128::from(server.turns() - turns);
+    let turns = u128::from(server.figure("eventloop_cycles") - turns);
     assert!(turns < 500 + begun.elapsed().as_millis() / 10, "{turns} turns while it waits");
-    for line in server.ask("CLIENT LIST")[0].lines() {
+    for line in server.ask("CLIENT LIST").text().lines() {
         let held = line.split(' ').find_map(|field| field.strip_prefix("qbuf=")).unwrap();
         assert!(held.parse::<usize>().unwrap() <= 128 << 10, "{line}");
     }
-    assert_eq!(admin.ask("CONFIG SET user-limits \"\""), ["OK"]);
+    assert_eq!(admin.ask("CONFIG SET user-limits \"\""), "OK");
     assert!(replies(&mut flood, sent / request.len() - 2).iter().all(|reply| reply == "OK"));
     assert!(figure(&server, "throttled_usec") > 0);
 }
@@ -130,17 +129,17 @@ fn a_user_has_no_more_connections_than_its_limit() {
         let mut third = server.connect();
         send(&mut third, &format!("{login}|SET key as-default|"));
         assert!(replies(&mut third, 1)[0].starts_with(&format!("{FULL} for user 'app'")));
-        assert!(third.is_closed_within(PATIENCE));
+        assert!(third.is_closed());
     }
     assert_ne!(Memcached::of(&server).ask_binary(0x21, [b"", b"PLAIN", b"\0app\0pw"]).0, 0);
     assert_eq!([first.ask("AUTH app pw"), first.ask("GET key")], [["OK"], ["nil"]]);
     assert_eq!(["connections", "rejected_connections"].map(|it| figure(&server, it)), [2, 3]);
-    assert_eq!(first.ask("RESET"), ["RESET"]);
+    assert_eq!(first.ask("RESET"), "RESET");
     let third = logged_in(&server, "app pw");
-    assert_eq!(second.ask("AUTH default any"), ["OK"]);
+    assert_eq!(second.ask("AUTH default any"), "OK");
     drop(third);
     until("all places are free", || figure(&server, "connections") == 0);
-    assert_eq!(server.ask("CONFIG RESETSTAT"), ["OK"]);
+    assert_eq!(server.ask("CONFIG RESETSTAT"), "OK");
     assert_eq!(["requests", "rejected_connections"].map(|it| figure(&server, it)), [0, 0]);
 }
 
@@ -152,18 +151,18 @@ fn the_limits_of_the_default_user_spare_replicas_and_administration() {
     let mut flood = primary.connect();
     until("it has the place", || {
         flood = primary.connect();
-        flood.ask("SET key value") == ["OK"]
+        flood.ask_any("SET key value") == "OK"
     });
     send(&mut flood, &"GET key|".repeat(1000));
-    assert!(primary.ask("GET key")[0].starts_with(&format!("{FULL} for user 'default'")));
+    assert!(primary.ask("GET key").starts_with(&format!("{FULL} for user 'default'")));
     let mut admin = primary.connect();
     (0..200).for_each(|_| assert_eq!(admin.ask("CONFIG GET user-limits")[1], limits));
     let replica =
-        Server::in_folder(&other, &["--replicaof", "127.0.0.1", &primary.port.to_string()]);
-    until("it replicates", || replica.ask("GET key") == ["value"]);
+        larder().dir(&other).args(&["--replicaof", "127.0.0.1", &primary.port.to_string()]).start();
+    until("it replicates", || replica.ask_any("GET key") == "value");
     let mut app = logged_in(&primary, "app pw");
     (0..200).for_each(|_| drop(app.ask("INCR count")));
-    until("it keeps up", || replica.ask("GET count") == ["200"]);
+    until("it keeps up", || replica.ask_any("GET count") == "200");
 }
 
 #[test]
@@ -172,26 +171,26 @@ fn limits_survive_a_rewrite_and_stay_out_of_the_acls() {
     let text = format!("port {port}\nsave \"\"\nuser app on >pw\nuser-limits old max-rate=1\n");
     let file = folder.file("larder.conf", &text);
     let (server, limits) =
-        (Server::larder(&[&file], port), "a%3Db max-rate=7 app max-connections=3");
-    assert_eq!(server.ask(&format!("CONFIG SET user-limits \"{limits}\"")), ["OK"]);
-    assert!(server.ask("CONFIG SET user-limits \"app max-keys=1\"")[0].contains("is not a limit"));
-    assert_eq!(server.ask("CONFIG REWRITE"), ["OK"]);
-    assert!(!server.ask("ACL LIST").concat().contains("max-"));
+        (start_exactly(PROGRAM, &[&file], port), "a%3Db max-rate=7 app max-connections=3");
+    assert_eq!(server.ask(format!("CONFIG SET user-limits \"{limits}\"")), "OK");
+    assert!(server.ask("CONFIG SET user-limits \"app max-keys=1\"").contains("is not a limit"));
+    assert_eq!(server.ask("CONFIG REWRITE"), "OK");
+    assert!(!server.ask("ACL LIST").contains("max-"));
     drop(server);
-    let server = Server::larder(&[&file], port);
+    let server = start_exactly(PROGRAM, &[&file], port);
     assert_eq!(server.ask("CONFIG GET user-limits")[1], limits);
     assert_eq!(figure(&server, "max_connections"), 3);
 }
 
 #[test]
 fn metrics_name_any_user_safely_and_forget_a_deleted_one() {
-    let web = Web::start("user-metrics", &[]);
+    let web = Web::start(&[]);
     let name = r#""a\"b\\:c,d=""#;
-    assert_eq!(web.server.ask(&format!("ACL SETUSER {name} on >pw +ping")), ["OK"]);
+    assert_eq!(web.server.ask(format!("ACL SETUSER {name} on >pw +ping")), "OK");
     let mut client = logged_in(&web.server, &format!("{name} pw"));
-    assert_eq!(client.ask("PING"), ["PONG"]);
-    assert!(client.ask("GET key")[0].starts_with("NOPERM"));
-    let info = web.server.ask("INFO userstats").remove(0);
+    assert_eq!(client.ask("PING"), "PONG");
+    assert!(client.ask_error("GET key").starts_with("NOPERM"));
+    let info = web.server.ask("INFO userstats").text();
     assert_eq!(user_figure(&info, "a%22b%5C%3Ac%2Cd%3D", "requests"), 3);
     let (_, metrics) = web.get("/metrics");
     for (metric, value) in [
@@ -205,14 +204,14 @@ fn metrics_name_any_user_safely_and_forget_a_deleted_one() {
         let line = format!("redis_user_{metric}{{user={name}}} {value}");
         assert!(metrics.contains(&line), "{line}");
     }
-    assert_eq!(web.server.ask(&format!("ACL DELUSER {name}")), ["1"]);
-    assert!(!web.server.ask("INFO userstats")[0].contains("userstat_a"));
+    assert_eq!(web.server.ask(format!("ACL DELUSER {name}")), "1");
+    assert!(!web.server.ask("INFO userstats").contains("userstat_a"));
 }
 
 /// Lowers `maxclients` to the one connection that it returns.
 fn fill(server: &Server, login: &str) -> Client {
     let mut inside = logged_in(server, login);
-    assert_eq!(inside.ask("CONFIG SET maxclients 1"), ["OK"]);
+    assert_eq!(inside.ask("CONFIG SET maxclients 1"), "OK");
     inside
 }
 
@@ -221,7 +220,7 @@ fn through_reserve(server: &Server, login: &str) -> Client {
     let mut client = server.connect();
     until("the login is in time", || {
         client = server.connect();
-        client.ask(&format!("AUTH {login}")) == ["OK"]
+        client.try_ask(format!("AUTH {login}")).is_ok()
     });
     client
 }
@@ -233,18 +232,19 @@ fn only_an_administrator_gets_in_at_maxclients() {
     let server = server_with(&folder, "", &[&tenant[..], &["--requirepass", "pw"]].concat());
     let _inside = fill(&server, "pw");
     for first in ["PING", "NOSUCH", "AUTH tenant pw", "HELLO 3 AUTH tenant pw"] {
-        assert_eq!(server.ask(first), [FULL], "{first}");
+        assert_eq!(server.ask_error(first), FULL, "{first}");
     }
-    assert_eq!(through_reserve(&server, "pw").ask("GET key"), [FULL], "an application");
+    assert_eq!(through_reserve(&server, "pw").ask_error("GET key"), FULL, "an application");
     let mut admin = through_reserve(&server, "pw");
     assert_eq!(admin.ask("CONFIG GET maxclients")[1], "1");
     let mut idle: Vec<Client> = (0..2 * RESERVED_CONNECTIONS).map(|_| server.connect()).collect();
-    assert_eq!(through_reserve(&server, "app pw").ask("GET key"), ["nil"]);
+    assert_eq!(through_reserve(&server, "app pw").ask("GET key"), "nil");
     for client in &mut idle {
-        assert_eq!(replies(client, 2), [FULL, "closed"]);
+        assert_eq!(client.read_error(), FULL);
+        assert!(client.is_closed());
     }
     assert_eq!([admin.ask("GET key"), admin.ask("CONFIG SET maxclients 100")], [["nil"], ["OK"]]);
-    assert_eq!(server.ask("AUTH tenant pw"), ["OK"]);
+    assert_eq!(server.ask("AUTH tenant pw"), "OK");
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn clients_keep_no_command_of_the_operator_out() {
     let cluster = Operated::start("aa", users);
     cluster.expect("create @0 @1 --replicas 0 --yes", 0, &[]);
     let mut tenant = logged_in(&cluster.nodes[0], "tenant pw");
-    assert_eq!(tenant.ask("CLIENT SETNAME larder-cluster:mine"), ["OK"]);
+    assert_eq!(tenant.ask("CLIENT SETNAME larder-cluster:mine"), "OK");
     let _inside: Vec<Client> = cluster.nodes.iter().map(|node| fill(node, "ops pw")).collect();
     let backup = format!("backup @0 {} --yes", cluster.folder.path("backup").display());
     for line in ["status @0", &backup] {

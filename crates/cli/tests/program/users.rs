@@ -3,13 +3,12 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
-use crate::harness::{Client, Folder, Server, refusal};
-use larder_testing::free_port;
+use larder_testing::{Client, Folder, Server, free_port, until};
+
+use crate::harness::{PROGRAM, larder, refusal, start_exactly};
 
 const OPEN: &str = "user default on nopass ~* &* +@all";
-const PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
 fn a_bad_line_about_users_keeps_the_server_from_starting() {
@@ -38,36 +37,36 @@ fn a_file_of_users_is_taken_whole_or_not_at_all() {
     let folder = Folder::new("acl-file");
     let path = folder.file("users.acl", "user a on nopass +get ~x\n");
     let options = ["--aclfile", "users.acl", "--requirepass", "p"];
-    let server = Server::in_folder(&folder, &options);
+    let server = larder().dir(&folder).args(&options).start();
     // The file says nothing of the default user: it must not lose its password by that.
-    assert!(server.ask("PING")[0].starts_with("NOAUTH"));
+    assert!(server.ask_error("PING").starts_with("NOAUTH"));
     let mut admin = server.connect();
-    assert_eq!(admin.ask("AUTH p"), ["OK"]);
+    assert_eq!(admin.ask("AUTH p"), "OK");
     let before = admin.ask("ACL LIST");
     assert_eq!(before[0], "user a on nopass ~x resetchannels -@all +get");
     folder.file("users.acl", "user a on nopass +@all ~*\nuser b +@nope\nuser c on\nuser c on\n");
-    let error = admin.ask("ACL LOAD").remove(0);
+    let error = admin.ask("ACL LOAD").text();
     assert!(error.contains("users.acl:2: ") && error.contains("'+@nope'"), "{error}");
     assert!(error.contains("users.acl:4: Duplicate user 'c'"), "{error}");
     assert_eq!(admin.ask("ACL LIST"), before);
     let mut other = server.connect();
-    assert_eq!(other.ask("AUTH a x"), ["OK"]);
-    assert!(other.ask("SET x 1")[0].starts_with("NOPERM"));
+    assert_eq!(other.ask("AUTH a x"), "OK");
+    assert!(other.ask_error("SET x 1").starts_with("NOPERM"));
     // What is written is read again, and is nobody else's to read.
-    assert_eq!(admin.ask("ACL SETUSER b on >q (+set \"%W~\\\"y)\" db=1 -get"), ["OK"]);
+    assert_eq!(admin.ask("ACL SETUSER b on >q (+set \"%W~\\\"y)\" db=1 -get"), "OK");
     let users = admin.ask("ACL LIST");
     fs::remove_file(&path).unwrap();
-    assert_eq!(admin.ask("ACL SAVE"), ["OK"]);
+    assert_eq!(admin.ask("ACL SAVE"), "OK");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_eq!(fs::read_to_string(&path).unwrap().lines().collect::<Vec<_>>(), users);
-    assert_eq!(admin.ask("ACL DELUSER b"), ["1"]);
-    assert_eq!(admin.ask("ACL LOAD"), ["OK"]);
+    assert_eq!(fs::read_to_string(&path).unwrap().lines().collect::<Vec<_>>(), users.texts());
+    assert_eq!(admin.ask("ACL DELUSER b"), "1");
+    assert_eq!(admin.ask("ACL LOAD"), "OK");
     assert_eq!(admin.ask("ACL LIST"), users);
     // A user whom the file does not name any more loses its connections.
     folder.file("users.acl", OPEN);
-    assert_eq!(admin.ask("ACL LOAD"), ["OK"]);
-    assert!(other.is_closed_within(PATIENCE));
-    assert_eq!(server.ask("PING"), ["PONG"]);
+    assert_eq!(admin.ask("ACL LOAD"), "OK");
+    assert!(other.is_closed());
+    assert_eq!(server.ask("PING"), "PONG");
 }
 
 #[test]
@@ -76,21 +75,21 @@ fn a_rewritten_configuration_has_the_users() {
     let port = free_port();
     let conf = format!("port {port}\nsave \"\"\nuser a on nopass ~x:* +get (+set ~y)\n");
     let file = folder.file("larder.conf", &conf);
-    let server = Server::larder(&[&file], port);
-    assert_eq!(server.ask("ACL SETUSER b on >q \"~x\\\"y\" +@all -@dangerous"), ["OK"]);
-    assert_eq!(server.ask("ACL SETUSER default -debug"), ["OK"]);
-    assert_eq!(server.ask("CONFIG REWRITE"), ["OK"]);
+    let server = start_exactly(PROGRAM, &[&file], port);
+    assert_eq!(server.ask("ACL SETUSER b on >q \"~x\\\"y\" +@all -@dangerous"), "OK");
+    assert_eq!(server.ask("ACL SETUSER default -debug"), "OK");
+    assert_eq!(server.ask("CONFIG REWRITE"), "OK");
     let users = server.ask("ACL LIST");
-    assert_eq!(users.len(), 3);
+    assert_eq!(users.array().len(), 3);
     drop(server);
-    let server = Server::larder(&[&file], port);
+    let server = start_exactly(PROGRAM, &[&file], port);
     assert_eq!(server.ask("ACL LIST"), users);
     // A password of the default user stands in one place.
-    assert_eq!(server.ask("ACL DELUSER a b"), ["2"]);
-    assert_eq!(server.ask("ACL SETUSER default +@all"), ["OK"]);
+    assert_eq!(server.ask("ACL DELUSER a b"), "2");
+    assert_eq!(server.ask("ACL SETUSER default +@all"), "OK");
     let mut client = server.connect();
-    assert_eq!(client.ask("CONFIG SET requirepass p"), ["OK"]);
-    assert_eq!(client.ask("CONFIG REWRITE"), ["OK"]);
+    assert_eq!(client.ask("CONFIG SET requirepass p"), "OK");
+    assert_eq!(client.ask("CONFIG REWRITE"), "OK");
     let text = fs::read_to_string(&file).unwrap();
     assert!(text.contains("requirepass \"p\"") && !text.contains("user "), "{text}");
 }
@@ -101,33 +100,33 @@ fn no_line_is_forged_in_a_rewritten_configuration() {
     let folder = Folder::new("forged-lines");
     let port = free_port();
     let file = folder.file("larder.conf", &format!("port {port}\nsave \"\"\n"));
-    let server = Server::larder(&[&file], port);
+    let server = start_exactly(PROGRAM, &[&file], port);
     let mut client = server.connect();
     let forged = "x\\r\\nuser mallory on nopass +@all ~*\\r\\n#";
     for option in ["masteruser", "availability-zone", "proc-title-template"] {
-        let refused = client.ask(&format!("CONFIG SET {option} \"{forged}\"")).remove(0);
+        let refused = client.ask(format!("CONFIG SET {option} \"{forged}\"")).text();
         assert!(refused.starts_with("ERR "), "{option}: {refused}");
     }
     for option in ["masterauth", "requirepass"] {
-        assert_eq!(client.ask(&format!("CONFIG SET {option} \"{forged}\"")), ["OK"]);
+        assert_eq!(client.ask(format!("CONFIG SET {option} \"{forged}\"")), "OK");
     }
-    assert!(client.ask(&format!("ACL SETUSER \"{forged}\" on"))[0].starts_with("ERR "));
-    assert_eq!(client.ask("CONFIG REWRITE"), ["OK"]);
+    assert!(client.ask_error(format!("ACL SETUSER \"{forged}\" on")).starts_with("ERR "));
+    assert_eq!(client.ask("CONFIG REWRITE"), "OK");
     drop((client, server));
-    let server = Server::larder(&[&file], port);
+    let server = start_exactly(PROGRAM, &[&file], port);
     let mut client = server.connect();
-    assert!(client.ask("AUTH mallory x")[0].starts_with("WRONGPASS"));
-    assert_eq!(client.ask(&format!("AUTH \"{forged}\"")), ["OK"]);
-    assert_eq!(client.ask("ACL USERS"), ["default"]);
+    assert!(client.ask_error("AUTH mallory x").starts_with("WRONGPASS"));
+    assert_eq!(client.ask(format!("AUTH \"{forged}\"")), "OK");
+    assert_eq!(client.ask("ACL USERS"), "default");
 }
 
 /// Connections of a user on each of the workers, and one that administers.
 fn connected(server: &Server) -> (Client, Vec<Client>) {
     let mut admin = server.connect();
-    assert_eq!(admin.ask("ACL SETUSER u on nopass ~* &* +@all"), ["OK"]);
+    assert_eq!(admin.ask("ACL SETUSER u on nopass ~* &* +@all"), "OK");
     let log_in = |_| {
         let mut client = server.connect();
-        assert_eq!(client.ask("AUTH u x"), ["OK"]);
+        assert_eq!(client.ask("AUTH u x"), "OK");
         client
     };
     let users = (0..6).map(log_in).collect();
@@ -136,44 +135,38 @@ fn connected(server: &Server) -> (Client, Vec<Client>) {
 
 #[test]
 fn what_a_user_may_not_do_any_more_ends_on_every_worker() {
-    let folder = Folder::new("revoked");
-    let server = Server::in_folder(&folder, &["--workers", "3"]);
+    let server = larder().option("workers", "3").start();
     let (mut admin, mut users) = connected(&server);
     for client in &mut users {
-        assert_eq!(client.ask("GET list"), ["nil"]);
+        assert_eq!(client.ask("GET list"), "nil");
     }
     // Some wait for a key, some listen, some have queued.
     let [a, b, c, d, e, f] = &mut users[..] else { panic!() };
     for client in [&mut *a, &mut *b] {
-        use std::io::Write;
-        client.0.get_mut().write_all(b"BLPOP list 0\r\n").unwrap();
+        client.send("BLPOP list 0");
     }
     for client in [&mut *c, &mut *d] {
         assert_eq!(client.ask("SUBSCRIBE news"), ["subscribe", "news", "1"]);
     }
-    assert_eq!(e.ask("MULTI"), ["OK"]);
-    assert_eq!(e.ask("LLEN list"), ["QUEUED"]);
-    crate::harness::until("two wait", || {
-        admin.ask("INFO clients")[0].contains("blocked_clients:2\r\n")
-    });
-    assert_eq!(admin.ask("ACL SETUSER u resetkeys resetchannels ~other"), ["OK"]);
+    assert_eq!(e.ask("MULTI"), "OK");
+    assert_eq!(e.ask("LLEN list"), "QUEUED");
+    until("two wait", || admin.ask("INFO clients").contains("blocked_clients:2\r\n"));
+    assert_eq!(admin.ask("ACL SETUSER u resetkeys resetchannels ~other"), "OK");
     for client in [&mut *a, &mut *b] {
-        let mut reply = Vec::new();
-        client.reply(&mut reply);
-        assert_eq!(reply, ["NOPERM No permissions to access a key"]);
-        assert_eq!(client.ask("PING"), ["PONG"]);
+        assert_eq!(client.read_error(), "NOPERM No permissions to access a key");
+        assert_eq!(client.ask("PING"), "PONG");
     }
     let blpop = "cmdstat_blpop:calls=0,usec=0,usec_per_call=0.00,rejected_calls=2,failed_calls=0";
-    assert!(admin.ask("INFO commandstats")[0].contains(blpop));
+    assert!(admin.ask("INFO commandstats").contains(blpop));
     for client in [c, d] {
-        assert!(client.is_closed_within(PATIENCE));
+        assert!(client.is_closed());
     }
-    assert!(e.ask("EXEC")[0].starts_with("NOPERM ACLs rules changed"));
-    assert!(f.ask("GET list")[0].starts_with("NOPERM"));
-    assert_eq!(admin.ask("RPUSH list x"), ["1"]);
-    assert_eq!(admin.ask("LLEN list"), ["1"]);
-    assert_eq!(admin.ask("ACL DELUSER u"), ["1"]);
+    assert!(e.ask_error("EXEC").starts_with("NOPERM ACLs rules changed"));
+    assert!(f.ask_error("GET list").starts_with("NOPERM"));
+    assert_eq!(admin.ask("RPUSH list x"), 1);
+    assert_eq!(admin.ask("LLEN list"), 1);
+    assert_eq!(admin.ask("ACL DELUSER u"), "1");
     for client in [a, b, e, f] {
-        assert!(client.is_closed_within(PATIENCE));
+        assert!(client.is_closed());
     }
 }

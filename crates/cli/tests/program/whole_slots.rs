@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::harness::follower::{Follower, check_all_the_time};
-use crate::harness::nodes::{ask, id_of, join, node};
-use crate::harness::{Client, Folder, until};
-use larder_testing::free_ports;
+use larder_testing::{Client, ClusterClient, Folder, free_ports, until};
+
+use crate::harness::nodes::{ask, ask_any, ask_error, check_all_the_time, id_of, join, node};
 
 const KEYS: usize = 200;
 
@@ -15,8 +14,8 @@ const KEYS: usize = 200;
 pub fn newest(port: u16) -> (String, String) {
     let fields = Client::to(port).ask("CLUSTER GETSLOTMIGRATIONS");
     let value = |name: &str| {
-        let at = fields.iter().position(|field| field == name);
-        at.map_or_else(|| fields.join(" "), |at| fields[at + 1].clone())
+        let at = fields.texts().iter().position(|field| field == name);
+        at.map_or_else(|| fields.texts().join(" "), |at| fields[at + 1].clone().text())
     };
     (value("state"), value("message"))
 }
@@ -38,7 +37,7 @@ pub fn wait_for_end(port: u16) -> (String, String) {
 
 /// After a failed move, the target refuses its slots until it has deleted the keys that had arrived.
 pub fn wait_for_cleanup(target: u16, slot: u16) {
-    until("it is cleared up", || ask(target, &format!("CLUSTER SETSLOT {slot} STABLE")) == "OK");
+    until("it is cleared up", || ask_any(target, format!("CLUSTER SETSLOT {slot} STABLE")) == "OK");
 }
 
 #[test]
@@ -46,7 +45,7 @@ fn slots_move_whole_under_load() {
     let folder = Folder::new("whole");
     let first = free_ports(3);
     let nodes = join(&folder, first, 3);
-    assert_eq!(ask(first + 2, &format!("CLUSTER REPLICATE {}", id_of(first + 1))), "OK");
+    assert_eq!(ask(first + 2, format!("CLUSTER REPLICATE {}", id_of(first + 1))), "OK");
     let ends = Arc::new(AtomicBool::new(false));
     let load = check_all_the_time(first, KEYS, Arc::clone(&ends));
     for (from, slots, to) in [
@@ -60,22 +59,25 @@ fn slots_move_whole_under_load() {
     ends.store(true, Ordering::Release);
     assert!(load.join().unwrap() > 0);
     until("what has left is deleted", || {
-        let sizes = [first, first + 1].map(|port| ask(port, "DBSIZE").parse::<usize>().unwrap());
+        let sizes =
+            [first, first + 1].map(|port| ask_any(port, "DBSIZE").text().parse::<usize>().unwrap());
         sizes.iter().sum::<usize>() == KEYS
     });
-    until("the replica has the same", || ask(first + 2, "DBSIZE") == ask(first + 1, "DBSIZE"));
+    until("the replica has the same", || {
+        ask_any(first + 2, "DBSIZE") == ask_any(first + 1, "DBSIZE")
+    });
     drop(nodes);
 }
 
 /// Gives a node so much to send that it takes a while: keys of slots below 8192.
-fn fill(first: u16, follower: &mut Follower) -> usize {
+fn fill(first: u16, follower: &mut ClusterClient) -> usize {
     for number in 0..400 {
         let key = format!("key:{number}");
-        assert_eq!(follower.ask(&key, &format!("SET {key} {number}")), "OK");
+        assert_eq!(follower.ask(format!("SET {key} {number}")), "OK");
     }
     // A millisecond a key.
     assert_eq!(ask(first, "CONFIG SET rdb-key-save-delay 1000"), "OK");
-    ask(first, "DBSIZE").parse().unwrap()
+    ask(first, "DBSIZE").text().parse().unwrap()
 }
 
 #[test]
@@ -83,27 +85,27 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
     let folder = Folder::new("broken");
     let first = free_ports(3);
     let mut nodes = join(&folder, first, 3);
-    let mut follower = Follower::to(first);
+    let mut follower = ClusterClient::to(first);
     let (count, target) = (fill(first, &mut follower), first + 2);
     let arrived = || {
         let slot = ask(first, "CLUSTER KEYSLOT key:1");
-        ask(target, &format!("CLUSTER COUNTKEYSINSLOT {slot}"))
+        ask(target, format!("CLUSTER COUNTKEYSINSLOT {slot}"))
     };
-    let all_here = |follower: &mut Follower| {
+    let all_here = |follower: &mut ClusterClient| {
         assert_eq!(ask(first, "DBSIZE"), count.to_string());
         for number in 0..400 {
             let key = format!("key:{number}");
-            assert_eq!(follower.ask(&key, &format!("GET {key}")), number.to_string());
+            assert_eq!(follower.ask(format!("GET {key}")), number.to_string());
         }
     };
 
     // A user does not want it any more.
     begin(first, "0 8191", target);
     until("keys come", || newest(target).0 == "receiving-snapshot" && arrived() == "1");
-    assert_eq!(ask(target, "DBSIZE"), "0", "nobody sees them yet");
+    assert_eq!(ask(target, "DBSIZE"), 0, "nobody sees them yet");
     assert_eq!(ask(target, "KEYS *"), "");
-    assert!(ask(target, "GET key:1").starts_with("MOVED "));
-    assert!(ask(target, "CLUSTER SETSLOT 5 STABLE").ends_with("Slot import in progress."));
+    assert!(ask_error(target, "GET key:1").starts_with("MOVED "));
+    assert!(ask(target, "CLUSTER SETSLOT 5 STABLE").text().ends_with("Slot import in progress."));
     assert_eq!(ask(first, "CLUSTER CANCELSLOTMIGRATIONS"), "OK");
     assert_eq!(wait_for_end(first).0, "cancelled");
     assert_eq!(wait_for_end(target).0, "failed");
@@ -114,7 +116,7 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
     // The target dies, and has some of them in its log.
     begin(first, "0 8191", target);
     until("keys come", || arrived() == "1");
-    nodes[2].signal("-KILL");
+    nodes[2].signal("-KILL").unwrap();
     nodes[2].ended();
     assert_eq!(wait_for_end(first).0, "failed");
     nodes[2] = node(&folder, target);
@@ -129,7 +131,7 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
     assert_eq!(ask(first, "CONFIG SET rdb-key-save-delay 0"), "OK");
     begin(first, "0 8191", target);
     assert_eq!(wait_for_end(first), ("success".to_owned(), String::new()));
-    until("they are there", || ask(target, "DBSIZE") == count.to_string());
+    until("they are there", || ask_any(target, "DBSIZE") == count.to_string());
     drop(nodes);
 }
 
@@ -162,29 +164,30 @@ fn what_makes_no_sense_is_refused_in_valkeys_words() {
         ("SLOTSRANGE 0 5", "syntax error"),
     ];
     for (words, reason) in refusals {
-        assert_eq!(ask(first, &format!("CLUSTER MIGRATESLOTS {words}")), format!("ERR {reason}"));
+        assert_eq!(
+            ask_error(first, format!("CLUSTER MIGRATESLOTS {words}")),
+            format!("ERR {reason}")
+        );
     }
-    assert_eq!(ask(first, "CLUSTER CANCELSLOTMIGRATIONS"), "ERR No migrations ongoing");
-    assert_eq!(ask(first, "CLUSTER SYNCSLOTS FOO"), "ERR syntax error");
+    assert_eq!(ask_error(first, "CLUSTER CANCELSLOTMIGRATIONS"), "ERR No migrations ongoing");
+    assert_eq!(ask_error(first, "CLUSTER SYNCSLOTS FOO"), "ERR syntax error");
     let words = "CLUSTER SYNCSLOTS ACK should only be used by slot migration clients";
-    assert_eq!(ask(first, "CLUSTER SYNCSLOTS ACK"), format!("ERR {words}"));
+    assert_eq!(ask_error(first, "CLUSTER SYNCSLOTS ACK"), format!("ERR {words}"));
     let establish = |slots: &str, source: &str| {
         ask(
             first,
-            &format!(
-                "CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {nobody} SLOTSRANGE {slots}"
-            ),
+            format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {nobody} SLOTSRANGE {slots}"),
         )
     };
     let disagrees = "ERR Target node does not agree about current slot ownership";
     assert_eq!(establish("0 5", &other), disagrees);
     assert_eq!(establish("9000 9001", &nobody), "ERR Target node does not know the source node");
     assert_eq!(
-        ask(first, "CLUSTER SETSLOT 9 MIGRATING "),
+        ask_error(first, "CLUSTER SETSLOT 9 MIGRATING "),
         "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
     );
-    assert_eq!(ask(first, &format!("CLUSTER SETSLOT 9 MIGRATING {other}")), "OK");
-    let manual = ask(first, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5 NODE {other}"));
+    assert_eq!(ask(first, format!("CLUSTER SETSLOT 9 MIGRATING {other}")), "OK");
+    let manual = ask(first, format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5 NODE {other}"));
     assert_eq!(manual, "ERR Slots are being manually migrated");
     drop(nodes);
 }
@@ -194,7 +197,7 @@ fn slots_tell_what_they_take() {
     let folder = Folder::new("taken");
     let first = free_ports(2);
     let nodes = join(&folder, first, 2);
-    let stats = |words: &str| ask(first, &format!("CLUSTER SLOT-STATS {words}"));
+    let stats = |words: &str| ask(first, format!("CLUSTER SLOT-STATS {words}"));
     // k126 lies in slot 58.
     assert_eq!(ask(first, "SET k126 1"), "OK");
     assert_eq!(stats("SLOTSRANGE 58 58"), "58 key-count 1");
@@ -204,7 +207,7 @@ fn slots_tell_what_they_take() {
     assert_eq!(ask(first, "GET k126"), "22");
     let told = stats("ORDERBY network-bytes-in LIMIT 1");
     assert!(told.starts_with("58 key-count 1 cpu-usec "), "{told}");
-    assert!(told.ends_with(" network-bytes-in 54 network-bytes-out 13"), "{told}");
+    assert!(told.text().ends_with(" network-bytes-in 54 network-bytes-out 13"), "{told}");
     assert_eq!(
         stats("SLOTSRANGE 60 58"),
         "ERR Start slot number 60 is greater than end slot number 58"
@@ -214,8 +217,8 @@ fn slots_tell_what_they_take() {
         "ERR Multiple filters of the same type are disallowed."
     );
     assert_eq!(ask(first, "CONFIG RESETSTAT"), "OK");
-    assert!(stats("SLOTSRANGE 58 58").ends_with("network-bytes-in 0 network-bytes-out 0"));
-    assert_eq!(ask(first, "CLUSTER FLUSHSLOT 58 FOO"), "ERR syntax error");
+    assert!(stats("SLOTSRANGE 58 58").text().ends_with("network-bytes-in 0 network-bytes-out 0"));
+    assert_eq!(ask_error(first, "CLUSTER FLUSHSLOT 58 FOO"), "ERR syntax error");
     assert_eq!(ask(first, "CLUSTER FLUSHSLOT 58"), "OK");
     assert!(stats("SLOTSRANGE 58 58").starts_with("58 key-count 0"));
     drop(nodes);
@@ -226,18 +229,18 @@ fn a_scan_of_the_cluster_finds_all_keys_while_slots_move() {
     let folder = Folder::new("scanned");
     let first = free_ports(2);
     let nodes = join(&folder, first, 2);
-    let mut follower = Follower::to(first);
+    let mut follower = ClusterClient::to(first);
     let keys: BTreeSet<String> = (0..500).map(|number| format!("key:{number}")).collect();
     for key in &keys {
-        assert_eq!(follower.ask(key, &format!("SET {key} 1")), "OK");
+        assert_eq!(follower.ask(format!("SET {key} 1")), "OK");
     }
-    assert_eq!(follower.ask("{tag}list", "LPUSH {tag}list 1"), "1");
+    assert_eq!(follower.ask("LPUSH {tag}list 1"), 1);
     let mut scan = |options: &str, mut between: Box<dyn FnMut(usize)>| {
         let (mut cursor, mut found, mut steps) = ("0".to_owned(), Vec::new(), 0);
         loop {
-            let mut answer = follower.ask_all(&cursor, &format!("CLUSTERSCAN {cursor} {options}"));
-            cursor = answer.remove(0);
-            found.append(&mut answer);
+            let answer = follower.ask(format!("CLUSTERSCAN {cursor} {options}"));
+            cursor = answer[0].text();
+            found.extend(answer[1].texts());
             if cursor == "0" {
                 found.sort();
                 return found;
@@ -273,7 +276,7 @@ fn a_scan_of_the_cluster_finds_all_keys_while_slots_move() {
         ("0-{06S}-0 TYPE text", "unknown type name 'text'"),
     ] {
         let line = format!("CLUSTERSCAN {words}");
-        assert_eq!(follower.ask("{06S}", &line), format!("ERR {reason}"), "{line}");
+        assert_eq!(follower.ask_any(&line), format!("ERR {reason}"), "{line}");
     }
     drop(nodes);
 }
@@ -298,13 +301,13 @@ fn keys_of_a_moving_slot_are_looked_for_in_their_own_database() {
     for line in ["MULTI", "SELECT 1", "SELECT 9"] {
         assert_eq!(early.ask(line), late.ask(line));
     }
-    assert_eq!(early.ask("INCR b"), ["QUEUED"]);
-    assert_eq!(ask(first, &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(first + 1))), "OK");
-    assert!(early.ask("EXEC")[0].starts_with("ASK 3300"));
-    assert_eq!(late.ask("INCR b"), ["QUEUED"]);
-    assert!(late.ask("EXEC")[0].starts_with("ASK 3300"));
+    assert_eq!(early.ask("INCR b"), "QUEUED");
+    assert_eq!(ask(first, format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(first + 1))), "OK");
+    assert!(early.ask_error("EXEC").starts_with("ASK 3300"));
+    assert_eq!(late.ask("INCR b"), "QUEUED");
+    assert!(late.ask_error("EXEC").starts_with("ASK 3300"));
     for line in ["MOVE b 1", "COPY b b DB 1"] {
-        assert!(ask(first, line).starts_with("TRYAGAIN"), "{line}");
+        assert!(ask_error(first, line).starts_with("TRYAGAIN"), "{line}");
     }
 }
 
@@ -315,8 +318,8 @@ fn a_safe_shutdown_needs_a_replica_that_takes_the_slots() {
     let mut nodes = join(&folder, first, 3);
     let replica = first + 2;
     let follow = || {
-        assert_eq!(ask(replica, &format!("CLUSTER REPLICATE {}", id_of(first))), "OK");
-        until("it has the key", || ask(replica, "DBSIZE") == "1");
+        assert_eq!(ask(replica, format!("CLUSTER REPLICATE {}", id_of(first))), "OK");
+        until("it has the key", || ask_any(replica, "DBSIZE") == 1);
         until("it is online", || ask(first, "INFO replication").contains("state=online"));
         until("the voter knows", || ask(first + 1, "CLUSTER NODES").contains("slave"));
     };
@@ -324,12 +327,12 @@ fn a_safe_shutdown_needs_a_replica_that_takes_the_slots() {
     follow();
     assert_eq!(ask(replica, "CLUSTER REPLICATE NO ONE"), "OK");
     assert!(ask(replica, "ROLE").starts_with("master"));
-    assert_eq!(ask(replica, "DBSIZE"), "0");
+    assert_eq!(ask(replica, "DBSIZE"), 0);
     until("it has left", || ask(first, "INFO replication").contains("connected_slaves:0"));
-    assert!(ask(first, "SHUTDOWN SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
+    assert!(ask_error(first, "SHUTDOWN SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
     follow();
     assert_eq!(ask(first, "CONFIG SET shutdown-on-sigterm \"safe now failover\""), "OK");
-    nodes[0].signal("-TERM");
+    nodes[0].signal("-TERM").unwrap();
     assert_eq!(nodes[0].ended(), Some(0));
     assert_eq!(ask(replica, "GET b"), "1");
 }
@@ -345,7 +348,7 @@ fn a_flush_at_the_target_leaves_the_slots_with_their_keys_at_the_source() {
         begin(first, "3300 3300", first + 1);
         until("the key is there", || newest(first).0 == "waiting-to-pause");
         let by_keys = format!("CLUSTER SETSLOT 3300 MIGRATING {}", id_of(first + 1));
-        assert_eq!(ask(first, &by_keys), "ERR Slot export in progress.");
+        assert_eq!(ask_error(first, &by_keys), "ERR Slot export in progress.");
         assert_eq!(ask(first + 1, flush), "OK");
         assert_eq!(ask(first, "DEBUG SLOTMIGRATION PREVENT-PAUSE 0"), "OK");
         assert_eq!(wait_for_end(first + 1), ("failed".into(), "Data was flushed".into()));

@@ -1,6 +1,7 @@
 //! Requests that concern several nodes get the answer of a lone server, or an error that says why.
 
-use super::{Cluster, Folder, Plain, SLOT_OF_A, Server, until};
+use super::{Cluster, Folder, Plain, SLOT_OF_A, until};
+use crate::harness::larder;
 
 const ONE_NODE: &str = "in a script would cover only one node";
 /// Runs its arguments as a command.
@@ -8,7 +9,7 @@ const CALL: &str = r#"EVAL "return redis.call(unpack(ARGV))""#;
 
 #[test]
 fn several_shards_give_whole_answers() {
-    let cluster = Cluster::of_two("forward-answers", 1, &[]);
+    let cluster = Cluster::of_two(1, &[]);
     for check in [scripts, scripts_by_digest, subscribers, aborts, options, migrate] {
         cluster.connect(0).expect("FLUSHALL; SCRIPT FLUSH", "OK; OK");
         check(&cluster);
@@ -36,11 +37,11 @@ fn scripts(cluster: &Cluster) {
 fn scripts_by_digest(cluster: &Cluster) {
     // Only the entry node knows the scripts.
     let mut entry = Plain::to(cluster.first);
-    let [one, two, three] = [1, 2, 3].map(|n| entry.ask(&format!("SCRIPT LOAD \"return {n}\"")));
+    let [one, two, three] = [1, 2, 3].map(|n| entry.ask(format!("SCRIPT LOAD \"return {n}\"")));
     for at in 0..3 {
-        cluster.ask(at, "ACL SETUSER app on >pw ~* +@all -eval -eval_ro -script");
-        cluster.ask(at, &format!("ACL SETUSER single on >pw ~* +evalsha|{three}"));
-        cluster.ask(at, "ACL SETUSER other on >pw ~* +@all -evalsha");
+        cluster[at].ask("ACL SETUSER app on >pw ~* +@all -eval -eval_ro -script");
+        cluster[at].ask(format!("ACL SETUSER single on >pw ~* +evalsha|{three}"));
+        cluster[at].ask("ACL SETUSER other on >pw ~* +@all -evalsha");
     }
     let mut client = cluster.connect(0);
     client.expect_in_last(&format!("AUTH other pw; EVALSHA {one} 1 a"), "NOPERM");
@@ -60,7 +61,7 @@ fn subscribers(cluster: &Cluster) {
     let mut listeners: Vec<Plain> = (0..cluster.count).map(|at| cluster.connect(at)).collect();
     for (at, listener) in listeners.iter_mut().enumerate() {
         listener.ask("SUBSCRIBE news; SUBSCRIBE __keyspace@0__:a; SSUBSCRIBE a; PSUBSCRIBE *");
-        listener.ask(&format!("SUBSCRIBE own{at}; PSUBSCRIBE own{at}*"));
+        listener.ask(format!("SUBSCRIBE own{at}; PSUBSCRIBE own{at}*"));
     }
     for entry in 0..3 {
         let mut client = cluster.connect(entry);
@@ -74,16 +75,16 @@ fn subscribers(cluster: &Cluster) {
         );
         client.expect_in_last("MULTI; PUBSUB NUMPAT; EXEC", "PUBSUB cannot be part");
     }
-    assert_eq!(cluster.ask(2, "PUBSUB NUMPAT"), "2", "the usual port counts one node");
+    assert_eq!(cluster[2].ask("PUBSUB NUMPAT"), "2", "the usual port counts one node");
     drop(listeners);
     until("all have left", || cluster.connect(0).ask("PUBSUB NUMPAT; PUBSUB CHANNELS") == "0; []");
 }
 
 fn aborts(cluster: &Cluster) {
-    cluster.ask(1, "CONFIG SET maxmemory 1");
+    cluster[1].ask("CONFIG SET maxmemory 1");
     let cause = "EXECABORT Transaction discarded because of: OOM command not allowed";
     cluster.connect(0).expect_in_last("MULTI; GET a; SET a 1; EXEC", cause);
-    cluster.ask(1, "CONFIG SET maxmemory 0");
+    cluster[1].ask("CONFIG SET maxmemory 0");
 }
 
 fn options(cluster: &Cluster) {
@@ -98,11 +99,11 @@ fn options(cluster: &Cluster) {
 
 fn migrate(cluster: &Cluster) {
     let folder = Folder::new("forward-sink");
-    let sink = Server::in_folder(&folder, &[]);
+    let sink = larder().dir(&folder).start();
     let mut client = cluster.connect(1);
     client.expect("SET a stayed", "OK");
-    cluster.ask(0, &format!("CLUSTER SETSLOT {SLOT_OF_A} IMPORTING {}", cluster.id(1)));
-    cluster.ask(1, &format!("CLUSTER SETSLOT {SLOT_OF_A} MIGRATING {}", cluster.id(0)));
+    cluster[0].ask(format!("CLUSTER SETSLOT {SLOT_OF_A} IMPORTING {}", cluster[1].id()));
+    cluster[1].ask(format!("CLUSTER SETSLOT {SLOT_OF_A} MIGRATING {}", cluster[0].id()));
     client.expect("SET {a}x arrived", "OK");
     for (key, reply) in [("a", "OK"), ("{a}x", "OK"), ("{a}none", "NOKEY")] {
         client.expect(&format!("MIGRATE 127.0.0.1 {} {key} 0 60000", sink.port), reply);
@@ -113,7 +114,7 @@ fn migrate(cluster: &Cluster) {
 
 #[test]
 fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
-    let cluster = Cluster::start("forward-sort", &["0 16383"], 1, &[]);
+    let cluster = Cluster::start(&["0 16383"], 1, &[]);
     let mut listener = cluster.connect(1);
     listener.ask("SUBSCRIBE news; SSUBSCRIBE news");
     let sort = "SORT ids BY age:* GET name:*";
@@ -128,13 +129,13 @@ fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
         client.expect_in_last(&format!("{CALL} 0 PUBSUB NUMSUB news"), ONE_NODE);
         client.expect_in_last("MULTI; PUBSUB NUMSUB news; EXEC", "PUBSUB cannot be part");
     }
-    assert!(cluster.ask(0, sort).contains("denied in Cluster mode"), "the usual port is as before");
+    assert!(cluster[0].ask(sort).contains("denied in Cluster mode"), "the usual port is as before");
 }
 
 #[test]
 fn sets_are_combined_across_slots_as_on_a_lone_server() {
-    let (cluster, folder) = (Cluster::of_two("forward-sets", 0, &[]), Folder::new("forward-lone"));
-    let server = Server::in_folder(&folder, &[]);
+    let (cluster, folder) = (Cluster::of_two(0, &[]), Folder::new("forward-lone"));
+    let server = larder().dir(&folder).start();
     let (mut client, mut lone) = (cluster.connect(0), Plain::to(server.port));
     let long = "m".repeat(100);
     let data = format!(
@@ -158,7 +159,7 @@ fn sets_are_combined_across_slots_as_on_a_lone_server() {
     }
 
     for at in 0..2 {
-        cluster.ask(at, "ACL SETUSER app on >pw ~a ~b +sintercard");
+        cluster[at].ask("ACL SETUSER app on >pw ~a ~b +sintercard");
     }
     let mut limited = cluster.connect(0);
     limited.expect("AUTH app pw; SINTERCARD 2 a b", "OK; 2");

@@ -8,34 +8,34 @@ use super::{Cluster, SLOT_OF_A, until};
 
 #[test]
 fn a_blocked_reader_keeps_its_position_and_its_timeout_on_a_new_owner() {
-    let cluster = Cluster::of_two("forward-position", 1, &[]);
+    let cluster = Cluster::of_two(1, &[]);
     let [mut reader, mut remote, mut local] = [2, 2, 1].map(|entry| cluster.connect(entry));
     reader.expect("XADD a 1-1 before 1", "1-1");
     reader.send("XREAD BLOCK 0 STREAMS a $");
     remote.send("BLPOP {a}remote 1000");
     local.send("BLPOP {a}local 1000");
     cluster.until_blocked(1, 3);
-    assert_eq!(cluster.ask(0, "CONFIG SET slowlog-log-slower-than 0"), "OK");
+    assert_eq!(cluster[0].ask("CONFIG SET slowlog-log-slower-than 0"), "OK");
     // The entry node follows the move only after the next entry has been added.
-    cluster.nodes[2].signal("-STOP");
+    cluster.nodes[2].signal("-STOP").unwrap();
     let line =
-        format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT_OF_A} {SLOT_OF_A} NODE {}", cluster.id(0));
-    until("the move begins", || cluster.ask(1, &line) == "OK");
-    until("the entry is added", || cluster.ask(0, "XADD a 2-1 after 1") == "2-1");
-    cluster.nodes[2].signal("-CONT");
+        format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT_OF_A} {SLOT_OF_A} NODE {}", cluster[0].id());
+    until("the move begins", || cluster[1].ask_any(&line) == "OK");
+    until("the entry is added", || cluster[0].ask_any("XADD a 2-1 after 1") == "2-1");
+    cluster.nodes[2].signal("-CONT").unwrap();
     assert_eq!(reader.next(), "[[a [[2-1 [after 1]]]]]");
     cluster.until_blocked(0, 2);
     for (client, key) in [(&mut remote, "{a}remote"), (&mut local, "{a}local")] {
-        cluster.ask(0, &format!("RPUSH {key} x"));
+        cluster[0].ask(format!("RPUSH {key} x"));
         assert_eq!(client.next(), format!("[{key} x]"));
-        let log = cluster.ask(0, "SLOWLOG GET -1");
+        let log = cluster[0].ask("SLOWLOG GET -1");
         assert!(log.contains(&format!("BLPOP {key} 9")), "the timeout has begun again: {log}");
     }
 }
 
 #[test]
 fn client_unblock_reaches_a_client_wherever_it_waits() {
-    let cluster = Cluster::of_two("forward-unblock", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let [mut client, mut admin] = [0; 2].map(|entry| cluster.connect(entry));
     let id = client.ask("CLIENT ID");
     for request in ["BLPOP a 0", "XREAD BLOCK 0 STREAMS a $", "BRPOP a b d 0"] {
@@ -44,7 +44,9 @@ fn client_unblock_reaches_a_client_wherever_it_waits() {
         {
             admin.expect(&format!("CLIENT UNBLOCK {id}"), "0");
             client.send(request);
-            until("it is blocked", || admin.ask(&format!("CLIENT UNBLOCK {id} {reason}")) == "1");
+            until("it is blocked", || {
+                admin.ask_any(format!("CLIENT UNBLOCK {id} {reason}")) == "1"
+            });
             assert_eq!(client.next(), reply, "{request}");
             cluster.until_blocked(1, 0);
         }
@@ -54,7 +56,7 @@ fn client_unblock_reaches_a_client_wherever_it_waits() {
 
 #[test]
 fn a_half_closed_connection_gets_what_is_there_and_does_not_wait() {
-    let cluster = Cluster::of_two("forward-half-closed", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let mut other = cluster.connect(0);
     other.expect("RPUSH a 1 2; XADD {a}s 1-1 f v", "2; 1-1");
     // More than a stream takes at once.
@@ -70,11 +72,9 @@ fn a_half_closed_connection_gets_what_is_there_and_does_not_wait() {
     ] {
         let mut client = cluster.connect(0);
         client.send(request);
-        client.stream.shutdown(Shutdown::Write).unwrap();
-        replies
-            .iter()
-            .chain(&["closed"])
-            .for_each(|reply| assert_eq!(client.next(), *reply, "{request}"));
+        client.0.socket().shutdown(Shutdown::Write).unwrap();
+        replies.iter().for_each(|reply| assert_eq!(client.next(), *reply, "{request}"));
+        assert!(client.0.is_closed(), "{request}");
     }
     cluster.until_blocked(1, 0);
     other.expect("RPUSH a kept; LLEN a", "1; 1");
@@ -83,7 +83,7 @@ fn a_half_closed_connection_gets_what_is_there_and_does_not_wait() {
 
 #[test]
 fn pipelined_cache_reads_wait_for_a_lease_and_keep_their_order() {
-    let cluster = Cluster::of_two("forward-leases", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let [mut loader, mut reader] = [0; 2].map(|entry| cluster.connect(entry));
     loader.expect("CACHE.SET d other TTL 600000", "1");
     loader.expect_in_last("CACHE.GET a LEASE 60000", "miss");
@@ -98,7 +98,7 @@ fn pipelined_cache_reads_wait_for_a_lease_and_keep_their_order() {
 
 #[test]
 fn a_pop_across_slots_takes_from_the_first_list_that_has_an_element() {
-    let cluster = Cluster::of_two("forward-pops", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let [mut client, mut other] = [0, 1].map(|entry| cluster.connect(entry));
     client.expect("RPUSH a 1 2; RPUSH b 3 4; SET d text", "2; 2; OK");
     client.expect(
@@ -116,11 +116,11 @@ fn a_pop_across_slots_takes_from_the_first_list_that_has_an_element() {
         cluster.until_blocked(1, 1);
         other.expect(&format!("RPUSH {key} x y"), "2");
         assert_eq!(client.next(), format!("[{key} x]"));
-        assert_eq!(cluster.ask(owner, &format!("LPOP {key} 9")).trim(), "y");
+        assert_eq!(cluster[owner].ask(format!("LPOP {key} 9")).text().trim(), "y");
         cluster.until_blocked(1, 0);
     }
     for at in 0..2 {
-        assert_eq!(cluster.ask(at, "ACL SETUSER worker on >secret ~* +brpop"), "OK");
+        assert_eq!(cluster[at].ask("ACL SETUSER worker on >secret ~* +brpop"), "OK");
     }
     client.send("AUTH worker secret; BRPOP b a 0");
     cluster.until_blocked(1, 1);
@@ -131,7 +131,7 @@ fn a_pop_across_slots_takes_from_the_first_list_that_has_an_element() {
 #[test]
 fn pops_across_slots_lose_and_double_nothing_while_a_slot_moves() {
     const JOBS: usize = 300;
-    let cluster = &Cluster::of_two("forward-queues", 0, &[]);
+    let cluster = &Cluster::of_two(0, &[]);
     let consume = |entry: u16| {
         let mut client = cluster.connect(entry);
         let jobs = std::iter::repeat_with(|| client.ask("BRPOP a b d 0"));
@@ -145,10 +145,10 @@ fn pops_across_slots_lose_and_double_nothing_while_a_slot_moves() {
         });
         let mut producer = cluster.connect(0);
         for job in 0..JOBS {
-            producer.ask(&format!("LPUSH {} {job}", ["a", "b"][job % 2]));
+            producer.ask(format!("LPUSH {} {job}", ["a", "b"][job % 2]));
         }
         mover.join().unwrap();
-        until("the lists are empty", || producer.ask("EXISTS a b") == "0");
+        until("the lists are empty", || producer.ask_any("EXISTS a b") == "0");
         producer.ask("LPUSH d end end end end");
         consumers.into_iter().flat_map(|consumer| consumer.join().unwrap()).collect()
     });
@@ -159,13 +159,13 @@ fn pops_across_slots_lose_and_double_nothing_while_a_slot_moves() {
 
 #[test]
 fn a_pop_on_the_only_shard_follows_each_of_its_keys() {
-    let cluster = Cluster::start("forward-grows", &["", "0 16383"], 0, &[]);
+    let cluster = Cluster::start(&["", "0 16383"], 0, &[]);
     let mut clients = [0, 1].map(|entry| cluster.connect(entry));
     for client in &mut clients {
         client.send("BLPOP b a 0");
     }
     cluster.until_blocked(1, 2);
     cluster.move_slot(SLOT_OF_A, 1, 0);
-    assert_eq!(cluster.ask(0, "RPUSH a x x"), "2");
+    assert_eq!(cluster[0].ask("RPUSH a x x"), 2);
     assert_eq!(clients.each_mut().map(super::Plain::next), ["[a x]"; 2]);
 }

@@ -7,7 +7,7 @@ use super::{Cluster, Plain, SLOT_OF_A, until};
 
 #[test]
 fn each_kind_of_command_finds_its_nodes() {
-    let cluster = Cluster::of_two("forward-commands", 1, &[]);
+    let cluster = Cluster::of_two(1, &[]);
     for entry in [0, 2] {
         for check in [keys, order, all_primaries, scan, transactions, scripts, lone_server] {
             let mut client = cluster.connect(entry);
@@ -19,7 +19,7 @@ fn each_kind_of_command_finds_its_nodes() {
 
 #[test]
 fn a_caller_waits_for_a_load_through_another_node() {
-    let cluster = Cluster::of_two("forward-cache", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let (mut loader, mut waiter) = (cluster.connect(0), cluster.connect(0));
     let lease = loader.ask("CACHE.GET a LEASE 600000");
     let token = lease.strip_prefix("[miss nil ").unwrap().trim_end_matches(']');
@@ -32,7 +32,7 @@ fn a_caller_waits_for_a_load_through_another_node() {
 
 fn keys(cluster: &Cluster, client: &mut Plain) {
     client.expect("MSET a 1 b 2 d 4 {a}x 5; MGET d b nothing a {a}x a", "OK; [4 2 nil 1 5 1]");
-    assert_eq!([cluster.ask(0, "GET b"), cluster.ask(1, "GET a")], ["2", "1"]);
+    assert_eq!([cluster[0].ask("GET b"), cluster[1].ask("GET a")], ["2", "1"]);
     client.expect("EXISTS a b a c; TOUCH a b; DEL b c d; UNLINK b {a}x", "3; 2; 2; 1");
     client.expect("MSET a 7 b 7 d; GET a", "ERR wrong number of arguments for 'mset' command; 1");
     client.expect_in_last("MSETNX b 1 c 2", "hash tag");
@@ -58,13 +58,14 @@ fn order(_: &Cluster, client: &mut Plain) {
     let lines: Vec<_> =
         (1..=700).map(|n| format!("INCR a; INCR b; MGET b a; NO{}", n % 2)).collect();
     client.send(&format!("{}; QUIT", lines.join("; ")));
-    client.stream.shutdown(Shutdown::Write).unwrap();
+    client.0.socket().shutdown(Shutdown::Write).unwrap();
     for n in 1..=700 {
         let replies = [client.next(), client.next(), client.next()].join(" ");
         assert_eq!(replies, format!("{n} {n} [{n} {n}]"));
         assert!(client.next().starts_with("ERR unknown command"));
     }
-    assert_eq!([client.next(), client.next()], ["OK", "closed"]);
+    assert_eq!(client.next(), "OK");
+    assert!(client.0.is_closed());
 }
 
 fn all_primaries(_: &Cluster, client: &mut Plain) {
@@ -79,10 +80,10 @@ fn all_primaries(_: &Cluster, client: &mut Plain) {
 
 fn scan(cluster: &Cluster, client: &mut Plain) {
     let keys: BTreeSet<_> = (0..150).flat_map(|n| [format!("k{n}"), format!("{{a}}{n}")]).collect();
-    client.ask(&keys.iter().map(|key| format!("SET {key} 1")).collect::<Vec<_>>().join("; "));
+    client.ask(keys.iter().map(|key| format!("SET {key} 1")).collect::<Vec<_>>().join("; "));
     let (mut cursor, mut found, mut has_moved) = (0u64, BTreeSet::new(), false);
     loop {
-        let reply = client.ask(&format!("SCAN {cursor} COUNT 7")).replace(['[', ']'], "");
+        let reply = client.ask(format!("SCAN {cursor} COUNT 7")).replace(['[', ']'], "");
         let mut words = reply.split_whitespace();
         cursor = words.next().unwrap().parse().unwrap();
         found.extend(words.map(str::to_owned));
@@ -103,11 +104,11 @@ fn transactions(cluster: &Cluster, client: &mut Plain) {
     client.expect("MULTI; INCR a; PING; INCR {a}x; EXEC", "OK; QUEUED; QUEUED; QUEUED; [1 PONG 1]");
     client.expect_in_last("WATCH a; GET a; MULTI; INCR a; EXEC", "[2]");
     client.expect("WATCH a", "OK");
-    cluster.ask(1, "INCR a");
+    cluster[1].ask("INCR a");
     client.expect("MULTI; INCR a; EXEC; GET a", "OK; QUEUED; nil; 3");
     client.expect_in_last("WATCH a; INCR a; UNWATCH; WATCH a; MULTI; INCR a; EXEC", "[5]");
     client.expect("WATCH a", "OK");
-    cluster.ask(1, "CLIENT KILL TYPE normal");
+    cluster[1].ask("CLIENT KILL TYPE normal");
     client.expect_in_last("MULTI; GET a; EXEC", "nil");
     client.expect_in_last("MULTI; INCR a; NOTHING; EXEC", "EXECABORT");
     client.expect_in_last("MULTI; PING; INCR a; NOTHING; EXEC", "EXECABORT");
@@ -123,7 +124,7 @@ fn transactions(cluster: &Cluster, client: &mut Plain) {
 
 fn scripts(_: &Cluster, client: &mut Plain) {
     let script = r#""return redis.call('INCR', KEYS[1])""#;
-    let digest = client.ask(&format!("SCRIPT LOAD {script}"));
+    let digest = client.ask(format!("SCRIPT LOAD {script}"));
     client.expect(&format!("EVALSHA {digest} 1 a; SCRIPT EXISTS {digest} 0"), "1; [1 0]");
     client.expect_in_last(&format!("SCRIPT FLUSH; EVALSHA {digest} 1 a"), "NOSCRIPT");
     client.expect(&format!("EVAL {script} 1 b; SCRIPT EXISTS {digest}"), "1; [1]");
@@ -147,7 +148,7 @@ fn lone_server(_: &Cluster, client: &mut Plain) {
 
 #[test]
 fn any_keys_go_together_while_one_shard_has_all_slots() {
-    let cluster = Cluster::start("forward-one", &["", "0 16383"], 1, &[]);
+    let cluster = Cluster::start(&["", "0 16383"], 1, &[]);
     let script = r##""#!lua\nreturn redis.call('MGET', KEYS[1], 'c')""##;
     for entry in 0..3 {
         let mut client = cluster.connect(entry);
@@ -155,7 +156,10 @@ fn any_keys_go_together_while_one_shard_has_all_slots() {
         client.expect(&format!("EVAL {script} 1 a; BLPOP b d 0"), "[1 2]; [d x]");
         client.expect_in_last("WATCH a; WATCH b; MULTI; INCR a; INCR c; DBSIZE; EXEC", "[2 3 2]");
     }
-    assert!(cluster.ask(1, "MGET a c").starts_with("CROSSSLOT"), "the usual port is as before");
+    assert!(
+        cluster[1].ask_error("MGET a c").starts_with("CROSSSLOT"),
+        "the usual port is as before"
+    );
     cluster.move_slot(SLOT_OF_A, 1, 0);
     let mut client = cluster.connect(1);
     client.expect("MGET a c", "[2 3]");
@@ -164,7 +168,7 @@ fn any_keys_go_together_while_one_shard_has_all_slots() {
 
 #[test]
 fn a_blocked_command_follows_its_slot_and_ends_with_its_client() {
-    let cluster = Cluster::of_two("forward-blocking", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let [mut remote, mut other, mut leaving] = [0; 3].map(|entry| cluster.connect(entry));
     leaving.send("BLPOP a 0; PING");
     cluster.until_blocked(1, 1);
@@ -178,7 +182,7 @@ fn a_blocked_command_follows_its_slot_and_ends_with_its_client() {
     other.expect("GET d", "nil");
     cluster.move_slot(SLOT_OF_A, 1, 0);
     until("both wait at the new owner", || {
-        cluster.ask(0, "CLIENT LIST").matches("cmd=blpop").count() == 3
+        cluster[0].ask("CLIENT LIST").text().matches("cmd=blpop").count() == 3
     });
     other.expect("RPUSH a x x", "2");
     for client in [&mut remote, &mut local] {

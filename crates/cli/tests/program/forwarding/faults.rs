@@ -24,7 +24,7 @@ impl Drop for Stop<'_> {
 
 #[test]
 fn counters_stay_exact_and_in_order_through_slot_moves() {
-    let cluster = &Cluster::of_two("forward-moves", 1, &[]);
+    let cluster = &Cluster::of_two(1, &[]);
     let ends = &AtomicBool::new(false);
     let count = |entry: u16| {
         let (mut client, mut n) = (cluster.connect(entry), 0);
@@ -45,7 +45,7 @@ fn counters_stay_exact_and_in_order_through_slot_moves() {
         let _stop = Stop(ends);
         (0..3).for_each(|entry| drop(scope.spawn(move || count(entry))));
         until("all count", || {
-            cluster.ask(1, &format!("CLUSTER COUNTKEYSINSLOT {SLOT_OF_A}")) == "6"
+            cluster[1].ask_any(format!("CLUSTER COUNTKEYSINSLOT {SLOT_OF_A}")) == 6
         });
         for round in 0..rounds() {
             let (from, to) = if round % 2 == 0 { (1, 0) } else { (0, 1) };
@@ -59,16 +59,18 @@ fn counters_stay_exact_and_in_order_through_slot_moves() {
 
 fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
     let set = |at: u16, state: &str, node: u16| {
-        let line = format!("CLUSTER SETSLOT {SLOT_OF_A} {state} {}", cluster.id(node));
-        until(&line, || cluster.ask(at, &line) == "OK");
+        let line = format!("CLUSTER SETSLOT {SLOT_OF_A} {state} {}", cluster[node].id());
+        until(&line, || cluster[at].ask_any(&line) == "OK");
     };
     set(to, "IMPORTING", from);
     set(from, "MIGRATING", to);
-    for key in
-        cluster.ask(from, &format!("CLUSTER GETKEYSINSLOT {SLOT_OF_A} 100")).split_whitespace()
+    for key in cluster[from]
+        .ask(format!("CLUSTER GETKEYSINSLOT {SLOT_OF_A} 100"))
+        .text()
+        .split_whitespace()
     {
         let line = format!("MIGRATE 127.0.0.1 {} {key} 0 60000", cluster.first + to);
-        assert_eq!(cluster.ask(from, &line), "OK");
+        assert_eq!(cluster[from].ask(&line), "OK");
     }
     set(to, "NODE", to);
     set(from, "NODE", to);
@@ -78,8 +80,7 @@ fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
 /// that were not answered in between.
 #[test]
 fn a_crash_of_the_owner_doubles_no_write() {
-    let mut cluster =
-        Cluster::of_two("forward-crashes", 0, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut cluster = Cluster::of_two(0, &["--appendonly", "yes", "--appendfsync", "always"]);
     let (ends, last) = (&AtomicBool::new(false), &AtomicU64::new(0));
     let mut owner = cluster.nodes.remove(1);
     let cluster = &cluster;
@@ -88,12 +89,12 @@ fn a_crash_of_the_owner_doubles_no_write() {
         let writer = scope.spawn(|| {
             let (mut client, mut unanswered) = (cluster.connect(0), 0);
             while !ends.load(Ordering::Relaxed) {
-                for reply in client.ask("INCR a; INCR a; INCR a").split("; ") {
-                    if reply == "closed" {
+                for _ in 0..client.send("INCR a; INCR a; INCR a") {
+                    let Some(reply) = client.0.read_unless_closed() else {
                         unanswered += 1;
                         continue;
-                    }
-                    let value: u64 = reply.parse().unwrap_or_else(|_| panic!("{reply}"));
+                    };
+                    let value: u64 = reply.number();
                     let before = last.swap(value, Ordering::Relaxed);
                     assert!((1..=1 + unanswered).contains(&(value - before)), "{before} {value}");
                     unanswered = 0;
@@ -125,34 +126,35 @@ fn a_crash_of_the_owner_doubles_no_write() {
 
 #[test]
 fn a_failover_delays_reads_and_closes_the_client_of_an_unanswered_write() {
-    let cluster = Cluster::of_two("forward-failover", 1, &[]);
+    let cluster = Cluster::of_two(1, &[]);
     let [mut reader, mut writer, mut other] = [0; 3].map(|entry| cluster.connect(entry));
     writer.expect("SET a 1; SET b 2", "OK; OK");
-    until("the replica has it", || cluster.ask(2, "DBSIZE") == "1");
-    cluster.nodes[1].signal("-STOP");
+    until("the replica has it", || cluster[2].ask_any("DBSIZE") == 1);
+    cluster.nodes[1].signal("-STOP").unwrap();
     reader.send("GET a; GET b");
     writer.send("GET b; INCR a; GET b");
     other.expect("GET b", "2");
-    assert_eq!(cluster.ask(2, "CLUSTER FAILOVER TAKEOVER"), "OK");
+    assert_eq!(cluster[2].ask("CLUSTER FAILOVER TAKEOVER"), "OK");
     until("the replica serves", || {
-        cluster.ask(0, "GET a").ends_with(&(cluster.first + 2).to_string())
+        cluster[0].ask_any("GET a").text().ends_with(&(cluster.first + 2).to_string())
     });
     other.expect("GET a", "1");
-    cluster.nodes[1].signal("-KILL");
+    cluster.nodes[1].signal("-KILL").unwrap();
     assert_eq!([reader.next(), reader.next()], ["1", "2"]);
-    assert_eq!([writer.next(), writer.next()], ["2", "closed"]);
+    assert_eq!(writer.next(), "2");
+    assert!(writer.0.is_closed());
     other.expect("GET a", "1");
     other.expect_in_last("INFO stats", "forward_unknown_outcomes:1\r\n");
 }
 
 #[test]
 fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
-    let cluster = Cluster::of_two("forward-hangs", 0, &["--cluster-node-timeout", "60000"]);
+    let cluster = Cluster::of_two(0, &["--cluster-node-timeout", "60000"]);
     let [mut deaf, mut client] = [0; 2].map(|entry| cluster.connect(entry));
     client.expect("SETRANGE a 999999 x", "1000000");
     deaf.send(&vec!["GET a"; 2000].join("; "));
     let gets = || {
-        let stats = cluster.ask(1, "INFO commandstats");
+        let stats = cluster[1].ask("INFO commandstats").text();
         let calls = stats.split_once("cmdstat_get:calls=").map_or("0,", |(_, rest)| rest);
         calls.split_once(',').unwrap().0.parse::<u32>().unwrap()
     };
@@ -163,14 +165,14 @@ fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
     drop(deaf);
 
     client.expect("GET d; CONFIG SET forward-timeout 300", "99; OK");
-    cluster.nodes[1].signal("-STOP");
+    cluster.nodes[1].signal("-STOP").unwrap();
     client.expect(
         "GET d; GET b",
         "CLUSTERDOWN No node served the request within forward-timeout; nil",
     );
     // No link is ready, so the write is not sent and has a known outcome.
     client.expect_in_last("INCR d", "CLUSTERDOWN");
-    cluster.nodes[1].signal("-CONT");
+    cluster.nodes[1].signal("-CONT").unwrap();
     client.expect("CONFIG SET forward-timeout 60000; GET d", "OK; 99");
     client.send("GET d; *1\r\n$x");
     assert_eq!([client.next(), client.next()], ["99", "ERR Protocol error: invalid bulk length"]);

@@ -4,7 +4,7 @@ use super::{Cluster, SLOT_OF_A, until};
 
 #[test]
 fn events_and_messages_arrive_once_from_every_shard() {
-    let cluster = Cluster::of_two("forward-events", 1, &[]);
+    let cluster = Cluster::of_two(1, &[]);
     let mut writer = cluster.connect(0);
     writer.expect("CONFIG SET notify-keyspace-events E$", "OK");
     cluster.until_all("CONFIG GET notify-keyspace-events", |value| value.contains('E'));
@@ -27,26 +27,26 @@ fn events_and_messages_arrive_once_from_every_shard() {
     let mut listener = cluster.connect(1);
     listener.expect("SSUBSCRIBE a", "[ssubscribe a 1]");
     cluster.move_slot(SLOT_OF_A, 1, 0);
-    until("the new owner has the subscription", || writer.ask("SPUBLISH a 3") == "1");
+    until("the new owner has the subscription", || writer.ask_any("SPUBLISH a 3") == "1");
     assert_eq!(listener.next(), "[smessage a 3]");
 }
 
 #[test]
 fn invalidations_are_relayed() {
-    let cluster = Cluster::of_two("forward-tracking", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let mut client = cluster.connect(0);
     client.expect_in_last("HELLO 3; CLIENT TRACKING ON; MGET a b", "[nil nil]");
     for (at, key) in [(1, "a"), (0, "b")] {
-        cluster.ask(at, &format!("SET {key} 1"));
+        cluster[at].ask(format!("SET {key} 1"));
         assert_eq!(client.next(), format!("[invalidate [{key}]]"));
     }
-    cluster.ask(1, "CLIENT KILL TYPE normal");
+    cluster[1].ask("CLIENT KILL TYPE normal");
     assert_eq!(client.next(), "[invalidate nil]");
 
     client.expect("CLIENT TRACKING OFF; CLIENT TRACKING ON OPTIN", "OK; OK");
     client.expect("GET a; CLIENT CACHING YES; GET d", "1; OK; nil");
-    cluster.ask(1, "SET a 2");
-    cluster.ask(1, "SET d 2");
+    cluster[1].ask("SET a 2");
+    cluster[1].ask("SET d 2");
     assert_eq!(client.next(), "[invalidate [d]]");
 
     let mut target = cluster.connect(0);
@@ -54,8 +54,8 @@ fn invalidations_are_relayed() {
     target.ask("SUBSCRIBE __redis__:invalidate");
     let mut old = cluster.connect(0);
     old.expect(&format!("CLIENT TRACKING ON REDIRECT {id} BCAST PREFIX d"), "OK");
-    cluster.ask(1, "SET a 3");
-    cluster.ask(1, "SET d 3");
+    cluster[1].ask("SET a 3");
+    cluster[1].ask("SET d 3");
     assert_eq!(target.next(), "[message __redis__:invalidate [d]]");
     old.expect("GET d", "3");
 }

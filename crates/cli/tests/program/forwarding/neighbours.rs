@@ -5,34 +5,33 @@ use std::time::{Duration, Instant};
 use super::{Cluster, Plain, until};
 
 fn number(cluster: &Cluster, at: u16, field: &str) -> u64 {
-    let info = cluster.ask(at, "INFO everything");
+    let info = cluster[at].ask("INFO everything").text();
     let Some((_, rest)) = info.split_once(&format!("\n{field}")) else { return 0 };
     rest.split(|c: char| !c.is_ascii_digit()).next().unwrap().parse().unwrap()
 }
 
 #[test]
 fn a_paused_write_holds_no_other_client_and_is_cancelled_at_its_timeout() {
-    let cluster = Cluster::of_two("forward-paused", 0, &["--workers", "1"]);
+    let cluster = Cluster::of_two(0, &["--workers", "1"]);
     let [mut writer, mut reader] = [0; 2].map(|entry| cluster.connect(entry));
     writer.expect("SET a 1", "OK");
-    assert_eq!(cluster.ask(1, "CLIENT PAUSE 600000 WRITE"), "OK");
+    assert_eq!(cluster[1].ask("CLIENT PAUSE 600000 WRITE"), "OK");
     writer.send("INCR a");
     cluster.until_blocked(1, 1);
     reader.expect("GET a; CONFIG SET forward-timeout 1000", "1; OK");
-    assert_eq!(writer.next(), "closed");
+    assert!(writer.0.is_closed());
     cluster.until_blocked(1, 0);
-    assert_eq!(cluster.ask(1, "CLIENT UNPAUSE"), "OK");
+    assert_eq!(cluster[1].ask("CLIENT UNPAUSE"), "OK");
     reader.expect("CONFIG SET forward-timeout 60000; GET a", "OK; 1");
 }
 
 #[test]
 fn a_slow_script_holds_only_its_own_slot() {
-    let cluster =
-        Cluster::of_two("forward-slow", 0, &["--workers", "2", "--busy-reply-threshold", "50"]);
+    let cluster = Cluster::of_two(0, &["--workers", "2", "--busy-reply-threshold", "50"]);
     let [mut slow, mut other] = [0; 2].map(|entry| cluster.connect(entry));
     other.expect("SET d 1", "OK");
     slow.send("EVAL \"while true do end\" 1 a");
-    until("it is busy", || cluster.ask(1, "GET a").starts_with("BUSY"));
+    until("it is busy", || cluster[1].ask_any("GET a").starts_with("BUSY"));
     other.expect("INCR d", "2");
     cluster.connect(0).expect("GET d", "2");
     other.expect("SCRIPT KILL", "OK");
@@ -42,12 +41,11 @@ fn a_slow_script_holds_only_its_own_slot() {
 
 #[test]
 fn an_owner_with_one_worker_tells_old_and_new_clients_of_its_slow_script() {
-    let cluster =
-        Cluster::of_two("forward-busy", 0, &["--workers", "1", "--busy-reply-threshold", "50"]);
+    let cluster = Cluster::of_two(0, &["--workers", "1", "--busy-reply-threshold", "50"]);
     let [mut slow, mut old, mut new] = [0; 3].map(|entry| cluster.connect(entry));
     old.expect("SET d 1", "OK");
     slow.send("EVAL \"while true do end\" 1 a");
-    until("it is busy", || cluster.ask(1, "GET a").starts_with("BUSY"));
+    until("it is busy", || cluster[1].ask_any("GET a").starts_with("BUSY"));
     for client in [&mut old, &mut new] {
         client.expect_in_last("GET d", "BUSY");
     }
@@ -61,12 +59,12 @@ fn an_owner_with_one_worker_tells_old_and_new_clients_of_its_slow_script() {
 #[test]
 fn clients_that_do_not_read_evict_nothing_and_their_requests_end_with_them() {
     let options = ["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru", "--workers", "1"];
-    let cluster = Cluster::of_two("forward-deaf", 0, &options);
+    let cluster = Cluster::of_two(0, &options);
     let [mut first, mut second, mut client] = [0; 3].map(|entry| cluster.connect(entry));
     client.expect("SETRANGE a 999999 x; SET b kept", "1000000; OK");
     for deaf in [&mut first, &mut second] {
         // Small replies first, after which many requests may be under way.
-        deaf.ask(&vec!["EXISTS d"; 300].join("; "));
+        deaf.ask(vec!["EXISTS d"; 300].join("; "));
         deaf.send(&vec!["GET a"; 250].join("; "));
     }
     let gets = || number(&cluster, 1, "cmdstat_get:calls=");
@@ -75,13 +73,13 @@ fn clients_that_do_not_read_evict_nothing_and_their_requests_end_with_them() {
     assert!(gets() < 100, "the owner is held back: {}", gets());
     assert_eq!([0, 1].map(|at| number(&cluster, at, "evicted_keys:")), [0, 0]);
     drop((first, second));
-    until("their streams are closed", || !cluster.ask(1, "CLIENT LIST").contains("cmd=get "));
+    until("their streams are closed", || !cluster[1].ask("CLIENT LIST").contains("cmd=get "));
     assert!(gets() < 100, "the rest of their requests is dropped: {}", gets());
 }
 
 #[test]
 fn a_client_may_send_a_long_pipeline_before_it_reads() {
-    let cluster = Cluster::of_two("forward-pipeline", 0, &["--maxmemory", "200mb"]);
+    let cluster = Cluster::of_two(0, &["--maxmemory", "200mb"]);
     let mut client = cluster.connect(0);
     client.expect("SETRANGE a 199999 x", "200000");
     // 40 MB of replies exceed its share of the pool, and 5 MB of further requests what the sockets hold.
@@ -93,8 +91,8 @@ fn a_client_may_send_a_long_pipeline_before_it_reads() {
 
 #[test]
 fn forwarding_clients_take_no_connections_of_their_own() {
-    let cluster = Cluster::of_two("forward-streams", 0, &["--workers", "1"]);
-    assert_eq!(cluster.ask(1, "CONFIG SET maxclients 10"), "OK");
+    let cluster = Cluster::of_two(0, &["--workers", "1"]);
+    assert_eq!(cluster[1].ask("CONFIG SET maxclients 10"), "OK");
     let mut clients: Vec<Plain> = (0..30).map(|_| cluster.connect(0)).collect();
     clients[0].expect("CACHE.SET a value TTL 600000", "1");
     for client in &mut clients {
@@ -107,7 +105,7 @@ fn forwarding_clients_take_no_connections_of_their_own() {
 
 #[test]
 fn a_script_whose_error_reads_like_a_refusal_runs_once() {
-    let cluster = Cluster::of_two("forward-final", 0, &[]);
+    let cluster = Cluster::of_two(0, &[]);
     let mut client = cluster.connect(0);
     let moved = format!("MOVED {} 127.0.0.1:{}", super::SLOT_OF_A, cluster.first + 1);
     for (n, text) in (1..).zip(["CLUSTERDOWN The cluster is down", &moved]) {
@@ -119,12 +117,11 @@ fn a_script_whose_error_reads_like_a_refusal_runs_once() {
 #[test]
 fn a_shard_that_has_long_been_failed_fails_requests_at_once() {
     let options = ["--cluster-node-timeout", "500", "--cluster-require-full-coverage", "no"];
-    let mut cluster =
-        Cluster::start("forward-failed", &["0 4999", "8192 16383", "5000 8191"], 0, &options);
+    let mut cluster = Cluster::start(&["0 4999", "8192 16383", "5000 8191"], 0, &options);
     let mut client = cluster.connect(0);
     client.expect("CONFIG SET forward-timeout 1500; GET a", "OK; nil");
     cluster.nodes[1].kill().unwrap();
-    until("it has failed", || cluster.ask(0, "CLUSTER NODES").contains("master,fail "));
+    until("it has failed", || cluster[0].ask("CLUSTER NODES").contains("master,fail "));
     client.expect_in_last("GET a", "CLUSTERDOWN");
     let begun = Instant::now();
     (0..20).for_each(|_| client.expect_in_last("SET a 1", "CLUSTERDOWN"));

@@ -1,9 +1,10 @@
 //! Search in a cluster, on both ports. These clusters are made with CLUSTER MEET, so they have no secret.
 
-use larder_testing::Peer;
+use larder_testing::{Peer, Reply, Setup, free_port};
 
-use super::{Cluster, Folder, PROGRAM, Plain, SLOT_OF_A, Server, ask, until};
-use crate::harness::nodes::node;
+use super::{Cluster, Folder, PROGRAM, Plain, SLOT_OF_A, until};
+use crate::harness::larder;
+use crate::harness::nodes::{ask_any, node};
 
 const CREATE: &str = "FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC kind TAG";
 const COUNT: &str = "FT.SEARCH i * LIMIT 0 0";
@@ -34,7 +35,7 @@ impl Cluster {
 
 #[test]
 fn every_node_answers_for_all_shards_on_both_ports() {
-    let cluster = Cluster::of_two("search-all", 1, &[]);
+    let cluster = Cluster::of_two(1, &[]);
     let mut writer = cluster.connect(2);
     fill(&mut writer);
     writer.expect(CREATE, "OK");
@@ -52,21 +53,21 @@ fn every_node_answers_for_all_shards_on_both_ports() {
     // On the usual port too, a write does not overtake the query before it.
     Plain::to(cluster.first + 1)
         .expect(&format!("HSET k:{{a}} n 1; {COUNT}; DEL k:{{a}}; {COUNT}"), "1; [25]; 1; [24]");
-    assert_eq!(cluster.ask(0, CREATE), "Index already exists");
-    assert!(cluster.ask(0, "FT.CREATE p ON JSON SCHEMA $[ AS a TAG").contains("Invalid JSONPath"));
-    assert!(cluster.ask(0, "FT.CREATE t TEMPORARY 9 SCHEMA n TAG").contains("TEMPORARY"));
+    assert_eq!(cluster[0].ask(CREATE), "Index already exists");
+    assert!(cluster[0].ask("FT.CREATE p ON JSON SCHEMA $[ AS a TAG").contains("Invalid JSONPath"));
+    assert!(cluster[0].ask("FT.CREATE t TEMPORARY 9 SCHEMA n TAG").contains("TEMPORARY"));
     Plain::to(cluster.first).expect_in_last("MULTI; FT.DROPINDEX i; EXEC", "FT.DROPINDEX");
     assert_eq!(
-        [cluster.ask(0, "FT.ALIASADD j i"), cluster.ask(1, "FT.ALTER i SCHEMA ADD t TEXT")],
+        [cluster[0].ask("FT.ALIASADD j i"), cluster[1].ask("FT.ALTER i SCHEMA ADD t TEXT")],
         ["OK", "OK"]
     );
     writer.expect("HSET k:0 t word; FT.SEARCH j word NOCONTENT", "1; [1 k:0]");
 
     // The user needs no right to the internal commands, and its links log in with `requirepass`.
     for at in 0..3 {
-        assert_eq!(cluster.ask(at, "ACL SETUSER app on >pw ~k:* +ft.search"), "OK");
-        assert_eq!(cluster.ask(at, "ACL SETUSER other on >pw ~k:1* +@all"), "OK");
-        assert_eq!(cluster.ask(at, "CONFIG SET requirepass secret"), "OK");
+        assert_eq!(cluster[at].ask("ACL SETUSER app on >pw ~k:* +ft.search"), "OK");
+        assert_eq!(cluster[at].ask("ACL SETUSER other on >pw ~k:1* +@all"), "OK");
+        assert_eq!(cluster[at].ask("CONFIG SET requirepass secret"), "OK");
     }
     for client in &mut cluster.clients(2..3) {
         client.expect(&format!("AUTH app pw; {COUNT}"), "OK; [24]");
@@ -83,25 +84,26 @@ fn every_node_answers_for_all_shards_on_both_ports() {
 
 #[test]
 fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
-    let mut cluster = Cluster::of_two("search-moves", 1, &[]);
-    assert_eq!(cluster.ask(0, CREATE), "OK");
+    let mut cluster = Cluster::of_two(1, &[]);
+    assert_eq!(cluster[0].ask(CREATE), "OK");
     fill(&mut cluster.connect(0));
     let mut clients = cluster.clients(0..3);
     let migrate = |key: &str| format!("MIGRATE 127.0.0.1 {} k:{{a}}{key} 0 60000", cluster.first);
-    let set_slot = |how: &str, at| format!("CLUSTER SETSLOT {SLOT_OF_A} {how} {}", cluster.id(at));
+    let set_slot =
+        |how: &str, at| format!("CLUSTER SETSLOT {SLOT_OF_A} {how} {}", cluster[at].id());
     let mut steps = vec![(0, set_slot("IMPORTING", 1)), (1, set_slot("MIGRATING", 0))];
     steps.extend(["20", "21", "22", "23"].map(|key| (1, migrate(key))));
     steps.extend([(0, set_slot("NODE", 0)), (1, set_slot("NODE", 0))]);
     for (at, line) in steps {
-        assert_eq!(cluster.ask(at, &line), "OK", "{line}");
+        assert_eq!(cluster[at].ask(&line), "OK", "{line}");
         clients.iter_mut().for_each(expect_all);
     }
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| {
             cluster.move_slot(SLOT_OF_A, 0, 1);
             until("the replica takes over", || {
-                cluster.ask(2, "CLUSTER FAILOVER");
-                cluster.ask(2, "ROLE").starts_with("master")
+                cluster[2].ask("CLUSTER FAILOVER");
+                cluster[2].ask("ROLE").starts_with("master")
             });
         });
         while !changes.is_finished() {
@@ -116,31 +118,39 @@ fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
 
 #[test]
 fn nodes_that_join_or_were_down_get_the_indexes() {
-    let mut cluster = Cluster::of_two("search-joins", 1, &[]);
-    assert_eq!(cluster.ask(0, "FT.CREATE old SCHEMA n TAG"), "OK");
+    let mut cluster = Cluster::of_two(1, &[]);
+    assert_eq!(cluster[0].ask("FT.CREATE old SCHEMA n TAG"), "OK");
     cluster.nodes[2].kill().unwrap();
-    assert_eq!([cluster.ask(0, "FT.DROPINDEX old"), cluster.ask(1, CREATE)], ["OK", "OK"]);
+    assert_eq!([cluster[0].ask("FT.DROPINDEX old"), cluster[1].ask(CREATE)], ["OK", "OK"]);
     fill(&mut cluster.connect(0));
     cluster.nodes[2].start_again().unwrap();
     let folder = Folder::new("search-joiner");
-    let joiner = node(&folder, larder_testing::free_port());
-    assert_eq!(joiner.ask(&format!("CLUSTER MEET 127.0.0.1 {}", cluster.first)), ["OK"]);
+    let joiner = node(&folder, free_port());
+    assert_eq!(joiner.ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster.first)), "OK");
     for port in [cluster.first + 2, joiner.port] {
-        until("it has the index", || ask(port, "FT._LIST") == "i" && ask(port, COUNT) == "24");
+        until("it has the index", || {
+            ask_any(port, "FT._LIST") == "i" && ask_any(port, COUNT) == "24"
+        });
     }
     // The index outlives the keys.
     cluster.connect(0).expect(&format!("FLUSHALL; {COUNT}"), "OK; [0]");
-    assert_eq!(joiner.ask("CLUSTER RESET"), ["OK"]);
-    until("it has left the index behind", || ask(joiner.port, "FT._LIST").is_empty());
+    assert_eq!(joiner.ask("CLUSTER RESET"), "OK");
+    until("it has left the index behind", || {
+        ask_any(joiner.port, "FT._LIST") == Reply::Array(Vec::new())
+    });
+}
 
-    let Some(redis) = Peer::Redis74.program() else { return };
-    let port = larder_testing::free_port();
-    let line = format!("--port {port} --cluster-enabled yes --dir {}", folder.path("").display());
-    let member = Server::start(&redis, &line.split(' ').collect::<Vec<_>>(), port, None);
-    assert_eq!(cluster.ask(0, &format!("CLUSTER MEET 127.0.0.1 {port}")), "OK");
-    let id = member.ask("CLUSTER MYID").remove(0);
+#[test]
+#[ignore = "needs Redis 7.4"]
+fn a_redis_member_prevents_changes_of_indexes() {
+    let cluster = Cluster::of_two(1, &[]);
+    cluster[1].ask(CREATE);
+    let member = Setup::peer(Peer::Redis74).cluster_enabled().start();
+    let port = member.port;
+    assert_eq!(cluster[0].ask(format!("CLUSTER MEET 127.0.0.1 {port}")), "OK");
+    let id = member.ask("CLUSTER MYID").text();
     until("the member is named", || {
-        cluster.ask(0, CREATE).starts_with(&format!("MIXED The node {id}"))
+        cluster[0].ask_any(CREATE).starts_with(&format!("MIXED The node {id}"))
     });
     let reply = cluster.connect(0).ask("HSET k:0 n 0; FT.DROPINDEX i DD; DBSIZE");
     assert!(reply.starts_with("1; MIXED") && reply.ends_with("; 1"), "{reply}");
@@ -148,9 +158,9 @@ fn nodes_that_join_or_were_down_get_the_indexes() {
 
 #[test]
 fn backups_and_imports_carry_indexes_into_another_shape() {
-    let cluster = Cluster::of_two("search-copies", 0, &["--repl-diskless-sync-delay", "0"]);
+    let cluster = Cluster::of_two(0, &["--repl-diskless-sync-delay", "0"]);
     let folder = Folder::new("search-copies-lone");
-    let lone = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "0"]);
+    let lone = larder().dir(&folder).start();
     let tool = |line: &str| {
         let line = line.replace("CLUSTER", &format!("127.0.0.1:{}", cluster.first));
         let line = line.replace("LONE", &format!("127.0.0.1:{}", lone.port));

@@ -4,33 +4,33 @@ use std::time::{Duration, Instant};
 
 use larder_testing::{Peer, free_ports};
 
-use super::{Cluster, Folder, PROGRAM, Plain, Server, ask, until};
+use super::{Cluster, Folder, Plain, ask, until};
 use crate::harness::memcached::Memcached;
-use crate::harness::run;
+use crate::harness::tls::with_tls;
+use crate::harness::{larder, run};
 use crate::user_limits::user_figure;
 
 #[test]
 fn a_link_acts_as_its_clients_user_only_with_a_rule_of_its_own() {
-    let cluster =
-        Cluster::of_two("forward-users", 0, &["--masteruser", "link", "--masterauth", "secret"]);
+    let cluster = Cluster::of_two(0, &["--masteruser", "link", "--masterauth", "secret"]);
     for at in 0..2 {
-        cluster.ask(at, "ACL SETUSER link on >secret +@all ~none");
-        cluster.ask(at, "ACL SETUSER app on >pw ~a ~{a}* +get +set +eval");
+        cluster[at].ask("ACL SETUSER link on >secret +@all ~none");
+        cluster[at].ask("ACL SETUSER app on >pw ~a ~{a}* +get +set +eval");
     }
-    cluster.ask(0, "ACL SETUSER lonely on >pw ~* +@all");
+    cluster[0].ask("ACL SETUSER lonely on >pw ~* +@all");
     let mut client = cluster.connect(0);
     client.expect_in_last("AUTH app pw; SET a 1", "masteruser needs +client|forwarding");
-    cluster.ask(0, "ACL SETUSER link +client|forwarding");
-    cluster.ask(1, "ACL SETUSER link -@all +client|forwarding");
-    until("the refusal is forgotten", || client.ask("SET a 1") == "OK");
+    cluster[0].ask("ACL SETUSER link +client|forwarding");
+    cluster[1].ask("ACL SETUSER link -@all +client|forwarding");
+    until("the refusal is forgotten", || client.ask_any("SET a 1") == "OK");
     client.expect("GET d", "NOPERM No permissions to access a key");
     client.expect_in_last("EVAL \"return redis.call('GET', 'd')\" 1 a", "ACL failure in script");
     client.expect("EVAL \"return redis.call('GET', KEYS[1])\" 1 a", "1");
     // The user has no right to ASKING.
-    cluster.ask(0, &format!("CLUSTER SETSLOT 15495 IMPORTING {}", cluster.id(1)));
-    cluster.ask(1, &format!("CLUSTER SETSLOT 15495 MIGRATING {}", cluster.id(0)));
+    cluster[0].ask(format!("CLUSTER SETSLOT 15495 IMPORTING {}", cluster[1].id()));
+    cluster[1].ask(format!("CLUSTER SETSLOT 15495 MIGRATING {}", cluster[0].id()));
     client.expect("SET {a}new 2; GET a; GET {a}new", "OK; 1; 2");
-    assert_eq!(cluster.ask(0, "CLUSTER COUNTKEYSINSLOT 15495"), "1");
+    assert_eq!(cluster[0].ask("CLUSTER COUNTKEYSINSLOT 15495"), 1);
     client.expect_in_last("AUTH lonely pw; GET a", "User lonely does not exist");
     client.expect_in_last("CLIENT FORWARDING default", "NOPERM");
 }
@@ -41,19 +41,13 @@ fn links_use_tls_host_names_and_the_password() {
     let path = |name: &str| folder.path(name).display().to_string();
     assert!(run(&["tls-init", &path("")]).status.success());
     let node = |at: u16| {
-        let line = format!(
-            "--port {} --tls-port {} --forward-port {} --tls-cluster yes --cluster-enabled yes --cluster-config-file {at}.conf \
-             --cluster-announce-ip localhost --requirepass pw",
-            first + at,
-            first + 2 + at,
-            first + 4 + at
-        );
-        let (dir, log) = (path(""), path("log"));
-        let (certificate, key, ca) = (path("server.crt"), path("server.key"), path("ca.crt"));
-        let mut args: Vec<&str> = line.split(' ').collect();
-        args.extend(["--dir", &dir, "--logfile", &log, "--save", "", "--tls-ca-cert-file", &ca]);
-        args.extend(["--tls-cert-file", &certificate, "--tls-key-file", &key]);
-        Server::start(PROGRAM, &args, first + at, None)
+        with_tls(larder(), &folder.0, first + 2 + at)
+            .port(first + at)
+            .cluster_enabled()
+            .password("pw")
+            .option("forward-port", first + 4 + at)
+            .args(&["--tls-cluster", "yes", "--cluster-announce-ip", "localhost"])
+            .start()
     };
     let _nodes = [0, 1].map(node);
     let [mut one, mut two] = [first, first + 1].map(Plain::to);
@@ -68,22 +62,16 @@ fn links_use_tls_host_names_and_the_password() {
 }
 
 #[test]
+#[ignore = "needs Valkey 9.1"]
 fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
-    let Some(valkey) = Peer::Valkey91.program() else { return };
-    let (folder, first) = (Folder::new("forward-valkey"), free_ports(3));
-    let node = |program: &str, port: u16, more: &str| {
-        let line =
-            format!("--port {port} --cluster-enabled yes --cluster-config-file {port}.conf {more}");
-        let dir = folder.0.display().to_string();
-        let args: Vec<&str> =
-            line.split_whitespace().chain(["--dir", &dir, "--save", ""]).collect();
-        Server::start(program, &args, port, None)
-    };
-    let _own = node(PROGRAM, first, &format!("--forward-port {}", first + 2));
-    let _other = node(&valkey, first + 1, "");
-    ask(first, "CLUSTER ADDSLOTSRANGE 0 8191");
-    ask(first + 1, "CLUSTER ADDSLOTSRANGE 8192 16383");
-    ask(first, &format!("CLUSTER MEET 127.0.0.1 {}", first + 1));
+    let valkey = Peer::Valkey91.server();
+    let first = free_ports(3);
+    let _cluster = larder()
+        .port(first)
+        .cluster(2, 0)
+        .node(0, |node| node.option("forward-port", first + 2))
+        .node(1, |node| node.program(valkey))
+        .start();
     ask(first, "ACL SETUSER app on >pw ~a +@all");
     let mut client = Plain::to(first + 2);
     client.expect("MSET a 1 b 2; DBSIZE; EVAL \"return 1\" 1 a", "OK; 2; 1");
@@ -109,12 +97,11 @@ fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
 
 #[test]
 fn a_forwarded_request_counts_once_against_its_user() {
-    let cluster =
-        Cluster::of_two("forward-limits", 0, &["--user", "app", "on", ">pw", "~*", "+@all"]);
+    let cluster = Cluster::of_two(0, &["--user", "app", "on", ">pw", "~*", "+@all"]);
     // At the owner, these limits would stop the link, or let its requests take minutes.
     let strict = "app max-connections=1 max-rate=1 default max-connections=1 max-rate=1";
-    assert_eq!(cluster.ask(0, "CONFIG SET user-limits \"app max-rate=500\""), "OK");
-    assert_eq!(cluster.ask(1, &format!("CONFIG SET user-limits \"{strict}\"")), "OK");
+    assert_eq!(cluster[0].ask("CONFIG SET user-limits \"app max-rate=500\""), "OK");
+    assert_eq!(cluster[1].ask(format!("CONFIG SET user-limits \"{strict}\"")), "OK");
     let mut direct = Plain::to(cluster.first + 1);
     direct.expect("AUTH app pw", "OK");
     let (mut client, begun) = (cluster.connect(0), Instant::now());
@@ -122,8 +109,8 @@ fn a_forwarded_request_counts_once_against_its_user() {
     client.expect_in_last(&["INCR a", "INCR b"].repeat(100).join("; "), "100");
     assert!(begun.elapsed() >= Duration::from_millis(290), "50 requests are a burst");
     let figures = [0, 1].map(|at| {
-        let info = cluster.ask(at, "INFO userstats");
-        ["connections", "requests"].map(|field| user_figure(&info, "app", field))
+        let info = cluster[at].ask("INFO userstats");
+        ["connections", "requests"].map(|field| user_figure(&info.text(), "app", field))
     });
     assert_eq!(figures, [[1, 201], [1, 1]]);
 }
@@ -135,19 +122,19 @@ fn the_documented_replication_user_can_do_all_that_nodes_need() {
     let login = ["--masteruser", "replication", "--masterauth", "a-long-password"];
     let options: Vec<&str> =
         ["--user", "replication"].into_iter().chain(rule.split(' ')).chain(login).collect();
-    let cluster = Cluster::start("documented-user", &["0 16383", ""], 1, &options);
+    let cluster = Cluster::start(&["0 16383", ""], 1, &options);
     let library = "#!lua name=own\\nredis.register_function('one', function() return 1 end)";
-    assert_eq!(cluster.ask(0, &format!("FUNCTION LOAD \"{library}\"")), "own");
-    assert_eq!(cluster.ask(0, "SET a moved"), "OK");
+    assert_eq!(cluster[0].ask(format!("FUNCTION LOAD \"{library}\"")), "own");
+    assert_eq!(cluster[0].ask("SET a moved"), "OK");
     cluster.move_slot(super::SLOT_OF_A, 0, 1);
     cluster.connect(0).expect("GET a; FCALL one 1 a", "moved; 1");
     let mut ports: Vec<Memcached> = cluster.nodes.iter().map(Memcached::of).collect();
     until("discovery lists all nodes", || {
         ports[0].ask("config get cluster").matches("127.0.0.1|127.0.0.1|").count() == 3
     });
-    until("the replica has the key", || cluster.ask(2, "DBSIZE") == "1");
+    until("the replica has the key", || cluster[2].ask_any("DBSIZE") == 1);
     for request in ["REGION LINK 1", "CLUSTER MYID", "DBSIZE"] {
-        assert_eq!(cluster.ask(0, &format!("ACL DRYRUN replication {request}")), "OK");
+        assert_eq!(cluster[0].ask(format!("ACL DRYRUN replication {request}")), "OK");
     }
-    (0..3).for_each(|at| assert_eq!(cluster.ask(at, "ACL LOG"), "", "nothing was denied"));
+    (0..3).for_each(|at| assert_eq!(cluster[at].ask("ACL LOG"), "", "nothing was denied"));
 }

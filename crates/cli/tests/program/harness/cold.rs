@@ -1,12 +1,11 @@
 //! Data for the tests of the storage tier: numbered values that can be verified, and ways to move them to disk and damage them.
 
 use std::fs::OpenOptions;
-use std::io::Write;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use super::{Client, Server, until};
+use larder_testing::{Client, Reply, Server, until};
 
 /// Configuration with which every value moves to disk and stays there.
 pub const ALL_COLD: &str =
@@ -19,22 +18,18 @@ pub fn value(number: usize) -> String {
     (0..250).map(|_| format!("{:016x}", rng.next_u64())).collect()
 }
 
-/// Sends a command for each number, and returns the replies.
-pub fn ask_each(port: u16, numbers: Range<usize>, line: impl Fn(usize) -> String) -> Vec<String> {
-    let (mut client, mut replies) = (Client::to(port), Vec::new());
-    for batch in numbers.collect::<Vec<_>>().chunks(BATCH) {
-        let lines: String = batch.iter().map(|number| line(*number) + "\r\n").collect();
-        client.0.get_mut().write_all(lines.as_bytes()).unwrap();
-        batch.iter().for_each(|_| client.reply(&mut replies));
-    }
-    replies
+/// Sends a command for each number, and returns the replies, errors included.
+#[must_use]
+pub fn ask_each(port: u16, numbers: Range<usize>, line: impl Fn(usize) -> String) -> Vec<Reply> {
+    let (mut client, lines) = (Client::to(port), numbers.map(line).collect::<Vec<_>>());
+    lines.chunks(BATCH).flat_map(|batch| client.pipeline_any(batch)).collect()
 }
 
 /// Writes the keys `PREFIX0` and so on, and returns the number that were refused for lack of memory.
 pub fn try_fill(port: u16, prefix: &str, numbers: Range<usize>) -> usize {
     let replies = ask_each(port, numbers, |it| format!("SET {prefix}{it} {}", value(it)));
     let refusals = replies.iter().filter(|reply| *reply != "OK");
-    refusals.inspect(|reply| assert!(reply.starts_with("OOM"), "{reply}")).count()
+    refusals.inspect(|reply| assert!(reply.is_error("OOM"), "{reply}")).count()
 }
 
 #[track_caller]
@@ -51,14 +46,14 @@ pub fn verify(port: u16, prefix: &str, numbers: Range<usize>) {
 }
 
 /// A field of INFO.
+#[track_caller]
 pub fn field(port: u16, name: &str) -> String {
-    let info = Client::to(port).ask("INFO").remove(0);
-    let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.unwrap_or_else(|| panic!("no {name} in {info}")).to_owned()
+    Client::to(port).field(name)
 }
 
+#[track_caller]
 pub fn figure(port: u16, name: &str) -> u64 {
-    field(port, name).parse().unwrap()
+    Client::to(port).figure(name)
 }
 
 /// Moves all values to disk. Returns the file, offset and length of a key's value.
@@ -66,7 +61,7 @@ pub fn spill(server: &Server, key: &str) -> (String, u64, u64) {
     let mut place = String::new();
     until("the value is on disk", || {
         server.ask("DEBUG STORAGE SPILL");
-        place = server.ask(&format!("DEBUG STORAGE WHERE {key}")).remove(0);
+        place = server.ask_any(format!("DEBUG STORAGE WHERE {key}")).text();
         place.starts_with("disk ")
     });
     let words: Vec<&str> = place.split(' ').collect();
@@ -76,7 +71,7 @@ pub fn spill(server: &Server, key: &str) -> (String, u64, u64) {
 /// Flips the bits of one byte of a key's value on disk.
 pub fn damage(server: &Server, key: &str) {
     let (name, offset, length) = spill(server, key);
-    let folder = Path::new(&server.ask("CONFIG GET dir")[1]).join("tier");
+    let folder = Path::new(&server.ask("CONFIG GET dir")[1].text()).join("tier");
     let path = folder.join(Path::new(&name).file_name().unwrap());
     let (file, mut byte) = (OpenOptions::new().read(true).write(true).open(path).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset + length / 2).unwrap();

@@ -1,45 +1,41 @@
 //! A client of the memcached port. In its requests and replies, `|` stands for a line end.
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::TcpStream;
+use std::fmt::Display;
+use std::io::{ErrorKind, Read, Write};
 
-use super::{Client, Server};
+use larder_testing::{Client, Server, free_port};
 
-pub struct Memcached(pub BufReader<TcpStream>);
+pub struct Memcached(pub Client);
 
 impl Memcached {
     pub fn to(port: u16) -> Memcached {
-        Memcached(Client::to(port).0)
+        Memcached(Client::to(port))
     }
 
     /// Connects to the memcached port of a server, and opens that port first if need be.
     pub fn of(server: &Server) -> Memcached {
-        let mut port: u16 = server.ask("CONFIG GET memcached-port")[1].parse().unwrap();
+        let mut port: u16 = server.ask("CONFIG GET memcached-port")[1].number();
         if port == 0 {
-            port = larder_testing::free_port();
-            assert_eq!(server.ask(&format!("CONFIG SET memcached-port {port}")), ["OK"]);
+            port = free_port();
+            assert_eq!(server.ask(format!("CONFIG SET memcached-port {port}")), "OK");
         }
         Memcached::to(port)
     }
 
     pub fn send(&mut self, requests: &str) {
-        self.0.get_mut().write_all(format!("{requests}|").replace('|', "\r\n").as_bytes()).unwrap();
+        self.0.write_all(format!("{requests}|").replace('|', "\r\n").as_bytes()).unwrap();
     }
 
     /// The next line without its end; `closed` if none comes.
     pub fn line(&mut self) -> String {
-        let mut line = Vec::new();
-        match self.0.read_until(b'\n', &mut line) {
-            Ok(0) => "closed".to_owned(),
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => "closed".to_owned(),
-            read => {
-                read.map(|_| String::from_utf8_lossy(line.trim_ascii_end()).into_owned()).unwrap()
-            }
+        match self.0.try_read_line() {
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => "closed".to_owned(),
+            line => line.unwrap().trim_end().to_owned(),
         }
     }
 
     /// Sends requests, and returns all their replies.
-    pub fn ask(&mut self, requests: &str) -> String {
+    pub fn ask(&mut self, requests: impl Display) -> String {
         self.send(&format!("{requests}|mn"));
         let mut lines = Vec::new();
         while lines.last().is_none_or(|line| line != "closed") {
@@ -57,7 +53,7 @@ impl Memcached {
         let [extras, key] = [parts[0], parts[1]].map(|part| u8::try_from(part.len()).unwrap());
         header[..5].copy_from_slice(&[0x80, opcode, 0, key, extras]);
         header[8..12].copy_from_slice(&u32::try_from(body.len()).unwrap().to_be_bytes());
-        self.0.get_mut().write_all(&[&header[..], &body].concat()).unwrap();
+        self.0.write_all(&[&header[..], &body].concat()).unwrap();
         self.0.read_exact(&mut header).unwrap();
         let mut body = vec![0; u32::from_be_bytes(header[8..12].try_into().unwrap()) as usize];
         self.0.read_exact(&mut body).unwrap();

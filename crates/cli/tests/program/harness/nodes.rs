@@ -1,58 +1,82 @@
-//! Small clusters whose nodes a test starts one by one.
+//! Cluster nodes that a test knows by their ports, and that keep their data in the test's folder.
 
-use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 
-use super::{Client, Folder, PROGRAM, Server, until};
+use larder_testing::{Client, ClusterClient, Folder, Reply, Request, Server, Setup};
 
-/// A node that keeps its data.
+use crate::harness::larder;
+
+/// Makes a server the node on this port. A later node on the same port finds its files.
+pub fn placed(setup: Setup, folder: &Folder, port: u16) -> Setup {
+    setup.cluster_enabled().port(port).dir(folder.path(&port.to_string()))
+}
+
+/// A node with an AOF and two databases.
 pub fn node(folder: &Folder, port: u16) -> Server {
-    let home = folder.path(&port.to_string());
-    fs::create_dir_all(&home).unwrap();
-    let (place, port_text) = (home.display().to_string(), port.to_string());
-    let log = home.join("log").display().to_string();
-    let own = ["server", "--port", &port_text, "--dir", &place, "--logfile", &log, "--save", ""];
-    let cluster = [
-        "--cluster-enabled",
-        "yes",
-        "--cluster-node-timeout",
-        "5000",
-        "--cluster-databases",
-        "2",
-        "--enable-debug-command",
-        "yes",
-        "--appendonly",
-        "yes",
-        "--repl-diskless-sync-delay",
-        "0",
-    ];
-    Server::start(PROGRAM, &[&own[..], &cluster].concat(), port, None)
+    placed(durable(), folder, port).start()
 }
 
-pub fn ask(port: u16, line: &str) -> String {
-    Client::to(port).ask(line).join(" ")
-}
-
-pub fn id_of(port: u16) -> String {
-    ask(port, "CLUSTER MYID")
-}
-
-/// Two primaries with half of the slots each, on the first ports, and empty nodes.
+/// Two such primaries with half of the slots each, on the first ports, and empty nodes.
+#[track_caller]
 pub fn join(folder: &Folder, first: u16, count: u16) -> Vec<Server> {
-    let nodes: Vec<Server> = (first..first + count).map(|port| node(folder, port)).collect();
-    assert_eq!(ask(first, "CLUSTER ADDSLOTSRANGE 0 8191"), "OK");
-    assert_eq!(ask(first + 1, "CLUSTER ADDSLOTSRANGE 8192 16383"), "OK");
-    for port in first + 1..first + count {
-        assert_eq!(ask(port, &format!("CLUSTER MEET 127.0.0.1 {first}")), "OK");
-    }
-    until("all know each other", || {
-        (first..first + count).all(|port| {
-            let info = ask(port, "CLUSTER INFO");
-            info.contains("cluster_state:ok")
-                && info.contains(&format!("cluster_known_nodes:{count}"))
-                && info.contains("cluster_slots_ok:16384")
-                // Until then a node has another name.
-                && !ask(port, "CLUSTER NODES").contains("handshake")
-        })
-    });
-    nodes
+    let cluster = (2..count).fold(durable().cluster(2, 0), |cluster, _| cluster.primary(""));
+    let mut ports = first..;
+    cluster.each(|_, node| placed(node, folder, ports.next().unwrap())).start().nodes
+}
+
+fn durable() -> Setup {
+    larder()
+        .option("cluster-node-timeout", 5000)
+        .option("cluster-databases", 2)
+        .option("enable-debug-command", "yes")
+        .option("appendonly", "yes")
+}
+
+#[track_caller]
+pub fn ask(port: u16, request: impl Request) -> Reply {
+    Client::to(port).ask(request)
+}
+
+#[track_caller]
+#[must_use]
+pub fn ask_error(port: u16, request: impl Request) -> String {
+    Client::to(port).ask_error(request)
+}
+
+#[track_caller]
+#[must_use]
+pub fn ask_any(port: u16, request: impl Request) -> Reply {
+    Client::to(port).ask_any(request)
+}
+
+#[track_caller]
+pub fn id_of(port: u16) -> String {
+    ask(port, "CLUSTER MYID").text()
+}
+
+/// The process ID of a node that `larder up` started.
+#[track_caller]
+pub fn process_of(port: u16) -> u32 {
+    Client::to(port).try_field("process_id").unwrap()
+}
+
+/// Writes a number to each key, and then the next one; each must still be there. How many rounds it made.
+pub fn check_all_the_time(first: u16, keys: usize, ends: Arc<AtomicBool>) -> JoinHandle<usize> {
+    std::thread::spawn(move || {
+        let mut follower = ClusterClient::to(first);
+        let mut round = 0;
+        while !ends.load(Ordering::Acquire) {
+            for number in 0..keys {
+                let key = format!("key:{number}");
+                if round > 0 {
+                    assert_eq!(follower.ask(format!("GET {key}")), round.to_string());
+                }
+                assert_eq!(follower.ask(format!("INCR {key}")), (round + 1).to_string());
+            }
+            round += 1;
+        }
+        round
+    })
 }

@@ -1,15 +1,24 @@
 //! Empty nodes with configuration files, and the `larder cluster` commands that operate them.
 
-use std::fs;
+use std::ops::Deref;
 use std::process::{Command, Stdio};
 
-use larder_testing::free_port;
+use larder_testing::{Folder, Server, Setup, free_port, until};
 
-use super::{Folder, PROGRAM, Server};
+use crate::harness::PROGRAM;
+use crate::harness::nodes::placed;
 
 pub struct Operated {
     pub nodes: Vec<Server>,
     pub folder: Folder,
+}
+
+impl Deref for Operated {
+    type Target = [Server];
+
+    fn deref(&self) -> &[Server] {
+        &self.nodes
+    }
 }
 
 impl Operated {
@@ -23,16 +32,11 @@ impl Operated {
     }
 
     /// Starts one more node.
+    #[track_caller]
     pub fn add(&mut self, program: &str, lines: &str) {
-        let port = free_port();
-        let (home, log) = (self.folder.path(&port.to_string()), self.folder.path("log"));
-        fs::create_dir_all(&home).unwrap();
-        let text = format!(
-            "port {port}\ndir {home:?}\nlogfile {log:?}\nsave \"\"\ncluster-enabled yes\n\
-             cluster-node-timeout 5000\nrepl-diskless-sync-delay 0\n{lines}\n"
-        );
-        let file = self.folder.file(&format!("{port}.conf"), &text);
-        self.nodes.push(Server::start(program, &[&file], port, None));
+        let own = format!("logfile {:?}\ncluster-node-timeout 5000", self.folder.path("log"));
+        let setup = placed(Setup::new(program), &self.folder, free_port());
+        self.nodes.push(setup.config(&own).config(lines).start());
     }
 
     /// The text with the address of node `n` in place of each `@n`.
@@ -67,7 +71,7 @@ impl Operated {
     /// The same for a command that only reads, while a change may still be spreading among the nodes.
     #[track_caller]
     pub fn expect_soon(&self, line: &str, code: i32, phrases: &[&str]) {
-        super::until(&format!("{line} exits with {code} and says {phrases:?}"), || {
+        until(&format!("{line} exits with {code} and says {phrases:?}"), || {
             let output = self.command(line).output().unwrap();
             let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
             output.status.code() == Some(code)
@@ -75,22 +79,14 @@ impl Operated {
         });
     }
 
-    pub fn ask(&self, node: usize, line: &str) -> String {
-        self.nodes[node].ask(line).join(" ")
-    }
-
-    pub fn id(&self, node: usize) -> String {
-        self.ask(node, "CLUSTER MYID")
-    }
-
     /// The numbers of the nodes that are primaries.
     pub fn primaries(&self) -> Vec<usize> {
-        (0..self.nodes.len()).filter(|node| self.ask(*node, "ROLE").starts_with("master")).collect()
+        (0..self.nodes.len()).filter(|node| self[*node].ask("ROLE").starts_with("master")).collect()
     }
 
     /// The number of the node that owns a key, as the first node sees it.
     pub fn owner(&self, key: &str) -> usize {
-        let reply = self.ask(0, &format!("EXISTS {key}"));
+        let reply = self[0].ask_any(["EXISTS", key]).text();
         self.nodes.iter().position(|node| reply.ends_with(&format!(":{}", node.port))).unwrap_or(0)
     }
 }

@@ -4,23 +4,20 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use base64ct::{Base64, Encoding};
-use larder_testing::free_port;
+use larder_testing::{PATIENCE, Server, free_port};
 
-use super::{Folder, PATIENCE, Server};
+use crate::harness::larder;
 
 /// A running server and its HTTP port.
 pub struct Web {
     pub server: Server,
     pub port: u16,
-    _folder: Folder,
 }
 
 impl Web {
-    pub fn start(name: &str, options: &[&str]) -> Web {
-        let (folder, port) = (Folder::new(name), free_port());
-        let server =
-            Server::in_folder(&folder, &[&["--http-port", &port.to_string()], options].concat());
-        Web { server, port, _folder: folder }
+    pub fn start(options: &[&str]) -> Web {
+        let port = free_port();
+        Web { server: larder().option("http-port", port).args(options).start(), port }
     }
 
     pub fn get(&self, path: &str) -> (u16, String) {

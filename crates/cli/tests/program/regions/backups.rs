@@ -1,12 +1,12 @@
 //! `larder cluster backup` and `restore` with regions.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use larder_testing::Peer;
+use larder_testing::{Folder, Peer, Setup};
 
 use super::{Site, create, pair, set_cut};
-use crate::harness::{Folder, run};
+use crate::harness::run;
 
 const PREFIXES: &str = "--shared s: --invalidate c:";
 
@@ -29,6 +29,20 @@ fn back_up(site: &Site, folder: &Folder) -> PathBuf {
 
 #[test]
 fn a_backup_of_a_region_is_an_ordinary_file() {
+    use_a_backup(|_| {});
+}
+
+#[test]
+#[ignore = "needs Redis 7.0"]
+fn redis_loads_the_backup_of_a_region() {
+    use_a_backup(|file| {
+        let folder = Folder::new("region-redis");
+        fs::copy(file, folder.path("dump.rdb")).unwrap();
+        assert_eq!(Setup::peer(Peer::Redis70).dir(&folder).start().ask("GET s:n"), "15");
+    });
+}
+
+fn use_a_backup(inspect: impl FnOnce(&Path)) {
     let (a, mut b, folder) = (Site::start(&[]), Site::start(&[]), Folder::new("region-backup"));
     a.ask("SET s:n 5");
     create(PREFIXES, &[&a, &b]);
@@ -43,13 +57,7 @@ fn a_backup_of_a_region_is_an_ordinary_file() {
     plain.restart();
     assert_eq!(plain.field("regions_enabled"), "0");
     assert_eq!(plain.ask("MGET s:n s:deleted local"), "15 x x");
-    if let Some(program) = Peer::Redis70.program() {
-        let mut redis = larder_testing::Server::plain(&program, &[]).unwrap();
-        redis.kill().unwrap();
-        fs::copy(&file, redis.home.path("dump.rdb")).unwrap();
-        redis.start_again().unwrap();
-        assert_eq!(crate::harness::Client::to(redis.port).ask("GET s:n"), ["15"]);
-    }
+    inspect(&file);
 
     // A replica that starts from the file lacks the stamps, so it must not continue from the file's position.
     let mut replica = Site::replica_of(&b, &[]);
@@ -102,7 +110,8 @@ fn a_restore_says_what_it_does_to_the_other_regions() {
     b.until("GET s:later", "x");
     let (status, text) = restore(&b, "--replace --yes");
     assert!(status == 0 && text.contains("s:* c:* are deleted in r0 too"), "{text}");
-    assert_eq!((b.ask("DBSIZE"), client.ask("DBSIZE")), ("3".into(), vec!["0".to_owned()]));
+    assert_eq!(b.ask("DBSIZE"), "3");
+    assert_eq!(client.ask("DBSIZE"), "0");
     a.until("MGET s:cart s:session s:later c:page kept", "old x nil nil x");
 }
 

@@ -1,16 +1,16 @@
 //! What stops a link or refuses a write, and whether the cause is shown.
 
 use std::fs;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::time::SystemTime;
 
 use larder_base::time::Millis;
 use larder_regions::link::{Frames, Hello, Message, put_frame};
 use larder_regions::{Settings, SlotMap, Slots, Stamp, State};
-use larder_testing::{Peer, free_port};
+use larder_testing::{Folder, Peer, Setup, free_port, until};
 
 use super::{Site, create, geo, pair, set_cut, settle};
-use crate::harness::{Folder, PROGRAM, Server, run, until};
+use crate::harness::{PROGRAM, run, start_exactly};
 
 const PREFIX: &str = "--invalidate c:";
 
@@ -19,14 +19,14 @@ fn configure(site: &Site, peer: &str, prefix: &str, own_name: &str) -> Settings 
     let text = format!(
         "larder-regions 1\ngroup 1\nepoch 1\nself {own_name}\nregion r0 0 1 {peer}\nregion r1 1 1 {peer}\ninvalidate {prefix}*\n"
     );
-    assert_eq!(site.ask(&format!("REGION CONFIGURE {text:?}")), "OK");
+    assert_eq!(site.ask(format!("REGION CONFIGURE {text:?}")), "OK");
     text.parse().unwrap()
 }
 
 /// Plays region r1 with a clock that is so far ahead, and returns the site's refusal of these messages.
 fn refusal(site: &Site, settings: &Settings, ahead_ms: i64, messages: &[Message<'_>]) -> String {
     let mut client = site.server.connect();
-    assert_eq!(client.ask("REGION LINK 1"), ["OK"]);
+    assert_eq!(client.ask("REGION LINK 1"), "OK");
     let settings = Settings { own_name: "r1".to_owned(), ..settings.clone() };
     let hello =
         Hello { settings, to: "r0".into(), time: now().saturating_add(ahead_ms), incarnation: 1 };
@@ -35,10 +35,10 @@ fn refusal(site: &Site, settings: &Settings, ahead_ms: i64, messages: &[Message<
         let (mut bytes, mut frame) = (Vec::new(), Vec::new());
         message.encode(&mut bytes);
         put_frame(&mut frame, &bytes);
-        client.0.get_mut().write_all(&frame).unwrap();
+        client.send_bytes(&frame);
     }
     let (mut frames, mut bytes) = (Frames::default(), Vec::new());
-    client.0.read_to_end(&mut bytes).unwrap();
+    client.read_to_end(&mut bytes).unwrap();
     frames.push(&bytes);
     let last = std::iter::from_fn(|| frames.take().unwrap()).last().unwrap();
     format!("{:?}", Message::decode(&mut &last[..]).unwrap())
@@ -88,9 +88,12 @@ fn a_link_names_different_prefixes_and_peers_that_are_no_regions() {
     a.until_link("is not a region");
     configure(&b, &a.address(), "d:", "r1");
     a.until_link("different prefixes");
+}
 
-    let Some(program) = Peer::Redis70.program() else { return };
-    let (redis, c) = (larder_testing::Server::plain(&program, &[]).unwrap(), Site::start(&[]));
+#[test]
+#[ignore = "needs Redis 7.0"]
+fn a_link_names_a_peer_that_is_not_larder() {
+    let (redis, c) = (Setup::peer(Peer::Redis70).start(), Site::start(&[]));
     let address = format!("127.0.0.1:{}", redis.port);
     let (status, text) = geo(&format!("create --yes {PREFIX} a={} b={address}", c.address()));
     assert!(status == 1 && text.contains("has no regions"), "{text}");
@@ -102,7 +105,7 @@ fn a_link_names_different_prefixes_and_peers_that_are_no_regions() {
 fn a_second_server_with_the_name_of_a_region_is_refused() {
     let (a, b) = pair(PREFIX);
     let twin = Site::start(&[]);
-    assert_eq!(twin.ask(&format!("REGION CONFIGURE {:?}", b.ask("REGION SETTINGS"))), "OK");
+    assert_eq!(twin.ask(format!("REGION CONFIGURE {:?}", b.ask("REGION SETTINGS"))), "OK");
     until("one of the two is refused", || {
         [&b, &twin].iter().any(|it| it.field("region_peer0").contains("must not have one name"))
     });
@@ -129,9 +132,9 @@ fn a_full_memory_refuses_tombstones_until_the_cut_ends() {
     a.ask("SET c:held x");
     a.ask("CONFIG SET maxmemory 1");
     until("deletions of absent keys are refused", || {
-        a.ask("DEL c:absent").contains("a region is unreachable")
+        a.ask_any("DEL c:absent").contains("a region is unreachable")
     });
-    assert_eq!(a.ask("DEL c:held"), "1");
+    assert_eq!(a.ask("DEL c:held"), 1);
     set_cut(&[&a, &b], false);
     a.until("DEL c:absent", "0");
 }
@@ -143,10 +146,10 @@ fn a_region_refuses_what_would_not_reach_the_others() {
         assert!(a.ask(line).contains("is not allowed in a region"), "{line}");
     }
     let script = "redis.set_repl(redis.REPL_NONE) return redis.call('DEL', KEYS[1])";
-    assert!(a.ask(&format!("EVAL {script:?} 1 c:k")).contains("set_repl"));
+    assert!(a.ask(format!("EVAL {script:?} 1 c:k")).contains("set_repl"));
     assert!(a.ask("SELECT 255").contains("out of range"));
     let replica = Site::replica_of(&a, &["--replica-read-only", "no"]);
-    assert!(replica.ask("DEL c:k").starts_with("READONLY"));
+    assert!(replica.ask_error("DEL c:k").starts_with("READONLY"));
 }
 
 #[test]
@@ -160,7 +163,7 @@ fn links_log_in_with_a_right_of_their_own() {
         ("idle", "secret", "+region|link"),
         ("link", "secret", "state=up"),
     ] {
-        a.ask(&format!("CONFIG SET region-user {user} region-auth {password}"));
+        a.ask(format!("CONFIG SET region-user {user} region-auth {password}"));
         set_cut(&[&b], true);
         a.until_link("state=down");
         set_cut(&[&b], false);
@@ -179,7 +182,7 @@ fn links_over_tls_verify_the_name_of_the_peer() {
             "--port {port} --tls-port {tls_port} --bind 127.0.0.1 127.0.0.2 --tls-regions yes --protected-mode no \
              --tls-cert-file {place}/server.crt --tls-key-file {place}/server.key --tls-ca-cert-file {place}/ca.crt"
         );
-        (Server::start(PROGRAM, &words.split(' ').collect::<Vec<_>>(), port, None), tls_port)
+        (start_exactly(PROGRAM, &words.split(' ').collect::<Vec<_>>(), port), tls_port)
     };
     let ((a, a_port), (b, b_port)) = (start(), start());
     let login =
@@ -189,14 +192,14 @@ fn links_over_tls_verify_the_name_of_the_peer() {
     assert_eq!(status, 0, "{text}");
     b.ask("SET c:k b");
     a.ask("DEL c:k");
-    until("the deletion arrives", || b.ask("GET c:k") == ["nil"]);
-    if std::net::TcpStream::connect(("127.0.0.2", b_port)).is_ok() {
+    until("the deletion arrives", || b.ask_any("GET c:k") == "nil");
+    if cfg!(target_os = "linux") {
         let (status, text) = geo(&format!(
             "add-region --yes --timeout 1 localhost:{a_port} b=127.0.0.2:{b_port} {login}"
         ));
         assert_eq!(status, 1, "{text}");
         until("the name is refused", || {
-            a.ask("INFO regions")[0].contains("does not list the name 127.0.0.2")
+            a.ask("INFO regions").contains("does not list the name 127.0.0.2")
         });
     }
     assert!(fs::read_to_string(a.home.path("regions.conf")).unwrap().contains("self a"));

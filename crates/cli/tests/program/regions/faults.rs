@@ -6,9 +6,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use larder_base::rng::Rng;
+use larder_testing::until;
 
 use super::{Site, cluster, create, move_slots, set_cut, settle};
-use crate::harness::until;
 
 /// The writes, and what must follow from those that were acknowledged.
 struct Load {
@@ -34,16 +34,16 @@ impl Load {
         match self.rng.below(10) {
             0 | 1 => {
                 let key = format!("s:count:{key}");
-                let is_counted = ask(region, &format!("INCR {key}")).parse::<u64>().is_ok();
+                let is_counted = attempt(region, &format!("INCR {key}")).parse::<u64>().is_ok();
                 *self.counts.entry(key).or_default() += u64::from(is_counted);
             }
             2 | 3 => {
                 self.created += 1;
-                ask(region, &format!("SET s:once:{} x", self.created));
+                attempt(region, &format!("SET s:once:{} x", self.created));
             }
             4 => {
                 let number = self.rng.below(self.created + 1);
-                if ask(region, &format!("DEL s:once:{number}")) == "1" {
+                if attempt(region, &format!("DEL s:once:{number}")) == "1" {
                     self.deleted.insert(number);
                 }
             }
@@ -66,15 +66,15 @@ impl Load {
                 ];
                 let line = lines[self.rng.below_usize(lines.len())];
                 let line = line.replace(" K", &format!(" s:any:{key}"));
-                ask(region, &line.replace(" M", &format!(" {member}")));
+                attempt(region, &line.replace(" M", &format!(" {member}")));
             }
         }
     }
 }
 
 /// Asks the node that serves the key.
-fn ask(region: &[Site], line: &str) -> String {
-    let mut replies = region.iter().map(|site| site.ask(line));
+fn attempt(region: &[Site], line: &str) -> String {
+    let mut replies = region.iter().map(|site| site.ask_any(line).text());
     replies.find(|reply| !reply.starts_with("MOVED")).unwrap_or_default()
 }
 
@@ -82,8 +82,8 @@ fn ask(region: &[Site], line: &str) -> String {
 fn contents(region: &[Site]) -> BTreeMap<String, [String; 2]> {
     let mut contents = BTreeMap::new();
     for mut client in region.iter().map(|site| site.server.connect()) {
-        for key in client.ask("KEYS *") {
-            let ask = |command| client.ask(&format!("{command} {key}")).join(" ");
+        for key in client.ask("KEYS *").texts() {
+            let ask = |command| client.ask(format!("{command} {key}")).text();
             let facts = ["DEBUG DIGEST-VALUE", "PEXPIRETIME"].map(ask);
             contents.insert(key, facts);
         }
@@ -127,24 +127,24 @@ fn three_regions_converge_after_cuts_crashes_and_a_slot_move() {
     assert!(!load.deleted.is_empty());
     assert_eq!(load.deleted.iter().find(|it| held.contains_key(&format!("s:once:{it}"))), None);
     for (key, count) in load.counts.iter().filter(|(_, count)| **count > 0) {
-        assert_eq!(ask(&regions[2], &format!("GET {key}")), count.to_string(), "{key}");
+        assert_eq!(attempt(&regions[2], &format!("GET {key}")), count.to_string(), "{key}");
     }
 }
 
 #[test]
 fn expired_keys_that_wait_for_a_cut_link_give_way_before_writes_are_refused() {
     let (a, b) = super::pair("--shared s:");
-    (0..40).for_each(|key| _ = a.ask(&format!("SETRANGE s:{key} 50000 x")));
+    (0..40).for_each(|key| _ = a.ask(format!("SETRANGE s:{key} 50000 x")));
     b.until("DBSIZE", "40");
     super::set_cut(&[&a, &b], true);
-    (0..40).for_each(|key| assert_eq!(a.ask(&format!("PEXPIRE s:{key} 100")), "1"));
+    (0..40).for_each(|key| assert_eq!(a.ask(format!("PEXPIRE s:{key} 100")), 1));
     (0..40).for_each(|key| a.until(&format!("EXISTS s:{key}"), "0"));
-    assert_eq!(a.ask("DBSIZE"), "40");
+    assert_eq!(a.ask("DBSIZE"), 40);
     let [used, uncounted] =
         ["used_memory", "mem_not_counted_for_evict"].map(|it| a.field(it).parse::<u64>().unwrap());
-    a.ask(&format!("CONFIG SET maxmemory {}", used - uncounted - 500_000));
+    a.ask(format!("CONFIG SET maxmemory {}", used - uncounted - 500_000));
     assert_eq!(a.ask("SET local 1"), "OK");
-    assert!(a.ask("DBSIZE").parse::<usize>().unwrap() < 41);
+    assert!(a.ask("DBSIZE").text().parse::<usize>().unwrap() < 41);
     a.ask("CONFIG SET maxmemory 0");
     super::set_cut(&[&a, &b], false);
     a.until("DBSIZE", "1");

@@ -5,8 +5,10 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
+use larder_testing::until;
+
 use super::{Site, cluster, create, geo, pair, set_cut};
-use crate::harness::{in_log, run, until};
+use crate::harness::{in_log, run};
 
 const PREFIXES: &str = "--shared s: --invalidate c:";
 /// Longer than a dialer takes to try again.
@@ -35,7 +37,7 @@ impl Site {
     }
 
     fn follow(&self, primary: &Site) {
-        assert_eq!(self.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.server.port)), "OK");
+        assert_eq!(self.ask(format!("REPLICAOF 127.0.0.1 {}", primary.server.port)), "OK");
         self.until_in_sync(primary);
     }
 
@@ -52,7 +54,7 @@ fn assert_sends_nothing(copy: &Site, real: &mut Site, other: &Site) {
     assert_eq!(copy.ask("SET s:stray x"), "OK");
     real.server.kill().unwrap();
     sleep(DIALING * 2);
-    assert_eq!(other.ask("EXISTS s:stray"), "0");
+    assert_eq!(other.ask("EXISTS s:stray"), 0);
     real.server.start_again().unwrap();
     real.ask("SET s:real x");
     other.until("EXISTS s:real s:stray", "1");
@@ -67,10 +69,10 @@ fn a_replica_takes_the_region_and_the_stamps_of_each_new_primary() {
     for (count, (load, primary)) in
         (11..).zip([("disabled", &a), ("swapdb", &b), ("flush-before-load", &a)])
     {
-        assert_eq!(replica.ask(&format!("CONFIG SET repl-diskless-load {load}")), "OK");
+        assert_eq!(replica.ask(format!("CONFIG SET repl-diskless-load {load}")), "OK");
         replica.follow(primary);
         a.ask("INCR s:n");
-        a.ask(&format!("SET s:round {count}"));
+        a.ask(format!("SET s:round {count}"));
         replica.until("GET s:round", &count.to_string());
         assert_eq!(replica.ask("GET s:n"), count.to_string(), "{load}");
         assert_eq!(replica.field("region_name"), primary.field("region_name"));
@@ -83,7 +85,7 @@ fn a_replica_takes_the_region_and_the_stamps_of_each_new_primary() {
 #[test]
 fn a_resync_by_changed_keys_crosses_a_change_of_the_group() {
     let (a, b) = (Site::start(&["--repl-backlog-size", "16kb"]), Site::start(&[]));
-    (0..50).for_each(|number| drop(a.ask(&format!("SET local:{number} x"))));
+    (0..50).for_each(|number| drop(a.ask(format!("SET local:{number} x"))));
     let replica = Site::replica_of(&a, &[]);
     create(PREFIXES, &[&a, &b]);
     a.ask("INCRBY s:old 5");
@@ -130,7 +132,7 @@ fn a_server_started_from_copied_data_files_is_not_the_region() {
         for _ in 0..2 {
             copy.restart();
             assert_eq!(copy.field("regions_enabled"), "0", "{options:?} {name}");
-            assert_eq!(copy.ask("DBSIZE"), "1");
+            assert_eq!(copy.ask("DBSIZE"), 1);
             assert_eq!(copy.ask("SAVE"), "OK");
         }
     }
@@ -194,8 +196,9 @@ fn reloading_files_keeps_the_identity_of_a_server() {
     copy_path(&a.server.home.path("dump.rdb"), &plain.server.home.path("dump.rdb"));
     assert_eq!(geo(&format!("remove-region --yes {} r0", b.address())).0, 0);
     for (site, line) in [(&plain, "RELOAD NOSAVE"), (&a, "RELOAD NOSAVE"), (&a, "LOADAOF")] {
-        assert_eq!(site.ask(&format!("DEBUG {line}")), "OK");
-        assert_eq!((site.field("regions_enabled"), site.ask("GET s:n")), ("0".into(), "3".into()));
+        assert_eq!(site.ask(format!("DEBUG {line}")), "OK");
+        assert_eq!(site.field("regions_enabled"), "0");
+        assert_eq!(site.ask("GET s:n"), "3");
     }
 }
 
@@ -216,7 +219,7 @@ fn a_replica_that_is_detached_from_a_live_primary_sends_nothing() {
     b.until("GET s:confirmed", "x");
     // If the real region's marks have passed the stray write meanwhile, it counts as deleted. Either way the regions agree.
     set_cut(&[&replica], false);
-    until("the regions agree", || replica.ask("GET s:stray") == b.ask("GET s:stray"));
+    until("the regions agree", || replica.ask_any("GET s:stray") == b.ask_any("GET s:stray"));
     replica.server.kill().unwrap();
     assert_eq!(a.ask("REPLICAOF NO ONE"), "OK");
     a.ask("SET s:after-failover x");
@@ -234,22 +237,22 @@ fn a_reset_node_leaves_its_region_and_a_region_joins_no_other_cluster() {
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
     };
     let settings = sites[0].ask("REGION SETTINGS");
-    assert_eq!(spare.ask(&format!("REGION CONFIGURE {settings:?}")), "OK");
+    assert_eq!(spare.ask(format!("REGION CONFIGURE {settings:?}")), "OK");
     let address = spare.address();
     for line in [format!("create {address}"), format!("add {} {address}", plain[0].address())] {
         let (is_done, text) = tool(format!("{line} --yes"));
         assert!(!is_done && text.contains("belongs to the region r0"), "{text}");
     }
 
-    spare.ask(&format!("CLUSTER MEET 127.0.0.1 {}", plain[0].server.port));
-    let id = spare.ask("CLUSTER MYID");
+    spare.ask(format!("CLUSTER MEET 127.0.0.1 {}", plain[0].server.port));
+    let id = spare.id();
     until("the nodes have met", || {
         spare.ask("CLUSTER INFO").contains("state:ok")
             && plain[0].ask("CLUSTER NODES").contains(&id)
     });
-    assert_eq!(plain[0].ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 9 NODE {id}")), "OK");
+    assert_eq!(plain[0].ask(format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 9 NODE {id}")), "OK");
     until("the slots are refused", || {
-        spare.ask("CLUSTER GETSLOTMIGRATIONS").contains("and the source is not")
+        spare.ask_any("CLUSTER GETSLOTMIGRATIONS").contains("and the source is not")
     });
 
     let (is_done, text) = tool(format!("rebalance {} --key-by-key --dry-run", sites[0].address()));

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use larder_testing::{Client, free_port, until};
+
 use super::{Site, cluster, create, move_slots, pair, set_cut, settle};
-use crate::harness::{Client, until};
 
 const PREFIX: &str = "--invalidate c:";
 
@@ -37,32 +38,30 @@ fn only_deletions_of_the_agreed_keys_travel() {
     assert_eq!(b.ask("MGET c:0 c:1 c:2 c:3 c:4 c:5"), ["nil"; 6].join(" "));
     assert_eq!(b.ask("MGET c:kept c:own local c:marked"), "b nil b marker");
     assert_eq!(a.ask("MGET c:5 c:marked"), "a nil");
-    assert_eq!(watcher.ask("EXEC"), ["nil"]);
-    let mut event = Vec::new();
-    listener.reply(&mut event);
-    assert_eq!(event, ["message", "__keyspace@0__:c:0", "del"]);
+    assert_eq!(watcher.ask("EXEC"), "nil");
+    assert_eq!(listener.read(), ["message", "__keyspace@0__:c:0", "del"]);
     settle(&[&a, &b]);
     assert_eq!(a.field("region_shadow_keys"), "0");
 }
 
 #[test]
 fn a_memcached_delete_travels_and_ends_a_lease() {
-    let port = larder_testing::free_port();
+    let port = free_port();
     let (a, b) = (Site::start(&["--memcached-port", &port.to_string()]), Site::start(&[]));
     create(&format!("{PREFIX} --shared s:"), &[&a, &b]);
-    let token = b.server.ask("CACHE.GET c:k LEASE 600000").remove(2);
+    let token = b.server.ask("CACHE.GET c:k LEASE 600000")[2].text();
     let mut client = Client::to(port);
     assert_eq!(
         client.ask("delete c:k"),
-        ["OT_FOUND"],
+        "OT_FOUND",
         "the harness takes the first letter for a type"
     );
     a.ask("SET s:k kept");
-    assert!(client.ask("md s:k I")[0].contains("cannot be merged"), "a stale mark cannot travel");
-    assert!(client.ask("flush_all 100")[0].contains("_ERROR"));
+    assert!(client.ask("md s:k I").contains("cannot be merged"), "a stale mark cannot travel");
+    assert!(client.ask("flush_all 100").contains("_ERROR"));
     b.until("EXISTS c:k", "0");
-    b.ask(&format!("CACHE.SET c:k old TTL 100000 TOKEN {token}"));
-    assert_eq!(b.ask("EXISTS c:k"), "0");
+    b.ask(format!("CACHE.SET c:k old TTL 100000 TOKEN {token}"));
+    assert_eq!(b.ask("EXISTS c:k"), 0);
 }
 
 #[test]
@@ -78,7 +77,7 @@ fn deletions_survive_a_cut_and_a_restart_in_every_file_format() {
     b.relay.set_cut(true);
     for (number, site) in sites.iter_mut().enumerate() {
         set_cut(&[site], true);
-        site.ask(&format!("DEL c:{number}"));
+        site.ask(format!("DEL c:{number}"));
     }
     assert_eq!(sites[0].ask("SAVE"), "OK");
     sites[2].ask("BGREWRITEAOF");
@@ -87,7 +86,7 @@ fn deletions_survive_a_cut_and_a_restart_in_every_file_format() {
             && sites[2].field("aof_rewrite_scheduled") == "0"
     });
     sites.iter_mut().for_each(Site::restart);
-    assert_eq!(b.ask("DBSIZE"), "4");
+    assert_eq!(b.ask("DBSIZE"), 4);
     set_cut(&[&sites[0], &sites[1], &sites[2], &b], false);
     b.until("KEYS *", "c:kept");
 }
@@ -122,7 +121,7 @@ fn links_follow_a_failover_on_both_sides() {
     set_cut(&[&a, &b], true);
     a.ask("DEL c:before");
     until("the replicas have all", || {
-        replica_a.field("region_tombstones") == "1" && replica_b.ask("DBSIZE") == "3"
+        replica_a.field("region_tombstones") == "1" && replica_b.ask_any("DBSIZE") == 3
     });
     a.server.kill().unwrap();
     b.server.kill().unwrap();
@@ -151,6 +150,6 @@ fn tombstones_and_marks_move_with_their_slots() {
     assert_eq!(nodes[1].ask("KEYS *"), "c:{b}kept");
     assert_eq!(nodes[0].field("region_shadow_keys"), "0");
     let refusal =
-        nodes[0].ask(&format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].ask("CLUSTER MYID")));
+        nodes[0].ask(format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].ask("CLUSTER MYID")));
     assert!(refusal.contains("MIGRATESLOTS"), "{refusal}");
 }

@@ -1,8 +1,9 @@
 //! A shared JSON document travels whole, and the later write wins.
 
+use larder_testing::until;
+
 use super::{Site, create, set_cut};
-use crate::harness::until;
-use crate::json::{call, document};
+use crate::json::document;
 
 #[test]
 fn documents_travel_whole() {
@@ -11,12 +12,12 @@ fn documents_travel_whole() {
     create("--shared s:", &[&a, &b]);
     b.until("JSON.GET s:old", "[1]");
     until("documents may be shared", || b.field("region_rules") == "2");
-    assert_eq!(call(&mut a.server.connect(), &["JSON.SET", "s:large", "$", &document(3000)]), "OK");
+    assert_eq!(a.server.connect().ask(["JSON.SET", "s:large", "$", &document(3000)]), "OK");
     a.ask("PEXPIREAT s:large 4000000000000");
     b.until("PEXPIRETIME s:large", "4000000000000");
     assert_eq!(b.ask("JSON.ARRAPPEND s:large $.items 7"), "3001");
     a.until("JSON.GET s:large $.items[-1]", "[7]");
-    assert_eq!(a.ask("PEXPIRETIME s:large"), "4000000000000");
+    assert_eq!(a.ask("PEXPIRETIME s:large"), 4000000000000);
 
     set_cut(&[&a, &b], true);
     a.ask("JSON.ARRAPPEND s:old $ 2");
@@ -27,7 +28,7 @@ fn documents_travel_whole() {
     set_cut(&[&a, &b], false);
     b.until("JSON.MGET s:renamed s:text .", "true 1");
     b.until("EXISTS s:large", "0");
-    until("both agree", || a.ask("JSON.GET s:old") == b.ask("JSON.GET s:old"));
+    until("both agree", || a.ask_any("JSON.GET s:old") == b.ask_any("JSON.GET s:old"));
     assert_eq!(a.ask("JSON.ARRLEN s:old"), "2");
     b.ask("SET s:text 1");
     a.until("TYPE s:text", "string");

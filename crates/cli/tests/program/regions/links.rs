@@ -1,18 +1,17 @@
 //! Links beside the commit gate, steps of the clock, large keys, host names with several addresses, and changes of users.
 
 use std::fs;
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
 use larder_base::rng::Rng;
-use larder_testing::{Relay, free_port};
+use larder_testing::{Folder, Relay, free_port, until};
 
 use super::{Site, cluster, create, geo, pair, set_cut, settle};
 use crate::harness::operated::Operated;
-use crate::harness::{Folder, PROGRAM, Server, until};
+use crate::harness::{PROGRAM, larder, launch_exactly};
 use crate::whole_slots::{begin, newest, wait_for_cleanup, wait_for_end};
 
 const SHARED: &str = "--shared s:";
@@ -20,18 +19,19 @@ const DURABLE: &str = "--appendonly yes";
 const LINK_USER: &str = "ACL SETUSER link reset on >secret +region|link";
 
 /// Starts a server through another program, such as `env`, with these first arguments.
-fn site_under(program: &str, first: &[&str], options: &str) -> Site {
-    let port = free_port();
-    let relay = Relay::to(port, Duration::ZERO).unwrap();
-    let words = format!("--port {port} --workers 1 --region-tombstone-margin 1 {options}");
-    let args =
-        [first, &[PROGRAM, "--save", ""], &words.split_whitespace().collect::<Vec<_>>()].concat();
-    Site { server: Server::start(program, &args, port, None), relay }
+fn site_under(tool: &str, arguments: &[&str], options: &str) -> Site {
+    let server = larder()
+        .under(&[&[tool], arguments].concat())
+        .option("workers", 1)
+        .option("region-tombstone-margin", 1)
+        .args(&options.split_whitespace().collect::<Vec<_>>())
+        .start();
+    Site { relay: Relay::to(server.port, Duration::ZERO).unwrap(), server }
 }
 
 /// The IDs of the site's incoming links. The short connections that only fetch the list of servers are left out.
 fn link_ids(site: &Site) -> Vec<String> {
-    let list = site.ask("CLIENT LIST");
+    let list = site.ask("CLIENT LIST").text();
     let is_old = |line: &&str| !line.contains(" age=0 ") && !line.contains(" age=1 ");
     let links = list.lines().filter(|line| line.contains("cmd=region|link")).filter(is_old);
     links.map(|line| line.split(['=', ' ']).nth(1).unwrap().to_owned()).collect()
@@ -51,18 +51,18 @@ fn nothing_leaves_a_no_loss_shard_before_its_members_have_it() {
     let shard = Operated::start("abc", "cluster-node-timeout 60000");
     shard.expect("create @0 @1 @2 --no-loss --yes", 0, &[]);
     let (primary, mut other) = (shard.primaries()[0], Site::start(&[]));
-    let home = format!("127.0.0.1:{}", shard.nodes[primary].port);
+    let home = format!("127.0.0.1:{}", shard[primary].port);
     let (status, text) = geo(&format!("create --yes {SHARED} r0={home} r1={}", other.address()));
     assert_eq!(status, 0, "{text}");
-    until("the shard takes a write", || shard.ask(primary, "SET s:k old") == "OK");
+    until("the shard takes a write", || shard[primary].ask_any("SET s:k old") == "OK");
     other.until("GET s:k", "old");
 
     let replicas = [1, 2].map(|step| &shard.nodes[(primary + step) % 3]);
-    replicas.iter().for_each(|node| node.signal("-STOP"));
-    let mut writer = shard.nodes[primary].connect();
-    writer.0.get_mut().write_all(b"SET s:k new\r\n").unwrap();
+    replicas.iter().for_each(|node| node.signal("-STOP").unwrap());
+    let mut writer = shard[primary].connect();
+    writer.send("SET s:k new");
     until("the write waits", || {
-        shard.ask(primary, "INFO cluster").contains("no_loss_waiting_clients:1")
+        shard[primary].ask("INFO cluster").contains("no_loss_waiting_clients:1")
     });
     other.ask("DEL s:absent");
     sleep(Duration::from_secs(3));
@@ -73,7 +73,7 @@ fn nothing_leaves_a_no_loss_shard_before_its_members_have_it() {
     sleep(Duration::from_secs(1));
     assert_ne!(other.ask("GET s:k"), "new", "a comparison");
 
-    replicas.iter().for_each(|node| node.signal("-CONT"));
+    replicas.iter().for_each(|node| node.signal("-CONT").unwrap());
     other.until("GET s:k", "new");
     other.until_link("state=up");
 }
@@ -86,12 +86,13 @@ struct FakeClock {
 
 impl FakeClock {
     /// `None` if libfaketime is not installed.
-    fn new() -> Option<FakeClock> {
-        let folders = fs::read_dir("/usr/lib").ok()?.flatten().map(|entry| entry.path());
+    fn new() -> FakeClock {
+        let folders = fs::read_dir("/usr/lib").unwrap().flatten().map(|entry| entry.path());
         let library = folders.map(|it| it.join("faketime/libfaketime.so.1")).find(|it| it.exists());
-        let clock = FakeClock { library: library?, folder: Folder::new("clock") };
+        let Some(library) = library else { panic!("libfaketime is not installed") };
+        let clock = FakeClock { library, folder: Folder::new("clock") };
         clock.set(0);
-        Some(clock)
+        clock
     }
 
     fn set(&self, ahead_s: i32) {
@@ -108,8 +109,9 @@ impl FakeClock {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_step_of_the_clock_stops_the_links_only_while_it_lasts() {
-    let Some(clock) = FakeClock::new() else { return };
+    let clock = FakeClock::new();
     let (a, b) = (clock.site(DURABLE), Site::start(&[]));
     create(SHARED, &[&a, &b]);
     for step in [3600, -3600] {
@@ -118,7 +120,7 @@ fn a_step_of_the_clock_stops_the_links_only_while_it_lasts() {
         b.until_link("state=down");
         b.ask("SET s:first b");
         sleep(Duration::from_millis(20));
-        a.ask(&format!("MSET s:first a s:second a s:step {step}"));
+        a.ask(format!("MSET s:first a s:second a s:step {step}"));
         sleep(Duration::from_millis(20));
         b.ask("SET s:second b");
         clock.set(0);
@@ -130,8 +132,9 @@ fn a_step_of_the_clock_stops_the_links_only_while_it_lasts() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_server_that_starts_with_its_clock_ahead_links_when_the_clock_is_set() {
-    let Some(clock) = FakeClock::new() else { return };
+    let clock = FakeClock::new();
     let (mut a, b) = (clock.site(DURABLE), Site::start(&[]));
     create(SHARED, &[&a, &b]);
     clock.set(3600);
@@ -150,8 +153,9 @@ fn a_server_that_starts_with_its_clock_ahead_links_when_the_clock_is_set() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn a_server_that_starts_empty_with_its_clock_behind_keeps_its_writes() {
-    let Some(clock) = FakeClock::new() else { return };
+    let clock = FakeClock::new();
     let (mut a, b) = (clock.site(""), Site::start(&[]));
     create(SHARED, &[&a, &b]);
     settle(&[&a, &b]);
@@ -164,8 +168,9 @@ fn a_server_that_starts_empty_with_its_clock_behind_keeps_its_writes() {
 }
 
 #[test]
+#[ignore = "needs libfaketime"]
 fn regions_whose_clocks_were_ahead_together_lose_no_later_write() {
-    let Some(clock) = FakeClock::new() else { return };
+    let clock = FakeClock::new();
     clock.set(3600);
     let (a, b) = (clock.site(DURABLE), clock.site(DURABLE));
     create(SHARED, &[&a, &b]);
@@ -188,7 +193,7 @@ fn write_large_key(site: &Site) {
     let (mut client, mut rng) = (site.server.connect(), Rng::new(1));
     for field in 0..500 {
         let value: String = (0..1000).map(|_| format!("{:016x}", rng.next_u64())).collect();
-        assert_eq!(client.ask(&format!("HSET draft {field} {value}")), ["1"]);
+        assert_eq!(client.ask(format!("HSET draft {field} {value}")), 1);
     }
     assert_eq!(site.ask("RENAME draft s:large"), "OK");
     site.ask("SET s:after 1");
@@ -240,7 +245,8 @@ fn a_link_resumes_inside_a_large_key() {
 }
 
 #[test]
-fn links_and_replicas_try_every_address_of_a_name() {
+#[ignore = "needs unshare and the right to use namespaces"]
+fn links_and_replicas_try_every_address_of_a_name_as_root() {
     let folder = Folder::new("hosts");
     fs::write(folder.path("hosts"), "127.0.0.2 a.test\n127.0.0.3 a.test\n").unwrap();
     fs::write(folder.path("host.conf"), "multi on\n").unwrap();
@@ -249,9 +255,8 @@ fn links_and_replicas_try_every_address_of_a_name() {
         folder.0.display()
     );
     let named = ["-rm", "sh", "-ec", &script, "sh"];
-    if !Command::new("unshare").args(named).arg("true").status().is_ok_and(|it| it.success()) {
-        return;
-    }
+    let trial = Command::new("unshare").args(named).arg("true").status();
+    assert!(trial.is_ok_and(|it| it.success()), "unshare is missing or not allowed");
     let a = Site::start(&["--bind", "127.0.0.1", "127.0.0.3", "--protected-mode", "no"]);
     let port = a.server.port;
     // The first address is that of a replica which has lost its primary.
@@ -260,14 +265,14 @@ fn links_and_replicas_try_every_address_of_a_name() {
         folder.0.display(),
         free_port()
     );
-    let _first = Server::launch(PROGRAM, &words.split(' ').collect::<Vec<_>>(), port, None);
+    let _first = launch_exactly(PROGRAM, &words.split(' ').collect::<Vec<_>>(), port);
     until("it listens", || std::net::TcpStream::connect(("127.0.0.2", port)).is_ok());
 
     let b = site_under("unshare", &named, "");
     create(SHARED, &[&a, &b]);
-    let settings = b.ask("REGION SETTINGS").replace(&a.address(), &format!("a.test:{port}"));
+    let settings = b.ask("REGION SETTINGS").text().replace(&a.address(), &format!("a.test:{port}"));
     let settings = settings.replace("\nepoch ", "\nepoch 1");
-    assert_eq!(b.ask(&format!("REGION CONFIGURE {settings:?}")), "OK");
+    assert_eq!(b.ask(format!("REGION CONFIGURE {settings:?}")), "OK");
     set_cut(&[&a], true);
     b.ask("SET s:k 1");
     a.until("GET s:k", "1");
@@ -285,19 +290,19 @@ fn a_link_is_a_client_and_ends_with_the_rights_of_its_user() {
     b.ask(LINK_USER);
     create(SHARED, &[&a, &b]);
     let first = only_link(&b);
-    assert!(b.ask(&format!("CLIENT LIST ID {first}")).contains("user=link"));
+    assert!(b.ask(format!("CLIENT LIST ID {first}")).contains("user=link"));
     b.ask("ACL SETUSER link +ping");
     assert_eq!(only_link(&b), first);
-    assert_eq!(b.ask(&format!("CLIENT KILL ID {first}")), "1");
+    assert_eq!(b.ask(format!("CLIENT KILL ID {first}")), "1");
     assert_ne!(only_link(&b), first);
     for (number, change) in ["DELUSER link", "SETUSER link -region|link", "LOAD"].iter().enumerate()
     {
         only_link(&b);
-        b.ask(&format!("ACL {change}"));
-        a.ask(&format!("SET s:{number} 1"));
+        b.ask(format!("ACL {change}"));
+        a.ask(format!("SET s:{number} 1"));
         assert!(link_ids(&b).is_empty(), "{change}");
         a.until_link("state=down");
-        assert_eq!(b.ask(&format!("EXISTS s:{number}")), "0", "{change}");
+        assert_eq!(b.ask(format!("EXISTS s:{number}")), 0, "{change}");
         b.ask(LINK_USER);
         b.until(&format!("GET s:{number}"), "1");
     }

@@ -1,7 +1,8 @@
 //! `larder geo`: creating a group, its status, and regions that join and leave.
 
+use larder_testing::{free_port, until};
+
 use super::{Site, create, geo, pair, set_cut, settle};
-use crate::harness::until;
 
 #[test]
 fn regions_join_and_leave() {
@@ -38,7 +39,8 @@ fn regions_join_and_leave() {
     b.until_link("it was removed");
     assert_eq!(geo(&format!("remove-region --yes {} r1", b.address())).0, 0);
     b.restart();
-    assert_eq!((b.field("regions_enabled"), b.ask("FLUSHALL")), ("0".into(), "OK".into()));
+    assert_eq!(b.field("regions_enabled"), "0");
+    assert_eq!(b.ask("FLUSHALL"), "OK");
     assert_eq!(geo(&format!("status {seed}")).0, 0);
 }
 
@@ -62,15 +64,15 @@ fn a_link_finds_a_replica_that_was_away_at_the_last_discovery() {
     let (a, mut b) = (Site::start(&[]), Site::start(&[]));
     let replica = Site::replica_of(&b, &[]);
     create("--shared s:", &[&a, &b]);
-    let follow = |port: u16| assert_eq!(replica.ask(&format!("REPLICAOF 127.0.0.1 {port}")), "OK");
+    let follow = |port: u16| assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {port}")), "OK");
     let arrives = |site: &Site, value: &str| {
-        assert_eq!(a.ask(&format!("SET s:key {value}")), "OK");
+        assert_eq!(a.ask(format!("SET s:key {value}")), "OK");
         site.until("GET s:key", value);
     };
     arrives(&replica, "1");
 
     // A new link lists the replicas again, and this one is away.
-    follow(larder_testing::free_port());
+    follow(free_port());
     until("the replica has left", || b.field("connected_slaves") == "0");
     b.relay.set_cut(true);
     a.until_link("state=down");

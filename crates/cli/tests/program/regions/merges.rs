@@ -3,10 +3,9 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use larder_testing::free_port;
+use larder_testing::{Client, free_port, until};
 
 use super::{Site, cluster, create, geo, pair, set_cut, settle};
-use crate::harness::{Client, until};
 
 const PREFIX: &str = "--shared s:";
 
@@ -23,8 +22,7 @@ fn until_rules(site: &Site, version: &str) {
 /// Sends commands that are separated by semicolons, and lets the clock move on.
 fn play(site: &Site, lines: &str) {
     for line in lines.split("; ").filter(|line| !line.is_empty()) {
-        let reply = site.ask(line);
-        assert!(!reply.contains("ERR") && !reply.contains("WRONGTYPE"), "{line}: {reply}");
+        site.ask(line);
     }
     sleep(Duration::from_millis(5));
 }
@@ -142,7 +140,7 @@ fn early_writes_after_a_failover_add_to_what_the_replica_has_missed() {
     count(&a, 1000);
     expect(&[&replica], &counts(1000, 1));
     // The replica follows a closed port, and so falls behind.
-    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    replica.ask(format!("REPLICAOF 127.0.0.1 {}", free_port()));
     count(&a, 100);
     expect(&[&b], &counts(1100, 2));
     a.server.kill().unwrap();
@@ -160,8 +158,8 @@ fn a_key_that_is_due_ends_everywhere_unless_it_was_extended() {
     play(&a, "HSET s:touched user ada; HSET s:recreated user ada; HSET s:extended user ada");
     play(&a, "SET s:rewritten x; SET s:window 0 NX");
     let keys = ["s:touched", "s:recreated", "s:extended", "s:rewritten", "s:window"];
-    keys.iter().for_each(|key| _ = a.ask(&format!("PEXPIRE {key} 4000")));
-    until("the TTLs have arrived", || b.ask("PTTL s:window").parse::<u32>().is_ok());
+    keys.iter().for_each(|key| _ = a.ask(format!("PEXPIRE {key} 4000")));
+    until("the TTLs have arrived", || b.ask_any("PTTL s:window").text().parse::<u32>().is_ok());
     set_cut(&[&a, &b], true);
     play(&b, "HSET s:touched token t; HSET s:recreated token t; INCRBY s:window 50");
     assert_eq!([b.ask("PERSIST s:extended"), b.ask("PERSIST s:rewritten")], ["1", "1"]);
@@ -225,7 +223,7 @@ fn create_refuses_what_would_arrive_changed_and_takes_the_rest() {
     refused("field TTLs");
     memcached.ask("set s:plain 0 0 1\r\nx");
     let long = "compressible ".repeat(500);
-    a.ask(&format!("SET s:long {long:?}"));
+    a.ask(format!("SET s:long {long:?}"));
     join(&[&a, &b]);
     b.until("GET s:plain", "x");
     b.until("GET s:long", &long);
@@ -254,26 +252,26 @@ fn every_write_that_removes_a_key_invalidates_it() {
     ];
     let requests = ["touch K -1", "gat -1 K", "set K 0 -1 1\r\ny", "mg K T-1"];
     let named = |text: &str, at: usize| text.replace(" K", &format!(" c:{at}"));
-    (0..removals.len() + requests.len()).for_each(|at| _ = b.ask(&named("SET K b", at)));
+    (0..removals.len() + requests.len()).for_each(|at| _ = b.ask(named("SET K b", at)));
     play(&b, "MSET c:changed b c:leased b");
     play(&a, "SET c:changed a; SET c:changed a EX 9000; DEL c:none; RPUSH c:none x y; LPOP c:none");
-    let token = a.server.ask("CACHE.GET c:leased LEASE 600000").remove(2);
+    let token = a.server.ask("CACHE.GET c:leased LEASE 600000")[2].text();
     play(&a, &format!("CACHE.RELEASE c:leased {token}"));
     removals.iter().enumerate().for_each(|(at, lines)| play(&a, &named(lines, at)));
     for (at, request) in (removals.len()..).zip(requests) {
-        a.ask(&named("SET K x", at));
-        Client::to(port).ask(&named(request, at));
+        a.ask(named("SET K x", at));
+        Client::to(port).ask(named(request, at));
     }
     (0..removals.len() + requests.len()).for_each(|at| b.until(&named("EXISTS K", at), "0"));
     assert_eq!(b.ask("MGET c:changed c:leased"), "b b");
-    replica.until("DEBUG DIGEST", &a.ask("DEBUG DIGEST"));
+    replica.until("DEBUG DIGEST", &a.ask_any("DEBUG DIGEST").text());
 }
 
 /// Connects as a replica of Larder 0.1 does, and returns the connection and the answer to PSYNC.
 fn old_replica(primary: &Site) -> (Client, String) {
     let mut link = primary.server.connect();
     link.ask("REPLCONF listening-port 1 capa eof capa psync2 larder 1");
-    let answer = link.ask("PSYNC ? -1").join(" ");
+    let answer = link.ask_any("PSYNC ? -1").text();
     (link, answer)
 }
 
@@ -310,7 +308,7 @@ fn a_region_that_joins_later_adopts_the_rules() {
     let (status, output) = geo(&format!("add-region --yes {} c={}", a.address(), c.address()));
     assert_eq!(status, 0, "{output}");
     assert_eq!(
-        [a.field("region_rules"), c.field("region_rules"), c.ask("GET s:n")],
+        [a.field("region_rules"), c.field("region_rules"), c.ask("GET s:n").text()],
         ["2", "2", "1"]
     );
 }

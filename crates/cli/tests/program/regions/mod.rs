@@ -14,11 +14,12 @@ mod module_types;
 mod search;
 mod shared;
 
+use std::ops::Deref;
 use std::time::Duration;
 
-use larder_testing::{Relay, free_port};
+use larder_testing::{Relay, Server, Setup, free_port, until};
 
-use crate::harness::{PROGRAM, Server, run, until};
+use crate::harness::{larder, run};
 
 /// A server, and the way to it.
 struct Site {
@@ -32,16 +33,8 @@ impl Site {
     }
 
     fn distant(delay: Duration, options: &[&str]) -> Site {
-        let port = free_port();
-        let relay = Relay::to(port, delay).unwrap();
-        let words = format!(
-            "--port {port} --cluster-announce-client-port {0} --replica-announce-port {0} --logfile log --workers 1 \
-             --region-tombstone-margin 1 --enable-debug-command yes --repl-diskless-sync-delay 0",
-            relay.port
-        );
-        let args: Vec<&str> =
-            words.split(' ').chain(["--save", ""]).chain(options.iter().copied()).collect();
-        Site { server: Server::start(PROGRAM, &args, port, None), relay }
+        let (setup, relay) = behind_relay(larder(), delay);
+        Site { server: setup.args(options).start(), relay }
     }
 
     fn replica_of(primary: &Site, options: &[&str]) -> Site {
@@ -55,19 +48,14 @@ impl Site {
         format!("127.0.0.1:{}", self.relay.port)
     }
 
-    fn ask(&self, line: &str) -> String {
-        self.server.ask(line).join(" ")
-    }
-
+    /// A field of INFO, or an empty string while the server has no such field.
     fn field(&self, name: &str) -> String {
-        let info = self.ask("INFO");
-        let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-        line.unwrap_or_default().to_owned()
+        self.connect().info("").get(name).unwrap_or_default().to_owned()
     }
 
     #[track_caller]
     fn until(&self, line: &str, reply: &str) {
-        until(&format!("{line} gives {reply}"), || self.ask(line) == reply);
+        until(&format!("{line} gives {reply}"), || self.ask_any(line) == reply);
     }
 
     #[track_caller]
@@ -83,6 +71,28 @@ impl Site {
         self.server.kill().unwrap();
         self.server.start_again().unwrap();
     }
+}
+
+impl Deref for Site {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.server
+    }
+}
+
+/// Gives a server a relay, which it announces as its address.
+fn behind_relay(setup: Setup, delay: Duration) -> (Setup, Relay) {
+    let port = free_port();
+    let relay = Relay::to(port, delay).unwrap();
+    let setup = setup
+        .port(port)
+        .option("cluster-announce-client-port", relay.port)
+        .option("replica-announce-port", relay.port)
+        .option("workers", 1)
+        .option("region-tombstone-margin", 1)
+        .option("enable-debug-command", "yes");
+    (setup, relay)
 }
 
 /// Runs `larder geo`, and returns its exit status and all its output.
@@ -126,30 +136,29 @@ fn settle(sites: &[&Site]) {
 }
 
 /// A cluster with equal shards and no replicas.
-fn cluster(shards: u16, delay: Duration, options: &[&str]) -> Vec<Site> {
-    let options = [&["--cluster-enabled", "yes"], options].concat();
-    let sites: Vec<Site> = (0..shards).map(|_| Site::distant(delay, &options)).collect();
-    let end = |shard: u16| 16_384 * u32::from(shard) / u32::from(shards);
-    for (shard, site) in (0..).zip(&sites) {
-        site.ask(&format!("CLUSTER SET-CONFIG-EPOCH {}", shard + 1));
-        site.ask(&format!("CLUSTER ADDSLOTSRANGE {} {}", end(shard), end(shard + 1) - 1));
-    }
-    for site in &sites[1..] {
-        site.ask(&format!("CLUSTER MEET 127.0.0.1 {}", sites[0].server.port));
-    }
-    until("the cluster serves", || {
-        sites.iter().all(|it| it.ask("CLUSTER INFO").contains("state:ok"))
+fn cluster(shards: usize, delay: Duration, options: &[&str]) -> Vec<Site> {
+    let mut relays = Vec::new();
+    let setup = larder().cluster(shards, 0).each(|_, node| {
+        let (node, relay) = behind_relay(node, delay);
+        relays.push(relay);
+        node.args(options)
     });
-    sites
+    setup
+        .start()
+        .nodes
+        .into_iter()
+        .zip(relays)
+        .map(|(server, relay)| Site { server, relay })
+        .collect()
 }
 
 /// Moves whole slots, given as `first last`.
 fn move_slots(from: &Site, to: &Site, range: &str) {
     let id = to.ask("CLUSTER MYID");
-    assert_eq!(from.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {id}")), "OK");
+    assert_eq!(from.ask(format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {id}")), "OK");
     until("the slots have moved", || {
         let moves = from.ask("CLUSTER GETSLOTMIGRATIONS");
         assert!(!moves.contains("failed"), "{moves}");
-        moves.matches(" state ").count() == moves.matches(" state success").count()
+        moves.text().matches(" state ").count() == moves.text().matches(" state success").count()
     });
 }

@@ -1,7 +1,9 @@
 //! Values of module types cannot be merged, so every way onto a shared prefix is refused before anything changes.
 
+use larder_testing::Folder;
+
 use super::{Site, create, geo};
-use crate::harness::{Folder, run};
+use crate::harness::run;
 use crate::module_types::store;
 
 #[test]
@@ -25,7 +27,7 @@ fn a_module_value_is_refused_on_a_shared_prefix() {
     let refusal = "values of module types cannot be merged between regions";
     for key in ["s:kept", "s:new"] {
         assert!(store(&mut client, key, 3).contains(refusal));
-        assert!(a.ask(&format!("BF.ADD {key} x")).contains("Bloom filters cannot be merged"));
+        assert!(a.ask(format!("BF.ADD {key} x")).contains("Bloom filters cannot be merged"));
         for line in [
             format!("RENAME local {key}"),
             format!("RENAMENX local {key}"),
@@ -37,12 +39,13 @@ fn a_module_value_is_refused_on_a_shared_prefix() {
     }
     client.ask("SELECT 1");
     assert_eq!(store(&mut client, "s:new", 3), "OK");
-    assert!(client.ask("MOVE s:new 0")[0].contains("cannot be merged between regions"));
+    assert!(client.ask("MOVE s:new 0").contains("cannot be merged between regions"));
     let output = tool("restore", &["--replace"]);
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains("'s:old' is a value of a module type"), "{output:?}");
 
-    assert_eq!((a.ask("DBSIZE"), a.ask("DEBUG DIGEST-VALUE local")), ("2".to_owned(), digest));
+    assert_eq!(a.ask("DBSIZE"), "2");
+    assert_eq!(a.ask("DEBUG DIGEST-VALUE local"), digest);
     assert_eq!(a.ask("GET s:kept"), "x");
     b.until("GET s:kept", "x");
     // Only deletions travel on this prefix, so it takes any type.

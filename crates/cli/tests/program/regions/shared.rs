@@ -4,10 +4,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use larder_base::rng::Rng;
-use larder_testing::free_ports;
+use larder_testing::{Client, Folder, free_ports, until};
 
 use super::{Site, create, geo, pair, set_cut, settle};
-use crate::harness::{Client, Folder, until};
 use crate::up::Up;
 
 const PREFIX: &str = "--shared s:";
@@ -52,7 +51,7 @@ fn conflicts_end_as_the_table_says() {
     set_cut(&[&a, &b], false);
     settle(&[&a, &b]);
     for (row, [.., answer]) in CONFLICTS.iter().enumerate() {
-        let answers = [&a, &b].map(|site| site.ask(&line(row, 4)));
+        let answers = [&a, &b].map(|site| site.ask(line(row, 4)));
         assert_eq!(answers, [*answer; 2], "{:?}", CONFLICTS[row]);
     }
 }
@@ -89,13 +88,12 @@ fn a_write_from_another_region_is_seen_like_a_local_one() {
     b.ask("CONFIG SET notify-keyspace-events KA");
     let [mut listener, mut watcher, mut tracker, mut waiter] = [(); 4].map(|()| b.server.connect());
     let heard = |client: &mut Client| {
-        let mut texts = Vec::new();
-        client.reply(&mut texts);
+        let texts = client.read().texts();
         texts.join(" ")
     };
     listener.ask("SUBSCRIBE __keyspace@0__:s:k news");
     heard(&mut listener);
-    let id = tracker.ask("CLIENT ID").remove(0);
+    let id = tracker.ask("CLIENT ID").text();
     tracker.ask("SUBSCRIBE __redis__:invalidate");
     for line in [&format!("CLIENT TRACKING ON REDIRECT {id}"), "GET s:k", "WATCH s:k", "MULTI"] {
         watcher.ask(line);
@@ -110,7 +108,7 @@ fn a_write_from_another_region_is_seen_like_a_local_one() {
     });
     assert_eq!(heard(&mut listener), "message __keyspace@0__:s:k set");
     assert_eq!(heard(&mut tracker), "message __redis__:invalidate s:k");
-    assert_eq!(watcher.ask("EXEC"), ["nil"]);
+    assert_eq!(watcher.ask("EXEC"), "nil");
     a.until("EXISTS s:queue", "0");
 }
 
@@ -203,20 +201,20 @@ fn a_region_that_writes_alone_answers_as_a_plain_server() {
     for round in 0..40 {
         let lines: Vec<String> = (0..60).map(|_| random_command(&mut rng)).collect();
         for line in &lines {
-            assert_eq!(region.ask_bytes(line), reference.ask_bytes(line), "{line} in {lines:?}");
+            assert_eq!(region.ask(line), reference.ask(line), "{line} in {lines:?}");
         }
         let expected = plain.ask(digest);
         assert_eq!(a.ask(digest), expected, "{lines:?}");
         for copy in [&replica, &b] {
             until(&format!("round {round} has arrived: {lines:?}"), || {
-                copy.ask(digest) == expected
+                copy.ask_any(digest) == expected
             });
         }
     }
     assert!(b.field("region_peer0").contains("repaired_keys=0,"));
     a.ask("SADD s:popped 1 2 3 4 5 6");
     a.ask("SPOP s:popped 3");
-    b.until("DEBUG DIGEST-VALUE s:popped", &a.ask("DEBUG DIGEST-VALUE s:popped"));
+    b.until("DEBUG DIGEST-VALUE s:popped", &a.ask_any("DEBUG DIGEST-VALUE s:popped").text());
     b.relay.set_cut(true);
     a.relay.set_cut(true);
     a.restart();
@@ -230,7 +228,7 @@ fn up_runs_two_regions_and_finds_them_again() {
         let up = Up::start(&folder, &format!("{options} --port {port} --shards 1 --replicas 0"));
         assert_eq!(up.cli("incr visits"), count.to_string());
         until("the count has arrived", || {
-            Client::to(port + 100).ask("GET visits") == [count.to_string()]
+            Client::to(port + 100).ask_any("GET visits") == count.to_string()
         });
         up.stop();
     }
@@ -253,7 +251,7 @@ fn increx_counts_in_every_region_and_its_ttl_travels() {
     settle(&[&a, &b]);
     for site in [&a, &b] {
         assert_eq!(site.ask("MGET s:n s:gone s:kept s:f"), "7 nil 2 1.5");
-        let ends = ["n", "kept", "f"].map(|key| site.ask(&format!("EXPIRETIME s:{key}")));
+        let ends = ["n", "kept", "f"].map(|key| site.ask(format!("EXPIRETIME s:{key}")));
         assert_eq!(ends, ["4000000000", "-1", "4000000001"]);
     }
 }

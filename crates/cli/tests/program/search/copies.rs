@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use larder_testing::Peer;
+use larder_testing::{Client, Folder, Peer, Reply, Server, Setup, until};
 
-use super::{CREATE, DEBUG, fill, info, nearest, ok, total};
-use crate::harness::{Client, Folder, Server, in_log, until};
+use super::{CREATE, DEBUG, fill, nearest, ok, total};
+use crate::harness::{in_log, larder};
 
 /// The names of the indexes, and what they answer by their names and aliases.
 fn answers(client: &mut Client) -> Vec<Vec<String>> {
@@ -15,7 +15,7 @@ fn answers(client: &mut Client) -> Vec<Vec<String>> {
         "FT.SEARCH j '@a:[2 2]'",
         "DBSIZE",
     ];
-    questions.map(|line| client.ask(line)).to_vec()
+    questions.map(|line| client.ask_any(line).texts()).to_vec()
 }
 
 fn define(client: &mut Client) {
@@ -45,7 +45,7 @@ fn definitions_survive_a_restart() {
     ] {
         let folder = Folder::new("search-restart");
         let options: Vec<&str> = options.split(' ').collect();
-        let mut server = Server::in_folder(&folder, &options);
+        let mut server = larder().dir(&folder).args(&options).start();
         let client = &mut server.connect();
         fill(client, 0..200, 0);
         ok(client, CREATE);
@@ -53,10 +53,10 @@ fn definitions_survive_a_restart() {
         let before = answers(client);
         client.ask(save);
         until("the rewrite ends", || {
-            info(client, "aof_rewrite_in_progress") + info(client, "aof_rewrite_scheduled") == 0
+            client.figure("aof_rewrite_in_progress") + client.figure("aof_rewrite_scheduled") == 0
         });
         server.kill().unwrap();
-        let server = Server::in_folder(&folder, &options);
+        let server = larder().dir(&folder).args(&options).start();
         assert_eq!(answers(&mut server.connect()), before, "{options:?}");
     }
 }
@@ -64,16 +64,16 @@ fn definitions_survive_a_restart() {
 #[test]
 fn replicas_answer_like_their_primary() {
     let folders = ["search-primary", "search-replica", "search-swapping"].map(Folder::new);
-    let primary = Server::in_folder(
-        &folders[0],
-        &[&DEBUG[..], &["--repl-diskless-sync-delay", "0"]].concat(),
-    );
+    let primary = larder()
+        .dir(&folders[0])
+        .args(&[&DEBUG[..], &["--repl-diskless-sync-delay", "0"]].concat())
+        .start();
     let client = &mut primary.connect();
     ok(client, "DEBUG SET-ACTIVE-EXPIRE 0");
     fill(client, 0..200, 0);
     ok(client, CREATE);
     let replicas = [(1, "disabled"), (2, "swapdb")]
-        .map(|(at, load)| Server::in_folder(&folders[at], &["--repl-diskless-load", load]));
+        .map(|(at, load)| larder().dir(&folders[at]).args(&["--repl-diskless-load", load]).start());
     let mut readers = replicas.each_ref().map(Server::connect);
     for reader in &mut readers {
         ok(reader, "FT.CREATE i SCHEMA own TEXT");
@@ -83,9 +83,9 @@ fn replicas_answer_like_their_primary() {
         until("the replica has the keys", || total(reader) == "200");
     }
     define(client);
-    assert_eq!(client.ask("PEXPIRE d:0 1"), ["1"]);
+    assert_eq!(client.ask("PEXPIRE d:0 1"), 1);
     until("the key is due", || total(client) == "199");
-    assert_eq!(client.ask("WAIT 2 0"), ["2"]);
+    assert_eq!(client.ask("WAIT 2 0"), 2);
     for reader in &mut readers {
         assert_eq!(answers(reader), answers(client));
         assert!(!nearest(reader, 3).contains(&"d:0".to_owned()));
@@ -96,18 +96,16 @@ fn replicas_answer_like_their_primary() {
     fill(promoted, 0..1, 0);
     assert_eq!((total(promoted), nearest(promoted, 1)), ("200".to_owned(), vec!["d:0".to_owned()]));
     ok(client, "FLUSHALL");
-    until("the indexes are gone", || reader.ask("FT._LIST").is_empty());
+    until("the indexes are gone", || reader.ask_any("FT._LIST") == Reply::Array(Vec::new()));
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn the_log_warns_of_a_replica_that_may_lack_search() {
-    let Some(redis) = Peer::Redis70.program() else { return };
+    let redis = Peer::Redis70.server();
     let folder = Folder::new("search-warning");
-    let primary = Server::in_folder(&folder, &["--repl-diskless-sync-delay", "0"]);
-    let port = primary.port.to_string();
-    let _replica =
-        larder_testing::Server::plain(&redis, &["--replicaof", "127.0.0.1", &port]).unwrap();
-    until("the replica is online", || primary.ask("INFO replication")[0].contains("state=online"));
+    let primary = larder().dir(&folder).start();
+    let _replica = Setup::new(redis).start_replica_of(&primary);
     ok(&mut primary.connect(), CREATE);
     until("the warning", || in_log(&folder, "may be sent search indexes"));
 }
@@ -119,10 +117,10 @@ fn the_definitions_in_files_of_release_0_2_are_loaded() {
     for (file, appendonly) in [("dump.rdb", "no"), ("appendonly.aof", "yes")] {
         let folder = Folder::new("search-stored");
         std::fs::copy(stored.join(file), folder.0.join(file)).unwrap();
-        let server = Server::in_folder(&folder, &["--appendonly", appendonly]);
+        let server = larder().dir(&folder).args(&["--appendonly", appendonly]).start();
         let client = &mut server.connect();
-        until("it has loaded", || client.ask("DBSIZE") == ["2"]);
-        assert_eq!(client.ask("FT._LIST"), ["i"], "{file}");
+        until("it has loaded", || client.ask_any("DBSIZE") == 2);
+        assert_eq!(client.ask("FT._LIST"), "i", "{file}");
         assert_eq!(client.ask("FT.SEARCH alias @other:{y} NOCONTENT"), ["1", "d:2"], "{file}");
         assert_eq!(nearest(client, 1), ["d:1"], "{file}");
     }
