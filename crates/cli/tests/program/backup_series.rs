@@ -115,7 +115,7 @@ fn the_age_of_the_last_backup_survives_a_restart_and_a_failover() {
         String::from_utf8(it.command(line).output().unwrap().stdout).unwrap()
     };
     assert!(status(&it, "status @0").contains("No backup is recorded."));
-    assert!(it[0].ask("BACKUP.RECORD -1").contains("out of range"));
+    assert!(it[0].ask_error("BACKUP.RECORD -1").contains("out of range"));
     assert_eq!([0, 1].map(|node: usize| it[node].ask("BACKUP.RECORD 300000")), ["OK", "OK"]);
     assert!(status(&it, "status @0").contains("The last backup is 3 days old."));
 

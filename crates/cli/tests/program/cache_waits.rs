@@ -58,7 +58,7 @@ fn a_wait_ends_with_the_lease_or_with_its_own_time() {
     let server = larder().start();
     let mut client = server.connect();
     hold(server.port, 50);
-    assert_eq!(client.ask(WAIT), "miss");
+    assert_eq!(client.ask(WAIT)[0], "miss");
     assert_eq!(client.ask("CACHE.GET foo WAIT 20"), ["busy", "nil", "nil"]);
     client.ask("MULTI");
     client.ask(WAIT);
@@ -79,7 +79,8 @@ fn a_half_sent_request_behind_a_waiter_stays_whole() {
         let mut client = waiters(server.port, 1, &head).remove(0);
         server.ask("CACHE.SET foo new TTL 600000");
         assert_eq!(client.read(), ["hit", "new", "nil"]);
-        assert_eq!(client.ask("x".repeat(len - 2)), "OK");
+        client.send_bytes("x".repeat(len - 2) + "\r\n");
+        assert_eq!(client.read(), "OK");
         assert_eq!(client.ask("STRLEN long"), len.to_string());
     }
 }
@@ -90,7 +91,7 @@ fn hits_are_served_when_memory_is_full_and_misses_are_refused() {
     server.ask("CACHE.SET foo value TTL 600000");
     server.ask("CONFIG SET maxmemory 1");
     assert_eq!(server.ask("CACHE.GET foo"), ["hit", "value", "nil"]);
-    assert!(server.ask("CACHE.GET other")[0].starts_with("OOM"));
+    assert!(server.ask_error("CACHE.GET other").starts_with("OOM"));
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn sort_reads_no_keys_that_other_nodes_may_have() {
     assert_eq!(client.ask("SORT {b}list BY nosort"), ["1", "2"]);
     for pattern in ["weight*", "{a}weight*", "{*}weight", "*{b}", "{}{b}*"] {
         for (command, option) in [("SORT", "BY"), ("SORT_RO", "GET")] {
-            let answer = client.ask(format!("{command} {{b}}list {option} {pattern}")).text();
+            let answer = client.ask_error(format!("{command} {{b}}list {option} {pattern}"));
             let wanted = format!("ERR {option} option of SORT denied in Cluster mode");
             assert!(answer.starts_with(&wanted), "{pattern}: {answer}");
         }

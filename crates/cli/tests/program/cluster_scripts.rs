@@ -10,8 +10,8 @@ fn a_node_that_is_cut_off_answers_scripts_that_read_and_none_that_wrote() {
     let port = free_ports(2);
     let mut nodes = join(&folder, port, 2);
     let options = "cluster-allow-reads-when-down yes cluster-node-timeout 1000";
-    assert_eq!(ask(port, format!("CONFIG SET {options}")), "OK");
     assert_eq!(ask(port, "SET b old"), "OK");
+    assert_eq!(ask(port, format!("CONFIG SET {options}")), "OK");
     // Its key is not declared, and it ends when the majority is gone.
     let writes = "redis.call('set', '{b}new', 1) local begun = os.clock() while os.clock() - begun < 3 do end return 1";
     let mut writer = Client::to(port);

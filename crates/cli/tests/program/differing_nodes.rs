@@ -48,7 +48,7 @@ fn status_add_and_restart_name_what_differs() {
     cluster.expect("config set @0 min-replicas-to-write 1 --yes", 0, &[]);
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &["shards of @2 refuse writes"]);
 
-    let file = cluster.folder.path(&format!("{}.conf", cluster[3].port));
+    let file = cluster[3].path("server.conf");
     fs::write(file, "no-such-option 1\n").unwrap();
     cluster.expect("restart @0 --allow-downtime --dry-run", 0, &["on @3 would not start"]);
 }
@@ -100,7 +100,7 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     ] {
         assert_eq!(alone[0].ask(line), "OK", "{line}");
     }
-    let refusal = alone[0].ask("CONFIG REWRITE");
+    let refusal = alone[0].ask_error("CONFIG REWRITE");
     assert!(refusal.contains("user 'shop' is not saved") && refusal.contains(&users), "{refusal}");
     alone.nodes[0].kill().unwrap();
     alone.nodes[0].start_again().unwrap();
@@ -110,7 +110,7 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     alone.expect("user set @0 shop resetpass >third --yes", 0, &[]);
     alone.expect("config set @0 timeout 777 --yes", 0, &[]);
     assert_eq!(alone[0].ask("CONFIG REWRITE"), "OK", "the settings hold the changed user");
-    let file = alone.folder.path(&format!("{}.conf", alone[0].port));
+    let file = alone[0].path("server.conf");
     assert!(
         fs::read_to_string(file).unwrap().contains("timeout 900"),
         "the value for config unset"

@@ -164,7 +164,7 @@ fn an_end_that_fails_after_its_wait_is_none() {
     client.send_bytes(b"CONFIG SET appendonly yes\r\nSHUTDOWN NOSAVE\r\n");
     let mut texts = Vec::new();
     texts.extend(client.read().texts());
-    texts.extend(client.read().texts());
+    texts.extend(client.read_any().texts());
     assert_eq!(texts, ["OK", REFUSAL]);
     until("the log begins", || {
         server.ask("INFO persistence").contains("aof_rewrite_in_progress:1")

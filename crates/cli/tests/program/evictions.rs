@@ -138,7 +138,7 @@ fn a_write_is_refused_where_the_last_victim_was_not_enough() {
     let both = format!("CONFIG SET maxmemory {limit}\r\nSET key x\r\n");
     client.send_bytes(&both);
     let mut texts = Vec::new();
-    (0..2).for_each(|_| texts.extend(client.read().texts()));
+    (0..2).for_each(|_| texts.extend(client.read_any().texts()));
     assert!(texts[0] == "OK" && texts[1].starts_with("OOM"), "{texts:?}");
     assert_eq!(client.ask("DBSIZE"), 1);
 }

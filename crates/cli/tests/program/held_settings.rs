@@ -50,7 +50,7 @@ fn admin(port: u16) -> Client {
 fn change(port: u16, changes: &str) -> String {
     let mut reply = String::new();
     until("the change is made", || {
-        reply = admin(port).ask(format!("SETTINGS CHANGE {changes}")).text();
+        reply = admin(port).ask_any(format!("SETTINGS CHANGE {changes}")).text();
         !reply.starts_with("NOQUORUM") && !reply.starts_with("UNCERTAIN")
     });
     assert!(reply.len() == 32 && !reply.contains(' '), "{changes}: {reply}");
@@ -173,7 +173,9 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
     until("it is in sync", || admin(replica).field("master_link_status") == "up");
     until_held(replica, &change(primary, "OPTION maxmemory-policy allkeys-lru"));
     assert!(admin(replica).ask_error("SETTINGS CHANGE DELUSER leaver").starts_with("READONLY"));
-    assert!(admin(primary).ask("SETTINGS CHANGE OPTION requirepass other").starts_with("LOCKOUT"));
+    assert!(
+        admin(primary).ask_error("SETTINGS CHANGE OPTION requirepass other").starts_with("LOCKOUT")
+    );
 
     second.kill().unwrap();
     change(primary, ROTATION);
@@ -203,9 +205,11 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
 fn a_refused_change_changes_nothing() {
     let (folder, port) = (Folder::new("settings-refused"), free_ports(2));
     let _server = start(&folder, port, "", &[]);
-    assert!(admin(port).ask("SETTINGS CHANGE DELUSER leaver").starts_with("NOSECRET"));
+    assert!(admin(port).ask_error("SETTINGS CHANGE DELUSER leaver").starts_with("NOSECRET"));
     assert_eq!(admin(port).ask(format!("SETTINGS SECRET {SECRET}")), "OK");
-    assert!(admin(port).ask("SETTINGS SECRET another-secret-for-it").starts_with("SECRETDIFFERS"));
+    assert!(
+        admin(port).ask_error("SETTINGS SECRET another-secret-for-it").starts_with("SECRETDIFFERS")
+    );
     for (changes, reason) in [
         ("OPTION maxmemory much", "'maxmemory' is refused"),
         ("OPTION no-such-option 1", "Unknown option"),
@@ -222,7 +226,8 @@ fn a_refused_change_changes_nothing() {
         ("USER admin 1 resetpass", "LOCKOUT"),
     ] {
         for subcommand in ["CHECK", "CHANGE"] {
-            let reply = admin(port).ask(format!("SETTINGS {subcommand} DELUSER leaver {changes}"));
+            let reply =
+                admin(port).ask_error(format!("SETTINGS {subcommand} DELUSER leaver {changes}"));
             assert!(reply.contains(reason), "{subcommand} {changes}: {reply}");
         }
     }

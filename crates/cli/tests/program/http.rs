@@ -43,7 +43,7 @@ fn a_scrape_and_the_probes_are_answered_while_a_script_holds_the_worker() {
     until("the script is slow", || web.server.ask_any("CLIENT LIST").starts_with("BUSY"));
     assert_eq!([web.get("/metrics").0, web.get("/healthz").0], [200, 200]);
     assert_eq!(web.server.ask("SCRIPT KILL"), "OK");
-    assert!(busy.read().contains("killed"));
+    assert!(busy.read_error().contains("killed"));
 }
 
 #[test]

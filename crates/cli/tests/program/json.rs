@@ -88,7 +88,7 @@ fn payloads_of_both_versions_load_unless_they_are_damaged() {
     ];
     for (version, saved, reply) in cases {
         let words: [&[u8]; 5] = [b"RESTORE", b"k", b"0", &payload(version, saved), b"REPLACE"];
-        assert_eq!(client.ask(&words), reply);
+        assert_eq!(client.ask_any(&words), reply);
         assert_eq!(client.ask("JSON.GET k"), r#"{"a":[1.5]}"#);
     }
 }
@@ -157,7 +157,7 @@ fn a_write_beyond_a_limit_changes_nothing() {
         (&["JSON.DEL", "k", "$..[?($..[?($..id)])]"], "too many values"),
     ];
     for (words, error) in cases {
-        let reply = client.ask(words);
+        let reply = client.ask_error(words);
         assert!(reply.starts_with("ERR") && reply.contains(error), "{}: {reply}", words[0]);
         assert_eq!(client.ask("JSON.GET k"), text.as_str());
     }

@@ -72,7 +72,7 @@ fn info_is_complete_while_a_script_keeps_a_worker_busy() {
     }
     assert_eq!(others[0].ask("SCRIPT KILL"), "OK");
     assert_eq!(busy.read(), "OK");
-    assert!(busy.read().contains("killed"));
+    assert!(busy.read_error().contains("killed"));
     let info = busy.ask("INFO all").text();
     assert!(number(&info, "total_commands_processed:") > processed);
     for (start, count) in [("set", 5), ("echo", 3), ("strlen", 1), ("eval", 1)] {

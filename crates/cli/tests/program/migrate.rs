@@ -151,7 +151,7 @@ fn a_key_that_is_called_keys_hides_no_other_from_the_rights() {
     let mut client = server.connect();
     assert_eq!(client.ask("AUTH mover any"), "OK");
     let mut migrate = |keys: &str| {
-        client.ask(format!("MIGRATE 127.0.0.1 {} \"\" 0 1000 KEYS {keys}", server.port)).text()
+        client.ask_any(format!("MIGRATE 127.0.0.1 {} \"\" 0 1000 KEYS {keys}", server.port)).text()
     };
     assert!(migrate("secret keys own").starts_with("NOPERM"));
     assert_eq!(migrate("own keys own"), "NOKEY");
@@ -166,7 +166,7 @@ fn a_target_serves_a_transaction_that_names_one_new_key_twice() {
         for line in ["ASKING", "MULTI", "INCR {b}new", &format!("INCR {second}")] {
             client.ask(line);
         }
-        let reply = client.ask("EXEC").text();
+        let reply = client.ask_any("EXEC").text();
         assert!(reply.starts_with(expected), "{reply}");
     }
 }

@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use larder_testing::{Client, Folder, Peer, free_ports, until};
+use larder_testing::{Client, Folder, Peer, free_ports, signal, until};
 
 use crate::harness::operated::Operated;
-use crate::harness::refusal;
+use crate::harness::{refusal, run};
 use crate::up::Up;
 
 /// A cluster, and the nodes of it that are killed or paused.
@@ -88,7 +88,7 @@ fn with_keepers_one_shard_and_a_witness_fail_over() {
     let mut trial = Trial::create("abc", "cluster-balance no", 2, "--replicas 1");
     let cluster = &trial.cluster;
     cluster.expect("keepers @0 on --yes", 1, &["at least 3 nodes"]);
-    assert!(cluster[0].ask("CLUSTER KEEPERS ON").contains("at least 3 nodes"));
+    assert!(cluster[0].ask_error("CLUSTER KEEPERS ON").contains("at least 3 nodes"));
     assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
     until("the witness is known", || cluster[0].ask("CLUSTER NODES").contains(&cluster[2].id()));
     cluster.expect("keepers @0 on --yes", 0, &["is healthy", "3 keepers"]);
@@ -142,11 +142,11 @@ fn a_paused_primary_is_replaced_and_shows_nothing_stale() {
     assert_eq!(trial.run("INCR k").1, "2");
     reader.send("GET k");
     trial.signal(old, "-CONT");
-    assert_ne!(reader.read(), "1");
+    assert_ne!(reader.read_error(), "1");
     trial.await_members();
     trial.cluster.expect_soon("status @0", 0, &["no-loss mode", "primary, keeper, member"]);
     trial.cluster.expect("keepers @0 off --yes", 1, &["No-loss mode needs the keepers"]);
-    assert!(trial.cluster[0].ask("CONFIG SET replica-read-only no").contains("No-loss mode"));
+    assert!(trial.cluster[0].ask_error("CONFIG SET replica-read-only no").contains("No-loss mode"));
     trial.cluster.expect("no-loss @0 off --yes", 0, &["3 keepers."]);
     assert_eq!(trial.run("INCR k").1, "3");
 }
@@ -257,7 +257,7 @@ fn unfit_nodes_and_damaged_files_are_refused() {
     let cluster = &mut trial.cluster;
     assert_eq!(cluster[1].ask("CONFIG SET replica-read-only no"), "OK");
     cluster.expect("no-loss @0 on --yes", 1, &["Node @1 has `replica-read-only no`", "config set"]);
-    assert!(cluster[0].ask("CLUSTER NO-LOSS ON").contains("KEEPERS ON first"));
+    assert!(cluster[0].ask_error("CLUSTER NO-LOSS ON").contains("KEEPERS ON first"));
     assert_eq!(cluster[1].ask("CONFIG SET replica-read-only yes"), "OK");
     cluster.expect("no-loss @0 on --yes", 0, &["no-loss mode"]);
 
@@ -282,6 +282,6 @@ fn a_valkey_member_prevents_the_switch() {
         &["Node @2 is Redis, Valkey or an older Larder"],
     );
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
-    let said = cluster[0].ask("CLUSTER KEEPERS ON");
+    let said = cluster[0].ask_error("CLUSTER KEEPERS ON");
     assert!(said.contains(&cluster[2].id()) && said.contains("Upgrade it"), "{said}");
 }

@@ -94,7 +94,7 @@ fn denials_of_commands_that_larder_lacks_are_saved_and_loaded() {
     let options = ["--aclfile", &users, "--rename-command", "HOTKEYS", ""];
     let server = larder().dir(&folder).args(&options).start();
     assert_eq!([server.ask("ACL SAVE"), server.ask("ACL LOAD")], [["OK"], ["OK"]]);
-    assert!(server.ask("ACL LIST").text().ends_with(RULES));
+    assert!(server.ask("ACL LIST")[0].text().ends_with(RULES));
     assert!(fs::read_to_string(&users).unwrap().contains(RULES));
 }
 

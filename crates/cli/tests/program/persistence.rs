@@ -135,10 +135,10 @@ fn writes_are_refused_after_a_save_that_failed_until_one_succeeds() {
     client.ask("BGSAVE");
     until("it fails", || client.field("rdb_last_bgsave_status") == "err");
     for refused in ["SET key 2", "DEL nokey", "PING"] {
-        let told = client.ask(refused).text();
+        let told = client.ask_error(refused);
         assert!(told.starts_with("MISCONF Redis is configured to save RDB snapshots"), "{told}");
     }
-    let aborted = queueing.ask("EXEC").text();
+    let aborted = queueing.ask_error("EXEC");
     let reason = "EXECABORT Transaction discarded because of: MISCONF";
     assert!(aborted.starts_with(reason), "{aborted}");
     assert_eq!(client.ask("GET key"), "1");
@@ -402,7 +402,7 @@ fn an_append_only_file_that_is_refused_leaves_the_folder_as_it_was() {
     fs::write(folder.path(file), "being written").unwrap();
     let taken = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = taken.local_addr().unwrap().port();
-    let told = server.ask(format!("CONFIG SET appendonly yes port {port}")).text();
+    let told = server.ask_error(format!("CONFIG SET appendonly yes port {port}"));
     assert!(told.contains("Unable to listen on this port"), "{told}");
     assert!(folder.path(file).exists());
     let mut client = server.connect();

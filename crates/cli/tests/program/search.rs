@@ -21,7 +21,7 @@ fn found(client: &mut Client, query: &str) -> String {
 }
 
 fn total(client: &mut Client) -> String {
-    client.ask("FT.SEARCH i * LIMIT 0 0").text()
+    client.ask_any("FT.SEARCH i * LIMIT 0 0").text()
 }
 
 /// The keys whose vectors are nearest to `0000`.
@@ -67,7 +67,7 @@ fn results_follow_every_change_of_a_key() {
     for change in
         ["PEXPIRE d:0 1", "HPEXPIRE d:1 1 FIELDS 1 g", "HPEXPIRE d:2 1 FIELDS 4 g n v other"]
     {
-        assert_eq!(client.ask(change), "1");
+        assert!(client.ask(change).leaves().iter().all(|reply| **reply == 1), "{change}");
     }
     until("the keys are due", || found(client, "@g:{all}") == "1 d:3");
     assert_eq!(found(client, "-@g:{all}"), "1 d:1");
@@ -86,7 +86,7 @@ fn a_new_index_answers_for_the_existing_keys_and_can_delete_them() {
     assert_eq!(total(client), "5000");
     let sum = client.ask("FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 n AS sum");
     assert_eq!(sum, ["1", "sum", "12497500"]);
-    let late = client.ask("FT.AGGREGATE i * LOAD * TIMEOUT 1")[0].text();
+    let late = client.ask_error("FT.AGGREGATE i * LOAD * TIMEOUT 1");
     assert!(late.starts_with("Timeout limit was reached") || late == "5000", "{late}");
 
     // The query waits for the new index even where it cannot pause.
@@ -149,7 +149,7 @@ fn a_user_finds_and_deletes_only_permitted_keys() {
     );
     let shows_value = |client: &mut Client| client.ask("FT.INFO i").contains("classified");
     assert!(shows_value(admin) && !shows_value(user));
-    assert!(user.ask("FT.DROPINDEX i DD")[0].starts_with("NOPERM"));
+    assert!(user.ask_error("FT.DROPINDEX i DD").starts_with("NOPERM"));
     assert_eq!(total(admin), "100");
 }
 

@@ -329,20 +329,20 @@ fn settings_take_effect_at_once_and_all_or_none() {
     assert_eq!(client.ask("OBJECT ENCODING l"), "quicklist");
     assert_eq!(client.ask("HSET h a 1 b 2"), 2);
     assert_eq!(client.ask("OBJECT ENCODING h"), "hashtable");
-    let refused = client.ask("CONFIG SET hz 50 maxmemory x");
-    assert!(refused[0].contains("possibly related to argument 'maxmemory'"), "{refused:?}");
+    let refused = client.ask_error("CONFIG SET hz 50 maxmemory x");
+    assert!(refused.contains("possibly related to argument 'maxmemory'"), "{refused:?}");
     assert_eq!(client.ask("CONFIG GET hz"), ["hz", "10"]);
     assert_eq!(client.ask("CONFIG SET proto-max-bulk-len 1mb"), "OK");
     client.send_bytes(b"*2\r\n$4\r\necho\r\n$2000000\r\n");
     assert_eq!(client.read_error(), "ERR Protocol error: invalid bulk length");
-    let refused = server.ask("CONFIG SET maxclients 4000000000");
-    assert!(refused[0].contains("The operating system is not able to handle"), "{refused:?}");
+    let refused = server.ask_error("CONFIG SET maxclients 4000000000");
+    assert!(refused.contains("The operating system is not able to handle"), "{refused:?}");
     assert_eq!(
-        server.ask("CONFIG SET daemonize yes").text().split(" - ").last().unwrap(),
+        server.ask_error("CONFIG SET daemonize yes").split(" - ").last().unwrap(),
         "can't set immutable config"
     );
     assert_eq!(
-        server.ask("CONFIG SET dir /tmp").text().split(" - ").last().unwrap(),
+        server.ask_error("CONFIG SET dir /tmp").split(" - ").last().unwrap(),
         "can't set protected config"
     );
     assert_eq!(

@@ -12,12 +12,8 @@ const KEYS: usize = 200;
 
 /// How the newest move of a node stands: its state and message.
 pub fn newest(port: u16) -> (String, String) {
-    let fields = Client::to(port).ask("CLUSTER GETSLOTMIGRATIONS");
-    let value = |name: &str| {
-        let at = fields.texts().iter().position(|field| field == name);
-        at.map_or_else(|| fields.texts().join(" "), |at| fields[at + 1].clone().text())
-    };
-    (value("state"), value("message"))
+    let moves = ask(port, "CLUSTER GETSLOTMIGRATIONS");
+    moves.array().first().map(|it| (it["state"].text(), it["message"].text())).unwrap_or_default()
 }
 
 pub fn begin(from: u16, slots: &str, to: u16) {

@@ -92,7 +92,7 @@ fn options(cluster: &Cluster) {
     client.expect_in_last("RENAMENX a b", "set 'forward-rename-across-slots yes'");
     client.expect_in_last("MULTI; MSET a 1 b 2; EXEC", "set 'forward-split-transactions yes'");
     for lines in ["SUNIONSTORE a b", "MULTI; SUNION a b; EXEC", "WATCH a; MULTI; GET b; EXEC"] {
-        let replies = client.ask(lines);
+        let replies = client.ask_any(lines);
         assert!(replies.contains("CROSSSLOT") && !replies.contains("forward-"), "{replies}");
     }
 }
@@ -129,7 +129,10 @@ fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
         client.expect_in_last(&format!("{CALL} 0 PUBSUB NUMSUB news"), ONE_NODE);
         client.expect_in_last("MULTI; PUBSUB NUMSUB news; EXEC", "PUBSUB cannot be part");
     }
-    assert!(cluster[0].ask(sort).contains("denied in Cluster mode"), "the usual port is as before");
+    assert!(
+        cluster[0].ask_error(sort).contains("denied in Cluster mode"),
+        "the usual port is as before"
+    );
 }
 
 #[test]
@@ -154,7 +157,7 @@ fn sets_are_combined_across_slots_as_on_a_lone_server() {
         client.ask(version);
         lone.ask(version);
         for request in requests.split("; ") {
-            assert_eq!(client.ask(request), lone.ask(request), "{request} after {version}");
+            assert_eq!(client.ask_any(request), lone.ask_any(request), "{request} after {version}");
         }
     }
 

@@ -53,9 +53,11 @@ fn every_node_answers_for_all_shards_on_both_ports() {
     // On the usual port too, a write does not overtake the query before it.
     Plain::to(cluster.first + 1)
         .expect(&format!("HSET k:{{a}} n 1; {COUNT}; DEL k:{{a}}; {COUNT}"), "1; [25]; 1; [24]");
-    assert_eq!(cluster[0].ask(CREATE), "Index already exists");
-    assert!(cluster[0].ask("FT.CREATE p ON JSON SCHEMA $[ AS a TAG").contains("Invalid JSONPath"));
-    assert!(cluster[0].ask("FT.CREATE t TEMPORARY 9 SCHEMA n TAG").contains("TEMPORARY"));
+    assert_eq!(cluster[0].ask_error(CREATE), "Index already exists");
+    assert!(
+        cluster[0].ask_error("FT.CREATE p ON JSON SCHEMA $[ AS a TAG").contains("Invalid JSONPath")
+    );
+    assert!(cluster[0].ask_error("FT.CREATE t TEMPORARY 9 SCHEMA n TAG").contains("TEMPORARY"));
     Plain::to(cluster.first).expect_in_last("MULTI; FT.DROPINDEX i; EXEC", "FT.DROPINDEX");
     assert_eq!(
         [cluster[0].ask("FT.ALIASADD j i"), cluster[1].ask("FT.ALTER i SCHEMA ADD t TEXT")],
@@ -102,7 +104,8 @@ fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
         let changes = scope.spawn(|| {
             cluster.move_slot(SLOT_OF_A, 0, 1);
             until("the replica takes over", || {
-                cluster[2].ask("CLUSTER FAILOVER");
+                // It is refused if an earlier attempt has just succeeded.
+                let _ = cluster[2].ask_any("CLUSTER FAILOVER");
                 cluster[2].ask("ROLE").starts_with("master")
             });
         });
@@ -152,7 +155,7 @@ fn a_redis_member_prevents_changes_of_indexes() {
     until("the member is named", || {
         cluster[0].ask_any(CREATE).starts_with(&format!("MIXED The node {id}"))
     });
-    let reply = cluster.connect(0).ask("HSET k:0 n 0; FT.DROPINDEX i DD; DBSIZE");
+    let reply = cluster.connect(0).ask_any("HSET k:0 n 0; FT.DROPINDEX i DD; DBSIZE");
     assert!(reply.starts_with("1; MIXED") && reply.ends_with("; 1"), "{reply}");
 }
 

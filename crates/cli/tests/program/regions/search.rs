@@ -14,7 +14,7 @@ fn an_index_follows_the_writes_of_another_region() {
         b.ask(line);
         a.until(count, expected);
     }
-    assert_eq!(b.ask(count), "i: no such index");
+    assert_eq!(b.ask_error(count), "i: no such index");
     assert_eq!(a.ask("FT.DROPINDEX i DD"), "OK");
     b.until("EXISTS s:1", "0");
 }

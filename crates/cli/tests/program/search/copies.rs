@@ -89,7 +89,7 @@ fn replicas_answer_like_their_primary() {
     for reader in &mut readers {
         assert_eq!(answers(reader), answers(client));
         assert!(!nearest(reader, 3).contains(&"d:0".to_owned()));
-        assert!(reader.ask("FT.DROPINDEX i")[0].starts_with("READONLY"));
+        assert!(reader.ask_error("FT.DROPINDEX i").starts_with("READONLY"));
     }
     let [promoted, reader] = &mut readers;
     ok(promoted, "REPLICAOF NO ONE");
