@@ -56,8 +56,8 @@ pub struct RecordMut<'a> {
     owner: PhantomData<&'a mut Record>,
 }
 
-/// The address of a live record. The reading functions give any lifetime asked for: only the three
-/// wrappers above call them, each with the lifetime that it vouches for.
+/// The address of a record, which may have been freed. Other modules can reach the record only through the unsafe methods.
+/// The private methods are called only by the three wrappers above, whose records are alive, and return no references.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Raw {
     at: NonNull<u8>,
@@ -104,30 +104,6 @@ impl Raw {
             }
         };
         Parts::of(meta, key_len, payload_len)
-    }
-
-    #[inline]
-    pub(crate) fn key<'a>(self) -> &'a [u8] {
-        let parts = self.parts();
-        // SAFETY: the constructor wrote `key_len` bytes there.
-        unsafe { std::slice::from_raw_parts(self.at.as_ptr().add(parts.key), parts.key_len) }
-    }
-
-    #[inline]
-    fn value<'a>(self) -> Option<ValueRef<'a>> {
-        let meta = self.meta();
-        // SAFETY: it is a boxed record.
-        (meta & FORM_MASK == FORM_BOXED).then(|| unsafe { word::borrow(self.word(), kind(meta)) })
-    }
-
-    /// What follows the key.
-    #[inline]
-    fn payload_bytes<'a>(self) -> &'a [u8] {
-        let parts = self.parts();
-        // SAFETY: the constructor wrote `payload_len` bytes there.
-        unsafe {
-            std::slice::from_raw_parts(self.at.as_ptr().add(parts.payload), parts.payload_len)
-        }
     }
 
     /// Where a boxed record has its value.
@@ -256,13 +232,28 @@ impl<'a> RecordRef<'a> {
     /// The key.
     #[inline]
     pub fn key(self) -> &'a [u8] {
-        self.raw.key()
+        let parts = self.raw.parts();
+        // SAFETY: the constructor wrote `key_len` bytes there, and the record is borrowed for `'a`.
+        unsafe { std::slice::from_raw_parts(self.raw.at.as_ptr().add(parts.key), parts.key_len) }
+    }
+
+    /// The bytes that follow the key.
+    #[inline]
+    fn payload_bytes(self) -> &'a [u8] {
+        let parts = self.raw.parts();
+        // SAFETY: the constructor wrote `payload_len` bytes there, and the record is borrowed for `'a`.
+        unsafe {
+            std::slice::from_raw_parts(self.raw.at.as_ptr().add(parts.payload), parts.payload_len)
+        }
     }
 
     /// The boxed value, if it lies in memory: for accounting, expiry and snapshots. Other readers need a [`Readable`].
     #[inline]
     pub(crate) fn value(self) -> Option<ValueRef<'a>> {
-        self.raw.value()
+        let meta = self.raw.meta();
+        // SAFETY: it is a boxed record, and is borrowed for `'a`.
+        (meta & FORM_MASK == FORM_BOXED)
+            .then(|| unsafe { word::borrow(self.raw.word(), kind(meta)) })
     }
 
     /// When the record expires; `None` = never.
@@ -315,7 +306,7 @@ impl<'a> RecordRef<'a> {
         if let Some(value) = self.value() {
             return Record::noted_boxed(key, value.to_value(), deadline, note);
         }
-        let (form, bytes) = (self.raw.meta() & (FORM_MASK | RAW), self.raw.payload_bytes());
+        let (form, bytes) = (self.raw.meta() & (FORM_MASK | RAW), self.payload_bytes());
         let mut copy =
             Record::shell(form | note.map_or(0, |_| HAS_NOTE), key, bytes.len(), deadline);
         copy.raw.write_payload(bytes);
@@ -504,7 +495,7 @@ impl Record {
     /// The key.
     #[inline]
     pub fn key(&self) -> &[u8] {
-        self.raw.key()
+        self.as_ref().key()
     }
 
     /// When the record expires; `None` = never.
@@ -556,8 +547,8 @@ impl Record {
     fn rebuild(self, key: Option<&[u8]>, deadline: Option<Millis>, note: Option<Note>) -> Record {
         let bits = self.as_ref().eviction_bits();
         let lanes = self.as_ref().lanes();
-        let name = key.unwrap_or(self.raw.key());
-        let fresh = match self.raw.value() {
+        let name = key.unwrap_or(self.key());
+        let fresh = match self.as_ref().value() {
             None => self.as_ref().copy_with(name, deadline, note),
             Some(_) => {
                 let name = name.to_vec();

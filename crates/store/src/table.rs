@@ -56,7 +56,7 @@ impl Default for Table {
     }
 }
 
-/// Where a record sits; valid until the table changes.
+/// Where a record sits; valid until the table changes. A stale place names another record or causes a panic.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     bucket: usize,
@@ -92,16 +92,20 @@ impl Table {
     }
 
     #[inline(always)]
-    fn find_where(&self, hash: u64, is_wanted: impl Fn(Raw) -> bool) -> Option<Place> {
+    fn find_where(&self, hash: u64, is_wanted: impl Fn(RecordRef<'_>) -> bool) -> Option<Place> {
         let (index, bucket) = self.home(hash)?;
-        let (word, _) = bucket.find(tag_of(hash), |word| is_wanted(raw_of(word)))?;
+        // SAFETY: the table owns the record and is borrowed.
+        let is_wanted = |word| is_wanted(unsafe { raw_of(word).borrow() });
+        let (word, _) = bucket.find(tag_of(hash), is_wanted)?;
         Some(Place { bucket: index, word })
     }
 
     /// The record with this key, for a caller that needs no [`Place`].
     #[inline(always)]
     pub fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<RecordMut<'_>> {
-        let (_, word) = self.home(hash)?.1.find(tag_of(hash), |word| raw_of(word).key() == key)?;
+        // SAFETY: the table owns the record and is borrowed.
+        let has_key = |word| unsafe { raw_of(word).borrow() }.key() == key;
+        let (_, word) = self.home(hash)?.1.find(tag_of(hash), has_key)?;
         // SAFETY: the table owns the record and is borrowed exclusively.
         Some(unsafe { raw_of(word).borrow_mut() })
     }
@@ -192,9 +196,9 @@ impl Table {
     /// becomes `mark`.
     #[inline]
     pub fn replace(&mut self, place: Place, record: Record, mark: u8) -> Record {
+        debug_assert!(self.at(place).key() == record.key(), "a replacement has the same key");
         let word = self.word_mut(place);
         let old = raw_of(*word);
-        debug_assert!(old.key() == record.key(), "a record is replaced by one with its key");
         *word = *word & (0xff << 56) | u64::from(mark) << MARK_SHIFT | record.into_raw().address();
         // SAFETY: its word was just overwritten, so the table owns it no longer.
         unsafe { old.own() }
@@ -494,12 +498,16 @@ impl Table {
 
     #[inline(always)]
     fn word(&self, place: Place) -> u64 {
-        self.bucket(place.bucket).get(place.word)
+        let word = self.bucket(place.bucket).get(place.word);
+        assert!(word != 0, "a place was used after its table changed");
+        word
     }
 
     #[inline]
     fn word_mut(&mut self, place: Place) -> &mut u64 {
-        self.bucket_mut(place.bucket).get_mut(place.word)
+        let word = self.bucket_mut(place.bucket).get_mut(place.word);
+        assert!(*word != 0, "a place was used after its table changed");
+        word
     }
 
     /// Adds one bucket and moves what belongs there.
@@ -518,7 +526,9 @@ impl Table {
         // Each key is to be read: they are fetched together, not one by one.
         source.iter().for_each(prefetch_word);
         for word in source.iter() {
-            self.bucket_mut(bucket_of(hasher.hash(raw_of(word).key()), fresh + 1)).push(word);
+            // SAFETY: the table owns the record, which only changes its bucket.
+            let hash = hasher.hash(unsafe { raw_of(word).borrow() }.key());
+            self.bucket_mut(bucket_of(hash, fresh + 1)).push(word);
         }
     }
 

@@ -61,7 +61,7 @@ impl<'a> RecordRef<'a> {
     /// Stubs and plain documents share the form. This is apart, so that the test of every GET stays small enough to inline.
     #[inline(never)]
     fn encoded_string(self) -> Option<Encoded<'a>> {
-        let encoded = Encoded::of(self.raw.payload_bytes());
+        let encoded = Encoded::of(self.payload_bytes());
         let is_ordinary = self.is_inline_json() && encoded.code == PLAIN && encoded.len == 0;
         (!is_ordinary && encoded.code != COLD).then_some(encoded)
     }
@@ -75,13 +75,13 @@ impl<'a> RecordRef<'a> {
     /// The string of an ordinary record that has it inline, unless it was edited in place.
     #[inline]
     pub(crate) fn unedited_text(self) -> Option<&'a [u8]> {
-        (self.raw.meta() & (FORM_MASK | RAW) == FORM_TEXT).then(|| self.raw.payload_bytes())
+        (self.raw.meta() & (FORM_MASK | RAW) == FORM_TEXT).then(|| self.payload_bytes())
     }
 
     /// An ordinary record with the string of this compressed one.
     #[cold]
     pub(super) fn decompressed(self) -> Record {
-        let encoded = Encoded::of(self.raw.payload_bytes());
+        let encoded = Encoded::of(self.payload_bytes());
         let (form, head) =
             if self.is_inline_json() { (FORM_ENCODED, HEAD) } else { (FORM_TEXT, 0) };
         let mut copy = self.like(form, head + encoded.len);

@@ -38,7 +38,7 @@ impl<'a> RecordRef<'a> {
     /// The string or document of an ordinary record, if compression may take it over.
     pub(crate) fn compressible_text(self) -> Option<&'a [u8]> {
         if self.is_inline_json() && self.encoded().is_none() && !self.is_cold() {
-            return Some(Encoded::of(self.raw.payload_bytes()).bytes);
+            return Some(Encoded::of(self.payload_bytes()).bytes);
         }
         self.unedited_text()
     }

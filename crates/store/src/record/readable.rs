@@ -65,7 +65,7 @@ impl<'a> Readable<'a> {
         if let Some(value) = self.value() {
             return Payload::Boxed(value);
         }
-        let bytes = self.0.raw.payload_bytes();
+        let bytes = self.0.payload_bytes();
         match (self.0.raw.meta() & FORM_MASK, bytes.first_chunk()) {
             (FORM_TEXT, _) => Payload::Text(bytes),
             (FORM_INT, Some(number)) => Payload::Int(i64::from_ne_bytes(*number)),

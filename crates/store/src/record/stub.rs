@@ -110,14 +110,13 @@ impl<'a> RecordRef<'a> {
     /// Whether the value is on disk.
     #[inline]
     pub fn is_cold(self) -> bool {
-        self.raw.meta() & FORM_MASK == FORM_ENCODED
-            && self.raw.payload_bytes().first() == Some(&COLD)
+        self.raw.meta() & FORM_MASK == FORM_ENCODED && self.payload_bytes().first() == Some(&COLD)
     }
 
     #[inline]
     pub(crate) fn stub(self) -> Option<Stub> {
         let is_encoded = self.raw.meta() & FORM_MASK == FORM_ENCODED;
-        if is_encoded { Stub::of(self.raw.payload_bytes()) } else { None }
+        if is_encoded { Stub::of(self.payload_bytes()) } else { None }
     }
 
     /// Where the value is on disk. The address is valid for as long as this record lives.
@@ -149,7 +148,7 @@ impl<'a> RecordRef<'a> {
         let (mut code, mut prefix) = (self.encoded().map_or(PLAIN, |it| it.code), None);
         let bytes = match self.value() {
             None if self.is_cold() => return None,
-            None => self.raw.payload_bytes().into(),
+            None => self.payload_bytes().into(),
             Some(ValueRef::Text(text)) => text.as_slice().into(),
             Some(ValueRef::Module(module)) => {
                 let (row, bytes) = flat::flatten_module(module)?;

@@ -116,3 +116,14 @@ fn the_last_record_in_many_buckets_is_drawn_soon() {
     let next = rng.next_u64();
     assert!((0..1000).any(|_| numbers.next_u64() == next), "it took thousands of random numbers");
 }
+
+#[test]
+#[should_panic(expected = "a place was used after its table changed")]
+fn a_stale_place_is_not_dereferenced() {
+    let mut table = Table::new();
+    put(&mut table, b"stays", b"");
+    put(&mut table, b"goes", b"");
+    let place = table.find(hasher().hash(b"goes"), b"goes").unwrap();
+    table.remove(place);
+    table.at(place);
+}

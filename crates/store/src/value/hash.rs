@@ -14,12 +14,9 @@ use larder_base::time::Millis;
 
 use self::fields::{Fields, is_live};
 use self::small::Small;
-use super::members::Members;
-use super::ordered::Ordered;
 use super::packed::{Form, FormMut, OneWord, Plain};
 use super::shards::{Large, Shards};
 use super::{Progress, Text, Thresholds};
-use crate::record::Record;
 pub use build::HashBuilder;
 
 /// A map from texts to texts.
@@ -53,7 +50,7 @@ impl Hash {
         match self.word.form() {
             Form::Small(packed) => Small::of(packed).len(),
             Form::Big(Large::Sharded(shards)) => shards.len(),
-            Form::Big(Large::Table(fields)) => fields.members.table.len(),
+            Form::Big(Large::Table(fields)) => fields.members().table.len(),
         }
     }
 
@@ -69,7 +66,7 @@ impl Hash {
             Form::Small(packed) => Small::of(packed).live_len(now),
             Form::Big(Large::Sharded(shards)) => shards.len(),
             Form::Big(Large::Table(fields)) => {
-                fields.members.table.len().saturating_sub(fields.due_len(now))
+                fields.members().table.len().saturating_sub(fields.due_len(now))
             }
         }
     }
@@ -81,7 +78,7 @@ impl Hash {
             Form::Small(packed) => Small::of(packed).get(field, now),
             Form::Big(Large::Sharded(shards)) => shards.get(field).map(|[_, value]| value),
             Form::Big(Large::Table(fields)) => {
-                let record = fields.members.get(field).filter(|record| is_live(*record, now))?;
+                let record = fields.members().get(field).filter(|record| is_live(*record, now))?;
                 Some(Text::Bytes(record.inline_text()))
             }
         }
@@ -145,7 +142,7 @@ impl Hash {
             FormMut::Small(packed) => small::remove_if_due(packed, field, now),
             FormMut::Big(Large::Sharded(_)) => false,
             FormMut::Big(Large::Table(fields)) => {
-                let due = fields.members.get(field).is_some_and(|record| !is_live(record, now));
+                let due = fields.members().get(field).is_some_and(|record| !is_live(record, now));
                 due && !fields.remove(field, now)
             }
         }
@@ -166,7 +163,7 @@ impl Hash {
             Form::Big(Large::Table(fields)) => (None, None, Some(fields)),
         };
         let packed = small.into_iter().flat_map(Small::entries);
-        let records = big.into_iter().flat_map(|fields| fields.members.table.iter());
+        let records = big.into_iter().flat_map(|fields| fields.members().table.iter());
         let sharded =
             shards.into_iter().flat_map(Shards::iter).map(|[field, value]| (field, value, None));
         packed.chain(sharded).chain(records.map(|record| {
@@ -184,7 +181,7 @@ impl Hash {
                 shards.random(rng).map(|[field, value]| (field, value))
             }
             Form::Big(Large::Table(fields)) => {
-                let mut picks = (0..TRIES).filter_map(|_| fields.members.random(rng));
+                let mut picks = (0..TRIES).filter_map(|_| fields.members().random(rng));
                 let record = picks
                     .find(|record| is_live(*record, now))
                     .or_else(|| fields.random_dated(rng, now))?;
@@ -209,7 +206,7 @@ impl Hash {
             Form::Big(Large::Sharded(shards)) => {
                 shards.scan(cursor, count, |[field, value]| visit(field, value))
             }
-            Form::Big(Large::Table(fields)) => fields.members.scan(cursor, count, |record| {
+            Form::Big(Large::Table(fields)) => fields.members().scan(cursor, count, |record| {
                 if is_live(record, now) {
                     visit(Text::Bytes(record.key()), Text::Bytes(record.inline_text()));
                 }
@@ -223,7 +220,7 @@ impl Hash {
             Form::Small(packed) => Small::of(packed).deadline(field, now),
             Form::Big(Large::Sharded(shards)) => shards.get(field).map(|_| None),
             Form::Big(Large::Table(fields)) => {
-                let record = fields.members.get(field).filter(|record| is_live(*record, now))?;
+                let record = fields.members().get(field).filter(|record| is_live(*record, now))?;
                 Some(record.deadline())
             }
         }
@@ -291,18 +288,10 @@ impl Hash {
         }
     }
 
-    pub(super) fn members_mut(&mut self) -> Option<&mut Members> {
+    pub(super) fn indexed_mut(&mut self) -> Option<&mut Fields> {
         match self.word.form_mut() {
             FormMut::Small(_) | FormMut::Big(Large::Sharded(_)) => None,
-            FormMut::Big(Large::Table(fields)) => Some(&mut fields.members),
-        }
-    }
-
-    /// Takes the index of deadlines out of the big form, to be freed node by node.
-    pub(super) fn take_tree(&mut self) -> Option<Ordered> {
-        match self.word.form_mut() {
-            FormMut::Small(_) | FormMut::Big(Large::Sharded(_)) => None,
-            FormMut::Big(Large::Table(fields)) => fields.take_tree(),
+            FormMut::Big(Large::Table(fields)) => Some(fields),
         }
     }
 
@@ -342,7 +331,7 @@ impl Hash {
         match self.word.form() {
             Form::Small(_) => 1,
             Form::Big(Large::Sharded(shards)) => shards.deep_len(),
-            Form::Big(Large::Table(fields)) => fields.members.table.len(),
+            Form::Big(Large::Table(fields)) => fields.members().table.len(),
         }
     }
 
@@ -357,14 +346,10 @@ impl Hash {
     }
 
     fn to_table(&self, limits: &Thresholds) -> Fields {
-        let mut fields = Fields::new(Members::new(limits.hasher));
+        let mut fields = Fields::new(limits.hasher);
         for (field, value, deadline) in self.entries() {
             field.with_bytes(|field| {
-                let record = value.with_bytes(|value| Record::text(field, value, deadline, false));
-                fields.members.insert(record);
-                if deadline.is_some() {
-                    fields.note_deadline(field);
-                }
+                value.with_bytes(|value| fields.put(field, value, |_| deadline));
             });
         }
         fields

@@ -35,6 +35,25 @@ struct Saving {
     weight: Weight,
 }
 
+/// A snapshot's access to a collection. It cannot free or move a record, so an index over the records stays valid.
+pub(super) struct Saver<'m>(&'m mut Members);
+
+impl Saver<'_> {
+    pub fn members(&self) -> &Members {
+        self.0
+    }
+
+    /// See [`Members::begin_saving`].
+    pub fn begin(self, lane: usize, id: u64, weight: Weight) -> usize {
+        self.0.begin_saving(lane, id, weight)
+    }
+
+    /// See [`Members::save_step`].
+    pub fn step(self, lane: usize, budget: usize, visit: impl FnMut(RecordRef<'_>)) -> bool {
+        self.0.save_step(lane, budget, visit)
+    }
+}
+
 impl<'a> RecordRef<'a> {
     /// The value or score of a member. Members are never compressed, and this module's parent sees no other records.
     #[inline]
@@ -131,9 +150,13 @@ impl Members {
         record.set_lanes(self.lanes);
     }
 
+    pub fn saver(&mut self) -> Saver<'_> {
+        Saver(self)
+    }
+
     /// A snapshot takes this moment as its cut: from now on its members are kept for it, until
     /// [`Members::save_step`] has shown them all. `weight` is to count what is kept. Returns how many there are.
-    pub fn begin_saving(&mut self, lane: usize, id: u64, weight: Weight) -> usize {
+    fn begin_saving(&mut self, lane: usize, id: u64, weight: Weight) -> usize {
         self.lanes ^= 1 << lane;
         let saving = self.saving.get_or_insert_default();
         if let Some(saving) = saving.get_mut(lane) {
@@ -167,7 +190,7 @@ impl Members {
     }
 
     /// Shows about `budget` members as they were at the cut, fewer if they are long. True when all were shown.
-    pub fn save_step(
+    fn save_step(
         &mut self,
         lane: usize,
         budget: usize,

@@ -3,11 +3,11 @@
 
 pub(crate) mod flat;
 mod hash;
+mod indexed;
 mod ints;
 mod list;
 mod members;
 pub mod module;
-mod ordered;
 mod packed;
 mod remains;
 mod set;
@@ -22,6 +22,8 @@ use std::sync::Arc;
 
 use larder_base::hash::KeyHasher;
 
+use self::indexed::Indexed;
+use self::members::{Members, Saver};
 use crate::record::RecordRef;
 use crate::snapshot::Weight;
 use crate::table::Table;
@@ -353,22 +355,22 @@ impl ValueMut<'_> {
     /// Bytes of its members, none in a small form; `None` if a snapshot saves them piece by piece. Texts, lists, streams and
     /// module values are shared by reference, whatever their size, and written down from a copy.
     pub(crate) fn bytes_of_few(&mut self) -> Option<usize> {
-        self.members_mut().map_or(Some(0), |members| members.bytes_of_few())
+        self.saver().map_or(Some(0), |saver| saver.members().bytes_of_few())
     }
 
     /// Takes this moment as the cut of a snapshot; returns the number of members.
     pub(crate) fn begin_saving(&mut self, lane: usize, id: u64, weight: Weight) -> usize {
-        self.members_mut().map_or(0, |members| members.begin_saving(lane, id, weight))
+        self.saver().map_or(0, |saver| saver.begin(lane, id, weight))
     }
 
     /// The name under which a snapshot saves it.
     pub(crate) fn saving_id(&mut self, lane: usize) -> Option<u64> {
-        self.members_mut()?.saving_id(lane)
+        self.saver()?.members().saving_id(lane)
     }
 
     /// Whether somebody changes members that a snapshot still has to save.
     pub(crate) fn was_disturbed(&mut self, lane: usize) -> bool {
-        self.members_mut().is_some_and(|members| members.was_disturbed(lane))
+        self.saver().is_some_and(|saver| saver.members().was_disturbed(lane))
     }
 
     /// Shows about `budget` members as of the cut; true when all were shown.
@@ -378,32 +380,38 @@ impl ValueMut<'_> {
         budget: usize,
         visit: impl FnMut(RecordRef<'_>),
     ) -> bool {
-        self.members_mut().is_none_or(|members| members.save_step(lane, budget, visit))
+        self.saver().is_none_or(|saver| saver.step(lane, budget, visit))
     }
 
     /// Takes what is big of it out, to be freed piece by piece. It can only be dropped after that.
     pub(crate) fn take_apart(&mut self) -> (Option<Table>, Option<Remains>) {
-        let table = self.members_mut().map(|members| std::mem::take(&mut members.table));
-        let remains = match self {
-            ValueMut::Text(_) | ValueMut::Set(_) => None,
-            ValueMut::List(list) => list.take_chunks().map(Remains::Chunks),
-            ValueMut::Hash(hash) => hash.take_tree().map(Remains::Tree),
-            ValueMut::SortedSet(sorted) => sorted.take_tree().map(Remains::Tree),
-            ValueMut::Stream(stream) => Some(Remains::Stream(std::mem::take(stream))),
+        let both = |(table, tree): (Table, Option<_>)| (Some(table), tree.map(Remains::Tree));
+        match self {
+            ValueMut::Text(_) => (None, None),
+            ValueMut::List(list) => (None, list.take_chunks().map(Remains::Chunks)),
+            ValueMut::Set(set) => {
+                (set.members_mut().map(|members| std::mem::take(&mut members.table)), None)
+            }
+            ValueMut::Hash(hash) => {
+                hash.indexed_mut().map(Indexed::take_apart).map_or((None, None), both)
+            }
+            ValueMut::SortedSet(sorted) => {
+                sorted.indexed_mut().map(Indexed::take_apart).map_or((None, None), both)
+            }
+            ValueMut::Stream(stream) => (None, Some(Remains::Stream(std::mem::take(stream)))),
             // This clone is the only owner once the caller has dropped the value.
-            ValueMut::Module(module) => Some(Remains::Module(module.clone())),
-        };
-        (table, remains)
+            ValueMut::Module(module) => (None, Some(Remains::Module(module.clone()))),
+        }
     }
 
-    fn members_mut(&mut self) -> Option<&mut members::Members> {
+    fn saver(&mut self) -> Option<Saver<'_>> {
         match self {
             ValueMut::Text(_) | ValueMut::List(_) | ValueMut::Stream(_) | ValueMut::Module(_) => {
                 None
             }
-            ValueMut::Set(set) => set.members_mut(),
-            ValueMut::Hash(hash) => hash.members_mut(),
-            ValueMut::SortedSet(sorted) => sorted.members_mut(),
+            ValueMut::Set(set) => set.members_mut().map(Members::saver),
+            ValueMut::Hash(hash) => hash.indexed_mut().map(Indexed::saver),
+            ValueMut::SortedSet(sorted) => sorted.indexed_mut().map(Indexed::saver),
         }
     }
 }

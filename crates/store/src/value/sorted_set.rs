@@ -7,12 +7,10 @@ use std::ops::{Bound, Range};
 
 use larder_base::rng::Rng;
 
-use super::members::Members;
-use super::ordered::{Entries, Entry, Ordered};
+use super::indexed::{ByScore, Entries, Indexed};
 use super::packed::{Encoded, Form, FormMut, OneWord, PackedView, Plain};
 use super::{PACKED_BYTES_MAX, Progress, Text, Thresholds};
-use crate::record::{Record, RecordRef};
-use crate::table::Place;
+use crate::record::RecordRef;
 pub use build::SortedSetBuilder;
 
 /// A set of distinct texts, each with a score, ordered by score and then by bytes.
@@ -22,10 +20,7 @@ pub struct SortedSet {
 }
 
 /// The big form.
-struct Scored {
-    members: Members,
-    tree: Ordered,
-}
+type Scored = Indexed<ByScore>;
 
 /// What [`SortedSet::update`] found and did.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -40,24 +35,6 @@ pub struct Updated {
 #[inline]
 pub(crate) fn score_of(record: RecordRef<'_>) -> f64 {
     record.inline_text().first_chunk::<8>().map_or(0.0, |bytes| f64::from_ne_bytes(*bytes))
-}
-
-impl Scored {
-    fn add(&mut self, member: &[u8], score: f64) {
-        let place = self.members.insert(Record::text(member, &score.to_ne_bytes(), None, false));
-        let record = self.members.table.at(place);
-        self.tree.insert(Entry { score, member: record.raw() });
-    }
-
-    fn rescore(&mut self, place: Place, old: f64, score: f64) {
-        let record = self.members.table.at(place);
-        let (raw, key) = (record.raw(), record.key());
-        if old != score {
-            self.tree.remove(old, key);
-            self.tree.insert(Entry { score, member: raw });
-        }
-        self.members.overwrite(place, &score.to_ne_bytes());
-    }
 }
 
 /// A small sorted set to read: members and scores by turns.
@@ -143,7 +120,7 @@ impl SortedSet {
     pub fn len(&self) -> usize {
         match self.word.form() {
             Form::Small(packed) => packed.count() / 2,
-            Form::Big(scored) => scored.tree.len(),
+            Form::Big(scored) => scored.len(),
         }
     }
 
@@ -159,7 +136,7 @@ impl SortedSet {
             Form::Small(packed) => {
                 Pairs(packed.as_view()).find(&Encoded::text(member)).map(|(_, score)| score)
             }
-            Form::Big(scored) => scored.members.get(member).map(score_of),
+            Form::Big(scored) => scored.members().get(member).map(score_of),
         }
     }
 
@@ -178,16 +155,7 @@ impl SortedSet {
         decide: impl FnOnce(Option<f64>) -> Option<f64>,
     ) -> Updated {
         match self.word.form_mut() {
-            FormMut::Big(scored) => {
-                let place = scored.members.find(member);
-                let old = place.map(|place| score_of(scored.members.table.at(place)));
-                let Some(score) = decide(old) else { return Updated { old, new: old } };
-                match (place, old) {
-                    (Some(place), Some(old)) => scored.rescore(place, old, score),
-                    _ => scored.add(member, score),
-                }
-                Updated { old, new: Some(score) }
-            }
+            FormMut::Big(scored) => scored.update(member, decide),
             FormMut::Small(packed) => {
                 let element = Encoded::text(member);
                 let found = Pairs(packed.as_view()).find(&element);
@@ -207,7 +175,7 @@ impl SortedSet {
                     || member.len() > limits.zset_value
                     || packed.end() + member.len() > PACKED_BYTES_MAX
                 {
-                    self.enlarge(limits).add(member, wanted);
+                    self.enlarge(limits).update(member, |_| Some(wanted));
                     return updated;
                 }
                 let (at, _) = Pairs(packed.as_view()).partition(|other, at| {
@@ -227,13 +195,7 @@ impl SortedSet {
                 packed.remove(at, 2);
                 Some(score)
             }
-            FormMut::Big(scored) => {
-                let place = scored.members.find(member)?;
-                let score = score_of(scored.members.table.at(place));
-                scored.tree.remove(score, member);
-                drop(scored.members.remove(place));
-                Some(score)
-            }
+            FormMut::Big(scored) => scored.take(member).map(|record| score_of(record.as_ref())),
         }
     }
 
@@ -250,10 +212,7 @@ impl SortedSet {
                 }
                 Some((rank, score))
             }
-            Form::Big(scored) => {
-                let score = score_of(scored.members.get(member)?);
-                Some((scored.tree.rank(score, member)?, score))
-            }
+            Form::Big(scored) => scored.rank(member),
         }
     }
 
@@ -291,7 +250,7 @@ impl SortedSet {
         match self.word.form() {
             Form::Small(packed) => Pairs(packed.as_view()).partition(before).1,
             Form::Big(scored) => {
-                scored.tree.rank_where(|entry| before(Text::Bytes(entry.key()), entry.score))
+                scored.rank_where(|member, score| before(Text::Bytes(member), score))
             }
         }
     }
@@ -306,7 +265,7 @@ impl SortedSet {
                 let at = view.skip(0, 2 * start);
                 Ranked::Small { view, at, left: end - start, back: Vec::new() }
             }
-            Form::Big(scored) => Ranked::Big(scored.tree.range(start..end)),
+            Form::Big(scored) => Ranked::Big(scored.range(start..end)),
         }
     }
 
@@ -329,14 +288,7 @@ impl SortedSet {
                 let at = packed.as_view().skip(0, 2 * start);
                 packed.remove(at, 2 * (end - start));
             }
-            FormMut::Big(scored) => {
-                let members = &mut scored.members;
-                scored.tree.remove_range(start..end, |entry| {
-                    if let Some(place) = members.find(entry.key()) {
-                        drop(members.remove(place));
-                    }
-                });
-            }
+            FormMut::Big(scored) => scored.remove_range(start..end, drop),
         }
         end - start
     }
@@ -362,7 +314,7 @@ impl SortedSet {
         match self.word.form() {
             Form::Small(_) => self.at(rng.below_usize(self.len())),
             Form::Big(scored) => {
-                let record = scored.members.random(rng)?;
+                let record = scored.members().random(rng)?;
                 Some((Text::Bytes(record.key()), score_of(record)))
             }
         }
@@ -375,24 +327,16 @@ impl SortedSet {
                 self.iter().for_each(|(member, score)| visit(member, score));
                 0
             }
-            Form::Big(scored) => scored.members.scan(cursor, count, |record| {
+            Form::Big(scored) => scored.members().scan(cursor, count, |record| {
                 visit(Text::Bytes(record.key()), score_of(record));
             }),
         }
     }
 
-    pub(super) fn members_mut(&mut self) -> Option<&mut Members> {
+    pub(super) fn indexed_mut(&mut self) -> Option<&mut Scored> {
         match self.word.form_mut() {
             FormMut::Small(_) => None,
-            FormMut::Big(scored) => Some(&mut scored.members),
-        }
-    }
-
-    /// Takes the tree of the big form out, to be freed node by node.
-    pub(super) fn take_tree(&mut self) -> Option<Ordered> {
-        match self.word.form_mut() {
-            FormMut::Small(_) => None,
-            FormMut::Big(scored) => Some(std::mem::replace(&mut scored.tree, Ordered::new())),
+            FormMut::Big(scored) => Some(scored),
         }
     }
 
@@ -403,11 +347,7 @@ impl SortedSet {
 
     /// See [`super::ValueMut::relocate_part`].
     pub(super) fn relocate_part(&mut self, progress: &mut Progress) -> bool {
-        let FormMut::Big(Scored { members, tree }) = self.word.form_mut() else { return false };
-        let repoint = |record: RecordRef<'_>| {
-            tree.repoint(Entry { score: score_of(record), member: record.raw() })
-        };
-        members.table.relocate(progress.next_part(), repoint) || tree.relocate(&mut progress.rank)
+        self.indexed_mut().is_some_and(|scored| scored.relocate_part(progress))
     }
 
     /// How OBJECT ENCODING calls the form.
@@ -422,7 +362,7 @@ impl SortedSet {
     pub fn memory_usage(&self) -> usize {
         match self.word.form() {
             Form::Small(packed) => packed.memory_usage(),
-            Form::Big(scored) => scored.members.memory_usage() + scored.tree.memory_usage(),
+            Form::Big(scored) => scored.memory_usage(),
         }
     }
 
@@ -430,16 +370,16 @@ impl SortedSet {
     pub fn deep_len(&self) -> usize {
         match self.word.form() {
             Form::Small(_) => 1,
-            Form::Big(scored) => scored.tree.len() + scored.tree.len() / 16,
+            Form::Big(scored) => scored.len() + scored.len() / 16,
         }
     }
 
     fn enlarge(&mut self, limits: &Thresholds) -> &mut Scored {
         self.word.enlarge(|packed| {
-            let mut scored = Scored { members: Members::new(limits.hasher), tree: Ordered::new() };
+            let mut scored = Scored::new(limits.hasher);
             let (pairs, mut at) = (Pairs(packed.as_view()), 0);
             while let Some((member, score, next)) = pairs.next(at) {
-                member.with_bytes(|member| scored.add(member, score));
+                member.with_bytes(|member| scored.update(member, |_| Some(score)));
                 at = next;
             }
             scored
@@ -479,7 +419,7 @@ impl<'a> Iterator for Ranked<'a> {
                 Some((member, score))
             }
             Ranked::Big(entries) => {
-                entries.next().map(|entry| (Text::Bytes(entry.key()), entry.score))
+                entries.next().map(|(member, score)| (Text::Bytes(member), score))
             }
         }
     }
@@ -508,22 +448,10 @@ impl DoubleEndedIterator for Ranked<'_> {
                 Some((member, score))
             }
             Ranked::Big(entries) => {
-                entries.next_back().map(|entry| (Text::Bytes(entry.key()), entry.score))
+                entries.next_back().map(|(member, score)| (Text::Bytes(member), score))
             }
         }
     }
 }
 
 impl ExactSizeIterator for Ranked<'_> {}
-
-impl Clone for Scored {
-    fn clone(&self) -> Scored {
-        let members = self.members.clone();
-        let entries = self.tree.range(0..self.tree.len()).filter_map(|entry| {
-            let record = members.get(entry.key())?;
-            Some(Entry { score: entry.score, member: record.raw() })
-        });
-        let tree = Ordered::from_sorted(entries.collect());
-        Scored { members, tree }
-    }
-}

@@ -2,12 +2,10 @@
 //! once for members that came twice; a big one gets its order once, at the end, instead of by one search through cold
 //! memory for each member.
 
-use super::{Entry, FormMut, OneWord, Ordered, Pairs, Record, SortedSet};
+use super::{FormMut, OneWord, Pairs, Scored, SortedSet};
+use crate::value::indexed::BulkLoad;
 use crate::value::packed::Gathered;
 use crate::value::{PACKED_BYTES_MAX, Text, Thresholds};
-
-/// Runs up to this length are sorted by looking at the members again and again.
-const SHORT_RUN: usize = 16;
 
 /// A sorted set that is being built. Dropped, its members are forgotten.
 pub struct SortedSetBuilder {
@@ -21,8 +19,8 @@ pub struct SortedSetBuilder {
     is_large: bool,
     /// Empty as long as they fit.
     set: SortedSet,
-    /// Members in the table that are not in the tree yet.
-    deferred: Vec<Entry>,
+    /// Takes over the members of `set` once that has the big form.
+    bulk: Option<BulkLoad>,
 }
 
 impl SortedSetBuilder {
@@ -35,7 +33,7 @@ impl SortedSetBuilder {
             in_order: true,
             is_large: false,
             set: SortedSet::new(),
-            deferred: Vec::new(),
+            bulk: None,
         }
     }
 
@@ -85,12 +83,9 @@ impl SortedSetBuilder {
     pub fn finish(&mut self, limits: &Thresholds) -> Option<SortedSet> {
         let are_distinct = std::mem::take(&mut self.is_large) || self.settle(limits);
         if let FormMut::Big(scored) = self.set.word.form_mut()
-            && !self.deferred.is_empty()
+            && let Some(bulk) = self.bulk.take()
         {
-            let mut entries = std::mem::take(&mut self.deferred);
-            entries.extend(scored.tree.range(0..scored.tree.len()));
-            sort(&mut entries);
-            scored.tree = Ordered::from_sorted(entries);
+            *scored = bulk.finish();
         }
         are_distinct.then_some(std::mem::take(&mut self.set))
     }
@@ -120,56 +115,14 @@ impl SortedSetBuilder {
             }
             return fresh;
         };
-        if scored.members.find(member).is_some() {
-            return false;
-        }
-        let record = Record::text(member, &score.to_ne_bytes(), None, false);
-        let place = scored.members.insert(record);
-        let member = scored.members.table.at(place).raw();
-        self.deferred.push(Entry { score, member });
-        true
+        let begin = || BulkLoad::new(std::mem::replace(scored, Scored::new(limits.hasher)));
+        self.bulk.get_or_insert_with(begin).add(member, score)
     }
 }
 
 impl Default for SortedSetBuilder {
     fn default() -> SortedSetBuilder {
         SortedSetBuilder::new()
-    }
-}
-
-/// Sorts by score, then by member.
-fn sort(entries: &mut [Entry]) {
-    // A negative zero equals zero.
-    entries.sort_unstable_by(|a, b| (a.score + 0.0).total_cmp(&(b.score + 0.0)));
-    for run in entries.chunk_by_mut(|a, b| a.score == b.score) {
-        match run.len() {
-            0 | 1 => {}
-            2..=SHORT_RUN => run.sort_unstable_by(|a, b| a.key().cmp(b.key())),
-            _ => sort_run(run),
-        }
-    }
-}
-
-/// Sorts many members of one score: the bytes in which they first differ are looked up once each.
-fn sort_run(run: &mut [Entry]) {
-    let Some(first) = run.first().map(|entry| entry.key()) else { return };
-    let common = run.iter().fold(first.len(), |common, entry| {
-        let pairs = first.iter().zip(entry.key()).take(common);
-        pairs.take_while(|(a, b)| a == b).count()
-    });
-    let head = |entry: &Entry| {
-        let rest = entry.key().get(common..).unwrap_or(&[]);
-        let mut head = [0; 8];
-        for (to, from) in head.iter_mut().zip(rest) {
-            *to = *from;
-        }
-        u64::from_be_bytes(head)
-    };
-    let mut keyed: Vec<(u64, Entry)> = run.iter().map(|entry| (head(entry), *entry)).collect();
-    keyed
-        .sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then_with(|| one.key().cmp(other.key())));
-    for (place, (_, entry)) in run.iter_mut().zip(keyed) {
-        *place = entry;
     }
 }
 

@@ -1,9 +1,10 @@
 //! A counted B+tree of (score, member): finds by order, by rank and by bounds in O(log n). The members
-//! lie in records that the owner keeps beside the tree: it must take an entry out before its record goes.
+//! lie in records that [`super::Indexed`] keeps alive; see [`Entry::new`].
 //! It knows no table and no command.
 //!
 //! Invariants: no node but the root leaf is empty; every inner node knows each child's first entry
 //! and number of entries exactly.
+#![allow(unsafe_code)]
 #![expect(clippy::indexing_slicing, reason = "positions come from searches in the same node")]
 
 use std::cmp::Ordering;
@@ -12,7 +13,7 @@ use std::ops::Range;
 use larder_heap::Heap;
 use smallvec::SmallVec;
 
-use crate::record::Raw;
+use crate::record::{Raw, RecordRef};
 
 /// Entries in a leaf, and children of an inner node.
 const LEAF: usize = 32;
@@ -24,14 +25,27 @@ const GROWTH: usize = 4;
 #[derive(Clone, Copy)]
 pub(super) struct Entry {
     pub score: f64,
-    pub member: Raw,
+    member: Raw,
 }
 
 impl Entry {
-    /// The member; valid as long as the record, which the tree's owner keeps.
+    /// # Safety
+    /// The record must stay alive, at its address, for as long as this entry or a copy of it is read. A tree may read its
+    /// entries in any method but `fell`. The record must not be changed while a reference from an entry exists.
     #[inline]
-    pub fn key<'a>(self) -> &'a [u8] {
-        self.member.key()
+    pub unsafe fn new(score: f64, record: RecordRef<'_>) -> Entry {
+        Entry { score, member: record.raw() }
+    }
+
+    #[inline]
+    fn record(&self) -> RecordRef<'_> {
+        // SAFETY: the caller of `new` keeps the record alive.
+        unsafe { self.member.borrow() }
+    }
+
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        self.record().key()
     }
 
     #[inline]
@@ -60,7 +74,7 @@ struct Child {
     node: Node,
 }
 
-/// The tree. See the head of this file.
+/// Entries in the order of their scores, and then of their keys.
 pub(super) struct Ordered {
     root: Node,
     len: usize,
@@ -297,11 +311,13 @@ fn merge_if_sparse(children: &mut Inner, at: usize) {
     target.count += right.count;
 }
 
-impl Ordered {
-    pub fn new() -> Ordered {
+impl Default for Ordered {
+    fn default() -> Ordered {
         Ordered { root: Node::Leaf(Leaf::new_in(Heap)), len: 0 }
     }
+}
 
+impl Ordered {
     #[inline]
     pub fn len(&self) -> usize {
         self.len
@@ -331,7 +347,7 @@ impl Ordered {
                 level.push(Child { first, count, node: Node::Inner(children) });
             }
         }
-        level.pop().map_or_else(Ordered::new, |root| Ordered { root: root.node, len })
+        level.pop().map_or_else(Ordered::default, |root| Ordered { root: root.node, len })
     }
 
     /// Adds an entry that is not there yet.
@@ -392,6 +408,10 @@ impl Ordered {
         }
     }
 
+    pub fn record_at(&self, rank: usize) -> Option<RecordRef<'_>> {
+        self.leaf_at(rank).map(|(leaf, at)| leaf[at].record())
+    }
+
     /// The leaf that holds a rank, and where in it.
     fn leaf_at(&self, mut rank: usize) -> Option<(&[Entry], usize)> {
         let mut node = &self.root;
@@ -420,7 +440,7 @@ impl Ordered {
         Entries { tree: self, start: range.start.min(end), end, front: &[], back: &[] }
     }
 
-    /// Takes the entries with these ranks out, telling each.
+    /// Takes the entries with these ranks out, and passes each to `seen`. It reads no record, so `seen` may free them.
     pub fn remove_range(&mut self, range: Range<usize>, mut seen: impl FnMut(Entry)) {
         let range = range.start.min(self.len)..range.end.min(self.len);
         if range.is_empty() {
@@ -487,8 +507,8 @@ impl Ordered {
     }
 }
 
-/// Entries of a range of ranks.
-pub(super) struct Entries<'a> {
+/// The keys and scores in a range of ranks.
+pub(in crate::value) struct Entries<'a> {
     tree: &'a Ordered,
     start: usize,
     end: usize,
@@ -496,10 +516,10 @@ pub(super) struct Entries<'a> {
     back: &'a [Entry],
 }
 
-impl Iterator for Entries<'_> {
-    type Item = Entry;
+impl<'a> Iterator for Entries<'a> {
+    type Item = (&'a [u8], f64);
 
-    fn next(&mut self) -> Option<Entry> {
+    fn next(&mut self) -> Option<Self::Item> {
         if self.start >= self.end {
             return None;
         }
@@ -510,7 +530,7 @@ impl Iterator for Entries<'_> {
         let (entry, rest) = self.front.split_first()?;
         self.front = rest;
         self.start += 1;
-        Some(*entry)
+        Some((entry.key(), entry.score))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -519,7 +539,7 @@ impl Iterator for Entries<'_> {
 }
 
 impl DoubleEndedIterator for Entries<'_> {
-    fn next_back(&mut self) -> Option<Entry> {
+    fn next_back(&mut self) -> Option<Self::Item> {
         if self.start >= self.end {
             return None;
         }
@@ -530,7 +550,7 @@ impl DoubleEndedIterator for Entries<'_> {
         let (entry, rest) = self.back.split_last()?;
         self.back = rest;
         self.end -= 1;
-        Some(*entry)
+        Some((entry.key(), entry.score))
     }
 }
 
@@ -549,7 +569,7 @@ mod tests {
             let records: Vec<Record> = (0..600)
                 .map(|n| Record::text(format!("m{n:03}").as_bytes(), b"", None, false))
                 .collect();
-            let mut tree = Ordered::new();
+            let mut tree = Ordered::default();
             let mut model: BTreeMap<(i32, u16), ()> = BTreeMap::new();
             for (step, (what, score, n)) in steps.into_iter().enumerate() {
                 let score = if ascending { i32::try_from(step).unwrap() } else { score };
@@ -557,7 +577,8 @@ mod tests {
                 match what {
                     0..=4 => {
                         if model.insert((score, n), ()).is_none() {
-                            tree.insert(Entry { score: f64::from(score), member: record.raw() });
+                            // SAFETY: the records outlive the tree.
+                            tree.insert(unsafe { Entry::new(f64::from(score), record) });
                         }
                     }
                     5 | 6 => {
@@ -578,10 +599,10 @@ mod tests {
                 tree.check();
                 prop_assert_eq!(tree.len(), model.len());
             }
-            let all: Vec<f64> = tree.range(0..usize::MAX).map(|entry| entry.score).collect();
+            let all: Vec<f64> = tree.range(0..usize::MAX).map(|(_, score)| score).collect();
             let expected: Vec<f64> = model.keys().map(|(score, _)| f64::from(*score)).collect();
             prop_assert_eq!(&all, &expected);
-            let mut back: Vec<f64> = tree.range(0..usize::MAX).rev().map(|entry| entry.score).collect();
+            let mut back: Vec<f64> = tree.range(0..usize::MAX).rev().map(|(_, score)| score).collect();
             back.reverse();
             prop_assert_eq!(&all, &back);
             for (rank, (score, n)) in model.keys().enumerate() {
