@@ -304,9 +304,16 @@ mod tests {
     }
 
     #[test]
+    fn mapped_addresses_are_local_if_their_ipv4_address_is() {
+        let mapped = PeerAddr::Tcp("[::ffff:127.0.0.1]:1".parse().unwrap());
+        assert!(mapped.is_local());
+        assert!(!PeerAddr::Tcp("[::ffff:10.0.0.1]:1".parse().unwrap()).is_local());
+    }
+
+    #[test]
+    #[ignore = "needs IPv6 on loopback"]
     fn ipv6_peers_are_written_in_brackets() {
-        // A machine without IPv6 has nothing to show here.
-        let Ok(listener) = Listener::tcp("::1", 0, 16) else { return };
+        let listener = Listener::tcp("::1", 0, 16).expect("this test needs IPv6 on loopback");
         let port = to_socket_addr(getsockname(&listener.fd).unwrap()).unwrap().port();
         let client = std::net::TcpStream::connect(("::1", port)).unwrap();
         let stream = listener.accept().unwrap();
@@ -314,8 +321,5 @@ mod tests {
         assert_eq!(stream.peer().to_string(), format!("[::1]:{port_of_client}"));
         assert_eq!(stream.local(), format!("[::1]:{port}"));
         assert!(stream.peer().is_local());
-        let mapped = PeerAddr::Tcp("[::ffff:127.0.0.1]:1".parse().unwrap());
-        assert!(mapped.is_local());
-        assert!(!PeerAddr::Tcp("[::ffff:10.0.0.1]:1".parse().unwrap()).is_local());
     }
 }

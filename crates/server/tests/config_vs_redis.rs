@@ -1,5 +1,4 @@
-//! Compares the configuration with a real redis-server 7.0, if one is installed: names, defaults, error texts. Without
-//! one it says so and passes. It must never touch a server that it did not start.
+//! Compares the configuration with that of a real Redis 7.0: names, defaults and error texts.
 
 #![allow(
     clippy::unwrap_used,
@@ -8,11 +7,8 @@
     reason = "a test stops where it is surprised"
 )]
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
-
 use larder_server::config::{Config, options};
-use larder_testing::{Peer, Server};
+use larder_testing::{Peer, Setup};
 
 /// Defaults that differ on purpose, and why.
 const DIFFERENT: &[(&str, &str)] = &[
@@ -113,43 +109,14 @@ const SETS: &[&[(&str, &str)]] = &[
     &[("requirepass", "")],
 ];
 
-struct Redis(Server);
-
-impl Redis {
-    /// Sends one command and reads a status, an error or a list of texts.
-    fn ask(&self, words: &[&str]) -> Vec<String> {
-        let mut stream = TcpStream::connect(("127.0.0.1", self.0.port)).unwrap();
-        let mut request = format!("*{}\r\n", words.len());
-        for word in words {
-            request.push_str(&format!("${}\r\n{word}\r\n", word.len()));
-        }
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut reader = BufReader::new(stream);
-        let line = |reader: &mut BufReader<TcpStream>| {
-            let mut text = String::new();
-            reader.read_line(&mut text).unwrap();
-            text.trim_end().to_owned()
-        };
-        let head = line(&mut reader);
-        let Some(count) = head.strip_prefix('*') else { return vec![head[1..].to_owned()] };
-        let mut texts = Vec::new();
-        for _ in 0..count.parse().unwrap() {
-            let size: usize = line(&mut reader)[1..].parse().unwrap();
-            let mut text = vec![0; size + 2];
-            reader.read_exact(&mut text).unwrap();
-            texts.push(String::from_utf8_lossy(&text[..size]).into_owned());
-        }
-        texts
-    }
-}
-
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn names_defaults_and_errors_agree() {
-    let Some(program) = Peer::Redis70.program() else { return };
-    let redis = Redis(Server::plain(&program, &[]).unwrap());
+    // The kit would name a log file, and so hide that option's default.
+    let redis = Setup::peer(Peer::Redis70).option("logfile", "").start();
     let config = Config::default();
     let mut faults = Vec::new();
-    for pair in redis.ask(&["CONFIG", "GET", "*"]).chunks(2) {
+    for pair in redis.ask("CONFIG GET *").texts().chunks(2) {
         let (name, theirs) = (&pair[0], &pair[1]);
         if options::find(name).is_none() {
             faults.push(format!("unknown: {name}"));
@@ -164,7 +131,7 @@ fn names_defaults_and_errors_agree() {
     for pairs in SETS {
         let mut words = vec!["CONFIG", "SET"];
         words.extend(pairs.iter().flat_map(|(name, value)| [*name, *value]));
-        let theirs = redis.ask(&words).remove(0);
+        let theirs = redis.ask_any(words).text();
         let bytes: Vec<(&[u8], &[u8])> =
             pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
         let (ours, shown) = match config.set(&bytes) {
@@ -176,7 +143,7 @@ fn names_defaults_and_errors_agree() {
             faults.push(format!("{pairs:?}\n  redis {theirs}\n  here  {ours}"));
         } else if let Some(new) = shown {
             let (name, _) = pairs[0];
-            let theirs = redis.ask(&["CONFIG", "GET", name]);
+            let theirs = redis.ask(["CONFIG", "GET", name]).texts();
             let (_, value) = new.get(&[name.as_bytes()]).remove(0);
             if theirs.get(1) != Some(&value) {
                 faults.push(format!("{pairs:?}: shown as {theirs:?}, here {value}"));

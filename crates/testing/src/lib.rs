@@ -22,6 +22,7 @@ mod request;
 mod server;
 mod settle;
 mod setup;
+mod subject;
 mod wait;
 
 pub use client::{Client, Transport};

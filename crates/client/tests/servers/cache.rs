@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use larder_client::Client;
 use larder_client::cache::{Cache, CacheError, CacheOptions, Loaded, Policy, Source};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Io, Server, lasting as policy, signal, until};
+use crate::support::{Io, Seed, lasting as policy, until};
 
 fn cache(client: &Client, name: &str, scripts: bool) -> Cache<String> {
     CacheOptions::new(name).scripts(scripts).patience(PATIENCE).open(client)
@@ -33,7 +33,7 @@ type LoadFuture = std::pin::Pin<Box<dyn Future<Output = Io<Option<String>>> + Se
 
 #[tokio::test]
 async fn one_loads_for_all_tasks_and_processes() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     for scripts in [true, false] {
         // Two clients share nothing, like two processes.
         let (a, b) = (server.client().await, server.client().await);
@@ -63,7 +63,7 @@ async fn one_loads_for_all_tasks_and_processes() {
 
 #[tokio::test]
 async fn old_values_bridge_loads_and_failures() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     for scripts in [true, false] {
         let cache = cache(&client, &format!("old{scripts}"), scripts);
@@ -105,7 +105,7 @@ async fn old_values_bridge_loads_and_failures() {
 
 #[tokio::test]
 async fn loaders_that_misbehave_hold_nobody() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let cache = cache(&client, "bad", true);
     let panicking = || async {
@@ -132,7 +132,7 @@ fn client_is_bad() -> bool {
 
 #[tokio::test]
 async fn absent_values_tags_and_versions() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     for scripts in [true, false] {
         let cache = cache(&client, &format!("v{scripts}"), scripts);
@@ -184,7 +184,7 @@ async fn absent_values_tags_and_versions() {
 
 #[tokio::test]
 async fn many_at_once_and_warm() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let cache = cache(&client, "many", true);
     let asked = Arc::new(AtomicU64::new(0));
@@ -224,7 +224,7 @@ async fn many_at_once_and_warm() {
 
 #[tokio::test]
 async fn large_and_hot_values() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let cache = cache(&client, "large", true);
     let long = "0123456789".repeat(100_000);
@@ -253,7 +253,7 @@ async fn large_and_hot_values() {
 
 #[tokio::test]
 async fn write_through_and_failures_of_the_database() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     for scripts in [true, false] {
         let cache = cache(&client, &format!("w{scripts}"), scripts);
@@ -272,7 +272,7 @@ async fn write_through_and_failures_of_the_database() {
 
 #[tokio::test]
 async fn without_its_server_the_loader_serves() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client =
         Client::connect(server.config().timeout(Duration::from_millis(100))).await.unwrap();
     let cache: Cache<String> =
@@ -284,7 +284,7 @@ async fn without_its_server_the_loader_serves() {
         foreign.get_or_load("foreign", &policy(), counting(&loads, 0)).await.unwrap().is_some()
     );
     assert_eq!(other.get::<String>("down:foreign").await.unwrap(), "not ours");
-    signal(&server, "-STOP");
+    server.signal("-STOP").unwrap();
     for _ in 0..5 {
         assert!(cache.get_or_load("k", &policy(), counting(&loads, 0)).await.unwrap().is_some());
     }
@@ -296,7 +296,7 @@ async fn without_its_server_the_loader_serves() {
     let probes = begin.elapsed().as_secs() + 2;
     assert!(tried <= probes, "the dead server is left alone: {tried} commands for 50 calls");
     assert!(cache.invalidate("k").await.is_err(), "nobody was told");
-    signal(&server, "-CONT");
+    server.signal("-CONT").unwrap();
     until("the cache is used again", || async {
         cache.get_or_load("k", &policy(), counting(&loads, 0)).await.unwrap();
         cache.is_stored("k").await.unwrap_or(false)

@@ -5,11 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_client::{Client, Config, Notice, ReadFrom, Script, cmd};
-use larder_testing::{PATIENCE, Peer};
+use larder_testing::{Cluster, PATIENCE, Server, Setup};
 
 use crate::endure::amount;
 use crate::near::Watchers;
-use crate::support::{Cluster, Server, until};
+use crate::shards::{SlotMove, owns, slot_of};
+use crate::support::{Seed, until};
 use crate::{logins, wait};
 
 /// Counters that many tasks raise while the cluster suffers: no acknowledged step may be lost, no reply mixed up.
@@ -73,18 +74,9 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_that_changes() {
-    let mut cluster = Cluster::start();
-    let linked = |server: &Server| {
-        let role = server.cli(&["role"]);
-        role.starts_with("master") || role.lines().any(|line| line == "connected")
-    };
-    until("all replicas are in sync", || async { cluster.servers.iter().all(linked) }).await;
-    // A refresh may ask any node, and nothing would correct an answer that lacks a replica.
-    let knows_all =
-        |server: &Server| server.cli(&["cluster", "nodes"]).matches("slave ").count() == 3;
-    until("all nodes know all replicas", || async { cluster.servers.iter().all(knows_all) }).await;
+    let mut cluster = Setup::subject().cluster(3, 1).start();
     // Without periodic refreshes this client learns of every change by a redirect or an error.
-    let client = Client::connect(cluster.config().refresh(Duration::MAX)).await.unwrap();
+    let client = Client::connect(cluster[0].config().refresh(Duration::MAX)).await.unwrap();
     over_all_slots(&client).await;
     logins::rights_in_a_cluster(&cluster).await;
     wait::in_a_cluster(&cluster).await;
@@ -130,60 +122,31 @@ async fn over_all_slots(client: &Client) {
 
 /// A slot between two nodes: new keys are asked for at the one that gets it.
 async fn slot_on_its_way(cluster: &Cluster, client: &Client) {
-    let primaries: Vec<&Server> = cluster
-        .servers
-        .iter()
-        .filter(|server| server.cli(&["role"]).starts_with("master"))
-        .collect();
-    let slot = primaries[0].cli(&["cluster", "keyslot", "wanderer"]).trim().to_owned();
-    let (owners, others): (Vec<&Server>, Vec<&Server>) = primaries
-        .into_iter()
-        .partition(|server| !server.cli(&["get", "wanderer"]).contains("MOVED"));
-    let id = |server: &Server| server.cli(&["cluster", "myid"]).trim().to_owned();
-    let (from, to) = (owners[0], others[0]);
-    to.cli(&["cluster", "setslot", &slot, "importing", &id(from)]);
-    from.cli(&["cluster", "setslot", &slot, "migrating", &id(to)]);
+    let slot = slot_of("wanderer");
+    let (owners, others): (Vec<&Server>, Vec<&Server>) =
+        cluster[..3].iter().partition(|server| owns(server, slot));
+    let moving = SlotMove::begin(slot, owners[0], others[0]);
     let before = client.stats();
     client.set("wanderer", 1).await.unwrap();
     assert_eq!(client.get::<i64>("wanderer").await.unwrap(), 1);
     assert!(client.stats().asked >= before.asked + 2);
-    for server in [to, from] {
-        server.cli(&["cluster", "setslot", &slot, "node", &id(to)]);
-    }
+    moving.finish();
     assert_eq!(client.get::<i64>("wanderer").await.unwrap(), 1);
-    // redis-cli refuses to reshard before all nodes agree.
-    let agree = || {
-        let slots = |server: &Server| server.cli(&["cluster", "slots"]).lines().count();
-        cluster.servers.iter().all(|server| slots(server) == slots(to))
-    };
-    until("all nodes know the new owner", || async { agree() }).await;
+    cluster.settled();
 }
 
 /// Slots full of keys wander while the load goes on.
 async fn moving_slots(cluster: &Cluster, client: &Client) {
     let load = Load::start(client);
-    let other = Client::connect(cluster.config()).await.unwrap();
+    let other = Client::connect(cluster[0].config()).await.unwrap();
     let watchers = Watchers::start(client, &other);
-    let id = |server: &Server| server.cli(&["cluster", "myid"]).trim().to_owned();
-    let (from, to) = (id(&cluster.servers[0]), id(&cluster.servers[1]));
-    let address = cluster.servers[0].address();
-    let (moved, slots) = (client.stats().moved, amount(10, 400).to_string());
+    let (moved, slots) = (client.stats().moved, amount(10, 400) as usize);
     load.goes_on().await;
-    let reshard = tokio::task::spawn_blocking(move || {
-        let mut command = std::process::Command::new(Peer::Redis70.tool("redis-cli"));
-        command.args([
-            "--cluster",
-            "reshard",
-            &address,
-            "--cluster-from",
-            &from,
-            "--cluster-to",
-            &to,
-        ]);
-        command.args(["--cluster-slots", &slots, "--cluster-yes"]).output().unwrap()
-    });
-    let output = reshard.await.unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    // This blocks only the test's own thread. The load runs on the runtime's workers.
+    for slot in 0..slots {
+        SlotMove::begin(slot, &cluster[0], &cluster[1]).finish();
+    }
+    cluster.settled();
     load.goes_on().await;
     let near_hits = || watchers.hits.load(Ordering::Relaxed);
     let before = near_hits();
@@ -198,11 +161,11 @@ async fn moving_slots(cluster: &Cluster, client: &Client) {
 async fn killed_primary(cluster: &mut Cluster, client: &Client) {
     let load = Load::start(client);
     load.goes_on().await;
-    cluster.servers[0].kill();
-    for server in &cluster.servers[1..] {
+    cluster[0].kill().unwrap();
+    for server in &cluster[1..] {
         // However long the election takes, the replica's data must not count as too old.
-        server.cli(&["config", "set", "cluster-replica-validity-factor", "0"]);
-        server.cli(&["config", "set", "cluster-node-timeout", "1500"]);
+        server.ask("CONFIG SET cluster-replica-validity-factor 0");
+        server.ask("CONFIG SET cluster-node-timeout 1500");
     }
     let killed = Instant::now();
     until("all keys can be written again", || async {
@@ -219,14 +182,8 @@ async fn killed_primary(cluster: &mut Cluster, client: &Client) {
 
 #[tokio::test]
 async fn a_primary_and_its_replica() {
-    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
-    let mut replica = Server::start(&[
-        "--replicaof",
-        "127.0.0.1",
-        &primary.port.to_string(),
-        "--repl-diskless-sync-delay",
-        "0",
-    ]);
+    let primary = Setup::subject().start();
+    let mut replica = Setup::subject().start_replica_of(&primary);
     let url = format!("redis://{},{}", replica.address(), primary.address());
     let config = Config::new(&url).unwrap().timeout(PATIENCE).connect_timeout(PATIENCE);
     let config = config.refresh(Duration::from_millis(200));
@@ -246,8 +203,8 @@ async fn a_primary_and_its_replica() {
     .await;
 
     // Roles change: writes follow.
-    replica.cli(&["replicaof", "no", "one"]);
-    primary.cli(&["replicaof", "127.0.0.1", &replica.port.to_string()]);
+    replica.ask("REPLICAOF no one");
+    primary.ask(["REPLICAOF", "127.0.0.1", &replica.port.to_string()]);
     until("writes go to the new primary", || async { client.set("b", 2).await.is_ok() }).await;
-    replica.kill();
+    replica.kill().unwrap();
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 use larder_client::cache::{
     Cache, CacheError, DurableLog, QueueOptions, QueuedChange, Record, Refused, Source, WriteBehind,
 };
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Io, Server, lasting, patient, read, until};
+use crate::support::{Io, Seed, lasting, patient, read, until};
 
 /// A table that takes no zeros.
 #[derive(Default)]
@@ -87,7 +87,7 @@ async fn write_all(queue: &WriteBehind<u64>, rows: impl Iterator<Item = (u64, u6
 
 #[tokio::test]
 async fn a_refused_row_without_a_handler_stays_and_holds_up_nothing() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (cache, table) = (patient(&server.client().await, "views"), Arc::<Table>::default());
     let (queue, log) = open(&cache, &table, usize::MAX).await;
     write_all(&queue, (0..101).map(|key| (key, u64::from(key != 50)))).await;
@@ -112,7 +112,7 @@ async fn a_refused_row_without_a_handler_stays_and_holds_up_nothing() {
 
 #[tokio::test]
 async fn refused_rows_go_to_the_handler_and_an_outage_gives_up_none() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let cache = patient(&server.client().await, "views");
     let table = Arc::new(Table { marks: true, down: true.into(), ..Table::default() });
     let (queue, _) = open(&cache, &table, usize::MAX).await;
@@ -147,7 +147,7 @@ async fn refused_rows_go_to_the_handler_and_an_outage_gives_up_none() {
 
 #[tokio::test]
 async fn writes_wait_for_room_in_a_full_log() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (cache, table) = (patient(&server.client().await, "views"), Arc::<Table>::default());
     let (queue, _) = open(&cache, &table, 4).await;
     write_all(&queue, (0..12).map(|key| (key, 1))).await;

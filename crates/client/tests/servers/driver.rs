@@ -4,13 +4,13 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use larder_client::{Client, Config, Error, Notice, Script, Value, cmd};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Server, signal, until};
+use crate::support::{Seed, until};
 
 #[tokio::test]
 async fn commands_of_all_kinds() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     client.set("a", "1").await.unwrap();
     assert_eq!(client.get::<Option<String>>("a").await.unwrap().as_deref(), Some("1"));
@@ -47,7 +47,7 @@ async fn commands_of_all_kinds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_never_mix() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = Client::connect(server.config().connections(2)).await.unwrap();
     let tasks: Vec<_> = (0..64_u64)
         .map(|task| {
@@ -79,7 +79,7 @@ async fn replies_never_mix() {
 
 #[tokio::test]
 async fn a_pipeline_keeps_its_order() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let commands =
         [cmd("DEL").arg("a"), cmd("INCR").arg("a"), cmd("MGET").arg("a"), cmd("INCR").arg("a")];
     let replies = server.client().await.run_all(&commands).await;
@@ -89,7 +89,7 @@ async fn a_pipeline_keeps_its_order() {
 
 #[tokio::test]
 async fn transactions() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let commands = [cmd("SET").arg("a").arg(1), cmd("LPUSH").arg("a").arg(1), cmd("INCR").arg("a")];
     let replies = client.transaction(&commands).await.unwrap();
@@ -109,13 +109,13 @@ async fn transactions() {
 
 #[tokio::test]
 async fn blocking_commands_hold_up_nobody() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let waiting = tokio::spawn({
         let client = client.clone();
         async move { client.query::<(String, String)>(cmd("BLPOP").arg("list").arg(0)).await }
     });
-    until("it blocks", || async { server.cli(&["info"]).contains("blocked_clients:1") }).await;
+    until("it blocks", || async { server.figure("blocked_clients") == 1 }).await;
     client.ping().await.unwrap();
     client.rpush::<i64>("list", "x").await.unwrap();
     assert_eq!(waiting.await.unwrap().unwrap(), ("list".into(), "x".into()));
@@ -132,7 +132,7 @@ async fn blocking_commands_hold_up_nobody() {
 
 #[tokio::test]
 async fn subscriptions_survive_a_restart() {
-    let mut server = Server::start(&[]);
+    let mut server = Setup::subject().start();
     let client = server.client().await;
     let mut news = client.subscribe(&["news", "more"]).await.unwrap();
     let mut all = client.psubscribe(&["n*"]).await.unwrap();
@@ -140,7 +140,7 @@ async fn subscriptions_survive_a_restart() {
     let message = Notice::Message { channel: "news".into(), payload: "1".into() };
     assert_eq!(news.next().await, Some(message.clone()));
     assert_eq!(all.next().await, Some(message));
-    server.restart();
+    server.restart().unwrap();
     assert_eq!(news.next().await, Some(Notice::Gap));
     until("a message after the restart", || async {
         client.publish("more", "2").await.unwrap_or(0) == 1
@@ -162,7 +162,7 @@ async fn subscriptions_survive_a_restart() {
 
 #[tokio::test]
 async fn errors_name_the_cause() {
-    let server = Server::start(&["--requirepass", "secret"]);
+    let server = Setup::subject().args(&["--requirepass", "secret"]).start();
     let url = |login: &str| format!("redis://{login}{}", server.address());
     let connect = async |url: String| {
         Client::connect(Config::new(&url).unwrap().timeout(PATIENCE).connect_timeout(PATIENCE))
@@ -193,12 +193,12 @@ async fn errors_name_the_cause() {
 
 #[tokio::test]
 async fn a_server_that_hangs_or_dies_costs_a_deadline() {
-    let mut server = Server::start(&[]);
+    let mut server = Setup::subject().start();
     let client =
         Client::connect(server.config().timeout(Duration::from_millis(300))).await.unwrap();
     until("it is written", || async { client.set("a", 1).await.is_ok() }).await;
     // The server stays paused until all calls have ended, so only their deadlines can end them.
-    signal(&server, "-STOP");
+    server.signal("-STOP").unwrap();
     let (one, other) = tokio::join!(client.get::<i64>("a"), client.set("a", 2));
     // These want connections of their own, which are not to be had.
     let blocking = cmd("BLPOP").key("list").arg(1);
@@ -210,11 +210,11 @@ async fn a_server_that_hangs_or_dies_costs_a_deadline() {
     assert!(popped.is_err() && watched.is_err() && subscribed.is_err());
     assert!(matches!(one, Err(Error::Timeout { .. })), "{one:?}");
     assert!(matches!(other, Err(Error::Timeout { .. })), "{other:?}");
-    signal(&server, "-CONT");
+    server.signal("-CONT").unwrap();
     until("the server goes on", || async { client.get::<i64>("a").await.is_ok() }).await;
-    server.kill();
+    server.kill().unwrap();
     let error = client.get::<i64>("a").await.unwrap_err().to_string();
     assert!(error.contains(&server.address()), "{error}");
-    server.restart();
+    server.restart().unwrap();
     until("the server is back", || async { client.get::<Option<i64>>("a").await.is_ok() }).await;
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use larder_client::Client;
 use larder_client::cache::Cache;
+use larder_testing::{Server, Setup};
 
-use crate::support::{Server, lasting, patient};
+use crate::support::{Seed, lasting, patient};
 
 const COMMANDS: [&str; 3] = ["lease.take", "lease.set", "lease.renew"];
 
@@ -29,25 +30,25 @@ async fn load(cache: &Cache<String>, key: u64, loads: &Arc<AtomicU64>) -> String
 
 /// How often a command was called.
 fn calls(server: &Server, name: &str) -> u64 {
-    let stats = server.cli(&["info", "commandstats"]);
+    let stats = server.ask("INFO commandstats").text();
     let line = stats.lines().find_map(|line| line.strip_prefix(&format!("cmdstat_{name}:calls=")));
     line.map_or(0, |line| line.split(',').next().unwrap().parse().unwrap())
 }
 
 /// How many requests were refused as unknown or wrong.
 fn errors(server: &Server) -> u64 {
-    let stats = server.cli(&["info", "errorstats"]);
+    let stats = server.ask("INFO errorstats").text();
     let line = stats.lines().find_map(|line| line.strip_prefix("errorstat_ERR:count="));
     line.map_or(0, |count| count.trim().parse().unwrap())
 }
 
 fn has_commands(server: &Server) -> bool {
-    server.cli(&["command", "info", "lease.take"]).contains("lease.take")
+    server.ask("COMMAND INFO lease.take").contains("lease.take")
 }
 
 #[tokio::test]
 async fn each_server_gets_what_it_has() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let cache = cache(&server.client().await);
     let loads = Arc::default();
     load(&cache, 0, &loads).await;
@@ -68,13 +69,13 @@ async fn each_server_gets_what_it_has() {
 
 #[tokio::test]
 async fn who_may_use_only_scripts_shares_leases_with_others() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let denied = COMMANDS.map(|name| format!("-{name}"));
     let mut rights = vec!["acl", "setuser", "old", "on", ">secret", "~*", "&*", "+@all"];
     if has_commands(&server) {
         rights.extend(denied.iter().map(String::as_str));
     }
-    assert_eq!(server.cli(&rights).trim(), "OK");
+    assert_eq!(server.ask(rights), "OK");
     let old = Client::connect(server.config().login(Some("old"), "secret")).await.unwrap();
     let caches = [cache(&server.client().await), cache(&old)];
     let loads = Arc::default();

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use larder_client::cache::{Cache, CacheOptions, Source};
 use larder_client::{Client, Config, Error, ReadFrom, cmd};
-use larder_testing::PATIENCE;
+use larder_testing::{Cluster, PATIENCE, Reply, Server, Setup};
 
-use crate::shards::ok;
-use crate::support::{Cluster, Io, Server, lasting, read, until};
+use crate::support::{Io, lasting, read, until};
 
 /// A user with the rights to its own keys and nothing else.
 const DATA_ONLY: &str = "acl setuser narrow on >secret ~shop:* +@read +@write -@dangerous";
@@ -20,14 +19,14 @@ async fn connect(login: &str, servers: &[&Server]) -> larder_client::Result<Clie
 
 #[tokio::test]
 async fn a_single_word_is_a_user_or_else_the_password() {
-    let server = Server::start(&[]);
-    ok(&server, "acl setuser app on nopass ~* +@all");
+    let server = Setup::subject().start();
+    server.ask("acl setuser app on nopass ~* +@all");
     let whoami = async |word| {
         connect(word, &[&server]).await?.query::<String>(cmd("ACL").arg("WHOAMI")).await
     };
     assert_eq!(whoami("app").await.unwrap(), "app");
     assert_eq!(whoami("nobody").await.unwrap(), "default");
-    ok(&server, "config set requirepass s3cret");
+    server.ask("config set requirepass s3cret");
     assert_eq!(whoami("app").await.unwrap(), "app");
     assert_eq!(whoami("s3cret").await.unwrap(), "default");
     let error = whoami("wr0ng").await.unwrap_err();
@@ -37,10 +36,10 @@ async fn a_single_word_is_a_user_or_else_the_password() {
 
 #[tokio::test]
 async fn outside_of_a_cluster_rights_to_the_data_are_enough() {
-    let primary = Server::start(&[]);
-    let replica = Server::start(&["--replicaof", "127.0.0.1", &primary.port.to_string()]);
+    let primary = Setup::subject().start();
+    let replica = Setup::subject().start_replica_of(&primary);
     for server in [&primary, &replica] {
-        ok(server, DATA_ONLY);
+        server.ask(DATA_ONLY);
     }
     let client = connect("narrow:secret", &[&replica, &primary]).await.unwrap();
     client.mset(&[("shop:a", 1), ("shop:b", 2)]).await.unwrap();
@@ -53,15 +52,15 @@ pub async fn rights_in_a_cluster(cluster: &Cluster) {
     let readme = include_str!("../../README.md");
     let (_, rule) = readme.split_once("ACL SETUSER shop ").unwrap();
     let (rule, _) = rule.split_once("```").unwrap();
-    for server in &cluster.servers {
-        ok(server, DATA_ONLY);
-        ok(server, &format!("acl setuser shop {rule}"));
+    for server in &cluster.nodes {
+        server.ask(DATA_ONLY);
+        server.ask(format!("acl setuser shop {}", rule.replace('\n', " ")));
     }
-    let seed = [&cluster.servers[0]];
+    let seed = [&cluster[0]];
     let Err(error) = connect("narrow:secret", &seed).await else { panic!("it sees no cluster") };
     assert!(matches!(error, Error::Login { .. }), "{error}");
     assert!(error.to_string().contains("+cluster|nodes"), "{error}");
-    ok(seed[0], "acl log reset");
+    seed[0].ask("acl log reset");
 
     let client = connect("shop:a-long-password", &seed).await.unwrap();
     client.ping().await.unwrap();
@@ -89,8 +88,8 @@ pub async fn rights_in_a_cluster(cluster: &Cluster) {
     let texts: Cache<String> = crate::support::patient(&client, "shop:text");
     assert!(texts.put("k", "x".repeat(3000), 1, &lasting().chunk(1024)).await.unwrap());
     assert!(texts.get("k", &lasting()).await.unwrap().is_some());
-    for server in &cluster.servers {
-        assert_eq!(server.cli(&["acl", "log"]).trim(), "", "something was refused");
-        assert_eq!(server.cli(&["acl", "dryrun", "shop", "asking"]).trim(), "OK");
+    for server in &cluster.nodes {
+        assert_eq!(server.ask("ACL LOG"), Reply::Array(Vec::new()), "something was refused");
+        assert_eq!(server.ask("ACL DRYRUN shop asking"), "OK");
     }
 }

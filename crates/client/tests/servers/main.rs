@@ -1,5 +1,5 @@
-//! The client against real servers (redis-server alone, with replicas, as a cluster) and against mocks that
-//! misbehave.
+//! The client against real servers (alone, with replicas, as a cluster) and against mocks that misbehave. The servers
+//! are Larder's, unless the variable `SERVER` names another program.
 
 #![allow(
     clippy::unwrap_used,

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use larder_client::cache::{Cache, Source};
 use larder_client::{Client, cmd};
+use larder_testing::Setup;
 
 use crate::endure::amount;
-use crate::support::{Server, lasting, patient, signal, until};
+use crate::support::{Seed, lasting, patient, until};
 
 const MAX_STALE: Duration = Duration::from_millis(400);
 
@@ -36,7 +37,7 @@ impl Row {
 
 #[tokio::test]
 async fn changes_reach_other_processes() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (here, there) = (server.client().await, server.client().await);
     let (near, writer): (Cache<u64>, Cache<u64>) =
         (patient(&here, "near"), patient(&there, "near"));
@@ -66,7 +67,7 @@ async fn changes_reach_other_processes() {
 
 #[tokio::test]
 async fn a_lost_connection_ends_what_it_watched() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (here, there) = (server.client().await, server.client().await);
     let near: Cache<u64> = Cache::new(&here, "near");
     let row = Row(Arc::new(AtomicU64::new(1)));
@@ -77,7 +78,7 @@ async fn a_lost_connection_ends_what_it_watched() {
     row.settle(&near).await;
 
     // A server that hangs sends no notices: what it watched is served no longer than promised.
-    signal(&server, "-STOP");
+    server.signal("-STOP").unwrap();
     let stopped = Instant::now();
     let (mut age, mut source) = (Duration::ZERO, Source::Near);
     while source == Source::Near {

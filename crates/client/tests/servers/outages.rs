@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use larder_client::cache::{Cache, CacheOptions, Source};
 use larder_client::{Client, cmd};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Server, Setup};
 
-use crate::shards::{Shards, TAGS, ok};
-use crate::support::{Server, lasting, patient, read, read_during_load, signal, until};
+use crate::shards::{TAGS, three_shards};
+use crate::support::{Seed, lasting, patient, read, read_during_load, until};
 
 /// Short enough to wait for. Whatever must succeed within it is repeated until it does.
 const SHORT: Duration = Duration::from_millis(400);
 
 #[tokio::test]
 async fn a_hung_primary_leaves_the_other_shards_cached() {
-    let shards = Shards::start();
-    let config = shards.servers[0].config().timeout(SHORT);
+    let shards = three_shards().start();
+    let config = shards[0].config().timeout(SHORT);
     let client = Client::connect(config.clone()).await.unwrap();
     let cache: Cache<u64> = CacheOptions::new("row").patience(SHORT).open(&client);
     let (plain, near) = (lasting(), lasting().near(PATIENCE));
     let [first, second, hung] = TAGS;
-    signal(&shards.servers[2], "-STOP");
+    shards[2].signal("-STOP").unwrap();
     until("healthy shards store and hit while the hung one is left alone", || async {
         let sources = [read(&cache, first, &plain, 1).await, read(&cache, second, &near, 1).await];
         let before = client.stats().commands;
@@ -42,7 +42,7 @@ async fn a_hung_primary_leaves_the_other_shards_cached() {
         read(&cache, first, &plain, 2).await == (2, Source::Server)
     })
     .await;
-    signal(&shards.servers[2], "-CONT");
+    shards[2].signal("-CONT").unwrap();
     until("the primary is used again", || async {
         read(&cache, hung, &plain, 2).await == (2, Source::Server)
     })
@@ -58,18 +58,18 @@ struct Outage {
 
 impl Outage {
     async fn new() -> Self {
-        let server = Server::start(&[]);
-        ok(&server, "acl setuser app on >secret ~* +@all");
+        let server = Setup::subject().start();
+        server.ask("acl setuser app on >secret ~* +@all");
         let client = Client::connect(server.config().login(Some("app"), "secret")).await.unwrap();
         Self { server, client }
     }
 
     fn begin(&self) {
-        ok(&self.server, "acl setuser app -@write");
+        self.server.ask("acl setuser app -@write");
     }
 
     fn end(&self) {
-        ok(&self.server, "acl setuser app +@write");
+        self.server.ask("acl setuser app +@write");
     }
 }
 
@@ -132,7 +132,7 @@ async fn a_load_from_before_a_failed_invalidation_is_not_stored() {
     let outage = Outage::new().await;
     let cache: Cache<u64> = patient(&outage.client, "row");
     // Only the deletion is refused: the old load could still store its value.
-    ok(&outage.server, "acl setuser app -del");
+    outage.server.ask("acl setuser app -del");
     let fail = async { assert!(cache.invalidate("k").await.is_err()) };
     assert_eq!(read_during_load(&cache, &lasting(), fail).await, (2, Source::Loader));
 }

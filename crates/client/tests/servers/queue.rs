@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use larder_client::cache::{Cache, FileLog, QueueOptions, QueuedChange, WriteBehind};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Server, lasting, patient, until};
+use crate::support::{Seed, lasting, patient, until};
 
 type Rows = Arc<Mutex<HashMap<Vec<u8>, (u64, u64)>>>;
 
@@ -32,7 +32,7 @@ fn saver(
 
 #[test]
 fn acknowledged_writes_outlive_their_process() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let folder = std::env::temp_dir().join(format!("larder-client-queue-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let rows = Rows::default();

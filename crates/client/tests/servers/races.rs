@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_client::cache::{Cache, CacheOptions, Policy};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Server, until};
+use crate::support::{Seed, until};
 
 /// A database of one row, whose reads take a while after they have seen it.
 #[derive(Default)]
@@ -20,7 +20,7 @@ struct Database {
 }
 
 async fn race(scripts: bool, copies: u32, through: bool) {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let database = Arc::new(Database::default());
     let policy = Policy::new(Duration::from_millis(200)).jitter(0.5).early_refresh(2.0);
     let policy = policy.timeout(PATIENCE);

@@ -1,21 +1,19 @@
-//! A cache in two regions with an `invalidate` prefix. Other servers than Larder have no regions, and skip this.
+//! A cache in two regions with an `invalidate` prefix. Only Larder has regions: other servers need `--skip regions::`.
 
 use larder_client::cache::{Cache, Source};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Server, lasting, patient, read, until};
+use crate::support::{Seed, lasting, patient, read, until};
 
 #[tokio::test]
 async fn every_kind_of_invalidation_reaches_the_near_cache_of_another_region() {
-    let servers = [Server::start(&[]), Server::start(&[])];
+    let servers = [Setup::subject().start(), Setup::subject().start()];
     let [eu, us] = [0, 1].map(|at| servers[at].address());
     for (server, name) in servers.iter().zip(["eu", "us"]) {
         let settings = format!(
             "larder-regions 1\ngroup 1\nepoch 1\nself {name}\nregion eu 0 1 {eu}\nregion us 1 1 {us}\ninvalidate shop*"
         );
-        if server.cli(&["region", "configure", &settings]).contains("unknown command") {
-            return;
-        }
+        server.ask(["REGION", "CONFIGURE", &settings]);
     }
     let here: Cache<u64> = patient(&servers[0].client().await, "shop");
     let there: Cache<u64> = patient(&servers[1].client().await, "shop");

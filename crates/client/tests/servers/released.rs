@@ -4,9 +4,9 @@
 use std::sync::{Arc, Mutex};
 
 use larder_client::cache::{Cache, FileLog, QueueOptions, QueuedChange, WriteBehind};
-use larder_testing::{Folder, PATIENCE};
+use larder_testing::{Folder, PATIENCE, Setup};
 
-use crate::support::{Io, Server, lasting, patient};
+use crate::support::{Io, Seed, lasting, patient};
 
 fn unhex(text: &str) -> Vec<u8> {
     (0..text.len())
@@ -17,7 +17,7 @@ fn unhex(text: &str) -> Vec<u8> {
 
 #[tokio::test]
 async fn old_entries_are_hits() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     for line in include_str!("../a25da2e/entries.hex").lines() {
         let (key, value) = line.split_once(' ').unwrap();
@@ -44,7 +44,7 @@ async fn old_entries_are_hits() {
 
 #[test]
 fn an_old_log_is_continued_and_drained() {
-    let (server, folder) = (Server::start(&[]), Folder::new("client-released"));
+    let (server, folder) = (Setup::subject().start(), Folder::new("client-released"));
     let first = include_bytes!("../a25da2e/queue/0000000000000001.log");
     std::fs::write(folder.path("0000000000000001.log"), first).unwrap();
     std::fs::write(folder.path("applied"), include_bytes!("../a25da2e/queue/applied")).unwrap();

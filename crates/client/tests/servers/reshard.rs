@@ -4,23 +4,23 @@ use larder_client::cache::{Cache, CacheOptions, Source};
 use larder_client::{Client, Value, cmd};
 use larder_testing::PATIENCE;
 
-use crate::shards::Shards;
-use crate::support::{lasting, read, until};
+use crate::shards::{SlotMove, slot_of, three_shards};
+use crate::support::{Seed, lasting, read, until};
 
 #[tokio::test]
 async fn blocking_commands_and_watch_follow_ask() {
-    let shards = Shards::start();
-    let client = shards.servers[0].client().await;
+    let shards = three_shards().start();
+    let client = shards[0].client().await;
     for key in ["{b}read", "{b}unread"] {
         client.set(key, 1).await.unwrap();
     }
-    shards.begin_move("{b}", 0, 1);
+    let moving = SlotMove::begin(slot_of("{b}"), &shards[0], &shards[1]);
     keys_at_the_target(&client).await;
 
     // A watched key that leaves counts as changed, whether or not it is read again.
     for (key, reads) in [("{b}read", true), ("{b}unread", false)] {
         let watched = client.watch(&[key]).await.unwrap();
-        shards.move_key(key, 0, 1);
+        moving.move_key(key);
         if reads {
             assert_eq!(watched.query::<u64>(cmd("GET").key(key)).await.unwrap(), 1);
         }
@@ -32,10 +32,9 @@ async fn blocking_commands_and_watch_follow_ask() {
 
     // The slot of a blocked command leaves.
     let other = async {
-        let blocked = || shards.servers[1].cli(&["info", "clients"]).contains("blocked_clients:1");
+        let blocked = || shards[1].figure("blocked_clients") == 1;
         until("it blocks", || async { blocked() }).await;
-        shards.begin_move("{c}", 1, 2);
-        shards.end_move("{c}", 1, 2);
+        SlotMove::begin(slot_of("{c}"), &shards[1], &shards[2]).finish();
         client.rpush::<()>("{c}jobs", "x").await.unwrap();
     };
     let popped = client.query::<(String, String)>(cmd("BLPOP").key("{c}jobs").arg(600));

@@ -1,24 +1,23 @@
-//! A primary, a replica and a sentinel; started by name with the cluster.
+//! A primary, a replica and a sentinel, which is always that of Redis.
 
 use std::time::Duration;
 
 use larder_client::{Client, Config};
+use larder_testing::{Peer, Setup};
 
-use crate::support::{Server, until};
+use crate::support::until;
 
 #[tokio::test]
-#[ignore = "waits for a failover"]
+#[ignore = "needs Redis 7.0"]
 async fn the_client_follows_a_failover() {
-    let mut primary = Server::start(&[]);
-    let port = primary.port.to_string();
-    let replica =
-        Server::start(&["--replicaof", "127.0.0.1", &port, "--repl-diskless-sync-delay", "0"]);
-    let monitor = format!("127.0.0.1 {port} 1");
-    let sentinel = Server::start_sentinel(&[
-        &format!("sentinel monitor shop {monitor}"),
-        "sentinel down-after-milliseconds shop 500",
-        "sentinel failover-timeout shop 3000",
-    ]);
+    let mut primary = Setup::subject().start();
+    let replica = Setup::subject().start_replica_of(&primary);
+    let sentinel = Setup::peer(Peer::Redis70)
+        .config(&format!("sentinel monitor shop 127.0.0.1 {} 1", primary.port))
+        .config("sentinel down-after-milliseconds shop 500")
+        .config("sentinel failover-timeout shop 3000")
+        .args(&["--sentinel"])
+        .start();
     let config = |set: &str| {
         let config =
             Config::new(&format!("redis-sentinel://{}/{set}", sentinel.address())).unwrap();
@@ -32,13 +31,12 @@ async fn the_client_follows_a_failover() {
     let client = Client::connect(config("shop")).await.unwrap();
     client.set("a", 1).await.unwrap();
     until("the sentinel knows the replica, which has the write", || async {
-        let known =
-            sentinel.cli(&["sentinel", "replicas", "shop"]).contains(&replica.port.to_string());
-        known && replica.cli(&["get", "a"]).trim() == "1"
+        let known = sentinel.ask("SENTINEL REPLICAS shop").contains(replica.port.to_string());
+        known && replica.ask("GET a") == "1"
     })
     .await;
-    primary.kill();
+    primary.kill().unwrap();
     until("writes go to the new primary", || async { client.set("b", 2).await.is_ok() }).await;
     assert_eq!(client.get::<i64>("a").await.unwrap(), 1);
-    assert_eq!(replica.cli(&["get", "b"]).trim(), "2");
+    assert_eq!(replica.ask("GET b"), "2");
 }

@@ -1,71 +1,64 @@
-//! A cluster of three primaries without replicas, whose slots a test moves step by step.
+//! Moves slots between the primaries of a cluster, step by step or whole.
 
 use larder_base::Slot;
-use larder_testing::{free_port, until};
+use larder_testing::{ClusterSetup, Server, Setup, until};
 
-use crate::support::Server;
-
-const RANGES: [(usize, usize); 3] = [(0, 5460), (5461, 10_922), (10_923, 16_383)];
-/// A hash tag for the keys of each shard.
+/// A hash tag for the keys of each of three shards.
 pub const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
 
-pub struct Shards {
-    pub servers: Vec<Server>,
+/// Three primaries without replicas. No node is ever considered failed, so a paused one keeps its slots.
+pub fn three_shards() -> ClusterSetup {
+    Setup::subject().option("cluster-node-timeout", 600_000).cluster(3, 0)
 }
 
-impl Shards {
-    pub fn start() -> Self {
-        Self::with_options(|_| Vec::new())
+pub fn slot_of(key: &str) -> usize {
+    Slot::of_key(key.as_bytes()).index()
+}
+
+/// Whether a node considers itself the primary of a slot.
+pub fn owns(server: &Server, slot: usize) -> bool {
+    let id = server.id();
+    server.ask("CLUSTER SLOTS").array().iter().any(|range| {
+        (range[0].number::<usize>()..=range[1].number()).contains(&slot) && range[2][2] == id
+    })
+}
+
+/// A slot that is being migrated.
+pub struct SlotMove<'s> {
+    slot: usize,
+    from: &'s Server,
+    to: &'s Server,
+}
+
+impl<'s> SlotMove<'s> {
+    pub fn begin(slot: usize, from: &'s Server, to: &'s Server) -> Self {
+        to.ask(format!("CLUSTER SETSLOT {slot} IMPORTING {}", from.id()));
+        from.ask(format!("CLUSTER SETSLOT {slot} MIGRATING {}", to.id()));
+        Self { slot, from, to }
     }
 
-    /// `options` gives further options for each of the three.
-    pub fn with_options(options: impl Fn(usize) -> Vec<String>) -> Self {
-        let (mut servers, mut buses) = (Vec::new(), Vec::new());
-        for (at, (first, last)) in RANGES.into_iter().enumerate() {
-            let (bus, more) = (free_port().to_string(), options(at));
-            // No node is ever taken for dead, so a paused one keeps its slots.
-            let mut all = vec!["--cluster-enabled", "yes", "--cluster-node-timeout", "600000"];
-            all.extend(["--cluster-port", &bus].into_iter().chain(more.iter().map(String::as_str)));
-            let server = Server::start(&all);
-            ok(&server, &format!("cluster set-config-epoch {}", at + 1));
-            ok(&server, &format!("cluster addslotsrange {first} {last}"));
-            for (other, bus) in servers.iter().zip(&buses) {
-                let Server { port, .. } = other;
-                ok(&server, &format!("cluster meet 127.0.0.1 {port} {bus}"));
+    pub fn move_key(&self, key: &str) {
+        assert_eq!(
+            self.from.ask(format!("MIGRATE 127.0.0.1 {} {key} 0 60000", self.to.port)),
+            "OK"
+        );
+    }
+
+    /// Moves the remaining keys, and hands the slot over.
+    pub fn finish(self) {
+        let Self { slot, from, to } = self;
+        let port = to.port.to_string();
+        let migrate = ["MIGRATE", "127.0.0.1", &port, "", "0", "60000", "KEYS"].map(String::from);
+        until("the slot is empty", || {
+            let keys = from.ask(format!("CLUSTER GETKEYSINSLOT {slot} 10")).texts();
+            if !keys.is_empty() {
+                from.ask([&migrate[..], &keys].concat());
             }
-            servers.push(server);
-            buses.push(bus);
-        }
-        let ready = |it: &Server| it.cli(&["cluster", "info"]).contains("cluster_state:ok");
-        until("the cluster is up", || servers.iter().all(ready));
-        Self { servers }
-    }
-
-    /// Begins to move the slot of a key between two servers.
-    pub fn begin_move(&self, key: &str, from: usize, to: usize) {
-        let slot = Slot::of_key(key.as_bytes()).index();
-        ok(&self.servers[to], &format!("cluster setslot {slot} importing {}", self.id(from)));
-        ok(&self.servers[from], &format!("cluster setslot {slot} migrating {}", self.id(to)));
-    }
-
-    pub fn move_key(&self, key: &str, from: usize, to: usize) {
-        let port = self.servers[to].port;
-        ok(&self.servers[from], &format!("migrate 127.0.0.1 {port} {key} 0 60000"));
-    }
-
-    pub fn end_move(&self, key: &str, from: usize, to: usize) {
-        let slot = Slot::of_key(key.as_bytes()).index();
-        for at in [to, from] {
-            ok(&self.servers[at], &format!("cluster setslot {slot} node {}", self.id(to)));
+            keys.is_empty()
+        });
+        // The target comes first, so that the slot has an owner at every moment.
+        for server in [to, from] {
+            server.ask(format!("CLUSTER SETSLOT {slot} NODE {}", to.id()));
         }
     }
-
-    fn id(&self, at: usize) -> String {
-        self.servers[at].cli(&["cluster", "myid"]).trim().to_owned()
-    }
-}
-
-/// Runs a command that must answer OK.
-pub fn ok(server: &Server, words: &str) {
-    assert_eq!(server.cli(&words.split_whitespace().collect::<Vec<_>>()).trim(), "OK", "{words}");
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use larder_client::cache::{Cache, CacheOptions, Source};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Server, lasting, patient, read, read_during_load, until};
+use crate::support::{Seed, lasting, patient, read, read_during_load, until};
 
 #[tokio::test]
 async fn a_read_after_invalidate_tag_does_not_get_an_older_load() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (here, there) = (server.client().await, server.client().await);
     let policy = lasting().tags(&["other", "prices"]);
     // The tag is ended by this process or by another one, and the key is new or holds an ended entry.
@@ -27,7 +27,7 @@ async fn a_read_after_invalidate_tag_does_not_get_an_older_load() {
 
 #[tokio::test]
 async fn tags_span_the_caches_of_a_scope() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let open = |name| CacheOptions::new(name).tag_scope("shop").patience(PATIENCE).open(&client);
     let (products, lists, apart) = (open("product"), open("list"), patient(&client, "apart"));
@@ -44,7 +44,7 @@ async fn tags_span_the_caches_of_a_scope() {
 
 #[tokio::test]
 async fn copies_follow_a_plain_del_within_their_ttl() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let cache: Cache<u64> = CacheOptions::new("hot").copies(3).patience(PATIENCE).open(&client);
     for _ in 0..30 {

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use larder_client::{Client, Config, Tls};
-use larder_testing::{Folder, PATIENCE, free_port};
+use larder_testing::{Cluster, Folder, PATIENCE, Setup, free_port};
 
-use crate::shards::{Shards, TAGS};
-use crate::support::{Server, until};
+use crate::shards::{SlotMove, TAGS, slot_of, three_shards};
+use crate::support::until;
 
 fn openssl(folder: &Path, args: &str) {
     let mut command = Command::new("openssl");
@@ -31,20 +31,23 @@ fn certificates(folder: &Path) {
 }
 
 /// A cluster whose nodes have these certificates, and a client whose URL names the first node as `seed`.
-async fn cluster(certificates: [&str; 3], seed: &str, more: &str) -> (Shards, Client, Folder) {
+async fn cluster(certificates: [&str; 3], seed: &str, more: &str) -> (Cluster, Client, Folder) {
     let (folder, ports) = (Folder::new("client-tls"), [(); 3].map(|()| free_port()));
     self::certificates(&folder.0);
-    let shards = Shards::with_options(|at| {
+    let shards = three_shards().each(|at, node| {
         let (port, path) = (ports[at], folder.0.display());
         let options = format!(
             "--tls-port {port} --tls-cluster yes --tls-auth-clients no --tls-ca-cert-file {path}/ca.crt \
              --tls-key-file {path}/own.key --tls-cert-file {path}/{}.crt {more}",
             certificates[at]
         );
-        options.split_whitespace().map(str::to_owned).collect()
+        // The nodes meet by their plain ports, but the bus would by default lie beside the TLS port.
+        let plain = free_port();
+        node.port(plain).option("cluster-port", plain + 10_000).args(&options.split_whitespace().collect::<Vec<_>>())
     });
+    let shards = shards.start();
     if more.contains("hostname") {
-        let names = || shards.servers[0].cli(&["cluster", "nodes"]).matches(",localhost").count();
+        let names = || shards[0].ask("CLUSTER NODES").text().matches(",localhost").count();
         until("the seed knows all names", || async { names() == 3 }).await;
     }
     let tls = Tls::new(&std::fs::read(folder.path("ca.crt")).unwrap(), None).unwrap();
@@ -54,10 +57,10 @@ async fn cluster(certificates: [&str; 3], seed: &str, more: &str) -> (Shards, Cl
 }
 
 /// Follows ASK and MOVED, and reaches every shard.
-async fn follows_redirects(shards: &Shards, client: &Client) {
-    shards.begin_move(TAGS[0], 0, 1);
+async fn follows_redirects(shards: &Cluster, client: &Client) {
+    let moving = SlotMove::begin(slot_of(TAGS[0]), &shards[0], &shards[1]);
     client.set(TAGS[0], 1).await.unwrap();
-    shards.end_move(TAGS[0], 0, 1);
+    moving.finish();
     for key in TAGS {
         client.set(key, 2).await.unwrap();
     }
@@ -65,12 +68,14 @@ async fn follows_redirects(shards: &Shards, client: &Client) {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn nodes_without_names_may_have_the_name_of_the_seed_or_their_address() {
     let (shards, client, _folder) = cluster(["own", "own", "ip"], "localhost", "").await;
     follows_redirects(&shards, &client).await;
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn redirects_keep_the_announced_name() {
     let announce = "--cluster-announce-hostname localhost";
     let (shards, client, _folder) = cluster(["both", "own", "own"], "127.0.0.1", announce).await;
@@ -78,21 +83,24 @@ async fn redirects_keep_the_announced_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn certificates_are_checked() {
     let folder = std::env::temp_dir().join(format!("larder-client-tls-{}", std::process::id()));
     certificates(&folder);
     let file = |name: &str| folder.join(name).to_string_lossy().into_owned();
     let port = free_port();
-    let server = Server::start(&[
-        "--tls-port",
-        &port.to_string(),
-        "--tls-cert-file",
-        &file("own.crt"),
-        "--tls-key-file",
-        &file("own.key"),
-        "--tls-ca-cert-file",
-        &file("ca.crt"),
-    ]);
+    let server = Setup::subject()
+        .args(&[
+            "--tls-port",
+            &port.to_string(),
+            "--tls-cert-file",
+            &file("own.crt"),
+            "--tls-key-file",
+            &file("own.key"),
+            "--tls-ca-cert-file",
+            &file("ca.crt"),
+        ])
+        .start();
     let read = |name: &str| std::fs::read(folder.join(name)).unwrap();
     let (authority, chain, key) = (read("ca.crt"), read("own.crt"), read("own.key"));
     let identity = || Some((&chain[..], &key[..]));

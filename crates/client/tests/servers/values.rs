@@ -10,9 +10,9 @@ use larder_client::cache::{
     Source, WriteBehind,
 };
 use larder_client::{Client, cmd};
-use larder_testing::{Folder, PATIENCE};
+use larder_testing::{Folder, PATIENCE, Setup};
 
-use crate::support::{Io, Server, lasting, patient, read, until};
+use crate::support::{Io, Seed, lasting, patient, read, until};
 
 /// Floats by their bits, under a name.
 struct Bits(&'static str);
@@ -33,7 +33,7 @@ impl Codec<f64> for Bits {
 
 #[tokio::test]
 async fn a_hit_is_the_loaded_value_or_the_load_is_an_error() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let cache: Cache<Vec<Option<f64>>> = patient(&server.client().await, "float");
     let (policy, folder) = (lasting(), Folder::new("client-values"));
     let floats: Vec<_> = (1..1000).map(|n| Some(419.439_757_027_598_03 / f64::from(n))).collect();
@@ -61,7 +61,7 @@ async fn a_hit_is_the_loaded_value_or_the_load_is_an_error() {
 
 #[tokio::test]
 async fn bytes_stay_bytes_and_codecs_can_be_chosen() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (client, policy) = (server.client().await, lasting());
     let files: Cache<Vec<u8>> = patient(&client, "file");
     let bytes: Vec<u8> = (0..=255).collect::<Vec<u8>>().repeat(5 << 12);
@@ -105,7 +105,7 @@ impl Codec<u64> for Slow {
 
 #[tokio::test]
 async fn leases_are_renewed_while_values_are_encoded() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (client, policy, go_on) = (server.client().await, lasting(), Arc::<AtomicBool>::default());
     let cache =
         CacheOptions::new("slow").codec(Slow(go_on.clone())).patience(PATIENCE).open(&client);
@@ -133,7 +133,7 @@ async fn leases_are_renewed_while_values_are_encoded() {
 #[tokio::test]
 async fn the_largest_options_mean_no_limit() {
     const MAX: Duration = Duration::MAX;
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let config = server.config().timeout(MAX).connect_timeout(MAX).refresh(MAX);
     let config = config.exclusive_max(usize::MAX).retry_budget(f64::NAN, u32::MAX);
     let client = Client::connect(config).await.unwrap();

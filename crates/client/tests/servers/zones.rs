@@ -5,15 +5,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use larder_client::{Client, Config, ReadFrom, cmd};
-use larder_testing::PATIENCE;
+use larder_testing::{PATIENCE, Server, Setup};
 
-use crate::support::{Server, until};
+use crate::support::until;
 
 const MAX_LAG: Duration = Duration::from_millis(400);
 
 /// How many GETs a server has answered.
 fn gets(server: &Server) -> u64 {
-    let stats = server.cli(&["info", "commandstats"]);
+    let stats = server.ask("INFO commandstats").text();
     let line = stats.lines().find_map(|line| line.strip_prefix("cmdstat_get:calls="));
     line.map_or(0, |line| line.split(',').next().unwrap().parse().unwrap())
 }
@@ -48,9 +48,8 @@ async fn read(client: &Client, history: &History, writes: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_stay_near_and_fresh() {
-    let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
-    let port = primary.port.to_string();
-    let replicas = [(); 2].map(|()| Server::start(&["--replicaof", "127.0.0.1", &port]));
+    let primary = Setup::subject().start();
+    let replicas = [(); 2].map(|()| Setup::subject().start_replica_of(&primary));
     let [near, far] = &replicas;
     let addresses = [&primary, near, far].map(Server::address);
     let mut config = Config::new(&format!("redis://{}", addresses.join(","))).unwrap();
@@ -80,7 +79,7 @@ async fn reads_stay_near_and_fresh() {
     read(&reader, &history, 10).await;
 
     // Sent to itself for a primary it keeps its old data, and answers as if nothing had happened.
-    near.cli(&["replicaof", "127.0.0.1", &near.port.to_string()]);
+    near.ask(["REPLICAOF", "127.0.0.1", &near.port.to_string()]);
     read(&reader, &history, 2).await;
     let after = gets(near);
     read(&reader, &history, 1).await;

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use larder_client::cache::{Cache, Policy};
 use larder_client::{Client, Config, cmd};
+use larder_testing::Setup;
 
 use super::amount;
 use super::worker::{Worker, given};
-use crate::support::Server;
 
 const PROCESSES: usize = 8;
 const TTL: Duration = Duration::from_millis(500);
@@ -68,7 +68,7 @@ async fn probe(calls: &Calls, client: &Client) {
 #[tokio::test]
 #[ignore = "started by the test below"]
 async fn worker() {
-    let Some(url) = given("EXPIRY_URL") else { return };
+    let url = given("EXPIRY_URL").expect("only another test starts this one: pass --skip worker");
     let (early, rounds) = (given("EXPIRY_EARLY").unwrap(), given("EXPIRY_ROUNDS").unwrap());
     let patience = Duration::from_secs(10);
     let config = Config::new(&url).unwrap().timeout(patience);
@@ -111,7 +111,7 @@ struct Seen {
 }
 
 fn watch(early: &str, rounds: u64) -> Seen {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let variables = [
         ("EXPIRY_URL", format!("redis://{}", server.address())),
         ("EXPIRY_EARLY", early.to_owned()),

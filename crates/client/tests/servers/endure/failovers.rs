@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use larder_base::Rng;
 use larder_client::{Client, cmd};
+use larder_testing::Setup;
 
 use super::turmoil::Turmoil;
 use super::{Progress, amount, seed};
-use crate::support::Cluster;
+use crate::support::Seed;
 
 const TASKS: u64 = 64;
 const TIMEOUT: Duration = Duration::from_millis(400);
@@ -82,16 +83,16 @@ async fn clockwork(tally: Arc<Tally>) {
 /// The most connections that one server has from the client of this test.
 fn connections(turmoil: &Turmoil) -> usize {
     let count = |text: String| text.lines().filter(|line| line.contains("name=failovers ")).count();
-    let servers = turmoil.cluster.servers.iter();
-    servers.map(|server| count(server.cli(&["client", "list"]))).max().unwrap()
+    let servers = turmoil.cluster.iter();
+    servers.map(|server| count(server.ask("CLIENT LIST").text())).max().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "measures time"]
 async fn calls_end_in_time_through_failovers() {
     let (seed, failovers) = (seed("failovers"), amount(2, 50));
-    let cluster = Cluster::with_timeout("1000");
-    let config = cluster.config().name("failovers").timeout(TIMEOUT).connect_timeout(TIMEOUT);
+    let cluster = Setup::subject().option("cluster-node-timeout", 1000).cluster(3, 1).start();
+    let config = cluster[0].config().name("failovers").timeout(TIMEOUT).connect_timeout(TIMEOUT);
     let client = Client::connect(config).await.unwrap();
     let tally = Arc::new(Tally::default());
     let mut tasks: Vec<_> = (0..TASKS)

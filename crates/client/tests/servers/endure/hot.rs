@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use larder_base::Rng;
 use larder_client::Client;
 use larder_client::cache::{Cache, CacheOptions, Policy};
+use larder_testing::Setup;
 
 use super::{amount, is_long, seed};
-use crate::support::Cluster;
+use crate::support::Seed;
 
 const TASKS: u64 = 32;
 const KEYS: u64 = 5000;
@@ -90,8 +91,8 @@ async fn ratio(client: &Client, copies: u32, policy: Policy) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "measures time"]
 async fn a_hot_key_does_not_disturb() {
-    let cluster = Cluster::start();
-    let client = Client::connect(cluster.config()).await.unwrap();
+    let cluster = Setup::subject().cluster(3, 1).start();
+    let client = Client::connect(cluster[0].config()).await.unwrap();
     let policy = Policy::new(Duration::from_secs(600));
     let near = ratio(&client, 1, policy.clone().near(Duration::from_secs(1))).await;
     let copies = ratio(&client, 3, policy).await;

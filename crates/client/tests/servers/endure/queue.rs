@@ -13,10 +13,11 @@ use larder_client::cache::{
     Cache, CacheOptions, DurableLog, FileLog, Policy, QueueOptions, QueuedChange, WriteBehind,
 };
 use larder_client::{Client, Config};
+use larder_testing::{Server, Setup};
 
 use super::worker::{Worker, given};
 use super::{Progress, amount, seed};
-use crate::support::Server;
+use crate::support::Seed;
 
 const KEYS: u64 = 8;
 
@@ -67,7 +68,7 @@ fn lines(text: &str) -> impl Iterator<Item = (String, u64, u64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "started by the test below"]
 async fn worker() {
-    let Some(url) = given("QUEUE_URL") else { return };
+    let url = given("QUEUE_URL").expect("only another test starts this one: pass --skip worker");
     let folder = PathBuf::from(given("QUEUE_FOLDER").unwrap());
     #[cfg(feature = "rabbitmq")]
     if let Some(broker) = given("QUEUE_BROKER") {
@@ -215,7 +216,7 @@ impl Books {
 #[test]
 fn killed_applications_lose_nothing() {
     let (kills, mut rng) = (amount(5, 200), Rng::new(seed("queue")));
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let (mut books, mut progress) = (Books::open("killed", &server), Progress::new());
     for kill in 0..kills {
         let mut application = books.application(false);
@@ -233,14 +234,14 @@ fn killed_applications_lose_nothing() {
 #[test]
 fn killed_caches_lose_nothing() {
     let (kills, mut rng) = (amount(5, 200), Rng::new(seed("queue")));
-    let mut server = Server::start(&[]);
+    let mut server = Setup::subject().start();
     let (mut books, mut progress) = (Books::open("cacheless", &server), Progress::new());
     let mut application = books.application(false);
     for kill in 0..kills {
         books.listen(&mut application, Duration::from_millis(20 + rng.below(60)));
-        server.kill();
+        server.kill().unwrap();
         books.listen(&mut application, Duration::from_millis(rng.below(60)));
-        server.restart();
+        server.restart().unwrap();
         progress.tell(|| format!("{kill} kills, {} writes", books.writes));
     }
     books.listen(&mut application, Duration::from_millis(100));
@@ -253,7 +254,8 @@ fn killed_caches_lose_nothing() {
 /// A server that was away while a value was written, and comes back with the old one, hears of the new one.
 #[tokio::test]
 async fn a_cache_that_was_away_is_told() {
-    let mut server = Server::start(&["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut server =
+        Setup::subject().args(&["--appendonly", "yes", "--appendfsync", "always"]).start();
     let folder = std::env::temp_dir().join(format!("larder-client-away-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&folder);
     let policy = Policy::new(Duration::from_secs(600)).early_refresh(0.0);
@@ -271,10 +273,10 @@ async fn a_cache_that_was_away_is_told() {
     let options = QueueOptions { linger: Duration::from_millis(1), ..QueueOptions::default() };
     let save = |_: Vec<QueuedChange<u64>>| std::future::ready(Ok::<_, std::io::Error>(()));
     let queue = WriteBehind::open(&writer, log, policy.clone(), options, save).await.unwrap();
-    server.kill();
+    server.kill().unwrap();
     queue.write("row", 2).await.unwrap();
     queue.flush(larder_testing::PATIENCE).await.unwrap();
-    server.restart();
+    server.restart().unwrap();
     crate::support::until("everybody has the new value", || async {
         let own = writer.get_or_load("row", &policy, old).await.unwrap().unwrap();
         assert_eq!(*own, 2, "its own process knows");

@@ -1,20 +1,22 @@
 //! Write-behind over RabbitMQ under `kill -9`, of the broker, too. Needs rabbitmq-server, which it starts on loopback.
 
 use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use larder_base::Rng;
 use larder_client::cache::{DurableLog, RabbitLog, Record};
-use larder_testing::free_port;
+use larder_testing::{Folder, Setup, free_port};
 
 use super::queue::Books;
 use super::{Progress, amount, seed};
-use crate::support::Server;
 
-/// Debian's command in the path changes the user; this one it calls.
-const DEBIAN: &str = "/usr/lib/rabbitmq/bin/rabbitmq-server";
+/// Folders that are searched before the `PATH`: the one that `cargo xtask long` fills, and Debian's. The command that
+/// Debian puts on the `PATH` would switch to another user.
+const FOLDERS: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/rabbitmq/bin:/usr/lib/rabbitmq/bin");
+const MISSING: &str = "this test needs RabbitMQ (Debian and conda-forge: rabbitmq-server)";
 
 /// The usual user, and a policy under which queues named `short...` are full at 50 messages.
 const DEFINITIONS: &str = r#"{
@@ -29,40 +31,37 @@ const DEFINITIONS: &str = r#"{
 struct Broker {
     daemon: Child,
     child: Child,
-    folder: PathBuf,
+    folder: Folder,
     /// Those of the daemon, of AMQP and of other nodes.
     ports: [u16; 3],
 }
 
 impl Broker {
-    /// Nothing if RabbitMQ is not installed.
-    fn start() -> Option<Self> {
-        let ports = [free_port(), free_port(), free_port()];
-        let name = format!("larder-client-rabbit-{}-{}", std::process::id(), ports[1]);
-        let folder = std::env::temp_dir().join(name);
-        let _ = std::fs::remove_dir_all(&folder);
-        std::fs::create_dir_all(&folder).unwrap();
-        let config = format!("load_definitions = {}\n", folder.join("definitions.json").display());
-        for (name, text) in
-            [("env.conf", ""), ("rabbitmq.conf", &config), ("definitions.json", DEFINITIONS)]
-        {
-            std::fs::write(folder.join(name), text).unwrap();
-        }
-        let daemon = Command::new("epmd")
-            .env("ERL_EPMD_PORT", ports[0].to_string())
-            .env("ERL_EPMD_ADDRESS", "127.0.0.1")
-            .spawn()
-            .ok()?;
-        let child = Self::spawn(&folder, ports);
-        Some(Self { daemon, child, folder, ports })
+    fn start() -> Self {
+        let (folder, ports) = (Folder::new("client-rabbit"), [(); 3].map(|()| free_port()));
+        folder.file("env.conf", "");
+        folder.file("definitions.json", DEFINITIONS);
+        folder.file(
+            "rabbitmq.conf",
+            &format!("load_definitions = {}/definitions.json\n", folder.0.display()),
+        );
+        let daemon = Self::command("epmd", ports[0]).spawn().expect(MISSING);
+        let child = Self::spawn(&folder.0, ports);
+        Self { daemon, child, folder, ports }
+    }
+
+    fn command(program: &str, daemon_port: u16) -> Command {
+        let mut command = Command::new(program);
+        command
+            .env("PATH", format!("{FOLDERS}:{}", std::env::var("PATH").unwrap()))
+            .env("ERL_EPMD_PORT", daemon_port.to_string())
+            .env("ERL_EPMD_ADDRESS", "127.0.0.1");
+        command
     }
 
     fn spawn(folder: &Path, [daemon, amqp, nodes]: [u16; 3]) -> Child {
-        let program = if Path::new(DEBIAN).exists() { DEBIAN } else { "rabbitmq-server" };
         let log = std::fs::File::create(folder.join("output")).unwrap();
-        Command::new(program)
-            .env("ERL_EPMD_PORT", daemon.to_string())
-            .env("ERL_EPMD_ADDRESS", "127.0.0.1")
+        Self::command("rabbitmq-server", daemon)
             .env("HOME", folder)
             .env("RABBITMQ_NODENAME", format!("larder{amqp}@localhost"))
             .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
@@ -83,7 +82,7 @@ impl Broker {
             .stderr(log)
             .stdin(Stdio::null())
             .spawn()
-            .expect("rabbitmq-server comes with epmd")
+            .expect(MISSING)
     }
 
     fn url(&self) -> String {
@@ -96,7 +95,7 @@ impl Broker {
     }
 
     fn restart(&mut self) {
-        self.child = Self::spawn(&self.folder, self.ports);
+        self.child = Self::spawn(&self.folder.0, self.ports);
     }
 }
 
@@ -106,7 +105,9 @@ impl Drop for Broker {
             let _ = child.kill();
             let _ = child.wait();
         }
-        let _ = std::fs::remove_dir_all(&self.folder);
+        if std::thread::panicking() {
+            println!("{}", std::fs::read_to_string(self.folder.path("output")).unwrap_or_default());
+        }
     }
 }
 
@@ -175,16 +176,13 @@ fn outlasts_a_silent_connection(broker: &Broker) {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "needs RabbitMQ"]
 fn killed_brokers_lose_nothing() {
-    let Some(mut broker) = Broker::start() else {
-        println!("rabbitmq-server is not installed: skipped");
-        return;
-    };
+    let mut broker = Broker::start();
     keeps_what_is_not_done(&broker.url());
     outlasts_a_silent_connection(&broker);
     let (kills, mut rng) = (amount(2, 200), Rng::new(seed("rabbit")));
-    let mut server = Server::start(&[]);
+    let mut server = Setup::subject().start();
     let (mut books, mut progress) = (Books::open("brokers", &server), Progress::new());
     books.broker = Some(broker.url());
     let mut application = books.application(false);
@@ -200,9 +198,9 @@ fn killed_brokers_lose_nothing() {
         let line = application.line().expect("the application has ended by itself");
         books.note(&line);
         books.listen(&mut application, Duration::from_millis(rng.below(100)));
-        server.kill();
+        server.kill().unwrap();
         books.listen(&mut application, Duration::from_millis(rng.below(100)));
-        server.restart();
+        server.restart().unwrap();
         // Every other time the broker goes first.
         if kill % 2 == 1 {
             broker.kill();
@@ -236,12 +234,9 @@ fn fill(log: &mut RabbitLog, last: u64, batch: u64) -> Vec<Record> {
 }
 
 #[test]
-#[ignore = "starts a broker"]
+#[ignore = "needs RabbitMQ"]
 fn a_full_queue_is_opened_and_drains() {
-    let Some(broker) = Broker::start() else {
-        println!("rabbitmq-server is not installed: skipped");
-        return;
-    };
+    let broker = Broker::start();
     for (queue, batch) in [("short-single", 1), ("short-batches", 40)] {
         let mut log = open(&broker.url(), queue);
         let (_, mut last) = log.recover().unwrap();

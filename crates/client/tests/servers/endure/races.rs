@@ -12,11 +12,12 @@ use std::time::Duration;
 use larder_base::Rng;
 use larder_client::Client;
 use larder_client::cache::{Cache, CacheOptions, Policy, Source};
+use larder_testing::Setup;
 use tokio::sync::RwLock;
 
 use super::turmoil::Turmoil;
 use super::{Progress, amount, seed};
-use crate::support::{Cluster, Server};
+use crate::support::Seed;
 
 const TASKS: u64 = 48;
 const KEYS: usize = 40;
@@ -174,11 +175,11 @@ fn trouble(mut turmoil: Turmoil, arena: &Arena, seed: u64, done: &AtomicBool) ->
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a machine on which no node fails by itself"]
+#[ignore = "a busy machine would cause failovers of its own"]
 async fn no_stale_value_is_ever_set() {
     let seed = seed("races");
-    let cluster = Cluster::with_timeout("1000");
-    let config = cluster.config();
+    let cluster = Setup::subject().option("cluster-node-timeout", 1000).cluster(3, 1).start();
+    let config = cluster[0].config();
     let arena = Arc::new(Arena::new(amount(2_000, 1_000_000)));
     let clients =
         [Client::connect(config.clone()).await.unwrap(), Client::connect(config).await.unwrap()];
@@ -223,7 +224,7 @@ async fn no_stale_value_is_ever_set() {
 /// The judge itself: an old value that somebody puts back by hand is found out.
 #[tokio::test]
 async fn a_stale_value_would_be_seen() {
-    let server = Server::start(&[]);
+    let server = Setup::subject().start();
     let client = server.client().await;
     let cache: Cache<u64> = crate::support::patient(&client, "race");
     let (arena, row) = (Arc::new(Arena::new(1)), Arc::<Row>::default());
