@@ -56,6 +56,10 @@ pub enum Need {
     Chromium,
     /// An S3-compatible store for backups.
     SeaweedFs,
+    /// The broker for the client's feature `rabbitmq`.
+    RabbitMq,
+    /// The interpreter that checks unsafe code. Only nightly Rust has it.
+    Miri,
 }
 
 /// The needs that cannot be met on this machine, each with the reason.
@@ -144,6 +148,12 @@ impl Need {
             // An exact release, because its command line changes.
             Need::SeaweedFs => conda("seaweedfs=4.18", &tool_folder("seaweedfs"))
                 .context("set LARDER_SEAWEEDFS to the path of `weed`"),
+            Need::RabbitMq => provide_rabbitmq(),
+            Need::Miri => require(&[(
+                // Unlike `cargo +nightly`, this never starts to download a toolchain.
+                &["rustup", "run", "nightly", "cargo", "miri", "--version"],
+                "Miri (rustup toolchain install nightly --component miri,rust-src)",
+            )]),
             Need::CargoDeny if works(&["cargo", "deny", "--version"]) => Ok(()),
             // Compiling it takes minutes, so a built one comes first.
             Need::CargoDeny => conda("cargo-deny", &tool_folder("cargo-deny")).or_else(|_| {
@@ -168,6 +178,8 @@ impl fmt::Display for Need {
             Need::Prometheus => out.write_str("Prometheus"),
             Need::Chromium => out.write_str("Chromium"),
             Need::SeaweedFs => out.write_str("SeaweedFS"),
+            Need::RabbitMq => out.write_str("RabbitMQ"),
+            Need::Miri => out.write_str("Miri"),
         }
     }
 }
@@ -188,6 +200,16 @@ fn provide_peer(peer: Peer) -> Result<()> {
     conda(&package, &peer.folder()).with_context(|| format!("set {variable} to its path"))?;
     ensure!(peer.find().is_some(), "the program in {} does not run", peer.folder().display());
     Ok(())
+}
+
+/// The client's tests look in the same two folders.
+fn provide_rabbitmq() -> Result<()> {
+    let fetched = tool_folder("rabbitmq");
+    let has_broker = |folder: &Path| folder.join("bin/rabbitmq-server").exists();
+    if has_broker(&fetched) || has_broker(Path::new("/usr/lib/rabbitmq")) {
+        return Ok(());
+    }
+    conda("rabbitmq-server=4.2", &fetched).context("install RabbitMQ (Debian: rabbitmq-server)")
 }
 
 /// Installs a package of conda-forge into a folder of its own.

@@ -242,10 +242,30 @@ pub const LONG: Tier = Tier {
             )],
         ),
         step(
-            "client-tls",
-            &[REDIS_70],
+            "client-features",
+            &[],
+            &[
+                Cargo("SERVER=SUBJECT test --package larder-client --all-features"),
+                Cargo(
+                    "SERVER=SUBJECT test --package larder-client --all-features --test servers -- --ignored tls::",
+                ),
+            ],
+        ),
+        step(
+            "client-rabbitmq",
+            &[Need::RabbitMq],
             &[Cargo(
-                "SERVER=SUBJECT test --package larder-client --features tls,lz4,snappy,zstd --lib --test servers",
+                "SERVER=SUBJECT ENDURE=0.02|0.2 test --package larder-client --all-features --test servers \
+                 -- --ignored endure::rabbit:: --test-threads 1",
+            )],
+        ),
+        // The table keeps addresses as integers, about which Miri would warn.
+        step(
+            "miri",
+            &[Need::Miri],
+            &[Cargo(
+                "MIRIFLAGS=-Zmiri-permissive-provenance +nightly miri test --package larder-store --lib \
+                 -- record::tests:: one_word::tests:: indexed::tests:: a_stale_place",
             )],
         ),
         timed(UNIT_TESTS),
