@@ -2,7 +2,7 @@
 
 mod tiers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use larder_testing::{SKIPPED_VARIABLE, TIMING_VARIABLE};
+use larder_testing::TIMING_VARIABLE;
 
 use crate::foreign::{self, built, root};
 use crate::setup::{self, Need, Unmet};
@@ -63,6 +63,8 @@ const BUILD: &str = "build";
 
 const KEEP_GOING: &str = "--keep-going";
 const LARGE: &str = "--large";
+/// The steps that are named after this option are left out.
+const WITHOUT: &str = "--without";
 
 /// Runs the steps that `args` name, or all.
 pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
@@ -77,7 +79,6 @@ pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
         println!("{need} is missing, so its checks will be skipped: {reason}");
     }
     fs::create_dir_all(built("steps"))?;
-    fs::write(skipped_tests_file(), "")?;
     let mut results = vec![("setup", Outcome::Passed, begun.elapsed())];
     let has_stopped = AtomicBool::new(false);
     let run = Run { tier, unmet: &unmet, begun, keeps_going, is_large, has_stopped };
@@ -176,9 +177,7 @@ impl Run<'_> {
             Action::Check(line) => task("debug/larder-checks", line),
             Action::Measure(line) => task("debug/larder-measure", line),
         };
-        // The same random inputs each time, so that only a change can make a step fail.
-        command.env("PROPTEST_RNG_SEED", "1").env("SEED", "1");
-        command.current_dir(root()).env(SKIPPED_VARIABLE, skipped_tests_file());
+        command.current_dir(root());
         if step.is_timed {
             command.env(TIMING_VARIABLE, "1");
         }
@@ -191,14 +190,20 @@ impl Run<'_> {
 
 impl Tier {
     fn choose(&self, args: &[String]) -> Result<Vec<&Step>> {
-        let named: Vec<&String> =
-            args.iter().filter(|arg| *arg != KEEP_GOING && *arg != LARGE).collect();
+        let words: Vec<&str> = args
+            .iter()
+            .map(String::as_str)
+            .filter(|arg| ![KEEP_GOING, LARGE].contains(arg))
+            .collect();
         let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
-        if let Some(unknown) = named.iter().find(|name| !all.contains(&name.as_str())) {
+        if let Some(unknown) = words.iter().find(|word| **word != WITHOUT && !all.contains(word)) {
             bail!("there is no step {unknown}; the steps are: {}", all.join(" "));
         }
-        let is_named =
-            |step: &Step| named.is_empty() || named.iter().any(|name| *name == step.name);
+        let (named, left_out) =
+            words.split_at(words.iter().position(|word| *word == WITHOUT).unwrap_or(words.len()));
+        let is_named = |step: &Step| {
+            (named.is_empty() || named.contains(&step.name)) && !left_out.contains(&step.name)
+        };
         let last = self.steps.iter().rposition(is_named).unwrap_or(0);
         let steps = self.steps.iter().take(last + 1);
         Ok(steps.filter(|step| is_named(step) || step.name == BUILD).collect())
@@ -208,10 +213,6 @@ impl Tier {
 /// A word of a command line, with the small or the large one of two sizes.
 fn sized(word: &str, is_large: bool) -> &str {
     word.split_once('|').map_or(word, |(small, large)| if is_large { large } else { small })
-}
-
-fn skipped_tests_file() -> String {
-    built("skipped-tests.txt")
 }
 
 fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<()> {
@@ -228,10 +229,6 @@ fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<(
         println!("{} {name:<18} {word}", clock(*took));
     }
     println!("{} in all", clock(total));
-    let skipped = fs::read_to_string(skipped_tests_file())?;
-    for test in skipped.lines().collect::<BTreeSet<_>>() {
-        println!("skipped: {test}");
-    }
     for (need, reason) in unmet {
         println!("to get {need}: {reason}");
     }
@@ -283,6 +280,13 @@ mod tests {
         assert_eq!(chosen(&["format"]).unwrap(), ["format"]);
         assert_eq!(chosen(&["--keep-going"]).unwrap().len(), CI.steps.len());
         assert!(chosen(&["nonsense"]).unwrap_err().to_string().contains("sentinel"));
+    }
+
+    #[test]
+    fn steps_can_be_left_out() {
+        let rest = chosen(&["--without", "tests"]).unwrap();
+        assert_eq!((rest.len(), rest.contains(&"tests")), (CI.steps.len() - 1, false));
+        assert!(chosen(&["--without", "nonsense"]).is_err());
     }
 
     #[test]

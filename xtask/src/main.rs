@@ -18,7 +18,7 @@ use xtask::foreign;
 
 const USAGE: &str = "\
 cargo xtask check                                     format, lints, tidy and the unit tests: before each commit
-cargo xtask ci [--keep-going] [STEP ...]              the gate, or some of its steps
+cargo xtask ci [--keep-going] [--without] [STEP ...]  the gate, some of its steps, or all but those
 cargo xtask long [--large] [STEP ...]                 every heavy suite, on a quiet machine
 cargo xtask check NAME [OPTIONS]                      one check of the real program; `check --help` lists them
 cargo xtask together [sweep | swarm] [OPTIONS]        all features in combination
@@ -63,7 +63,7 @@ fn main() -> Result<()> {
 /// Builds `larder-checks` and the program that it tests by default, and runs one of its tasks.
 fn check(args: &[String]) -> Result<()> {
     // The gate's own command. With other packages, cargo would choose other features and compile the server again.
-    let build = ["build", "--workspace", "--exclude", "larder-measure", "--bins", "--examples"];
+    let build = ["build", "--bins", "--examples"];
     foreign::run(Command::new("cargo").current_dir(foreign::root()).args(build))?;
     foreign::run(Command::new(foreign::built("debug/larder-checks")).args(args))
 }

@@ -40,6 +40,10 @@ pub enum Need {
     Memcached,
     /// The library with which the swarm steps the clock of one process.
     Libfaketime,
+    /// strace, with which a test counts system calls.
+    Strace,
+    /// The right to mount in a namespace of one's own.
+    MountNamespace,
     /// The clients of memcached that Debian packages.
     MemcachedClients,
     /// Network namespaces, and the Python packages that read the manifests.
@@ -109,6 +113,11 @@ impl Need {
             Need::Peer(peer) => provide_peer(peer),
             Need::Memcached => require(&[(&["memcached", "-V"], "memcached (Debian: memcached)")]),
             Need::Libfaketime => foreign::libfaketime().map(drop),
+            Need::Strace => require(&[(&["strace", "-V"], "strace (Debian: strace)")]),
+            Need::MountNamespace => require(&[(
+                &["unshare", "--map-root-user", "--mount", "true"],
+                "unshare (Debian: util-linux), with user namespaces allowed",
+            )]),
             Need::MemcachedClients => require(&[
                 (
                     &["sh", "-c", "command -v memccapable"],
@@ -172,6 +181,8 @@ impl fmt::Display for Need {
             Need::Libfaketime => out.write_str("libfaketime"),
             Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Namespaces => out.write_str("network namespaces"),
+            Need::Strace => out.write_str("strace"),
+            Need::MountNamespace => out.write_str("a mount namespace"),
             Need::Node => out.write_str("Node"),
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),

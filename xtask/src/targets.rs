@@ -32,6 +32,7 @@ pub fn without_c_libraries(cargo: &mut Command, target: &str) -> Result<()> {
     let (crypto, platform) = (crypto_library()?, target.replace('-', "_"));
     for (library, setting) in [
         ("jemalloc", "rustc-link-lib=['jemalloc']".to_owned()),
+        ("zstd", "rustc-link-lib=['zstd']".to_owned()),
         (&crypto, format!("rustc-link-lib=['{crypto}_crypto']")),
         (&crypto, format!("rustc-cfg=['{platform}']")),
         (&crypto, "include=''".to_owned()),

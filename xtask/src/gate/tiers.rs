@@ -1,7 +1,6 @@
 //! The steps of `cargo xtask check`, `ci` and `long`. Cheap steps come first, and everything is compiled before the
 //! first server starts, because a compiler beside a test takes away its cores.
 
-use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -24,21 +23,27 @@ const FORMAT: Step = step(
     &[Cargo("fmt --all --check"), Cargo("fmt --manifest-path fuzz/Cargo.toml --check")],
 );
 const TIDY: Step = step("tidy", &[], &[Call(tidy::run)]);
+/// It also covers what the gate does not build: the measurements, and the optional features of the client.
 const CLIPPY: Step = step("clippy", &[], &[Call(clippy)]);
-// Every cargo command names the whole workspace. With fewer packages, cargo would choose other features of the
+// No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
-const UNIT_TESTS: Step =
-    step("unit-tests", &[], &[Cargo("test --workspace --lib --bins --no-fail-fast")]);
-const PROGRAM_TESTS: Step = step(
-    "program-tests",
-    &[],
-    &[Cargo(
-        "test --workspace --no-fail-fast --test program --test commands --test config_vs_redis",
-    )],
+const UNIT_TESTS: Step = step("unit-tests", &[], &[Cargo("test --lib --bins --no-fail-fast")]);
+const TESTS: Step = step("tests", &[], &[Cargo("test --no-fail-fast")]);
+/// The tests that `cargo test` ignores because they need a peer or a tool. Those of the libraries are named, because
+/// their other ignored tests take minutes or run only as a child of another test.
+const PEER_TESTS: Step = step(
+    "peer-tests",
+    &[REDIS_70, REDIS_74, REDIS_88, VALKEY_91, Need::Libfaketime, Need::Strace],
+    &[
+        Cargo(
+            "test --test program --test config_vs_redis --no-fail-fast -- --ignored --skip as_root",
+        ),
+        Cargo("test --lib -- --ignored openssl_tests:: records_are_what_redis_replies"),
+    ],
 );
 // With the examples, cargo chooses the features that the tests have.
-const BUILD_PROGRAMS: Action = Cargo("build --workspace --bins --examples");
-const BUILD_TESTS: Action = Cargo("test --workspace --no-run");
+const BUILD_PROGRAMS: Action = Cargo("build --bins --examples");
+const BUILD_TESTS: Action = Cargo("test --no-run");
 
 /// Before each commit.
 pub const CHECK: Tier = Tier {
@@ -62,13 +67,18 @@ pub const CI: Tier = Tier {
         CLIPPY,
         step("fuzz-targets", &[], &[Call(check_fuzz_targets)]),
         step(BUILD, &[], &[BUILD_PROGRAMS, BUILD_TESTS, Call(build_redis_rs)]),
-        PROGRAM_TESTS,
+        TESTS,
         step(
             "together",
             &[Need::Libfaketime],
             &[Check("together sweep"), Check("together swarm --seed 1 --rounds 6")],
         ),
-        UNIT_TESTS,
+        PEER_TESTS,
+        step(
+            "root-tests",
+            &[Need::MountNamespace],
+            &[Cargo("test --test program -- --ignored as_root")],
+        ),
         step("bad-input", &[REDIS_74], &[Check("bad-input")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step(
@@ -84,12 +94,10 @@ pub const CI: Tier = Tier {
         step(
             "client-crate",
             &[REDIS_70],
-            &[
-                Cargo("test --workspace --test servers"),
-                Cargo("SERVER=SUBJECT test --workspace --test servers"),
-            ],
+            &[Cargo(
+                "SERVER=redis-7.0 test --test servers -- --skip regions:: --skip mock:: --skip api::",
+            )],
         ),
-        step("doc-tests", &[], &[Cargo("test --workspace --doc")]),
         step("operate", &[], &[Check("operate --kills --keys 2000")]),
         step(
             "crashes",
@@ -125,7 +133,12 @@ pub const LONG: Tier = Tier {
         step(
             BUILD,
             &[],
-            &[BUILD_PROGRAMS, BUILD_TESTS, Cargo("build --release"), Call(build_redis_rs)],
+            &[
+                BUILD_PROGRAMS,
+                BUILD_TESTS,
+                Cargo("build --release --bin larder"),
+                Call(build_redis_rs),
+            ],
         ),
         step(
             "together",
@@ -135,7 +148,7 @@ pub const LONG: Tier = Tier {
         // It compiles twice from nothing, so it must not be the last to begin.
         step("installed", &[], &[Check("installed")]),
         step("fuzz", &[], &[Call(|| fuzz::run(&[]))]),
-        step("measure-tests", &[], &[Cargo("test --workspace --bin larder-measure")]),
+        step("measure-tests", &[], &[Cargo("test --bin larder-measure")]),
         step("upgrade", &[], &[Check("upgrade")]),
         step(
             "operate",
@@ -177,7 +190,7 @@ pub const LONG: Tier = Tier {
         step(
             "primary-crash",
             &[],
-            &[Cargo("LARDER_CRASH_ROUNDS=100 test --workspace --test program -- primary_crash")],
+            &[Cargo("LARDER_CRASH_ROUNDS=100 test --test program -- primary_crash")],
         ),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
@@ -194,7 +207,7 @@ pub const LONG: Tier = Tier {
             &[PythonPackages, Node],
             &[
                 Check("caching"),
-                Cargo("LARDER_RACES=50000|200000 test --workspace --test program -- cache_races"),
+                Cargo("LARDER_RACES=50000|200000 test --test program -- cache_races"),
             ],
         ),
         step(
@@ -212,7 +225,7 @@ pub const LONG: Tier = Tier {
             )],
         ),
         step("search-frameworks", &[REDIS_70, PythonPackages], &[Check("clients search")]),
-        step("bus-interop", &[REDIS_70], &[Cargo("test --workspace --test interop -- --ignored")]),
+        step("bus-interop", &[REDIS_70], &[Cargo("test --test interop -- --ignored")]),
         step(
             "simulator",
             &[],
@@ -235,9 +248,7 @@ pub const LONG: Tier = Tier {
                 Cargo(
                     "LARDER_SIM_SEEDS=2000|10000 test --release --package larder-regions --lib -- random_faults",
                 ),
-                Cargo(
-                    "LARDER_REGION_SECONDS=60 test --workspace --test program -- regions::faults",
-                ),
+                Cargo("LARDER_REGION_SECONDS=60 test --test program -- regions::faults"),
             ],
         ),
         step(
@@ -274,8 +285,8 @@ pub const LONG: Tier = Tier {
                  -- record::tests:: one_word::tests:: indexed::tests:: a_stale_place",
             )],
         ),
-        timed(UNIT_TESTS),
-        timed(PROGRAM_TESTS),
+        timed(TESTS),
+        timed(PEER_TESTS),
         timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),
         timed(step("disk-faults", &[], &[Check("faults --count 25|50")])),
         timed(step("partitions", &[Need::Namespaces], &[Check("partitions --faults 20|100")])),
@@ -294,7 +305,7 @@ pub const LONG: Tier = Tier {
             "client-crate",
             &[REDIS_70],
             &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.1 test --workspace --test servers -- --include-ignored --skip worker --test-threads 1",
+                "SERVER=SUBJECT ENDURE=0.1 test --test servers -- --include-ignored --skip worker --test-threads 1",
             )],
         )),
     ],
@@ -309,27 +320,28 @@ const fn timed(step: Step) -> Step {
 }
 
 fn clippy() -> Result<()> {
-    let wrapper = std::env::var_os("RUSTC_WORKSPACE_WRAPPER");
-    if wrapper.is_some_and(|wrapper| Path::new(&wrapper).ends_with(".ci/rustc")) {
-        println!("the build step compiles every target with clippy, and fails on a warning");
-        return Ok(());
-    }
-    let line = "clippy --workspace --all-targets -- -D warnings";
-    foreign::run(Command::new("cargo").current_dir(root()).args(line.split(' ')))
+    foreign::run(
+        type_check("clippy --workspace --all-targets --all-features")?
+            .args(["--", "-D", "warnings"]),
+    )
 }
 
 fn build_redis_rs() -> Result<()> {
     foreign::redis_rs().map(drop)
 }
 
-/// Type-checks the fuzz targets. Nothing is linked, so neither libFuzzer nor the C libraries are built.
 fn check_fuzz_targets() -> Result<()> {
+    let mut cargo = type_check("check --quiet --manifest-path fuzz/Cargo.toml")?;
+    foreign::run(cargo.env("CUSTOM_LIBFUZZER_PATH", "/unused/libfuzzer.a"))
+}
+
+/// A cargo command that links nothing, and so builds none of the large C libraries. It has a folder of its own, because
+/// leaving them out would invalidate the real build.
+fn type_check(line: &str) -> Result<Command> {
     let host = Command::new("rustc").args(["--print", "host-tuple"]).current_dir(root()).output();
     let host = String::from_utf8(host.context("rustc does not start")?.stdout)?;
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(root()).env("CUSTOM_LIBFUZZER_PATH", "/unused/libfuzzer.a");
-    // A folder of its own: fuzz/target holds the instrumented build.
-    cargo.args("check --quiet --manifest-path fuzz/Cargo.toml --target-dir target/fuzz".split(' '));
+    cargo.current_dir(root()).args(line.split(' ')).args(["--target-dir", "target/check"]);
     targets::without_c_libraries(&mut cargo, host.trim())?;
-    foreign::run(&mut cargo)
+    Ok(cargo)
 }
