@@ -148,7 +148,7 @@ pub const LONG: Tier = Tier {
         // It compiles twice from nothing, so it must not be the last to begin.
         step("installed", &[], &[Check("installed")]),
         step("fuzz", &[], &[Call(|| fuzz::run(&[]))]),
-        step("measure-tests", &[], &[Cargo("test --bin larder-measure")]),
+        step("measure-tests", &[], &[Cargo("test --workspace --bin larder-measure")]),
         step("upgrade", &[], &[Check("upgrade")]),
         step(
             "operate",
