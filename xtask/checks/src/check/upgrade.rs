@@ -1,6 +1,7 @@
 //! `cargo xtask check upgrade`: a cluster, a no-loss cluster and two regions of an earlier release are upgraded node by node while
 //! checking clients write. Every handover is planned, so no mode may lose or double an acknowledged write.
 
+mod features;
 mod load;
 mod site;
 
@@ -11,6 +12,7 @@ use anyhow::{Context, Result, ensure};
 use larder_checks::{Subject, is_chosen, servers};
 
 use crate::foreign;
+use features::Features;
 use load::Load;
 use site::Site;
 
@@ -24,6 +26,13 @@ enum Release {
 }
 
 impl Release {
+    fn version(self) -> &'static str {
+        match self {
+            Release::V0_1 => "0.1",
+            Release::V0_2 => "0.2",
+        }
+    }
+
     fn commit(self) -> &'static str {
         match self {
             Release::V0_1 => "0a3d442bfdd44b55171f23c92733c19ca3e738c8",
@@ -60,8 +69,16 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<()> {
     let new = args.subject.tested();
     let old = args.from.clone().map_or_else(|| build_release(args.release.commit()), Ok)?;
+    let version = Command::new(&old).arg("--version").output().with_context(|| old.clone())?.stdout;
+    let (version, wanted) = (String::from_utf8_lossy(&version), args.release.version());
+    ensure!(
+        version.split([' ', '=']).any(|word| word.starts_with(&format!("{wanted}."))),
+        "{old} is {}, not {wanted}: name its release with --release",
+        version.trim()
+    );
     for (name, start) in DEPLOYMENTS.iter().filter(|(name, _)| is_chosen(&args.deployments, name)) {
-        let summary = start(&old).and_then(|mut sites| upgrade(&mut sites, &new));
+        let summary =
+            start(&old).and_then(|mut sites| upgrade(&mut sites, args.release, &old, &new));
         println!("{name}: {}", summary.with_context(|| format!("upgrading: {name}"))?);
     }
     Ok(())
@@ -83,18 +100,24 @@ fn wait_for_links(program: &str, sites: &[Site]) -> Result<()> {
 
 /// Each shard runs under load in all mixes: an old primary with a new replica, then a new primary with an old replica.
 /// The sites are upgraded one after the other, so old and new regions meet too.
-fn upgrade(sites: &mut [Site], new: &str) -> Result<String> {
+fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result<String> {
     let mut load = Load::new(sites)?;
+    let create = |site| (release != Release::V0_1).then(|| Features::create(site, old)).transpose();
+    let mut features = sites.iter().map(create).collect::<Result<Vec<_>>>()?;
     load.run_during(|progress| {
         progress.wait()?;
-        for site in sites.iter_mut() {
+        for (site, features) in sites.iter_mut().zip(&mut features) {
+            let mut after_step = |site: &Site| {
+                progress.wait()?;
+                features.as_mut().map_or(Ok(()), |features| features.exercise(site, new))
+            };
             for (primary, replica) in site.shards()? {
                 site.restart(replica, new, primary)?;
-                progress.wait()?;
+                after_step(site)?;
                 site.hand_over(primary, replica)?;
-                progress.wait()?;
+                after_step(site)?;
                 site.restart(primary, new, replica)?;
-                progress.wait()?;
+                after_step(site)?;
             }
         }
         Ok(())

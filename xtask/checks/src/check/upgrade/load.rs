@@ -34,7 +34,7 @@ const FIXED: [[&str; 3]; 6] = [
 ];
 
 /// Sends each request to the ports of a site in turn, until one runs it.
-struct Caller {
+pub struct Caller {
     ports: Vec<u16>,
     current: usize,
     connections: BTreeMap<u16, Client>,
@@ -74,7 +74,8 @@ pub struct Progress {
 }
 
 impl Caller {
-    fn new(ports: &[u16]) -> Caller {
+    /// Begins with the first of these ports.
+    pub fn new(ports: &[u16]) -> Caller {
         Caller { ports: ports.to_vec(), current: 0, connections: BTreeMap::new() }
     }
 
@@ -109,7 +110,7 @@ impl Caller {
     }
 
     /// Sends a request while no node is restarting.
-    fn ask(&mut self, line: &str) -> Result<Reply> {
+    pub fn ask(&mut self, line: &str) -> Result<Reply> {
         self.call(line)?.with_context(|| format!("{line}: the connection was closed"))
     }
 
