@@ -70,8 +70,6 @@ pub struct State {
     pub absent: BTreeSet<u16>,
     /// The password of the user `app`.
     pub app_password: String,
-    /// An event has created users with passwords, so a login under an unknown name fails.
-    pub has_passwords: bool,
     pub pace: Pace,
     /// The steps that clients have taken without a nap.
     pub rushed_steps: u64,

@@ -170,7 +170,7 @@ fn connect(node: &Node) -> Result<Client> {
 
 /// Returns all replies as one text.
 fn play(client: &mut Client, lines: &str) -> Result<String> {
-    let reply = |line| Ok(render(&client.try_ask_any(&split(line).context("quotes")?)?) + " ");
+    let reply = |line| Ok(render(&client.try_ask_any(split(line).context("quotes")?)?) + " ");
     lines.split(" ; ").map(reply).collect()
 }
 

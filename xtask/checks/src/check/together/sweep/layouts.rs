@@ -74,6 +74,8 @@ pub struct Layout {
     pub nodes: Vec<Node>,
     /// The first node has a replica, which must have received the keys before a request is sent.
     pub is_replicated: bool,
+    /// The ID of the second node, if the first is migrating the slot of the keys to it.
+    pub migrates_to: Option<String>,
 }
 
 /// Starts servers of the program under test.
@@ -104,7 +106,7 @@ impl Launcher {
 
     fn start(&self, count: usize, options: &str) -> Result<Layout> {
         let nodes = (0..count).map(|_| start(&self.program, options)).collect::<Result<_>>()?;
-        Ok(Layout { nodes, is_replicated: false })
+        Ok(Layout { nodes, is_replicated: false, migrates_to: None })
     }
 
     /// Runs a subcommand of the program.
@@ -164,6 +166,7 @@ impl Launcher {
         Ok(Layout {
             nodes: servers.into_iter().map(Node::new).collect::<Result<_>>()?,
             is_replicated: false,
+            migrates_to: None,
         })
     }
 
@@ -194,12 +197,19 @@ impl Launcher {
 
     /// The target and the source of a slot that moves key by key. The keys have arrived.
     pub fn importing(&self) -> Result<Layout> {
-        let mut layout = self.two_shards()?;
+        let mut layout = self.migrating()?;
+        layout.nodes.reverse();
+        Ok(Layout { migrates_to: None, ..layout })
+    }
+
+    /// The source and the target of a slot that moves key by key. The keys have not left yet.
+    pub fn migrating(&self) -> Result<Layout> {
+        let layout = self.two_shards()?;
         let (source, target) = (&layout.nodes[0], &layout.nodes[1]);
         target.ask(&format!("CLUSTER SETSLOT {SLOT} IMPORTING {}", source.ask("CLUSTER MYID")?))?;
-        source.ask(&format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", target.ask("CLUSTER MYID")?))?;
-        layout.nodes.reverse();
-        Ok(layout)
+        let id = target.ask("CLUSTER MYID")?;
+        source.ask(&format!("CLUSTER SETSLOT {SLOT} MIGRATING {id}"))?;
+        Ok(Layout { migrates_to: Some(id), ..layout })
     }
 
     /// Two regions of one server each. Keys with the prefix `s:` are shared, and those with `i:` are invalidated.

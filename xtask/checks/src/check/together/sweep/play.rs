@@ -175,11 +175,19 @@ impl<'r> Stage<'r> {
                 senders.push(number);
             }
         }
+        // The source of a migrating slot redirects new keys, so the migration begins again after they are stored.
+        let target = self.layout.migrates_to.as_ref().filter(|_| !commands.is_empty());
+        if target.is_some() {
+            self.owner.try_ask(["CLUSTER", "SETSLOT", SLOT, "STABLE"])?;
+        }
         self.owner.try_send_all(&commands)?;
         for number in senders {
             if let reply @ Reply::Error(_) = self.owner.try_read_any()? {
                 seen[number].fixture_error.get_or_insert(reply.text());
             }
+        }
+        if let Some(target) = target {
+            self.owner.try_ask(["CLUSTER", "SETSLOT", SLOT, "MIGRATING", target])?;
         }
         if self.layout.is_replicated && !commands.is_empty() {
             let replicas = self.owner.try_ask("WAIT 1 0")?;
@@ -194,7 +202,17 @@ impl<'r> Stage<'r> {
             return Ok(vec![Vec::new(); keys.len()]);
         }
         let command = [vec!["DEBUG".to_owned(), "DIGEST-VALUE".to_owned()], keys.concat()].concat();
-        let mut digests = self.owner.try_ask(&command)?.texts().into_iter();
+        let mut digests = self.owner.try_ask(&command)?.texts();
+        if self.layout.migrates_to.is_some() {
+            // A forwarded request creates new keys on the target.
+            let arrived = self.layout.nodes[1].connect()?.try_ask(&command)?.texts();
+            let exists = |digest: &str| digest.bytes().any(|digit| digit != b'0');
+            for (digest, arrived) in digests.iter_mut().zip(arrived).filter(|(_, it)| exists(it)) {
+                ensure!(!exists(digest), "both ends of the migration hold the same key");
+                *digest = arrived;
+            }
+        }
+        let mut digests = digests.into_iter();
         Ok(keys.iter().map(|keys| digests.by_ref().take(keys.len()).collect()).collect())
     }
 

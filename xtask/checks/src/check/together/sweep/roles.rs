@@ -94,6 +94,10 @@ pub const ROLES: &[Role] = &[
         name: "importing", layout: Launcher::importing, prelude: Some("ASKING"), is_never_forwarded: crosses_databases,
         refusals: &[IN_CLUSTER, SHARDED, MOVING], ..LONE
     },
+    Role {
+        name: "migrating", layout: Launcher::migrating, is_never_forwarded: crosses_databases,
+        refusals: &[IN_CLUSTER, SHARDED, MIGRATING], ..LONE
+    },
     Role { name: "region-local", ..REGION },
     Role { name: "region-invalidate", prefixes: ["i:{b}"; 2], ..REGION },
     Role { name: "region-shared", prefixes: ["s:{b}"; 2], ..SHARED },
@@ -152,6 +156,10 @@ const IN_CLUSTER_REPLICA: &[Refusal] =
 const MOVING: &[Refusal] = &[
     // ASKING covers only the first command of a sequence, and no channel.
     refusal("MOVED ", &[Usual], |case| case.batch == Batch::Stateful),
+    refusal("TRYAGAIN ", &[Usual], crosses_databases),
+];
+const MIGRATING: &[Refusal] = &[
+    refusal("ASK ", &[Usual], |case| case.keys > 0 && case.fixture.is_empty()),
     refusal("TRYAGAIN ", &[Usual], crosses_databases),
 ];
 const NO_WAIT: Refusal =

@@ -1,5 +1,7 @@
 //! A client of the memcached port. Its items keep their flags, and any node survives its listings.
 
+use std::io::Read;
+
 use anyhow::{Result, bail, ensure};
 use larder_testing::{Client, Reply};
 
@@ -69,17 +71,29 @@ impl Items {
         Ok(wire.try_read_line().map(drop)?)
     }
 
-    /// Logs in by SASL, as a client that is configured with a password does even if the server has none.
-    fn log_in_needlessly(app: &mut App<'_>) -> Result<()> {
-        let mut wire = app.stage.open(app.entry(HOME), Port::Memcached)?;
+    /// Logs in by SASL under an unknown name, as a client that is configured with a password does even if the server
+    /// has none. That must succeed exactly while no user has a password. An event creates such users, and they reach
+    /// the nodes at different times, so the node itself is asked before and after. An error means that there is no verdict.
+    fn log_in_needlessly(stage: &Stage, node: u16) -> Result<()> {
+        let mut admin = stage.admin(node)?;
+        let mut has_passwords = || admin.try_ask("ACL LIST").map(|users| users.contains(" #"));
+        let before = has_passwords()?;
+        let mut wire = stage.open(node, Port::Memcached)?;
         wire.try_send_bytes(&packet(0x21, 0, 0, [b"", b"PLAIN", b"\0app\0unset"]))?;
-        // The opcode of noop is a line feed, so its response ends the line that holds the login's response.
-        wire.try_send_bytes(&packet(b'\n', 0, 0, [b""; 3]))?;
-        let response = wire.try_read_line()?;
+        let mut header = [0; 24];
+        wire.read_exact(&mut header)?;
         // A node that refuses the connection answers in text.
-        let is_refused = response.contains("ERROR") || app.stage.state().has_passwords;
-        if !response.contains("Authenticated") && !is_refused {
-            app.stage.report("unexpected-error", format!("memcached's login: {response:?}"));
+        ensure!(header[0] == 0x81, "node {node} answers {}", header.escape_ascii());
+        let mut text = vec![0; u32::from_be_bytes(header.as_chunks().0[2]) as usize];
+        wire.read_exact(&mut text)?;
+        let reply = (header[7], &*String::from_utf8_lossy(&text));
+        let expected = [before, has_passwords()?]
+            .map(|has| if has { (0x20, "Auth failure.") } else { (0, "Authenticated") });
+        if !expected.contains(&reply) {
+            stage.report(
+                "wrong-login-reply",
+                format!("node {node}: {reply:?}, not {:?}", expected[1]),
+            );
         }
         Ok(())
     }
@@ -107,7 +121,7 @@ impl Workload for Items {
             // A node may be down. One that a listing ends is found by its exit.
             let _ = Items::list(app);
             if !app.stage.has_users {
-                let _ = Items::log_in_needlessly(app);
+                let _ = Items::log_in_needlessly(app.stage, app.entry(HOME));
             }
         }
     }
@@ -118,6 +132,10 @@ impl Workload for Items {
 
     fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
         let stage = app.stage;
+        let nodes = stage.state().sites[HOME].nodes.clone();
+        for node in nodes.into_iter().filter(|_| !stage.has_users) {
+            stage.eventually("not-served", || Items::log_in_needlessly(stage, node))?;
+        }
         let items: Vec<_> = stage.eventually("not-served", || {
             let mut wire = self.wire(app)?;
             let numbers = 0..self.entries.count();

@@ -23,7 +23,6 @@ impl Rotation {
         for port in world.ports(HOME) {
             world.ask(port, &format!("SETTINGS SECRET {secret} REPLACE"))?;
         }
-        world.stage.state().has_passwords = true;
         change(world, seed, "USER leaver 3 reset on >old USER stayer 3 reset on >old")?;
         wait_until_equal(world)?;
         Ok(Rotation { number: 200 + world.rng.below(1000) })
@@ -42,12 +41,8 @@ impl Rotation {
     fn check(&self, world: &mut World, port: u16, is_strict: bool) -> Result<()> {
         world.eventually("settings-do-not-arrive", |world| {
             let accepts = |login: &str| -> Result<bool> {
-                Ok(!world
-                    .stage
-                    .open(port, Port::Usual)?
-                    .try_ask_any(format!("AUTH {login}"))?
-                    .as_error()
-                    .is_some())
+                let mut client = world.stage.open(port, Port::Usual)?;
+                Ok(client.try_ask_any(format!("AUTH {login}"))? == "OK")
             };
             let is_outdated = accepts("leaver old")? || accepts("stayer old")?;
             if is_outdated && is_strict {
