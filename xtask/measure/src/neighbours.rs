@@ -89,7 +89,7 @@ fn measure(port: u16, took: &mut Vec<Duration>) -> Result<()> {
     let flood = || {
         while !is_over.load(Ordering::Relaxed) {
             let mut client = Client::try_to(port)?;
-            client.try_send_all(&vec![vec![b"GET".to_vec(), b"large".to_vec()]; 256])?;
+            client.try_send_all(["GET large"; 256])?;
             thread::sleep(Duration::from_millis(250));
         }
         anyhow::Ok(())

@@ -110,16 +110,15 @@ fn work(client: &mut Client, count: u64, rng: &mut Rng) -> Result<Pictures> {
         }
         let keys: Vec<Vec<u8>> = commands.iter().filter_map(|args| args.get(1).cloned()).collect();
         let clear = keys.iter().map(|key| [words(&["DEL"]), vec![key.clone()]].concat());
-        client.try_pipeline(&clear.collect::<Vec<_>>())?;
+        client.try_pipeline(clear)?;
         if rng.below(3) == 0 {
             commands.insert(0, words(&["MULTI"]));
             commands.push(words(&["EXEC"]));
         }
         client.try_pipeline(&commands)?;
         client.try_pipeline(&gone)?;
-        client.try_pipeline([words(&["INCR", "counter"]), words(&["APPEND", "text", "more"])])?;
-        let other = [words(&["SELECT", "3"]), words(&["INCR", "counter"]), words(&["SELECT", "0"])];
-        client.try_pipeline(&other)?;
+        client.try_pipeline(["INCR counter", "APPEND text more"])?;
+        client.try_pipeline(["SELECT 3", "INCR counter", "SELECT 0"])?;
         if rng.below(4) == 0 {
             client.try_ask("SWAPDB 3 5")?;
         }
@@ -142,8 +141,8 @@ fn pictures(client: &mut Client) -> Result<Pictures> {
     let mut found = Pictures::new();
     for db in ["3", "5", "0"] {
         client.try_ask(["SELECT", db])?;
-        let keys: Vec<Vec<u8>> = match client.try_pipeline([words(&["KEYS", "*"])])?.pop() {
-            Some(Reply::Array(keys)) => keys.iter().map(bytes).collect::<Result<_>>()?,
+        let keys: Vec<Vec<u8>> = match client.try_ask("KEYS *")? {
+            Reply::Array(keys) => keys.iter().map(bytes).collect::<Result<_>>()?,
             other => bail!("KEYS answers {other:?}"),
         };
         for (key, picture) in ask(client, &keys)? {

@@ -100,6 +100,8 @@ fn survive(subject: &str, attack: &Attack) -> Result<String> {
     if let Some(at) = attack.options.iter().position(|option| *option == "--requirepass") {
         let password = attack.options.get(at + 1).context("no password")?;
         neighbour.try_ask(["AUTH", password])?;
+        // NOAUTH has hidden whether the server is still loading.
+        larder_testing::try_until("the server has loaded", || neighbour.try_ask("PING"))?;
     }
     neighbour.try_pipeline((0..1000).map(|n| format!("SET witness:{n} {n}")))?;
     let rss_before = rss_kib(&server)?;
@@ -135,7 +137,7 @@ impl Scene {
         Ok(reply)
     }
 
-    /// A command of the neighbour.
+    /// The same for a command that may be refused.
     fn call_any(&mut self, args: &[&str]) -> Result<Reply> {
         // Not each time: some attacks are thousands of commands.
         if self.starved.at.elapsed() > SLOW / 20 {

@@ -191,7 +191,7 @@ fn refuse_bad_input(tool: &Tool<'_>, store: &Store, seed: &str) -> Result<()> {
 /// Writes keys of all types to a single server, and copies them into the cluster.
 fn fill(tool: &Tool<'_>, seed: &str) -> Result<()> {
     let server = servers::start(tool.subject, &["--repl-diskless-sync-delay", "0"])?;
-    server.try_connect()?.try_pipeline(&rdb_matrix::data_set(&mut Rng::new(1)))?;
+    server.try_connect()?.try_pipeline(rdb_matrix::data_set(&mut Rng::new(1)))?;
     tool.expect(&format!("cluster backup {} @/single --yes", server.address()), 0, "Done")?;
     tool.expect(&format!("cluster restore {seed} @/single --yes"), 0, "3 shards")
 }

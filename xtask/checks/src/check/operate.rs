@@ -158,8 +158,8 @@ fn operate(
     load: &Load,
     folder: &Folder,
 ) -> Result<(u16, Vec<i64>)> {
-    let first = addresses(&ports, 0..1);
-    tool.run(&format!("add {first} {}", addresses(&ports, 6..10)))?;
+    let first = addresses(ports, 0..1);
+    tool.run(&format!("add {first} {}", addresses(ports, 6..10)))?;
     tool.require_healthy(&first, "10 nodes, 5 shards")?;
 
     // Any two nodes of each zone stay, whatever their roles are.
@@ -171,7 +171,7 @@ fn operate(
         }
         kept.extend(members);
     }
-    tool.run(&format!("remove {first} {}", addresses(&ports, old)))?;
+    tool.run(&format!("remove {first} {}", addresses(ports, old)))?;
     let port = ports[kept[0]];
     let seed = format!("localhost:{port}");
     tool.require_healthy(&seed, "6 nodes, 3 shards")?;

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail};
 use larder_checks::{Subject, servers};
-use larder_testing::{Client, Peer, Reply, Server};
+use larder_testing::{Client, Folder, Peer, Reply, Server};
 
 use crate::check::conformance::{self, Observer, Tally};
 use crate::check::differential::waivers::Waivers;
@@ -59,6 +59,7 @@ pub fn run(args: &Args) -> Result<()> {
     };
     let scripts = conformance::scripts(families)?;
     conformance::require_all(families, &scripts)?;
+    let folder = Folder::new("propagation");
     for (family, script) in scripts {
         if families.is_empty() && LEFT_OUT.contains(&family.as_str()) {
             continue;
@@ -67,8 +68,12 @@ pub fn run(args: &Args) -> Result<()> {
             // What goes by itself goes at no fixed moment.
             server.try_ask("DEBUG SET-ACTIVE-EXPIRE 0")?;
         }
+        // Some scripts would turn that on again.
+        let text =
+            std::fs::read_to_string(script)?.replace("SET-ACTIVE-EXPIRE 1", "SET-ACTIVE-EXPIRE 0");
+        let script = folder.file(&format!("{family}.resp"), &text);
         let mut replies = Tally { quiet: true, ..Tally::default() };
-        conformance::play(&script, "2", (&ours, &oracle), &mut replies, &mut pair)?;
+        conformance::play(script.as_ref(), "2", (&ours, &oracle), &mut replies, &mut pair)?;
     }
     waivers.print();
     let Pair { equal, different, cut, .. } = pair;

@@ -111,11 +111,11 @@ impl Matrix {
 
     /// One data set, both ways.
     fn play(&mut self, rng: &mut Rng, check: bool) -> Result<()> {
-        self.client.try_pipeline(&forms(rng))?;
-        self.client.try_pipeline(&data_set(rng))?;
+        self.client.try_pipeline(forms(rng))?;
+        self.client.try_pipeline(data_set(rng))?;
         self.client.try_ask("SAVE")?;
-        let keys: Vec<Vec<u8>> = match self.client.try_pipeline([words(&["KEYS", "*"])])?.pop() {
-            Some(Reply::Array(keys)) => keys.iter().map(bytes).collect::<Result<_>>()?,
+        let keys: Vec<Vec<u8>> = match self.client.try_ask("KEYS *")? {
+            Reply::Array(keys) => keys.iter().map(bytes).collect::<Result<_>>()?,
             other => bail!("KEYS answers {other:?}"),
         };
         let answers = ask(&mut self.client, &keys)?;
@@ -132,8 +132,8 @@ impl Matrix {
         }
         self.client.try_ask("DEBUG RELOAD NOSAVE")?;
         same(&answers, &ask(&mut self.client, &keys)?).context("our file, loaded by them")?;
-        let (mine, theirs) = (entries.len(), self.client.try_pipeline([words(&["DBSIZE"])])?);
-        ensure!(theirs.first().and_then(Reply::as_integer) == i64::try_from(mine).ok(), "DBSIZE");
+        let (mine, theirs) = (entries.len(), self.client.try_ask("DBSIZE")?);
+        ensure!(theirs.as_integer() == i64::try_from(mine).ok(), "DBSIZE");
         self.keys += mine;
         Ok(())
     }
@@ -161,8 +161,8 @@ impl Matrix {
                 .map(|entry| (entry.key.clone(), dated(entry.deadline, &picture(&entry.value))))
                 .collect();
             same(&ask(&mut self.client, &keys)?, &read).with_context(|| name.clone())?;
-            let size = self.client.try_pipeline([words(&["DBSIZE"])])?;
-            let size = size.first().and_then(Reply::as_integer);
+            let size = self.client.try_ask("DBSIZE")?;
+            let size = size.as_integer();
             ensure!(size == i64::try_from(keys.len()).ok(), "{name}: {size:?} keys");
             println!("{name}: {} keys, equal", keys.len());
         }
@@ -178,8 +178,8 @@ impl Matrix {
     fn payloads(&mut self, rng: &mut Rng, entries: &[Entry]) -> Result<()> {
         for _ in 0..3 {
             let Some(entry) = entries.get(rng.below_usize(entries.len())) else { return Ok(()) };
-            let theirs = self.client.try_pipeline([vec![b"DUMP".to_vec(), entry.key.clone()]])?;
-            let theirs = bytes(theirs.first().context("no answer")?)?;
+            let theirs = self.client.try_ask([b"DUMP".as_slice(), &entry.key])?;
+            let theirs = bytes(&theirs)?;
             let value = restore(&theirs, &Thresholds::default())?;
             ensure!(picture(&value) == picture(&entry.value), "their payload of {:?}", entry.key);
             self.damaged += damaged(&theirs, rng)?;
@@ -190,7 +190,7 @@ impl Matrix {
             let back = ask(&mut self.client, std::slice::from_ref(&copy))?;
             let expected = dated(None, &picture(&entry.value));
             ensure!(back.get(&copy) == Some(&expected), "our payload of {:?}", entry.key);
-            self.client.try_pipeline([vec![b"DEL".to_vec(), copy]])?;
+            self.client.try_ask([b"DEL".to_vec(), copy])?;
             self.payloads += 1;
         }
         Ok(())

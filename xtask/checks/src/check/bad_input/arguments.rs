@@ -121,6 +121,12 @@ fn ask(client: &mut Client, args: &[&str]) -> Result<()> {
         return Ok(());
     }
     client.try_pipeline_any([&["MULTI"], args, &["EXEC"]])?;
+    // As in Redis, these answer once for each channel, and only the first answer is part of the reply to EXEC.
+    if args.first().is_some_and(|name| name.ends_with("unsubscribe")) {
+        for _ in 2..args.len() {
+            client.try_read()?;
+        }
+    }
     Ok(())
 }
 

@@ -124,7 +124,7 @@ fn play(client: &mut Client, directive: &str, rest: &str) -> Result<Option<Strin
         return Ok(None);
     }
     if directive != "read" {
-        client.try_send(&split(rest).context("quotes")?)?;
+        client.try_send(split(rest).context("quotes")?)?;
     }
     if directive == "send" {
         return Ok(None);

@@ -19,6 +19,7 @@ struct Trial {
     leads: bool,
     /// It keeps a log; else a snapshot.
     log: bool,
+    /// The signal that ends it.
     ending: &'static str,
     /// Clients write when it ends, if it leads.
     busy: bool,
