@@ -225,7 +225,8 @@ impl Drop for Server {
             let _ = self.signal("-INT").and_then(|()| self.wait());
         }
         let _ = self.kill();
-        if self.path("log") != self.home.path("log") {
+        // A `Folder`, which lies directly in the temporary directory, prints its log itself.
+        if self.command.get_current_dir().and_then(Path::parent) != Some(&std::env::temp_dir()) {
             print_end_on_failure(&self.path("log"));
         }
     }

@@ -214,6 +214,6 @@ fn a_dump_of_keydb_with_active_replication_loads() {
         .unwrap();
     let server = larder().dir(&folder).start();
     assert_eq!(server.ask("EXPIRETIME plain"), -1);
-    assert_eq!(server.ask("EXPIRETIME timed"), 4000000000);
+    assert_eq!(server.ask("EXPIRETIME timed"), 4_000_000_000);
     assert!(in_log(&folder, "1 members had a TTL from KeyDB"));
 }

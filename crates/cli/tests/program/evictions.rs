@@ -64,7 +64,7 @@ fn no_key_goes_for_the_list_of_those_that_changed() {
     });
     let limit = figure(&primary, "used_memory") - (1 << 20);
     assert_eq!(primary.ask(format!("CONFIG SET maxmemory {limit}")), "OK");
-    assert_eq!(writer.ask("SETRANGE key:0 0 z"), 10001);
+    assert_eq!(writer.ask("SETRANGE key:0 0 z"), 10_001);
     assert!(figure(&primary, "used_memory") > limit);
     assert_eq!(figure(&primary, "evicted_keys"), 0);
 }
@@ -131,7 +131,7 @@ fn a_write_is_refused_where_the_last_victim_was_not_enough() {
     let options = ["--maxmemory-policy", "volatile-random", "--workers", "1"];
     let server = larder().args(&options).start();
     let mut client = server.connect();
-    assert_eq!(client.ask("SETRANGE lasting 3000000 x"), 3000001);
+    assert_eq!(client.ask("SETRANGE lasting 3000000 x"), 3_000_001);
     assert_eq!(client.ask("SET passing x EX 1000"), "OK");
     let limit = figure(&server, "used_memory") - (1 << 20);
     // At once, so that no tick comes between them.
@@ -154,7 +154,7 @@ fn there_is_room_right_after_a_flush() {
     assert!(client.ask_error("SET key 1").starts_with("OOM"));
     assert_eq!(client.ask("FLUSHALL ASYNC"), "OK");
     until("all is freed", || {
-        assert_eq!(client.ask_any("SET key 1"), "OK");
+        assert_eq!(client.ask("SET key 1"), "OK");
         figure(&server, "lazyfree_pending_objects") == 0
     });
 }

@@ -8,7 +8,8 @@ const UNCHANGED: &str = "Nothing was changed.";
 fn fill(cluster: &Operated, node: usize, tags: &[&str]) {
     let mut client = cluster[node].connect();
     for (number, tag) in tags.iter().cycle().take(400).enumerate() {
-        client.ask(format!("SETRANGE {{{tag}}}{number} 20000 x"));
+        let reply = client.ask_any(format!("SETRANGE {{{tag}}}{number} 20000 x"));
+        assert!(reply == 20_001 || reply.is_error("OOM"), "{reply}");
     }
 }
 
@@ -32,7 +33,7 @@ fn a_full_cache_gives_up_a_shard_if_its_policy_can_make_room() {
     for tag in ["a", "d", "e", "b", "c", "f"] {
         assert_eq!(cluster[0].ask(format!("SET {tag} 1")), "OK");
     }
-    assert!(cluster[0].ask("DBSIZE").text().parse::<usize>().unwrap() > 100);
+    assert!(cluster[0].ask("DBSIZE").number::<usize>() > 100);
 }
 
 #[test]

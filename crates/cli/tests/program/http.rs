@@ -11,9 +11,10 @@ use crate::harness::web::{Web, get, request};
 #[test]
 fn metrics_have_the_names_of_redis_exporter() {
     let web = Web::start(&["--maxmemory", "64mb"]);
-    for line in ["SET a 1 EX 100", "GET a", "GET b", "LPUSH a x"] {
+    for line in ["SET a 1 EX 100", "GET a", "GET b"] {
         web.server.ask(line);
     }
+    assert!(web.server.ask_error("LPUSH a x").starts_with("WRONGTYPE"));
     let (status, text) = web.get("/metrics");
     assert_eq!(status, 200);
     for line in [

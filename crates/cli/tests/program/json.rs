@@ -4,8 +4,9 @@
 use std::path::Path;
 
 use larder_persist::crc64::Crc64;
-use larder_testing::{Client, Folder, free_port, until};
+use larder_testing::{Folder, free_port, until};
 
+use crate::harness::memcached::Memcached;
 use crate::harness::{larder, run};
 use crate::released::copy;
 
@@ -126,7 +127,7 @@ fn tools_and_the_memcached_port_know_both_types() {
     }
     assert_eq!(source.ask("BF.ADD seen:all a"), "1");
     for key in ["doc:small", "doc:large", "seen:all"] {
-        assert_eq!(Client::to(port).ask(format!("mg {key} v")), "N", "EN is a miss");
+        assert_eq!(Memcached::to(port).ask(format!("mg {key} v")), "EN", "EN is a miss");
     }
     let tool = |words: &[&str]| {
         let output = run(words);

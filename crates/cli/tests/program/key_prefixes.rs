@@ -125,7 +125,8 @@ fn a_cluster_counts_each_shard_once_and_names_a_missing_one() {
     cluster.expect("create @0 @1 --yes --allow-risk", 0, &[]);
     for node in &cluster.nodes {
         // Each node stores its own keys, and redirects the others.
-        node.connect().pipeline((0..200).map(|it| format!("SET item:{it} v")));
+        let replies = node.connect().pipeline_any((0..200).map(|it| format!("SET item:{it} v")));
+        assert!(replies.iter().all(|reply| reply == "OK" || reply.is_error("MOVED")));
     }
     let port = cluster[0].port;
     let tree = census(port, "");
@@ -153,9 +154,10 @@ fn the_page_counts_hits_misses_and_evictions_of_the_prefixes_that_a_viewer_may_r
         client.pipeline((0..50).map(|it| format!("GET absent:{it}")));
         client.pipeline((0..50).map(|it| format!("MGET lacking:{it} hidden:{it}")));
         client.ask("SET evicted:1 v EX 999");
-        for line in ["CONFIG SET maxmemory 1", "SET refused v", "CONFIG SET maxmemory 0"] {
-            client.ask(line);
-        }
+        client.ask("CONFIG SET maxmemory 1");
+        // Only the eviction that this write causes matters, not whether it is refused.
+        let _ = client.ask_any("SET refused v");
+        client.ask("CONFIG SET maxmemory 0");
         tree = page(&web, ":any");
         let wanted = [
             ("app:*", "hits"),

@@ -80,7 +80,7 @@ fn commands_on_keys_need_not_know_the_type() {
         ("DEBUG DIGEST-VALUE renamed", &digest[0].text()),
         ("PEXPIRE renamed 1", "1"),
     ] {
-        let answer = client.ask(line).text();
+        let answer = client.ask_any(line).text();
         assert!(answer.starts_with(reply), "{line}: {answer}");
     }
     until("the key has expired", || client.ask_any("DBSIZE") == 0);

@@ -4,10 +4,10 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use larder_testing::{Client, Folder, Peer, free_ports, signal, until};
+use larder_testing::{Client, Folder, Peer, free_ports, until};
 
 use crate::harness::operated::Operated;
-use crate::harness::{refusal, run};
+use crate::harness::refusal;
 use crate::up::Up;
 
 /// A cluster, and the nodes of it that are killed or paused.
@@ -142,7 +142,7 @@ fn a_paused_primary_is_replaced_and_shows_nothing_stale() {
     assert_eq!(trial.run("INCR k").1, "2");
     reader.send("GET k");
     trial.signal(old, "-CONT");
-    assert_ne!(reader.read_error(), "1");
+    assert!(reader.read_unless_closed().is_none_or(|reply| reply != "1"));
     trial.await_members();
     trial.cluster.expect_soon("status @0", 0, &["no-loss mode", "primary, keeper, member"]);
     trial.cluster.expect("keepers @0 off --yes", 1, &["No-loss mode needs the keepers"]);
@@ -196,7 +196,10 @@ fn writes_are_refused_with_fewer_copies_than_required() {
     let replica = (primary + 1) % 3;
     trial.signal(replica, "-KILL");
     until("writes are refused", || {
-        trial.cluster[primary].ask_any("SET j 1").starts_with("NOREPLICAS")
+        trial
+            .send(primary, "SET j 1")
+            .read_unless_closed()
+            .is_some_and(|it| it.is_error("NOREPLICAS"))
     });
     trial.start_again(replica);
     assert_eq!(trial.run("INCR k").1, "2");

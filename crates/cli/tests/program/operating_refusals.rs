@@ -29,7 +29,7 @@ fn unfit_nodes_are_refused() {
     cluster.expect("remove @0 @2 --yes", 1, &["@2 is not a member"]);
     cluster.expect("remove @0 @0 --yes", 1, &["No shard would be left"]);
     cluster.expect("restart @0 --yes", 1, &["has no replica", "--allow-downtime"]);
-    assert_eq!(cluster[0].ask("SETRANGE foo 19999999 x"), 20000000);
+    assert_eq!(cluster[0].ask("SETRANGE foo 19999999 x"), 20_000_000);
     cluster.expect("add @1 @0 --yes", 1, &["@0 is not empty: it holds 1 key"]);
     assert_eq!(cluster[3].ask("CONFIG SET maxmemory 16mb"), "OK");
     cluster.expect("add @0 @3 --yes", 1, &["@3 is too full", UNCHANGED, "maxmemory"]);

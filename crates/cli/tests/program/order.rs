@@ -51,7 +51,7 @@ fn what_was_sent_first_on_another_connection_runs_first() {
 #[test]
 fn connections_are_spread_while_a_core_is_not_enough() {
     let server = larder().option("workers", "2").start();
-    assert_eq!(server.ask("SETRANGE long 1999999 x"), 2000000);
+    assert_eq!(server.ask("SETRANGE long 1999999 x"), 2_000_000);
     let mut listening: Vec<_> = (0..4).map(|_| server.connect()).collect();
     let mut caching: Vec<_> = (0..4).map(|_| server.connect()).collect();
     for client in &mut listening {

@@ -432,10 +432,7 @@ fn what_the_log_has_yet_to_take_is_told() {
     let server = logging(&folder, &[]);
     let mut client = server.connect();
     until("there is some", || {
-        assert_eq!(client.ask_any("SET key value\r\nMEMORY STATS"), "OK");
-        let figures = client.read().texts();
-        let at = figures.iter().position(|text| text == "aof.buffer").unwrap();
-        figures[at + 1] != "0"
+        client.pipeline(["SET key value", "MEMORY STATS"])[1]["aof.buffer"].integer() > 0
     });
 }
 

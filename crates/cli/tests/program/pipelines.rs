@@ -32,8 +32,8 @@ fn a_long_pipeline_is_served_before_its_replies_are_read() {
 #[test]
 fn all_that_came_runs_though_no_more_will_come() {
     let server = larder().option("workers", "1").start();
-    assert_eq!(server.ask("SETRANGE huge 99999999 x"), 100000000);
-    assert_eq!(server.ask("SETRANGE long 999999 x"), 1000000);
+    assert_eq!(server.ask("SETRANGE huge 99999999 x"), 100_000_000);
+    assert_eq!(server.ask("SETRANGE long 999999 x"), 1_000_000);
     let (mut other, mut client) = (server.connect(), server.connect());
     other.send("GET huge");
     until("it takes all room", || {
@@ -56,7 +56,7 @@ fn all_that_came_runs_though_no_more_will_come() {
 #[test]
 fn who_sends_more_after_its_end_keeps_nobody_busy() {
     let server = larder().option("workers", "1").start();
-    assert_eq!(server.ask("SETRANGE long 19999999 x"), 20000000);
+    assert_eq!(server.ask("SETRANGE long 19999999 x"), 20_000_000);
     for last in ["QUIT\r\n", "*x\r\n"] {
         let mut client = server.connect();
         let id = client.ask("CLIENT ID").text();
@@ -169,7 +169,7 @@ fn nothing_is_heard_of_a_channel_after_leaving_it() {
             while answer[0] != "unsubscribe" {
                 answer = client.read();
             }
-            late.extend((0..3).map(|_| client.ask("PING")).find(|answer| answer != &["PONG"]));
+            late.extend((0..3).map(|_| client.ask("PING")).find(|answer| answer != "PONG"));
         }
         over.store(true, Ordering::Relaxed);
     });
@@ -259,25 +259,22 @@ fn news_come_before_the_reply_to_what_was_sent_later() {
         busy.push(server.connect());
         others.push(server.connect());
     }
-    let send = |client: &mut Client, text: &str| {
-        client.send_bytes(&text);
-    };
-    assert_eq!(others[0].ask("SETRANGE long 999999 x"), 1000000);
-    assert_eq!(others[0].ask("SETRANGE short 199999 x"), 200000);
+
+    assert_eq!(others[0].ask("SETRANGE long 999999 x"), 1_000_000);
+    assert_eq!(others[0].ask("SETRANGE short 199999 x"), 200_000);
     let (mut told, mut first) = (busy.pop().unwrap(), busy.pop().unwrap());
     told.ask("HELLO 3");
     assert_eq!(told.ask("CLIENT TRACKING ON BCAST"), "OK");
-    send(&mut first, &"BITCOUNT long\r\n".repeat(255));
+    first.send_bytes("BITCOUNT long\r\n".repeat(255));
     std::thread::sleep(Duration::from_millis(5));
-    busy.iter_mut().for_each(|client| send(client, &"BITCOUNT short\r\n".repeat(255)));
-    send(&mut told, "PING\r\n");
+    busy.iter_mut().for_each(|client| client.send_bytes("BITCOUNT short\r\n".repeat(255)));
+    told.send_bytes("PING\r\n");
     first.read();
     std::thread::sleep(Duration::from_millis(20));
     assert_eq!(others[0].ask("SET key 1"), "OK");
-    send(&mut told, "ECHO late\r\n");
-    let mut texts = Vec::new();
-    (0..5).for_each(|_| texts.extend(told.read().texts()));
-    assert_eq!(texts[4], "late", "{texts:?}");
+    told.send_bytes("ECHO late\r\n");
+    let replies = [(); 3].map(|()| told.read());
+    assert_eq!(replies[2], "late", "{replies:?}");
 }
 
 /// A client that takes a lock for 200 ms has it for so long after the reply, whatever held the command up.

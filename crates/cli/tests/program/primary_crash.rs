@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use larder_testing::{Client, Reply, Server, until};
+use larder_testing::{Client, Server, until};
 
 use crate::harness::larder;
 
@@ -22,9 +22,9 @@ impl Pair {
     }
 
     /// Increments `counter` so many times, and returns the last reply.
-    fn count(&self, times: usize) -> Reply {
+    fn count(&self, times: usize) -> String {
         let mut client = self.primary.connect();
-        (0..times).map(|_| client.ask("INCR counter")).last().unwrap()
+        (0..times).map(|_| client.ask("INCR counter")).last().unwrap().text()
     }
 }
 

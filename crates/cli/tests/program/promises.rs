@@ -28,16 +28,24 @@ fn no_secret_is_shown_whatever_the_commands_are_called() {
     assert!(client.ask_error("letmein s3cret-wrong").starts_with("WRONGPASS"));
     assert_eq!(client.ask("letmein default s3cret-one"), "OK");
     client.ask("greet 2 AUTH default s3cret-one SETNAME me");
-    client.ask("greet 2 AUTH default s3cret-wrong");
+    assert!(client.ask_error("greet 2 AUTH default s3cret-wrong").starts_with("WRONGPASS"));
     assert_eq!(client.ask("setup SET requirepass s3cret-two masterauth s3cret-three"), "OK");
-    client.ask("setup SET requirepass s3cret-four nosuchoption x");
-    client.ask("setup SET requirepass s3cret-four port abc");
-    client.ask("letmein s3cret-two s3cret-two s3cret-two");
+    assert!(
+        client.ask_error("setup SET requirepass s3cret-four nosuchoption x").starts_with("ERR")
+    );
+    assert!(client.ask_error("setup SET requirepass s3cret-four port abc").starts_with("ERR"));
+    assert!(client.ask_error("letmein s3cret-two s3cret-two s3cret-two").starts_with("ERR"));
     assert_eq!(client.ask("letmein s3cret-two"), "OK");
-    client.ask("ACL SETUSER someone on >s3cret-six <s3cret-seven");
+    assert!(
+        client.ask_error("ACL SETUSER someone on >s3cret-six <s3cret-seven").starts_with("ERR")
+    );
     assert_eq!(client.ask("ACL SETUSER someone on >s3cret-six"), "OK");
-    client.ask("letmein someone s3cret-eight");
-    client.ask("MIGRATE nowhere 1 k 0 1 AUTH2 someone s3cret-nine NOPE");
+    assert!(client.ask_error("letmein someone s3cret-eight").starts_with("WRONGPASS"));
+    assert!(
+        client
+            .ask_error("MIGRATE nowhere 1 k 0 1 AUTH2 someone s3cret-nine NOPE")
+            .starts_with("ERR")
+    );
     client.ask("MULTI");
     client.ask("letmein s3cret-two");
     client.ask("setup SET requirepass s3cret-five");
@@ -139,9 +147,7 @@ fn a_save_within_a_transaction_has_all_of_it() {
     }
     drop((client, server));
     let server = start();
-    while server.ask_error("DBSIZE").contains("LOADING") {
-        std::thread::sleep(Duration::from_millis(10));
-    }
+
     assert_eq!(server.ask("MGET a b"), ["1", "1"]);
 }
 

@@ -169,7 +169,8 @@ fn debug_deletes_no_due_key_behind_the_back_of_a_replica() {
         assert_eq!(client.ask(format!("HSET {key} old 1")), 1);
         assert_eq!(client.ask(format!("PEXPIRE {key} 20")), 1);
         std::thread::sleep(Duration::from_millis(40));
-        client.ask(format!("DEBUG {subcommand} {key}"));
+        let reply = client.ask_any(format!("DEBUG {subcommand} {key}"));
+        assert!(reply.as_error().is_none_or(|error| error == "ERR no such key"), "{reply}");
         assert_eq!(client.ask(format!("HSET {key} new 1")), 1);
         until("the replica has it", || replica.ask_any(format!("HKEYS {key}")) == "new");
     }
@@ -182,7 +183,7 @@ fn what_a_primary_sends_counts_as_commands_and_bytes() {
     let (mut writer, mut reader) = (primary.connect(), replica.connect());
     let request = format!("SET key {}", "x".repeat(1000));
     until("it counts", || {
-        (0..50).for_each(|_| assert_eq!(writer.ask_any(&request), "OK"));
+        (0..50).for_each(|_| assert_eq!(writer.ask(&request), "OK"));
         let text = reader.ask("INFO stats").text();
         let figure = |name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -374,7 +375,7 @@ fn who_does_not_read_its_copy_goes() {
     let folder = Folder::new("unread-copy");
     let server =
         larder().dir(&folder).args(&["--repl-timeout", "1", "--rdbcompression", "no"]).start();
-    assert_eq!(server.ask("SETRANGE key 30000000 x"), 30000001);
+    assert_eq!(server.ask("SETRANGE key 30000000 x"), 30_000_001);
     let mut replica = asking(&server);
     until("it goes", || {
         // An error is one of a connection that was ended.
@@ -475,11 +476,10 @@ fn a_paused_replica_keeps_its_link() {
     assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), "OK");
     let size = 20 << 20;
     let head = format!("*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n${size}\r\n");
+    // Building it may take longer than the timeout below.
+    let text = [head.as_bytes(), &vec![b'x'; size], b"\r\n"].concat();
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let text = [head.as_bytes(), &vec![b'x'; size], b"\r\n"].concat();
-            link.send_bytes(&text);
-        });
+        scope.spawn(|| link.send_bytes(&text));
         assert_eq!(server.ask("CONFIG SET repl-timeout 1"), "OK");
         std::thread::sleep(Duration::from_millis(1300));
         assert_eq!(server.ask("CLIENT UNPAUSE"), "OK");
@@ -580,18 +580,18 @@ fn who_follows_redirections_is_sent_to_the_primary() {
     let follow = format!("127.0.0.1 {}", primary.port);
     let replica = larder().dir(&folders[1]).args(&["--replicaof", &follow]).start();
     let (mut client, mut other) = (replica.connect(), replica.connect());
-    assert!(client.ask("READONLY").contains("cluster support disabled"));
+    assert!(client.ask_error("READONLY").contains("cluster support disabled"));
     assert_eq!(client.ask("CLIENT CAPA redirect"), "OK");
     let redirect = format!("REDIRECT 127.0.0.1:{}", primary.port);
     assert_eq!(primary.ask("SET key 0"), "OK");
     until("it follows", || other.ask_any("GET key") == "0");
     for writable in ["no", "yes"] {
         other.ask(format!("CONFIG SET replica-read-only {writable}"));
-        assert_eq!([client.ask("GET key"), client.ask("SET key 1")], [&redirect[..]; 2]);
+        assert_eq!([client.ask_any("GET key"), client.ask_any("SET key 1")], [&redirect[..]; 2]);
     }
     assert_eq!(client.ask("READONLY"), "OK");
     assert_eq!(client.ask("GET key"), "0");
-    assert_eq!([client.ask("SET key 1"), client.ask("PING")], [&redirect[..], "PONG"]);
+    assert_eq!([client.ask_any("SET key 1"), client.ask("PING")], [&redirect[..], "PONG"]);
     assert!(other.ask_error("SET key 1").starts_with("READONLY"));
     assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
     assert_eq!(client.ask("SET key 1"), "OK");

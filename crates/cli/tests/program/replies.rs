@@ -22,7 +22,8 @@ fn monitor_shows_scripts_that_fail_before_they_run() {
         "PING",
     ];
     for line in lines {
-        client.ask(line);
+        // Most of these fail on purpose.
+        let _ = client.ask_any(line);
     }
     for line in lines {
         let shown = monitor.read().texts();
@@ -34,7 +35,7 @@ fn monitor_shows_scripts_that_fail_before_they_run() {
 fn the_acl_log_numbers_and_dates_its_entries() {
     let server = larder().start();
     for user in ["first", "second", "first"] {
-        server.ask(format!("AUTH {user} wrong"));
+        assert!(server.ask_error(format!("AUTH {user} wrong")).starts_with("WRONGPASS"));
     }
     let log = server.ask("ACL LOG").texts();
     let values = |name: &str| -> Vec<i64> {
@@ -50,7 +51,7 @@ fn the_acl_log_numbers_and_dates_its_entries() {
 fn an_option_hides_the_fields_that_only_valkey_has() {
     let server =
         larder().args(&["--cluster-enabled", "yes", "--availability-zone", "west"]).start();
-    server.ask("AUTH nobody wrong");
+    assert!(server.ask_error("AUTH nobody wrong").starts_with("WRONGPASS"));
     until("the node has a slot", || server.ask_any("CLUSTER ADDSLOTS 1") == "OK");
     let cases = [
         ("CLIENT INFO", "capa="),

@@ -9,7 +9,7 @@ use crate::harness::{larder, run};
 /// Clients whose requests take the short path, the path that checks rights, and the path that tracks keys.
 fn clients(server: &Server) -> [Client; 3] {
     assert_eq!(server.ask("ACL SETUSER app on >example ~?* +@all"), "OK");
-    ["PING", "AUTH app example", "CLIENT TRACKING ON"].map(|line| {
+    ["CLIENT ID", "AUTH app example", "CLIENT TRACKING ON"].map(|line| {
         let mut client = server.connect();
         client.ask(line);
         client
@@ -36,8 +36,8 @@ fn check_only_reads(server: &Server, code: &str) {
             &format!("EVAL \"{script}\" 1 missing"),
             "EVAL \"redis.call('CACHE.GET', KEYS[1]) redis.call('DEL', KEYS[1])\" 1 fresh",
         ] {
-            let reply = client.ask(line);
-            assert!(reply[0].starts_with(code), "{line}: {reply:?}");
+            let reply = client.ask_error(line);
+            assert!(reply.starts_with(code), "{line}: {reply:?}");
         }
         for line in ["MULTI", "CACHE.GET fresh", "CACHE.GET missing"] {
             client.ask(line);
@@ -83,8 +83,8 @@ fn a_shared_key_refuses_cache_get_even_if_it_holds_an_entry() {
     assert_eq!(eu.ask("COPY local s:entry"), "1");
     for mut client in clients(&eu) {
         assert_eq!(client.ask("CACHE.GET local"), ["hit", "v", "nil"]);
-        let reply = client.ask("CACHE.GET s:entry");
-        assert!(reply[0].contains("cannot be merged between regions"), "{reply:?}");
+        let reply = client.ask_error("CACHE.GET s:entry");
+        assert!(reply.contains("cannot be merged between regions"), "{reply:?}");
     }
 }
 

@@ -177,12 +177,12 @@ fn a_replaced_primary_serves_no_read_even_if_it_cannot_save_its_configuration() 
     }
     primary.signal("-CONT").unwrap();
     for (client, request) in clients.iter_mut().zip(&requests) {
-        let reply = client.read().texts();
-        assert!(is_refusal(&reply[0]), "{request}: {reply:?}");
+        let reply = client.read_error();
+        assert!(is_refusal(&reply), "{request}: {reply:?}");
     }
     cluster.await_log(0, "Could not save the cluster configuration");
     for request in &requests {
-        assert!(is_refusal(&cluster[0].ask(request).text()), "{request}");
+        assert!(is_refusal(&cluster[0].ask_error(request)), "{request}");
     }
 }
 

@@ -59,7 +59,7 @@ fn a_library_may_keep_the_data_that_it_has_read() {
     let server = larder().args(&["--script-memory-limit", "100kb", "--workers", "1"]).start();
     let mut client = server.connect();
     assert_eq!(client.ask(["FUNCTION", "LOAD", LIBRARY]), "cache");
-    assert_eq!(client.ask("SETRANGE key 199999 x"), 200000);
+    assert_eq!(client.ask("SETRANGE key 199999 x"), 200_000);
     // A slow call runs beside a fresh interpreter, which has kept nothing; a transaction keeps both calls on one thread.
     for line in ["MULTI", "FCALL fill 0", "FCALL size 0"] {
         client.ask(line);
@@ -77,7 +77,7 @@ fn the_limit_ends_a_runaway_script_and_is_ten_times_as_high_after_a_write() {
     assert_eq!(eval(&mut client, &write_and_take(9_000_000)), "9000000");
     assert!(eval(&mut client, &write_and_take(11_000_000)).starts_with(NO_MEMORY));
 
-    assert_eq!(client.ask("SETRANGE key 99999 x"), 100000);
+    assert_eq!(client.ask("SETRANGE key 99999 x"), 100_000);
     let hoard = "local all = {} while true do all[#all + 1] = redis.call('GET', KEYS[1]) end";
     assert!(eval(&mut client, hoard).starts_with(NO_MEMORY));
 

@@ -39,7 +39,7 @@ fn is_ended_by_others(workers: &str, appends: &str, pong: &str) {
     ] {
         running.send(format!("EVAL \"{source}\" {keys}"));
         wait_for_busy(&server);
-        assert_eq!(waiting.ask("PING"), pong);
+        assert_eq!(waiting.ask_any("PING"), pong);
         assert_eq!(server.ask_error("FUNCTION KILL"), BUSY);
         assert_eq!(server.ask("SCRIPT KILL"), "OK");
         assert!(running.read_error().starts_with("ERR Script killed by user with SCRIPT KILL..."));
@@ -201,7 +201,7 @@ fn who_waits_for_a_slow_script_is_told_so() {
     );
     let aborted = format!("EXECABORT Transaction discarded because of: {BUSY}");
     for expected in [BUSY, "OK", "OK", "QUEUED", "QUEUED", &aborted, "1"] {
-        assert_eq!(client.read(), expected);
+        assert_eq!(client.read_any(), expected);
     }
     until("both are ended", || client.ask_any("SCRIPT KILL").starts_with("NOTBUSY"));
     assert!(

@@ -142,7 +142,7 @@ fn clients_that_wait_for_a_migrated_key_are_woken() {
     transaction.ask("MULTI");
     transaction.ask(format!("MIGRATE 127.0.0.1 {target} {{b}}stays 0 60000"));
     assert_eq!(transaction.ask("EXEC"), "OK");
-    assert_eq!(reader.read(), redirect);
+    assert_eq!(reader.read_error(), redirect);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_consumer_is_woken_when_its_stream_leaves_a_standalone_server() {
     let mut consumer = send(source.port, "XREADGROUP GROUP group one BLOCK 0 STREAMS b >");
     until("it waits", || source.ask("INFO clients").contains("blocked_clients:1"));
     assert_eq!(source.ask(format!("MIGRATE 127.0.0.1 {} b 0 60000", target.port)), "OK");
-    let reply = consumer.read();
+    let reply = consumer.read_error();
     assert!(reply.starts_with("UNBLOCKED") || reply.starts_with("NOGROUP"), "{reply}");
 }
 
@@ -188,8 +188,7 @@ fn a_target_that_is_too_small_keeps_its_keys_under_noeviction() {
     };
     fill(source, "{b}", 500);
     fill(target, "{a}", 50);
-    let info = ask(target, "INFO memory").text();
-    let used = info.lines().find_map(|line| line.strip_prefix("used_memory:")).unwrap();
+    let used = Client::to(target).field("used_memory");
     let limit = used.parse::<usize>().unwrap() + (4 << 20);
     let line = format!("CONFIG SET maxmemory {limit} maxmemory-policy noeviction");
     assert_eq!(ask(target, &line), "OK");

@@ -258,9 +258,9 @@ fn the_kernel_is_told_the_score() {
     assert_eq!(score(), 700);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken_port = taken.local_addr().unwrap().port();
-    let refused =
-        server.ask(format!("CONFIG SET oom-score-adj-values \"800 0 0\" port {taken_port} hz 33"));
-    assert!(refused[0].contains("'port'"), "{refused:?}");
+    let refused = server
+        .ask_error(format!("CONFIG SET oom-score-adj-values \"800 0 0\" port {taken_port} hz 33"));
+    assert!(refused.contains("'port'"), "{refused:?}");
     assert_eq!(score(), 700);
     assert_eq!(server.ask("CONFIG GET hz")[1], "10");
     assert_eq!(server.ask(format!("REPLICAOF 127.0.0.1 {taken_port}")), "OK");
@@ -418,17 +418,14 @@ fn it_moves_to_another_port_and_back() {
     assert!(TcpStream::connect(("127.0.0.1", old)).is_err());
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let refused = client.ask(format!("CONFIG SET port {port}"));
-    assert!(
-        refused[0].text().ends_with("Unable to listen on this port. Check server logs."),
-        "{refused:?}"
-    );
+    let refused = client.ask_error(format!("CONFIG SET port {port}"));
+    assert!(refused.ends_with("Unable to listen on this port. Check server logs."), "{refused:?}");
     assert_eq!(client.ask("CONFIG GET port"), ["port", &new.to_string()]);
     assert_eq!(Client::to(new).ask("PING"), "PONG");
     assert_eq!(client.ask("CONFIG SET bind *"), "OK");
     assert_eq!(Client::to(new).ask("PING"), "PONG");
-    let refused = client.ask("CONFIG SET bind 203.0.113.7");
-    assert!(refused[0].text().ends_with("Failed to bind to specified addresses."), "{refused:?}");
+    let refused = client.ask_error("CONFIG SET bind 203.0.113.7");
+    assert!(refused.ends_with("Failed to bind to specified addresses."), "{refused:?}");
     assert_eq!(Client::to(new).ask("CONFIG GET bind"), ["bind", "*"]);
     assert_eq!(client.ask("CONFIG SET bind \"\""), "OK");
     assert!(TcpStream::connect(("127.0.0.1", new)).is_err(), "on no address");
@@ -509,13 +506,13 @@ fn the_data_moves_to_another_directory_unless_files_are_being_written() {
     fs::create_dir(&there).unwrap();
     let server = larder().dir(&folder).option("enable-protected-configs", "yes").start();
     let mut client = server.connect();
-    assert!(client.ask("CONFIG SET dir nowhere").text().ends_with(" - No such file or directory"));
+    assert!(client.ask_error("CONFIG SET dir nowhere").ends_with(" - No such file or directory"));
     assert_eq!(client.ask("CONFIG SET dir there"), "OK");
     assert_eq!(client.ask("CONFIG GET dir"), ["dir", there.to_str().unwrap()]);
     assert_eq!(client.ask("SAVE"), "OK");
     assert!(there.join("dump.rdb").exists() && !folder.path("dump.rdb").exists());
     assert_eq!(client.ask("CONFIG SET appendonly yes"), "OK");
-    assert!(client.ask("CONFIG SET dir ..").contains("Files are being written"));
+    assert!(client.ask_error("CONFIG SET dir ..").contains("Files are being written"));
     assert_eq!(client.ask("CONFIG SET dir ."), "OK");
 }
 
@@ -560,9 +557,7 @@ fn durations_are_counted_as_configured() {
     assert_eq!(client.ask("CONFIG SET latency-tracking no"), "OK");
     assert!(!client.ask("INFO latencystats").contains("ping"));
     assert!(client.ask("INFO server").contains("availability_zone:zone-1"));
-    let hello = client.ask("HELLO 2");
-    let at = hello.texts().iter().position(|text| text == "availability_zone").unwrap();
-    assert_eq!(hello[at + 1], "zone-1");
+    assert_eq!(client.ask("HELLO 2")["availability_zone"], "zone-1");
 }
 
 /// Both servers rewrite the same file; what they make of it must set the same options to the same values.
@@ -633,8 +628,8 @@ fn a_refused_setting_leaves_the_log_on() {
     let server = larder().option("appendonly", "yes").start();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port();
-    let refused = server.ask(format!("CONFIG SET appendonly no port {port}"));
-    assert!(refused[0].contains("Unable to listen"), "{refused:?}");
+    let refused = server.ask_error(format!("CONFIG SET appendonly no port {port}"));
+    assert!(refused.contains("Unable to listen"), "{refused:?}");
     assert!(server.ask("INFO persistence").contains("aof_enabled:1"));
 }
 
@@ -663,8 +658,8 @@ fn a_read_only_command_is_one_by_any_name() {
         ["--rename-command", "bitfield_ro", "bits", "--rename-command", "sort_ro", "ordered"];
     let server = larder().args(&names).start();
     assert_eq!(server.ask("RPUSH list 2 1"), 2);
-    assert!(server.ask("bits key SET u8 0 255").contains("only supports the GET"));
-    assert!(server.ask("ordered list STORE key").contains("syntax"));
+    assert!(server.ask_error("bits key SET u8 0 255").contains("only supports the GET"));
+    assert!(server.ask_error("ordered list STORE key").contains("syntax"));
     assert_eq!(server.ask("ordered list"), ["1", "2"]);
     assert_eq!(server.ask("EXISTS key"), 0);
 }

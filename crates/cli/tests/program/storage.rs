@@ -92,7 +92,7 @@ fn commands_answer_the_same_for_cold_values() {
             servers[0].ask("DEBUG STORAGE SPILL");
         }
         is_queued = line == "MULTI" || (is_queued && line != "EXEC");
-        assert_eq!(cold.ask(line), plain.ask(line), "{line}");
+        assert_eq!(cold.ask_any(line), plain.ask_any(line), "{line}");
     }
     servers[0].ask("DEBUG STORAGE SPILL");
     assert_eq!(
@@ -185,7 +185,7 @@ fn a_filter_moves_to_disk_unless_it_is_probed_all_the_time() {
         assert_eq!(client.ask_any("BF.EXISTS busy a"), "1");
         let [idle, busy] =
             ["idle", "busy"].map(|it| client.ask_any(format!("DEBUG STORAGE WHERE {it}")));
-        idle[0].starts_with("disk") && busy == ["memory"]
+        idle.starts_with("disk") && busy == ["memory"]
     });
     assert_eq!(client.ask("BF.MEXISTS idle a b"), ["1", "0"]);
 }
@@ -235,7 +235,9 @@ fn data_larger_than_memory_is_written_saved_synced_and_loaded_within_the_limit()
     verify(&primary, 0..KEYS, 0, LEN);
     assert!(is_within_limit(&primary));
     let keys: String = (0..KEYS).map(|key| format!(" k{key}")).collect();
-    assert!(primary.ask(format!("MGET{keys}"))[0].starts_with("OOM The values that this request"));
+    assert!(
+        primary.ask_error(format!("MGET{keys}")).starts_with("OOM The values that this request")
+    );
 }
 
 #[test]

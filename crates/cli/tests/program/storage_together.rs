@@ -30,11 +30,16 @@ fn concurrent_changes_of_cold_keys_reach_the_replica_and_the_aof_once() {
         (_, key) => format!("PEXPIRE n{key} 9000000"),
     };
     std::thread::scope(|scope| {
-        let write = || (0..35).for_each(|_| drop(ask_each(port, 0..35, line)));
+        let write = || (0..35).for_each(|_| drop(Client::to(port).pipeline((0..35).map(line))));
         let writers: Vec<_> = (0..WRITERS).map(|_| scope.spawn(write)).collect();
         while !writers.iter().all(|writer| writer.is_finished()) {
             for step in ["DEBUG STORAGE SPILL", "DEBUG STORAGE COMPACT", "BGREWRITEAOF"] {
-                (0..2).for_each(|node| drop(nodes[node].ask(step)));
+                for reply in nodes.iter().map(|node| node.ask_any(step)) {
+                    assert!(
+                        reply.as_error().is_none_or(|it| it.contains("in progress")),
+                        "{reply}"
+                    );
+                }
             }
         }
     });
@@ -111,7 +116,7 @@ fn a_hanging_disk_holds_up_only_the_clients_of_cold_keys_on_every_port() {
 
     // On a very slow machine the wait for the disk has timed out meanwhile.
     for (number, client) in [&mut plain, &mut forwarded, &mut script].into_iter().enumerate() {
-        let reply = client.read();
+        let reply = client.read_error();
         assert!(reply == value(number) || reply.starts_with("IOERR"), "{reply:.100}");
     }
     let head = items.line();
@@ -139,7 +144,7 @@ fn a_read_error_changes_nothing_and_is_never_a_miss() {
         "EVAL \"return redis.call('APPEND', KEYS[1], 'x')\" 1 k0",
         "EVAL \"return redis.call('APPEND', 'k' .. 0, 'x')\" 0",
     ] {
-        let reply = client.ask(line).text();
+        let reply = client.ask_error(line);
         assert!(reply.contains("IOERR"), "{line}: {reply:.100}");
     }
     ["MULTI", "SET other 1", "APPEND k1 x"].iter().for_each(|line| drop(client.ask(line)));
@@ -148,7 +153,10 @@ fn a_read_error_changes_nothing_and_is_never_a_miss() {
         let reply = Memcached::of(server).ask(request);
         assert!(reply.starts_with("SERVER_ERROR"), "{request}: {reply:.100}");
     }
-    assert_ne!(nodes[0].ask("SAVE"), "OK", "a snapshot without the values is no snapshot");
+    assert!(
+        nodes[0].ask_error("SAVE").contains("can't be saved"),
+        "a snapshot without the values is no snapshot"
+    );
     assert_eq!(nodes[0].ask("DEBUG STORAGE FAULT none"), "OK");
     assert_eq!(nodes[0].ask("DEBUG DIGEST"), digest);
 }

@@ -161,7 +161,7 @@ fn redis_cli_sends_large_values_and_long_pipelines() {
     let mut pipe = encrypted.cli("ca", Some("client"));
     let said = text(&fed(pipe.arg("--pipe"), commands.into_bytes()));
     assert!(said.contains("errors: 0, replies: 100000"), "{said}");
-    assert_eq!(encrypted.ask("DBSIZE"), 100001);
+    assert_eq!(encrypted.ask("DBSIZE"), 100_001);
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn new_certificates_are_for_new_connections_and_bad_ones_are_refused() {
 
     // A file that is bad changes nothing.
     folder.file("bad.crt", "nothing");
-    let refused = encrypted.server.ask("CONFIG SET tls-cert-file bad.crt").text();
+    let refused = encrypted.server.ask_error("CONFIG SET tls-cert-file bad.crt");
     assert!(refused.contains("bad.crt: there is no certificate in it"), "{refused}");
     assert_eq!(encrypted.server.ask("CONFIG GET tls-cert-file")[1], "server.crt");
     assert_eq!(encrypted.ask("PING"), "PONG");
@@ -225,7 +225,7 @@ fn it_may_be_the_only_port_and_moves() {
     let port = encrypted.server.port.to_string();
     assert_eq!(encrypted.ask(["config", "set", "port", &port]), "OK");
     // The bus stays as it is for as long as the node lives.
-    let refused = encrypted.server.ask("CONFIG SET tls-cluster yes").text();
+    let refused = encrypted.server.ask_error("CONFIG SET tls-cluster yes");
     assert!(refused.contains("can't set immutable config"), "{refused}");
     assert_eq!(encrypted.server.ask("CONFIG SET tls-port 0"), "OK");
     assert!(std::net::TcpStream::connect(("127.0.0.1", encrypted.port)).is_err());
@@ -357,7 +357,7 @@ fn the_user_of_a_certificate_keeps_its_rate() {
     let (mut client, begun) = (encrypted.connect("client"), Instant::now());
     client.pipeline(requests);
     assert!(begun.elapsed().as_millis() >= 290, "200 requests are a burst");
-    assert_eq!(encrypted.server.ask("STRLEN log"), 400000);
+    assert_eq!(encrypted.server.ask("STRLEN log"), 400_000);
 }
 
 #[test]
@@ -370,7 +370,7 @@ fn a_key_may_have_a_pass_phrase_and_ciphers_are_chosen() {
         .args(["pkcs8", "-topk8", "-in", &open, "-out", &locked, "-passout", "pass:word"])
         .output();
     assert!(made.unwrap().status.success());
-    let set = |options: &str| encrypted.server.ask(format!("CONFIG SET {options}")).text();
+    let set = |options: &str| encrypted.server.ask_any(format!("CONFIG SET {options}")).text();
     assert!(set("tls-key-file locked.key").contains("locked.key: the key has a pass phrase"));
     let wrong = set("tls-key-file-pass no tls-key-file locked.key");
     assert!(wrong.contains("locked.key: tls-key-file-pass does not open the key"), "{wrong}");

@@ -154,7 +154,7 @@ fn the_limits_of_the_default_user_spare_replicas_and_administration() {
         flood.ask_any("SET key value") == "OK"
     });
     send(&mut flood, &"GET key|".repeat(1000));
-    assert!(primary.ask("GET key").starts_with(&format!("{FULL} for user 'default'")));
+    assert!(primary.ask_error("GET key").starts_with(&format!("{FULL} for user 'default'")));
     let mut admin = primary.connect();
     (0..200).for_each(|_| assert_eq!(admin.ask("CONFIG GET user-limits")[1], limits));
     let replica =
@@ -173,7 +173,9 @@ fn limits_survive_a_rewrite_and_stay_out_of_the_acls() {
     let (server, limits) =
         (start_exactly(PROGRAM, &[&file], port), "a%3Db max-rate=7 app max-connections=3");
     assert_eq!(server.ask(format!("CONFIG SET user-limits \"{limits}\"")), "OK");
-    assert!(server.ask("CONFIG SET user-limits \"app max-keys=1\"").contains("is not a limit"));
+    assert!(
+        server.ask_error("CONFIG SET user-limits \"app max-keys=1\"").contains("is not a limit")
+    );
     assert_eq!(server.ask("CONFIG REWRITE"), "OK");
     assert!(!server.ask("ACL LIST").contains("max-"));
     drop(server);

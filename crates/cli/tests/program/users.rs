@@ -45,7 +45,7 @@ fn a_file_of_users_is_taken_whole_or_not_at_all() {
     let before = admin.ask("ACL LIST");
     assert_eq!(before[0], "user a on nopass ~x resetchannels -@all +get");
     folder.file("users.acl", "user a on nopass +@all ~*\nuser b +@nope\nuser c on\nuser c on\n");
-    let error = admin.ask("ACL LOAD").text();
+    let error = admin.ask_error("ACL LOAD");
     assert!(error.contains("users.acl:2: ") && error.contains("'+@nope'"), "{error}");
     assert!(error.contains("users.acl:4: Duplicate user 'c'"), "{error}");
     assert_eq!(admin.ask("ACL LIST"), before);
@@ -104,7 +104,7 @@ fn no_line_is_forged_in_a_rewritten_configuration() {
     let mut client = server.connect();
     let forged = "x\\r\\nuser mallory on nopass +@all ~*\\r\\n#";
     for option in ["masteruser", "availability-zone", "proc-title-template"] {
-        let refused = client.ask(format!("CONFIG SET {option} \"{forged}\"")).text();
+        let refused = client.ask_error(format!("CONFIG SET {option} \"{forged}\""));
         assert!(refused.starts_with("ERR "), "{option}: {refused}");
     }
     for option in ["masterauth", "requirepass"] {
@@ -161,7 +161,7 @@ fn what_a_user_may_not_do_any_more_ends_on_every_worker() {
     for client in [c, d] {
         assert!(client.is_closed());
     }
-    assert!(e.ask_error("EXEC").starts_with("NOPERM ACLs rules changed"));
+    assert!(e.ask_any("EXEC")[0].starts_with("NOPERM ACLs rules changed"));
     assert!(f.ask_error("GET list").starts_with("NOPERM"));
     assert_eq!(admin.ask("RPUSH list x"), 1);
     assert_eq!(admin.ask("LLEN list"), 1);

@@ -37,11 +37,17 @@ fn refusal(site: &Site, settings: &Settings, ahead_ms: i64, messages: &[Message<
         put_frame(&mut frame, &bytes);
         client.send_bytes(&frame);
     }
-    let (mut frames, mut bytes) = (Frames::default(), Vec::new());
-    client.read_to_end(&mut bytes).unwrap();
-    frames.push(&bytes);
-    let last = std::iter::from_fn(|| frames.take().unwrap()).last().unwrap();
-    format!("{:?}", Message::decode(&mut &last[..]).unwrap())
+    let mut frames = Frames::default();
+    loop {
+        let mut byte = [0];
+        client.read_exact(&mut byte).unwrap();
+        frames.push(&byte);
+        if let Some(frame) = frames.take().unwrap()
+            && let Ok(Message::Refused(reason)) = Message::decode(&mut &frame[..])
+        {
+            return reason.to_owned();
+        }
+    }
 }
 
 fn now() -> Millis {
@@ -68,17 +74,13 @@ fn a_link_is_refused_for_wrong_clocks_and_foreign_keys() {
         (0, &[Message::Change(b"local", &usual)], "outside the agreed prefixes"),
         (0, &[Message::Change(b"c:k", b"junk")], "malformed"),
     ];
-    std::thread::scope(|scope| {
-        for (ahead_ms, messages, cause) in cases {
-            let (site, settings) = (&site, &settings);
-            // Links of one sender replace each other, so a case may need several tries.
-            scope.spawn(move || {
-                until(cause, || refusal(site, settings, ahead_ms, messages).contains(cause))
-            });
-        }
-    });
+    // One at a time, because links of one sender replace each other.
+    for (ahead_ms, messages, cause) in cases {
+        let reason = refusal(&site, &settings, ahead_ms, messages);
+        assert!(reason.contains(cause), "{cause}: {reason}");
+    }
     assert_eq!(site.ask("MGET local c:k"), "x x");
-    assert!(site.ask("REGION.APPLY c:k own x").contains("unknown command"));
+    assert!(site.ask_error("REGION.APPLY c:k own x").contains("unknown command"));
 }
 
 #[test]
@@ -143,11 +145,11 @@ fn a_full_memory_refuses_tombstones_until_the_cut_ends() {
 fn a_region_refuses_what_would_not_reach_the_others() {
     let (a, _b) = pair(PREFIX);
     for line in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "PSYNC ? -1"] {
-        assert!(a.ask(line).contains("is not allowed in a region"), "{line}");
+        assert!(a.ask_error(line).contains("is not allowed in a region"), "{line}");
     }
     let script = "redis.set_repl(redis.REPL_NONE) return redis.call('DEL', KEYS[1])";
-    assert!(a.ask(format!("EVAL {script:?} 1 c:k")).contains("set_repl"));
-    assert!(a.ask("SELECT 255").contains("out of range"));
+    assert!(a.ask_error(format!("EVAL {script:?} 1 c:k")).contains("set_repl"));
+    assert!(a.ask_error("SELECT 255").contains("out of range"));
     let replica = Site::replica_of(&a, &["--replica-read-only", "no"]);
     assert!(replica.ask_error("DEL c:k").starts_with("READONLY"));
 }

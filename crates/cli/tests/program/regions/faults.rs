@@ -144,7 +144,7 @@ fn expired_keys_that_wait_for_a_cut_link_give_way_before_writes_are_refused() {
         ["used_memory", "mem_not_counted_for_evict"].map(|it| a.field(it).parse::<u64>().unwrap());
     a.ask(format!("CONFIG SET maxmemory {}", used - uncounted - 500_000));
     assert_eq!(a.ask("SET local 1"), "OK");
-    assert!(a.ask("DBSIZE").text().parse::<usize>().unwrap() < 41);
+    assert!(a.ask("DBSIZE").number::<usize>() < 41);
     a.ask("CONFIG SET maxmemory 0");
     super::set_cut(&[&a, &b], false);
     a.until("DBSIZE", "1");

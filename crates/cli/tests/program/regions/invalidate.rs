@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use larder_testing::{Client, free_port, until};
+use larder_testing::{free_port, until};
 
 use super::{Site, cluster, create, move_slots, pair, set_cut, settle};
+use crate::harness::memcached::Memcached;
 
 const PREFIX: &str = "--invalidate c:";
 
@@ -50,12 +51,8 @@ fn a_memcached_delete_travels_and_ends_a_lease() {
     let (a, b) = (Site::start(&["--memcached-port", &port.to_string()]), Site::start(&[]));
     create(&format!("{PREFIX} --shared s:"), &[&a, &b]);
     let token = b.server.ask("CACHE.GET c:k LEASE 600000")[2].text();
-    let mut client = Client::to(port);
-    assert_eq!(
-        client.ask("delete c:k"),
-        "OT_FOUND",
-        "the harness takes the first letter for a type"
-    );
+    let mut client = Memcached::to(port);
+    assert_eq!(client.ask("delete c:k"), "NOT_FOUND");
     a.ask("SET s:k kept");
     assert!(client.ask("md s:k I").contains("cannot be merged"), "a stale mark cannot travel");
     assert!(client.ask("flush_all 100").contains("_ERROR"));
@@ -150,6 +147,6 @@ fn tombstones_and_marks_move_with_their_slots() {
     assert_eq!(nodes[1].ask("KEYS *"), "c:{b}kept");
     assert_eq!(nodes[0].field("region_shadow_keys"), "0");
     let refusal =
-        nodes[0].ask(format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].ask("CLUSTER MYID")));
+        nodes[0].ask_error(format!("CLUSTER SETSLOT 1 MIGRATING {}", nodes[1].ask("CLUSTER MYID")));
     assert!(refusal.contains("MIGRATESLOTS"), "{refusal}");
 }

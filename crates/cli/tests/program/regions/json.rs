@@ -17,7 +17,7 @@ fn documents_travel_whole() {
     b.until("PEXPIRETIME s:large", "4000000000000");
     assert_eq!(b.ask("JSON.ARRAPPEND s:large $.items 7"), "3001");
     a.until("JSON.GET s:large $.items[-1]", "[7]");
-    assert_eq!(a.ask("PEXPIRETIME s:large"), 4000000000000);
+    assert_eq!(a.ask("PEXPIRETIME s:large"), 4_000_000_000_000);
 
     set_cut(&[&a, &b], true);
     a.ask("JSON.ARRAPPEND s:old $ 2");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use larder_testing::{Client, free_port, until};
 
 use super::{Site, cluster, create, geo, pair, set_cut, settle};
+use crate::harness::memcached::Memcached;
 
 const PREFIX: &str = "--shared s:";
 
@@ -210,18 +211,18 @@ fn keys_from_before_the_group_keep_a_value_and_its_ttl() {
 fn create_refuses_what_would_arrive_changed_and_takes_the_rest() {
     let port = free_port();
     let options = ["--memcached-port", &port.to_string(), "--value-compression", "lz4"];
-    let (a, b, mut memcached) = (Site::start(&options), Site::start(&[]), Client::to(port));
+    let (a, b, mut memcached) = (Site::start(&options), Site::start(&[]), Memcached::to(port));
     let refused = |words: &str| {
         let (status, output) =
             geo(&format!("create --yes {PREFIX} a={} b={}", a.address(), b.address()));
         assert!(status == 1 && output.contains(words), "{output}");
         a.ask("DEL s:k");
     };
-    memcached.ask("set s:k 16 0 1\r\nx");
+    assert_eq!(memcached.ask("set s:k 16 0 1|x"), "STORED");
     refused("'s:k' is a memcached item");
     play(&a, "HSET s:k f 1; HEXPIRE s:k 9000 FIELDS 1 f");
     refused("field TTLs");
-    memcached.ask("set s:plain 0 0 1\r\nx");
+    assert_eq!(memcached.ask("set s:plain 0 0 1|x"), "STORED");
     let long = "compressible ".repeat(500);
     a.ask(format!("SET s:long {long:?}"));
     join(&[&a, &b]);
@@ -260,7 +261,8 @@ fn every_write_that_removes_a_key_invalidates_it() {
     removals.iter().enumerate().for_each(|(at, lines)| play(&a, &named(lines, at)));
     for (at, request) in (removals.len()..).zip(requests) {
         a.ask(named("SET K x", at));
-        Client::to(port).ask(named(request, at));
+        let reply = Memcached::to(port).ask(named(request, at));
+        assert!(!reply.contains("ERROR"), "{request}: {reply}");
     }
     (0..removals.len() + requests.len()).for_each(|at| b.until(&named("EXISTS K", at), "0"));
     assert_eq!(b.ask("MGET c:changed c:leased"), "b b");
@@ -291,7 +293,7 @@ fn new_rules_wait_for_an_old_replica_and_then_refuse_it() {
     let restore =
         "EVAL \"return redis.call('RESTORE', 's:k', 0, redis.call('DUMP', 'local'))\" 2 local s:k";
     for line in ["JSON.SET s:k $ 1", "JSON.MSET s:k $ 1", "COPY local s:k", restore] {
-        assert!(b.ask(line).contains("JSON documents cannot be shared until"), "{line}");
+        assert!(b.ask_error(line).contains("JSON documents cannot be shared until"), "{line}");
     }
     drop(link);
     [&a[0], &a[1], &b].into_iter().for_each(|site| until_rules(site, "2"));

@@ -27,19 +27,19 @@ fn a_module_value_is_refused_on_a_shared_prefix() {
     let refusal = "values of module types cannot be merged between regions";
     for key in ["s:kept", "s:new"] {
         assert!(store(&mut client, key, 3).contains(refusal));
-        assert!(a.ask(format!("BF.ADD {key} x")).contains("Bloom filters cannot be merged"));
+        assert!(a.ask_error(format!("BF.ADD {key} x")).contains("Bloom filters cannot be merged"));
         for line in [
             format!("RENAME local {key}"),
             format!("RENAMENX local {key}"),
             format!("COPY local {key} REPLACE"),
             format!("EVAL \"return redis.call('RENAME', 'local', '{key}')\" 2 local {key}"),
         ] {
-            assert!(a.ask(&line).contains(refusal), "{line}");
+            assert!(a.ask_error(&line).contains(refusal), "{line}");
         }
     }
     client.ask("SELECT 1");
     assert_eq!(store(&mut client, "s:new", 3), "OK");
-    assert!(client.ask("MOVE s:new 0").contains("cannot be merged between regions"));
+    assert!(client.ask_error("MOVE s:new 0").contains("cannot be merged between regions"));
     let output = tool("restore", &["--replace"]);
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains("'s:old' is a value of a module type"), "{output:?}");

@@ -75,9 +75,9 @@ fn what_cannot_be_merged_is_refused() {
         "MOVE s:old 1",
         "CACHE.GET s:k",
     ] {
-        assert!(a.ask(line).contains("cannot be merged between regions"), "{line}");
+        assert!(a.ask_error(line).contains("cannot be merged between regions"), "{line}");
     }
-    assert!(a.ask("FLUSHALL").contains("region"));
+    assert!(a.ask_error("FLUSHALL").contains("region"));
     a.until("HMGET s:old f g", "a b");
     b.until("HMGET s:old f g", "a b");
 }
@@ -201,7 +201,7 @@ fn a_region_that_writes_alone_answers_as_a_plain_server() {
     for round in 0..40 {
         let lines: Vec<String> = (0..60).map(|_| random_command(&mut rng)).collect();
         for line in &lines {
-            assert_eq!(region.ask(line), reference.ask(line), "{line} in {lines:?}");
+            assert_eq!(region.ask_any(line), reference.ask_any(line), "{line} in {lines:?}");
         }
         let expected = plain.ask(digest);
         assert_eq!(a.ask(digest), expected, "{lines:?}");
