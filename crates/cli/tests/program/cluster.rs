@@ -73,7 +73,7 @@ fn clients_are_sent_where_they_can_go() {
     let port = free_ports(6);
     let up = start(&folder, port, "");
     let answers = |line: &str| -> Vec<String> {
-        (port..port + 6).map(|node| Client::to(node).ask(line).text()).collect()
+        (port..port + 6).map(|node| Client::to(node).ask_any(line).text()).collect()
     };
     // All nodes of a shard take messages for it.
     let sent_on =
@@ -132,7 +132,7 @@ fn a_redis_server_is_a_fellow_member() {
     // No primary votes for a node before its heartbeats have shown that it is a replica.
     let is_known = |replica: u16| {
         (port..port + 4).all(|node| {
-            let nodes = Client::to(node).ask("CLUSTER NODES").text();
+            let nodes = Client::to(node).ask_any("CLUSTER NODES").text();
             let place = format!(":{replica}@");
             nodes.lines().any(|line| line.contains(&place) && line.contains("slave"))
         })

@@ -17,7 +17,7 @@ fn replicate(replica: u16, primary: u16) {
 
 /// Keys in slot 3300, that of `{b}`, hidden ones included.
 fn keys_in_slot(port: u16) -> String {
-    ask(port, "CLUSTER COUNTKEYSINSLOT 3300").text()
+    Client::to(port).ask_any("CLUSTER COUNTKEYSINSLOT 3300").text()
 }
 
 fn send(port: u16, line: &str) -> Client {
