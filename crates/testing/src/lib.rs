@@ -28,7 +28,7 @@ pub use client::{Client, Transport};
 pub use cluster::{Cluster, ClusterSetup};
 pub use folder::Folder;
 pub use info::Info;
-pub use peer::{Peer, SKIPPED_VARIABLE, is_ci};
+pub use peer::{Peer, is_ci};
 pub use ports::{free_port, free_ports};
 pub use redirected::ClusterClient;
 pub use relay::Relay;

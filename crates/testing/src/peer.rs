@@ -2,14 +2,9 @@
 //! `cargo xtask setup` does that.
 
 use std::fmt;
-use std::fs::OpenOptions;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
-
-/// The environment variable that names a file to which each skipped test adds a line.
-pub const SKIPPED_VARIABLE: &str = "LARDER_SKIPPED";
 
 /// Whether this is a CI run, in which no test may be skipped.
 pub fn is_ci() -> bool {
@@ -97,32 +92,6 @@ impl Peer {
         let missing =
             || format!("{self} is missing: run `cargo xtask setup`, or set {}", self.variable());
         crate::or_fail(self.found().ok_or_else(missing)).display().to_string()
-    }
-
-    /// The path of the server program. `None` means that this machine lacks it: the calling test is then recorded
-    /// as skipped, and must return early.
-    ///
-    /// # Panics
-    ///
-    /// If the peer is missing in CI.
-    pub fn program(self) -> Option<String> {
-        if self.found().is_none() {
-            assert!(!is_ci(), "{self} is missing, and CI skips nothing: run `cargo xtask setup`");
-            let thread = std::thread::current();
-            let line = format!("test {} (needs {self})\n", thread.name().unwrap_or("?"));
-            print!("skipped: {line}");
-            if let Some(path) = std::env::var_os(SKIPPED_VARIABLE) {
-                let file = OpenOptions::new().create(true).append(true).open(path);
-                let written = file.and_then(|mut file| file.write_all(line.as_bytes()));
-                assert!(written.is_ok(), "the list of skipped tests: {written:?}");
-            }
-        }
-        self.found().map(|program| program.display().to_string())
-    }
-
-    /// Whether a test that needs this peer must return early. It is recorded as with [`Peer::program`].
-    pub fn is_missing(self) -> bool {
-        self.program().is_none()
     }
 
     /// The path of a program of this release, such as `redis-server` or `redis-cli`. If the peer is missing, the

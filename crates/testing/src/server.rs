@@ -1,13 +1,12 @@
 //! A server process that belongs to a test: Larder, a peer, a Sentinel or a whole `larder up`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::{fs, io};
 
 use crate::client::Client;
 use crate::folder::{Folder, print_end_on_failure};
 use crate::or_fail;
-use crate::ports::free_port;
 use crate::reply::Reply;
 use crate::request::Request;
 use crate::wait::holds_in_time;
@@ -28,15 +27,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server without persistence on a free port, and waits until it serves.
-    pub fn plain(program: &str, options: &[&str]) -> io::Result<Server> {
-        let port = free_port();
-        let mut command = Command::new(program);
-        command.args(["--port", &port.to_string(), "--save", ""]).args(options);
-        command.stdout(Stdio::null());
-        Server::start(command, port)
-    }
-
     /// Runs a command that listens on `port`, and waits until it serves.
     pub fn start(command: Command, port: u16) -> io::Result<Server> {
         let mut server = Server::launch(command, port)?;
@@ -301,6 +291,7 @@ pub fn probe(port: u16) -> Probe {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ports::free_port;
 
     #[test]
     fn a_program_that_exits_at_its_start_is_reported() {
