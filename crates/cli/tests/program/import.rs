@@ -1,4 +1,4 @@
-//! `larder import` and `larder compare` between Larder nodes. `cargo xtask import` tests them with other servers and under load.
+//! `larder import` and `larder compare` between Larder nodes. `cargo xtask check import` tests them with other servers and under load.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! The memcached port of a lone server, and `larder memcached`. `cargo xtask memcached-differential` compares the replies with
+//! The memcached port of a lone server, and `larder memcached`. `cargo xtask check memcached-differential` compares the replies with
 //! memcached's.
 
 use std::io::{Read, Write};

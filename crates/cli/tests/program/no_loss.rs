@@ -1,4 +1,4 @@
-//! Keepers and no-loss mode with real processes. `cargo xtask partitions` adds faults of the network.
+//! Keepers and no-loss mode with real processes. `cargo xtask check partitions` adds faults of the network.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The `larder cluster` commands at work. `cargo xtask operate` runs their main sequence under checking clients.
+//! The `larder cluster` commands at work. `cargo xtask check operate` runs their main sequence under checking clients.
 
 use std::fs;
 use std::process::Stdio;

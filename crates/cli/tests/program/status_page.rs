@@ -1,4 +1,4 @@
-//! The data behind the status page, and KEYSTATS. `cargo xtask monitoring` tests the page itself in a browser.
+//! The data behind the status page, and KEYSTATS. `cargo xtask check monitoring` tests the page itself in a browser.
 
 use std::io::Read;
 
