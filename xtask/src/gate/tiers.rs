@@ -251,14 +251,6 @@ pub const LONG: Tier = Tier {
                 ),
             ],
         ),
-        step(
-            "client-rabbitmq",
-            &[Need::RabbitMq],
-            &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.02|0.2 test --package larder-client --all-features --test servers \
-                 -- --ignored endure::rabbit:: --test-threads 1",
-            )],
-        ),
         // The table keeps addresses as integers, about which Miri would warn.
         step(
             "miri",
@@ -277,6 +269,14 @@ pub const LONG: Tier = Tier {
         timed(step("key-prefixes", &[], &[Check("key-prefixes")])),
         timed(step("import-speed", &[REDIS_88], &[Check("import speed")])),
         timed(step("endure", &[], &[Check("endure")])),
+        timed(step(
+            "client-rabbitmq",
+            &[Need::RabbitMq],
+            &[Cargo(
+                "SERVER=SUBJECT ENDURE=0.02|0.2 test --package larder-client --all-features --test servers \
+                 -- --ignored endure::rabbit:: --test-threads 1",
+            )],
+        )),
         timed(step(
             "client-crate",
             &[REDIS_70],

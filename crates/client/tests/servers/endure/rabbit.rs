@@ -74,7 +74,8 @@ impl Broker {
             .env("RABBITMQ_ENABLED_PLUGINS_FILE", folder.join("plugins"))
             .env(
                 "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
-                "-kernel inet_dist_use_interface {127,0,0,1}",
+                // With busy waiting, the broker takes minutes to start on a loaded machine.
+                "-kernel inet_dist_use_interface {127,0,0,1} +S 1 +sbwt none +sbwtdcpu none +sbwtdio none",
             )
             // Else a shell stays between us and the broker, and dies in its place.
             .env("RUNNING_UNDER_SYSTEMD", "true")
@@ -125,8 +126,12 @@ fn keeps_what_is_not_done(url: &str) {
     let (found, last) = log.recover().unwrap();
     assert_eq!(found, []);
     log.append(&records(last + 1..last + 2501)).unwrap();
-    let mut other = open(url, "promises").patience(Duration::from_millis(300));
-    let error = other.recover().unwrap_err().to_string();
+    // A slow broker may not answer at all within a short patience.
+    let mut errors = [300, 3_000, 30_000].into_iter().map(|millis| {
+        let mut other = open(url, "promises").patience(Duration::from_millis(millis));
+        other.recover().unwrap_err().to_string()
+    });
+    let error = errors.find(|error| !error.contains("no answer")).expect("the broker answers");
     assert!(error.contains("another process has it open"), "{error}");
     // More than a window: taken out at once.
     log.forget(last + 1200).unwrap();
