@@ -38,7 +38,7 @@ const PEER_TESTS: Step = step(
         Cargo(
             "test --test program --test config_vs_redis --no-fail-fast -- --ignored --skip as_root",
         ),
-        Cargo("test --lib -- --ignored openssl_tests:: records_are_what_redis_replies"),
+        Cargo("test --lib -- --ignored ipv6_peers openssl_tests:: records_are_what_redis_replies"),
     ],
 );
 // With the examples, cargo chooses the features that the tests have.
