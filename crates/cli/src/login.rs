@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
 use larder_admin::{Access, Cause, Error};
-use larder_net::{KeyFile, TlsConfig};
+use larder_net::{KeyFile, TlsConfig, Trust};
 use larder_server::system::arguments::blot_out;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -29,9 +29,18 @@ pub struct Login {
     /// Connect with TLS
     #[arg(long, global = true)]
     tls: bool,
-    /// The CA of the servers' certificates, or a folder of CAs
+    /// The CA of the servers' certificates, or a folder of CAs [default: the system's CAs]
     #[arg(long, global = true, alias = "cacertdir", value_name = "FILE")]
     cacert: Option<PathBuf>,
+    /// With --cacert, also demand that a certificate lists the server's host name
+    #[arg(long, global = true)]
+    verify_hostname: bool,
+    /// The server name to send and to check, in place of the host
+    #[arg(long, global = true, value_name = "NAME")]
+    sni: Option<String>,
+    /// Accept any certificate
+    #[arg(long, global = true)]
+    insecure: bool,
     /// The client certificate
     #[arg(long, global = true, value_name = "FILE")]
     cert: Option<PathBuf>,
@@ -75,6 +84,9 @@ impl Login {
         if !is_wanted {
             let given = [
                 ("--cacert", self.cacert.is_some()),
+                ("--verify-hostname", self.verify_hostname),
+                ("--sni", self.sni.is_some()),
+                ("--insecure", self.insecure),
                 ("--cert", self.cert.is_some()),
                 ("--key", self.key.is_some()),
                 ("--key-pass", self.key_pass.is_some()),
@@ -84,12 +96,7 @@ impl Login {
                 None => Ok(None),
             };
         }
-        // Names in certificates are not compared, since nodes are found by their addresses. The system's CAs would therefore
-        // vouch for anybody.
-        let trusted = self.cacert.as_ref().ok_or_else(|| {
-            let asker = if self.tls { "--tls" } else { "A rediss:// URL" };
-            format!("{asker} needs --cacert FILE, the CA that issued the servers' certificates")
-        })?;
+        let trust = trust(self.cacert.as_ref(), self.verify_hostname, self.insecure)?;
         let shown = match (&self.cert, &self.key) {
             (None, None) if self.key_pass.is_none() => None,
             (Some(certificate), key) => Some(KeyFile {
@@ -99,7 +106,28 @@ impl Login {
             }),
             (None, _) => return Err("--key and --key-pass need --cert".to_owned()),
         };
-        TlsConfig::to_connect(trusted, shown.as_ref()).map(Some)
+        TlsConfig::for_tool(&trust, shown.as_ref(), self.sni.as_deref()).map(Some)
+    }
+}
+
+/// The servers that the options `--cacert`, `--verify-hostname` and `--insecure` accept.
+///
+/// # Errors
+/// The options contradict each other.
+pub fn trust(
+    cacert: Option<&PathBuf>,
+    verifies_name: bool,
+    is_insecure: bool,
+) -> Result<Trust, String> {
+    match cacert.cloned() {
+        _ if is_insecure && verifies_name => {
+            Err("--insecure and --verify-hostname contradict each other; leave out one of them"
+                .to_owned())
+        }
+        _ if is_insecure => Ok(Trust::Anyone),
+        Some(path) if verifies_name => Ok(Trust::NamedBy(path)),
+        Some(path) => Ok(Trust::IssuedBy(path)),
+        None => Ok(Trust::System),
     }
 }
 

@@ -68,6 +68,8 @@ config! {
     tls_cluster: bool = "tls-cluster",
     /// Towards the primary.
     tls_replication: bool = "tls-replication",
+    /// Outgoing links check the name in the certificate.
+    tls_verify_hostname: bool = "tls-verify-hostname",
     /// Pass phrase of the key.
     tls_key_file_pass: Secret = "tls-key-file-pass",
     /// Certificate for other servers.

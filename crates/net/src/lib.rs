@@ -18,5 +18,5 @@ pub use reactor::{Event, Interest, Reactor, Token, Wait, Waker};
 pub use stream::{PeerAddr, Stream, Until};
 pub use tls::{
     CertificateExpiry, CertificateField, ClientCertificates, Expiries, KeyFile, SessionLimits,
-    TlsConfig, TlsFiles,
+    TlsConfig, TlsFiles, Trust,
 };

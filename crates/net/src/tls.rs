@@ -5,6 +5,7 @@ pub mod ciphers;
 mod files;
 pub mod formats;
 pub mod leaf;
+mod outgoing;
 mod pem;
 mod sessions;
 mod trust;
@@ -15,14 +16,15 @@ use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, SendAncillaryBuffer};
-use rustls::pki_types::ServerName;
-use rustls::{AlertDescription, ClientConnection, Connection, ServerConnection};
+
+use rustls::{AlertDescription, Connection, ServerConnection};
 
 use crate::outcome::{ReadOutcome, WriteOutcome};
 use crate::socket;
 
 pub use certificate::{CertificateExpiry, CertificateField, names as certificate_names};
 pub use files::{ClientCertificates, Expiries, KeyFile, TlsConfig, TlsFiles};
+pub use outgoing::Trust;
 pub use sessions::SessionLimits;
 
 /// Bytes taken from a socket at once: a record of the greatest size.
@@ -63,9 +65,7 @@ impl TlsState {
 
     /// For a connection that this side has made.
     pub(crate) fn to_server(config: &TlsConfig, peer: IpAddr) -> io::Result<TlsState> {
-        let connection =
-            ClientConnection::new(config.connect()?, ServerName::IpAddress(peer.into()));
-        Ok(TlsState::new(connection.map_err(io::Error::other)?.into()))
+        Ok(TlsState::new(config.begin(&peer.to_string())?.into()))
     }
 
     fn new(connection: Connection) -> TlsState {
@@ -83,10 +83,7 @@ impl TlsState {
     /// Whether the peer's certificate lists this host name or IP address.
     pub(crate) fn is_issued_for(&self, host: &str) -> bool {
         let shown = self.connection.peer_certificates().and_then(<[_]>::first);
-        let (Some(shown), Ok(name)) = (shown, ServerName::try_from(host)) else { return false };
-        let leaf = leaf::Leaf::new(shown);
-        webpki::EndEntityCert::try_from(&leaf.certificate)
-            .is_ok_and(|certificate| certificate.verify_is_valid_for_subject_name(&name).is_ok())
+        shown.is_some_and(|shown| outgoing::lists_name(shown, host))
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {
@@ -285,7 +282,7 @@ impl TlsState {
 }
 
 /// Says what the usual mistake is.
-fn explain(error: &rustls::Error) -> io::Error {
+pub fn explain(error: &rustls::Error) -> io::Error {
     let text = match error {
         error if is_plain(error) => "it does not speak TLS".to_owned(),
         rustls::Error::InvalidCertificate(reason) => {

@@ -120,10 +120,20 @@ impl Connection {
             .and_then(|connection| connection.encrypt(access.tls.as_ref()))
             .map_err(|error| Error { address: address.clone(), cause: error.into() })?;
         if let Some(password) = &access.password {
-            // In this form, a server without a password accepts any.
-            connection.call(&["AUTH", access.user.as_deref().unwrap_or("default"), password])?;
+            connection.log_in(access.user.as_deref().unwrap_or("default"), password)?;
         }
         Ok(connection)
+    }
+
+    fn log_in(&mut self, user: &str, password: &str) -> Result<Value, Error> {
+        // In this form, a server without a password accepts any.
+        match self.call(&["AUTH", user, password]) {
+            // Servers before Redis 6 have no users. Later ones refuse a login with WRONGPASS.
+            Err(error) if error.has_code("ERR") && user == "default" => self
+                .call(&["AUTH", password])
+                .map_err(|second| if second.reply().is_some() { second } else { error }),
+            reply => reply,
+        }
     }
 
     /// Connects to the first of the host's addresses that accepts, without TLS or a login.
@@ -159,7 +169,10 @@ impl Connection {
     /// The handshake fails or times out.
     pub fn encrypt(self, tls: Option<&TlsConfig>) -> io::Result<Connection> {
         let Some(tls) = tls else { return Ok(self) };
-        Ok(Connection { stream: self.stream.connect_tls(tls, self.timeout)?, ..self })
+        Ok(Connection {
+            stream: self.stream.connect_tls(&tls.for_host(&self.address.host), self.timeout)?,
+            ..self
+        })
     }
 
     /// The socket, for its certificate and for requests that are already encoded.

@@ -118,6 +118,12 @@ pub(super) static ROWS: &[Row] = &[
         "TLS towards the primary, whose tls-port replicaof names then. Servers accept each other by the authority of their certificates, whatever names these bear.",
     ),
     Row::new(
+        "tls-verify-hostname",
+        Kind::Bool,
+        "no",
+        "Outgoing TLS links to other nodes also demand that the certificate lists the host name or IP address that was dialled.",
+    ),
+    Row::new(
         "tls-auth-clients",
         Kind::Choice(&["no", "yes", "optional"]),
         "yes",

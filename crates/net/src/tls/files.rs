@@ -4,7 +4,7 @@
 use std::fmt::{self, Display};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use pkcs8::der::Encode;
 use rustls::crypto::CryptoProvider;
@@ -12,11 +12,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ClientConnection, ServerConfig};
 
 use super::certificate::{CertificateExpiry, Fields, check_time, security_bits};
 use super::ciphers::Policy;
 use super::formats::{self, PassPhrase};
+use super::outgoing::{Alias, Check, Outgoing, Trust, is_dns_name};
 use super::sessions::{SessionCache, SessionLimits};
 use super::trust::{Authorities, Verifier, WEAK_KEY};
 
@@ -64,6 +65,8 @@ pub struct TlsFiles {
     pub clients: ClientCertificates,
     /// There are encrypted links to other servers, too.
     pub links: bool,
+    /// On outgoing links, the certificate must list the host that was dialled.
+    pub verifies_host_names: bool,
     /// Versions as redis.conf names them, with spaces between; empty = all.
     pub protocols: String,
     /// Ciphers of TLS 1.2, as OpenSSL names them; empty = all.
@@ -86,6 +89,7 @@ impl TlsFiles {
             authorities_dir: None,
             clients: ClientCertificates::Ignored,
             links: false,
+            verifies_host_names: false,
             protocols: String::new(),
             ciphers: String::new(),
             suites: String::new(),
@@ -97,14 +101,18 @@ impl TlsFiles {
 
 /// Certificates and rules for new connections.
 #[derive(Clone)]
-pub struct TlsConfig(Arc<Sides>);
+pub struct TlsConfig {
+    sides: Arc<Sides>,
+    /// The names of the server that an outgoing connection is for.
+    hosts: Vec<String>,
+}
 
 /// What stands for each side of a connection, where there are such.
 #[derive(Default)]
 struct Sides {
     clients: Option<Arc<ServerConfig>>,
     servers: Option<Arc<ServerConfig>>,
-    connect: Option<Arc<ClientConfig>>,
+    connect: Option<Arc<Outgoing>>,
     expiries: Expiries,
 }
 
@@ -143,9 +151,11 @@ impl TlsConfig {
             sides.expiries.towards_servers = other.as_deref().and_then(expiry);
             let required = ClientCertificates::Required;
             sides.servers = Some(crypto.accept(files, Some(&verifier), required, &own)?);
-            sides.connect = Some(crypto.connect(verifier, Some(other.unwrap_or(own)))?);
+            let check = if files.verifies_host_names { Check::ChainAndName } else { Check::Chain };
+            sides.connect =
+                Some(crypto.connect(verifier, Some(other.unwrap_or(own)), check, Alias::None)?);
         }
-        Ok(TlsConfig(Arc::new(sides)))
+        Ok(TlsConfig { sides: Arc::new(sides), hosts: Vec::new() })
     }
 
     /// Rules for a program that only connects: to servers with a certificate of an authority in this file, or in the files of
@@ -154,21 +164,55 @@ impl TlsConfig {
     /// # Errors
     /// A text that names the file and what is wrong with it.
     pub fn to_connect(trusted: &Path, shown: Option<&KeyFile>) -> Result<TlsConfig, String> {
+        TlsConfig::for_tool(&Trust::IssuedBy(trusted.to_owned()), shown, None)
+    }
+
+    /// Rules for a program that only connects. `server_name` is sent and checked in place of each host's own name.
+    ///
+    /// # Errors
+    /// A text that names the file or the name, and what is wrong with it.
+    pub fn for_tool(
+        trust: &Trust,
+        shown: Option<&KeyFile>,
+        server_name: Option<&str>,
+    ) -> Result<TlsConfig, String> {
         let crypto = Crypto::new(Policy::parse("", "", "")?);
-        let (file, folder) =
-            if trusted.is_dir() { (None, Some(trusted)) } else { (Some(trusted), None) };
-        let authorities = authorities(file, folder)?;
-        if authorities.is_empty() {
-            return Err(about(trusted, "there is no authority in it"));
-        }
+        let alias = match server_name {
+            Some(name) if is_dns_name(name) => Alias::Fixed(name.to_owned()),
+            Some(name) => {
+                return Err(format!(
+                    "The server name (SNI) must be a host name, and '{name}' is none"
+                ));
+            }
+            None => Alias::FirstName(OnceLock::new()),
+        };
+        let (authorities, check) = match trust {
+            Trust::System => (authorities_of_system()?, Check::ChainAndName),
+            Trust::NamedBy(path) => (authorities_at(path)?, Check::ChainAndName),
+            Trust::IssuedBy(path) => (authorities_at(path)?, Check::Chain),
+            Trust::Anyone => (Authorities::default(), Check::Nothing),
+        };
         let shown = shown.map(|files| crypto.identity(files, "--key-pass")).transpose()?;
-        let connect = Some(crypto.connect(crypto.verifier(authorities), shown)?);
-        Ok(TlsConfig(Arc::new(Sides { connect, ..Sides::default() })))
+        let connect = Some(crypto.connect(crypto.verifier(authorities), shown, check, alias)?);
+        Ok(TlsConfig { sides: Arc::new(Sides { connect, ..Sides::default() }), hosts: Vec::new() })
+    }
+
+    /// The same rules for a connection to this host. Hosts from earlier calls remain as further names of the same server.
+    #[must_use]
+    pub fn for_host(&self, host: &str) -> TlsConfig {
+        let hosts = std::iter::once(host.to_owned()).chain(self.hosts.iter().cloned()).collect();
+        TlsConfig { sides: Arc::clone(&self.sides), hosts }
+    }
+
+    /// The names of which this host's certificate should list one, if these rules check its CA but not its name.
+    pub fn unchecked_names(&self, host: &str) -> Option<Vec<String>> {
+        let outgoing = self.sides.connect.as_ref().filter(|it| it.check == Check::Chain)?;
+        Some(outgoing.names(vec![host.to_owned()]))
     }
 
     /// When its certificates end.
     pub fn expiries(&self) -> &Expiries {
-        &self.0.expiries
+        &self.sides.expiries
     }
 
     /// The configuration for clients that connect.
@@ -176,17 +220,20 @@ impl TlsConfig {
     /// # Errors
     /// These certificates are only for outgoing connections.
     pub fn clients(&self) -> io::Result<Arc<ServerConfig>> {
-        known(self.0.clients.as_ref())
+        known(self.sides.clients.as_ref())
     }
 
     /// For other servers that connect.
     pub(super) fn servers(&self) -> io::Result<Arc<ServerConfig>> {
-        known(self.0.servers.as_ref())
+        known(self.sides.servers.as_ref())
     }
 
-    /// For those to which this side connects.
-    pub(super) fn connect(&self) -> io::Result<Arc<ClientConfig>> {
-        known(self.0.connect.as_ref())
+    /// Begins a handshake with the server at `peer`, which is also its name unless [`TlsConfig::for_host`] has given one.
+    ///
+    /// # Errors
+    /// These certificates are only for incoming connections, or `peer` is neither a host name nor an IP address.
+    pub fn begin(&self, peer: &str) -> io::Result<ClientConnection> {
+        known(self.sides.connect.as_ref())?.begin(&self.hosts, peer)
     }
 }
 
@@ -271,12 +318,15 @@ impl Crypto {
         &self,
         verifier: Verifier,
         shown: Option<Arc<CertifiedKey>>,
-    ) -> Result<Arc<ClientConfig>, String> {
+        check: Check,
+        alias: Alias,
+    ) -> Result<Arc<Outgoing>, String> {
+        let verifier = Arc::new(verifier);
         let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&self.policy.versions)
             .map_err(|error| format!("tls-protocols: {error}"))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+            .with_custom_certificate_verifier(verifier.clone());
         let mut config = match shown {
             Some(shown) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(shown)))
@@ -285,7 +335,7 @@ impl Crypto {
         };
         // Links are few and last. Several servers at one address would be taken for one.
         config.resumption = rustls::client::Resumption::disabled();
-        Ok(Arc::new(config))
+        Ok(Arc::new(Outgoing { config, verifier, check, alias }))
     }
 }
 
@@ -311,6 +361,25 @@ fn authorities_of_servers(files: &TlsFiles) -> Result<Authorities, String> {
         return Err("Others have to show certificates (tls-auth-clients, tls-replication, tls-cluster), but neither \
                     tls-ca-cert-file nor tls-ca-cert-dir gives an authority to judge them by"
             .to_owned());
+    }
+    Ok(found)
+}
+
+/// The CAs in a file or a folder.
+fn authorities_at(path: &Path) -> Result<Authorities, String> {
+    let found =
+        if path.is_dir() { authorities(None, Some(path)) } else { authorities(Some(path), None) }?;
+    if found.is_empty() { Err(about(path, "there is no authority in it")) } else { Ok(found) }
+}
+
+fn authorities_of_system() -> Result<Authorities, String> {
+    let mut found = Authorities::default();
+    for certificate in rustls_native_certs::load_native_certs().certs {
+        // One unreadable certificate must not make the others useless.
+        let _ = found.add(certificate);
+    }
+    if found.is_empty() {
+        return Err("This system has no CA certificates. Install them, or set SSL_CERT_FILE to a file with the server's CA".to_owned());
     }
     Ok(found)
 }

@@ -1,5 +1,5 @@
 //! Verification of the certificates of peers, clients and servers alike: a certificate must lead to a trusted CA, or be a
-//! trusted self-signed one. Host names are not compared, as in Redis: servers know each other by addresses, which change.
+//! trusted self-signed one. Host names are compared in `outgoing`.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -227,7 +227,8 @@ const REISSUE: &str = "Issue a new one with: openssl req -x509 -CA ca.crt -CAkey
                        -subj /CN=NAME -days 365 -addext basicConstraints=CA:FALSE \
                        -addext extendedKeyUsage=serverAuth,clientAuth -keyout new.key -out new.crt";
 
-fn other(reason: &str) -> CertificateError {
+/// A refusal with its own explanation.
+pub fn other(reason: &str) -> CertificateError {
     let reason: Box<dyn std::error::Error + Send + Sync> = reason.into();
     CertificateError::Other(OtherError(reason.into()))
 }
