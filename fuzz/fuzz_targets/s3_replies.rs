@@ -13,6 +13,9 @@ fuzz_target!(|text: &str| {
         xml::objects(text).is_ok(),
         xml::uploads(text).is_ok(),
         xml::upload_id(text).is_ok(),
+        xml::completed(text).is_ok(),
+        xml::role_credentials(text, ["AccessKeyId"]).is_some(),
+        xml::role_error_code(text).is_some(),
     ];
     assert!(kinds.iter().filter(|is_read| **is_read).count() <= 1);
 });

@@ -3,6 +3,8 @@
 
 use std::io;
 
+use larder_net::tls::explain;
+
 /// A request that failed, after all its attempts.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -30,6 +32,17 @@ pub enum Error {
     /// The reply is not one that S3 defines.
     #[error("the reply of the store is unexpected: {0}")]
     Unexpected(String),
+    /// The reply to the completion of an upload holds neither a result nor an error.
+    #[error("the store did not confirm that the upload is complete")]
+    Unconfirmed,
+    /// The temporary keys of a role could not be fetched.
+    #[error("the role's keys are not available: {reason}")]
+    Role {
+        /// What went wrong.
+        reason: String,
+        /// Whether another attempt may succeed.
+        is_temporary: bool,
+    },
     /// The object needs more parts than S3 allows.
     #[error("the object is much larger than expected, and needs more than 10,000 parts")]
     TooLarge,
@@ -44,7 +57,8 @@ impl Error {
 
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Error::Unreachable { .. } => true,
+            Error::Unreachable { .. } | Error::Unconfirmed => true,
+            Error::Role { is_temporary, .. } => *is_temporary,
             Error::Refused { status: 408 | 429 | 500 | 502..=504, .. } => true,
             // The first two can arrive with the status 200 when an upload is completed.
             _ => ["InternalError", "SlowDown", "RequestTimeout", "BadDigest", "IncompleteBody"]
@@ -68,6 +82,11 @@ impl Error {
             Error::Unexpected(_) => {
                 return "Check that AWS_ENDPOINT_URL names the S3 port of the store.";
             }
+            Error::Unconfirmed => return "Run the command again when the store has recovered.",
+            Error::Role { .. } => {
+                return "Check the role's trust policy, and AWS_ROLE_ARN and AWS_WEB_IDENTITY_TOKEN_FILE or the variables that \
+                        begin with AWS_CONTAINER.";
+            }
             Error::TooLarge => return "Add shards, or save the backup in a folder.",
         };
         match (status, code) {
@@ -82,7 +101,7 @@ impl Error {
             }
             (401 | 403, _) => {
                 "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, the permissions of that key, and the clock \
-                 of this machine."
+                 of this machine. If the bucket's policy demands encryption, set AWS_SERVER_SIDE_ENCRYPTION."
             }
             _ if self.is_temporary() => "Run the command again when the store has recovered.",
             _ => "Check AWS_ENDPOINT_URL and the log of the store.",
@@ -91,9 +110,9 @@ impl Error {
 
     pub(crate) fn of_transport(endpoint: &str, error: ureq::Error) -> Error {
         let reason = match error {
-            ureq::Error::Rustls(error) => return Error::Tls(error.to_string()),
+            ureq::Error::Rustls(error) => return Error::Tls(explain(&error).to_string()),
             ureq::Error::Io(error) => match error.downcast::<rustls::Error>() {
-                Ok(error) => return Error::Tls(error.to_string()),
+                Ok(error) => return Error::Tls(explain(&error).to_string()),
                 Err(error) => error.to_string(),
             },
             // Their texts may quote the URL.

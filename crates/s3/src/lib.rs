@@ -3,13 +3,16 @@
 //!
 //! `rusty-s3` signs the requests, and `ureq` sends them.
 
+mod credentials;
 mod download;
 mod environment;
 mod error;
 mod request;
 #[cfg(test)]
 mod tests;
+mod transport;
 mod upload;
+mod variables;
 pub mod xml;
 
 use std::sync::Arc;
@@ -75,7 +78,9 @@ impl Bucket {
     /// # Errors
     /// The store fails. The object may have been written all the same.
     pub fn put(&self, key: &str, body: &[u8]) -> Result<(), Error> {
-        self.client.call(Request { body, ..Request::new(Method::Put, key) }).map(drop)
+        self.client
+            .call(Request { body, creates_object: true, ..Request::new(Method::Put, key) })
+            .map(drop)
     }
 
     /// Begins an object of about the expected size.

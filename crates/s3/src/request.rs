@@ -29,11 +29,13 @@ pub(crate) struct Request<'a> {
     /// With names in lower case.
     pub headers: &'a [(&'a str, &'a str)],
     pub body: &'a [u8],
+    /// S3 takes the headers for encryption on such a request, and refuses them on all others.
+    pub creates_object: bool,
 }
 
 impl<'a> Request<'a> {
     pub fn new(method: Method, key: &'a str) -> Request<'a> {
-        Request { method, key, query: &[], headers: &[], body: &[] }
+        Request { method, key, query: &[], headers: &[], body: &[], creates_object: false }
     }
 }
 
@@ -79,11 +81,24 @@ impl Client {
 
     /// Makes one attempt. A status other than success is an error.
     pub fn send(&self, request: Request<'_>) -> Result<Response<Body>, Error> {
-        let Settings { bucket, credentials, agent, .. } = &self.settings;
+        match self.sign_and_send(request) {
+            Err(error) if error.has_code("ExpiredToken") && self.settings.keys.discard() => {
+                self.sign_and_send(request)
+            }
+            result => result,
+        }
+    }
+
+    fn sign_and_send(&self, request: Request<'_>) -> Result<Response<Body>, Error> {
+        let Settings { bucket, keys, agent, encryption, .. } = &self.settings;
+        let credentials = keys.current()?;
         // The store checks this digest, and buckets with Object Lock demand it.
         let digest = Base64::encode_string(&Md5::digest(request.body));
         let (mut query, mut headers) = (request.query.to_vec(), request.headers.to_vec());
         headers.extend((request.method == Method::Put).then_some(("content-md5", digest.as_str())));
+        if request.creates_object {
+            headers.extend(encryption.iter().map(|(name, value)| (*name, value.as_str())));
+        }
         query.sort_unstable();
         headers.sort_unstable();
         let url = rusty_s3::signing::sign(

@@ -1,5 +1,7 @@
 //! The client against a scripted store on the loopback interface. `cargo xtask long object-store` uses a real one.
 
+mod clouds;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::sync::mpsc::{Receiver, channel};
@@ -36,6 +38,12 @@ fn bucket(variables: &[(&str, &str)]) -> Result<Bucket, String> {
 
 /// A store that sends these replies in turn, each on a connection of its own. An empty one only closes the connection.
 fn store(replies: Vec<String>) -> (Bucket, Receiver<Seen>) {
+    let (endpoint, seen) = serve(replies);
+    (bucket(&[&KEYS[..], &[("AWS_ENDPOINT_URL", &endpoint)]].concat()).unwrap(), seen)
+}
+
+/// The URL of such a server.
+fn serve(replies: Vec<String>) -> (String, Receiver<Seen>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     let (sender, seen) = channel();
@@ -53,7 +61,7 @@ fn store(replies: Vec<String>) -> (Bucket, Receiver<Seen>) {
             stream.get_mut().write_all(reply.as_bytes()).unwrap();
         }
     });
-    (bucket(&[&KEYS[..], &[("AWS_ENDPOINT_URL", &endpoint)]].concat()).unwrap(), seen)
+    (endpoint, seen)
 }
 
 fn reply(status: u16, headers: &str, body: &str) -> String {
@@ -177,6 +185,8 @@ fn a_wrong_variable_is_named() {
         ("AWS_ENDPOINT_URL", "127.0.0.1:1"),
         ("AWS_ENDPOINT_URL", "ftp://127.0.0.1:1"),
         ("AWS_REGION", "a/b"),
+        ("AWS_SERVER_SIDE_ENCRYPTION", "sse-c"),
+        ("AWS_SSE_KMS_KEY_ID", "without-kms"),
         ("AWS_MAX_ATTEMPTS", "0"),
         ("AWS_CA_BUNDLE", "/dev/null"),
     ] {

@@ -46,10 +46,11 @@ impl Upload {
             body: body.as_bytes(),
             ..Request::new(Method::Post, &self.key)
         };
-        match self.bucket.client.call(request) {
+        let client = &self.bucket.client;
+        match client.retrying(|| xml::completed(&client.text(client.send(request)?)?)) {
             // An earlier attempt has succeeded, and its reply was lost.
             Err(error) if error.has_code("NoSuchUpload") && self.bucket.has(&self.key)? => {}
-            result => drop(result?),
+            result => result?,
         }
         self.id = None;
         Ok(())
@@ -63,8 +64,11 @@ impl Upload {
         let id = match &self.id {
             Some(id) => id,
             None => {
-                let begin =
-                    Request { query: &[("uploads", "")], ..Request::new(Method::Post, &self.key) };
+                let begin = Request {
+                    query: &[("uploads", "")],
+                    creates_object: true,
+                    ..Request::new(Method::Post, &self.key)
+                };
                 self.id.insert(xml::upload_id(&client.call(begin)?)?)
             }
         };

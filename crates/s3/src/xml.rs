@@ -69,6 +69,40 @@ pub fn upload_id(text: &str) -> Result<String, Error> {
     }
 }
 
+/// Checks the reply to CompleteMultipartUpload. A store sends the status 200 before it begins the work, so only the body counts.
+///
+/// # Errors
+/// It is an error document, or holds no result.
+pub fn completed(text: &str) -> Result<(), Error> {
+    parse(text, "CompleteMultipartUploadResult")
+        .map(drop)
+        .map_err(|_| error(200, text).unwrap_or(Error::Unconfirmed))
+}
+
+/// These fields of the credentials in a reply to AssumeRoleWithWebIdentity.
+#[must_use]
+pub fn role_credentials<const N: usize>(
+    text: &str,
+    names: [&str; N],
+) -> Option<[Option<String>; N]> {
+    let document = parse(text, "AssumeRoleWithWebIdentityResponse").ok()?;
+    let result = children(document.root_element(), "AssumeRoleWithWebIdentityResult").next()?;
+    let credentials = children(result, "Credentials").next()?;
+    Some(
+        names.map(|name| {
+            Some(field(credentials, name).trim().to_owned()).filter(|it| !it.is_empty())
+        }),
+    )
+}
+
+/// The code in an error document of STS.
+#[must_use]
+pub fn role_error_code(text: &str) -> Option<String> {
+    let document = parse(text, "ErrorResponse").ok()?;
+    let code = field(children(document.root_element(), "Error").next()?, "Code");
+    Some(code.chars().filter(char::is_ascii_alphanumeric).take(MESSAGE_CHARS_MAX).collect())
+}
+
 /// The body of CompleteMultipartUpload.
 pub(crate) fn completion(etags: &[String]) -> String {
     let part = |(number, etag): (u32, &String)| {
