@@ -224,7 +224,7 @@ impl<'e, 'a> Execution<'e, 'a> {
 
     #[inline(always)]
     fn run_handler(&mut self, request: &Request<'_>) -> Result<Outcome, CommandError> {
-        let Execution { engine, context, origin, unit, .. } = self;
+        let Execution { engine, context, origin, unit, caller } = self;
         let command = request.entry.command;
         let Run::Data(handler) = command.run else { return Err(misplaced(request)) };
         let before = context.keys.tally.changes();
@@ -233,18 +233,15 @@ impl<'e, 'a> Execution<'e, 'a> {
             true => expiry_mode(engine, command),
             false => ExpiryMode::Keep,
         });
-        let outcome = match engine.restrictions.has(Restriction::Region) {
-            true if own && command.flags.has(Flags::WRITE) => {
-                region_writes::expire_due(engine, &mut context.keys, unit.as_mut(), request);
-                // The server's own deletions drop keys that have moved to another node.
-                let travels = *origin != Origin::Server;
-                match travels {
-                    true => region_writes::run(engine, context, unit.as_ref(), request, handler),
-                    false => context.run(handler, request.args),
+        let outcome =
+            match engine.restrictions.has_any([Restriction::Region, Restriction::ImportGuard]) {
+                true if own && command.flags.has(Flags::WRITE) => {
+                    // The server's own deletions drop keys that have moved to another node.
+                    let client = (*origin != Origin::Server).then_some(caller.id);
+                    run_restricted_write(engine, context, unit.as_mut(), client, request)
                 }
-            }
-            _ => context.run(handler, request.args),
-        };
+                _ => context.run(handler, request.args),
+            };
         let ok = matches!(outcome, Ok(Outcome::Done));
         if context.effects.are_wanted() {
             if let Some(unit) = unit {
@@ -288,6 +285,28 @@ impl<'e, 'a> Execution<'e, 'a> {
         }
         reporting::publish_changes(self.engine, keys, self.caller.id, ready);
     }
+}
+
+/// Runs a write in a region or under an import guard. `client` is `None` for the server's own deletions.
+#[inline(never)]
+fn run_restricted_write(
+    engine: &Engine,
+    context: &mut Context<'_>,
+    mut unit: Option<&mut Unit<'_>>,
+    client: Option<u64>,
+    request: &Request<'_>,
+) -> Result<Outcome, CommandError> {
+    let Run::Data(handler) = request.entry.command.run else { return Err(misplaced(request)) };
+    if let Some(client) = client.filter(|_| engine.restrictions.has(Restriction::ImportGuard)) {
+        engine.import_guards.admit(client, context.keys.db(), request)?;
+    }
+    if engine.restrictions.has(Restriction::Region) {
+        region_writes::expire_due(engine, &mut context.keys, unit.as_deref_mut(), request);
+        if client.is_some() {
+            return region_writes::run(engine, context, unit.as_deref(), request, handler);
+        }
+    }
+    context.run(handler, request.args)
 }
 
 /// The slots that one request needs, in the exclusive section: others are locked only by a command that says so of itself.

@@ -9,6 +9,7 @@ pub mod counts;
 pub mod events;
 pub mod execution;
 pub mod host;
+pub mod import_guards;
 pub mod journal;
 pub mod own_deadlines;
 pub mod pubsub;
@@ -32,6 +33,7 @@ use parking_lot::{Mutex, RwLock};
 use blocking::Blocked;
 use changed::Changed;
 use host::Host;
+use import_guards::ImportGuards;
 use journal::Journal;
 use own_deadlines::OwnDeadlines;
 use pubsub::PubSub;
@@ -62,6 +64,8 @@ pub struct Engine {
     pub watch: Mutex<WatchTable>,
     /// The keys that MIGRATE is sending. They are in `watch` as well.
     pub migrating: Mutex<WatchTable>,
+    /// Keeps imports from overwriting what clients write.
+    pub import_guards: ImportGuards,
     /// Clients that wait for keys.
     pub blocked: Blocked,
     /// Channels and patterns.
@@ -98,6 +102,7 @@ impl Engine {
             own_deadlines: OwnDeadlines::default(),
             watch: Mutex::default(),
             migrating: Mutex::default(),
+            import_guards: ImportGuards::default(),
             blocked: Blocked::default(),
             pubsub: RwLock::default(),
             tracking: Tracking::default(),

@@ -35,6 +35,8 @@ pub enum Restriction {
     BrieflyComparing,
     /// The storage tier is on, so values may be on disk.
     Tiered,
+    /// An import has armed a guard, which has to see every write.
+    ImportGuard,
 }
 
 impl Restriction {
