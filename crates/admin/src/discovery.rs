@@ -164,7 +164,7 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
 
 /// The lines of CLUSTER NODES.
 fn view(connection: &mut Connection) -> Result<Vec<NodeLine>, Error> {
-    match NodesConf::parse(&connection.text(&["CLUSTER", "NODES"])?) {
+    match NodesConf::parse_reply(&connection.text(&["CLUSTER", "NODES"])?) {
         Ok(Some(conf)) => Ok(conf.nodes),
         Ok(None) => Err("it is empty"),
         Err(error) => Err(error.reason),

@@ -157,7 +157,12 @@ impl Info {
     /// The product and its version, such as `Valkey 9.1.0`.
     #[must_use]
     pub fn product(&self) -> String {
-        let products = [("Larder", "larder_version"), ("Valkey", "valkey_version")];
+        let products = [
+            ("Larder", "larder_version"),
+            ("Valkey", "valkey_version"),
+            ("Dragonfly", "dragonfly_version"),
+            ("Upstash", "upstash_version"),
+        ];
         let known = products.into_iter().find(|(_, field)| !self.text(field).is_empty());
         let (name, field) = known.unwrap_or(("Redis", "redis_version"));
         format!("{name} {}", self.text(field))
@@ -199,7 +204,7 @@ impl Info {
     }
 
     /// Replaces a field, to ask what the node would do with that value.
-    pub(crate) fn assume(&mut self, name: &str, value: String) {
+    pub fn assume(&mut self, name: &str, value: String) {
         self.0.insert(name.to_owned(), value);
     }
 

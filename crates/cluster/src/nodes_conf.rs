@@ -148,13 +148,29 @@ const FLAG_NAMES: [(u16, &str); 8] = [
 impl NodesConf {
     /// Reads a file. An empty one is `Ok(None)`: the real servers make it before they write it.
     pub fn parse(text: &str) -> Result<Option<NodesConf>, ConfError> {
+        NodesConf::parse_with(text, is_address)
+    }
+
+    /// Reads a reply to CLUSTER NODES. Managed services put host names into it that are too long for the cluster bus.
+    ///
+    /// # Errors
+    /// As [`NodesConf::parse`].
+    pub fn parse_reply(text: &str) -> Result<Option<NodesConf>, ConfError> {
+        NodesConf::parse_with(text, is_name)
+    }
+
+    fn parse_with(text: &str, is_host: fn(&str) -> bool) -> Result<Option<NodesConf>, ConfError> {
         let mut conf = NodesConf::default();
         let mut line_number = 0;
         let mut parse_line = |line: &str| {
             if let Some(vars) = line.strip_prefix("vars ") {
                 return conf.parse_vars(vars);
             }
-            conf.nodes.push(parse_node(line)?);
+            let node = parse_node(line)?;
+            if !is_host(&node.host) {
+                return Err("a bad address");
+            }
+            conf.nodes.push(node);
             Ok(())
         };
         if text.len() > FILE_BYTES_MAX {
@@ -437,9 +453,6 @@ fn parse_address(field: &str) -> Result<Address, &'static str> {
     let mut extra = ExtraFields::default();
     extra.read(parts)?;
     let (host, ports) = address.rsplit_once(':').ok_or("an address without a port")?;
-    if !is_address(host) {
-        return Err("a bad address");
-    }
     let (port, bus_port) = match ports.split_once('@') {
         Some((port, bus_port)) => (parse_port(port)?, parse_port(bus_port)?),
         // Files of Redis 3 lack the bus port.

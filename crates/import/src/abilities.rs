@@ -19,6 +19,8 @@ pub struct Abilities {
     /// Strings may have memcached flags, which only DUMP shows.
     pub has_notes: bool,
     pub is_cluster: bool,
+    /// The server has an encoder of its own, so a payload may be unreadable although its type is known.
+    pub has_own_format: bool,
 }
 
 impl Abilities {
@@ -59,6 +61,7 @@ impl Abilities {
             expire_time: next()?,
             field_ttl: next()?,
             has_notes: side::is_larder(info),
+            has_own_format: side::is_dragonfly(info) || !info.text("upstash_version").is_empty(),
             is_cluster: info.text("cluster_enabled") == "1",
         })
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use larder_admin::Info;
-use larder_commands::Flags;
 use larder_commands::rules::Replay;
 
 use crate::replay::CommandTable;
 use crate::selection::Selection;
-use crate::side;
+use crate::signs::Allowance;
+use crate::{databases, side};
 
 /// The source must have had no write for this long before a switch is called safe.
 pub const QUIET: Duration = Duration::from_secs(2);
@@ -18,7 +18,10 @@ const LAG_IN_SYNC: Duration = Duration::from_secs(2);
 /// Without command statistics, only a database of this size shows by its loss that it was flushed.
 const TELLING_KEYS: u64 = 100;
 /// The fields in which Redis, Valkey and Larder count what they remove by themselves.
-const REMOVALS: [&str; 4] = ["expired_keys", "expired_subkeys", "expired_fields", "evicted_keys"];
+const REMOVALS: [&str; 2] = ["expired_keys", "evicted_keys"];
+const FIELD_REMOVALS: [&str; 2] = ["expired_subkeys", "expired_fields"];
+/// A switch is no longer called safe if nothing has confirmed that for so long.
+const LAG_SAFE: Duration = Duration::from_secs(20);
 
 /// The counters of one primary.
 #[derive(Clone, Debug, Default)]
@@ -31,19 +34,22 @@ pub struct Activity {
     flushes: u64,
     swaps: u64,
     removals: u64,
+    field_removals: u64,
+    /// Writes of other regions or active replicas are not counted as calls.
+    has_peers: bool,
     evictions: u64,
     /// The keys in each selected database.
     keys: BTreeMap<u64, u64>,
 }
 
 /// What has happened to a shard between two looks.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Events {
     /// Its selected data was flushed, or was lost in a restart.
     pub is_emptied: bool,
     /// It ran a command that changes keys without a report.
     pub is_rearranged: bool,
-    pub has_removed: bool,
+    pub allowance: Allowance,
     pub evictions: u64,
     /// The calls of each command that may write.
     pub writes: BTreeMap<String, u64>,
@@ -68,12 +74,7 @@ impl Activity {
                 .map(|(_, count)| count)
                 .sum()
         };
-        // A command that Larder lacks may be a write, unless it is a subcommand of one that Larder has.
-        let may_write = |name: &str| match commands.find(name) {
-            Some(command) => command.flags.has(Flags::WRITE),
-            None => name.split_once('|').is_none_or(|(parent, _)| commands.find(parent).is_none()),
-        };
-        let writes = calls(statistics).filter(|(name, _)| may_write(name));
+        let writes = calls(statistics).filter(|(name, _)| commands.may_write(name));
         Activity {
             run_id: info.text("run_id").to_owned(),
             history: info.text("master_replid").to_owned(),
@@ -84,8 +85,14 @@ impl Activity {
             flushes: total(&[Replay::FlushAll, Replay::FlushDatabase]),
             swaps: total(&[Replay::Swap]),
             removals: REMOVALS.iter().filter_map(|name| info.number(name)).sum(),
+            field_removals: FIELD_REMOVALS
+                .iter()
+                .filter_map(|name| info.number(name))
+                .max()
+                .unwrap_or(0),
+            has_peers: info.is_region() || side::is_active_replica(info),
             evictions: info.number("evicted_keys").unwrap_or(0),
-            keys: side::databases(info).into_iter().filter(|(db, _)| is_selected(*db)).collect(),
+            keys: databases::listed(info).into_iter().filter(|(db, _)| is_selected(*db)).collect(),
         }
     }
 
@@ -93,6 +100,10 @@ impl Activity {
     pub fn group_calls(statistics: &Info, commands: &CommandTable) -> Option<u64> {
         let counts = calls(statistics).filter(|(name, _)| commands.may_change_groups(name));
         calls(statistics).next().map(|_| counts.map(|(_, count)| count).sum())
+    }
+
+    pub fn counts_calls(&self) -> bool {
+        self.writes.is_some()
     }
 
     /// `earlier` is of the same slots, but may be of another node.
@@ -120,7 +131,13 @@ impl Activity {
             },
             // Counters fall when they are reset, which may hide either command.
             is_rearranged: self.swaps != earlier.swaps || self.flushes != earlier.flushes,
-            has_removed: self.removals != earlier.removals,
+            allowance: Allowance {
+                keys: self.removals.saturating_sub(earlier.removals),
+                fields: self.field_removals.saturating_sub(earlier.field_removals),
+                may_have_writes: self.has_peers
+                    || self.writes.is_none()
+                    || self.writes != earlier.writes,
+            },
             evictions: self.evictions.saturating_sub(earlier.evictions),
             writes: writes
                 .map(|(name, count)| (name.clone(), count.saturating_sub(before(name))))
@@ -149,7 +166,8 @@ impl Verdict {
         } else {
             LAG_IN_SYNC
         };
-        if reached >= written && now.saturating_duration_since(written) >= QUIET {
+        // Only a checkpoint proves that the source was quiet. A link that has stalled is quiet too.
+        if reached >= written + QUIET && now.saturating_duration_since(reached) <= LAG_SAFE {
             Verdict::Safe
         } else if now.saturating_duration_since(reached) <= lag_max {
             Verdict::InSync
@@ -196,8 +214,8 @@ mod tests {
         let verdict =
             |reached, written| Verdict::Behind.next(Some(at(reached)), at(written), at(10));
         assert_eq!(
-            [verdict(9, 5), verdict(9, 9), verdict(4, 5)],
-            [Verdict::Safe, Verdict::InSync, Verdict::Behind]
+            [verdict(9, 5), verdict(9, 9), verdict(4, 5), verdict(6, 5)],
+            [Verdict::Safe, Verdict::InSync, Verdict::Behind, Verdict::Behind]
         );
         assert_eq!(Verdict::Safe.next(None, at(0), at(10)), Verdict::Copying);
     }

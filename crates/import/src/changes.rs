@@ -46,6 +46,11 @@ impl KeySet {
         self.keys.is_empty() && !self.has_overflowed
     }
 
+    /// `None` if some keys are missing.
+    pub fn all(&self) -> Option<Vec<&Key>> {
+        (!self.has_overflowed).then(|| self.keys.iter().collect())
+    }
+
     pub fn is_half_full(&self) -> bool {
         self.bytes > self.bytes_max / 2
     }

@@ -18,7 +18,6 @@ use crate::changes::weight;
 use crate::fingerprint::{Fingerprint, Fingerprints, Tolerance};
 use crate::functions::Libraries;
 use crate::memcached::{Items, Listing};
-use crate::plan;
 use crate::reader::Reader;
 use crate::selection::{Key, Patterns, Selection};
 use crate::side::{self, Endpoint, Protocol, Shape, Shard, Side};
@@ -26,6 +25,7 @@ use crate::stop::{Result, Stop};
 use crate::walk::{Page, Walk};
 use crate::wire::Wire;
 use crate::worker::Rate;
+use crate::{databases, indexes, plan};
 
 const THREADS_MAX: usize = 4;
 const PIECE_BYTES: usize = 512 << 10;
@@ -85,11 +85,11 @@ struct Suspect {
 }
 
 /// Reads the same keys from both sides.
-struct Pair<'a> {
-    a: Readers<'a>,
-    b: Readers<'a>,
+pub struct Pair<'a> {
+    a: Readers,
+    b: Readers,
     selection: &'a Selection,
-    tolerance: Tolerance,
+    pub tolerance: Tolerance,
 }
 
 /// Compares two sides, and returns the number of A's keys.
@@ -98,8 +98,13 @@ struct Pair<'a> {
 /// A side cannot be read, or its primaries or slots have changed meanwhile.
 pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Result<u64, Failure> {
     let selection = side::selection(&comparison.a, &comparison.b, &comparison.patterns)?;
-    let mut sides = [Side::new(&comparison.a), Side::new(&comparison.b)];
+    let mut sides = [Side::to_read(&comparison.a), Side::new(&comparison.b)];
     let [shape_a, shape_b] = [sides[0].whole()?, sides[1].whole()?];
+    for (side, shape) in sides.iter_mut().zip([&shape_a, &shape_b]) {
+        side.certificate_warning(shape)
+            .into_iter()
+            .for_each(|text| report(Finding::Note(format!("Warning: {text}"))));
+    }
     if comparison.a.db == comparison.b.db {
         plan::require_two_sides(&shape_a, &shape_b)?;
     }
@@ -117,12 +122,18 @@ pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Resu
         }
     };
     is_steady(&mut sides)?;
-    let compared =
-        compare_keys(comparison, [a, b], &selection, report).map_err(Stop::into_failure)?;
+    let terms = Terms {
+        patience: comparison.patience,
+        rate: comparison.rate,
+        allows_missing: false,
+        allows_extra: false,
+    };
+    let compared = compare_keys(terms, [a, b], &selection, report).map_err(Stop::into_failure)?;
     if selection.is_everything()
         && [a, b].iter().all(|party| party.endpoint.protocol == Protocol::Redis)
     {
         compare_libraries(&mut sides, [a, b], report).map_err(Stop::into_failure)?;
+        compare_indexes(&mut sides, [a, b], report).map_err(Stop::into_failure)?;
     }
     is_steady(&mut sides)?;
     Ok(compared)
@@ -178,19 +189,62 @@ fn compare_libraries(
     Ok(())
 }
 
+/// Further indexes of B are no difference, because an import leaves them alone.
+fn compare_indexes(
+    [side_a, side_b]: &mut [Side; 2],
+    [a, b]: [Party<'_>; 2],
+    report: &mut dyn FnMut(Finding),
+) -> Result<()> {
+    let (wanted, held) = match (indexes::of(side_a, a.shape), indexes::of(side_b, b.shape)) {
+        (Ok(None), _) if !indexes::shows_search(side_a, a.shape)? => return Ok(()),
+        (Ok(Some(wanted)), Ok(held)) => (wanted, held.unwrap_or_default()),
+        (Err(gap @ Stop::Gap(_)), _) | (_, Err(gap @ Stop::Gap(_))) => return Err(gap),
+        _ => {
+            report(Finding::Note(
+                "Search indexes were not compared, because a side refuses to list them.".to_owned(),
+            ));
+            return Ok(());
+        }
+    };
+    wanted.left_out.into_iter().for_each(|text| report(Finding::Note(text)));
+    for index in &wanted.definitions {
+        // FT.INFO omits options that the operator is asked to set on the target.
+        let differs = !wanted.are_foreign && held.conflict(std::slice::from_ref(index)).is_some();
+        if differs || held.find(&index.name).is_none() {
+            report(Finding::Difference(format!(
+                "search index {}: it differs, or is missing",
+                index.name.escape_ascii()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// How keys are compared.
+#[derive(Clone, Copy)]
+pub struct Terms {
+    pub patience: Duration,
+    pub rate: Option<u64>,
+    /// B may lack keys of A.
+    pub allows_missing: bool,
+    /// B may have keys that A lacks.
+    pub allows_extra: bool,
+}
+
 /// The state that the threads of a comparison share.
 struct Shared<'a> {
     parties: [Party<'a>; 2],
     selection: &'a Selection,
-    patience: Duration,
+    terms: Terms,
     rate: Option<Rate>,
     tasks: Mutex<Vec<(Pass, &'a Shard)>>,
     compared: AtomicU64,
     has_failed: AtomicBool,
 }
 
-fn compare_keys(
-    comparison: &Comparison,
+/// Returns the number of A's keys.
+pub fn compare_keys(
+    terms: Terms,
     parties: [Party<'_>; 2],
     selection: &Selection,
     report: &mut dyn FnMut(Finding),
@@ -200,6 +254,7 @@ fn compare_keys(
         .shape
         .shards
         .iter()
+        .filter(|_| !terms.allows_extra)
         .map(|it| (Pass::KeysOfB, it))
         .chain(a.shape.shards.iter().map(|it| (Pass::KeysOfA, it)))
         .collect();
@@ -207,8 +262,8 @@ fn compare_keys(
     let shared = &Shared {
         parties,
         selection,
-        patience: comparison.patience,
-        rate: comparison.rate.map(Rate::new),
+        terms,
+        rate: terms.rate.map(Rate::new),
         tasks: Mutex::new(tasks),
         compared: AtomicU64::new(0),
         has_failed: AtomicBool::new(false),
@@ -268,7 +323,8 @@ impl Shared<'_> {
                     self.compared.fetch_add(names.len() as u64, Ordering::Relaxed);
                 }
                 for ([a, b], name) in pair.read(db, &names)?.into_iter().zip(names) {
-                    if a.difference(&b, pair.tolerance).is_some() {
+                    let is_allowed = self.terms.allows_missing && b.is_absent();
+                    if !is_allowed && a.difference(&b, pair.tolerance).is_some() {
                         let key = Key { db, name };
                         bytes += weight(&key) + 3 * size_of::<Fingerprint>();
                         suspects.insert(
@@ -294,7 +350,7 @@ impl Shared<'_> {
         lines: &SyncSender<String>,
     ) -> Result<()> {
         let (begun, mut pause) = (Instant::now(), FIRST_PAUSE);
-        while !suspects.is_empty() && begun.elapsed() < self.patience {
+        while !suspects.is_empty() && begun.elapsed() < self.terms.patience {
             std::thread::sleep(pause);
             pause = (2 * pause).min(LONGEST_PAUSE);
             let keys: Vec<Key> = suspects.keys().cloned().collect();
@@ -352,7 +408,7 @@ impl Suspect {
 }
 
 impl<'a> Pair<'a> {
-    fn open([a, b]: [Party<'a>; 2], selection: &'a Selection) -> Result<Pair<'a>> {
+    pub fn open([a, b]: [Party<'_>; 2], selection: &'a Selection) -> Result<Pair<'a>> {
         let (a, b) = (Readers::open(a, selection)?, Readers::open(b, selection)?);
         let all = || a.nodes.iter().chain(&b.nodes).map(NodeReader::abilities);
         let tolerance = Tolerance {
@@ -363,7 +419,7 @@ impl<'a> Pair<'a> {
     }
 
     /// The fingerprints of each key in A and in B. `db` is A's.
-    fn read(&mut self, db: u64, names: &[Vec<u8>]) -> Result<Vec<[Fingerprint; 2]>> {
+    pub fn read(&mut self, db: u64, names: &[Vec<u8>]) -> Result<Vec<[Fingerprint; 2]>> {
         let now = side::now();
         let mut found = [Fingerprints::new(now), Fingerprints::new(now)];
         self.a.read(db, names, &mut found[0])?;
@@ -376,8 +432,8 @@ impl<'a> Pair<'a> {
 }
 
 /// The readers of all primaries of a side.
-struct Readers<'a> {
-    shape: &'a Shape,
+struct Readers {
+    /// Empty outside a cluster.
     owners: Vec<usize>,
     nodes: Vec<NodeReader>,
 }
@@ -398,8 +454,8 @@ impl NodeReader {
     }
 }
 
-impl<'a> Readers<'a> {
-    fn open(party: Party<'a>, selection: &Selection) -> Result<Readers<'a>> {
+impl Readers {
+    fn open(party: Party<'_>, selection: &Selection) -> Result<Readers> {
         let open = |shard| match party.endpoint.protocol {
             Protocol::Redis => Ok(NodeReader::Redis(
                 Reader::open(party.endpoint, shard, selection, PIECE_BYTES)?.into(),
@@ -409,12 +465,13 @@ impl<'a> Readers<'a> {
             }
         };
         let nodes = party.shape.shards.iter().map(open).collect::<Result<_>>()?;
-        Ok(Readers { shape: party.shape, owners: party.shape.owners(), nodes })
+        let owners = if party.shape.is_cluster { party.shape.owners() } else { Vec::new() };
+        Ok(Readers { owners, nodes })
     }
 
     /// The names that each node owns, with those of a slot together.
     fn by_owner(&self, mut names: Vec<Vec<u8>>) -> Vec<Vec<Vec<u8>>> {
-        if !self.shape.is_cluster {
+        if self.owners.is_empty() {
             return vec![names];
         }
         names.sort_by_cached_key(|name| Slot::of_key(name).get());
@@ -472,14 +529,17 @@ impl Keys {
         selection: &Selection,
         has_db: impl Fn(u64) -> bool,
     ) -> Result<Keys> {
-        let databases = side::databases(&shard.info)
-            .into_iter()
-            .map(|(db, _)| db)
-            .filter(|db| has_db(*db))
-            .collect();
         Ok(match party.endpoint.protocol {
             Protocol::Redis => {
-                let wire = Wire::new(party.endpoint.open(&shard.address)?);
+                let mut wire = Wire::new(party.endpoint.open(&shard.read_from().address)?);
+                // An import goes by INFO, so a comparison also asks each database of another product itself.
+                let mut found = databases::listed(&shard.info);
+                if !side::is_larder(&shard.info) {
+                    found.extend(databases::probe(&mut wire.connection)?);
+                }
+                let databases: BTreeSet<u64> =
+                    found.into_iter().map(|(db, _)| db).chain([0]).collect();
+                let databases = databases.into_iter().filter(|db| has_db(*db)).collect();
                 Keys::Redis(
                     Walk::new(wire, databases, &selection.within(&shard.slots), u64::MAX).into(),
                 )

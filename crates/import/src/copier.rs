@@ -1,29 +1,27 @@
 //! Turns the values that are read into the commands that replace their keys on the target. It must never know the source.
 
-use larder_admin::restore::values;
-use larder_admin::{Info, Value};
+use larder_admin::Info;
 use larder_base::{Millis, number};
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, ValueClass, Version};
-use larder_store::value::stream::{Counters, StreamId};
-use larder_store::{Note, Stream, Typed};
+use larder_store::Note;
 
 use crate::changes::{KeyFilter, KeySet};
-use crate::piece::{Field, KeyRef, Piece, Sink, Whole, id_text};
+use crate::merging::Merge;
+use crate::piece::{KeyRef, Piece, Sink, Whole};
 use crate::selection::Key;
 use crate::side::{self, Shape};
+use crate::staging::{Stage, time_of};
 use crate::stop::{Result, Stop};
 use crate::unpack;
 use crate::worker::{Job, Status};
 use crate::writer::Writer;
 
-/// The elements of one command. A server may limit the number of arguments.
-const ELEMENTS_PER_COMMAND: usize = 4096;
 /// Against `--rate`, so many elements or bytes of a large key count as one key.
 const ELEMENTS_PER_KEY: usize = 100;
 const BYTES_PER_KEY: usize = 16 << 10;
-/// The first day of the year 3000.
-const DISTANT_DEADLINE: &[u8] = b"32503680000000";
+/// A value that is read in pieces is still written by one command up to this size.
+const GATHERED_BYTES_MAX: usize = 128 << 10;
 
 pub struct Copier<'a> {
     pub writer: Writer<'a>,
@@ -37,16 +35,12 @@ pub struct Copier<'a> {
     status: &'a Status,
     /// The target reads the payloads of every version that the source writes.
     takes_any_payload: bool,
-    /// The target may evict a key between two of its pieces.
-    may_evict_pieces: bool,
-    large: LargeKey,
-}
-
-/// The key that is being written in pieces.
-#[derive(Default)]
-struct LargeKey {
-    pieces: usize,
-    counters: Option<Counters>,
+    /// The first pieces of the present key, and about the memory that they take.
+    gathered: Option<Piece>,
+    gathered_bytes: usize,
+    /// The present key, once it is too large for that.
+    stage: Option<Stage>,
+    merge: Option<Merge>,
 }
 
 impl<'a> Copier<'a> {
@@ -59,19 +53,33 @@ impl<'a> Copier<'a> {
         let reads_all = |info: &Info| {
             side::is_larder(info) || source.is_some_and(|it| it.product() == info.product())
         };
-        let evicts = |info: &Info| info.text("maxmemory_policy").starts_with("allkeys");
         Copier {
-            writer: Writer::new(&job.target, target, &job.traffic, job.piece_bytes / 2),
+            writer: Writer::new(&job.target, target, &job.fence, job.piece_bytes / 2),
             streams: KeySet::new(job.key_bytes / 4),
             volatile_hashes: KeyFilter::default(),
             is_walking: false,
             job,
             status,
             takes_any_payload: target.shards.iter().all(|shard| reads_all(&shard.info)),
-            may_evict_pieces: job.allows_eviction
-                && target.shards.iter().any(|shard| evicts(&shard.info)),
-            large: LargeKey::default(),
+            gathered: None,
+            gathered_bytes: 0,
+            stage: None,
+            merge: job.merges.then(Merge::default),
         }
+    }
+
+    /// Makes the deletions that `--merge` has put off, and waits until all commands have run.
+    pub fn complete(&mut self) -> Result<()> {
+        for Key { db, name } in self.merge.as_mut().map_or(Ok(Vec::new()), Merge::take_deletable)? {
+            self.write(KeyRef { db, name: &name }, &[b"UNLINK", &name])?;
+        }
+        self.writer.settle()
+    }
+
+    fn delete(&mut self, key: KeyRef<'_>) -> Result<()> {
+        let Some(merge) = &mut self.merge else { return self.write(key, &[b"UNLINK", key.name]) };
+        merge.note_absent(key);
+        if merge.absent_bytes > self.job.key_bytes / 4 { self.complete() } else { Ok(()) }
     }
 
     /// Notes that a key which is not selected has been read.
@@ -110,85 +118,64 @@ impl<'a> Copier<'a> {
             );
         }
         // Redis and Valkey refuse each other's newer payloads, and those of their own later versions.
-        let (value, note) = unpack::decode(key, payload)?;
-        let entry = rdb::Entry {
-            offset: 0,
-            db: key.db,
-            key: key.name.to_vec(),
-            deadline,
-            eviction: None,
-            value,
-            note,
-        };
-        for command in
-            values::commands(&entry).map_err(|reason| Stop::unsupported(key.name, reason))?
-        {
-            self.write(key, &command.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        let (value, _) = unpack::decode(key, payload)?;
+        let has_field_ttls = ValueClass::of(payload) == ValueClass::HashWithFieldTtl;
+        match has_field_ttls.then(|| Piece::elements_of(&value)).flatten() {
+            Some(fields) => {
+                self.add_to_stage(key, fields).and_then(|()| self.finish_stage(key, deadline))
+            }
+            None => self.restore(key, &unpack::payload_of(key, &value)?, deadline),
         }
+    }
+
+    fn add_to_stage(&mut self, key: KeyRef<'_>, piece: Piece) -> Result<()> {
+        if matches!(piece, Piece::StreamState(_)) {
+            self.streams.insert(Key { db: key.db, name: key.name.to_vec() });
+        }
+        let stage = match &mut self.stage {
+            _ if self.job.fence.is_closed() => return Ok(()),
+            Some(stage) => stage,
+            none => none.insert(Stage::begin(
+                &mut self.writer,
+                self.job.selection.target_db(key.db),
+                key.name,
+            )?),
+        };
+        self.gathered
+            .take()
+            .into_iter()
+            .chain([piece])
+            .try_for_each(|piece| stage.add(&mut self.writer, piece))
+    }
+
+    fn finish_stage(&mut self, key: KeyRef<'_>, deadline: Option<Millis>) -> Result<()> {
+        let Some(stage) = self.stage.as_mut().filter(|_| !self.job.fence.is_closed()) else {
+            return Ok(());
+        };
+        if stage.has_field_ttls {
+            self.volatile_hashes.insert(key.name);
+        }
+        let is_intact = stage.is_intact(&mut self.writer)?
+            || (stage.has_field_ttls && !self.job.allows_eviction);
+        if !is_intact && !self.job.allows_eviction {
+            return Err(Stop::Gap("The target has lost a part of a large key".to_owned()));
+        } else if !(is_intact && stage.finish(&mut self.writer, key.name, deadline)?) {
+            return self.discard_pieces().and_then(|()| self.delete(key));
+        }
+        self.stage.take_if(|_| !self.job.fence.is_closed());
+        self.merge.iter_mut().for_each(|merge| merge.note_copied(key));
         Ok(())
     }
 
-    /// Writes a command for each run of elements, and returns how many keys they count as.
-    fn add<T>(
-        &mut self,
-        key: KeyRef<'_>,
-        name: &[u8],
-        elements: &[T],
-        words_of: impl for<'t> Fn(&'t T) -> [Option<&'t [u8]>; 2],
-    ) -> Result<usize> {
-        for run in elements.chunks(ELEMENTS_PER_COMMAND) {
-            let words =
-                [name, key.name].into_iter().chain(run.iter().flat_map(&words_of).flatten());
-            self.write(key, &words.collect::<Vec<_>>())?;
-            self.mark_first_piece(key)?;
-        }
-        Ok(elements.len() / ELEMENTS_PER_KEY)
-    }
-
-    fn add_fields(&mut self, key: KeyRef<'_>, mut fields: Vec<Field>) -> Result<usize> {
-        let cost =
-            self.add(key, b"HSET", &fields, |field| [Some(&field.name), Some(&field.value)])?;
-        fields.retain(|field| field.deadline.is_some());
-        fields.sort_by_key(|field| field.deadline);
-        for run in fields
-            .chunk_by(|a, b| a.deadline == b.deadline)
-            .flat_map(|run| run.chunks(ELEMENTS_PER_COMMAND))
+    /// Once the fence has closed, the staging key is left to `drop`.
+    fn discard_pieces(&mut self) -> Result<()> {
+        (self.gathered, self.gathered_bytes) = (None, 0);
+        if let Some(stage) = &self.stage
+            && self.writer.call(stage.db, &[b"UNLINK", &stage.name])?.is_some()
         {
-            self.volatile_hashes.insert(key.name);
-            let time = run.first().and_then(|field| field.deadline).map_or(1, time_of).to_string();
-            let count = run.len().to_string();
-            let head = [b"HPEXPIREAT", key.name, time.as_bytes(), b"FIELDS", count.as_bytes()];
-            self.write(
-                key,
-                &head
-                    .into_iter()
-                    .chain(run.iter().map(|field| field.name.as_slice()))
-                    .collect::<Vec<_>>(),
-            )?;
+            self.stage = None;
         }
-        Ok(cost)
-    }
-
-    /// Creates a stream with its groups. XADD takes only IDs above the last one, so the real counters are set at the end.
-    fn begin_stream(&mut self, key: KeyRef<'_>, mut state: Stream) -> Result<()> {
-        let counters = state.counters();
-        state.set_counters(Counters {
-            last_id: StreamId::MIN,
-            max_deleted_id: StreamId::MIN,
-            ..counters
-        });
-        self.large.counters = Some(counters);
-        self.restore(key, &unpack::payload_of(key, &state.wrap())?, None)?;
-        self.mark_first_piece(key)
-    }
-
-    /// A key that is evicted and then created again by a later piece lacks the TTL that this sets.
-    fn mark_first_piece(&mut self, key: KeyRef<'_>) -> Result<()> {
-        self.large.pieces += 1;
-        match self.may_evict_pieces && self.large.pieces == 1 {
-            true => self.write(key, &[b"PEXPIREAT", key.name, DISTANT_DEADLINE]),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
     fn count_key(&mut self) -> Result<()> {
@@ -206,15 +193,27 @@ impl<'a> Copier<'a> {
     }
 }
 
-/// 0 would mean that a key never expires.
-fn time_of(deadline: Millis) -> i64 {
-    deadline.0.max(1)
+impl Drop for Copier<'_> {
+    fn drop(&mut self) {
+        if let Some(stage) = &self.stage {
+            // If the target cannot be reached, the staging key expires.
+            let _ = self.writer.end_by_deleting(stage.db, &stage.name);
+        }
+    }
 }
 
 impl Sink for Copier<'_> {
     fn whole(&mut self, key: KeyRef<'_>, value: Whole<'_>, deadline: Option<Millis>) -> Result<()> {
+        self.discard_pieces()?;
+        if let Some(merge) = self.merge.as_mut().filter(|_| !matches!(value, Whole::Absent)) {
+            // A snapshot holds expired keys, and writing one deletes the target's key of that name.
+            if deadline.is_some_and(|deadline| deadline <= side::now()) {
+                return self.delete(key);
+            }
+            merge.note_copied(key);
+        }
         match (value, deadline) {
-            (Whole::Absent, _) => self.write(key, &[b"UNLINK", key.name]),
+            (Whole::Absent, _) => self.delete(key),
             (Whole::String(bytes, Some(note)), _) => self.write_item(key, bytes, note, deadline),
             (Whole::String(bytes, None), None) => self.write(key, &[b"SET", key.name, bytes]),
             (Whole::String(bytes, None), Some(deadline)) => self.write(
@@ -232,82 +231,36 @@ impl Sink for Copier<'_> {
         self.count_key()
     }
 
-    fn begin(&mut self, key: KeyRef<'_>) -> Result<()> {
-        self.large = LargeKey::default();
-        self.write(key, &[b"UNLINK", key.name])
+    fn begin(&mut self, _: KeyRef<'_>) -> Result<()> {
+        self.discard_pieces()
     }
 
     fn piece(&mut self, key: KeyRef<'_>, piece: Piece) -> Result<()> {
-        let cost = match piece {
-            Piece::Note(note) => {
-                self.write_item(key, b"", note, None)?;
-                self.mark_first_piece(key).map(|()| 0)?
-            }
-            Piece::StreamState(state) => self.begin_stream(key, state).map(|()| 0)?,
-            Piece::Bytes(bytes) => {
-                self.write(key, &[b"APPEND", key.name, &bytes])?;
-                self.mark_first_piece(key).map(|()| bytes.len() / BYTES_PER_KEY)?
-            }
-            Piece::List(elements) => self.add(key, b"RPUSH", &elements, |it| [Some(it), None])?,
-            Piece::Set(members) => self.add(key, b"SADD", &members, |it| [Some(it), None])?,
-            Piece::SortedSet(scored) => {
-                let written = scored.into_iter().map(|it| {
-                    let mut digits = Vec::new();
-                    number::write_f64(&mut digits, it.score);
-                    [digits, it.member]
-                });
-                self.add(key, b"ZADD", &written.collect::<Vec<_>>(), |[score, member]| {
-                    [Some(score), Some(member)]
-                })?
-            }
-            Piece::Hash(fields) => self.add_fields(key, fields)?,
-            Piece::Stream(entries) => {
-                for entry in &entries {
-                    let id = id_text(entry.id);
-                    let fields = entry.fields.iter().map(Vec::as_slice);
-                    self.write(
-                        key,
-                        &[b"XADD", key.name, &id].into_iter().chain(fields).collect::<Vec<_>>(),
-                    )?;
-                }
-                entries.len() / ELEMENTS_PER_KEY
-            }
-        };
+        let (elements, bytes) = piece.size();
+        self.gathered_bytes += bytes + elements * size_of::<Vec<u8>>();
+        let is_gathered =
+            self.stage.is_none() && self.gathered_bytes <= GATHERED_BYTES_MAX && piece.is_plain();
+        match &mut self.gathered {
+            _ if !is_gathered => self.add_to_stage(key, piece)?,
+            Some(gathered) => gathered.append(piece),
+            none => *none = Some(piece),
+        }
         self.status.count_piece();
-        self.pace(cost)
+        self.pace(if elements == 0 { bytes / BYTES_PER_KEY } else { elements / ELEMENTS_PER_KEY })
     }
 
     fn end(&mut self, key: KeyRef<'_>, deadline: Option<Millis>) -> Result<()> {
-        let db = self.job.selection.target_db(key.db);
-        if self.may_evict_pieces
-            && self.writer.call(db, &[b"PERSIST", key.name])? != Value::Integer(1)
-        {
-            return self.whole(key, Whole::Absent, None);
-        }
-        if let Some(counters) = self.large.counters.take().filter(|it| it.last_id != StreamId::MIN)
-        {
-            let (last, added) = (id_text(counters.last_id), counters.entries_added.to_string());
-            let deleted = id_text(counters.max_deleted_id.min(counters.last_id));
-            self.write(
+        match self.gathered.take() {
+            _ if self.stage.is_some() => {
+                self.finish_stage(key, deadline).and_then(|()| self.count_key())
+            }
+            Some(Piece::Bytes(bytes)) => self.whole(key, Whole::String(&bytes, None), deadline),
+            Some(piece) if piece.size().0 > 0 => self.whole(
                 key,
-                &[
-                    b"XSETID",
-                    key.name,
-                    &last,
-                    b"ENTRIESADDED",
-                    added.as_bytes(),
-                    b"MAXDELETEDID",
-                    &deleted,
-                ],
-            )?;
+                Whole::Payload(&unpack::payload_of(key, &piece.to_collection())?),
+                deadline,
+            ),
+            _ => self.whole(key, Whole::Absent, None),
         }
-        // Last, because a key that expired between two pieces would come back incomplete and without a TTL.
-        if let Some(deadline) = deadline {
-            self.write(
-                key,
-                &[b"PEXPIREAT", key.name, number::decimal_i64(time_of(deadline)).as_bytes()],
-            )?;
-        }
-        self.count_key()
     }
 }

@@ -23,7 +23,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
         let mut sweep = Sweep::new(job, status, &job.selection);
         while !sweep.step(|_, keys| items.absent(keys), &mut copier)? {}
     }
-    copier.writer.settle()?;
+    copier.complete()?;
     status.reach(Instant::now());
     Ok(())
 }

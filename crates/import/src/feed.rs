@@ -48,6 +48,24 @@ pub fn subscribe(
     connection.call(&words).map(drop)
 }
 
+/// Reads all reports so far on a connection with tracking, and returns whether one of them concerns such a key.
+pub fn has_reported(
+    connection: &mut Connection,
+    is_wanted: impl Fn(&[u8]) -> bool,
+) -> Result<bool> {
+    connection.send(&["PING"])?;
+    let mut is_found = false;
+    loop {
+        let message = connection.receive()?;
+        is_found |= match Report::of(connection.checked(message)?) {
+            Report::Changed(names) => names.iter().any(|name| is_wanted(name)),
+            Report::Event { name, .. } => is_wanted(&name),
+            Report::Emptied => true,
+            Report::Pong => return Ok(is_found),
+        };
+    }
+}
+
 impl Feed {
     pub fn new(bytes_max: usize) -> Feed {
         Feed { heard: Mutex::new(Heard { keys: KeySet::new(bytes_max), until: None, end: None }) }
@@ -78,6 +96,8 @@ impl Feed {
     ) -> Result<()> {
         // The reply to a PING comes behind the reports of all earlier writes.
         let (mut pinged, mut awaits_pong) = (None::<Instant>, false);
+        // With both K and E, each event comes twice.
+        let mut uses_keyspace = None;
         loop {
             status.check()?;
             if !awaits_pong && pinged.is_none_or(|time| time.elapsed() >= PING_PERIOD) {
@@ -93,6 +113,14 @@ impl Feed {
             let message = connection.receive()?;
             let names = match Report::of(connection.checked(message)?) {
                 Report::Changed(names) => names,
+                Report::Event { is_keyspace, db, name } => {
+                    if *uses_keyspace.get_or_insert(is_keyspace) != is_keyspace
+                        || db.is_some_and(|db| !selection.has_db(db))
+                    {
+                        continue;
+                    }
+                    vec![name]
+                }
                 Report::Emptied => {
                     return Err(Stop::Gap(format!(
                         "{} was flushed or reloaded",
@@ -116,6 +144,7 @@ impl Feed {
 #[derive(Debug, PartialEq, Eq)]
 enum Report {
     Changed(Vec<Vec<u8>>),
+    Event { is_keyspace: bool, db: Option<u64>, name: Vec<u8> },
     Emptied,
     Pong,
 }
@@ -133,13 +162,18 @@ impl Report {
             }
             ("pmessage", [_, _, Value::Bulk(channel), Value::Bulk(text)]) => {
                 let suffix = channel.splitn(2, |byte| *byte == b':').nth(1).unwrap_or_default();
-                let (name, event) = if channel.starts_with(b"__keyspace@") {
-                    (suffix, &text[..])
-                } else {
-                    (&text[..], suffix)
-                };
+                let is_keyspace = channel.starts_with(b"__keyspace@");
+                let (name, event) =
+                    if is_keyspace { (suffix, &text[..]) } else { (&text[..], suffix) };
                 // Our own reads cause this event.
-                Report::Changed((event != b"keymiss").then(|| name.to_vec()).into_iter().collect())
+                if event == b"keymiss" {
+                    return Report::Changed(Vec::new());
+                }
+                let db = channel
+                    .split(|byte| b"@_".contains(byte))
+                    .nth(3)
+                    .and_then(larder_base::number::parse_u64);
+                Report::Event { is_keyspace, db, name: name.to_vec() }
             }
             _ => Report::Changed(Vec::new()),
         }

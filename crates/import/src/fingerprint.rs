@@ -42,6 +42,10 @@ impl Fingerprint {
         self.kind.is_none()
     }
 
+    pub fn deadline(&self) -> Option<Millis> {
+        self.deadline
+    }
+
     /// How the key on the first side differs from that on the second.
     pub fn difference(&self, other: &Fingerprint, tolerance: Tolerance) -> Option<String> {
         let is_same_ttl = match (self.deadline, other.deadline) {

@@ -1,14 +1,13 @@
 //! Reads the function libraries of a side, and makes those of the target equal to them. It must never write to the source.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 use larder_admin::operation::Failure;
 use larder_admin::{Connection, Value, replies};
 
+use crate::fence::Fence;
 use crate::side::{self, Shape, Shard, Side};
 use crate::stop::{Result, Stop};
-use crate::writer::Traffic;
 
 /// The code of each library, by its name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,7 +61,7 @@ impl Librarian {
         wanted: &Libraries,
         target: &mut Side,
         shape: &Shape,
-        traffic: &Traffic,
+        fence: &Fence,
     ) -> Result<()> {
         self.owned.extend(wanted.0.keys().cloned());
         for shard in shape.shards.iter().filter(|_| !self.owned.is_empty()) {
@@ -76,28 +75,20 @@ impl Librarian {
             let connection = target.connection(shard)?;
             // Deleting comes first, because a function may have moved to another library.
             for name in held.not_in(wanted).filter(|name| self.owned.contains(*name)) {
-                change(connection, &[b"FUNCTION", b"DELETE", name.as_bytes()], name, traffic)?;
+                change(connection, &[b"FUNCTION", b"DELETE", name.as_bytes()], name, fence)?;
             }
             for (name, code) in
                 wanted.0.iter().filter(|(name, code)| held.0.get(*name) != Some(code))
             {
-                change(connection, &[b"FUNCTION", b"LOAD", b"REPLACE", code], name, traffic)?;
+                change(connection, &[b"FUNCTION", b"LOAD", b"REPLACE", code], name, fence)?;
             }
         }
         Ok(())
     }
 }
 
-fn change(
-    connection: &mut Connection,
-    words: &[&[u8]],
-    name: &str,
-    traffic: &Traffic,
-) -> Result<()> {
-    traffic.sent.fetch_add(1, Ordering::SeqCst);
-    let reply = connection.call(words);
-    traffic.answered.fetch_add(1, Ordering::SeqCst);
-    match reply.map_err(Stop::from) {
+fn change(connection: &mut Connection, words: &[&[u8]], name: &str, fence: &Fence) -> Result<()> {
+    match fence.call(connection, words).map_err(Stop::from) {
         Err(Stop::Failed(failure)) => {
             let problem =
                 format!("The function library {name} cannot be copied. {}", failure.problem);

@@ -1,15 +1,14 @@
 //! Reads the search indexes of a side, and keeps those of the target equal to them. It must never write to the source.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
-use larder_admin::indexes::{Definition, Indexes, leave_out_temporary};
+use larder_admin::indexes::{self, Definition, Indexes, leave_out_temporary};
 use larder_admin::operation::Failure;
 
+use crate::fence::Fence;
 use crate::selection::Selection;
 use crate::side::{self, Shape, Side};
 use crate::stop::{Result, Stop};
-use crate::writer::Traffic;
 
 /// The indexes of a side; `None` if it has no search.
 pub fn of(side: &mut Side, shape: &Shape) -> Result<Option<Indexes>> {
@@ -20,6 +19,15 @@ pub fn of(side: &mut Side, shape: &Shape) -> Result<Option<Indexes>> {
         return Ok(None);
     }
     Ok(Indexes::read(side.connection(shard)?)?)
+}
+
+/// Whether a side has the search module, or has served one of its commands.
+pub fn shows_search(side: &mut Side, shape: &Shape) -> Result<bool> {
+    let Some(shard) = shape.shards.first() else { return Ok(false) };
+    let is_search =
+        |(name, calls): (&str, u64)| calls > 0 && name.to_ascii_lowercase().starts_with("ft.");
+    Ok(shard.info.has_module("search")
+        || side.statistics(shard)?.figures("cmdstat_", "calls").any(is_search))
 }
 
 /// The indexes of both sides when an import is planned.
@@ -40,6 +48,10 @@ impl Outlook {
         let found = match of(source.0, source.1) {
             Err(Stop::Failed(failure)) => {
                 warnings.push(format!("No search index is copied. {}", failure.problem));
+                None
+            }
+            Ok(None) if shows_search(source.0, source.1)? => {
+                warnings.push("No search index is copied: the source has search, but refuses FT._LIST. Create the indexes on the target.".to_owned());
                 None
             }
             found => found?,
@@ -70,9 +82,10 @@ impl Outlook {
             Some(_) => "database 0 is not copied to database 0",
             None => "a node of the target cannot search",
         };
-        warnings.extend(
-            (!wanted.is_empty()).then(|| format!("No search index is copied, because {obstacle}.")),
-        );
+        let names = indexes::names(&wanted).join(", ");
+        warnings.extend((!wanted.is_empty()).then(|| {
+            format!("No search index is copied, because {obstacle}. These are left out: {names}.")
+        }));
         Ok(None)
     }
 }
@@ -89,7 +102,7 @@ impl Indexer {
         mut wanted: Vec<Definition>,
         target: &mut Side,
         shape: &Shape,
-        traffic: &Traffic,
+        fence: &Fence,
     ) -> Result<()> {
         self.owned.extend(wanted.iter().map(|definition| definition.name.clone()));
         let Some(shard) = shape.shards.first().filter(|_| !self.owned.is_empty()) else {
@@ -101,10 +114,7 @@ impl Indexer {
             leave_out_temporary(&mut wanted);
         }
         for words in held.changes(&wanted, |name| self.owned.contains(name)) {
-            traffic.sent.fetch_add(1, Ordering::SeqCst);
-            let reply = target.connection(shard)?.call(&words);
-            traffic.answered.fetch_add(1, Ordering::SeqCst);
-            match reply {
+            match fence.call(target.connection(shard)?, &words) {
                 Err(error) if ["NOQUORUM", "UNCERTAIN"].iter().any(|it| error.has_code(it)) => {
                     return Err(Stop::Gap(
                         "The target cannot store a search index at present".to_owned(),

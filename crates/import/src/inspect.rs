@@ -19,7 +19,7 @@ use crate::side::{self, Endpoint, Shape, Shard, Side};
 use crate::stop::Result;
 use crate::walk::Walk;
 use crate::wire::{self, Wire};
-use crate::{feed, writer};
+use crate::{databases, feed, writer};
 
 /// The keys of each shard whose names and types stand for all.
 const SAMPLE_KEYS: usize = 2000;
@@ -29,7 +29,7 @@ const EVENT_CLASSES: &str = "g$lshzxet";
 /// What the source's shards allow. They may differ, so the result is the least.
 pub fn offers(source: &Endpoint, shape: &Shape, selection: &Selection) -> Result<Offers> {
     let mut all: Option<Offers> = None;
-    for shard in &shape.shards {
+    for shard in shape.shards.iter().map(Shard::read_from) {
         let mut connection = source.open(&shard.address)?;
         let key = selection.trial_key();
         require(
@@ -95,6 +95,9 @@ fn replica(
     if info.is_region() {
         return Ok(Err("only a region's own replicas can apply its stream".to_owned()));
     }
+    if side::is_active_replica(info) || side::is_dragonfly(info) {
+        return Ok(Err("the source has a replication protocol of its own".to_owned()));
+    }
     let listed = connection.pipeline(&[vec!["COMMAND", "INFO", "PSYNC"]])?.pop();
     if listed
         .as_ref()
@@ -112,9 +115,7 @@ fn replica(
         }
     }
     // The right is checked before the arguments. Servers before Redis 7 would take these for the request of a snapshot.
-    let major: Option<u32> =
-        info.text("redis_version").split('.').next().and_then(|it| it.parse().ok());
-    match (major >= Some(7)).then(|| connection.call(&["PSYNC", "?", "none"])) {
+    match (side::major_version(info) >= Some(7)).then(|| connection.call(&["PSYNC", "?", "none"])) {
         Some(Err(error)) if error.has_code("NOPERM") => refusal::<()>(Err(error)),
         _ => Ok(Ok(())),
     }
@@ -147,12 +148,12 @@ pub fn sample(
     for shard in &shape.shards {
         let bytes_per_key = plan::data_bytes(&shard.info) / shard.info.keys().max(1);
         for (db, count) in
-            side::databases(&shard.info).into_iter().filter(|(db, _)| selection.has_db(*db))
+            databases::listed(&shard.info).into_iter().filter(|(db, _)| selection.has_db(*db))
         {
             let mut keys = if side::is_memcached(&shard.info) {
                 Vec::new()
             } else {
-                first_keys(source, shard, db)?
+                first_keys(source, shard.read_from(), db)?
             };
             let seen = keys.len() as u64;
             keys.retain(|key| selection.has_name(key));
@@ -162,7 +163,7 @@ pub fn sample(
                 bytes: amount.bytes + selected * bytes_per_key,
             };
             if !keys.is_empty() {
-                note_types(Wire::new(source.open(&shard.address)?), db, &keys, lacks)?;
+                note_types(Wire::new(source.open(&shard.read_from().address)?), db, &keys, lacks)?;
             }
         }
     }
@@ -285,7 +286,7 @@ pub fn require_writable(
     selection: &Selection,
 ) -> Result<()> {
     let databases =
-        source.shards.iter().flat_map(|shard| side::databases(&shard.info)).map(|(db, _)| db);
+        source.shards.iter().flat_map(|shard| databases::listed(&shard.info)).map(|(db, _)| db);
     let databases: BTreeSet<u64> =
         databases.filter(|db| selection.has_db(*db)).map(|db| selection.target_db(db)).collect();
     let key = selection.trial_key();
@@ -298,8 +299,12 @@ pub fn require_writable(
         }
         // Without a transaction, the trials would be real writes.
         if refusal(connection.call(&["MULTI"]))?.is_ok() {
-            let trials: [Vec<&[u8]>; 3] =
-                [vec![b"SET", &key, b""], vec![b"RESTORE", &key, b"0", b""], vec![b"UNLINK", &key]];
+            let trials: [Vec<&[u8]>; 4] = [
+                vec![b"SET", &key, b""],
+                vec![b"RESTORE", &key, b"0", b""],
+                vec![b"UNLINK", &key],
+                vec![b"RENAME", &key, &key],
+            ];
             for reply in connection.pipeline(&trials)? {
                 match connection.checked(reply) {
                     Err(error) if error.has_code("NOPERM") || error.has_code("ERR") => {

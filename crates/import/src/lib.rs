@@ -2,13 +2,14 @@
 //! know the terminal or the server's internals, and it never writes to a source.
 //!
 //! One rule keeps the copy right: any doubt is settled by copying again. A doubtful key is read again from the source. After a
-//! gap in the changes, all keys of the shard are, and the target's keys that the source lacks are deleted.
+//! gap in the changes, all keys of the shard are, and the target's keys that the source lacks are deleted. That ends for good when a
+//! client writes to the target after a switch was called safe (`fence`). From then on the import only watches the source.
 //!
 //! | Job | Modules | I/O |
 //! |---|---|---|
-//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `piece`, `fingerprint` | None |
-//! | Read | `side`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
-//! | Write | `writer`, `copier`, `sweep`, `functions`, `indexes` | Blocking |
+//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `signs`, `piece`, `fingerprint` | None |
+//! | Read | `side`, `sentinel`, `databases`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
+//! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `functions`, `indexes` | Blocking |
 //! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
 //!
 //! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
@@ -19,7 +20,9 @@ mod changes;
 mod compare;
 mod copier;
 mod crawling;
+mod databases;
 mod feed;
+mod fence;
 mod fingerprint;
 mod functions;
 mod groups;
@@ -28,6 +31,7 @@ mod inspect;
 mod ledger;
 mod memcached;
 mod memcached_stats;
+mod merging;
 mod pages;
 mod piece;
 mod plan;
@@ -38,8 +42,11 @@ mod resume;
 mod run;
 mod scanning;
 mod selection;
+mod sentinel;
 mod side;
+mod signs;
 mod spool;
+mod staging;
 mod stop;
 mod supervisor;
 mod sweep;
@@ -55,4 +62,5 @@ pub use plan::{Existing, Method};
 pub use replay::CommandTable;
 pub use run::{Ending, Request, import};
 pub use selection::Patterns;
+pub use sentinel::SentinelOptions;
 pub use side::{Endpoint, Protocol};

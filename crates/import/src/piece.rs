@@ -2,7 +2,9 @@
 
 use larder_base::Millis;
 use larder_store::value::stream::StreamId;
-use larder_store::{Note, Stream, Text, Value, ValueRef};
+use larder_store::{
+    End, Hash, List, Note, Set, SortedSet, Stream, Text, Thresholds, Typed, Value, ValueRef,
+};
 
 use crate::stop::Result;
 
@@ -68,6 +70,81 @@ pub trait Sink {
 }
 
 impl Piece {
+    /// The number of its elements, and the bytes that they hold.
+    pub fn size(&self) -> (usize, usize) {
+        let bytes = |all: &[Vec<u8>]| all.iter().map(Vec::len).sum::<usize>();
+        match self {
+            Piece::Note(_) | Piece::StreamState(_) => (0, 0),
+            Piece::Bytes(bytes) => (0, bytes.len()),
+            Piece::List(all) | Piece::Set(all) => (all.len(), bytes(all)),
+            Piece::SortedSet(all) => (all.len(), all.iter().map(|it| it.member.len()).sum()),
+            Piece::Hash(all) => {
+                (all.len(), all.iter().map(|it| it.name.len() + it.value.len()).sum())
+            }
+            Piece::Stream(all) => (all.len(), all.iter().map(|it| bytes(&it.fields)).sum()),
+        }
+    }
+
+    /// Whether a value of such pieces fits into one command that every target accepts.
+    pub fn is_plain(&self) -> bool {
+        match self {
+            Piece::Note(_) | Piece::StreamState(_) | Piece::Stream(_) => false,
+            Piece::Hash(fields) => fields.iter().all(|field| field.deadline.is_none()),
+            Piece::Bytes(_) | Piece::List(_) | Piece::Set(_) | Piece::SortedSet(_) => true,
+        }
+    }
+
+    /// Appends the next plain piece of the same value.
+    pub fn append(&mut self, next: Piece) {
+        match (self, next) {
+            (Piece::Bytes(all), Piece::Bytes(more)) => all.extend(more),
+            (Piece::List(all), Piece::List(more)) | (Piece::Set(all), Piece::Set(more)) => {
+                all.extend(more)
+            }
+            (Piece::SortedSet(all), Piece::SortedSet(more)) => all.extend(more),
+            (Piece::Hash(all), Piece::Hash(more)) => all.extend(more),
+            _ => unreachable!("the pieces of a value have one type"),
+        }
+    }
+
+    /// The collection whose elements a plain piece holds.
+    pub fn to_collection(&self) -> Value {
+        let limits = &Thresholds::default();
+        match self {
+            Piece::List(all) => {
+                let mut list = List::new();
+                for it in all {
+                    list.push(it, End::Back, limits);
+                }
+                list.wrap()
+            }
+            Piece::Set(all) => {
+                let mut set = Set::new();
+                for it in all {
+                    set.insert(it, limits);
+                }
+                set.wrap()
+            }
+            Piece::SortedSet(all) => {
+                let mut set = SortedSet::new();
+                for it in all {
+                    set.insert(&it.member, it.score, limits);
+                }
+                set.wrap()
+            }
+            Piece::Hash(all) => {
+                let mut hash = Hash::new();
+                for it in all {
+                    hash.set(&it.name, &it.value, Millis(0), limits);
+                }
+                hash.wrap()
+            }
+            Piece::Note(_) | Piece::StreamState(_) | Piece::Bytes(_) | Piece::Stream(_) => {
+                unreachable!("it is no plain collection")
+            }
+        }
+    }
+
     /// The elements of a value. `None` for a module's value, which only travels as a payload.
     pub fn elements_of(value: &Value) -> Option<Piece> {
         let bytes = |text: Text<'_>| text.to_vec();

@@ -1,11 +1,14 @@
 //! Reads keys from one node in pipelined batches, by the cheapest commands that the node allows. It must never write to the node.
 //!
 //! Strings come from MGET. Other keys are measured first: small ones come from DUMP, and large ones page by page (`pages`), so that
-//! no command stalls the node.
+//! no command stalls the node. A key whose payload Larder cannot read is read page by page too.
+
+use std::io::Read;
 
 use larder_admin::operation::Remedy;
 use larder_admin::{Info, replies};
 use larder_base::{Millis, Slot};
+use larder_store::value::module::json;
 
 use crate::abilities::{Abilities, Expiry};
 use crate::pages::{self, Pager, Reading};
@@ -23,6 +26,14 @@ const STRIDE_MAX: usize = 1024;
 const UNMEASURED_KEYS: usize = 64;
 /// With fewer keys, asking for their TTLs is cheaper than finding out that none has one.
 const TTL_CHECK_KEYS: usize = 64;
+
+/// What to do with a payload that Larder cannot read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unreadable {
+    Skip,
+    /// The type has no other form, and the target may be a server that reads it.
+    PassOn,
+}
 
 pub struct Reader {
     pub wire: Wire,
@@ -47,12 +58,18 @@ impl Reader {
         selection: &Selection,
         piece_bytes: usize,
     ) -> Result<Reader> {
+        let shard = shard.read_from();
         let mut connection = endpoint.open(&shard.address)?;
         // Reading every key must not make all keys look hot to the eviction policy. Older servers lack the command.
         connection.pipeline(&[vec!["CLIENT", "NO-TOUCH", "ON"]])?;
         let info = Info::parse(&connection.text(&["INFO"])?);
-        if info.text("run_id") != shard.info.text("run_id") || info.is_replica() {
-            return Err(Stop::Gap(format!("{} is no longer the same primary", shard.address)));
+        if info.text("run_id") != shard.info.text("run_id")
+            || info.is_replica() != shard.info.is_replica()
+        {
+            return Err(Stop::Gap(format!("{} has restarted or changed its role", shard.address)));
+        }
+        if info.is_replica() && info.text("cluster_enabled") == "1" {
+            connection.call(&["READONLY"])?;
         }
         Ok(Reader {
             abilities: Abilities::of(&mut connection, &info, selection)?,
@@ -137,7 +154,14 @@ impl Reader {
                 (0..=commands).try_for_each(|_| self.wire.expect(Head::Status))?;
                 self.wire.expect(Head::Array(commands))?;
                 let offset = self.receive_offset()?;
-                transaction.iter().try_for_each(|key| self.receive_dump(*key, sink))?;
+                for key in transaction {
+                    if !self.receive_dump(*key, Unreadable::Skip, sink)? {
+                        return Err(Stop::NoStream(
+                            "its DUMP payload has an unknown format".to_owned(),
+                        )
+                        .at_key(key.name));
+                    }
+                }
                 offsets.extend(transaction.iter().map(|_| offset));
             }
         }
@@ -152,10 +176,24 @@ impl Reader {
 
     fn receive_offset(&mut self) -> Result<u64> {
         let offset = match replies::items(&self.wire.reply()?) {
-            [role, offset, _] if replies::text(role) == "master" => offset.as_integer(),
+            [role, offset, _]
+                if replies::text(role) == "master" && !self.shard.info.is_replica() =>
+            {
+                offset.as_integer()
+            }
+            [_, _, _, state, offset]
+                if replies::text(state) == "connected" && self.shard.info.is_replica() =>
+            {
+                offset.as_integer()
+            }
             _ => None,
         };
-        let demoted = || Stop::Gap(format!("{} is no longer a primary", self.shard.address));
+        let demoted = || {
+            Stop::Gap(format!(
+                "{} has changed its role, or has lost its primary",
+                self.shard.address
+            ))
+        };
         offset.map(i64::unsigned_abs).ok_or_else(demoted)
     }
 
@@ -256,7 +294,7 @@ impl Reader {
         if !self.abilities.dump {
             return keys
                 .chunks(UNMEASURED_KEYS)
-                .try_for_each(|batch| self.read_by_type(batch, sink));
+                .try_for_each(|batch| self.read_by_type(batch, false, sink));
         }
         if !self.abilities.memory_usage {
             return keys.chunks(UNMEASURED_KEYS).try_for_each(|batch| self.dump(batch, sink));
@@ -273,7 +311,7 @@ impl Reader {
                     small.push(*key);
                     bytes += size;
                 }
-                _ => self.read_by_type(&[*key], sink)?,
+                _ => self.read_by_type(&[*key], true, sink)?,
             }
             if bytes > 2 * self.piece_bytes {
                 self.dump(&std::mem::take(&mut small), sink)?;
@@ -283,18 +321,27 @@ impl Reader {
         self.dump(&small, sink)
     }
 
-    fn read_by_type(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
+    /// `may_dump` is false if DUMP is forbidden or has been tried.
+    fn read_by_type(
+        &mut self,
+        keys: &[KeyRef<'_>],
+        may_dump: bool,
+        sink: &mut impl Sink,
+    ) -> Result<()> {
         keys.iter().for_each(|key| self.wire.queue(&[b"TYPE", key.name]));
         self.wire.send()?;
         let (mut pagers, mut dumped) = (Vec::new(), Vec::new());
+        let (mut documents, mut unknown) = (Vec::new(), Vec::new());
         let Abilities { dump, has_notes, .. } = self.abilities;
         for key in keys {
             let reply = self.wire.reply()?;
             let name = replies::text(&reply);
             match Pager::new(*key, name) {
                 _ if name == "none" => sink.whole(*key, Whole::Absent, None)?,
-                Some(pager) if !(dump && has_notes && pager.is_string()) => pagers.push(pager),
-                _ if dump => dumped.push(*key),
+                Some(pager) if !(may_dump && has_notes && pager.is_string()) => pagers.push(pager),
+                _ if may_dump => dumped.push(*key),
+                _ if name == json::NAME => documents.push(*key),
+                _ if dump => unknown.push(*key),
                 _ => {
                     return Err(Stop::unsupported(
                         key.name,
@@ -303,16 +350,53 @@ impl Reader {
                 }
             }
         }
-        let watches = self.avoids_torn_values && dump;
+        let watches = self.avoids_torn_values && may_dump;
         let reading = Reading { abilities: self.abilities, piece_bytes: self.piece_bytes, watches };
         dumped.extend(pages::read(&mut self.wire, reading, pagers, sink)?);
+        self.read_documents(&documents, sink)?;
+        self.try_dump(&unknown, Unreadable::PassOn, sink)?;
         self.dump(&dumped, sink)
     }
 
+    fn read_documents(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
+        for key in keys {
+            self.abilities.queue_expiry(&mut self.wire, key.name);
+            self.wire.queue(&[b"JSON.GET", key.name]);
+        }
+        self.wire.send()?;
+        keys.iter().try_for_each(|key| {
+            match (self.abilities.read_expiry(&mut self.wire)?, self.wire.reply()?.as_bytes()) {
+                (Expiry::Present(deadline), Some(text)) => sink.whole(
+                    *key,
+                    Whole::Payload(&unpack::document_payload(*key, text)?),
+                    deadline,
+                ),
+                _ => sink.whole(*key, Whole::Absent, None),
+            }
+        })
+    }
+
     fn dump(&mut self, keys: &[KeyRef<'_>], sink: &mut impl Sink) -> Result<()> {
+        let skipped = self.try_dump(keys, Unreadable::Skip, sink)?;
+        skipped.chunks(UNMEASURED_KEYS).try_for_each(|batch| self.read_by_type(batch, false, sink))
+    }
+
+    /// Returns the keys that were skipped.
+    fn try_dump<'k>(
+        &mut self,
+        keys: &[KeyRef<'k>],
+        unreadable: Unreadable,
+        sink: &mut impl Sink,
+    ) -> Result<Vec<KeyRef<'k>>> {
         keys.iter().for_each(|key| self.queue_dump(*key));
         self.wire.send()?;
-        keys.iter().try_for_each(|key| self.receive_dump(*key, sink))
+        let mut skipped = Vec::new();
+        for key in keys {
+            if !self.receive_dump(*key, unreadable, sink)? {
+                skipped.push(*key);
+            }
+        }
+        Ok(skipped)
     }
 
     fn queue_dump(&mut self, key: KeyRef<'_>) {
@@ -320,9 +404,16 @@ impl Reader {
         self.wire.queue(&[b"DUMP", key.name]);
     }
 
-    fn receive_dump(&mut self, key: KeyRef<'_>, sink: &mut impl Sink) -> Result<()> {
+    /// Returns false if the payload was skipped.
+    fn receive_dump(
+        &mut self,
+        key: KeyRef<'_>,
+        unreadable: Unreadable,
+        sink: &mut impl Sink,
+    ) -> Result<bool> {
+        let mut is_passed = true;
         match (self.abilities.read_expiry(&mut self.wire)?, self.wire.head()?) {
-            (_, Head::Null) => return sink.whole(key, Whole::Absent, None),
+            (_, Head::Null) => return sink.whole(key, Whole::Absent, None).map(|()| true),
             // The key was created between the two commands. It counts as absent, like a key that is created after both.
             (Expiry::Absent, Head::Bulk(len)) => {
                 self.wire.skip(len)?;
@@ -331,23 +422,37 @@ impl Reader {
             (Expiry::Present(deadline), Head::Bulk(len)) if len <= self.piece_bytes => {
                 self.buffer.clear();
                 self.wire.append(len, &mut self.buffer)?;
-                sink.whole(key, Whole::Payload(&self.buffer), deadline)?;
+                is_passed = unreadable == Unreadable::PassOn
+                    || match self.abilities.has_own_format {
+                        true => unpack::decode(key, &self.buffer).is_ok(),
+                        false => unpack::looks_readable(&self.buffer),
+                    };
+                if is_passed {
+                    sink.whole(key, Whole::Payload(&self.buffer), deadline)?;
+                }
             }
             (Expiry::Present(deadline), Head::Bulk(len)) => {
                 let limits = PayloadLimits {
                     piece_bytes: self.piece_bytes,
                     may_have_note: self.abilities.has_notes,
                 };
-                unpack::long_payload(
-                    &mut self.wire.connection,
+                let mut payload = (&mut self.wire.connection).take(len as u64);
+                let result = unpack::long_payload(
+                    &mut payload,
                     len,
                     limits,
                     Transfer::new(key, deadline, sink),
-                )
-                .map_err(|stop| stop.about(key.name))?;
+                );
+                match (result, usize::try_from(payload.limit())) {
+                    (Err(Stop::NoStream(_)), Ok(rest)) if unreadable == Unreadable::Skip => {
+                        self.wire.skip(rest)?;
+                        is_passed = false;
+                    }
+                    (result, _) => result.map_err(|stop| stop.about(key.name))?,
+                }
             }
             _ => return Err(self.wire.unexpected("DUMP gave no string")),
         }
-        self.wire.end_bulk()
+        self.wire.end_bulk().map(|()| is_passed)
     }
 }

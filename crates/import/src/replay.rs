@@ -7,6 +7,8 @@ use larder_commands::rules::{Replay, Route, Touches};
 use larder_commands::{Args, Command, Flags, Group, Run};
 use larder_persist::rdb::ValueClass;
 
+use crate::signs::Sign;
+
 /// What the rows do not say about a command in a stream.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Special {
@@ -24,6 +26,8 @@ enum Special {
     Entries,
     /// Its third argument is a DUMP payload.
     Payload,
+    /// A primary also sends it when a key or a field has expired.
+    Removes(Sign),
 }
 
 const SPECIALS: &[(&str, Special)] = &[
@@ -32,6 +36,9 @@ const SPECIALS: &[(&str, Special)] = &[
     ("msetex", Special::Copied),
     ("json.mset", Special::Copied),
     ("set", Special::Overwrites),
+    ("del", Special::Removes(Sign::KeyRemoved)),
+    ("unlink", Special::Removes(Sign::KeyRemoved)),
+    ("hdel", Special::Removes(Sign::FieldsRemoved)),
     ("hexpire", Special::Fields(1)),
     ("hexpireat", Special::Fields(1)),
     ("hpexpire", Special::Fields(1)),
@@ -49,6 +56,7 @@ const SPECIALS: &[(&str, Special)] = &[
 ];
 
 /// The commands that Larder has.
+#[derive(Clone)]
 pub struct CommandTable(HashMap<Vec<u8>, Row>);
 
 #[derive(Clone, Copy)]
@@ -80,6 +88,7 @@ pub struct Step<'a> {
     /// The fields of its hash that it depends on.
     pub fields: Vec<&'a [u8]>,
     pub may_set_field_ttl: bool,
+    pub sign: Sign,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +118,23 @@ impl CommandTable {
     pub(crate) fn find(&self, name: &str) -> Option<&'static Command> {
         let name = name.trim_start_matches('_').to_ascii_lowercase();
         self.0.get(name.as_bytes()).map(|row| row.command)
+    }
+
+    /// Whether the command with this name in INFO commandstats may be a write. Of the commands that Larder lacks, only those of
+    /// modules count, because managed services and KeyDB run commands of their own all the time.
+    pub(crate) fn may_write(&self, name: &str) -> bool {
+        self.find(name).map_or(name.contains('.'), |command| command.flags.has(Flags::WRITE))
+    }
+
+    /// The same for a request.
+    pub(crate) fn is_write_request(&self, words: &[Vec<u8>]) -> bool {
+        let mut words = words.iter().map(|word| String::from_utf8_lossy(word));
+        let Some(name) = words.next() else { return false };
+        match words.next().filter(|_| self.find(&name).is_some_and(|it| !it.subcommands.is_empty()))
+        {
+            Some(subcommand) => self.may_write(&format!("{name}|{subcommand}")),
+            None => self.may_write(&name),
+        }
     }
 
     /// Whether a command may change a consumer group, which neither tracking nor every keyspace event reports.
@@ -156,6 +182,8 @@ impl Row {
         let (args, rules) = (Args::new(words), self.command.rules);
         let overwrites = self.special == Some(Special::Overwrites)
             && (words.len() == 3 || (words.len() == 5 && args.is(3, "PXAT")));
+        let sign =
+            if let Some(Special::Removes(sign)) = self.special { sign } else { Sign::Written };
         let mut keys = Vec::new();
         for spec in self.command.key_specs(args) {
             let is_written = !spec.flags.starts_with("RO");
@@ -174,7 +202,10 @@ impl Row {
             let parts = rest.chunks((rest.len() / keys.len()).max(1)).zip(keys);
             return Effect::Writes(
                 parts
-                    .map(|(part, key)| Step::replayed([&[*name], part].concat(), vec![key]))
+                    .map(|(part, key)| Step {
+                        sign,
+                        ..Step::replayed([&[*name], part].concat(), vec![key])
+                    })
                     .collect(),
             );
         }
@@ -195,7 +226,7 @@ impl Row {
             || matches!(rules.touches, Touches::KeysByPatterns)
             || self.command.group == Group::HyperLogLog
             || self.special == Some(Special::Copied);
-        let step = Step { words: (!is_copied).then(|| words.to_vec()), ..Step::copied(keys) };
+        let step = Step { words: (!is_copied).then(|| words.to_vec()), sign, ..Step::copied(keys) };
         Effect::Writes(vec![self.with_fields(step, words)])
     }
 
@@ -241,7 +272,13 @@ impl<'a> Step<'a> {
     }
 
     pub fn copied(keys: Vec<KeyUse<'a>>) -> Step<'a> {
-        Step { words: None, keys, fields: Vec::new(), may_set_field_ttl: false }
+        Step {
+            words: None,
+            keys,
+            fields: Vec::new(),
+            may_set_field_ttl: false,
+            sign: Sign::Written,
+        }
     }
 }
 

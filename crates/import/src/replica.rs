@@ -17,6 +17,7 @@ use crate::reader::Reader;
 use crate::replay::{Effect, KeyUse, Step};
 use crate::selection::{Key, Selection};
 use crate::side::DATA_TIMEOUT;
+use crate::signs::Signs;
 use crate::stop::{Result, Stop};
 use crate::sweep::Sweep;
 use crate::worker::{Assignment, Job, Leftovers, Status};
@@ -40,6 +41,8 @@ struct Follower<'a> {
     /// The database that the stream has selected.
     db: u64,
     heard_at: Instant,
+    /// The changes since the last report.
+    signs: Signs,
 }
 
 /// The shard's offset at some time.
@@ -62,7 +65,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let (selection, target) =
         (job.selection.within(&shard.slots), job.target_view.lock().shape.clone());
     let mut copier = Copier::new(job, status, Some(&shard.info), &target);
-    let mut link = Link::open(&job.source, &shard.address, status)?;
+    let mut link = Link::open(&job.source, &shard.read_from().address, status)?;
     let db = copy_snapshot(&mut link, &selection, job.piece_bytes, &mut copier)?;
     // Only now, because the node may close a connection that is idle for as long as the snapshot takes.
     let reader = Reader::open(&job.source, shard, &selection, job.piece_bytes)?;
@@ -77,6 +80,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
         ledger,
         db,
         heard_at: Instant::now(),
+        signs: Signs::default(),
     };
     follower.clear_leftovers(assignment.leftovers)?;
     follower.follow()
@@ -95,7 +99,7 @@ fn copy_snapshot(
     while splitter.next_key(&mut head)? == Record::Key {
         match selection.has(head.db, &head.key) {
             true => unpack::snapshot_value(&mut splitter, &head, copier)
-                .map_err(|stop| stop.about(&head.key))?,
+                .map_err(|stop| stop.at_key(&head.key))?,
             false => splitter.value(|_| copier.pass_over())?,
         }
     }
@@ -134,8 +138,10 @@ impl Follower<'_> {
         loop {
             self.apply_arrived(&mut batch, IDLE_WAIT)?;
             self.copy_pending()?;
+            self.status.report(std::mem::take(&mut self.signs), &self.job.fence)?;
             match goal {
                 Some(Goal { time, offset }) if self.link.offset >= offset => {
+                    self.copier.complete()?;
                     self.status.reach(time);
                     if !self.job.follows {
                         return Ok(());
@@ -195,14 +201,15 @@ impl Follower<'_> {
         for command in batch.commands() {
             let offset = command.offset;
             for step in self.steps(command)? {
-                if step
+                if let Some(key) = step
                     .keys
                     .iter()
-                    .any(|key| key.is_written && self.selection.has(key.db, key.name))
+                    .find(|key| key.is_written && self.selection.has(key.db, key.name))
                 {
                     self.status.count_changes(1);
+                    self.signs.note(step.sign, key.name);
                 }
-                if self.ledger.admit(&step, offset) {
+                if !self.job.fence.is_closed() && self.ledger.admit(&step, offset) {
                     admitted.push(Admitted { step, offset, probes: 0 });
                 }
             }
@@ -283,7 +290,7 @@ impl Follower<'_> {
             writer.queue(db, first.name, words);
         }
         let begun = Instant::now();
-        let replies = writer.exchange()?;
+        let Some(replies) = writer.exchange()? else { return Ok(()) };
         let margin =
             i64::try_from((begun.elapsed() + EXPIRY_MARGIN).as_millis()).unwrap_or(i64::MAX);
         let mut rest = replies.as_slice();

@@ -13,17 +13,18 @@ use larder_admin::restore::values::shown;
 use parking_lot::Mutex;
 
 use crate::compare::{self, Party};
+use crate::fence::Fence;
 use crate::functions::{Librarian, Libraries};
 use crate::indexes::{Indexer, Outlook};
-use crate::inspect;
 use crate::plan::{self, Amount, Choice, Existing, Lacks, Method, Wishes};
 use crate::replay::CommandTable;
 use crate::resume::Record;
 use crate::selection::{Patterns, Selection};
 use crate::side::{self, Endpoint, Protocol, Shape, Side};
 use crate::stop::{Result, Stop};
-use crate::supervisor::{self, Start};
+use crate::supervisor::{self, Definitions, Start};
 use crate::worker::{Job, Leftovers, Rate, View};
+use crate::{databases, inspect};
 
 /// The workers of all shards share these amounts of memory: for values on their way, and for names of changed keys.
 const PIECES_BYTES: usize = 4 << 20;
@@ -76,6 +77,7 @@ struct Inspection<'a> {
     target_shape: Shape,
     lacks: Lacks,
     warnings: Vec<String>,
+    are_events_confirmed: bool,
 }
 
 /// Runs an import. `listen` is called before the first write, and returns the flag that asks the import to stop.
@@ -90,7 +92,7 @@ pub fn import(
 ) -> Result<Ending, Failure> {
     require_sense(&request)?;
     let selection = side::selection(&request.source, &request.target, &request.patterns)?;
-    let (mut source, mut target) = (Side::new(&request.source), Side::new(&request.target));
+    let (mut source, mut target) = (Side::to_read(&request.source), Side::new(&request.target));
     let (source_shape, target_shape) = (source.whole()?, target.whole()?);
     plan::require_two_sides(&source_shape, &target_shape)?;
     target.require_primary(&target_shape)?;
@@ -109,6 +111,7 @@ pub fn import(
         target_shape,
         lacks,
         warnings,
+        are_events_confirmed: false,
     };
     let Some(start) = inspection.plan(record, options, operator).map_err(Stop::into_failure)?
     else {
@@ -116,13 +119,14 @@ pub fn import(
     };
     let shards = start.source_shape.shards.len().max(1);
     let job = Job {
+        fence: Fence::new(request.follows, &start.target_shape, &selection, &request.commands),
         selection,
         follows: request.follows,
         allows_eviction: request.allows_eviction,
         rate: request.rate.map(Rate::new),
         piece_bytes: (PIECES_BYTES / shards).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX),
         key_bytes: KEYS_BYTES / shards,
-        traffic: Default::default(),
+        merges: request.existing == Existing::Merge,
         target_view: Mutex::new(View { at: Instant::now(), shape: start.target_shape.clone() }),
         source: request.source,
         target: request.target,
@@ -165,16 +169,7 @@ impl Inspection<'_> {
         operator: &mut dyn Operator,
     ) -> Result<Option<Start>> {
         let request = self.request;
-        operator.note(&format!(
-            "Source: {} ({})",
-            request.source.address,
-            self.source_shape.description()
-        ));
-        operator.note(&format!(
-            "Target: {} ({})",
-            request.target.address,
-            self.target_shape.description()
-        ));
+        self.introduce_sides(operator)?;
         let wishes = Wishes {
             method: request.method,
             follows: request.follows,
@@ -203,6 +198,7 @@ impl Inspection<'_> {
             plan::keys(amount.keys),
             plan::size(amount.bytes)
         ));
+        self.name_omissions(operator);
         self.find_lacks(operator)?;
 
         let libraries = Libraries::of(&mut self.source, &self.source_shape)?;
@@ -250,12 +246,76 @@ impl Inspection<'_> {
             choice,
             leftovers,
             expected_keys: amount.keys,
-            librarian: libraries.map(|_| Librarian { owned }),
-            indexer,
+            definitions: Definitions::new(libraries.map(|_| Librarian { owned }), indexer),
+            are_events_confirmed: self.are_events_confirmed,
             record,
             allows_flush: request.allows_flush,
             timeout: options.timeout,
         }))
+    }
+
+    fn introduce_sides(&mut self, operator: &mut dyn Operator) -> Result<()> {
+        for (title, side, shape) in [
+            ("Source", &mut self.source, &self.source_shape),
+            ("Target", &mut self.target, &self.target_shape),
+        ] {
+            let used: Vec<String> =
+                shape.shards.iter().map(|shard| shard.read_from().address.to_string()).collect();
+            let named = side.endpoint.address.to_string();
+            let nodes = if used == [named.as_str()] {
+                String::new()
+            } else {
+                format!(", using {}", plan::listed(&used))
+            };
+            operator.note(&format!("{title}: {named} ({}){nodes}", shape.description()));
+            self.warnings.extend(side.certificate_warning(shape));
+        }
+        for shard in &self.source_shape.shards {
+            if shard.info.is_replica() {
+                let problem = format!(
+                    "The primary of the replica {} cannot be reached, so nothing shows whether the replica has its latest writes.",
+                    shard.address
+                );
+                if self.request.follows {
+                    return Err(Failure::new(problem)
+                        .advise("Name the primary, or leave out --follow.")
+                        .into());
+                }
+                self.warnings.push(problem);
+            } else if side::is_active_replica(&shard.info) {
+                self.warnings.push("The source is an active replica of KeyDB. Before the switch, stop the writes to its peers too, and check the target against each peer with `larder compare`.".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn name_omissions(&self, operator: &mut dyn Operator) {
+        let infos = || self.source_shape.shards.iter().map(|shard| &shard.info);
+        let others: BTreeSet<u64> = infos()
+            .flat_map(databases::listed)
+            .map(|(db, _)| db)
+            .filter(|db| !self.selection.has_db(*db))
+            .collect();
+        let mut omitted: Vec<String> = others.iter().map(|db| format!("database {db}")).collect();
+        let kinds = [
+            (self.selection.has_patterns(), "the keys that the patterns do not select"),
+            (infos().any(side::is_dragonfly), "the TTLs of set members"),
+            (
+                infos().any(|info| {
+                    side::is_active_replica(info) || !info.text("mvcc_depth").is_empty()
+                }),
+                "the TTLs from EXPIREMEMBER",
+            ),
+            (
+                self.request.source.protocol == Protocol::Redis,
+                "users, options, cached scripts and pub/sub messages",
+            ),
+            (self.request.source.protocol == Protocol::Memcached, "CAS values"),
+        ];
+        omitted.extend(
+            kinds.iter().filter(|(applies, _)| *applies).map(|(_, text)| (*text).to_owned()),
+        );
+        operator.note(&format!("Omits:  {}.", omitted.join(", ")));
     }
 
     /// Puts the step for the search indexes before the others.
@@ -309,8 +369,15 @@ impl Inspection<'_> {
                 "The source forbids DUMP, so values are read type by type. That is slower{loss}."
             ));
         }
+        if offers.abilities.has_own_format && !offers.abilities.field_ttl {
+            self.warnings.push(
+                "The source has no HPEXPIRETIME, so any TTLs of hash fields are left out."
+                    .to_owned(),
+            );
+        }
+        self.are_events_confirmed = offers.events.is_some();
         if choice.method == Method::Events && offers.events.is_none() {
-            self.warnings.push("The source's notify-keyspace-events cannot be read. Unless it is KEA, changes are missed.".to_owned());
+            self.warnings.push("The source's notify-keyspace-events cannot be read. Unless it is KEA, changes are missed, and the comparison before the switch fails.".to_owned());
         }
         Ok(choice)
     }
@@ -349,7 +416,7 @@ impl Inspection<'_> {
     /// The keys in the target's selected databases.
     fn held_keys(&self) -> u64 {
         self.target_shape.total(|info| {
-            side::databases(info)
+            databases::listed(info)
                 .iter()
                 .filter(|(db, _)| self.selection.source_db(*db).is_some())
                 .map(|(_, keys)| keys)

@@ -4,13 +4,14 @@
 //! The reports are subscribed before the walk begins, and a key's report is taken before the key is read. So a change is either in
 //! the copy, or its report is still to come.
 
+mod attribution;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use larder_admin::{Info, Value};
-
 use crate::activity::Activity;
 use crate::copier::Copier;
+use crate::databases;
 use crate::feed::{self, Feed};
 use crate::plan::Method;
 use crate::reader::Reader;
@@ -21,6 +22,7 @@ use crate::sweep::Sweep;
 use crate::walk::Walk;
 use crate::wire::Wire;
 use crate::worker::{Assignment, Job, Leftovers, Status};
+use attribution::Attribution;
 
 /// The least time from one round of changed keys to the next. A hot key is copied once in each.
 const ROUND: Duration = Duration::from_millis(50);
@@ -36,6 +38,7 @@ struct Scanner<'a> {
     feed: Option<&'a Feed>,
     reader: Reader,
     copier: Copier<'a>,
+    attribution: Attribution<'a>,
     /// The selected databases that have held a key.
     databases: BTreeSet<u64>,
     /// The calls of the commands that change consumer groups, if the node counts them.
@@ -47,6 +50,7 @@ struct Scanner<'a> {
 
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let Assignment { shard, method, leftovers } = assignment;
+    let shard = shard.read_from();
     let (selection, feed) = (&job.selection.within(&shard.slots), &Feed::new(job.key_bytes));
     let mut reports =
         (*method != Method::Scan).then(|| job.source.open(&shard.address)).transpose()?;
@@ -64,7 +68,9 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
         feed: reports.is_some().then_some(feed),
         reader,
         copier: Copier::new(job, status, Some(&shard.info), &target),
-        databases: BTreeSet::new(),
+        attribution: Attribution::new(job, shard),
+        // This one is walked whatever the node says of its size.
+        databases: [selection.only_db.map_or(0, |it| it.source)].into(),
         group_calls: None,
         are_groups_stale: false,
         groups_changed_at: Instant::now(),
@@ -117,6 +123,7 @@ impl Scanner<'_> {
     }
 
     fn follow(&mut self) -> Result<()> {
+        self.note_groups()?;
         let walked_at = Instant::now();
         loop {
             let begun = Instant::now();
@@ -127,11 +134,12 @@ impl Scanner<'_> {
                 self.copy_streams()?;
             }
             self.copier.writer.settle()?;
+            self.status.report(std::mem::take(&mut self.attribution.signs), &self.job.fence)?;
             if let Some(time) =
                 heard_until.filter(|time| *time >= walked_at && !self.are_groups_stale)
             {
+                self.copier.complete()?;
                 self.status.reach(time);
-                // Further rounds would only leave keys half written when the import ends.
                 if !self.job.follows {
                     return Ok(());
                 }
@@ -155,9 +163,11 @@ impl Scanner<'_> {
         let changed = heard.keys.into_databases().ok_or_else(overflow)?;
         // After the reports, so that the database of each of them is known.
         self.look()?;
+        let databases: Vec<u64> = self.databases.iter().copied().collect();
         for names in changed.values() {
-            for db in self.databases.clone() {
-                self.reader.read(db, names, &mut self.copier)?;
+            self.attribution.note_names(&databases, names, &self.copier.volatile_hashes);
+            for db in databases.iter().filter(|_| !self.job.fence.is_closed()) {
+                self.reader.read(*db, names, &mut self.copier)?;
             }
         }
         Ok(heard.until)
@@ -165,23 +175,14 @@ impl Scanner<'_> {
 
     /// Finds new databases, and whether consumer groups may have changed.
     fn look(&mut self) -> Result<()> {
-        let replies = self
-            .reader
-            .wire
-            .connection
-            .pipeline(&[vec!["INFO", "keyspace"], vec!["INFO", "commandstats"]])?;
-        let info = |reply: Value| {
-            Info::parse(&String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()))
-        };
-        let mut replies = replies.into_iter();
-        let keyspace =
-            info(self.reader.wire.connection.checked(replies.next().unwrap_or(Value::Null))?);
-        let databases = side::databases(&keyspace).into_iter().map(|(db, _)| db);
-        self.databases.extend(databases.filter(|db| self.selection.has_db(*db)));
-        let calls = Activity::group_calls(
-            &replies.next().map(info).unwrap_or_default(),
-            &self.job.commands,
-        );
+        let wire = &mut self.reader.wire;
+        if self.selection.only_db.is_none() {
+            wire.select(0)?;
+            self.databases
+                .extend(databases::of(&mut wire.connection)?.into_iter().map(|(db, _)| db));
+        }
+        wire.connection.send(&["INFO", "commandstats"])?;
+        let calls = Activity::group_calls(&wire.info_reply()?, &self.job.commands);
         if calls.is_none() || calls != self.group_calls {
             self.are_groups_stale |= !self.copier.streams.is_empty();
             self.groups_changed_at = Instant::now();
@@ -193,19 +194,37 @@ impl Scanner<'_> {
     /// A node reports no change of a consumer group, so all streams are copied again after a command that may have made one.
     fn copy_streams(&mut self) -> Result<()> {
         let begun = Instant::now();
+        self.note_groups()?;
+        if !self.job.fence.is_closed() {
+            self.read_streams()?;
+        }
+        self.are_groups_stale = false;
+        self.groups_due = begun + (GROUPS_SHARE * begun.elapsed()).max(GROUPS_PERIOD);
+        Ok(())
+    }
+
+    fn note_groups(&mut self) -> Result<()> {
+        if self.job.follows {
+            self.attribution.note_groups(&mut self.reader.wire, &self.copier.streams)?;
+        }
+        Ok(())
+    }
+
+    fn read_streams(&mut self) -> Result<()> {
         match self.copier.streams.take().into_databases() {
             Some(streams) => streams
                 .iter()
                 .try_for_each(|(db, names)| self.reader.read(*db, names, &mut self.copier))?,
             None => {
-                let mut walk = self.walk()?.only_streams();
+                let mut walk = self.walk()?;
+                if side::major_version(&self.shard.info) >= Some(6) {
+                    walk = walk.only_streams();
+                }
                 while let Some(page) = walk.next_page()? {
                     self.reader.read(page.db, &page.keys, &mut self.copier)?;
                 }
             }
         }
-        self.are_groups_stale = false;
-        self.groups_due = begun + (GROUPS_SHARE * begun.elapsed()).max(GROUPS_PERIOD);
         Ok(())
     }
 

@@ -1,20 +1,27 @@
 //! One side of an import or a comparison: how it is reached, and which primaries own its slots now. It must never read keys.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+mod successors;
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use larder_admin::operation::Failure;
 use larder_admin::{Access, Address, Connection, Info, Pool, Survey};
 use larder_base::{Millis, Slot};
 use larder_cluster::SlotSet;
 
-use crate::memcached_stats;
 use crate::selection::{DatabasePair, Patterns, Selection};
+use crate::sentinel::{Sentinel, SentinelOptions};
 use crate::stop::{self, Result, Stop};
+use crate::{databases, memcached_stats};
+use successors::Successors;
 
 /// A node that is silent for longer while it is surveyed counts as unreachable.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for requests that move data.
 pub const DATA_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A replica that is read must catch up with its primary within this time.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The protocol that a server is spoken to in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +43,8 @@ pub struct Endpoint {
     pub access: Access,
     /// The only database to use.
     pub db: Option<u32>,
+    /// Used if the address is that of a Sentinel.
+    pub sentinel: SentinelOptions,
 }
 
 /// A primary that owns slots.
@@ -50,6 +59,8 @@ pub struct Shard {
     pub epoch: u64,
     /// Whether a slot is moving to it or from it.
     pub is_moving: bool,
+    /// The replica that is read in its place. It had all earlier writes of the primary at the end of the look.
+    pub replica: Option<Box<Shard>>,
 }
 
 /// The primaries of a side at one moment.
@@ -70,6 +81,21 @@ pub struct Side {
     pool: Pool,
     /// The primary of a standalone server at the last look, and the run IDs of it and its replicas.
     standalone: Option<Shape>,
+    successors: Successors,
+    /// `None` before the first look.
+    route: Option<Route>,
+    may_read_replica: bool,
+}
+
+/// How the given address leads to the data.
+enum Route {
+    /// The primaries of its cluster or of its group of replicas are used.
+    Primaries,
+    /// The same, but this replica is read while it is in sync.
+    Replica(Address),
+    /// Only this server is used: one of KeyDB's active replicas, or a replica whose primary cannot be reached.
+    Alone(Address),
+    Sentinel(Box<Sentinel>),
 }
 
 pub fn now() -> Millis {
@@ -114,12 +140,18 @@ pub fn selection(
 impl Shard {
     pub fn standalone(address: Address, info: Info) -> Shard {
         let (slots, term) = (SlotSet::all(), term_of(&info));
-        Shard { address, slots, info, term, epoch: 0, is_moving: false }
+        Shard { address, slots, info, term, epoch: 0, is_moving: false, replica: None }
+    }
+
+    /// The node whose keys are read.
+    pub fn read_from(&self) -> &Shard {
+        self.replica.as_deref().unwrap_or(self)
     }
 
     /// Whether the same process has been the primary of the same slots all the time.
     pub fn continues(&self, earlier: &Shard) -> bool {
         self.term == earlier.term
+            && self.read_from().term == earlier.read_from().term
             && self.slots == earlier.slots
             && self.epoch == earlier.epoch
             && !self.is_moving
@@ -131,13 +163,23 @@ fn term_of(info: &Info) -> String {
     format!("{} {}", info.text("run_id"), info.text("second_repl_offset"))
 }
 
-/// The databases that hold keys, in ascending order, each with the number of its keys.
-pub fn databases(info: &Info) -> Vec<(u64, u64)> {
-    let numbered = |(db, keys): (&str, u64)| Some((db.parse().ok()?, keys));
-    let mut all: Vec<_> =
-        info.figures("db", "keys").filter_map(numbered).filter(|(_, keys)| *keys > 0).collect();
-    all.sort_unstable();
-    all
+/// ElastiCache Serverless gives every cache the run ID 0.
+fn run_id(info: &Info) -> Option<String> {
+    Some(info.text("run_id")).filter(|id| id.contains(|digit| digit != '0')).map(str::to_owned)
+}
+
+/// Whether it is a KeyDB that takes writes and also replicates another one.
+pub fn is_active_replica(info: &Info) -> bool {
+    info.text("role") == "active-replica"
+}
+
+pub fn is_dragonfly(info: &Info) -> bool {
+    !info.text("dragonfly_version").is_empty()
+}
+
+/// The major version of Redis that a server is or imitates.
+pub fn major_version(info: &Info) -> Option<u32> {
+    info.text("redis_version").split('.').next()?.parse().ok()
 }
 
 pub fn is_larder(info: &Info) -> bool {
@@ -151,7 +193,7 @@ pub fn is_memcached(info: &Info) -> bool {
 impl Shape {
     /// Names for the nodes that last as long as their processes. A service that hides its run IDs is known by its address.
     pub fn identities(&self) -> impl Iterator<Item = String> {
-        let nameless = self.shards.iter().filter(|shard| shard.info.text("run_id").is_empty());
+        let nameless = self.shards.iter().filter(|shard| run_id(&shard.info).is_none());
         self.run_ids.iter().cloned().chain(nameless.map(|shard| shard.address.to_string()))
     }
 
@@ -165,17 +207,20 @@ impl Shape {
         self.trouble.is_none() && earlier.trouble.is_none() && self.shards.iter().all(is_kept)
     }
 
-    /// For each slot, the position of its shard.
+    /// For each slot, the position of its shard. Every slot of the shape must have one.
     pub fn owners(&self) -> Vec<usize> {
-        let mut owners = vec![0; Slot::COUNT];
-        for (position, shard) in self.shards.iter().enumerate().skip(1) {
+        let mut owners = vec![None; Slot::COUNT];
+        for (position, shard) in self.shards.iter().enumerate() {
             for slot in shard.slots.iter() {
                 if let Some(owner) = owners.get_mut(slot.index()) {
-                    *owner = position;
+                    *owner = Some(position);
                 }
             }
         }
         owners
+            .into_iter()
+            .map(|owner| owner.unwrap_or_else(|| unreachable!("only a whole shape is used")))
+            .collect()
     }
 
     /// The product and the form, such as `Valkey 9.1.0, a cluster of 3 shards`.
@@ -197,7 +242,31 @@ impl Shape {
 impl Side {
     pub fn new(endpoint: &Endpoint) -> Side {
         let pool = Pool::new(endpoint.access.clone(), SURVEY_TIMEOUT);
-        Side { endpoint: endpoint.clone(), pool, standalone: None }
+        let successors = Successors::new(&endpoint.access);
+        Side {
+            endpoint: endpoint.clone(),
+            pool,
+            standalone: None,
+            successors,
+            route: None,
+            may_read_replica: false,
+        }
+    }
+
+    /// A side that is only read, and so may be read from the replica that the address names.
+    pub fn to_read(endpoint: &Endpoint) -> Side {
+        Side { may_read_replica: true, ..Side::new(endpoint) }
+    }
+
+    /// A warning if a server's certificate was accepted although it is for another host.
+    pub fn certificate_warning(&mut self, shape: &Shape) -> Option<String> {
+        let tls = self.endpoint.access.tls.as_ref()?;
+        shape.shards.iter().map(|shard| &shard.read_from().address).find_map(|address| {
+let names = tls.unchecked_names(&address.host)?;
+let stream = self.pool.connection(address).ok()?.stream();
+(!names.iter().any(|name| stream.certificate_is_for(name))).then(|| format!(
+"The certificate of {address} does not list the name {}, so any server with a certificate of that CA could take its place. --verify-hostname refuses it, and --sni sets the name to expect.", names.join(" or ")))
+})
     }
 
     pub fn connection(&mut self, shard: &Shard) -> Result<&mut Connection> {
@@ -217,6 +286,9 @@ impl Side {
 
     /// Refuses the address of a standalone server's replica, because the operator may not mean its primary.
     pub fn require_primary(&mut self, shape: &Shape) -> Result<(), Failure> {
+        if matches!(self.route, Some(Route::Sentinel(_))) {
+            return Ok(());
+        }
         let address = &self.endpoint.address;
         let info = Info::parse(&self.pool.text(address, &["INFO"]).map_err(stop::failure)?);
         match info.primary().filter(|_| !shape.is_cluster && info.is_replica()) {
@@ -247,6 +319,124 @@ impl Side {
             let shards = vec![Shard::standalone(self.endpoint.address.clone(), info)];
             return Ok(Shape { is_cluster: false, shards, trouble: None, run_ids: Vec::new() });
         }
+        if self.route.is_none() {
+            self.route = Some(self.find_route()?);
+        }
+        let mut shape = match &mut self.route {
+            Some(Route::Sentinel(sentinel)) => {
+                let primary = sentinel.primary()?;
+                self.look_alone(primary, false)?
+            }
+            Some(Route::Alone(address)) => {
+                let address = address.clone();
+                self.look_alone(address, true)?
+            }
+            _ => {
+                let mut shape = self.look_at_primaries()?;
+                self.confirm_primary(&mut shape)?;
+                self.add_replica(&mut shape);
+                shape
+            }
+        };
+        for shard in shape.shards.iter_mut().filter(|shard| shard.info.keys() == 0) {
+            for (db, keys) in
+                self.connection(shard).and_then(databases::of).map_err(Stop::into_failure)?
+            {
+                shard.info.assume(&format!("db{db}"), format!("keys={keys}"));
+            }
+        }
+        Ok(shape)
+    }
+
+    fn info(&mut self, address: &Address) -> Result<Info, larder_admin::Error> {
+        Ok(Info::parse(&self.pool.text(address, &["INFO"])?))
+    }
+
+    fn find_route(&mut self) -> Result<Route, Failure> {
+        let Endpoint { address, access, sentinel, .. } = self.endpoint.clone();
+        let answer = self.info(&address);
+        if let Some(sentinel) = Sentinel::at(&address, &access, &sentinel, &answer)? {
+            return Ok(Route::Sentinel(sentinel.into()));
+        }
+        let info = answer.map_err(stop::failure)?;
+        if is_active_replica(&info) {
+            return Ok(Route::Alone(address));
+        } else if !(self.may_read_replica && info.is_replica() && info.is_ready()) {
+            return Ok(Route::Primaries);
+        }
+        // A reader endpoint leads to another replica with each connection.
+        let peer = self.pool.connection(&address).map_err(stop::failure)?.peer();
+        let survey = self.pool.survey(&address).map_err(stop::failure)?;
+        if !survey.layout.is_standalone {
+            // A configuration endpoint leads to any node, and does not mean a replica.
+            let is_named = peer == address
+                || survey.layout.node(survey.seed).is_some_and(|node| node.address == address);
+            return Ok(if is_named { Route::Replica(address) } else { Route::Primaries });
+        }
+        let mut primaries = survey.layout.owners().filter_map(|node| survey.info(node.id));
+        let has_primary =
+            primaries.any(|it| it.text("master_replid") == info.text("master_replid"));
+        Ok(if has_primary { Route::Replica(peer) } else { Route::Alone(peer) })
+    }
+
+    fn look_alone(&mut self, address: Address, may_be_replica: bool) -> Result<Shape, Failure> {
+        let info = self.info(&address).map_err(stop::failure)?;
+        let is_cut_off = ["master_link_status", "master_global_link_status"]
+            .iter()
+            .any(|field| info.text(field) == "down");
+        let trouble = if is_cut_off {
+            Some(format!(
+                "{address} has no link to the server that it replicates, so it may lack writes"
+            ))
+        } else {
+            (!info.is_ready() || (info.is_replica() && !may_be_replica))
+                .then(|| format!("The primary {address} does not serve"))
+        };
+        let run_ids = run_id(&info).into_iter().collect();
+        Ok(Shape {
+            is_cluster: false,
+            shards: vec![Shard::standalone(address, info)],
+            trouble,
+            run_ids,
+        })
+    }
+
+    fn confirm_primary(&mut self, shape: &mut Shape) -> Result<(), Failure> {
+        if let ([shard], None, false) = (shape.shards.as_slice(), &shape.trouble, shape.is_cluster)
+        {
+            let connection = self.pool.connection(&shard.address).map_err(stop::failure)?;
+            shape.trouble = self.successors.doubt(&shard.info, connection);
+        }
+        Ok(())
+    }
+
+    /// Waits until the named replica has what its primary had at this look. If it has failed, the primary takes its place for good.
+    fn add_replica(&mut self, shape: &mut Shape) {
+        let (Some(Route::Replica(address)), None) = (&self.route, &shape.trouble) else { return };
+        let (address, begun) = (address.clone(), Instant::now());
+        while let Some(info) =
+            self.info(&address).ok().filter(|it| it.is_replica() && it.is_ready())
+            && let Some(shard) = shape
+                .shards
+                .iter_mut()
+                .find(|it| it.info.text("master_replid") == info.text("master_replid"))
+        {
+            if info.number("slave_repl_offset") >= shard.info.number("master_repl_offset") {
+                shard.replica = Some(Box::new(Shard {
+                    slots: shard.slots.clone(),
+                    ..Shard::standalone(address, info)
+                }));
+                return;
+            } else if begun.elapsed() > CATCH_UP_TIMEOUT {
+                shape.trouble = Some(format!("The replica {address} lags behind its primary"));
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.route = Some(Route::Primaries);
+    }
+
+    fn look_at_primaries(&mut self) -> Result<Shape, Failure> {
         if let Some(shape) = self.look_at_primary() {
             return Ok(shape);
         }
@@ -284,14 +474,16 @@ impl Side {
     fn shape_of(&mut self, survey: &Survey) -> Shape {
         let layout = &survey.layout;
         let infos = survey.states.values().filter_map(|state| state.info.as_ref());
-        let run_ids = infos.map(|info| info.text("run_id").to_owned()).filter(|id| !id.is_empty());
+        let run_ids = infos.filter_map(run_id);
         let (is_cluster, run_ids) = (!layout.is_standalone, run_ids.collect());
         let mut shape = Shape { is_cluster, shards: Vec::new(), trouble: None, run_ids };
         let mut missing = SlotSet::all();
         for node in layout.owners() {
             let state = survey.state(node.id);
             let info = survey.info(node.id).filter(|info| info.is_ready() && !info.is_replica());
-            let Some(info) = info else {
+            // A primary that is cut off from its cluster may have been replaced.
+            let Some(info) = info.filter(|_| !is_cluster || state.is_some_and(|it| it.is_serving))
+            else {
                 let reason = state.and_then(|it| it.error.as_deref()).unwrap_or("it is not ready");
                 shape.trouble =
                     Some(format!("The primary {} does not serve: {reason}", node.address));
@@ -306,6 +498,13 @@ impl Side {
                 is_moving: layout.moves.iter().any(|it| it.from == node.id || it.to == node.id),
                 ..Shard::standalone(reached.unwrap_or_else(|_| node.address.clone()), info.clone())
             });
+        }
+        if let ([shard], false) = (shape.shards.as_slice(), is_cluster) {
+            let replicas = layout
+                .nodes
+                .iter()
+                .filter(|node| survey.info(node.id).is_some_and(Info::is_replica));
+            self.successors.note(&shard.info, replicas.map(|node| node.address.clone()));
         }
         let seed = &self.endpoint.address;
         if !is_cluster && !shape.shards.is_empty() {

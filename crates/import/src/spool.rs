@@ -25,8 +25,19 @@ impl Spool {
             Some(file) => file,
             none => none.insert(create().map_err(no_room)?),
         };
+        file.write_all(bytes).map_err(no_room)?;
         self.lengths.push_back(bytes.len());
-        file.write_all(bytes).map_err(no_room)
+        Ok(())
+    }
+
+    /// Shows all strings, and keeps them.
+    pub fn visit(&mut self, mut see: impl FnMut(&[u8])) -> Result<()> {
+        let before = (self.lengths.clone(), self.read);
+        while let Some(bytes) = self.pop()? {
+            see(&bytes);
+        }
+        (self.lengths, self.read) = before;
+        Ok(())
     }
 
     pub fn pop(&mut self) -> Result<Option<Vec<u8>>> {

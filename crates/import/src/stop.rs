@@ -47,6 +47,16 @@ impl Stop {
         ))
     }
 
+    /// Names the key whose value cannot be read as a replica. SCAN may still read it by its type.
+    pub fn at_key(self, key: &[u8]) -> Stop {
+        match self {
+            Stop::NoStream(reason) => {
+                Stop::NoStream(format!("The key '{}' cannot be read: {reason}", shown(key)))
+            }
+            other => other,
+        }
+    }
+
     /// Names the key in a failure that came from reading its value.
     pub fn about(self, key: &[u8]) -> Stop {
         match self {
@@ -60,6 +70,8 @@ impl Stop {
 pub fn failure(error: Error) -> Failure {
     let (is_denied, is_login) = (error.has_code("NOPERM"), error.is_login());
     let is_closed = matches!(error.cause, Cause::Closed);
+    let is_tls =
+        matches!(&error.cause, Cause::Io(it) if it.kind() == std::io::ErrorKind::InvalidData);
     let failure = Failure::from(error);
     if is_denied {
         failure.advise(format!(
@@ -69,6 +81,9 @@ pub fn failure(error: Error) -> Failure {
         failure.advise(
             "Put USER@ before the host in the URL, and set LARDER_SOURCE_PASSWORD or LARDER_TARGET_PASSWORD.",
         )
+    } else if is_tls {
+        let advice = "For a private CA, add --cacert FILE. If the certificate is for another name, add --sni NAME. --insecure accepts any certificate.";
+        Failure { remedy: Remedy::Reach(advice.to_owned()), ..failure }
     } else if is_closed {
         let advice = "Check that the server runs, and write rediss:// if this is its TLS port.";
         Failure { remedy: Remedy::Reach(advice.to_owned()), ..failure }

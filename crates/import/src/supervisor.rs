@@ -4,6 +4,8 @@
 //! A worker writes only keys of its own slots, and no two living workers share a slot. A checkpoint counts only if a later look
 //! finds both sides unchanged.
 
+mod definitions;
+mod evidence;
 mod watch;
 
 use std::sync::Arc;
@@ -14,14 +16,15 @@ use std::time::{Duration, Instant};
 use larder_admin::operation::{Failure, Operator};
 
 use crate::activity::{QUIET, Verdict};
-use crate::functions::{Librarian, Libraries};
-use crate::indexes::{self, Indexer};
+use crate::fence::Closure;
 use crate::plan::{self, Choice, Method};
 use crate::resume::Record;
 use crate::side::{Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::worker::{Assignment, Job, Leftovers, Status, View};
 use crate::{crawling, replica, scanning};
+pub use definitions::Definitions;
+use evidence::Evidence;
 use watch::{Change, Watch};
 
 const LOOK_PERIOD: Duration = Duration::from_millis(400);
@@ -33,6 +36,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 const REPLICA_ATTEMPTS: u32 = 3;
 /// An import that does not follow gives up after so many.
 const ATTEMPTS: u32 = 8;
+/// After Ctrl-C, the workers have so long to confirm that the source has stayed quiet.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
+const AFTER_SWITCH: &str = "The target's keys were left as they are. `larder compare` lists the keys that differ. Run the import again with --replace only if no client's writes to the target need to be kept.";
 
 /// What the plan has settled.
 pub struct Start {
@@ -43,10 +49,9 @@ pub struct Start {
     pub choice: Choice,
     pub leftovers: Leftovers,
     pub expected_keys: u64,
-    /// `None` if the source's libraries cannot be read.
-    pub librarian: Option<Librarian>,
-    /// `None` if search indexes are not copied.
-    pub indexer: Option<Indexer>,
+    pub definitions: Definitions,
+    /// The source's notify-keyspace-events could be read.
+    pub are_events_confirmed: bool,
     pub record: Record,
     pub allows_flush: bool,
     /// An import that does not follow gives up after so long without progress.
@@ -71,11 +76,13 @@ struct Supervisor<'scope, 'env> {
     target_watch: Watch,
     workers: Vec<Worker<'scope>>,
     verdict: Verdict,
-    /// When a look last found that the source had been written to.
-    written: Instant,
+    evidence: Evidence,
     changes: u64,
-    /// Other clients have written to the target after a switch was called safe.
+    /// The write commands that the last look found on the source.
+    writers: Vec<String>,
+    /// The fence was closed before the last look at the source.
     is_target_in_use: bool,
+    has_told_of_loss: bool,
     has_told_of_evictions: bool,
     failures: u32,
     starts_at: Instant,
@@ -98,7 +105,9 @@ pub fn run(
             target_watch: Watch::default(),
             workers: Vec::new(),
             verdict: Verdict::Copying,
-            written: Instant::now(),
+            evidence: Evidence::new(),
+            writers: Vec::new(),
+            has_told_of_loss: false,
             changes: 0,
             is_target_in_use: false,
             has_told_of_evictions: false,
@@ -111,31 +120,33 @@ pub fn run(
         if matches!(result, Ok(()) | Err(Stop::Flushed)) {
             supervisor.plan.record.forget();
         }
-        result.map_err(Stop::into_failure)
+        // The usual advice, to run the command again, could undo the writes of the target's clients.
+        job.fence.check();
+        result.map_err(Stop::into_failure).map_err(|failure| {
+            if job.fence.is_closed() { failure.advise(AFTER_SWITCH) } else { failure }
+        })
     })
 }
 
 impl Supervisor<'_, '_> {
     fn supervise(&mut self, is_stopped: &AtomicBool) -> Result<()> {
         let begun = Instant::now();
-        let (mut work, mut progressed, mut first_look_ended) = (0, begun, None);
+        let (mut work, mut progressed) = (0, begun);
         loop {
+            if is_stopped.load(Ordering::Relaxed) && self.job.follows {
+                return self.conclude();
+            }
             let is_last = is_stopped.load(Ordering::Relaxed);
-            let lag = self.round(is_last)?;
-            let first_look_ended = *first_look_ended.get_or_insert_with(Instant::now);
+            let reached = self.round(is_last)?;
             if !self.job.follows
-                && lag.is_some()
+                && reached.is_some()
                 && self.workers.iter().all(|worker| worker.thread.is_none())
             {
-                self.report_end(begun.elapsed(), self.written > first_look_ended);
-                return Ok(());
-            } else if is_last && self.verdict == Verdict::Safe {
-                self.operator.note("Done. The target has every write of the source.");
-                return Ok(());
+                return self.report_end(begun);
             } else if is_last {
-                return Err(Failure::passing("Stopped before a switch was safe: the target may lack keys or their latest writes.").into());
+                return Err(stopped_early());
             }
-            self.show_progress(lag, begun.elapsed());
+            self.show_progress(reached.map(|time| time.elapsed()), begun.elapsed());
             let done: u64 = self.workers.iter().map(|worker| worker.status.work()).sum();
             if std::mem::replace(&mut work, done) != done {
                 progressed = Instant::now();
@@ -156,34 +167,125 @@ impl Supervisor<'_, '_> {
         }
     }
 
-    /// Looks at the workers and both sides, and acts. Returns the lag, once every shard has been copied.
-    fn round(&mut self, is_last: bool) -> Result<Option<Duration>> {
+    /// Ends an import that follows. A success needs a checkpoint from after the signal.
+    fn conclude(&mut self) -> Result<()> {
+        // This look also waits for a replica that is read, so the checkpoint has to be later.
+        let mut reached = self.round(true)?;
+        let method = self.plan.choice.method;
+        let is_in_doubt =
+            |this: &Self| this.evidence.needs_comparison(method) && !this.evidence.is_unchanged();
+        if self.verdict == Verdict::Safe && is_in_doubt(self) && !self.job.fence.is_closed() {
+            self.compare()?;
+        }
+        let compared = Instant::now();
+        loop {
+            if let Some(write) = &self.evidence.lost {
+                return Err(Failure::new(format!("The source was written to after the switch, and the target lacks that: {write}.")).into());
+            } else if self.verdict != Verdict::Safe && !self.is_target_in_use {
+                return Err(stopped_early());
+            } else if reached.is_none() || compared.elapsed() > CONFIRMATION_TIMEOUT {
+                return Err(Failure::passing(
+                    "The source does not confirm that it has had no further writes.",
+                )
+                .into());
+            } else if reached >= Some(compared) {
+                break;
+            }
+            std::thread::sleep(10 * TICK);
+            reached = self.round(true)?;
+        }
+        let are_events_proven = self.plan.are_events_confirmed || self.evidence.has_reports();
+        if self.is_target_in_use
+            && method == Method::Events
+            && is_in_doubt(self)
+            && !are_events_proven
+        {
+            return Err(Failure::new("The source has never sent a keyspace event, so the import cannot tell whether it was written to after the switch.").into());
+        }
+        self.operator.note("Done. The target has every write of the source.");
+        Ok(())
+    }
+
+    fn compare(&mut self) -> Result<()> {
+        self.tell(
+            "The source may not report every change, so the import compares both sides.".to_owned(),
+        );
+        self.evidence.compare(
+            self.job,
+            [&self.plan.source_shape, &self.plan.target_shape],
+            self.operator,
+        )
+    }
+
+    /// Gathers the remaining proof for a source that looks quiet, and arms the fence. Returns whether a switch is safe.
+    fn prepare_switch(&mut self, reached: Instant, is_last: bool) -> Result<bool> {
+        if self.evidence.needs_comparison(self.plan.choice.method) {
+            if !self.evidence.is_compared() {
+                return if is_last { Ok(false) } else { self.compare().map(|()| false) };
+            } else if !self.evidence.is_equal(reached)? && self.verdict != Verdict::Safe {
+                return Ok(false);
+            }
+        }
+        if !self.job.fence.is_armed() {
+            if !self.job.fence.arm(&self.job.target, &self.plan.target_shape)? {
+                self.tell("The target has no CLIENT IMPORT-GUARD for this user, so the import looks for other clients' writes before each of its own.".to_owned());
+            }
+            // Clients may write from now on, so a restart must not take the target's keys for its own.
+            self.plan.record.forget();
+        }
+        Ok(true)
+    }
+
+    /// Looks at the workers and both sides, and acts. Returns the oldest checkpoint, once every shard has been copied.
+    fn round(&mut self, is_last: bool) -> Result<Option<Instant>> {
         let ends = self.collect_ended();
         let checkpoints: Option<Vec<Instant>> =
             self.workers.iter().map(|worker| worker.status.checkpoint()).collect();
+        let oldest = checkpoints.and_then(|times| times.into_iter().min());
+        self.workers
+            .iter()
+            .for_each(|worker| worker.status.take_reports(&mut self.evidence.reports));
         // The look comes first, because it may know the cause of a worker's end.
-        let is_steady = match self.look() {
-            Err(Stop::Gap(reason)) => {
-                self.tell(format!("{reason}. The import waits."));
-                false
-            }
-            result => result.map(|()| true)?,
-        };
+        let looked = self.look(oldest);
+        let is_steady = self.unless_gap(looked)?.is_some();
         let is_undisturbed =
             ends.is_empty() && self.workers.iter().all(|worker| !worker.is_outdated);
         ends.into_iter().try_for_each(|stop| self.handle(stop))?;
         let is_covered = is_steady
             && is_undisturbed
             && self.workers.len() == self.plan.source_shape.shards.len();
-        let reached = checkpoints.filter(|_| is_covered).and_then(|times| times.into_iter().min());
+        let reached = oldest.filter(|_| is_covered);
         if reached.is_some() {
             self.failures = 0;
         }
         if is_steady && !is_last && Instant::now() >= self.starts_at {
             self.start_workers()?;
         }
-        self.announce(self.verdict.next(reached, self.written, Instant::now()));
-        Ok(reached.map(|time| time.elapsed()))
+        if let Some(write) = self.evidence.lost.clone()
+            && !std::mem::replace(&mut self.has_told_of_loss, true)
+        {
+            self.tell(format!("A client still writes to the source, and the target does not get that: {write}. Point that client at the target."));
+        }
+        if self.job.follows && !self.is_target_in_use {
+            let mut verdict = self.verdict.next(reached, self.evidence.written, Instant::now());
+            if let (Verdict::Safe, Some(reached)) = (verdict, reached) {
+                let prepared = self.prepare_switch(reached, is_last);
+                if self.unless_gap(prepared)? != Some(true) {
+                    verdict = Verdict::InSync;
+                }
+            }
+            self.announce(verdict);
+        }
+        Ok(reached)
+    }
+
+    /// A gap is no failure here, because the next round tries again.
+    fn unless_gap<T>(&mut self, result: Result<T>) -> Result<Option<T>> {
+        if let Err(Stop::Gap(reason)) = &result {
+            self.tell(format!("{reason}. The import waits."));
+            return Ok(None);
+        }
+        result.map(Some)
     }
 
     /// Joins the workers that have ended, and returns why they did, unless that is no news.
@@ -206,6 +308,9 @@ impl Supervisor<'_, '_> {
 
     fn handle(&mut self, stop: Stop) -> Result<()> {
         let reason = match stop {
+            Stop::Gap(reason) | Stop::NoStream(reason) if self.job.fence.is_closed() => {
+                return Err(cannot_copy_again(&reason));
+            }
             Stop::Flushed if self.plan.allows_flush => "The source was flushed".to_owned(),
             Stop::Gap(reason) => reason,
             Stop::NoStream(reason) => return self.fall_back(&reason),
@@ -243,28 +348,34 @@ impl Supervisor<'_, '_> {
     }
 
     /// Looks at both sides, and retires the workers whose view is outdated. Slots that cannot be reached are a gap.
-    fn look(&mut self) -> Result<()> {
-        let target = self.look_at_target();
-        let source = self.look_at_source();
+    fn look(&mut self, reached: Option<Instant>) -> Result<()> {
+        let fence = &self.job.fence;
+        fence.check();
+        let target = if fence.is_closed() { Ok(()) } else { self.look_at_target() };
+        let news = match fence.closure() {
+            Some(Closure::Unsure(reason)) => {
+                return Err(Failure::new(format!("{reason} A switch was called safe before, and the import can no longer tell whether clients write to the target.")).into());
+            }
+            _ if self.is_target_in_use => None,
+            Some(Closure::ClientWrote) => Some("Other clients write to the target"),
+            Some(Closure::Blind) => Some("The target does not show the writes of its clients"),
+            None => None,
+        };
+        let source = self.look_at_source(reached);
+        if let Some(news) = news {
+            self.is_target_in_use = true;
+            self.tell(format!("{news}, so the import writes no more and only watches the source. Once all clients have switched, end it with Ctrl-C."));
+        }
         // A failure of one side must not hide behind the other side's absence.
         match (target, source) {
             (Err(Stop::Gap(_)), Err(stop)) | (Err(stop), _) | (_, Err(stop)) => return Err(stop),
             (Ok(()), Ok(())) => {}
         }
-        let Start { source, target, source_shape, target_shape, librarian, indexer, .. } =
-            &mut self.plan;
-        if let Some(librarian) = librarian {
-            let wanted = Libraries::of(source, source_shape)?
-                .ok_or_else(|| Stop::Gap("The source refuses FUNCTION LIST".to_owned()))?;
-            if !self.is_target_in_use {
-                librarian.copy(&wanted, target, target_shape, &self.job.traffic)?;
-            }
-        }
-        if let Some(indexer) = indexer.as_mut().filter(|_| !self.is_target_in_use) {
-            let wanted = indexes::of(source, source_shape)?.ok_or_else(|| {
-                Stop::Gap("The source does not list its search indexes".to_owned())
-            })?;
-            indexer.copy(wanted.definitions, target, target_shape, &self.job.traffic)?;
+        let Start { source, target, source_shape, target_shape, definitions, .. } = &mut self.plan;
+        if definitions.copy((source, source_shape), (target, target_shape), fence)? {
+            self.evidence.note_write(
+                fence.is_closed().then(|| "a function library or a search index".to_owned()),
+            );
         }
         Ok(())
     }
@@ -274,8 +385,23 @@ impl Supervisor<'_, '_> {
         let look = self
             .target_watch
             .look(&mut self.plan.target, job, |db| job.selection.source_db(db).is_some())?;
+        if job.fence.is_armed() {
+            job.fence.check();
+            if look.has_lost_primary || look.is_first_of_some {
+                job.fence.close(Closure::Unsure("A primary of the target has changed.".to_owned()));
+            } else if job.selection.only_db.is_none()
+                && look.changes.iter().any(|change| change.events.is_rearranged)
+            {
+                job.fence.close(Closure::ClientWrote);
+            }
+            if job.fence.is_closed() {
+                return Ok(());
+            }
+        } else {
+            self.plan.record.remember(&look.shape);
+        }
         let evictions: u64 = look.changes.iter().map(|change| change.events.evictions).sum();
-        if evictions > 0 && !job.allows_eviction && !self.is_target_in_use {
+        if evictions > 0 && !job.allows_eviction {
             return Err(Failure::new(format!("The target is too small: it has evicted {}.", plan::keys(evictions)))
                 .advise("Raise its maxmemory, add shards, or select fewer keys with --match. With --allow-eviction the target keeps what fits.")
                 .into());
@@ -288,33 +414,20 @@ impl Supervisor<'_, '_> {
         } else if look.changes.iter().any(|change| change.events.is_rearranged) {
             self.retire(|_| true, "Another client has flushed or swapped a database of the target");
         }
-        let is_at_rest = look.shape.continues(&self.plan.target_shape);
-        if look.has_foreign_writes
-            && is_at_rest
-            && self.verdict == Verdict::Safe
-            && job.selection.is_everything()
-            && !self.is_target_in_use
-        {
-            self.is_target_in_use = true;
-            self.plan.record.forget();
-            self.tell("Other clients write to the target. Once all clients have switched, end the import with Ctrl-C.".to_owned());
-        }
-        if !self.is_target_in_use {
-            self.plan.record.remember(&look.shape);
-        }
         *job.target_view.lock() = View { at, shape: look.shape.clone() };
         self.plan.target_shape = look.shape;
         Ok(())
     }
 
-    fn look_at_source(&mut self) -> Result<()> {
+    fn look_at_source(&mut self, reached: Option<Instant>) -> Result<()> {
         let job = self.job;
         let look =
             self.source_watch.look(&mut self.plan.source, job, |db| job.selection.has_db(db))?;
+        let method = self.plan.choice.method;
         for Change { slots, events } in &look.changes {
             if events.is_emptied && !self.plan.allows_flush {
                 return Err(Stop::Flushed);
-            } else if events.is_emptied || events.is_rearranged {
+            } else if events.is_emptied || (events.is_rearranged && method != Method::Replica) {
                 self.retire(
                     |shard| shard.slots.intersects(slots),
                     "A database of the source was flushed or swapped",
@@ -324,17 +437,20 @@ impl Supervisor<'_, '_> {
                 self.tell("The source is at its maxmemory and evicts keys, which the target then lacks too. Raise the source's maxmemory to keep them.".to_owned());
             }
         }
+        let reads_replica =
+            |shape: &Shape| shape.shards.iter().any(|shard| shard.replica.is_some());
+        if reads_replica(&self.plan.source_shape) && !reads_replica(&look.shape) {
+            self.tell(
+                "The replica is no longer in sync, so the import reads the primary from now on."
+                    .to_owned(),
+            );
+        }
         let has_changed = |old: &Shard| !look.shape.shards.iter().any(|shard| shard.continues(old));
         self.retire(has_changed, "A primary of the source has changed, or its slots are moving");
-        // Reports of changes are a sign of clients only while the source removes nothing by itself.
-        let changes = self.workers.iter().map(|worker| worker.status.changes()).sum();
-        let has_changes = std::mem::replace(&mut self.changes, changes) != changes;
-        if look.is_first_of_some
-            || look.has_writes()
-            || (has_changes && !self.source_watch.removes_keys())
-        {
-            self.written = Instant::now();
-        }
+        self.changes = self.workers.iter().map(|worker| worker.status.changes()).sum();
+        self.evidence.note_reports(self.changes);
+        self.evidence.judge(job, method, &look, reached, self.is_target_in_use);
+        self.writers = look.writers();
         self.plan.source_shape = look.shape;
         Ok(())
     }
@@ -350,7 +466,9 @@ impl Supervisor<'_, '_> {
             worker.status.cancel();
             count += 1;
         }
-        if count > 0 {
+        if count > 0 && self.job.fence.is_closed() {
+            self.tell(format!("{reason}."));
+        } else if count > 0 {
             let shards = if count == 1 { "1 shard".to_owned() } else { format!("{count} shards") };
             self.tell(format!("{reason}. The import copies and compares {shards} again."));
         }
@@ -362,10 +480,8 @@ impl Supervisor<'_, '_> {
         };
         let free: Vec<Shard> =
             self.plan.source_shape.shards.iter().filter(is_free).cloned().collect();
-        if self.is_target_in_use && !free.is_empty() {
-            return Err(Failure::new("The import would have to copy again, and that would undo the writes of the target's clients.")
-                .advise("If the switch is complete, nothing is left to do. Otherwise run the command again with --replace.")
-                .into());
+        if self.job.fence.is_closed() && !free.is_empty() {
+            return Err(cannot_copy_again("The reports of the source have a gap"));
         }
         let mut is_first = false;
         for shard in free.into_iter().filter(|shard| self.source_watch.is_at_rest(shard)) {
@@ -383,6 +499,8 @@ impl Supervisor<'_, '_> {
                 }
                 Method::Memcached => crawling::run(job, &assignment, &own),
             });
+            // Writes during a gap are not reported, so the quiet time begins again.
+            self.evidence.written = Instant::now();
             self.workers.push(Worker { shard, status, thread: Some(thread), is_outdated: false });
             is_first |= self.plan.leftovers == Leftovers::None;
         }
@@ -402,7 +520,7 @@ impl Supervisor<'_, '_> {
 
     fn announce(&mut self, verdict: Verdict) {
         let before = std::mem::replace(&mut self.verdict, verdict);
-        if before == verdict || !self.job.follows {
+        if before == verdict {
             return;
         }
         if before == Verdict::Copying {
@@ -428,6 +546,10 @@ impl Supervisor<'_, '_> {
     fn show_progress(&mut self, lag: Option<Duration>, elapsed: Duration) {
         let is_moving = self.plan.source_shape.shards.iter().any(|shard| shard.is_moving);
         let text = match lag {
+            _ if self.evidence.lost.is_some() => {
+                "The target lacks writes that the source got after the switch.".to_owned()
+            }
+            _ if self.is_target_in_use => "Watching the source for late writes.".to_owned(),
             _ if is_moving => {
                 "Waiting for the source's slot moves to end. If one is stuck, repair that cluster."
                     .to_owned()
@@ -444,11 +566,11 @@ impl Supervisor<'_, '_> {
                 "Lag 0 s: the source is quiet, and the target has all its writes.".to_owned()
             }
             Some(lag) => {
-                let writers = self.source_watch.writers();
+                let writers = &self.writers;
                 let cause = if writers.is_empty() {
                     String::new()
                 } else {
-                    format!(" The source is running {}.", plan::listed(&writers))
+                    format!(" The source is running {}.", plan::listed(writers))
                 };
                 format!("Lag {:.1} s, {} changes so far.{cause}", lag.as_secs_f64(), self.changes)
             }
@@ -456,8 +578,12 @@ impl Supervisor<'_, '_> {
         self.operator.progress(&text);
     }
 
-    fn report_end(&mut self, elapsed: Duration, was_written: bool) {
-        if was_written {
+    fn report_end(&mut self, begun: Instant) -> Result<()> {
+        if !self.evidence.has_writes && self.evidence.needs_comparison(self.plan.choice.method) {
+            self.compare()?;
+            self.evidence.is_equal(Instant::now())?;
+        }
+        if self.evidence.has_writes {
             let cure = if self.plan.choice.method == Method::Memcached {
                 ""
             } else {
@@ -468,9 +594,22 @@ impl Supervisor<'_, '_> {
         self.operator.note(&format!(
             "Done. Copied {} in {:.1} s.",
             plan::keys(self.copied()),
-            elapsed.as_secs_f64()
+            begun.elapsed().as_secs_f64()
         ));
+        Ok(())
     }
+}
+
+fn stopped_early() -> Stop {
+    Failure::passing(
+        "Stopped before a switch was safe: the target may lack keys or their latest writes.",
+    )
+    .into()
+}
+
+fn cannot_copy_again(reason: &str) -> Stop {
+    let reason = reason.trim_end_matches('.');
+    Failure::new(format!("{reason}. The target may lack writes of the source, and copying again would undo the writes of the target's clients.")).into()
 }
 
 impl Worker<'_> {

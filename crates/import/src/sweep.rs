@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use larder_admin::Info;
-
 use crate::copier::Copier;
+use crate::databases;
 use crate::piece::{KeyRef, Sink, Whole};
 use crate::selection::Selection;
-use crate::side::{self, Shape, Shard};
+use crate::side::{Shape, Shard};
 use crate::stop::Result;
 use crate::walk::Walk;
 use crate::wire::Wire;
@@ -51,6 +50,7 @@ impl<'a> Sweep<'a> {
         absent: impl FnOnce(u64, Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>>,
         copier: &mut Copier<'_>,
     ) -> Result<bool> {
+        self.status.check()?;
         if let Some(walk) = &mut self.walk {
             let Some(page) = walk.next_page()? else {
                 self.walk = None;
@@ -66,8 +66,7 @@ impl<'a> Sweep<'a> {
             }
         } else if let Some(shard) = self.shards.pop() {
             let mut connection = self.job.target.open(&shard.address)?;
-            let info = Info::parse(&connection.text(&["INFO", "keyspace"])?);
-            let databases = side::databases(&info).into_iter().map(|(db, _)| db);
+            let databases = databases::of(&mut connection)?.into_iter().map(|(db, _)| db);
             let databases =
                 databases.filter(|db| self.selection.source_db(*db).is_some()).collect();
             self.walk = Some(Walk::new(

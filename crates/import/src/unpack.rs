@@ -7,6 +7,7 @@ use std::io::BufRead;
 
 use larder_base::Millis;
 use larder_persist::rdb::{self, KeyHead, Part, Splitter, Version};
+use larder_store::value::module::json::Document;
 use larder_store::{Note, Payload, Thresholds, Typed, Value};
 
 use crate::piece::{KeyRef, Piece, Sink, Whole};
@@ -125,4 +126,17 @@ pub fn decode(key: KeyRef<'_>, payload: &[u8]) -> Result<(Value, Option<Note>)> 
         rdb::DumpError::Format(error) => Stop::unsupported(key.name, error.reason),
         _ => Stop::unsupported(key.name, "its DUMP payload has an unknown version"),
     })
+}
+
+/// Whether Larder knows the version and the type of a payload. This costs much less than decoding it.
+pub fn looks_readable(payload: &[u8]) -> bool {
+    rdb::has_valid_footer(payload) && Splitter::of_payload(payload, 1).is_ok()
+}
+
+/// The payload of the JSON document with this text.
+pub fn document_payload(key: KeyRef<'_>, text: &[u8]) -> Result<Vec<u8>> {
+    let parsed = larder_store::json::parse_saved(text).map_err(|_| {
+        Stop::unsupported(key.name, "its JSON text is malformed or nests too deeply")
+    })?;
+    payload_of(key, &Document::new(&parsed.text).wrap())
 }

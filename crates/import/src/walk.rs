@@ -1,11 +1,16 @@
 //! Lists the selected keys of one node with SCAN. The next page is always requested before the last one is used, so the node and
 //! the tool work at the same time. It must never read values.
 
+use larder_admin::Info;
+
+use crate::databases;
 use crate::selection::Selection;
-use crate::stop::Result;
+use crate::stop::{Result, Stop};
 use crate::wire::{self, Wire};
 
 const PAGE_KEYS: u64 = 1000;
+/// Keys come and go during a walk, so it may list so many keys fewer than the database holds, and a tenth.
+const SHORTFALL_KEYS: u64 = 32;
 
 /// Keys of one database. A page may be empty, and a key may come twice.
 pub struct Page {
@@ -21,6 +26,11 @@ pub struct Walk {
     /// The database whose next page has been requested.
     awaited: Option<u64>,
     options: Vec<Vec<u8>>,
+    /// The size of the present database before its first page, and the keys that SCAN has listed since.
+    size: Option<u64>,
+    listed: u64,
+    /// Whether the node leaves out keys on request.
+    is_filtered: bool,
 }
 
 impl Walk {
@@ -37,11 +47,22 @@ impl Walk {
         if let Some(pattern) = selection.only_pattern() {
             options.extend([b"MATCH".to_vec(), pattern.to_vec()]);
         }
-        Walk { wire, selection: selection.clone(), databases, awaited: None, options }
+        let is_filtered = selection.only_pattern().is_some();
+        Walk {
+            wire,
+            selection: selection.clone(),
+            databases,
+            awaited: None,
+            options,
+            size: None,
+            listed: 0,
+            is_filtered,
+        }
     }
 
     pub fn only_streams(mut self) -> Walk {
         self.options.extend([b"TYPE".to_vec(), b"stream".to_vec()]);
+        self.is_filtered = true;
         self
     }
 
@@ -52,6 +73,7 @@ impl Walk {
             None => {
                 let Some(db) = self.databases.pop() else { return Ok(None) };
                 self.wire.select(db)?;
+                (self.size, self.listed) = (databases::size(&mut self.wire.connection)?, 0);
                 self.request(b"0")?;
                 db
             }
@@ -59,12 +81,36 @@ impl Walk {
         let page = wire::into_page(self.wire.reply()?);
         let (cursor, mut keys) =
             page.ok_or_else(|| self.wire.unexpected("it is no page of SCAN"))?;
+        self.listed += keys.len() as u64;
         if cursor != b"0" {
             self.request(&cursor)?;
             self.awaited = Some(db);
+        } else if !self.is_filtered {
+            self.require_complete(db)?;
         }
         keys.retain(|key| self.selection.has_name(key));
         Ok(Some(Page { db, keys }))
+    }
+
+    /// A proxy may answer SCAN from only one of its shards.
+    fn require_complete(&mut self, db: u64) -> Result<()> {
+        let connection = &mut self.wire.connection;
+        let Some(size) = self.size.min(databases::size(connection)?) else { return Ok(()) };
+        let missing = (size - size / 10).saturating_sub(self.listed);
+        if missing <= SHORTFALL_KEYS && (self.listed > 0 || size <= 1) {
+            return Ok(());
+        }
+        // SCAN hides expired keys that DBSIZE still counts.
+        let info = Info::parse(&connection.text(&["INFO"])?);
+        if info.part(&format!("db{db}"), "expires").and_then(|it| it.parse().ok()) >= Some(missing)
+        {
+            return Ok(());
+        }
+        Err(Stop::Gap(format!(
+            "SCAN lists only {} of the {size} keys in database {db} of {}",
+            self.listed,
+            connection.address()
+        )))
     }
 
     fn request(&mut self, cursor: &[u8]) -> Result<()> {

@@ -6,6 +6,7 @@ use std::io::{self, BufRead, Read};
 use larder_admin::{Cause, Connection, Error, Info, Value};
 use larder_base::number;
 use larder_protocol::encode_command;
+use larder_protocol::token::{self, Head::Whole, Token};
 
 use crate::stop::{Result, Stop};
 
@@ -66,9 +67,11 @@ impl Wire {
         Ok(self.connection.call(words)?)
     }
 
-    /// The next reply, as the fields of INFO.
+    /// The next reply, as the fields of INFO. A service may refuse a section, which then has no fields.
     pub fn info_reply(&mut self) -> Result<Info> {
-        Ok(Info::parse(&String::from_utf8_lossy(self.reply()?.as_bytes().unwrap_or_default())))
+        Ok(Info::parse(&String::from_utf8_lossy(
+            self.connection.receive()?.as_bytes().unwrap_or_default(),
+        )))
     }
 
     /// The next line without its end, and the bytes that it took.
@@ -89,15 +92,14 @@ impl Wire {
 
     /// The same, with the bytes that the head took.
     pub fn sized_head(&mut self) -> Result<(Head, usize)> {
-        let (line, count) = self.line()?;
-        let length = |digits| number::parse_u64(digits).and_then(|len| usize::try_from(len).ok());
-        let head = match line {
-            [b'+', ..] => Some(Head::Status),
-            b"$-1" | b"*-1" => Some(Head::Null),
-            [b':', digits @ ..] => number::parse_i64(digits).map(Head::Integer),
-            [b'$', digits @ ..] => length(digits).map(Head::Bulk),
-            [b'*', digits @ ..] => length(digits).map(Head::Array),
-            [b'-', text @ ..] => {
+        let count = self.line()?.1;
+        let head = match token::take_head(&mut self.line.as_slice()) {
+            Ok(token::Head::String(b'$', len)) => Some(Head::Bulk(len)),
+            Ok(Whole(Token::Line(b'+', _))) => Some(Head::Status),
+            Ok(Whole(Token::Line(b'$' | b'*', _))) => Some(Head::Null),
+            Ok(Whole(Token::Line(b':', digits))) => number::parse_i64(digits).map(Head::Integer),
+            Ok(Whole(Token::Aggregate(b'*', len))) => usize::try_from(len).ok().map(Head::Array),
+            Ok(Whole(Token::Line(b'-', text))) => {
                 let cause = Cause::Reply(String::from_utf8_lossy(text).into_owned());
                 return Err(self.connection.error(cause).into());
             }

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::fence::Fence;
 use crate::plan::Method;
 use crate::replay::CommandTable;
 use crate::selection::Selection;
 use crate::side::{Endpoint, Shape, Shard};
+use crate::signs::Signs;
 use crate::stop::{Result, Stop};
-use crate::writer::Traffic;
 
 /// A sleeping worker looks this often whether it is still wanted.
 const NAP: Duration = Duration::from_millis(50);
@@ -30,7 +31,9 @@ pub struct Job {
     /// For each worker: about the largest value that is held whole, and the memory for names of changed keys.
     pub piece_bytes: usize,
     pub key_bytes: usize,
-    pub traffic: Traffic,
+    /// The target's own keys must be kept.
+    pub merges: bool,
+    pub fence: Fence,
     pub target_view: Mutex<View>,
 }
 
@@ -65,6 +68,16 @@ pub struct Status {
     pieces: AtomicU64,
     changes: AtomicU64,
     checkpoint: Mutex<Option<Instant>>,
+    reports: Mutex<Reports>,
+}
+
+/// The changes of selected keys that the supervisor has not judged yet.
+#[derive(Default)]
+pub struct Reports {
+    /// The target has these.
+    pub applied: Signs,
+    /// These came after the fence had closed.
+    pub dropped: Signs,
 }
 
 /// A limit on the keys per second of all workers together.
@@ -141,6 +154,22 @@ impl Status {
     /// A number that grows while any work is done.
     pub fn work(&self) -> u64 {
         self.copied() + self.changes() + self.pieces.load(Ordering::Relaxed)
+    }
+
+    /// Hands over changes whose writes have been settled. This must precede the checkpoint that covers them.
+    pub fn report(&self, signs: Signs, fence: &Fence) -> Result<()> {
+        let (mut reports, is_closed) = (self.reports.lock(), fence.is_closed());
+        if is_closed && self.checkpoint().is_none() {
+            return Err(Stop::Gap("A shard was being copied again".to_owned()));
+        }
+        if is_closed { &mut reports.dropped } else { &mut reports.applied }.add(signs);
+        Ok(())
+    }
+
+    pub fn take_reports(&self, all: &mut Reports) {
+        let own = std::mem::take(&mut *self.reports.lock());
+        all.applied.add(own.applied);
+        all.dropped.add(own.dropped);
     }
 
     /// Records that the target has every write that the shard had answered by this time.

@@ -1,11 +1,11 @@
 //! Sends commands to the target's primaries in pipelined batches, and follows redirections without changing the order of a key's
 //! commands. It must never know where a command came from.
 //!
-//! One batch is on its way while the next one is filled. Routes change only between batches.
+//! One batch is on its way while the next one is filled. Routes change only between batches. Once the fence has closed,
+//! commands are dropped.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io::BufRead;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_admin::operation::{Failure, Remedy};
@@ -15,6 +15,7 @@ use larder_base::Slot;
 use larder_persist::rdb::{self, DumpError, Reason};
 use larder_protocol::{encode_command, response};
 
+use crate::fence::{Closure, Fence, GUARDED, Permit};
 use crate::selection::Key;
 use crate::side::{Endpoint, Shape};
 use crate::stop::{Result, Stop};
@@ -27,11 +28,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const BRIEF_CODES: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "BUSY", "NOREPLICAS", "LOADING"];
 const OK: &[u8] = b"+OK\r\n";
 
-/// The commands of all writers, so that the writes of other clients can be told from them.
-#[derive(Default)]
-pub struct Traffic {
-    pub sent: AtomicU64,
-    pub answered: AtomicU64,
+/// How connections to the target are opened.
+#[derive(Clone, Copy)]
+struct Dialer<'a> {
+    endpoint: &'a Endpoint,
+    /// `None` while the import removes a staging key of its own after the fence has closed.
+    fence: Option<&'a Fence>,
 }
 
 #[derive(Default)]
@@ -66,8 +68,9 @@ struct Refused {
 }
 
 pub struct Writer<'a> {
-    endpoint: &'a Endpoint,
-    traffic: &'a Traffic,
+    dialer: Dialer<'a>,
+    /// Held while a batch is on its way.
+    permit: Option<Permit<'a>>,
     is_cluster: bool,
     lanes: Vec<Lane>,
     /// For each slot, the position of its lane.
@@ -83,12 +86,12 @@ impl<'a> Writer<'a> {
     pub fn new(
         endpoint: &'a Endpoint,
         shape: &Shape,
-        traffic: &'a Traffic,
+        fence: &'a Fence,
         batch_bytes: usize,
     ) -> Writer<'a> {
         Writer {
-            endpoint,
-            traffic,
+            dialer: Dialer { endpoint, fence: Some(fence) },
+            permit: None,
             is_cluster: shape.is_cluster,
             lanes: shape.shards.iter().map(|shard| Lane::to(shard.address.clone())).collect(),
             owners: shape.owners(),
@@ -112,12 +115,36 @@ impl<'a> Writer<'a> {
         self.collect()
     }
 
-    /// Runs one such command after all others, and returns its reply.
-    pub fn call(&mut self, db: u64, words: &[&[u8]]) -> Result<Value> {
+    /// Runs one such command after all others, and returns its reply. `None` if it was dropped.
+    pub fn call(&mut self, db: u64, words: &[&[u8]]) -> Result<Option<Value>> {
         self.prepare(db)?;
         self.settle()?;
         let words: Vec<Vec<u8>> = words.iter().map(|word| word.to_vec()).collect();
         self.insist(db, &words, None)
+    }
+
+    /// Drops all queued commands, and deletes a staging key. Nothing may be written afterwards.
+    pub fn end_by_deleting(&mut self, db: u64, key: &[u8]) -> Result<()> {
+        self.abandon();
+        if self.call(db, &[b"UNLINK", key])?.is_none() {
+            self.dialer.fence = None;
+            self.lanes.iter_mut().for_each(|lane| lane.connection = None);
+            self.call(db, &[b"UNLINK", key])?;
+        }
+        Ok(())
+    }
+
+    /// A batch that is still on its way must not run after the writes of the next worker.
+    fn abandon(&mut self) {
+        for lane in &mut self.lanes {
+            if lane.connection.as_ref().is_some_and(|connection| !connection.is_broken()) {
+                // The next worker copies these keys again, whatever the replies are.
+                let _ = lane.receive(&mut Vec::new());
+            }
+            lane.forget_sent();
+            lane.queued = Batch::default();
+        }
+        self.permit = None;
     }
 
     /// Makes a database ready for [`Writer::queue`].
@@ -131,7 +158,7 @@ impl<'a> Writer<'a> {
         let in_use: BTreeSet<usize> = self.owners.iter().copied().collect();
         for (position, lane) in self.lanes.iter_mut().enumerate() {
             if in_use.contains(&position) {
-                let selected = lane.connection(self.endpoint)?.call(&["SELECT", &db.to_string()]);
+                let selected = lane.connection(self.dialer)?.call(&["SELECT", &db.to_string()]);
                 selected.map_err(|error| no_database(db, error))?;
             }
             lane.tried_databases.insert(db);
@@ -157,31 +184,37 @@ impl<'a> Writer<'a> {
     }
 
     /// Sends the queued commands once, and returns their replies in order, errors and redirections included. The writer must have
-    /// been settled before they were queued.
-    pub fn exchange(&mut self) -> Result<Vec<Value>> {
+    /// been settled before they were queued. `None` if they were dropped.
+    pub fn exchange(&mut self) -> Result<Option<Vec<Value>>> {
         let order = self.order.clone();
-        self.send()?;
+        if !self.send()? {
+            return Ok(None);
+        }
         let mut by_lane = Vec::new();
         for lane in &mut self.lanes {
             let mut replies = Vec::new();
             for item in lane.sent.items.clone() {
-                let connection = lane.connection(self.endpoint)?;
+                let connection = lane.connection(self.dialer)?;
                 let reply = connection.receive()?;
                 match item.is_select {
                     true => drop(connection.checked(reply)?),
                     false => replies.push(reply),
                 }
             }
-            lane.forget_sent(self.traffic);
+            lane.forget_sent();
             by_lane.push(replies.into_iter());
         }
+        self.permit = None;
         let reply = |position: usize| by_lane.get_mut(position).and_then(Iterator::next);
-        Ok(order.into_iter().filter_map(reply).collect())
+        Ok(Some(order.into_iter().filter_map(reply).collect()))
     }
 
     fn lane_of(&self, key: &[u8]) -> usize {
         if self.is_cluster {
-            self.owners.get(Slot::of_key(key).index()).copied().unwrap_or(0)
+            self.owners
+                .get(Slot::of_key(key).index())
+                .copied()
+                .unwrap_or_else(|| unreachable!("each slot has an owner"))
         } else {
             0
         }
@@ -189,25 +222,35 @@ impl<'a> Writer<'a> {
 
     fn advance(&mut self) -> Result<()> {
         self.collect()?;
-        self.send()
+        self.send()?;
+        // Such a permit keeps all other workers waiting.
+        if matches!(self.permit, Some(Permit::Polled { .. })) { self.collect() } else { Ok(()) }
     }
 
-    fn send(&mut self) -> Result<()> {
+    /// Returns false if the batch was dropped.
+    fn send(&mut self) -> Result<bool> {
         self.order.clear();
-        self.queued_bytes = 0;
+        if std::mem::take(&mut self.queued_bytes) > 0
+            && let Some(fence) = self.dialer.fence
+        {
+            self.permit = fence.permit(self.lanes.iter().map(|lane| lane.queued.bytes.as_slice()));
+            if self.permit.is_none() {
+                self.abandon();
+                return Ok(false);
+            }
+        }
         for lane in self.lanes.iter_mut().filter(|lane| !lane.queued.items.is_empty()) {
             assert!(
                 lane.sent.items.is_empty(),
                 "a batch was sent before the last one was answered"
             );
-            lane.connection(self.endpoint)?;
+            lane.connection(self.dialer)?;
             std::mem::swap(&mut lane.queued, &mut lane.sent);
-            self.traffic.sent.fetch_add(lane.sent.items.len() as u64, Ordering::SeqCst);
             if let Some(connection) = &mut lane.connection {
                 connection.write(&lane.sent.bytes)?;
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Reads the replies to the batch that is on its way, and repeats the commands that were refused.
@@ -215,21 +258,31 @@ impl<'a> Writer<'a> {
         let mut refused = Vec::new();
         for lane in &mut self.lanes {
             let result = lane.receive(&mut refused);
-            lane.forget_sent(self.traffic);
+            lane.forget_sent();
             result?;
         }
+        self.permit = None;
         refused
             .into_iter()
             .try_for_each(|it| self.insist(it.db, &it.words, Some(it.error)).map(drop))
     }
 
     /// Sends one command until a node runs it.
-    fn insist(&mut self, db: u64, words: &[Vec<u8>], mut refusal: Option<Error>) -> Result<Value> {
+    fn insist(
+        &mut self,
+        db: u64,
+        words: &[Vec<u8>],
+        mut refusal: Option<Error>,
+    ) -> Result<Option<Value>> {
         let (key, begun) = (words.get(1).map_or(&[][..], Vec::as_slice), Instant::now());
         let mut attempts = 0;
         loop {
             let mut asked = None;
             if let Some(error) = refusal {
+                if let Some(fence) = self.dialer.fence.filter(|_| error.has_code(GUARDED)) {
+                    fence.close(Closure::ClientWrote);
+                    return Ok(None);
+                }
                 let redirected = redirection(&error).map(|address| self.lane_to(address));
                 if redirected.is_none() && !is_brief(&error) {
                     return Err(refusal_of(words, error));
@@ -248,7 +301,7 @@ impl<'a> Writer<'a> {
             let Some(lane) = self.lanes.get_mut(position) else {
                 unreachable!("each owner has a lane")
             };
-            let connection = lane.connection(self.endpoint)?;
+            let connection = lane.connection(self.dialer)?;
             if self.uses_databases {
                 connection
                     .call(&["SELECT", &db.to_string()])
@@ -257,9 +310,10 @@ impl<'a> Writer<'a> {
             if asked.is_some() {
                 connection.call(&["ASKING"])?;
             }
-            self.traffic.sent.fetch_add(1, Ordering::SeqCst);
-            let reply = connection.call(words);
-            self.traffic.answered.fetch_add(1, Ordering::SeqCst);
+            let reply = match self.dialer.fence {
+                Some(fence) => fence.call(connection, words),
+                None => connection.call(words).map(Some),
+            };
             match reply {
                 Err(error) if error.reply().is_some() => refusal = Some(error),
                 reply => return Ok(reply?),
@@ -276,15 +330,8 @@ impl<'a> Writer<'a> {
 }
 
 impl Drop for Writer<'_> {
-    /// A batch that is still on its way must not run after the writes of the next worker.
     fn drop(&mut self) {
-        for lane in &mut self.lanes {
-            if lane.connection.as_ref().is_some_and(|connection| !connection.is_broken()) {
-                // The next worker copies these keys again, whatever the replies are.
-                let _ = lane.receive(&mut Vec::new());
-            }
-            lane.forget_sent(self.traffic);
-        }
+        self.abandon();
     }
 }
 
@@ -294,14 +341,18 @@ impl Lane {
         Lane { address, connection: None, tried_databases: BTreeSet::new(), queued, sent }
     }
 
-    fn connection(&mut self, endpoint: &Endpoint) -> Result<&mut Connection> {
+    fn connection(&mut self, dialer: Dialer<'_>) -> Result<&mut Connection> {
         // The target may close a connection that has been idle, and nothing is lost by that.
         if self.sent.items.is_empty() {
             self.connection.take_if(Connection::is_stale);
         }
         match &mut self.connection {
             Some(connection) => Ok(connection),
-            none => Ok(none.insert(endpoint.open(&self.address)?)),
+            none => {
+                let mut connection = dialer.endpoint.open(&self.address)?;
+                dialer.fence.map_or(Ok(()), |fence| fence.join(&mut connection))?;
+                Ok(none.insert(connection))
+            }
         }
     }
 
@@ -333,7 +384,9 @@ impl Lane {
                 }
             }
         }
-        let is_lasting = |it: &Refused| redirection(&it.error).is_none() && !is_brief(&it.error);
+        let is_lasting = |it: &Refused| {
+            redirection(&it.error).is_none() && !is_brief(&it.error) && !it.error.has_code(GUARDED)
+        };
         match refused.iter().position(is_lasting).map(|at| refused.swap_remove(at)) {
             Some(Refused { words, error, .. }) => Err(refusal_of(&words, error)),
             None if overtaken => {
@@ -343,8 +396,7 @@ impl Lane {
         }
     }
 
-    fn forget_sent(&mut self, traffic: &Traffic) {
-        traffic.answered.fetch_add(self.sent.items.len() as u64, Ordering::SeqCst);
+    fn forget_sent(&mut self) {
         self.sent.items.clear();
         self.sent.bytes.clear();
         // With many lanes, the room for one full batch in each would add up.

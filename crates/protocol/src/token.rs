@@ -56,10 +56,7 @@ impl std::error::Error for Error {}
 #[inline]
 pub fn take<'b>(input: &mut &'b [u8]) -> Result<Token<'b>, Stop> {
     let (&kind, rest) = input.split_first().ok_or(Stop::Incomplete)?;
-    let line = || {
-        let end = memchr::memchr(b'\r', rest).ok_or(Stop::Incomplete)?;
-        split_at_crlf(rest, end, Error::BadLine)
-    };
+    let line = || split_line(rest);
     let (token, rest) = match (kind, rest) {
         (b'+' | b'-' | b':' | b',' | b'#' | b'(' | b'_', _)
         | (b'$' | b'*', [b'-', b'1', b'\r', ..]) => {
@@ -78,6 +75,38 @@ pub fn take<'b>(input: &mut &'b [u8]) -> Result<Token<'b>, Stop> {
     };
     *input = rest;
     Ok(token)
+}
+
+/// The first line of a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Head<'b> {
+    /// The line is the whole token.
+    Whole(Token<'b>),
+    /// A string with this type byte and length follows, and then CRLF.
+    String(u8, usize),
+}
+
+/// Takes only the first line of a token, for a reader that passes long strings on as they arrive.
+///
+/// # Errors
+/// The line is incomplete or malformed. `input` is then unchanged.
+#[inline]
+pub fn take_head<'b>(input: &mut &'b [u8]) -> Result<Head<'b>, Stop> {
+    match *input {
+        [kind @ (b'$' | b'=' | b'!'), rest @ ..] if !rest.starts_with(b"-") => {
+            let (text, rest) = split_line(rest)?;
+            let head = Head::String(*kind, length(text)?);
+            *input = rest;
+            Ok(head)
+        }
+        _ => take(input).map(Head::Whole),
+    }
+}
+
+#[inline]
+fn split_line(input: &[u8]) -> Result<(&[u8], &[u8]), Stop> {
+    let end = memchr::memchr(b'\r', input).ok_or(Stop::Incomplete)?;
+    split_at_crlf(input, end, Error::BadLine)
 }
 
 /// The first `len` bytes, and the bytes after the CRLF that must follow them.

@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use larder_admin::{Access, Address};
-use larder_import::{Endpoint, Protocol};
+use larder_import::{Endpoint, Protocol, SentinelOptions};
 use larder_net::{KeyFile, TlsConfig};
 
 use crate::{address, login};
@@ -13,15 +13,25 @@ const MEMCACHED_PORT: u16 = 11211;
 
 pub const HELP: &str = "An address is HOST:PORT, redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss://... for TLS. The first may also be \
 memcached://HOST[:PORT], or memcacheds://... for TLS. LARDER_SOURCE_PASSWORD and LARDER_TARGET_PASSWORD hold the passwords of the first \
-and the second side, and LARDER_SOURCE_KEY_PASS and LARDER_TARGET_KEY_PASS the passphrases of their keys.";
+and the second side, and LARDER_SOURCE_KEY_PASS and LARDER_TARGET_KEY_PASS the passphrases of their keys. If an address is \
+a Sentinel with a password of its own, set LARDER_SOURCE_SENTINEL_PASSWORD or LARDER_TARGET_SENTINEL_PASSWORD.";
 
 // No doc comment: clap would show it as the description of each subcommand that includes the group.
 #[derive(clap::Args)]
 #[command(next_help_heading = "TLS")]
 pub struct Logins {
-    /// The CA of the servers' certificates, or a folder of CAs, for both sides
+    /// The CA of the servers' certificates, or a folder of CAs, for both sides [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
+    /// With a given CA, also demand that a certificate lists the server's host name
+    #[arg(long)]
+    verify_hostname: bool,
+    /// The server name to send and to check in place of the host, for both sides
+    #[arg(long, value_name = "NAME")]
+    sni: Option<String>,
+    /// Accept any certificate, on both sides
+    #[arg(long, conflicts_with = "verify_hostname")]
+    insecure: bool,
     /// The client certificate for both sides
     #[arg(long, value_name = "FILE")]
     cert: Option<PathBuf>,
@@ -37,6 +47,15 @@ pub struct Logins {
     /// Its private key
     #[arg(long, value_name = "FILE", requires = "source_cert")]
     source_key: Option<PathBuf>,
+    /// The server name for the first side alone
+    #[arg(long, value_name = "NAME")]
+    source_sni: Option<String>,
+    /// Accept any certificate of the first side
+    #[arg(long)]
+    source_insecure: bool,
+    /// The name of the primary, if the first address is a Sentinel that monitors several
+    #[arg(long, value_name = "NAME", help_heading = "Sentinel")]
+    source_primary: Option<String>,
     /// The CA for the second side alone
     #[arg(long, value_name = "FILE")]
     target_cacert: Option<PathBuf>,
@@ -46,6 +65,15 @@ pub struct Logins {
     /// Its private key
     #[arg(long, value_name = "FILE", requires = "target_cert")]
     target_key: Option<PathBuf>,
+    /// The server name for the second side alone
+    #[arg(long, value_name = "NAME")]
+    target_sni: Option<String>,
+    /// Accept any certificate of the second side
+    #[arg(long)]
+    target_insecure: bool,
+    /// The name of the primary, if the second address is a Sentinel that monitors several
+    #[arg(long, value_name = "NAME", help_heading = "Sentinel")]
+    target_primary: Option<String>,
 }
 
 /// The options of one side.
@@ -54,6 +82,9 @@ struct Own<'a> {
     cacert: &'a Option<PathBuf>,
     cert: &'a Option<PathBuf>,
     key: &'a Option<PathBuf>,
+    sni: &'a Option<String>,
+    is_insecure: bool,
+    primary: &'a Option<String>,
 }
 
 impl Logins {
@@ -71,19 +102,29 @@ impl Logins {
             cacert: &self.source_cacert,
             cert: &self.source_cert,
             key: &self.source_key,
+            sni: &self.source_sni,
+            is_insecure: self.source_insecure,
+            primary: &self.source_primary,
         };
         let target = Own {
             name: "target",
             cacert: &self.target_cacert,
             cert: &self.target_cert,
             key: &self.target_key,
+            sni: &self.target_sni,
+            is_insecure: self.target_insecure,
+            primary: &self.target_primary,
         };
         let endpoints = [self.endpoint(first, &source)?, self.endpoint(second, &target)?];
-        if (self.cacert.is_some() || self.cert.is_some())
+        if (self.cacert.is_some()
+            || self.cert.is_some()
+            || self.sni.is_some()
+            || self.insecure
+            || self.verify_hostname)
             && endpoints.iter().all(|it| it.access.tls.is_none())
         {
             return Err(
-                "--cacert and --cert are for TLS, and neither address begins with rediss://."
+                "--cacert, --cert, --sni, --insecure and --verify-hostname are for TLS, and neither address begins with rediss://."
                     .to_owned(),
             );
         }
@@ -91,6 +132,10 @@ impl Logins {
     }
 
     fn endpoint(&self, text: &str, own: &Own<'_>) -> Result<Endpoint, String> {
+        let sentinel = SentinelOptions {
+            primary: own.primary.clone(),
+            password: own.variable("SENTINEL_PASSWORD"),
+        };
         if let Some((scheme @ ("memcached" | "memcacheds"), server)) = text.split_once("://") {
             let access =
                 Access { tls: self.tls(scheme == "memcacheds", own)?, ..Access::default() };
@@ -99,6 +144,7 @@ impl Logins {
                 address: memcached_address(server)?,
                 access,
                 db: None,
+                sentinel,
             });
         }
         let url: address::Endpoint = text
@@ -112,23 +158,32 @@ impl Logins {
             password: credentials.password.or(inherited),
             tls: self.tls(url.is_tls, own)?,
         };
-        Ok(Endpoint { protocol: Protocol::Redis, address: url.address, access, db: url.db })
+        Ok(Endpoint {
+            protocol: Protocol::Redis,
+            address: url.address,
+            access,
+            db: url.db,
+            sentinel,
+        })
     }
 
     fn tls(&self, is_wanted: bool, own: &Own<'_>) -> Result<Option<TlsConfig>, String> {
         let name = own.name;
         if !is_wanted {
-            return match own.cacert.is_some() || own.cert.is_some() {
+            return match own.cacert.is_some()
+                || own.cert.is_some()
+                || own.sni.is_some()
+                || own.is_insecure
+            {
                 true => Err(format!(
-                    "--{name}-cacert and --{name}-cert are for TLS, and the {name}'s address does not begin with rediss://."
+                    "--{name}-cacert, --{name}-cert, --{name}-sni and --{name}-insecure are for TLS, and the {name}'s address does not begin with rediss://."
                 )),
                 false => Ok(None),
             };
         }
         let trusted = own.cacert.as_ref().or(self.cacert.as_ref());
-        let trusted = trusted.ok_or(format!(
-            "TLS to the {name} needs --{name}-cacert FILE, the CA that issued its certificates."
-        ))?;
+        let is_insecure = own.is_insecure || self.insecure;
+        let trust = login::trust(trusted, self.verify_hostname && !is_insecure, is_insecure)?;
         let (cert, key) =
             if own.cert.is_some() { (own.cert, own.key) } else { (&self.cert, &self.key) };
         let shown = cert.as_ref().map(|certificate| KeyFile {
@@ -136,7 +191,8 @@ impl Logins {
             key: key.as_ref().unwrap_or(certificate).clone(),
             pass: own.variable("KEY_PASS").unwrap_or_default(),
         });
-        TlsConfig::to_connect(trusted, shown.as_ref()).map(Some)
+        TlsConfig::for_tool(&trust, shown.as_ref(), own.sni.as_deref().or(self.sni.as_deref()))
+            .map(Some)
     }
 }
 

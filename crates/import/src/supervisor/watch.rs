@@ -1,14 +1,13 @@
 //! Looks at one side again and again, and says what has happened there since the last look. It must never act on that.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use larder_admin::operation::Remedy;
 use larder_cluster::SlotSet;
 
-use crate::activity::{Activity, Events, QUIET};
+use crate::activity::{Activity, Events};
 use crate::side::{Shape, Shard, Side};
+use crate::signs::Allowance;
 use crate::stop::{Result, Stop};
 use crate::worker::Job;
 
@@ -16,11 +15,6 @@ use crate::worker::Job;
 pub struct Watch {
     /// The primaries at the last look that reached all of them.
     seen: Vec<Seen>,
-    /// The commands of the import that had been answered before that look.
-    answered: u64,
-    removed_at: Option<Instant>,
-    /// The writes that the last look found.
-    writers: BTreeSet<String>,
 }
 
 struct Seen {
@@ -37,8 +31,8 @@ pub struct Look {
     pub has_lost_primary: bool,
     /// Some primary has no earlier counters, so its writes are unknown.
     pub is_first_of_some: bool,
-    /// The side has run more writes than the import has sent.
-    pub has_foreign_writes: bool,
+    /// All primaries have command statistics.
+    pub counts_calls: bool,
 }
 
 pub struct Change {
@@ -47,6 +41,22 @@ pub struct Change {
 }
 
 impl Look {
+    /// The write commands that have run since the last look.
+    pub fn writers(&self) -> Vec<String> {
+        let names: BTreeSet<&String> =
+            self.changes.iter().flat_map(|change| change.events.writes.keys()).collect();
+        names.iter().map(|name| name.replace('|', " ").to_uppercase()).collect()
+    }
+
+    pub fn allowance(&self) -> Allowance {
+        let all = || self.changes.iter().map(|change| change.events.allowance);
+        Allowance {
+            keys: all().map(|it| it.keys).sum(),
+            fields: all().map(|it| it.fields).sum(),
+            may_have_writes: self.is_first_of_some || all().any(|it| it.may_have_writes),
+        }
+    }
+
     pub fn has_writes(&self) -> bool {
         self.changes.iter().any(|change| !change.events.writes.is_empty())
     }
@@ -60,7 +70,6 @@ impl Watch {
         job: &Job,
         is_selected: impl Fn(u64) -> bool,
     ) -> Result<Look> {
-        let answered = job.traffic.answered.load(Ordering::SeqCst);
         let shape = side.whole().map_err(|failure| match failure.remedy {
             Remedy::Advice(_) => Stop::Failed(failure),
             _ => Stop::Gap(failure.problem.trim_end_matches('.').to_owned()),
@@ -78,46 +87,18 @@ impl Watch {
                 .map_or(self.seen.is_empty() && !shard.is_moving, |it| shard.continues(&it.shard));
             seen.push(Seen { shard: shard.clone(), activity, is_at_rest });
         }
-        let calls: u64 = changes.iter().flat_map(|change| change.events.writes.values()).sum();
-        let own = job
-            .traffic
-            .sent
-            .load(Ordering::SeqCst)
-            .saturating_sub(std::mem::replace(&mut self.answered, answered));
         let lacks_some = |all: &[Seen], of: &[Seen]| {
             of.iter().any(|a| !all.iter().any(|b| a.shard.term == b.shard.term))
         };
         let (has_lost_primary, is_first_of_some) =
             (lacks_some(&seen, &self.seen), lacks_some(&self.seen, &seen));
-        if changes.iter().any(|change| change.events.has_removed) {
-            self.removed_at = Some(Instant::now());
-        }
-        self.writers = changes
-            .iter()
-            .flat_map(|change| change.events.writes.keys())
-            .map(|name| name.replace('|', " ").to_uppercase())
-            .collect();
+        let counts_calls = seen.iter().all(|it| it.activity.counts_calls());
         self.seen = seen;
-        Ok(Look {
-            shape,
-            changes,
-            has_lost_primary,
-            is_first_of_some,
-            has_foreign_writes: calls > own,
-        })
+        Ok(Look { shape, changes, has_lost_primary, is_first_of_some, counts_calls })
     }
 
     /// Whether two looks in a row have found this shard unchanged. A resharding pauses between two slots.
     pub fn is_at_rest(&self, shard: &Shard) -> bool {
         self.seen.iter().any(|it| it.is_at_rest && it.shard.term == shard.term)
-    }
-
-    /// Whether the side has lately expired or evicted something.
-    pub fn removes_keys(&self) -> bool {
-        self.removed_at.is_some_and(|time| time.elapsed() < QUIET)
-    }
-
-    pub fn writers(&self) -> Vec<String> {
-        self.writers.iter().cloned().collect()
     }
 }

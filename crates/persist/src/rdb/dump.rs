@@ -103,6 +103,12 @@ pub fn payload_version(payload: &[u8]) -> Option<u16> {
     footer.first_chunk::<2>().map(|number| u16::from_le_bytes(*number))
 }
 
+/// Whether a payload has a known version and the right checksum.
+#[must_use]
+pub fn has_valid_footer(payload: &[u8]) -> bool {
+    check_footer(payload, true).is_ok()
+}
+
 /// The value in a payload, for RESTORE: fully checked, whatever the checksum says.
 ///
 /// # Errors

@@ -20,8 +20,8 @@ use std::io;
 
 pub use self::module::payload_module;
 pub use dump::{
-    DumpError, dump, dump_functions, dump_string, dump_without_field_ttl, payload_version, restore,
-    restore_functions, restore_noted, restore_unsummed, with_note,
+    DumpError, dump, dump_functions, dump_string, dump_without_field_ttl, has_valid_footer,
+    payload_version, restore, restore_functions, restore_noted, restore_unsummed, with_note,
 };
 pub use note::NoteOptions;
 pub use producers::ProducerUpdate;

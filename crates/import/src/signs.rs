@@ -1,0 +1,125 @@
+//! Tells the writes of the source's clients from expiry and eviction, which servers report in the same way. A removal counts as a
+//! client's unless the source has counted an expiry or an eviction at about that time. It must never do I/O.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+/// Bounds the allowances while no checkpoint retires them.
+const ALLOWANCES_MAX: usize = 1024;
+
+/// What a worker knows of one change of a selected key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sign {
+    Written,
+    /// It may be the expiry of the key.
+    KeyRemoved,
+    /// It may be the expiry of fields.
+    FieldsRemoved,
+}
+
+/// Changes of selected keys.
+#[derive(Clone, Debug, Default)]
+pub struct Signs {
+    writes: u64,
+    key_removals: u64,
+    field_removals: u64,
+    /// One of the keys; a written one if there is any.
+    pub example: Option<Vec<u8>>,
+}
+
+/// What the source's counters show between two looks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Allowance {
+    /// The keys that it has expired or evicted.
+    pub keys: u64,
+    pub fields: u64,
+    /// False only if the counters prove that no write command ran.
+    pub may_have_writes: bool,
+}
+
+/// The allowances whose changes may not have been reported yet, each with the end of its look.
+#[derive(Default)]
+pub struct Allowances(VecDeque<Entry>);
+
+struct Entry {
+    looked_at: Instant,
+    counted: Allowance,
+    unspent: u64,
+}
+
+impl Signs {
+    pub fn note(&mut self, sign: Sign, key: &[u8]) {
+        if self.example.is_none() || (sign == Sign::Written && self.writes == 0) {
+            self.example = Some(key.to_vec());
+        }
+        *match sign {
+            Sign::Written => &mut self.writes,
+            Sign::KeyRemoved => &mut self.key_removals,
+            Sign::FieldsRemoved => &mut self.field_removals,
+        } += 1;
+    }
+
+    pub fn has_write(&self) -> bool {
+        self.writes > 0
+    }
+
+    pub fn add(&mut self, other: Signs) {
+        if self.example.is_none() || (other.has_write() && !self.has_write()) {
+            self.example = other.example;
+        }
+        self.writes += other.writes;
+        self.key_removals += other.key_removals;
+        self.field_removals += other.field_removals;
+    }
+}
+
+impl Allowances {
+    pub fn add(&mut self, looked_at: Instant, counted: Allowance) {
+        if self.0.len() == ALLOWANCES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(Entry { looked_at, counted, unspent: counted.keys + counted.fields });
+    }
+
+    /// All changes up to this time have been judged.
+    pub fn retire(&mut self, reached: Instant) {
+        self.0.retain(|entry| entry.looked_at > reached);
+    }
+
+    /// Whether expiry and eviction explain these changes, which must have been reported before the last look.
+    pub fn explain(&mut self, signs: &Signs) -> bool {
+        let any = |holds: fn(Allowance) -> bool| self.0.iter().any(|entry| holds(entry.counted));
+        let has_only_expiry = any(|it| it.keys + it.fields > 0) && !any(|it| it.may_have_writes);
+        let explains_fields = signs.field_removals == 0 || any(|it| it.fields > 0);
+        let mut unexplained = signs.key_removals;
+        for entry in &mut self.0 {
+            let spent = unexplained.min(entry.unspent);
+            entry.unspent -= spent;
+            unexplained -= spent;
+        }
+        has_only_expiry || (!signs.has_write() && explains_fields && unexplained == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_explains_one_removal_and_only_until_its_report_is_due() {
+        let (mut allowances, now) = (Allowances::default(), Instant::now());
+        let one = |sign| {
+            let mut signs = Signs::default();
+            signs.note(sign, b"k");
+            signs
+        };
+        let expiry = Allowance { keys: 1, fields: 0, may_have_writes: true };
+        allowances.add(now, expiry);
+        let signs = [Sign::Written, Sign::FieldsRemoved, Sign::KeyRemoved, Sign::KeyRemoved];
+        assert_eq!(signs.map(|sign| allowances.explain(&one(sign))), [false, false, true, false]);
+        allowances.add(now, expiry);
+        allowances.retire(now);
+        assert!(!allowances.explain(&one(Sign::KeyRemoved)));
+        assert!(allowances.explain(&Signs::default()));
+    }
+}

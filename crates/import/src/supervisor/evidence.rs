@@ -1,0 +1,172 @@
+//! Collects what is known of the writes to the source's selected keys, and says what is still needed before a success may be
+//! reported. It must never take the absence of reports for proof, unless the reports are known to work.
+
+use std::time::{Duration, Instant};
+
+use larder_admin::operation::{Failure, Operator};
+use larder_admin::restore::values::shown;
+
+use super::watch::Look;
+use crate::compare::{self, Finding, Party, Terms};
+use crate::plan::{self, Method};
+use crate::side::Shape;
+use crate::signs::Allowances;
+use crate::stop::Result;
+use crate::worker::{Job, Reports};
+
+/// How long a key that differs is read again.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+pub struct Evidence {
+    /// When a look last found that selected keys had been written.
+    pub written: Instant,
+    /// Whether any look has found that.
+    pub has_writes: bool,
+    /// The first write that the target did not get because its clients had taken over.
+    pub lost: Option<String>,
+    /// The workers' reports from before the next look.
+    pub reports: Reports,
+    allowances: Allowances,
+    /// The source has reported a change, so its reports are not switched off.
+    has_reports: bool,
+    counts_calls: bool,
+    /// When the counters last allowed that any key, selected or not, had been written.
+    possibly_written: Instant,
+    comparison: Option<Outcome>,
+}
+
+/// The result of a comparison of all selected keys.
+struct Outcome {
+    begun: Instant,
+    ended: Instant,
+    difference: Option<String>,
+}
+
+impl Evidence {
+    pub fn new() -> Evidence {
+        let now = Instant::now();
+        Evidence {
+            written: now,
+            has_writes: false,
+            lost: None,
+            reports: Reports::default(),
+            allowances: Allowances::default(),
+            has_reports: false,
+            counts_calls: false,
+            possibly_written: now,
+            comparison: None,
+        }
+    }
+
+    /// Judges the reports by the counters of a look. The reports cover all changes up to `reached`. `was_closed` tells whether
+    /// the fence was closed at the look before, so that all calls since then came too late.
+    pub fn judge(
+        &mut self,
+        job: &Job,
+        method: Method,
+        look: &Look,
+        reached: Option<Instant>,
+        was_closed: bool,
+    ) {
+        let (now, allowance) = (Instant::now(), look.allowance());
+        self.allowances.add(now, allowance);
+        self.counts_calls = look.counts_calls;
+        if allowance.may_have_writes {
+            self.possibly_written = now;
+        }
+        let Reports { applied, dropped } = std::mem::take(&mut self.reports);
+        let is_reported = !self.allowances.explain(&applied);
+        if is_reported {
+            self.note_write(None);
+        }
+        if !self.allowances.explain(&dropped) {
+            self.note_write(dropped.example.map(|key| format!("key '{}'", shown(&key))));
+        }
+        reached.into_iter().for_each(|time| self.allowances.retire(time));
+        // The counters do not tell which keys were written.
+        let has_no_reports = matches!(method, Method::Scan | Method::Memcached);
+        if look.has_writes() && (job.selection.is_everything() || has_no_reports) {
+            self.note_write(None);
+            let is_late = was_closed
+                || (job.fence.is_closed() && !is_reported && self.needs_comparison(method));
+            self.note_write(is_late.then(|| plan::listed(&look.writers())));
+        }
+        if look.is_first_of_some {
+            self.written = now;
+        }
+    }
+
+    pub fn note_reports(&mut self, count: u64) {
+        self.has_reports |= count > 0;
+    }
+
+    /// `lost` describes a write that the target did not get.
+    pub fn note_write(&mut self, lost: Option<String>) {
+        (self.written, self.has_writes) = (Instant::now(), true);
+        self.lost = self.lost.take().or(lost);
+    }
+
+    /// Whether changes may be missing although none is reported. Keyspace events can be off for some commands or for all.
+    pub fn needs_comparison(&self, method: Method) -> bool {
+        match method {
+            Method::Replica | Method::Memcached => false,
+            Method::Tracking => !self.has_reports && (self.has_writes || !self.counts_calls),
+            Method::Events => true,
+            Method::Scan => !self.counts_calls,
+        }
+    }
+
+    /// Whether a comparison has begun after the last known write.
+    pub fn is_compared(&self) -> bool {
+        self.comparison.as_ref().is_some_and(|it| it.begun >= self.written)
+    }
+
+    /// Whether the counters prove that nothing was written since the last comparison.
+    pub fn is_unchanged(&self) -> bool {
+        self.comparison.as_ref().is_some_and(|it| it.begun >= self.possibly_written)
+    }
+
+    pub fn has_reports(&self) -> bool {
+        self.has_reports
+    }
+
+    pub fn compare(
+        &mut self,
+        job: &Job,
+        [source, target]: [&Shape; 2],
+        operator: &mut dyn Operator,
+    ) -> Result<()> {
+        let parties = [
+            Party { endpoint: &job.source, shape: source },
+            Party { endpoint: &job.target, shape: target },
+        ];
+        let rate = job.rate.as_ref().map(|rate| rate.keys_per_second);
+        let terms = Terms {
+            patience: PATIENCE,
+            rate,
+            allows_missing: job.allows_eviction,
+            allows_extra: job.merges,
+        };
+        let (begun, mut difference) = (Instant::now(), None);
+        compare::compare_keys(terms, parties, &job.selection, &mut |finding| match finding {
+            Finding::Difference(line) => drop(difference.get_or_insert(line)),
+            Finding::Progress(keys) => {
+                operator.progress(&format!("Compared {}.", plan::keys(keys)))
+            }
+            Finding::Note(text) => operator.note(&text),
+        })?;
+        self.comparison = Some(Outcome { begun, ended: Instant::now(), difference });
+        Ok(())
+    }
+
+    /// Whether the last comparison found no difference. A difference is a failure once the reports up to `reached` show that no
+    /// write explains it.
+    pub fn is_equal(&self, reached: Instant) -> Result<bool> {
+        match self.comparison.as_ref().filter(|it| it.ended <= reached).map(|it| &it.difference) {
+            Some(Some(line)) => Err(Failure::new(format!("The source (A) has changed without a report, and the target (B) differs: {line}."))
+                .advise("Set the source's notify-keyspace-events to KEA if the method is events, or else stop the writes first. Then run the command again with --replace.")
+                .into()),
+            outcome => Ok(outcome.is_some()),
+        }
+    }
+}
