@@ -115,7 +115,7 @@ pub(super) static ROWS: &[Row] = &[
         "tls-replication",
         Kind::Bool,
         "no",
-        "Uses TLS for replication; replicaof must name the primary's tls-port. Certificates are checked against the CA, but host names are not.",
+        "Uses TLS for replication; replicaof must name the primary's tls-port. Certificates are checked against the CA, and host names only with tls-verify-hostname.",
     ),
     Row::new(
         "tls-verify-hostname",
