@@ -43,6 +43,8 @@ enum Task {
     Forwarding(check::forwarding::Args),
     /// `larder import` between real servers under load.
     Import(check::import::Args),
+    /// `larder import` from imitated services, with a switch of clients.
+    ImportServices(check::import_services::Args),
     /// The README's install command gives a program that counts its memory correctly.
     Installed,
     /// Random JSON commands get the same replies as from $LARDER_REFERENCE.
@@ -104,6 +106,7 @@ fn main() -> Result<()> {
         Task::Flips(args) => check::flips::run(&args),
         Task::Forwarding(args) => check::forwarding::run(&args),
         Task::Import(args) => check::import::run(&args),
+        Task::ImportServices(args) => check::import_services::run(&args),
         Task::Installed => check::installed::run(),
         Task::JsonDifferential(args) => check::json_differential::run(&args),
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),

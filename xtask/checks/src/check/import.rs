@@ -5,7 +5,7 @@ mod items;
 mod load;
 mod site;
 mod speed;
-mod tool;
+pub mod tool;
 
 use std::process::Command;
 

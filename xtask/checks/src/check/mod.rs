@@ -16,6 +16,7 @@ pub mod field_ttl;
 pub mod flips;
 pub mod forwarding;
 pub mod import;
+pub mod import_services;
 pub mod installed;
 pub mod json_differential;
 pub mod key_prefixes;

@@ -24,10 +24,17 @@ pub struct Tool {
 
 impl Tool {
     pub fn start(program: &str, line: &str, folder: &Folder) -> Result<Tool> {
+        let mut command = Command::new(program);
+        command.args(line.split_whitespace());
+        Tool::run(command, folder)
+    }
+
+    /// `folder` gets its output and its state.
+    pub fn run(mut command: Command, folder: &Folder) -> Result<Tool> {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let log = folder.path(&format!("tool-{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
-        let (file, mut command) = (File::create(&log)?, Command::new(program));
-        command.args(line.split_whitespace()).env("XDG_STATE_HOME", &folder.0).stdin(Stdio::null());
+        let file = File::create(&log)?;
+        command.env("XDG_STATE_HOME", &folder.0).stdin(Stdio::null());
         Ok(Tool {
             child: command.stdout(file.try_clone()?).stderr(file).spawn()?,
             log,
@@ -38,12 +45,23 @@ impl Tool {
 
     /// Waits until it prints these words, after those that were waited for before.
     pub fn wait_for(&mut self, words: &str) -> Result<()> {
+        self.wait_unless(words, || Ok(false))
+    }
+
+    /// The same, but it calls `meanwhile` again and again, and gives up when that returns true.
+    pub fn wait_unless(
+        &mut self,
+        words: &str,
+        mut meanwhile: impl FnMut() -> Result<bool>,
+    ) -> Result<()> {
         let begun = Instant::now();
         loop {
             let (has_ended, output) =
                 (self.child.try_wait()?.is_some(), fs::read_to_string(&self.log)?);
             if let Some(at) = output[self.seen..].find(words) {
                 self.seen += at + words.len();
+                return Ok(());
+            } else if meanwhile()? {
                 return Ok(());
             }
             ensure!(
@@ -61,6 +79,20 @@ impl Tool {
 
     /// Waits until it has ended with status 0, and returns its output.
     pub fn succeed(&mut self) -> Result<String> {
+        let (is_success, output) = self.wait()?;
+        ensure!(is_success, "the tool fails:\n{output}");
+        Ok(output)
+    }
+
+    /// Sends it Ctrl-C unless it has ended. Returns whether its status is 0, and its output.
+    pub fn stop(&mut self) -> Result<(bool, String)> {
+        if self.child.try_wait()?.is_none() {
+            larder_testing::signal(self.child.id(), "-INT")?;
+        }
+        self.wait()
+    }
+
+    fn wait(&mut self) -> Result<(bool, String)> {
         let begun = Instant::now();
         while begun.elapsed() < PATIENCE {
             let status =
@@ -71,8 +103,7 @@ impl Tool {
             self.peak_bytes = self.peak_bytes.max(peak.unwrap_or(0) << 10);
             if let Some(status) = self.child.try_wait()? {
                 let output = fs::read_to_string(&self.log)?;
-                ensure!(status.success(), "the tool ends with {status}:\n{output}");
-                return Ok(output);
+                return Ok((status.success(), output));
             }
             std::thread::sleep(NAP);
         }

@@ -4,6 +4,7 @@
 mod cluster;
 mod copies;
 mod faults;
+mod import;
 pub mod regions;
 mod settings;
 pub mod snapshots;
@@ -62,6 +63,7 @@ pub const EVENTS: &[Event] = &[
     event("settings-while-cut-off", &[CLUSTER], settings::change_while_cut_off),
     event("slow-snapshots", &[FULL], snapshots::slow),
     event("bad-storage-disk", &[STORAGE], storage::bad_disk),
+    event("import", &[], import::switch_clients),
     event("cluster-backup", &[], copies::backup),
     Event { is_idle_with: ALWAYS, ..event("cluster-restore", &[], copies::restore) },
     Event { is_idle_with: ALWAYS, ..event("geo-create", &[&[REGIONS]], regions::create_again) },

@@ -117,7 +117,8 @@ impl World {
         Err(Finding { name: "tool-fails", text }.into())
     }
 
-    fn set_maxmemory(&self, limit: &str) -> Result<()> {
+    /// Sets `maxmemory` on all nodes of the home site.
+    pub fn set_maxmemory(&self, limit: &str) -> Result<()> {
         let command = format!("CONFIG SET maxmemory {limit}");
         self.ports(HOME).into_iter().try_for_each(|port| self.ask(port, &command).map(drop))
     }

@@ -35,6 +35,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("bgsave", Answered, "BGSAVE ; BGSAVE SCHEDULE ; BGSAVE CANCEL"),
     ("client|caching", Exact, "CLIENT TRACKING ON OPTIN ; CLIENT CACHING YES ; GET $K0"),
     ("client|forwarding", Answered, "CLIENT FORWARDING limited ; GET $K0"),
+    ("client|import-guard", Answered, "CLIENT IMPORT-GUARD JOIN sweep"),
     ("client|kill", Success, "CLIENT KILL ID 999999999"),
     ("client|pause", Success, "CLIENT PAUSE 0 WRITE"),
     ("client|reply", Success, "CLIENT REPLY ON"),
