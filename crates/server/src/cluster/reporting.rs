@@ -7,7 +7,6 @@ use larder_cluster::membership::{
     Command, CommandError, Core, DataReport, Event, NotReady, SlotChange, SyncRefusal,
 };
 use larder_cluster::replication::{PrimaryDescription, Source};
-use larder_cluster::slot_set::SlotSet;
 
 use super::host::ClusterHost;
 use super::settings::syncs_every_write;
@@ -83,11 +82,7 @@ impl Cluster {
 /// What the core must know of the data.
 pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     let cluster = server.cluster();
-    let mut bitmap = [0u8; SlotSet::BYTES];
-    let (chunks, _) = bitmap.as_chunks_mut::<8>();
-    for (bytes, word) in chunks.iter_mut().zip(server.keyspace.occupied_anywhere()) {
-        *bytes = word.to_le_bytes();
-    }
+    let slots_with_keys = server.engine().keyspace.occupied_anywhere();
     let (source, synced, link_up, history, loaded) = {
         let state = server.replication().state();
         let source = state.primary.as_ref().map(|primary| (primary.host.clone(), primary.port));
@@ -100,12 +95,8 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
     let offset = match (is_replica, synced) {
         (true, false) => 0,
         // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
-        (true, true) => server.journal.end().0.max(bitmap.iter().any(|byte| *byte != 0).into()),
-        (false, _) => server.journal.end().0,
-    };
-    // An empty set in its place would tell the cluster that this node has lost its data.
-    let Some(slots_with_keys) = SlotSet::from_bitmap(&bitmap) else {
-        unreachable!("the bitmap has the size of a slot set")
+        (true, true) => server.engine().journal.end().0.max(u64::from(!slots_with_keys.is_empty())),
+        (false, _) => server.engine().journal.end().0,
     };
     DataReport {
         slots_with_keys,
@@ -120,7 +111,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         writes_paused: cluster.pauses_writes(now()),
         operator_present: cluster.operators.any(),
         // A replica's AOF begins again with each full sync, and reports no offset until it has a base.
-        syncs: syncs_every_write(&server.config())
+        syncs: syncs_every_write(&server.node().config())
             && (is_replica || server.durability().durable().is_some()),
         has_aof: server.durability().durable().is_some(),
     }
