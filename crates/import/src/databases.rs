@@ -1,6 +1,7 @@
 //! Finds the databases of a node that hold keys. It must never take a missing section of INFO for an empty node.
 
 use larder_admin::{Cause, Connection, Info};
+use larder_base::sort::CompactSort;
 
 use crate::stop::Result;
 
@@ -12,7 +13,7 @@ pub fn listed(info: &Info) -> Vec<(u64, u64)> {
     let numbered = |(db, keys): (&str, u64)| Some((db.parse().ok()?, keys));
     let mut all: Vec<_> =
         info.figures("db", "keys").filter_map(numbered).filter(|(_, keys)| *keys > 0).collect();
-    all.sort_unstable();
+    all.compact_sort();
     all
 }
 

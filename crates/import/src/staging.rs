@@ -4,6 +4,7 @@
 use std::sync::LazyLock;
 
 use larder_admin::Value;
+use larder_base::sort::CompactSort;
 use larder_base::{Millis, Slot, number};
 use larder_commands::with_item_restore;
 use larder_store::value::stream::{Counters, StreamId};
@@ -170,7 +171,7 @@ impl Stage {
     fn add_fields(&mut self, writer: &mut Writer<'_>, mut fields: Vec<Field>) -> Result<()> {
         self.write_runs(writer, b"HSET", &fields, |field| [&field.name, &field.value])?;
         fields.retain(|field| field.deadline.is_some());
-        fields.sort_by_key(|field| field.deadline);
+        fields.compact_sort_by_key(|field| field.deadline);
         for run in fields
             .chunk_by(|a, b| a.deadline == b.deadline)
             .flat_map(|run| run.chunks(ELEMENTS_PER_COMMAND))

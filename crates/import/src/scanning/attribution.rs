@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use larder_admin::replies;
+use larder_base::sort::CompactSort;
 use twox_hash::XxHash3_64;
 
 use crate::changes::{KeyFilter, KeySet};
@@ -111,7 +112,7 @@ impl<'a> Attribution<'a> {
             self.signs.note(Sign::Written, b"(a stream)");
             return Ok(());
         };
-        streams.sort_unstable();
+        streams.compact_sort();
         let before = std::mem::take(&mut self.groups);
         for batch in streams.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
             batch.first().map_or(Ok(()), |key| wire.select(key.db))?;

@@ -487,7 +487,9 @@ impl Bus {
         let source = source.and_then(|text| text.parse().ok());
         while let Some(address) = attempt.next_address() {
             let stream = Stream::begin_connect(address, source);
-            match stream.and_then(|stream| self.encrypt(stream, Stream::begin_tls)) {
+            let begin =
+                |stream: Stream, tls: &TlsConfig| stream.begin_tls(&tls.for_host(&attempt.host));
+            match stream.and_then(|stream| self.encrypt(stream, begin)) {
                 Ok(stream) => return self.add(attempt.link, stream, Some(attempt)),
                 Err(error) => {
                     crate::system::log::verbose(&format!(
@@ -504,7 +506,7 @@ impl Bus {
     fn encrypt(
         &self,
         stream: Stream,
-        begin: fn(Stream, &TlsConfig) -> io::Result<Stream>,
+        begin: impl FnOnce(Stream, &TlsConfig) -> io::Result<Stream>,
     ) -> io::Result<Stream> {
         if !self.server.node().config().tls_cluster {
             return Ok(stream);

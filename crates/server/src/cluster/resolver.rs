@@ -21,15 +21,17 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 pub struct Attempt {
     /// The link.
     pub link: LinkId,
+    /// The name or IP address that is dialled.
+    pub host: String,
     addresses: VecDeque<SocketAddr>,
     /// Whether every address that was tried refused the connection; `None` before the first failure.
     refused: Option<bool>,
 }
 
 impl Attempt {
-    fn new(link: LinkId, addresses: &[IpAddr], port: u16) -> Attempt {
+    fn new(link: LinkId, host: String, addresses: &[IpAddr], port: u16) -> Attempt {
         let addresses = addresses.iter().map(|ip| SocketAddr::new(*ip, port)).collect();
-        Attempt { link, addresses, refused: None }
+        Attempt { link, host, addresses, refused: None }
     }
 
     /// The next address to try.
@@ -76,7 +78,7 @@ impl Resolver {
     /// Returns the attempt at once if `host` is an IP address. For a name, [`Resolver::take_resolved`] returns it later.
     pub fn resolve(&mut self, link: LinkId, host: String, port: u16) -> Option<Attempt> {
         if let Ok(ip) = host.parse() {
-            return Some(Attempt::new(link, &[ip], port));
+            return Some(Attempt::new(link, host, &[ip], port));
         }
         self.waiting.insert(link, (host, port));
         self.start_lookups();
@@ -109,7 +111,9 @@ impl Resolver {
                 events.push(Event::Resolved(name.clone(), addresses.clone()));
             }
             let links = self.waiting.extract_if(|_, (host, _)| *host == name);
-            attempts.extend(links.map(|(link, (_, port))| Attempt::new(link, &addresses, port)));
+            attempts.extend(
+                links.map(|(link, (host, port))| Attempt::new(link, host, &addresses, port)),
+            );
             self.start_lookups();
         }
         attempts
@@ -161,7 +165,7 @@ mod tests {
             (&[HostUnreachable, ConnectionRefused], false),
             (&[ConnectionRefused, HostUnreachable], false),
         ] {
-            let mut attempt = Attempt::new(LinkId::Outbound(1), &[], 0);
+            let mut attempt = Attempt::new(LinkId::Outbound(1), String::new(), &[], 0);
             for kind in failures {
                 attempt.note_failure(&(*kind).into());
             }

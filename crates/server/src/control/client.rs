@@ -2,6 +2,7 @@
 //! others run in the exclusive section.
 
 mod filter;
+mod import_guard;
 mod listing;
 
 use std::collections::HashSet;
@@ -109,6 +110,7 @@ const CLIENT: &[Command] = &[
         summary: "Number of this connection.",
         ..SUB.with(Rules::LOCAL)
     },
+    import_guard::ROW,
     Command {
         name: "import-source",
         arity: 3,
@@ -272,6 +274,7 @@ fn client(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             }
             call.reply().ok();
         }
+        "import-guard" => import_guard::run(call, args)?,
         "import-source" => {
             if on_off(args)? {
                 return Err(CommandError::text("ERR Server is not in import mode"));

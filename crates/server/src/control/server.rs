@@ -186,6 +186,7 @@ pub(super) fn flush(
     for number in 0..count {
         let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
         call.runner.stats.dirty += databases::flush(server, db, call.runner.now, at_once);
+        server.node.engine.import_guards.note_write(db, None);
         // Consumers of a stream that went hear of it.
         call.runner.ready.extend(server.node.engine.blocked.waited_for(db));
     }

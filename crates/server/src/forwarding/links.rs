@@ -266,7 +266,7 @@ impl Links {
                     let tls = turn.server.node.certificates.current();
                     let tls =
                         tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?;
-                    stream = stream.begin_tls(&tls)?;
+                    stream = stream.begin_tls(&tls.for_host(&attempt.host))?;
                 }
                 turn.reactor.register(&stream, Token(TOKENS + id.0), Interest::Write)?;
                 Ok(stream)

@@ -166,6 +166,7 @@ pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
             TlsAuthClients::Yes => ClientCertificates::Required,
         },
         links: config.tls_replication || config.tls_cluster || config.tls_regions,
+        verifies_host_names: config.tls_verify_hostname,
         protocols: config.tls_protocols.clone(),
         ciphers: config.tls_ciphers.clone(),
         suites: config.tls_ciphersuites.clone(),

@@ -198,10 +198,11 @@ impl Dialer<'_> {
         }
         let tls = self.server.node().certificates.current();
         let tls = tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?;
-        let connection = connection.encrypt(Some(&tls)).map_err(failed)?;
-        let host = &connection.address().host;
         // The nodes of a cluster often share a certificate for the region's name, and announce IP addresses.
         let configured = self.peer.member.addresses.iter().filter_map(|text| parse(text).ok());
+        let tls = configured.clone().fold(tls, |tls, address| tls.for_host(&address.host));
+        let connection = connection.encrypt(Some(&tls)).map_err(failed)?;
+        let host = &connection.address().host;
         let mut names = configured.map(|address| address.host).chain([host.clone()]);
         match names.any(|name| connection.stream().certificate_is_for(&name)) {
             true => Ok(connection),

@@ -285,7 +285,7 @@ impl Node for Primary<'_> {
     }
 
     fn receive(&mut self, key: &[u8], new: State, how: Arrival) -> Result<Received, LinkError> {
-        let regions = &self.server.engine().regions;
+        let engine = self.server.engine();
         while self.server.node().must_wait_for_budget() && is_serving(self.server) {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -293,7 +293,12 @@ impl Node for Primary<'_> {
             self.make_room(key)?;
         }
         self.change(key, |keys, record| {
-            KeyState::lock(keys, key, new.mode()).receive(new, how, regions, record)
+            let received =
+                KeyState::lock(keys, key, new.mode()).receive(new, how, &engine.regions, record)?;
+            if received.changed && engine.restrictions.has(Restriction::ImportGuard) {
+                engine.import_guards.note_write(DB, Some(key));
+            }
+            Ok(received)
         })
     }
 

@@ -379,7 +379,7 @@ impl<'s, 'a> Call<'s, 'a> {
         if config.tls_replication {
             let tls = server.node().certificates.current();
             let tls = tls.ok_or_else(|| io::Error::other("there are no certificates for TLS"))?;
-            stream = stream.connect_tls(&tls, self.timeout())?;
+            stream = stream.connect_tls(&tls.for_host(host), self.timeout())?;
         }
         stream.set_keepalive(config.tcp_keepalive);
         let credentials = server.begin_link().map_err(End::Cluster)?;
