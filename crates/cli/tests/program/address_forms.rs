@@ -45,7 +45,8 @@ fn each_form_reaches_the_server_with_its_login_and_database() {
 fn a_rediss_url_turns_tls_on() {
     let encrypted = Encrypted::start("address-tls", &["--tls-auth-clients", "no"]);
     let line = format!("cli rediss://127.0.0.1:{}", encrypted.port);
-    assert!(outcome(&format!("{line} ping")).1.contains("needs --cacert"));
+    let (is_trusted, text) = outcome(&format!("{line} ping"));
+    assert!(!is_trusted && text.contains("certificate"), "{text}");
     let authority = encrypted.folder.path("ca.crt");
     assert_eq!(outcome(&format!("{line} --cacert {} ping", authority.display())).1, "PONG\n");
 }

@@ -1,5 +1,7 @@
 //! `larder import` and `larder compare` between Larder nodes. `cargo xtask import` tests them with other servers and under load.
 
+mod switching;
+
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
 
@@ -127,8 +129,12 @@ fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush
     write(&source, "RPUSH a 1; SADD s 1; SET gone 1");
     let line = format!("import {} {first} --follow", source.port);
     let mut tool = Tool::start(&folder, &line);
-    tool.until("the copy", |_| target.ask_any("GET gone") == "1");
-    Tool::start(&folder, &line).ends(1, &["already running"]);
+    // The writes go on, because a restart does not resume once a switch has been called safe.
+    let is_written = || source.ask("SET gone 1") == "OK";
+    tool.until("the copy", |_| is_written() && target.ask_any("GET gone") == "1");
+    let second = Tool::start(&folder, &line);
+    until("the refusal", || is_written() && second.output().contains("already running"));
+    second.ends(1, &[]);
     drop(tool);
 
     write(&source, "DEL gone; RPUSH a 2");

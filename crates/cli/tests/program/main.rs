@@ -79,6 +79,7 @@ mod storage_tools;
 mod streams;
 mod tls;
 mod tls_links;
+mod tls_names;
 mod tls_openssl;
 mod top;
 mod up;

@@ -56,7 +56,7 @@ fn a_server_is_seen_by_a_user_over_tls() {
         (&user, Some("wrong"), "WRONGPASS"),
         (&["-p", &port], None, "connection closed; is it a port for TLS? Then add --tls"),
         (&["-p", &port, "--cacert", &authority], None, "--cacert is for --tls, which is missing"),
-        (&["-p", &port, "--tls"], None, "--tls needs --cacert FILE"),
+        (&["-p", &port, "--tls", "--sni", "a b"], None, "must be a host name"),
         (&["--tls", "--cacert", &client_key], None, "client.key: there is no certificate in it"),
     ] {
         let said = top(args, password).unwrap_err();

@@ -133,6 +133,19 @@ fn value() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
+    fn a_head_is_the_start_of_its_token(value in value()) {
+        use crate::token::{Head, Token, take, take_head};
+        let mut bytes = Vec::new();
+        value.encode(&mut bytes);
+        let mut rest = bytes.as_slice();
+        let token = match take_head(&mut rest).unwrap() {
+            Head::Whole(token) => token,
+            Head::String(kind, len) => Token::String(kind, &rest[..len]),
+        };
+        prop_assert_eq!(take(&mut bytes.as_slice()), Ok(token));
+    }
+
+    #[test]
     fn round_trip_and_every_prefix_waits(value in value(), tail in any::<u8>()) {
         let mut bytes = Vec::new();
         value.encode(&mut bytes);

@@ -240,6 +240,7 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             "its keys are tied to other regions",
         )?;
     }
+    [a, b].into_iter().for_each(|db| server.node.engine.import_guards.note_write(db, None));
     databases::swap(&server.node.engine, a, b, call.runner.now, call.runner.ready);
     call.runner.stats.dirty += 1;
     record::record_request(server.node.engine.effect_log(), call.session.db, args);
