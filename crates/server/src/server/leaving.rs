@@ -35,7 +35,7 @@ pub(crate) fn forget(node: &Node, at: Address, session: &mut Session) {
         node.engine.blocked.remove(waiter);
     }
     forget_watches(&node.engine, session);
-    server.node.engine.import_guards.leave(session.id, &server.node.engine.restrictions);
+    node.engine.import_guards.leave(session.id, &node.engine.restrictions);
     session.set_standing(Standing::Exempt);
     session.login.guest = None;
     if let Some(tracker) = session.tracker.take() {
