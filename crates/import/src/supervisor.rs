@@ -172,9 +172,8 @@ impl Supervisor<'_, '_> {
         // This look also waits for a replica that is read, so the checkpoint has to be later.
         let mut reached = self.round(true)?;
         let method = self.plan.choice.method;
-        let is_in_doubt =
-            |this: &Self| this.evidence.needs_comparison(method) && !this.evidence.is_unchanged();
-        if self.verdict == Verdict::Safe && is_in_doubt(self) && !self.job.fence.is_closed() {
+        let is_in_doubt = self.evidence.needs_comparison(method) && !self.evidence.is_unchanged();
+        if self.verdict == Verdict::Safe && is_in_doubt && !self.job.fence.is_closed() {
             self.compare()?;
         }
         let compared = Instant::now();
@@ -194,13 +193,8 @@ impl Supervisor<'_, '_> {
             std::thread::sleep(10 * TICK);
             reached = self.round(true)?;
         }
-        let are_events_proven = self.plan.are_events_confirmed || self.evidence.has_reports();
-        if self.is_target_in_use
-            && method == Method::Events
-            && is_in_doubt(self)
-            && !are_events_proven
-        {
-            return Err(Failure::new("The source has never sent a keyspace event, so the import cannot tell whether it was written to after the switch.").into());
+        if self.is_target_in_use && method == Method::Events && !self.plan.are_events_confirmed {
+            self.evidence.require_working_events()?;
         }
         self.operator.note("Done. The target has every write of the source.");
         Ok(())

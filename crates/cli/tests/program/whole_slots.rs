@@ -12,12 +12,8 @@ const KEYS: usize = 200;
 
 /// How the newest move of a node stands: its state and message.
 pub fn newest(port: u16) -> (String, String) {
-    let fields = Client::to(port).ask("CLUSTER GETSLOTMIGRATIONS");
-    let value = |name: &str| {
-        let at = fields.texts().iter().position(|field| field == name);
-        at.map_or_else(|| fields.texts().join(" "), |at| fields[at + 1].clone().text())
-    };
-    (value("state"), value("message"))
+    let moves = ask(port, "CLUSTER GETSLOTMIGRATIONS");
+    moves.array().first().map(|it| (it["state"].text(), it["message"].text())).unwrap_or_default()
 }
 
 pub fn begin(from: u16, slots: &str, to: u16) {
@@ -77,7 +73,7 @@ fn fill(first: u16, follower: &mut ClusterClient) -> usize {
     }
     // A millisecond a key.
     assert_eq!(ask(first, "CONFIG SET rdb-key-save-delay 1000"), "OK");
-    ask(first, "DBSIZE").text().parse().unwrap()
+    ask(first, "DBSIZE").number()
 }
 
 #[test]
@@ -105,7 +101,7 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
     assert_eq!(ask(target, "DBSIZE"), 0, "nobody sees them yet");
     assert_eq!(ask(target, "KEYS *"), "");
     assert!(ask_error(target, "GET key:1").starts_with("MOVED "));
-    assert!(ask(target, "CLUSTER SETSLOT 5 STABLE").text().ends_with("Slot import in progress."));
+    assert!(ask_error(target, "CLUSTER SETSLOT 5 STABLE").ends_with("Slot import in progress."));
     assert_eq!(ask(first, "CLUSTER CANCELSLOTMIGRATIONS"), "OK");
     assert_eq!(wait_for_end(first).0, "cancelled");
     assert_eq!(wait_for_end(target).0, "failed");
@@ -174,7 +170,7 @@ fn what_makes_no_sense_is_refused_in_valkeys_words() {
     let words = "CLUSTER SYNCSLOTS ACK should only be used by slot migration clients";
     assert_eq!(ask_error(first, "CLUSTER SYNCSLOTS ACK"), format!("ERR {words}"));
     let establish = |slots: &str, source: &str| {
-        ask(
+        ask_any(
             first,
             format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {nobody} SLOTSRANGE {slots}"),
         )
@@ -187,7 +183,7 @@ fn what_makes_no_sense_is_refused_in_valkeys_words() {
         "ERR Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"
     );
     assert_eq!(ask(first, format!("CLUSTER SETSLOT 9 MIGRATING {other}")), "OK");
-    let manual = ask(first, format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5 NODE {other}"));
+    let manual = ask_error(first, format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 5 NODE {other}"));
     assert_eq!(manual, "ERR Slots are being manually migrated");
     drop(nodes);
 }
@@ -197,7 +193,7 @@ fn slots_tell_what_they_take() {
     let folder = Folder::new("taken");
     let first = free_ports(2);
     let nodes = join(&folder, first, 2);
-    let stats = |words: &str| ask(first, format!("CLUSTER SLOT-STATS {words}"));
+    let stats = |words: &str| ask_any(first, format!("CLUSTER SLOT-STATS {words}"));
     // k126 lies in slot 58.
     assert_eq!(ask(first, "SET k126 1"), "OK");
     assert_eq!(stats("SLOTSRANGE 58 58"), "58 key-count 1");

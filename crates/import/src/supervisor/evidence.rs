@@ -126,8 +126,16 @@ impl Evidence {
         self.comparison.as_ref().is_some_and(|it| it.begun >= self.possibly_written)
     }
 
-    pub fn has_reports(&self) -> bool {
-        self.has_reports
+    /// After a switch the sides cannot be compared any more, so keyspace events must have proved themselves before.
+    pub fn require_working_events(&self) -> Result<()> {
+        let problem = if !(self.is_compared() && self.is_equal(Instant::now())?) {
+            "Clients switched before the import had checked the source's last writes, which keyspace events may have missed."
+        } else if !self.has_reports && !self.is_unchanged() {
+            "The source has never sent a keyspace event, so the import cannot tell whether it was written to after the switch."
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(problem).into())
     }
 
     pub fn compare(

@@ -124,7 +124,7 @@ fn a_late_write_is_followed_until_a_client_writes_and_is_reported_afterwards() {
             "FLUSHALL" => tool.ends(1, &["left as they are"]),
             _ => tool.interrupted(1, &["written to after the switch", "key 'app:"]),
         };
-        assert_eq!(target.ask("GET app:n"), "3");
+        assert_eq!(target.ask("INCR app:n"), 4);
         assert_eq!(target.ask("XPENDING app:log readers")[0], 0);
         Tool::start(&folder, &line).ends(1, &["The target holds other data"]);
     });
