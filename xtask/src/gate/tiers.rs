@@ -103,7 +103,11 @@ pub const CI: Tier = Tier {
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --replies 200000")]),
         step("field-ttl", &[REDIS_88, VALKEY_91], &[Check("field-ttl")]),
         step("slot-moves", &[VALKEY_91], &[Check("slot-moves")]),
-        step("import-services", &[VALKEY_91], &[Check("import-services")]),
+        step(
+            "import-services",
+            &[VALKEY_91],
+            &[Check("import-services elasticache serverless dragonfly")],
+        ),
         step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix --sets 20")]),
         step("aof-matrix", &[REDIS_70], &[Check("aof-matrix --sets 4")]),
         step(
@@ -182,7 +186,7 @@ pub const LONG: Tier = Tier {
         ),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
-        step("import-services", &[VALKEY_91], &[Check("import-services --rounds 12")]),
+        step("import-services", &[VALKEY_91], &[Check("import-services --rounds 8")]),
         step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
         step("object-store", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),

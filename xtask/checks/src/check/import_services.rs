@@ -20,6 +20,7 @@ use application::Application;
 use front::{Fronts, Ports};
 use services::{Changes, SERVICES, Service, Tls};
 
+const SOURCES_AT_ONCE: usize = 3;
 const PASSWORD: &str = "tiger-lily";
 /// One such session expires on the source each second after the writes have stopped.
 const BRIEF_SESSIONS: u64 = 30;
@@ -44,7 +45,7 @@ struct Source {
     _fronts: Fronts,
 }
 
-/// Plays all sources at the same time, because a round mostly waits.
+/// Plays a few sources at the same time, because a round mostly waits.
 pub fn run(args: &Args) -> Result<()> {
     let (larder, valkey) = (&args.subject.tested(), &foreign::peer(Peer::Valkey91)?);
     let play_all = |(number, service): (u64, &'static Service)| {
@@ -68,13 +69,16 @@ pub fn run(args: &Args) -> Result<()> {
     let chosen = (0..).zip(&SERVICES).filter(|(_, it)| {
         args.sources.is_empty() || args.sources.iter().any(|name| name == it.name)
     });
-    let failures: Vec<String> = std::thread::scope(|scope| {
-        let threads: Vec<_> = chosen.map(|it| scope.spawn(play_all(it))).collect();
-        let results = threads
-            .into_iter()
-            .map(|it| it.join().unwrap_or_else(|_| Err(anyhow!("a round has panicked"))));
-        results.filter_map(Result::err).map(|error| format!("{error:#}")).collect()
-    });
+    let mut failures = Vec::new();
+    for group in chosen.collect::<Vec<_>>().chunks(SOURCES_AT_ONCE) {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = group.iter().map(|it| scope.spawn(play_all(*it))).collect();
+            let results = threads
+                .into_iter()
+                .map(|it| it.join().unwrap_or_else(|_| Err(anyhow!("a round has panicked"))));
+            failures.extend(results.filter_map(Result::err).map(|error| format!("{error:#}")));
+        });
+    }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
