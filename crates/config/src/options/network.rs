@@ -115,7 +115,13 @@ pub(super) static ROWS: &[Row] = &[
         "tls-replication",
         Kind::Bool,
         "no",
-        "Uses TLS for replication; replicaof must name the primary's tls-port. Certificates are checked against the CA, but host names are not.",
+        "Uses TLS for replication; replicaof must name the primary's tls-port. Certificates are checked against the CA, and host names only with tls-verify-hostname.",
+    ),
+    Row::new(
+        "tls-verify-hostname",
+        Kind::Bool,
+        "no",
+        "Outgoing TLS links to other nodes also demand that the certificate lists the host name or IP address that was dialled.",
     ),
     Row::new(
         "tls-auth-clients",

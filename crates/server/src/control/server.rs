@@ -186,6 +186,7 @@ pub(super) fn flush(
     for number in 0..count {
         let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
         call.runner.stats.dirty += databases::flush(server, db, call.runner.now, at_once);
+        server.node.engine.import_guards.note_write(db, None);
         // Consumers of a stream that went hear of it.
         call.runner.ready.extend(server.node.engine.blocked.waited_for(db));
     }
@@ -239,6 +240,7 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             "its keys are tied to other regions",
         )?;
     }
+    [a, b].into_iter().for_each(|db| server.node.engine.import_guards.note_write(db, None));
     databases::swap(&server.node.engine, a, b, call.runner.now, call.runner.ready);
     call.runner.stats.dirty += 1;
     record::record_request(server.node.engine.effect_log(), call.session.db, args);
