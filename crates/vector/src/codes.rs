@@ -68,21 +68,21 @@ impl<'a> Code<'a> {
     }
 
     /// A distance that the originals cannot undercut, if `caution` is 1. A smaller `caution` counts
-    /// only that share of the rounding errors.
+    /// only that share of the rounding errors. `shift` is added before the result is rounded.
     #[inline]
-    pub fn lower_bound(self, other: Code<'_>, metric: Metric, caution: f64) -> f32 {
+    pub fn lower_bound(self, other: Code<'_>, metric: Metric, caution: f64, shift: f64) -> f32 {
         let (own_error, other_error) = (f64::from(self.error), f64::from(other.error));
         let (own, others) = (self.squared_length(), other.squared_length());
         let dot = self.dot(other);
         if metric == Metric::InnerProduct {
             let (own, others) = (own.sqrt() + own_error, others.sqrt());
             let error = caution * (own * other_error + others * own_error);
-            return ((1.0 - dot - error - SLACK * (1.0 + own * others)) as f32).next_down();
+            return ((1.0 + shift - dot - error - SLACK * (1.0 + own * others)) as f32).next_down();
         }
         let gap = ((own + others) * (1.0 - SLACK) - 2.0 * dot).max(0.0).sqrt();
         let least = (gap - caution * (own_error + other_error)).max(0.0);
         let factor = if metric == Metric::Cosine { 0.5 } else { 1.0 };
-        ((factor * least * least) as f32).next_down().max(0.0)
+        ((factor * least * least + shift) as f32).next_down().max(0.0)
     }
 }
 
@@ -92,14 +92,25 @@ pub(crate) struct OwnedCode(Vec<u8>);
 
 impl OwnedCode {
     pub fn new(vector: &Vector) -> OwnedCode {
-        let mut row = vec![0; row_width(vector.space())];
+        OwnedCode::filled(vector.space(), |bytes| {
+            match (vector.space().metric(), vector.length()) {
+                // A claimed length of 1 puts a zero vector at the distance 1 from all others.
+                (Metric::Cosine, None) => (1.0, 0.0, 1),
+                (Metric::Cosine, Some(length)) => round(vector.numbers(), 1.0 / length, bytes),
+                (Metric::L2 | Metric::InnerProduct, _) => round(vector.numbers(), 1.0, bytes),
+            }
+        })
+    }
+
+    /// The code of these numbers as they are, whatever the metric.
+    pub fn of_numbers(space: Space, numbers: &[f64]) -> OwnedCode {
+        OwnedCode::filled(space, |bytes| round(numbers, 1.0, bytes))
+    }
+
+    fn filled(space: Space, fill: impl FnOnce(&mut [u8]) -> (f32, f32, u32)) -> OwnedCode {
+        let mut row = vec![0; row_width(space)];
         let (head, bytes) = row.split_at_mut(HEAD);
-        let (scale, error, squares) = match (vector.space().metric(), vector.length()) {
-            // A claimed length of 1 puts a zero vector at the distance 1 from all others.
-            (Metric::Cosine, None) => (1.0, 0.0, 1),
-            (Metric::Cosine, Some(length)) => round(vector.numbers(), 1.0 / length, bytes),
-            (Metric::L2 | Metric::InnerProduct, _) => round(vector.numbers(), 1.0, bytes),
-        };
+        let (scale, error, squares) = fill(bytes);
         let words = u128::from(scale.to_bits())
             | u128::from(error.to_bits()) << 32
             | u128::from(squares) << 64;

@@ -1,5 +1,6 @@
 //! The vectors of one field: their codes, and for HNSW their graph.
 
+use crate::centre::Centre;
 use crate::codes::{Codes, OwnedCode};
 use crate::graph::{Graph, Hnsw, Plan};
 use crate::space::{Space, Vector};
@@ -16,6 +17,7 @@ pub enum Algorithm {
 /// Vectors by id. Ids should be small numbers that are reused, since a table is indexed by them.
 pub struct Index {
     space: Space,
+    pub(crate) centre: Centre,
     pub(crate) codes: Codes,
     pub(crate) graph: Option<Graph>,
 }
@@ -34,7 +36,7 @@ impl Index {
             Algorithm::Flat => None,
             Algorithm::Hnsw(options) => Some(Graph::new(options)),
         };
-        Index { space, codes: Codes::new(space), graph }
+        Index { space, centre: Centre::new(), codes: Codes::new(space), graph }
     }
 
     /// The space of the vectors.
@@ -59,7 +61,7 @@ impl Index {
 
     /// The bytes allocated for codes, links and ids.
     pub fn memory(&self) -> usize {
-        self.codes.memory() + self.graph.as_ref().map_or(0, Graph::memory)
+        self.centre.memory() + self.codes.memory() + self.graph.as_ref().map_or(0, Graph::memory)
     }
 
     /// The number of vectors that wait for links. Every query scans them.
@@ -71,7 +73,14 @@ impl Index {
     /// its links.
     pub fn insert(&mut self, id: u32, vector: &Vector) {
         assert_eq!(self.space, vector.space(), "the vector belongs to another field");
-        let code = OwnedCode::new(vector);
+        match self.centre.learn(id, vector) {
+            Some(all) => all.iter().for_each(|(id, vector)| self.store(*id, vector)),
+            None => self.store(id, vector),
+        }
+    }
+
+    fn store(&mut self, id: u32, vector: &Vector) {
+        let code = self.centre.code(vector);
         match (self.codes.place(id), &mut self.graph) {
             (Some(place), _) if self.codes.code(place) == code.code() => return,
             (Some(place), Some(graph)) => {
@@ -92,6 +101,10 @@ impl Index {
             graph.swap_remove(place);
         }
         self.codes.swap_remove(place);
+        self.centre.forget(id);
+        if self.is_empty() {
+            self.centre = Centre::new();
+        }
         true
     }
 

@@ -10,6 +10,7 @@
 //!
 //! This crate knows nothing of keys, locks, threads or the clock.
 
+mod centre;
 mod codes;
 mod error;
 mod graph;

@@ -8,7 +8,8 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap};
 
-use crate::codes::{Codes, OwnedCode};
+use crate::centre::{Centre, Probe};
+use crate::codes::Codes;
 use crate::graph::{Graph, Walk};
 use crate::index::Index;
 use crate::ranking::{Nearest, Ranked};
@@ -94,7 +95,7 @@ impl Eq for Hit {}
 /// last.
 pub struct Search {
     query: Vector,
-    code: OwnedCode,
+    probe: Probe,
     goal: Goal,
     hits: Nearest<Hit>,
     handed_out: BTreeSet<u32>,
@@ -136,7 +137,7 @@ impl Search {
             Goal::Within { .. } => (usize::MAX, crate::DEFAULT_EF_RUNTIME),
         };
         Search {
-            code: OwnedCode::new(&query),
+            probe: Centre::Origin.probe(&query),
             query,
             goal,
             hits: Nearest::new(k),
@@ -150,6 +151,9 @@ impl Search {
     /// Does a bounded amount of work. Every step must get the same index.
     pub fn step(&mut self, index: &Index, filter: Option<&dyn Filter>) -> Step {
         assert_eq!(self.query.space(), index.space(), "the query belongs to another field");
+        if !index.centre.fits(&self.probe) {
+            self.probe = index.centre.probe(&self.query);
+        }
         self.phase = match std::mem::replace(&mut self.phase, Phase::Starting) {
             Phase::Starting => self.collect(self.begin_pass(index, filter), index, filter),
             Phase::Collecting(pass) => self.collect(pass, index, filter),
@@ -246,14 +250,19 @@ impl Search {
         codes: &Codes,
         filter: Option<&dyn Filter>,
     ) -> Option<f64> {
-        let (target, metric) = (self.code.code(), self.query.space().metric());
+        let (target, metric) = (self.probe.code.code(), self.query.space().metric());
         let walk = Walk { graph, codes, target, metric };
         let admits = |place| filter.is_none_or(|filter| filter.contains(codes.id(place)));
         let found = walk.explore(0, walk.descend(0)?, self.width, &admits);
         let farthest = found.places.last().filter(|_| found.is_complete)?.number();
         let places: Vec<u32> = found.places.iter().map(|it| it.number()).collect();
         self.compare(pass, codes, &places, None);
-        let horizon = f64::from(target.lower_bound(codes.code(farthest), metric, pass.caution));
+        let horizon = f64::from(target.lower_bound(
+            codes.code(farthest),
+            metric,
+            pass.caution,
+            self.probe.shift,
+        ));
         Some(match self.goal {
             Goal::Nearest { .. } => horizon,
             Goal::Within { radius, epsilon } => horizon - radius.abs() * epsilon.max(0.0),
@@ -262,12 +271,14 @@ impl Search {
 
     /// Keeps those of `places` that may improve the answer.
     fn compare(&self, pass: &mut Pass, codes: &Codes, places: &[u32], filter: Option<&dyn Filter>) {
-        let (target, metric, limit) = (self.code.code(), self.query.space().metric(), self.limit());
+        let (target, metric, limit) =
+            (self.probe.code.code(), self.query.space().metric(), self.limit());
         for (at, place) in places.iter().enumerate() {
             if let Some(ahead) = places.get(at + PREFETCH_AHEAD) {
                 codes.prefetch(*ahead);
             }
-            let bound = target.lower_bound(codes.code(*place), metric, pass.caution);
+            let bound =
+                target.lower_bound(codes.code(*place), metric, pass.caution, self.probe.shift);
             if f64::from(bound) < limit && pass.kept.worst().is_none_or(|it| bound < it.distance())
             {
                 let id = codes.id(*place);

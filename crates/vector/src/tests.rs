@@ -348,3 +348,27 @@ fn an_embedding_takes_less_than_600_bytes() {
     (0..3000).for_each(|id| model.index.insert(id, &vector));
     assert!(model.index.memory() < 3000 * 600, "{}", model.index.memory());
 }
+
+#[test]
+fn vectors_far_from_the_origin_need_few_checks() {
+    for metric in Metric::ALL {
+        let mut model = Model::new(32, metric, Algorithm::Flat, 0);
+        let far = |model: &mut Model| {
+            let near = model.random();
+            let numbers =
+                near.numbers().iter().zip(0..).map(|(it, at)| it + f64::from(at % 5 * 40 - 60));
+            Vector::from_numbers(near.space(), numbers).unwrap()
+        };
+        let zero = Vector::from_numbers(model.index.space(), [0.0; 32]).unwrap();
+        for id in 0..2000 {
+            let vector = if id == 3 { zero.clone() } else { far(&mut model) };
+            model.insert(id, vector);
+        }
+        // The first vectors were stored before the centre was chosen.
+        for query in [far(&mut model), far(&mut model), model.originals[&0].clone()] {
+            let (hits, checked) = model.search(&query, nearest(10), None, &|_| true);
+            assert_eq!(hits, model.scan(&query, &|_| true)[..10], "{metric:?}");
+            assert!(checked < 50, "{metric:?} checked {checked} originals");
+        }
+    }
+}
