@@ -6,6 +6,7 @@
 
 pub mod address;
 pub mod bytes;
+pub mod geo;
 pub mod glob;
 pub mod hash;
 pub mod limits;

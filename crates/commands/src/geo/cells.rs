@@ -4,17 +4,14 @@
 
 use std::ops::Range;
 
-/// The highest latitude that has a geohash here.
-pub(super) const LAT_MAX: f64 = 85.05112878;
+use larder_base::geo::{EARTH_RADIUS_M, lat_distance_m};
+pub(super) use larder_base::geo::{LAT_MAX, Place, distance_m};
+
 const LON_MAX: f64 = 180.0;
 /// Halvings of a score in each direction.
 const STEPS_MAX: u32 = 26;
-const EARTH_RADIUS_M: f64 = 6372797.560856;
 /// Half the way around the earth on the map's projection.
 const MERCATOR_MAX_M: f64 = 20037726.37;
-
-/// Longitude and latitude in degrees.
-pub(super) type Place = (f64, f64);
 
 /// All cells of so many halvings.
 #[derive(Clone, Copy)]
@@ -123,23 +120,6 @@ pub(super) fn place_of(score: f64) -> Place {
     let cell = Cell { x: half(1), y: half(0) };
     let middle = |(low, high): (f64, f64), max: f64| ((low + high) / 2.0).clamp(-max, max);
     (middle(FINE.longitudes(cell), LON_MAX), middle(FINE.latitudes(cell), LAT_MAX))
-}
-
-fn lat_distance_m(a: f64, b: f64) -> f64 {
-    EARTH_RADIUS_M * (b.to_radians() - a.to_radians()).abs()
-}
-
-/// Metres between two places on a sphere, by the haversine formula.
-pub(super) fn distance_m((lon_a, lat_a): Place, (lon_b, lat_b): Place) -> f64 {
-    let half_sine = |from: f64, to: f64| ((to.to_radians() - from.to_radians()) / 2.0).sin();
-    let (east, north) = (half_sine(lon_a, lon_b), half_sine(lat_a, lat_b));
-    // Along a meridian the arc is known without the rounding of a sine and its inverse.
-    if east == 0.0 {
-        return lat_distance_m(lat_a, lat_b);
-    }
-    let narrowing = lat_a.to_radians().cos() * lat_b.to_radians().cos();
-    let half_chord = (north * north + narrowing * east * east).sqrt();
-    2.0 * EARTH_RADIUS_M * half_chord.min(1.0).asin()
 }
 
 /// The middle of several places: where the directions to them point together.
