@@ -8,7 +8,7 @@ use larder_search::{Change, Definition, Kind, Partial, Request, Schema, Summary,
 use libfuzzer_sys::fuzz_target;
 
 const SCHEMA: &str =
-    "SCHEMA t TEXT g TAG n NUMERIC v VECTOR HNSW 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
+    "SCHEMA t TEXT g TAG n NUMERIC p GEO v VECTOR HNSW 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2";
 
 fuzz_target!(|bytes: &[u8]| {
     let _ = (Definition::decode_all(bytes), Partial::decode(bytes), Summary::decode(bytes));
@@ -18,7 +18,7 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let schema: Vec<&[u8]> = SCHEMA.split(' ').map(str::as_bytes).collect();
     let schema = Arc::new(Schema::parse(&schema).unwrap());
-    for kind in [Kind::Search, Kind::Aggregate] {
-        let _ = Request::parse(kind, &schema, &words);
+    for kind in [Kind::Search, Kind::Aggregate, Kind::TagValues] {
+        let _ = Request::parse(kind, &schema, &words, 1);
     }
 });

@@ -275,6 +275,16 @@ impl Selector {
         self.all_keys || self.keys.iter().any(fits)
     }
 
+    /// Whether one pattern allows writing every key that begins with `prefix`.
+    pub(crate) fn writes_prefix(&self, prefix: &[u8]) -> bool {
+        let covers = |pattern: &[u8]| {
+            // The longer keys show that the last `*` is neither escaped nor within brackets.
+            let fits = |tail: &[u8]| glob::matches(pattern, &[prefix, tail].concat());
+            pattern == b"*" || pattern.ends_with(b"*") && fits(b"") && fits(b"\0") && fits(b"*")
+        };
+        self.all_keys || self.keys.iter().any(|known| known.writes && covers(&known.pattern))
+    }
+
     /// Whether every key may be read.
     pub(crate) fn reads_all_keys(&self) -> bool {
         self.all_keys || self.keys.iter().any(|known| known.reads && known.pattern == b"*")

@@ -226,6 +226,14 @@ impl User {
                 .any(|selector| selector.reads_all_keys() && judge(selector, call).is_ok())
     }
 
+    /// Whether a set of rights that allows a request also allows writing every key that begins with `prefix`.
+    pub fn writes_prefix(&self, call: &Call<'_>, prefix: &[u8]) -> bool {
+        self.unlimited
+            || self
+                .all_selectors()
+                .any(|selector| selector.writes_prefix(prefix) && judge(selector, call).is_ok())
+    }
+
     /// Whether it may listen to a channel, or to a pattern of channels.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.unlimited || self.all_selectors().any(|own| own.allows_channel(name, is_pattern))

@@ -280,8 +280,8 @@ mod tests {
             g TAG SEPARATOR ; CASESENSITIVE INDEXEMPTY n NUMERIC SORTABLE
             v VECTOR HNSW 10 TYPE FLOAT32 DIM 4 DISTANCE_METRIC L2 M 8 EF_CONSTRUCTION 100";
         assert_eq!(read(info), Ok(created(line)));
-        let geo = "index_definition [ key_type HASH prefixes [ _ ] ] attributes [ [ identifier p attribute p type GEO ] ]";
-        assert!(read(geo).unwrap_err().contains("GEO"));
+        let geo = "index_definition [ key_type HASH prefixes [ _ ] ] attributes [ [ identifier p attribute p type GEOSHAPE ] ]";
+        assert!(read(geo).unwrap_err().contains("GEOSHAPE"));
     }
 
     #[test]

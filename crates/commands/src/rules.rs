@@ -210,6 +210,10 @@ pub enum SearchForm {
     Search,
     /// It finds keys, and groups them.
     Aggregate,
+    /// It lists the tags of a field.
+    TagValues,
+    /// It reads or closes a cursor, on the node that holds it.
+    Cursor,
     /// It reports the figures of an index.
     Info,
     /// It drops an index, and may delete its keys.

@@ -254,6 +254,8 @@ config! {
     busy_reply_threshold: i64 = "busy-reply-threshold",
     /// Milliseconds that it may run at all.
     script_time_limit: u64 = "script-time-limit",
+    /// The dialect of a query that names none.
+    search_default_dialect: usize = "search-default-dialect",
     /// Milliseconds that a search may take by default; 0 = no limit.
     search_timeout: u64 = "search-timeout",
     /// Bytes that it may take beyond what its data needs; 0 = no limit of its own.

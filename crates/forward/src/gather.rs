@@ -20,6 +20,8 @@ use crate::topology::Topology;
 const RESULT_BYTES_MAX: usize = 256 * MIB;
 /// The pause before the two nodes of a migrating slot are asked again.
 const PAUSE_MS: i64 = 10;
+/// The reply of a node that does not know what a part asks it to compute.
+const UNKNOWN_TASK: &[u8] = b"-ERR syntax error\r\n";
 
 /// What a part asks of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +180,12 @@ impl Gather {
     /// Takes the replies of a round.
     pub(crate) fn after(&mut self, replies: &[&[u8]], topology: &Topology) -> Next {
         if let Some(failure) = replies.iter().find(|reply| is_error(reply)) {
-            return Next::Failed(failure.to_vec());
+            return Next::Failed(match *failure {
+                UNKNOWN_TASK => error(
+                    "MIXED A primary runs an earlier release of Larder, which lacks this command. Finish the upgrade of the cluster",
+                ),
+                other => other.to_vec(),
+            });
         }
         let held = self.results.iter().map(Vec::len).chain(replies.iter().map(|it| it.len()));
         if held.sum::<usize>() > RESULT_BYTES_MAX {

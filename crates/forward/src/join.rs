@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use crate::combine::{self, Combine};
 use crate::frame::{array, elements, error, integer, is_error, unexpected};
 use crate::gather::{self, Gather};
-use crate::part::{Kind, Needs, Part};
+use crate::part::{Kind, Needs, Part, Target};
 use crate::pops::{self, Pop};
 use crate::refusal::Refusal;
 use crate::rename::{Next, Rename};
@@ -62,6 +62,19 @@ impl Plan {
         Plan::alone(parts, Join::Gather(Box::new((gather, ending))))
     }
 
+    /// A request for a search cursor, which one of the nodes that `may_hold` it has. It is never repeated, because that would skip rows.
+    pub fn of_cursor(
+        words: &[&[u8]],
+        may_hold: impl Fn(&NodeId) -> bool,
+        topology: &Topology,
+    ) -> Option<Plan> {
+        let ask =
+            |node: &NodeId| Part { writes: true, ..Part::of_words(Target::Node(*node), words) };
+        let plan =
+            Plan::alone(topology.nodes.iter().filter(|node| may_hold(node)).map(ask), Join::Cursor);
+        (!plan.parts.is_empty()).then_some(plan)
+    }
+
     /// A plan that runs alone.
     pub fn alone(parts: impl IntoIterator<Item = Part>, join: Join) -> Plan {
         Plan { parts: parts.into_iter().collect(), join, is_alone: true }
@@ -103,6 +116,8 @@ pub enum Join {
     Pop(Box<Pop>),
     /// One round of a request that must cover every slot.
     Gather(Box<(Gather, Ending)>),
+    /// The replies of the nodes that may hold a search cursor.
+    Cursor,
     /// The keyspace sections of the other primaries.
     Info {
         /// The entry node's reply of INFO, into which they are summed.
@@ -178,6 +193,14 @@ impl Join {
                 let given: Vec<&[u8]> =
                     replies.iter().copied().filter(|one| !one.is_empty()).collect();
                 merged(merge, &given, random)
+            }
+            Join::Cursor => {
+                match replies.iter().filter(|one| !one.is_empty()).min_by_key(|one| is_error(one)) {
+                    Some(reply) => reply.to_vec(),
+                    None => error(
+                        "Cursor not found: the node that holds it cannot be reached. Run the query again",
+                    ),
+                }
             }
             Join::Split(merge, order) => of_split(merge, &order, replies),
             Join::Transaction(commands) => of_transaction(&commands, replies),

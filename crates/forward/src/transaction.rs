@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
-use larder_commands::rules::Special;
+use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{CommandError, Flags, Group};
 
 use crate::join::{Join, Plan, SplitCommand};
@@ -67,6 +67,8 @@ impl Planner<'_> {
             Route::Owner | Route::Split(_) | Route::Primary => true,
             Route::All { .. } | Route::Scan | Route::EverySlot => self.topology.is_one_shard,
             Route::Nodes(_) => false,
+            // The node that runs the transaction may not hold the cursor.
+            Route::Entry if matches!(request.row.rules.forwarding, Forwarding::Search(_)) => false,
             Route::Entry => {
                 let subscribes = request.has(Flags::PUBSUB.or(Flags::NOSCRIPT));
                 let is_of_connection =

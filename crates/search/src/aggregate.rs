@@ -1,18 +1,22 @@
 //! The pipeline of FT.AGGREGATE.
 //!
 //! Each node runs the leading APPLY and FILTER steps on its own rows, and folds them into groups if GROUPBY comes next. The
-//! node that replies merges the parts, and runs the other steps.
+//! node that replies merges the parts, and runs the other steps. Rows begin in the order of their keys, so every node
+//! keeps the same rows among equals, and pages neither overlap nor leave gaps.
 
 mod expression;
+mod functions;
 mod groups;
+mod reducers;
 
 use self::expression::Expression;
 use self::groups::Grouping;
 pub(crate) use self::groups::Groups;
 use crate::error::{Error, shown};
-use crate::fields::{Fields, get, size_of_fields, too_large};
+use crate::fields::{Fields, get, set, size_of_fields, too_large};
 use crate::limits::{FIELDS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, STEPS_MAX};
-use crate::options::{Named, limit, named_fields, too_many_fields};
+use crate::options::{Named, Paging, limit, named_fields, too_many_fields};
+use crate::value::Value;
 use crate::words::{Words, bad};
 
 /// Rows that SORTBY keeps if neither MAX nor LIMIT says how many.
@@ -28,6 +32,8 @@ pub(crate) struct Pipeline {
     pub loads: Vec<Named>,
     pub loads_all: bool,
     pub adds_scores: bool,
+    /// WITHCURSOR
+    pub paging: Option<Paging>,
     steps: Vec<Step>,
 }
 
@@ -35,15 +41,20 @@ pub(crate) struct Pipeline {
 enum Step {
     Apply(Expression, Vec<u8>),
     Filter(Expression),
+    /// A LOAD after steps that use the same field: the loaded value replaces the one that they saw.
+    Reveal {
+        hidden: Vec<u8>,
+        name: Vec<u8>,
+    },
     Group(Grouping),
     Arrange(Arrangement),
 }
 
 /// SORTBY and LIMIT, which are one step between two groupings.
 #[derive(Debug, Default)]
-struct Arrangement {
+pub(crate) struct Arrangement {
     /// Names, and whether they descend.
-    keys: Vec<(Vec<u8>, bool)>,
+    pub keys: Vec<(Vec<u8>, bool)>,
     offset: usize,
     count: Option<usize>,
 }
@@ -61,11 +72,12 @@ impl Pipeline {
     pub fn read(&mut self, option: &str, words: &mut Words<'_>) -> Result<bool, Error> {
         match option {
             "ADDSCORES" => self.adds_scores = true,
+            "WITHCURSOR" => self.paging = Some(Paging::parse(words)?),
             "LOAD" if self.steps.iter().any(|step| matches!(step, Step::Group(_))) => {
                 return Err(bad(option, "It must come before GROUPBY"));
             }
             "LOAD" if words.eat("*") => self.loads_all = true,
-            "LOAD" => self.loads.extend(named_fields(words.list(option)?)?),
+            "LOAD" => self.add_loads(named_fields(words.list(option)?)?)?,
             "APPLY" => {
                 let text = words.value(option)?;
                 let name = if words.eat("AS") { words.value("AS")? } else { text };
@@ -85,6 +97,25 @@ impl Pipeline {
             return Err(Error::new(format!("ERR A pipeline is limited to {STEPS_MAX} steps")));
         }
         if self.loads.len() > FIELDS_MAX { Err(too_many_fields()) } else { Ok(true) }
+    }
+
+    fn add_loads(&mut self, fields: Vec<Named>) -> Result<(), Error> {
+        let used = if fields.is_empty() { Vec::new() } else { self.inputs()? };
+        for (source, name) in fields {
+            if source == name && used.contains(&name) {
+                let hidden = [b"\0", &*name].concat();
+                self.loads.push((source, hidden.clone()));
+                self.steps.push(Step::Reveal { hidden, name });
+            } else {
+                self.loads.push((source, name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a LOAD names a field after the steps that use it.
+    pub fn loads_late(&self, field: &[u8]) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Reveal { name, .. } if name == field))
     }
 
     fn read_sort(&mut self, words: &mut Words<'_>) -> Result<(), Error> {
@@ -123,6 +154,7 @@ impl Pipeline {
             let mut used = Vec::new();
             match step {
                 Step::Apply(it, _) | Step::Filter(it) => it.properties(&mut used),
+                Step::Reveal { .. } => {}
                 Step::Group(grouping) => used.extend(grouping.inputs()),
                 Step::Arrange(it) => used.extend(it.keys.iter().map(|(name, _)| &**name)),
             }
@@ -138,7 +170,7 @@ impl Pipeline {
             match step {
                 Step::Apply(_, name) => known.push(name),
                 Step::Group(grouping) => (known, is_grouped) = (grouping.outputs().collect(), true),
-                Step::Filter(_) | Step::Arrange(_) => {}
+                Step::Filter(_) | Step::Arrange(_) | Step::Reveal { .. } => {}
             }
         }
         Ok(inputs.into_iter().map(<[u8]>::to_vec).collect())
@@ -146,31 +178,56 @@ impl Pipeline {
 
     /// The steps that each node runs on each of its rows, the grouping that it folds them into, and the other steps.
     fn split(&self) -> (&[Step], Option<&Grouping>, &[Step]) {
-        let is_local = |step: &&Step| matches!(step, Step::Apply(..) | Step::Filter(_));
+        let is_local =
+            |step: &&Step| matches!(step, Step::Apply(..) | Step::Filter(_) | Step::Reveal { .. });
         match self.steps.split_at(self.steps.iter().take_while(is_local).count()) {
             (local, [Step::Group(grouping), rest @ ..]) => (local, Some(grouping), rest),
             (local, rest) => (local, None, rest),
         }
     }
 
-    /// Runs a node's own steps. Returns the row unless it was filtered out or folded into `groups`.
-    pub fn begin(&self, mut row: Fields, groups: &mut Groups) -> Option<Fields> {
+    /// The SORTBY or LIMIT with which it begins.
+    pub fn first_arrangement(&self) -> Option<&Arrangement> {
+        if let Some(Step::Arrange(first)) = self.steps.first() { Some(first) } else { None }
+    }
+
+    /// Whether the order of the nodes' rows decides which of them are kept.
+    pub fn depends_on_order(&self) -> bool {
+        matches!(self.split(), (_, None, [_, ..]))
+    }
+
+    /// About the work of its steps for one row.
+    pub fn cost(&self) -> usize {
+        self.steps.iter().map(Step::cost).sum()
+    }
+
+    /// Whether release 0.2 may compute another part from the same rows. Its expressions differ, and so does its choice among equals.
+    pub fn is_revised(&self) -> bool {
+        let (local, grouping, _) = self.split();
+        !local.is_empty() || self.depends_on_order() || grouping.is_some_and(Grouping::keeps_values)
+    }
+
+    /// Runs a node's own steps. Returns the row unless it was filtered out or folded into `groups`. `place` orders it among the rows.
+    pub fn begin(&self, mut row: Fields, place: &[u8], groups: &mut Groups) -> Option<Fields> {
         let (local, grouping, _) = self.split();
         if !local.iter().all(|step| step.keeps(&mut row)) {
             return None;
         }
         let Some(grouping) = grouping else { return Some(row) };
-        grouping.fold(&row, groups);
+        grouping.fold(&row, place, groups);
         None
     }
 
     /// Drops rows that a following SORTBY or LIMIT cannot keep, once there are many of them. Returns whether it has dropped any.
-    pub fn prune<R>(&self, rows: &mut Vec<R>, fields: fn(&R) -> &Fields) -> bool {
+    pub fn prune<R>(&self, rows: &mut Vec<R>, fields_and_key: fn(&R) -> (&Fields, &[u8])) -> bool {
         let (_, None, [Step::Arrange(step), ..]) = self.split() else { return false };
         // Longer lists would take too long to sort in one step.
         let is_due = step.end() <= PRUNED_ROWS_MAX && rows.len() >= 2 * step.end().max(16);
         if is_due {
-            rows.sort_by(|a, b| step.order(fields(a), fields(b)));
+            rows.select_nth_unstable_by(step.end(), |a, b| {
+                let ((a, a_key), (b, b_key)) = (fields_and_key(a), fields_and_key(b));
+                step.order(a, b).then_with(|| a_key.cmp(b_key))
+            });
             rows.truncate(step.end());
         }
         is_due
@@ -200,7 +257,7 @@ impl Pipeline {
                 ));
             }
             match step {
-                Step::Apply(..) | Step::Filter(_) => {
+                Step::Apply(..) | Step::Filter(_) | Step::Reveal { .. } => {
                     let mut bytes = 0;
                     rows.retain_mut(|row| {
                         let is_kept = bytes <= RESULT_BYTES_MAX && step.keeps(row);
@@ -213,14 +270,7 @@ impl Pipeline {
                     total = if let Step::Filter(_) = step { rows.len() } else { total };
                 }
                 Step::Group(grouping) => {
-                    let mut groups = Groups::default();
-                    for row in &rows {
-                        grouping.fold(row, &mut groups);
-                        if groups.bytes > RESULT_BYTES_MAX {
-                            return Err(too_large(RESULT_BYTES_MAX));
-                        }
-                    }
-                    rows = grouping.rows(groups);
+                    rows = grouping.regroup(&rows)?;
                     total = rows.len();
                 }
                 Step::Arrange(arrangement) => {
@@ -238,6 +288,7 @@ impl Step {
     fn cost(&self) -> usize {
         match self {
             Step::Apply(expression, _) | Step::Filter(expression) => expression.size(),
+            Step::Reveal { .. } => 1,
             Step::Group(grouping) => grouping.outputs().count(),
             Step::Arrange(arrangement) => arrangement.keys.len(),
         }
@@ -249,9 +300,13 @@ impl Step {
             Step::Filter(condition) => condition.holds(row),
             Step::Apply(expression, name) => {
                 let value = expression.evaluate(row);
-                match row.iter_mut().find(|(it, _)| it == name) {
-                    Some((_, old)) => *old = value,
-                    None => row.push((name.clone(), value)),
+                set(row, name, value);
+                true
+            }
+            Step::Reveal { hidden, name } => {
+                if let Some(at) = row.iter().position(|(it, _)| **it == **hidden) {
+                    let (_, value) = row.remove(at);
+                    set(row, name, Some(value));
                 }
                 true
             }
@@ -262,13 +317,18 @@ impl Step {
 
 impl Arrangement {
     /// The number of rows up to the last that it keeps.
-    fn end(&self) -> usize {
+    pub fn end(&self) -> usize {
         self.offset + self.count.unwrap_or(SORTED_BY_DEFAULT)
     }
 
     fn order(&self, a: &Fields, b: &Fields) -> std::cmp::Ordering {
-        let mut orders =
-            self.keys.iter().map(|(it, descends)| get(a, it).sort_order(get(b, it), *descends));
+        let mut orders = self.keys.iter().map(|(it, descends)| {
+            // An absent value comes last in both directions, and null is the least value.
+            let (a, b) = (get(a, it).map(Value::plain), get(b, it).map(Value::plain));
+            a.is_none()
+                .cmp(&b.is_none())
+                .then_with(|| if *descends { b.cmp(&a) } else { a.cmp(&b) })
+        });
         orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
     }
 

@@ -236,6 +236,19 @@ impl Change {
         Ok(())
     }
 
+    /// The indexes that it creates, changes or takes an alias from.
+    pub fn affected<'a>(&'a self, all: &'a [Definition]) -> Vec<&'a Definition> {
+        let names = match self {
+            Change::Create(definition) => return vec![definition],
+            Change::Alter { name, .. }
+            | Change::Drop { name, .. }
+            | Change::AddAlias { name, .. }
+            | Change::DeleteAlias { alias: name } => vec![name],
+            Change::UpdateAlias { alias, name } => vec![alias, name],
+        };
+        all.iter().filter(|it| names.iter().any(|name| it.is_called(name))).collect()
+    }
+
     /// Whether the definitions already are as the change would leave them. A snapshot can be newer than the journal behind it.
     pub fn is_done(&self, all: &[Definition]) -> bool {
         let find = |name: &[u8]| all.iter().find(|it| it.is_called(name));

@@ -6,8 +6,9 @@ use larder_vector::Vector;
 use serde_json::Value as Json;
 
 use crate::error::shown;
+use crate::geo;
 use crate::schema::{Field, FieldKind, KeyType, VectorOptions};
-use crate::value::Value;
+use crate::value::{Value, ordered};
 
 /// A hash or a JSON document.
 pub trait Document {
@@ -33,7 +34,8 @@ pub trait Document {
 pub(crate) enum Extracted {
     Missing,
     Strings(Vec<Vec<u8>>),
-    Numbers(Vec<f64>),
+    /// Numbers or places, as the integers that the index orders them by.
+    Codes(Vec<u64>),
     Vector(Vector),
 }
 
@@ -66,11 +68,18 @@ fn of_hash(field: &Field, bytes: &[u8]) -> Result<Extracted, String> {
             Ok(Extracted::Strings(vec![bytes.into()]))
         }
         FieldKind::Numeric => match parse_f64(bytes).filter(|number| !number.is_nan()) {
-            Some(number) => Ok(Extracted::Numbers(vec![number])),
+            Some(number) => Ok(Extracted::Codes(vec![ordered(number)])),
             None => Err(format!("Invalid numeric value: '{}'", shown(bytes))),
         },
+        FieldKind::Geo => Ok(Extracted::Codes(vec![code_of_place(bytes)?])),
         FieldKind::Vector(options) => vector_of_bytes(options, bytes).map(Extracted::Vector),
     }
+}
+
+fn code_of_place(text: &[u8]) -> Result<u64, String> {
+    geo::parse_place(text)
+        .map(geo::code)
+        .ok_or_else(|| format!("Invalid geo string: '{}'", shown(text)))
 }
 
 /// Adds one match of a field's path.
@@ -88,7 +97,7 @@ fn add_json(so_far: &mut Extracted, field: &Field, text: &[u8]) -> Result<(), St
     };
     if let Extracted::Missing = so_far {
         *so_far = match field.kind {
-            FieldKind::Numeric => Extracted::Numbers(Vec::new()),
+            FieldKind::Numeric | FieldKind::Geo => Extracted::Codes(Vec::new()),
             _ => Extracted::Strings(Vec::new()),
         };
     }
@@ -101,7 +110,12 @@ fn add_json(so_far: &mut Extracted, field: &Field, text: &[u8]) -> Result<(), St
             {
                 all.push(it.to_string().into_bytes());
             }
-            (Json::Number(number), Extracted::Numbers(all)) => all.extend(number.as_f64()),
+            (Json::Number(number), Extracted::Codes(all)) if field.kind == FieldKind::Numeric => {
+                all.extend(number.as_f64().map(ordered))
+            }
+            (Json::String(text), Extracted::Codes(all)) if field.kind == FieldKind::Geo => {
+                all.push(code_of_place(text.as_bytes())?)
+            }
             _ => return Err(wrong()),
         }
     }
@@ -119,25 +133,65 @@ pub(crate) fn vector_of_bytes(options: &VectorOptions, bytes: &[u8]) -> Result<V
     Vector::from_bytes(options.space, bytes).map_err(|error| format!("vector is invalid: {error}"))
 }
 
-/// A field as results show it: the first match of a path with strings unquoted, or with `as_array` all matches as JSON.
-pub(crate) fn load(document: &dyn Document, identifier: &[u8], as_array: bool) -> Value {
-    let is_json = document.key_type() == KeyType::Json;
-    let mut value = Value::Null;
-    document.visit(identifier, &mut |bytes| match (&mut value, bytes) {
-        (Value::Null, _) if !is_json => value = Value::Text(bytes.to_vec()),
-        (Value::Null, _) if as_array => value = Value::Text([b"[", bytes, b"]"].concat()),
-        (Value::Text(array), _) if as_array => {
-            array.pop();
-            array.extend([b",", bytes, b"]"].concat());
+/// How a document's field becomes a value of a row.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Form {
+    /// Numbers become numbers. Otherwise they keep their text, with all its digits.
+    pub has_numbers: bool,
+    pub matches: Matches,
+}
+
+/// Which matches of a JSON path a row shows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Matches {
+    #[default]
+    First,
+    /// All of them, as a JSON array.
+    All,
+    /// The same, but a single plain value stands alone.
+    AllUnlessPlain,
+}
+
+/// A field as results show it, unless the document lacks it.
+pub(crate) fn load(document: &dyn Document, identifier: &[u8], form: Form) -> Option<Value> {
+    let plain = |bytes: &[u8]| {
+        let number = form.has_numbers.then(|| parse_f64(bytes)).flatten();
+        number.map_or_else(|| Value::Text(bytes.to_vec()), Value::Number)
+    };
+    let typed = |bytes: &[u8]| match bytes {
+        _ if document.key_type() == KeyType::Hash => plain(bytes),
+        b"null" => Value::Null,
+        b"true" | b"false" => Value::Number(f64::from(bytes == b"true")),
+        [b'"', ..] => {
+            serde_json::from_slice::<String>(bytes).map_or(Value::Null, |it| Value::Text(it.into()))
         }
-        (Value::Null, b"null") => {}
-        (Value::Null, b"true" | b"false") => value = Value::Number(f64::from(bytes == b"true")),
-        (Value::Null, [b'"', ..]) => {
-            value = serde_json::from_slice::<String>(bytes)
-                .map_or(Value::Null, |it| Value::Text(it.into()));
+        _ => plain(bytes),
+    };
+    let (mut first, mut all, mut is_plain) = (None, Vec::new(), true);
+    document.visit(identifier, &mut |bytes| {
+        if form.matches != Matches::First {
+            is_plain = all.is_empty() && !bytes.starts_with(b"[");
+            all.push(if all.is_empty() { b'[' } else { b',' });
+            all.extend_from_slice(bytes);
         }
-        (Value::Null, _) => value = Value::Text(bytes.to_vec()),
-        _ => {}
+        first.get_or_insert_with(|| match bytes {
+            [b'[', ..] if form.matches != Matches::First => {
+                first_element(bytes).map_or(Value::Null, |it| typed(&it))
+            }
+            _ => typed(bytes),
+        });
     });
-    value
+    match (form.matches, first?) {
+        (Matches::First, first) => Some(first),
+        (_, Value::Null) if all == b"[null" || all == b"[[]" => None,
+        (Matches::AllUnlessPlain, first) if is_plain => Some(first),
+        (_, first) => {
+            all.push(b']');
+            Some(Value::Matches(Box::new((first, all))))
+        }
+    }
+}
+
+fn first_element(array: &[u8]) -> Option<Vec<u8>> {
+    serde_json::to_vec(serde_json::from_slice::<Json>(array).ok()?.get(0)?).ok()
 }

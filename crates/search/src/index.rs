@@ -15,16 +15,19 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use roaring::RoaringBitmap;
 
-pub(crate) use self::column::{Column, Values, ordered};
+pub(crate) use self::column::{Column, Values};
 use self::entry::{Entry, Parts};
 use crate::document::{Document, Extracted, extract};
 use crate::error::shown;
-use crate::schema::{FieldKind, Schema};
+use crate::schema::Schema;
 use crate::summary::Summary;
-use crate::value::Value;
+use crate::value::{Value, number_of};
 
 /// The strings of one field of one document may have this many bytes. Its terms then fit the length of a part.
 const FIELD_BYTES_MAX: usize = 512 << 20;
+
+/// The documents that share an element of [`Index::rewritten`].
+pub(crate) const BLOCK: u32 = 64;
 
 /// What a key contributes to an index. Reading it needs no lock on the index.
 pub struct Prepared {
@@ -79,6 +82,10 @@ pub struct Index {
     pub(crate) clock: u64,
     /// The clock when a document was last removed.
     pub(crate) removed: u64,
+    /// For each block of documents, the clock when one of them was last replaced.
+    pub(crate) rewritten: Vec<u64>,
+    /// The greatest of these.
+    pub(crate) last_rewritten: u64,
     /// The words of all documents.
     pub(crate) length: u64,
     entry_bytes: usize,
@@ -101,6 +108,8 @@ impl Index {
             field_deadlines: BTreeSet::new(),
             clock: 0,
             removed: 0,
+            rewritten: Vec::new(),
+            last_rewritten: 0,
             length: 0,
             entry_bytes: 0,
             failures: 0,
@@ -114,6 +123,13 @@ impl Index {
         let empty =
             Index { clock, removed: clock, ..Index::new(Arc::clone(&self.schema), self.hasher) };
         std::mem::replace(self, empty)
+    }
+
+    /// Takes on a schema that [extends](Schema::extends) its own. The new fields are empty until each key is put again.
+    pub fn extend(&mut self, schema: Arc<Schema>) {
+        assert!(schema.extends(&self.schema), "the old fields stay as they are");
+        self.columns.extend(schema.fields.iter().skip(self.columns.len()).map(Column::new));
+        self.schema = schema;
     }
 
     /// Whether a key has a document.
@@ -146,13 +162,23 @@ impl Index {
             }
         };
         self.clock += 1;
-        let doc = self.number_of(key).unwrap_or_else(|| self.add_entry(key));
+        let doc = self
+            .number_of(key)
+            .inspect(|doc| self.note_rewrite(*doc))
+            .unwrap_or_else(|| self.add_entry(key));
         let Some(Some(entry)) = self.entries.get_mut(doc as usize) else {
             unreachable!("the key has an entry")
         };
         let mut parts = Vec::new();
         let mut length = 0;
         for (column, (at, value)) in self.columns.iter_mut().zip(fields.into_iter().enumerate()) {
+            if let Some(print) = fingerprint(self.hasher, &value) {
+                parts.push((entry::fingerprint(at), print.to_vec()));
+                if entry.parts.get(entry::fingerprint(at)) == Some(&print) {
+                    length += column::keep(&self.schema, at, &entry.parts, &mut parts);
+                    continue;
+                }
+            }
             length += column.replace((&self.schema, at), doc, &entry.parts, value, &mut parts);
         }
         let parts = Parts::new(&parts);
@@ -165,6 +191,14 @@ impl Index {
         }
         (entry.parts, entry.length, entry.changed) = (parts, length, self.clock);
         (entry.deadline, entry.field_deadline) = (deadline, field_deadline);
+    }
+
+    fn note_rewrite(&mut self, doc: u32) {
+        self.rewritten.resize(self.entries.len().div_ceil(BLOCK as usize), 0);
+        let Some(block) = self.rewritten.get_mut((doc / BLOCK) as usize) else {
+            unreachable!("every entry has a block")
+        };
+        (*block, self.last_rewritten) = (self.clock, self.clock);
     }
 
     fn add_entry(&mut self, key: &[u8]) -> u32 {
@@ -207,7 +241,7 @@ impl Index {
         self.length -= u64::from(entry.length);
         self.entry_bytes -= entry.key.len() + entry.parts.len();
         if self.numbers.is_empty() {
-            (self.numbers, self.entries, self.free) = Default::default();
+            (self.numbers, self.entries, self.free, self.rewritten) = Default::default();
         }
     }
 
@@ -232,12 +266,12 @@ impl Index {
 
     /// Whether the index holds the value that a field is sorted by.
     pub(crate) fn can_sort(schema: &Schema, field: usize) -> bool {
-        schema.fields.get(field).is_some_and(|it| it.is_sortable || it.kind == FieldKind::Numeric)
+        schema.fields.get(field).is_some_and(|it| it.has_sort_value())
     }
 
     pub(crate) fn sort_value(&self, entry: &Entry, field: usize) -> Value {
         match self.column(field).values {
-            Values::Numbers(_) => entry.parts.numbers(field).next().map(Value::Number),
+            Values::Numbers(_) => entry.parts.codes(field).next().map(number_of).map(Value::Number),
             _ => entry.parts.get(entry::sort_text(field)).map(|text| Value::Text(text.to_vec())),
         }
         .unwrap_or_default()
@@ -273,6 +307,16 @@ impl Index {
         self.columns.iter().for_each(|column| column.add_to(&mut summary));
         summary
     }
+}
+
+/// The keyed hash of a long text. A write to another field, or to a field's TTL, then need not split that text into words again.
+fn fingerprint(hasher: KeyHasher, value: &Extracted) -> Option<[u8; 8]> {
+    const BYTES_MIN: usize = 128;
+    let Extracted::Strings(all) = value else { return None };
+    (all.iter().map(Vec::len).sum::<usize>() >= BYTES_MIN).then(|| {
+        let each: Vec<u8> = all.iter().flat_map(|text| hasher.hash(text).to_le_bytes()).collect();
+        hasher.hash(&each).to_le_bytes()
+    })
 }
 
 /// Puts an item into a free place of a list, and returns the place's number.

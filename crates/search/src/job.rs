@@ -16,13 +16,13 @@ use larder_base::time::Millis;
 use roaring::RoaringBitmap;
 
 use self::selection::Neighbours;
+use crate::candidates::Finder;
 use crate::error::Error;
 use crate::fields::too_large;
 use crate::index::Index;
-use crate::matching::{Candidates, Condition};
 use crate::partial::{Partial, Row};
-use crate::request::{Output, Request, SortBy, Source};
-use crate::scoring::has_words;
+use crate::request::{Output, Request, Sort, SortBy, Source};
+use crate::scoring::Scoring;
 use crate::value::Value;
 
 /// Candidates beyond those that are wanted, to replace some that go.
@@ -103,25 +103,28 @@ pub struct Job {
     needs_records: bool,
     bytes_max: usize,
     rounds: usize,
-    /// The query's conditions, and the index's clock at which they were bound.
-    bound: Option<(u64, Arc<Plan>)>,
-    round: Option<Box<Round>>,
-}
-
-struct Plan {
-    condition: Condition,
-    /// About the work of checking one document.
+    /// The order of the rows, unless it is that of their scores or keys.
+    sort: Option<Sort>,
+    /// About the work of matching or scoring one short document.
     cost: usize,
-    has_words: bool,
+    round: Option<Box<Round>>,
 }
 
 /// What the selection does next. The stages come in this order, and a query skips those that it does not need.
 enum Stage {
+    /// Finds the candidates. It runs again after the vector ranges.
+    Find(Finder),
     /// Searches the next vector range.
     Range(Neighbours),
     /// Goes through the candidates, from this document on.
     Scan(u32),
     Nearest(Neighbours),
+    /// For FT.TAGVALS, looks for a visible document of each tag, from this term and this document on.
+    Tags {
+        field: usize,
+        term: u32,
+        doc: u32,
+    },
     Done,
 }
 
@@ -130,7 +133,11 @@ struct Round {
     /// The index's clock at its beginning.
     began: u64,
     stage: Stage,
-    candidates: Candidates,
+    candidates: RoaringBitmap,
+    /// For the documents that have not changed since the beginning, once the candidates are known.
+    scoring: Option<Scoring>,
+    /// For the others, with the index's clock at which it holds.
+    fresh_scoring: Option<(u64, Scoring)>,
     /// For each range, the documents that may be within it.
     near: Vec<RoaringBitmap>,
     /// The candidates to read, each with the number that it had when it was selected.
@@ -152,9 +159,17 @@ impl Job {
         let query = &request.query;
         let loads = request.loads.iter().any(|it| matches!(it.source, Source::Document { .. }));
         let mut needs_records = loads || request.loads_all || query.targets().next().is_some();
+        let mut sort = if let Output::Page(page) = &request.output { page.sort } else { None };
         let (mode, wanted) = match (&query.knn, &request.output) {
             (Some(knn), _) => (Mode::Nearest, knn.count),
-            (None, Output::Pipeline(_)) => (Mode::Every, usize::MAX),
+            (None, Output::Tags(_)) => (Mode::Every, usize::MAX),
+            (None, Output::Pipeline(pipeline)) => match request.ranking(pipeline) {
+                Some((wanted, order)) => {
+                    sort = order;
+                    (Mode::Ranked, wanted)
+                }
+                None => (Mode::Every, usize::MAX),
+            },
             (None, Output::Page(page)) => {
                 let wanted = if page.count == 0 { 0 } else { page.offset + page.count };
                 let knows_order = page.sort.as_ref().is_none_or(|sort| {
@@ -166,6 +181,8 @@ impl Job {
             }
         };
         let width = wanted.saturating_add(SPARE);
+        let mut cost = 0;
+        query.filter.for_each_leaf(&mut |leaf| cost += leaf.fields.len());
         Job {
             request,
             mode,
@@ -174,7 +191,8 @@ impl Job {
             needs_records,
             bytes_max,
             rounds: 0,
-            bound: None,
+            sort,
+            cost,
             round: None,
         }
     }
@@ -193,12 +211,20 @@ impl Job {
         let next = match round.queue.keys().next().filter(|_| reads) {
             Some(first) if self.needs_records => Next::Read(first.key.clone()),
             Some(_) => {
-                self.read_first(&mut round, index, scope, None)?;
+                for _ in 0..round
+                    .queue
+                    .len()
+                    .min(self.wanted - round.best.len())
+                    .min(BATCH / (1 + self.cost))
+                    .max(1)
+                {
+                    self.read_first(&mut round, index, scope, None)?;
+                }
                 Next::Step
             }
             None if !is_selected => {
-                self.select(&mut round, index, scope);
-                if round.queue_bytes > self.bytes_max {
+                self.select(&mut round, index, scope)?;
+                if round.queue_bytes.max(round.bytes) > self.bytes_max {
                     return Err(too_large(self.bytes_max));
                 }
                 Next::Step
@@ -223,17 +249,6 @@ impl Job {
         index.removed > round.began && self.rounds < ROUNDS_MAX
     }
 
-    /// The query's conditions for the index as it is now.
-    fn plan(&mut self, index: &Index) -> Arc<Plan> {
-        self.bound.take_if(|(clock, _)| *clock != index.clock);
-        let (_, plan) = self.bound.get_or_insert_with(|| {
-            let condition = Condition::new(&self.request.query, index);
-            let (cost, has_words) = (condition.size(), has_words(&condition, index));
-            (index.clock, Arc::new(Plan { condition, cost, has_words }))
-        });
-        Arc::clone(plan)
-    }
-
     /// The keys that will probably be read next, for a caller that has to fetch records.
     pub fn upcoming(&self) -> impl Iterator<Item = &[u8]> {
         self.round.iter().flat_map(move |round| {
@@ -247,6 +262,7 @@ impl Job {
     pub fn finish(self) -> Partial {
         let Some(round) = self.round else { unreachable!("the job is done") };
         let Round { mut result, best, dropped, .. } = *round;
+        result.is_revised = self.request.is_revised();
         result.rows.extend(best.into_values());
         if self.mode == Mode::Ranked {
             result.total -= dropped;

@@ -4,16 +4,20 @@
 //! [`Partial`]. [`Request::reply`] merges the partial results of all nodes. This crate knows no keyspace, no lock and no clock.
 
 mod aggregate;
+mod candidates;
+mod cursors;
 mod definition;
 mod document;
 mod error;
 mod fields;
+mod geo;
 mod index;
 mod job;
 pub mod limits;
 mod matching;
 mod options;
 mod partial;
+mod pattern;
 mod query;
 mod reply;
 mod request;
@@ -27,6 +31,7 @@ mod value;
 mod wire;
 mod words;
 
+pub use cursors::{Batch, Cursor, Cursors};
 pub use definition::{Change, Definition, RDB_FIELD, Verb};
 pub use document::Document;
 pub use error::{Error, shown};

@@ -28,3 +28,14 @@ pub const RESULTS_MAX: usize = 1_000_000;
 pub const NEIGHBOURS_MAX: usize = 10_000;
 /// Bytes of the rows and groups that one query holds.
 pub const RESULT_BYTES_MAX: usize = 256 * MIB;
+/// Bytes of a fuzzy word.
+pub const FUZZY_BYTES_MAX: usize = 128;
+/// Open cursors of one index on one node.
+pub const CURSORS_MAX: usize = 128;
+/// The longest time between two reads of a cursor.
+pub const CURSOR_IDLE_MS_MAX: i64 = 5 * 60 * 1000;
+/// The longest life of a cursor, however often it is read.
+pub const CURSOR_AGE_MS_MAX: i64 = 60 * 60 * 1000;
+/// The work of one step of a query, in looks at one document or term. Writers wait for a step. The steps of unit tests are
+/// short, so that small indexes reach every point at which a query pauses.
+pub(crate) const STEP_WORK: usize = if cfg!(test) { 24 } else { 4096 };

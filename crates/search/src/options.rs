@@ -1,8 +1,8 @@
-//! The arguments that FT.SEARCH and the pipeline of FT.AGGREGATE both have.
+//! The arguments that say which rows and fields a query returns.
 
 use crate::error::Error;
-use crate::limits::{FIELDS_MAX, RESULTS_MAX};
-use crate::words::Words;
+use crate::limits::{CURSOR_IDLE_MS_MAX, FIELDS_MAX, RESULTS_MAX};
+use crate::words::{Words, bad};
 
 /// The offset and the count of LIMIT.
 pub(crate) fn limit(words: &mut Words<'_>) -> Result<(usize, usize), Error> {
@@ -12,6 +12,31 @@ pub(crate) fn limit(words: &mut Words<'_>) -> Result<(usize, usize), Error> {
     match offset.saturating_add(count) {
         ..=RESULTS_MAX => Ok((offset, count)),
         _ => Err(Error::new(format!("LIMIT exceeds maximum of {RESULTS_MAX}"))),
+    }
+}
+
+/// The options of WITHCURSOR.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Paging {
+    /// The rows of one reply.
+    pub count: usize,
+    pub idle_ms_max: i64,
+}
+
+impl Paging {
+    pub fn parse(words: &mut Words<'_>) -> Result<Paging, Error> {
+        let mut paging = Paging { count: 1000, idle_ms_max: CURSOR_IDLE_MS_MAX };
+        while let Some(option) = ["COUNT", "MAXIDLE"].into_iter().find(|option| words.eat(option)) {
+            match (option, words.count(option)?) {
+                (_, 0) => return Err(bad(option, "Value is outside acceptable bounds")),
+                ("COUNT", count) => paging.count = count,
+                (_, idle_ms) => {
+                    paging.idle_ms_max =
+                        CURSOR_IDLE_MS_MAX.min(idle_ms.try_into().unwrap_or(i64::MAX))
+                }
+            }
+        }
+        Ok(paging)
     }
 }
 

@@ -6,6 +6,10 @@ use crate::fields::{Fields, size_of_fields};
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
 
+/// Precedes the result of a query that release 0.2 answers differently. That release refuses such a result, and its own lack the
+/// mark, so a cluster that is being upgraded never merges the two.
+const REVISED: u8 = 2;
+
 /// One node's part of an answer.
 #[derive(Debug, Default)]
 pub struct Partial {
@@ -13,10 +17,12 @@ pub struct Partial {
     pub(crate) total: u64,
     pub(crate) rows: Vec<Row>,
     pub(crate) groups: Groups,
+    /// Whether it has the mark [`REVISED`].
+    pub(crate) is_revised: bool,
 }
 
-/// One document of a result.
-#[derive(Debug)]
+/// One document of a result, or one tag of FT.TAGVALS.
+#[derive(Debug, Default)]
 pub(crate) struct Row {
     pub key: Vec<u8>,
     pub score: f64,
@@ -42,6 +48,9 @@ impl Partial {
     /// The form for another node.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
+        if self.is_revised {
+            out.0.insert(0, REVISED);
+        }
         out.number(self.total);
         out.list(&self.rows, |out, row| {
             out.bytes(&row.key);
@@ -53,7 +62,7 @@ impl Partial {
                 value.encode(out);
             });
         });
-        self.groups.encode(&mut out);
+        self.groups.encode(&mut out, self.is_revised);
         out.0
     }
 
@@ -68,14 +77,17 @@ impl Partial {
                 score: input.float()?,
                 distance: input.float()?,
                 sort: Value::decode(input)?,
-                fields: input.list(|input| Some((input.bytes()?, Value::decode(input)?)))?,
+                fields: input.list(|input| Some((input.bytes()?.into(), Value::decode(input)?)))?,
             })
         };
-        Reader::whole(bytes, "A shard's part of the result", |input| {
+        let marked = bytes.strip_prefix(&[REVISED]);
+        let is_revised = marked.is_some();
+        Reader::whole(marked.unwrap_or(bytes), "A shard's part of the result", |input| {
             Some(Partial {
                 total: input.number()?,
                 rows: input.list(row)?,
-                groups: Groups::decode(input)?,
+                groups: Groups::decode(input, is_revised)?,
+                is_revised,
             })
         })
     }

@@ -1,15 +1,21 @@
 //! A query as a tree. Its names are resolved against a schema, and its parameters are filled in.
 
+mod fields;
 mod parser;
 mod scanner;
+mod terms;
 mod vectors;
 
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
+use std::sync::Arc;
 
 use larder_vector::Vector;
 
 pub(crate) use self::parser::{Context, parse};
 pub(crate) use self::scanner::{Scanner, bound, unescape};
+use crate::geo::Circle;
+use crate::pattern::Pattern;
+use crate::value::ordered;
 
 /// The parsed query string.
 pub(crate) struct Query {
@@ -17,57 +23,81 @@ pub(crate) struct Query {
     pub knn: Option<Knn>,
     /// What each [`Node::Within`] refers to.
     pub ranges: Vec<Range>,
+    /// Release 0.2 may give the query string another meaning.
+    pub is_revised: bool,
 }
 
-/// A condition on a document. Fields are positions in the schema.
+/// A condition on a document. A clone shares its children.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Node {
     All,
-    And(Vec<Node>),
+    And(Arc<[Node]>),
     /// Without alternatives it matches nothing.
-    Or(Vec<Node>),
-    Not(Box<Node>),
+    Or(Arc<[Node]>),
+    Not(Arc<Node>),
     /// Matches everything, and adds to the score where its child matches.
-    Optional(Box<Node>),
+    Optional(Arc<Node>),
     /// Multiplies the score of its child.
-    Weighted(f64, Box<Node>),
-    /// A word in any of some TEXT fields, or a tag.
-    Term {
-        fields: Vec<usize>,
-        pattern: Pattern,
-    },
-    /// Words that follow each other in one of the fields.
-    Phrase {
-        fields: Vec<usize>,
-        words: Vec<Vec<u8>>,
-    },
-    Between {
-        field: usize,
-        range: (Bound<f64>, Bound<f64>),
-    },
-    Missing {
-        field: usize,
-    },
+    Weighted(f64, Arc<Node>),
+    Leaf(Arc<Leaf>),
     /// The vector range at this position of [`Query::ranges`].
     Within(usize),
 }
 
-impl Node {
-    pub const NOTHING: Node = Node::Or(Vec::new());
+/// A test that one of some fields must pass.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Leaf {
+    /// Positions in the schema.
+    pub fields: Vec<usize>,
+    pub test: Test,
 }
 
-/// Which terms a word or a tag of a query stands for.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Pattern {
-    Exact(Vec<u8>),
-    /// Every word with the same stem.
-    Stemmed {
-        word: Vec<u8>,
-        stem: Vec<u8>,
-    },
-    Prefix(Vec<u8>),
-    /// `*` stands for any bytes and `?` for one, unless a backslash precedes them.
-    Wildcard(Vec<u8>),
+/// A condition on one field.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Test {
+    /// A word or a tag.
+    Term(Pattern),
+    /// Words that follow each other.
+    Phrase(Vec<Vec<u8>>),
+    /// A number whose [`ordered`] form is in this range.
+    Between(RangeInclusive<u64>),
+    Near(Circle),
+    Missing,
+}
+
+impl Node {
+    pub fn nothing() -> Node {
+        Node::Or(Arc::default())
+    }
+
+    pub fn leaf(fields: &[usize], test: Test) -> Node {
+        Node::Leaf(Arc::new(Leaf { fields: fields.to_vec(), test }))
+    }
+
+    pub fn for_each_leaf(&self, visit: &mut dyn FnMut(&Leaf)) {
+        match self {
+            Node::And(all) | Node::Or(all) => {
+                all.iter().for_each(|inner| inner.for_each_leaf(visit))
+            }
+            Node::Not(inner) | Node::Optional(inner) | Node::Weighted(_, inner) => {
+                inner.for_each_leaf(visit)
+            }
+            Node::Leaf(leaf) => visit(leaf),
+            Node::All | Node::Within(_) => {}
+        }
+    }
+}
+
+impl Test {
+    pub fn between(low: Bound<f64>, high: Bound<f64>) -> Test {
+        // No number is NaN, so neither end of the integers is in use.
+        let code = |bound, inwards: i64, end| match bound {
+            Bound::Included(number) => ordered(number),
+            Bound::Excluded(number) => ordered(number).saturating_add_signed(inwards),
+            Bound::Unbounded => end,
+        };
+        Test::Between(code(low, 1, 0)..=code(high, -1, u64::MAX))
+    }
 }
 
 /// A vector of a query, and the field that it is compared with.

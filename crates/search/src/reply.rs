@@ -9,12 +9,43 @@ use crate::partial::{Partial, Row};
 use crate::request::{Output, Page, Request};
 use crate::value::Value;
 
+/// The parts of all nodes together.
+struct Merged {
+    total: u64,
+    rows: Vec<Row>,
+    groups: Vec<Groups>,
+}
+
 impl Request {
     /// Writes the answer that these parts make. A lone server has one part.
     ///
     /// # Errors
-    /// A part belongs to another query, or the pipeline's rows grow too large. Nothing is written then.
+    /// A part belongs to another query or release, or the pipeline's rows grow too large. Nothing is written then.
     pub fn reply(&self, parts: Vec<Partial>, reply: &mut Reply<'_>) -> Result<(), Error> {
+        match &self.output {
+            Output::Page(page) => {
+                let Merged { total, rows, .. } = self.merge(parts, false)?;
+                self.write_page(page, total, rows, reply);
+            }
+            Output::Pipeline(pipeline) => {
+                let (total, rows) = self.run_pipeline(pipeline, parts)?;
+                write_rows(total, &rows, reply);
+            }
+            Output::Tags(_) => {
+                let Merged { rows, .. } = self.merge(parts, true)?;
+                reply.set(rows.len());
+                rows.iter().for_each(|row| reply.bulk(&row.key));
+            }
+        }
+        Ok(())
+    }
+
+    fn merge(&self, parts: Vec<Partial>, sorts_by_key: bool) -> Result<Merged, Error> {
+        if self.is_revised() && parts.iter().any(|part| !part.is_revised) {
+            return Err(Error::new(
+                "MIXED A primary runs Larder 0.2, which may answer this query wrongly. Finish the upgrade of the cluster",
+            ));
+        }
         let (mut total, mut rows, mut groups) = (0u64, Vec::new(), Vec::new());
         let has_several = parts.len() > 1;
         for part in parts {
@@ -22,7 +53,7 @@ impl Request {
             rows.extend(part.rows);
             groups.push(part.groups);
         }
-        if has_several {
+        if has_several || sorts_by_key {
             // A key that is on its way to another shard can be in two parts.
             let before = rows.len();
             rows.sort_by(|a, b| a.key.cmp(&b.key));
@@ -34,13 +65,7 @@ impl Request {
             rows.truncate(knn.count);
             total = rows.len() as u64;
         }
-        match &self.output {
-            Output::Page(page) => self.write_page(page, total, rows, reply),
-            Output::Pipeline(pipeline) => {
-                self.write_pipeline(pipeline, total, rows, groups, reply)?
-            }
-        }
-        Ok(())
+        Ok(Merged { total, rows, groups })
     }
 
     fn write_page(&self, page: &Page, total: u64, mut rows: Vec<Row>, reply: &mut Reply<'_>) {
@@ -78,35 +103,40 @@ impl Request {
         });
     }
 
-    fn write_pipeline(
+    /// The total that the reply names, and the rows.
+    pub(crate) fn run_pipeline(
         &self,
         pipeline: &Pipeline,
-        total: u64,
-        rows: Vec<Row>,
-        mut groups: Vec<Groups>,
-        reply: &mut Reply<'_>,
-    ) -> Result<(), Error> {
+        parts: Vec<Partial>,
+    ) -> Result<(usize, Vec<Fields>), Error> {
+        let Merged { total, rows, mut groups } = self.merge(parts, pipeline.depends_on_order())?;
         let pruned = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(rows.len());
         let rows = rows.into_iter().map(|row| row.fields);
         let rows = if self.query.knn.is_some() {
             // Only now is it known which rows are the nearest.
             let mut folded = Groups::default();
-            let rows = rows.filter_map(|row| pipeline.begin(row, &mut folded)).collect();
+            let rows = rows
+                .enumerate()
+                .filter_map(|(place, row)| pipeline.begin(row, &place.to_be_bytes(), &mut folded))
+                .collect();
             groups = vec![folded];
             rows
         } else {
             rows.collect()
         };
-        let (total, rows) = pipeline.finish(rows, pruned, groups)?;
-        write_results(reply, total as u64, rows.len(), 1, &mut |reply| {
-            for row in &rows {
-                begin_result(reply, 1);
-                write_fields(row, reply);
-                end_result(reply);
-            }
-        });
-        Ok(())
+        pipeline.finish(rows, pruned, groups)
     }
+}
+
+/// Writes the rows of a pipeline.
+pub(crate) fn write_rows(total: usize, rows: &[Fields], reply: &mut Reply<'_>) {
+    write_results(reply, total as u64, rows.len(), 1, &mut |reply| {
+        for row in rows {
+            begin_result(reply, 1);
+            write_fields(row, reply);
+            end_result(reply);
+        }
+    });
 }
 
 /// The frame around `count` results of `width` elements each.

@@ -1,12 +1,16 @@
-//! FT.SEARCH and FT.AGGREGATE with their options, parsed against a schema.
+//! FT.SEARCH, FT.AGGREGATE and FT.TAGVALS with their options, parsed against a schema.
+
+mod loads;
 
 use std::sync::Arc;
 
 use crate::aggregate::Pipeline;
-use crate::error::{Error, shown};
+use crate::document::{Form, Matches};
+use crate::error::Error;
+use crate::geo::Circle;
 use crate::limits::{FIELDS_MAX, QUERY_NODES_MAX, STEPS_MAX};
-use crate::options::{limit, named_fields, too_many_fields};
-use crate::query::{self, Context, Node, Query};
+use crate::options::{limit, too_many_fields};
+use crate::query::{self, Context, Node, Query, Test};
 use crate::schema::{FieldKind, KeyType, Schema, check_language};
 use crate::scoring::Scorer;
 use crate::words::{self, Words};
@@ -18,6 +22,8 @@ pub enum Kind {
     Search,
     /// FT.AGGREGATE
     Aggregate,
+    /// FT.TAGVALS
+    TagValues,
 }
 
 /// A query with its options.
@@ -28,9 +34,9 @@ pub struct Request {
     pub(crate) query: Query,
     pub(crate) scorer: Scorer,
     /// From dialect 3 on, a JSON path gives all its matches as an array.
-    pub(crate) loads_arrays: bool,
+    pub(crate) matches: Matches,
     /// INKEYS, sorted.
-    pub(crate) only_keys: Option<Vec<Vec<u8>>>,
+    pub(crate) only_keys: Option<Arc<[Vec<u8>]>>,
     /// The fields that rows get from their documents.
     pub(crate) loads: Vec<Load>,
     /// Rows get all fields of their documents.
@@ -42,6 +48,8 @@ pub struct Request {
 pub(crate) enum Output {
     Page(Page),
     Pipeline(Pipeline),
+    /// The tags of this field.
+    Tags(usize),
 }
 
 /// What FT.SEARCH shows.
@@ -55,7 +63,7 @@ pub(crate) struct Page {
     pub has_sort_keys: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Sort {
     pub by: SortBy,
     pub descends: bool,
@@ -71,17 +79,19 @@ pub(crate) enum SortBy {
 /// One field of each row.
 #[derive(Debug)]
 pub(crate) struct Load {
-    pub name: Vec<u8>,
+    pub name: Arc<[u8]>,
     pub source: Source,
 }
 
 #[derive(Debug)]
 pub(crate) enum Source {
-    /// A field of the hash or a JSON path. A pipeline computes with a NUMERIC field's value.
+    /// A field of the hash or a JSON path.
     Document {
         identifier: Vec<u8>,
-        is_number: bool,
+        form: Form,
     },
+    /// The value that the index holds to sort by this field.
+    Index(usize),
     /// A position in [`Query::targets`].
     Distance(usize),
     Key,
@@ -92,7 +102,7 @@ pub(crate) enum Source {
 #[derive(Default)]
 struct Options<'a> {
     params: &'a [&'a [u8]],
-    dialect: Option<usize>,
+    dialect: usize,
     timeout_ms: Option<u64>,
     scorer: Option<Scorer>,
     is_verbatim: bool,
@@ -106,42 +116,61 @@ struct Options<'a> {
 }
 
 impl Request {
-    /// Parses the arguments that follow the name of the index.
+    /// Parses the arguments that follow the name of the index. `dialect` holds unless they name one.
     ///
     /// # Errors
     /// They are malformed, beyond a limit, or not supported.
-    pub fn parse(kind: Kind, schema: &Arc<Schema>, args: &[&[u8]]) -> Result<Request, Error> {
+    pub fn parse(
+        kind: Kind,
+        schema: &Arc<Schema>,
+        args: &[&[u8]],
+        dialect: usize,
+    ) -> Result<Request, Error> {
         let mut words = Words(args);
         let text = words.value("the query")?;
         let page = Page { count: 10, has_content: true, ..Page::default() };
-        let mut options = Options { page, ..Options::default() };
+        let mut options = Options { page, dialect, ..Options::default() };
         let mut pipeline = Pipeline::default();
         while let Some((option, sent)) = words.keyword() {
             let is_known = options.read_common(&option, &mut words)?
                 || match kind {
                     Kind::Search => options.read_of_search(&option, &mut words, schema)?,
                     Kind::Aggregate => pipeline.read(&option, &mut words)?,
+                    Kind::TagValues => false,
                 };
             if !is_known {
                 return Err(words::unknown(sent));
             }
         }
+        let mut only_keys = options.only_keys.map(Words::to_vec);
+        only_keys.iter_mut().for_each(|keys| keys.sort());
+        let has_arrays = options.dialect >= 3 && schema.key_type == KeyType::Json;
         let mut request = Request {
             timeout_ms: options.timeout_ms,
             schema: Arc::clone(schema),
-            query: options.query(text, schema)?,
+            query: options.query(if kind == Kind::TagValues { b"*" } else { text }, schema)?,
             scorer: options.scorer.unwrap_or(Scorer::Bm25),
-            loads_arrays: options.dialect >= Some(3) && schema.key_type == KeyType::Json,
-            only_keys: options.only_keys.map(Words::to_vec),
+            matches: if has_arrays { Matches::All } else { Matches::First },
+            only_keys: only_keys.map(Arc::from),
             loads: Vec::new(),
             loads_all: false,
             output: Output::Page(Page::default()),
         };
-        request.only_keys.iter_mut().for_each(|keys| keys.sort());
+
         request.output = match kind {
             Kind::Search => Output::Page(request.plan_page(options)?),
             Kind::Aggregate => Output::Pipeline(request.plan_pipeline(pipeline)?),
+            Kind::TagValues => match schema.field(text) {
+                Some((at, field)) if matches!(field.kind, FieldKind::Tag { .. }) => {
+                    Output::Tags(at)
+                }
+                Some(_) => return Err(Error::new("Not a tag field")),
+                None => return Err(Error::new("No such field")),
+            },
         };
+        if !request.needs_scores() {
+            request.scorer = Scorer::DocScore;
+        }
         // A pipeline adds its own loads to the user's, and a query its distances.
         if request.loads.len() > 2 * FIELDS_MAX {
             return Err(too_many_fields());
@@ -149,76 +178,73 @@ impl Request {
         Ok(request)
     }
 
-    fn plan_page(&mut self, options: Options<'_>) -> Result<Page, Error> {
-        let mut page = options.page;
-        let returns = options.returns.map(named_fields).transpose()?;
-        page.has_content &= returns.as_ref().is_none_or(|fields| !fields.is_empty());
-        if let Some((name, descends)) = options.sort {
-            let name = name.strip_prefix(b"@").unwrap_or(name);
-            let by = self.distance(name).map(SortBy::Distance);
-            let by = by.or_else(|| self.schema.field(name).map(|(at, _)| SortBy::Field(at)));
-            let unknown =
-                || Error::new(format!("Property `{}` not loaded nor in schema", shown(name)));
-            page.sort = Some(Sort { by: by.ok_or_else(unknown)?, descends });
-        }
-        match returns {
-            _ if !page.has_content => {}
-            Some(mut fields) => {
-                fields.sort_by_key(|(source, _)| self.distance(source).is_none());
-                fields.iter().for_each(|(source, name)| self.load(source, name, false));
+    fn needs_scores(&self) -> bool {
+        match &self.output {
+            Output::Page(page) => {
+                page.count > 0
+                    && (page.has_scores || page.sort.is_none() && self.query.knn.is_none())
             }
-            None => {
-                self.loads_all = true;
-                self.load_distances();
-                if let Some((name, _)) = options.sort {
-                    let name = name.strip_prefix(b"@").unwrap_or(name);
-                    self.load(name, name, false);
-                }
-            }
+            Output::Pipeline(pipeline) => pipeline.adds_scores,
+            Output::Tags(_) => false,
         }
-        Ok(page)
     }
 
-    fn plan_pipeline(&mut self, pipeline: Pipeline) -> Result<Pipeline, Error> {
-        self.loads_all = pipeline.loads_all;
-        self.load_distances();
-        if pipeline.adds_scores {
-            self.loads.push(Load { name: b"__score".to_vec(), source: Source::Score });
+    /// Whether its rows are read through a [`Cursor`](crate::Cursor).
+    pub fn has_cursor(&self) -> bool {
+        matches!(&self.output, Output::Pipeline(pipeline) if pipeline.paging.is_some())
+    }
+
+    /// How many of the schema's fields, counted from the first, must be indexed before it can run.
+    pub fn fields_needed(&self) -> usize {
+        let mut used: Vec<usize> = self.query.targets().map(|target| target.field).collect();
+        self.query.filter.for_each_leaf(&mut |leaf| used.extend(&leaf.fields));
+        used.extend(self.loads.iter().filter_map(Load::indexed_field));
+        used.extend(self.sort_field());
+        if let Output::Tags(field) = self.output {
+            used.push(field);
         }
-        pipeline.loads.iter().for_each(|(source, name)| self.load(source, name, true));
-        for name in pipeline.inputs()? {
-            if self.schema.field(&name).is_some() || name == b"__key" {
-                self.load(&name, &name, true);
-            } else if !self.loads_all && !self.loads.iter().any(|load| load.name == name) {
-                return Err(crate::aggregate::unknown_property(&name));
-            }
+        // Every query needs the list of documents, which comes with the first field.
+        used.into_iter().max().unwrap_or(0) + 1
+    }
+
+    fn sort_field(&self) -> Option<usize> {
+        match self.output {
+            Output::Page(Page { sort: Some(Sort { by: SortBy::Field(at), .. }), .. }) => Some(at),
+            _ => None,
         }
-        Ok(pipeline)
     }
 
-    fn distance(&self, name: &[u8]) -> Option<usize> {
-        self.query.targets().position(|target| target.distance_name.as_deref() == Some(name))
-    }
-
-    fn load_distances(&mut self) {
-        let names: Vec<_> =
-            self.query.targets().filter_map(|it| it.distance_name.clone()).collect();
-        names.iter().for_each(|name| self.load(name, name, false));
-    }
-
-    /// Gives each row the field `name`, unless it has one.
-    fn load(&mut self, source: &[u8], name: &[u8], computes: bool) {
-        let field = self.schema.field(source).map(|(_, field)| field);
-        let source = match self.distance(source) {
-            _ if self.loads.iter().any(|load| load.name == name) => return,
-            Some(target) => Source::Distance(target),
-            None if source == b"__key" => Source::Key,
-            None => Source::Document {
-                identifier: field.map_or(source, |field| &field.identifier).to_vec(),
-                is_number: computes && field.is_some_and(|field| field.kind == FieldKind::Numeric),
-            },
+    /// Whether a node of release 0.2 may find other keys or compute other rows.
+    pub(crate) fn is_revised(&self) -> bool {
+        let is_json = self.schema.key_type == KeyType::Json;
+        let text_field =
+            |at: usize| self.schema.fields.get(at).filter(|it| it.kind != FieldKind::Numeric);
+        let has_other_value = |load: &Load| match load.source {
+            Source::Index(at) => is_json || text_field(at).is_some_and(|it| !it.sorts_verbatim()),
+            Source::Document { .. } => is_json,
+            Source::Distance(_) | Source::Key | Source::Score => false,
         };
-        self.loads.push(Load { name: name.to_vec(), source });
+        self.query.is_revised
+            || match &self.output {
+                Output::Page(_) => {
+                    self.matches == Matches::All
+                        || is_json
+                            && self
+                                .sort_field()
+                                .and_then(text_field)
+                                .is_some_and(|it| it.is_sortable)
+                }
+                Output::Pipeline(pipeline) => {
+                    pipeline.is_revised() || self.loads.iter().any(has_other_value)
+                }
+                Output::Tags(_) => true,
+            }
+    }
+}
+
+impl Load {
+    fn indexed_field(&self) -> Option<usize> {
+        if let Source::Index(at) = self.source { Some(at) } else { None }
     }
 }
 
@@ -235,7 +261,7 @@ impl<'a> Options<'a> {
                 }
             }
             "DIALECT" => match words.count(option) {
-                Ok(dialect @ 1..=4) => self.dialect = Some(dialect),
+                Ok(dialect @ 1..=4) => self.dialect = dialect,
                 _ => {
                     return Err(Error::new("DIALECT requires a non negative integer >=1 and <= 4"));
                 }
@@ -247,9 +273,8 @@ impl<'a> Options<'a> {
             "NOSTOPWORDS" => self.keeps_stop_words = true,
             // Totals are always counted, and always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            "HIGHLIGHT" | "SUMMARIZE" | "GEOFILTER" | "SLOP" | "INORDER" | "EXPANDER"
-            | "PAYLOAD" | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHCURSOR" | "WITHSCHEMA"
-            | "FORMAT" => {
+            "HIGHLIGHT" | "SUMMARIZE" | "SLOP" | "INORDER" | "EXPANDER" | "PAYLOAD"
+            | "WITHPAYLOADS" | "EXPLAINSCORE" | "WITHSCHEMA" | "FORMAT" => {
                 return Err(Error::unsupported(&format!("the option {option}")));
             }
             _ => return Ok(false),
@@ -277,19 +302,35 @@ impl<'a> Options<'a> {
                 let name = words.value(option)?;
                 self.sort = Some((name, !words.eat("ASC") && words.eat("DESC")));
             }
-            "FILTER" if self.filters.len() == STEPS_MAX => {
+            "FILTER" | "GEOFILTER" if self.filters.len() == STEPS_MAX => {
                 return Err(words::bad(option, "There are too many"));
             }
-            "FILTER" => {
+            "FILTER" | "GEOFILTER" => {
                 let name = words.value(option)?;
-                let range =
-                    (query::bound(words.value(option)?)?, query::bound(words.value(option)?)?);
-                let field = schema
-                    .field(name)
-                    .filter(|(_, it)| it.kind == FieldKind::Numeric && it.is_indexed);
-                let (field, _) =
-                    field.ok_or_else(|| words::bad(option, "Expected a NUMERIC field"))?;
-                self.filters.push(Node::Between { field, range });
+                let (kind, test) = if option == "FILTER" {
+                    (
+                        FieldKind::Numeric,
+                        Test::between(
+                            query::bound(words.value(option)?)?,
+                            query::bound(words.value(option)?)?,
+                        ),
+                    )
+                } else {
+                    let centre = (words.number(option)?, words.number(option)?);
+                    (
+                        FieldKind::Geo,
+                        Test::Near(Circle::new(
+                            centre,
+                            words.number(option)?,
+                            words.value(option)?,
+                        )?),
+                    )
+                };
+                let field = schema.field(name).filter(|(_, it)| it.kind == kind && it.is_indexed);
+                let (field, _) = field.ok_or_else(|| {
+                    words::bad(option, &format!("Expected a {} field", kind.name()))
+                })?;
+                self.filters.push(Node::leaf(&[field], test));
             }
             _ => return Ok(false),
         }
@@ -305,7 +346,7 @@ impl<'a> Options<'a> {
         let context = Context {
             schema,
             params: self.params,
-            dialect: self.dialect.unwrap_or(1),
+            dialect: self.dialect,
             stems: !self.is_verbatim,
             drops_stop_words: !self.keeps_stop_words,
             text_fields: searched.map(|(at, _)| at).collect(),
@@ -313,7 +354,7 @@ impl<'a> Options<'a> {
         let mut query = query::parse(text, &context)?;
         if !self.filters.is_empty() {
             self.filters.push(query.filter);
-            query.filter = Node::And(std::mem::take(&mut self.filters));
+            query.filter = Node::And(std::mem::take(&mut self.filters).into());
         }
         Ok(query)
     }

@@ -137,6 +137,11 @@ impl Schema {
         *self == Schema { words: self.words.clone(), ..other.clone() }
     }
 
+    /// Whether it is an earlier schema with further fields, as FT.ALTER makes it.
+    pub fn extends(&self, earlier: &Schema) -> bool {
+        self.words.starts_with(&earlier.words) && self.fields.starts_with(&earlier.fields)
+    }
+
     /// The field that queries call by this name, and its position.
     pub fn field(&self, name: &[u8]) -> Option<(usize, &Field)> {
         self.fields.iter().enumerate().find(|(_, field)| field.name == name)

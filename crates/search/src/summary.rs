@@ -191,7 +191,7 @@ fn write_field(field: &Field, reply: &mut Reply<'_>) {
             label(reply, "SEPARATOR");
             write_name(separator.as_slice(), reply);
         }
-        FieldKind::Numeric => {}
+        FieldKind::Numeric | FieldKind::Geo => {}
         FieldKind::Vector(options) => {
             label(reply, "algorithm");
             reply.simple(if options.algorithm == Algorithm::Flat { "FLAT" } else { "HNSW" });
@@ -223,11 +223,10 @@ fn write_field(field: &Field, reply: &mut Reply<'_>) {
 
 fn flags(field: &Field) -> Vec<&'static str> {
     let keeps_case = matches!(field.kind, FieldKind::Tag { is_case_sensitive: true, .. });
-    let is_plain = field.is_unnormalized || keeps_case || field.kind == FieldKind::Numeric;
     let all = [
         (keeps_case, "CASESENSITIVE"),
         (field.is_sortable, "SORTABLE"),
-        (field.is_sortable && is_plain, "UNF"),
+        (field.is_sortable && field.sorts_verbatim(), "UNF"),
         (matches!(field.kind, FieldKind::Text { stems: false, .. }), "NOSTEM"),
         (!field.is_indexed, "NOINDEX"),
         (field.has_suffix_trie, "WITHSUFFIXTRIE"),

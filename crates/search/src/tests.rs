@@ -2,6 +2,8 @@
 
 mod against_scan;
 mod any_input;
+mod costs;
+mod cursors;
 mod examples;
 
 use std::collections::BTreeMap;
@@ -91,7 +93,7 @@ impl Store {
             options.split_whitespace().map(|word| word.replace('·', " ")).collect::<Vec<_>>();
         let mut args = vec![query.as_bytes(), b"PARAMS", b"2", b"v", &vector];
         args.extend(options.iter().map(String::as_bytes));
-        Request::parse(kind, &self.index.schema, &args).map(Arc::new)
+        Request::parse(kind, &self.index.schema, &args, 1).map(Arc::new)
     }
 
     /// Runs a request on the keys that `allows` lets through, and calls `between` after every step.

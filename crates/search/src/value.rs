@@ -16,6 +16,8 @@ pub(crate) enum Value {
     Text(Vec<u8>),
     /// The result of TOLIST.
     List(Vec<Value>),
+    /// The matches of a JSON path from dialect 3 on: the first, which is computed with, and the JSON array that is shown.
+    Matches(Box<(Value, Vec<u8>)>),
 }
 
 impl Value {
@@ -23,10 +25,16 @@ impl Value {
         matches!(self, Value::Null)
     }
 
+    /// The value that is compared and computed with.
+    pub fn plain(&self) -> &Value {
+        if let Value::Matches(matches) = self { &matches.0 } else { self }
+    }
+
     pub fn to_number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_f64(text),
+            Value::Matches(matches) => matches.0.to_number(),
             Value::Null | Value::List(_) => None,
         }
     }
@@ -35,6 +43,7 @@ impl Value {
         match self {
             Value::Number(number) => Some(number_text(*number).into_bytes()),
             Value::Text(text) => Some(text.clone()),
+            Value::Matches(matches) => matches.0.to_text(),
             Value::Null | Value::List(_) => None,
         }
     }
@@ -45,6 +54,9 @@ impl Value {
             + match self {
                 Value::Null | Value::Number(_) => 0,
                 Value::Text(text) => text.len(),
+                Value::Matches(matches) => {
+                    matches.0.size() + size_of::<Vec<u8>>() + matches.1.len()
+                }
                 Value::List(items) => items.iter().map(Value::size).sum(),
             }
     }
@@ -60,6 +72,7 @@ impl Value {
             Value::Null => reply.null(),
             Value::Number(number) => reply.bulk(number_text(*number).as_bytes()),
             Value::Text(text) => reply.bulk(text),
+            Value::Matches(matches) => reply.bulk(&matches.1),
             Value::List(items) => {
                 reply.array(items.len());
                 items.iter().for_each(|item| item.write(reply));
@@ -79,12 +92,27 @@ impl Value {
                 out.number(2);
                 out.bytes(text);
             }
+            Value::Matches(matches) => {
+                out.number(3);
+                matches.0.encode(out);
+                out.bytes(&matches.1);
+            }
             Value::List(_) => unreachable!("a partial result holds no list"),
         }
     }
 
     pub fn decode(input: &mut Reader<'_>) -> Option<Value> {
         match input.number()? {
+            3 => Some(Value::Matches(Box::new((
+                Value::decode_plain(input.number()?, input)?,
+                input.bytes()?,
+            )))),
+            kind => Value::decode_plain(kind, input),
+        }
+    }
+
+    fn decode_plain(kind: u64, input: &mut Reader<'_>) -> Option<Value> {
+        match kind {
             0 => Some(Value::Null),
             1 => input.float().map(Value::Number),
             2 => input.bytes().map(Value::Text),
@@ -98,6 +126,7 @@ impl Value {
             Value::Number(_) => 1,
             Value::Text(_) => 2,
             Value::List(_) => 3,
+            Value::Matches(_) => 4,
         }
     }
 }
@@ -109,6 +138,7 @@ impl Ord for Value {
             (Value::Number(a), Value::Number(b)) => (a + 0.0).total_cmp(&(b + 0.0)),
             (Value::Text(a), Value::Text(b)) => a.cmp(b),
             (Value::List(a), Value::List(b)) => a.cmp(b),
+            (Value::Matches(a), Value::Matches(b)) => a.cmp(b),
             _ => self.rank().cmp(&other.rank()),
         }
     }
@@ -127,6 +157,18 @@ impl PartialEq for Value {
 }
 
 impl Eq for Value {}
+
+/// An integer that is ordered like the number.
+pub(crate) fn ordered(number: f64) -> u64 {
+    // Adding zero makes -0 equal to 0.
+    let bits = (number + 0.0).to_bits();
+    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
+}
+
+/// The inverse of [`ordered`].
+pub(crate) fn number_of(code: u64) -> f64 {
+    f64::from_bits(if code >> 63 == 0 { !code } else { code & !(1 << 63) })
+}
 
 /// A whole number in full, and any other with 12 significant digits, like `%.12g`.
 pub(crate) fn number_text(number: f64) -> String {

@@ -3,8 +3,10 @@
 //! A writer updates the indexes while it holds its key's slot, so the locks here come after the slots: first the list of
 //! indexes, then one index. Only the lock of an index's scan comes before the slots.
 
+pub mod cursors;
 pub mod documents;
 mod live;
+pub mod rights;
 pub mod stored;
 pub mod upkeep;
 
@@ -12,11 +14,12 @@ use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 
 use larder_commands::CommandError;
-use larder_search::{Definition, Index};
+use larder_search::{Cursor, Cursors, Definition, Index};
 use larder_store::keyspace::subscribers::{BulkChange, KeyChange, Subscriber};
 use larder_store::{DbIndex, Keyspace, Readable, RecordRef};
 use parking_lot::{Mutex, RwLock};
 
+use self::cursors::Owner;
 pub use self::live::{LiveIndex, Progress};
 use crate::system::clock::now;
 use crate::tier::TierHost;
@@ -47,6 +50,7 @@ struct Catalog {
     /// Sorted by name.
     all: RwLock<Vec<(Definition, Arc<LiveIndex>)>>,
     retired: Mutex<Vec<Index>>,
+    cursors: Arc<Mutex<Cursors<Owner>>>,
     /// The thread of [`upkeep`].
     thread: OnceLock<Thread>,
 }
@@ -62,13 +66,18 @@ impl Indexes {
         self.0.all.read().iter().map(|(_, index)| Arc::clone(index)).collect()
     }
 
+    /// The open cursors. No other lock is taken under theirs.
+    pub fn cursors(&self) -> &Arc<Mutex<Cursors<Owner>>> {
+        &self.0.cursors
+    }
+
     /// The index with this name or alias.
     pub fn find(&self, name: &[u8]) -> Option<Arc<LiveIndex>> {
         let all = self.0.all.read();
         all.iter().find(|(it, _)| it.is_called(name)).map(|(_, index)| Arc::clone(index))
     }
 
-    /// Makes these the only indexes. One whose name and schema stay keeps its data, and the others read the existing keys in
+    /// Makes these the only indexes. One whose name and fields stay keeps its data. New indexes and fields are filled in
     /// the background. No other thread may be writing keys, so this runs in the exclusive section or while data is loading.
     pub fn set_all(&self, keyspace: &Keyspace, mut definitions: Vec<Definition>) {
         definitions.sort_by(|a, b| a.name.cmp(&b.name));
@@ -77,16 +86,20 @@ impl Indexes {
         let mut old = std::mem::take(&mut *all);
         let had_any = !old.is_empty();
         for definition in definitions {
-            let is_same =
-                |it: &Definition| it.name == definition.name && it.schema == definition.schema;
-            let index = match old.iter().position(|(it, _)| is_same(it)) {
-                Some(at) => old.swap_remove(at).1,
-                None => Arc::new(LiveIndex::new(&definition, keyspace)),
+            let is_same = |it: &Definition| {
+                it.name == definition.name && definition.schema.extends(&it.schema)
             };
+            let index =
+                match old.iter().position(|(it, _)| is_same(it)).map(|at| old.swap_remove(at).1) {
+                    Some(kept) if kept.schema == definition.schema => kept,
+                    Some(earlier) => Arc::new(earlier.extended(&definition, keyspace)),
+                    None => Arc::new(LiveIndex::new(&definition, keyspace)),
+                };
             all.push((definition, index));
         }
         drop(all);
         old.iter().for_each(|(_, index)| self.0.retire(index.clear()));
+        self.0.close_cursors(|cursor| old.iter().any(|(it, _)| it.name == cursor.index()));
         let subscriber: Arc<dyn Subscriber> = self.0.clone();
         match (had_any, has_any) {
             (false, true) => keyspace.subscribe(subscriber),
@@ -120,17 +133,32 @@ impl Catalog {
         }
     }
 
+    fn close_cursors(&self, is_closed: impl Fn(&Cursor<Owner>) -> bool) {
+        let closed = self.cursors.lock().close_all(is_closed);
+        // The rows are freed without the lock.
+        drop(closed);
+    }
+
     fn wake(&self) {
         self.thread.get().into_iter().for_each(Thread::unpark);
     }
 }
 
 impl Subscriber for Catalog {
-    fn key_changed(&self, db: DbIndex, key: &[u8], _: KeyChange, record: Option<Readable<'_>>) {
+    fn key_changed(
+        &self,
+        db: DbIndex,
+        key: &[u8],
+        change: KeyChange,
+        record: Option<Readable<'_>>,
+    ) {
         if db == INDEXED {
             let all = self.all.read();
             for (_, index) in all.iter().filter(|(_, index)| index.schema.covers(key)) {
-                index.update(key, record, now());
+                match (change, record) {
+                    (KeyChange::Redated, Some(record)) => index.redate(key, record, now()),
+                    _ => index.update(key, record, now()),
+                }
             }
         }
     }
@@ -145,6 +173,9 @@ impl Subscriber for Catalog {
     }
 
     fn bulk_changed(&self, change: BulkChange<'_>) {
+        if let BulkChange::Flushed(INDEXED) = change {
+            self.close_cursors(|_| true);
+        }
         // The list is not held while a scan is waited for: the scan may wait for a slot whose writer needs the list.
         let all: Vec<_> = self.all.read().iter().map(|(_, index)| Arc::clone(index)).collect();
         for index in all {

@@ -98,6 +98,12 @@ pub(super) static ROWS: &[Row] = &[
     )
     .alias("lua-time-limit"),
     Row::new(
+        "search-default-dialect",
+        Kind::Integer(1, 4),
+        "1",
+        "The dialect of FT.SEARCH and FT.AGGREGATE, unless a query has the option DIALECT.",
+    ),
+    Row::new(
         "search-timeout",
         Kind::Integer(0, i64::MAX),
         "5000",

@@ -1,57 +1,30 @@
-//! The expressions of APPLY and FILTER. An operation on a value that is absent or of the wrong type gives null.
+//! The expressions of APPLY and FILTER.
+//!
+//! An operation on a value that is absent or of the wrong type has no result. FILTER then drops the row, also under `!` or `!=`,
+//! and APPLY leaves its field out.
 
 use std::cmp::Ordering;
 
 use larder_base::number::parse_f64;
 
+use super::functions::{FUNCTIONS, Function, number, numeric, truth};
 use crate::error::{Error, shown};
 use crate::fields::{Fields, get};
 use crate::limits::{DEPTH_MAX, QUERY_BYTES_MAX, QUERY_NODES_MAX};
 use crate::query::{Scanner, unescape};
-use crate::text::{is_word_byte, to_lower};
+use crate::text::is_word_byte;
 use crate::value::Value;
 
-/// The binary operators, from the loosest to the tightest. A longer one precedes its own beginning.
-const LEVELS: [&[&str]; 6] =
-    [&["||"], &["&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%"], &["^"]];
-
-type Function = fn(&[Value]) -> Option<Value>;
-
-/// Names, numbers of arguments, and what the functions do.
-const FUNCTIONS: [(&str, usize, Function); 13] = [
-    ("exists", 1, |args| Some(truth(!args.first()?.is_null()))),
-    ("abs", 1, |args| numeric(args, f64::abs)),
-    ("ceil", 1, |args| numeric(args, f64::ceil)),
-    ("floor", 1, |args| numeric(args, f64::floor)),
-    ("sqrt", 1, |args| numeric(args, f64::sqrt)),
-    ("exp", 1, |args| numeric(args, f64::exp)),
-    ("log", 1, |args| numeric(args, f64::ln)),
-    ("log2", 1, |args| numeric(args, f64::log2)),
-    ("to_number", 1, |args| numeric(args, |number| number)),
-    ("lower", 1, |args| Some(Value::Text(to_lower(&args.first()?.to_text()?)))),
-    ("upper", 1, |args| {
-        let text = args.first()?.to_text()?;
-        Some(Value::Text(std::str::from_utf8(&text).ok()?.to_uppercase().into_bytes()))
-    }),
-    ("strlen", 1, |args| Some(Value::Number(args.first()?.to_text()?.len() as f64))),
-    ("startswith", 2, |args| {
-        Some(truth(args.first()?.to_text()?.starts_with(&args.get(1)?.to_text()?)))
-    }),
-];
-
-fn numeric(args: &[Value], function: fn(f64) -> f64) -> Option<Value> {
-    args.first()?.to_number().map(function).map(Value::Number)
-}
-
-fn truth(is_true: bool) -> Value {
-    Value::Number(f64::from(is_true))
-}
+/// The binary operators, from the loosest to the tightest, as Redis groups them. A longer one precedes its own beginning.
+const LEVELS: [&[&str]; 4] =
+    [&["||", "&&"], &["==", "!=", "<=", ">=", "<", ">"], &["+", "-"], &["*", "/", "%", "^"]];
 
 fn is_true(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Number(number) => *number != 0.0,
         Value::Text(text) => !text.is_empty(),
+        Value::Matches(_) => is_true(value.plain()),
         Value::List(items) => !items.is_empty(),
     }
 }
@@ -60,6 +33,7 @@ fn is_true(value: &Value) -> bool {
 pub(super) enum Expression {
     Constant(Value),
     Property(Vec<u8>),
+    Exists(Box<Expression>),
     Call(Function, Vec<Expression>),
     /// Operators of one level, applied from the left. A long chain thus needs no deep tree.
     Chain(Box<Expression>, Vec<(&'static str, Expression)>),
@@ -81,6 +55,7 @@ impl Expression {
         match self {
             Expression::Constant(_) => {}
             Expression::Property(name) => names.push(name),
+            Expression::Exists(inner) => inner.properties(names),
             Expression::Call(_, args) => args.iter().for_each(|arg| arg.properties(names)),
             Expression::Chain(first, rest) => {
                 first.properties(names);
@@ -93,6 +68,7 @@ impl Expression {
     pub fn size(&self) -> usize {
         match self {
             Expression::Constant(_) | Expression::Property(_) => 1,
+            Expression::Exists(inner) => inner.size(),
             Expression::Call(_, args) => 1 + args.iter().map(Expression::size).sum::<usize>(),
             Expression::Chain(first, rest) => {
                 first.size() + rest.iter().map(|(_, operand)| operand.size()).sum::<usize>()
@@ -101,35 +77,52 @@ impl Expression {
     }
 
     pub fn holds(&self, row: &Fields) -> bool {
-        is_true(&self.evaluate(row))
+        self.evaluate(row).as_ref().is_some_and(is_true)
     }
 
-    pub fn evaluate(&self, row: &Fields) -> Value {
+    pub fn evaluate(&self, row: &Fields) -> Option<Value> {
         match self {
-            Expression::Constant(value) => value.clone(),
-            Expression::Property(name) => get(row, name).clone(),
+            Expression::Constant(value) => Some(value.clone()),
+            Expression::Property(name) => get(row, name).cloned(),
+            Expression::Exists(inner) => Some(truth(inner.evaluate(row).is_some())),
             Expression::Call(function, args) => {
-                let args: Vec<Value> = args.iter().map(|arg| arg.evaluate(row)).collect();
-                function(&args).unwrap_or_default()
+                function(&args.iter().map(|arg| arg.evaluate(row)).collect::<Option<Vec<_>>>()?)
             }
             Expression::Chain(first, rest) => {
-                rest.iter().fold(first.evaluate(row), |left, (operator, right)| match *operator {
-                    "||" => truth(is_true(&left) || right.holds(row)),
-                    "&&" => truth(is_true(&left) && right.holds(row)),
-                    _ => apply(operator, &left, &right.evaluate(row)).unwrap_or_default(),
-                })
+                let mut left = first.evaluate(row);
+                for (operator, right) in rest {
+                    left = match *operator {
+                        "||" | "&&" => connect(*operator == "||", left, || right.evaluate(row)),
+                        _ => apply(operator, left?.plain(), right.evaluate(row)?.plain()),
+                    };
+                }
+                left
             }
         }
     }
 }
 
+/// One side with the `decisive` truth decides, even if the other has no result.
+fn connect(
+    decisive: bool,
+    left: Option<Value>,
+    right: impl FnOnce() -> Option<Value>,
+) -> Option<Value> {
+    if left.as_ref().map(is_true) == Some(decisive) || is_true(&right()?) == decisive {
+        return Some(truth(decisive));
+    }
+    left.map(|_| truth(!decisive))
+}
+
 fn apply(operator: &str, left: &Value, right: &Value) -> Option<Value> {
     let order = || match (left, right) {
-        (Value::Text(left), Value::Text(right)) => Some(left.cmp(right)),
+        (Value::Text(_), Value::Text(_)) | (Value::Null, _) | (_, Value::Null) => {
+            Some(left.cmp(right))
+        }
         _ => left.to_number()?.partial_cmp(&right.to_number()?),
     };
     let compute = |function: fn(f64, f64) -> f64| {
-        Some(Value::Number(function(left.to_number()?, right.to_number()?)))
+        Some(number(function(left.to_number()?, right.to_number()?)))
     };
     match operator {
         "==" => Some(truth(order().is_some_and(Ordering::is_eq))),
@@ -141,8 +134,8 @@ fn apply(operator: &str, left: &Value, right: &Value) -> Option<Value> {
         "+" => compute(|a, b| a + b),
         "-" => compute(|a, b| a - b),
         "*" => compute(|a, b| a * b),
-        "/" => compute(|a, b| a / b),
-        "%" => compute(|a, b| a % b),
+        "/" => compute(|a, b| if b == 0.0 { f64::NAN } else { a / b }),
+        "%" => compute(|a, b| a.trunc() % b.trunc()),
         "^" => compute(f64::powf),
         _ => unreachable!("every operator has a meaning"),
     }
@@ -185,12 +178,19 @@ impl Parser<'_> {
             let inner = self.chain(&LEVELS)?;
             return self.input.expect(")").map(|()| inner);
         }
-        let signs: [(&str, Function); 2] = [
-            ("!", |args| Some(truth(!is_true(args.first()?)))),
-            ("-", |args| numeric(args, |number| -number)),
-        ];
-        if let Some((_, function)) = signs.into_iter().find(|(sign, _)| self.input.eat(sign)) {
-            return Ok(Expression::Call(function, vec![self.nested()?]));
+        if self.input.eat("!") {
+            // It applies to a whole comparison.
+            let [_, tighter @ ..] = &LEVELS;
+            return Ok(Expression::Call(
+                |args| Some(truth(!is_true(args.first()?))),
+                vec![self.chain(tighter)?],
+            ));
+        }
+        if self.input.eat("-") {
+            return Ok(Expression::Call(
+                |args| numeric(args, |number| -number),
+                vec![self.nested()?],
+            ));
         }
         if self.input.eat("@") {
             return Ok(Expression::Property(self.input.word()));
@@ -210,14 +210,21 @@ impl Parser<'_> {
             let constant = parse_f64(&word).map(Value::Number).or(null);
             return constant.map(Expression::Constant).ok_or_else(|| self.input.error());
         }
+        if word.eq_ignore_ascii_case(b"exists") {
+            let inner = self.chain(&LEVELS)?;
+            return self.input.expect(")").map(|()| Expression::Exists(Box::new(inner)));
+        }
         let found = FUNCTIONS.iter().find(|(name, ..)| word.eq_ignore_ascii_case(name.as_bytes()));
         let Some((_, count, function)) = found else {
             return Err(Error::unsupported(&format!("the function {}", shown(&word))));
         };
-        let mut args = Vec::new();
-        for left in (0..*count).rev() {
+        let mut args = vec![self.chain(&LEVELS)?];
+        while self.input.eat(",") {
             args.push(self.chain(&LEVELS)?);
-            self.input.expect(if left == 0 { ")" } else { "," })?;
+        }
+        self.input.expect(")")?;
+        if !count.contains(&args.len()) {
+            return Err(Error::new(format!("Invalid arguments for function '{}'", shown(&word))));
         }
         Ok(Expression::Call(*function, args))
     }

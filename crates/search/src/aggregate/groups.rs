@@ -1,14 +1,16 @@
-//! GROUPBY and its reducers. The state of a group can be merged with that of another node.
+//! GROUPBY. The state of a group can be merged with that of another node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::property;
-use crate::error::{Error, shown};
-use crate::fields::{Fields, get};
-use crate::limits::STEPS_MAX;
+use super::reducers::{Reducer, State};
+use crate::error::Error;
+use crate::fields::{Fields, get, too_large};
+use crate::limits::{RESULT_BYTES_MAX, STEPS_MAX};
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
-use crate::words::{Words, bad, upper};
+use crate::words::{Words, bad};
 
 /// One GROUPBY step.
 #[derive(Debug)]
@@ -17,41 +19,12 @@ pub(super) struct Grouping {
     reducers: Vec<Reducer>,
 }
 
-#[derive(Debug)]
-struct Reducer {
-    function: Function,
-    input: Option<Vec<u8>>,
-    name: Vec<u8>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Function {
-    Count,
-    CountDistinct,
-    Sum,
-    Min,
-    Max,
-    Average,
-    Deviation,
-    List,
-}
-
 /// Groups by the values of their keys, each with a state for every reducer.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Groups {
     states: BTreeMap<Vec<Value>, Vec<State>>,
     /// About the memory that folding has taken.
     pub bytes: usize,
-}
-
-#[derive(Clone, Debug, Default, PartialEq)]
-struct State {
-    count: u64,
-    /// The sum, the minimum or the maximum.
-    number: f64,
-    /// The sum of the squared differences from the mean.
-    squares: f64,
-    distinct: BTreeSet<Value>,
 }
 
 impl Grouping {
@@ -71,29 +44,82 @@ impl Grouping {
     }
 
     pub fn inputs(&self) -> impl Iterator<Item = &[u8]> {
-        self.keys.iter().chain(self.reducers.iter().flat_map(|it| &it.input)).map(Vec::as_slice)
+        self.keys.iter().chain(self.reducers.iter().flat_map(Reducer::inputs)).map(Vec::as_slice)
     }
 
     pub fn outputs(&self) -> impl Iterator<Item = &[u8]> {
         self.keys.iter().chain(self.reducers.iter().map(|it| &it.name)).map(Vec::as_slice)
     }
 
-    pub fn fold(&self, row: &Fields, groups: &mut Groups) {
-        let key: Vec<Value> = self.keys.iter().map(|name| get(row, name).clone()).collect();
-        let states = groups.states.entry(key).or_insert_with_key(|key| {
-            groups.bytes += key.iter().map(Value::size).sum::<usize>();
-            groups.bytes += (1 + self.reducers.len()) * size_of::<State>();
-            vec![State::default(); self.reducers.len()]
-        });
-        for (reducer, state) in self.reducers.iter().zip(states) {
-            let value = reducer.input.as_ref().map_or(&Value::Number(0.0), |name| get(row, name));
-            if matches!(reducer.function, Function::CountDistinct | Function::List) {
-                if !value.is_null() && state.distinct.insert(value.clone()) {
-                    groups.bytes += value.size();
+    /// Whether the state of a reducer has more than release 0.2 encodes.
+    pub fn keeps_values(&self) -> bool {
+        self.reducers.iter().any(Reducer::keeps_values)
+    }
+
+    fn key(&self, row: &Fields) -> Vec<Value> {
+        self.keys.iter().map(|name| get(row, name).cloned().unwrap_or_default()).collect()
+    }
+
+    /// Adds a row without lists to its group. `place` orders it among the rows.
+    pub fn fold(&self, row: &Fields, place: &[u8], groups: &mut Groups) {
+        match self.keys.as_slice() {
+            [only] => self.fold_into(
+                std::slice::from_ref(get(row, only).unwrap_or(&Value::Null)),
+                row,
+                place,
+                groups,
+            ),
+            _ => self.fold_into(&self.key(row), row, place, groups),
+        }
+    }
+
+    /// Groups the rows that earlier steps have left. A row whose key is a list belongs to the group of each element.
+    pub fn regroup(&self, rows: &[Fields]) -> Result<Vec<Fields>, Error> {
+        let (mut groups, mut copied) = (Groups::default(), 0);
+        for (place, row) in rows.iter().enumerate() {
+            let inputs = self.reducers.iter().flat_map(Reducer::inputs);
+            let size: usize = inputs.filter_map(|name| get(row, name)).map(Value::size).sum();
+            let mut keys = vec![self.key(row)];
+            while let Some(mut key) = keys.pop() {
+                let list = key.iter_mut().enumerate().find(|(_, it)| matches!(it, Value::List(_)));
+                match list.map(|(at, list)| (at, std::mem::take(list))) {
+                    Some((at, Value::List(items))) if !items.is_empty() => {
+                        for item in items {
+                            let mut key = key.clone();
+                            key.splice(at..=at, [item]);
+                            // The reducers read their inputs again for each element.
+                            copied += size + key.iter().map(Value::size).sum::<usize>();
+                            if copied > RESULT_BYTES_MAX {
+                                return Err(too_large(RESULT_BYTES_MAX));
+                            }
+                            keys.push(key);
+                        }
+                    }
+                    Some(_) => keys.push(key),
+                    None => self.fold_into(&key, row, &place.to_be_bytes(), &mut groups),
                 }
-            } else if let Some(number) = value.to_number() {
-                state.add(State { count: 1, number, ..State::default() }, reducer.function);
+                if groups.bytes > RESULT_BYTES_MAX {
+                    return Err(too_large(RESULT_BYTES_MAX));
+                }
             }
+        }
+        Ok(self.rows(groups))
+    }
+
+    fn fold_into(&self, key: &[Value], row: &Fields, place: &[u8], groups: &mut Groups) {
+        let states = match groups.states.get_mut(key) {
+            Some(states) => states,
+            None => {
+                groups.bytes += key.iter().map(Value::size).sum::<usize>();
+                groups.bytes += (1 + self.reducers.len()) * size_of::<State>();
+                groups
+                    .states
+                    .entry(key.to_vec())
+                    .or_insert(vec![State::default(); self.reducers.len()])
+            }
+        };
+        for (reducer, state) in self.reducers.iter().zip(states) {
+            reducer.fold(state, row, place, &mut groups.bytes);
         }
     }
 
@@ -106,105 +132,33 @@ impl Grouping {
             let sums =
                 sum.states.entry(key).or_insert_with(|| vec![State::default(); states.len()]);
             for ((sum, state), reducer) in sums.iter_mut().zip(states).zip(&self.reducers) {
-                sum.add(state, reducer.function);
+                reducer.merge(sum, state);
             }
         }
         Ok(())
     }
 
     pub fn rows(&self, groups: Groups) -> Vec<Fields> {
+        let names: Vec<Arc<[u8]>> = self.outputs().map(Arc::from).collect();
         let row = |(key, states): (Vec<Value>, Vec<State>)| {
             let results =
-                states.into_iter().zip(&self.reducers).map(|(state, it)| state.result(it.function));
-            self.outputs().map(<[u8]>::to_vec).zip(key.into_iter().chain(results)).collect()
+                states.into_iter().zip(&self.reducers).map(|(state, it)| it.result(state));
+            names.iter().cloned().zip(key.into_iter().chain(results)).collect()
         };
         groups.states.into_iter().map(row).collect()
     }
 }
 
-impl Reducer {
-    fn parse(words: &mut Words<'_>) -> Result<Reducer, Error> {
-        let sent = words.value("REDUCE")?;
-        let function = match upper(sent).as_str() {
-            "COUNT" => Function::Count,
-            "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Function::CountDistinct,
-            "SUM" => Function::Sum,
-            "MIN" => Function::Min,
-            "MAX" => Function::Max,
-            "AVG" => Function::Average,
-            "STDDEV" => Function::Deviation,
-            "TOLIST" => Function::List,
-            _ => return Err(Error::unsupported(&format!("the reducer {}", shown(sent)))),
-        };
-        let input = match (function, words.list("REDUCE")?.0) {
-            (Function::Count, []) => None,
-            (_, [input]) if function != Function::Count => Some(property(input)),
-            _ => return Err(bad(&upper(sent), "Wrong number of arguments")),
-        };
-        let name = match words.eat("AS") {
-            true => words.value("AS")?.to_vec(),
-            false => [b"__generated_alias", sent, input.as_deref().unwrap_or_default()]
-                .concat()
-                .to_ascii_lowercase(),
-        };
-        Ok(Reducer { function, input, name })
-    }
-}
-
-impl State {
-    fn add(&mut self, mut other: State, function: Function) {
-        self.distinct.append(&mut other.distinct);
-        if self.count == 0 || other.count == 0 {
-            if self.count == 0 {
-                (self.count, self.number, self.squares) =
-                    (other.count, other.number, other.squares);
-            }
-            return;
-        }
-        // The pairwise update of a variance, which is stable where the sum of squares is not.
-        let (ours, theirs) = (self.count as f64, other.count as f64);
-        let between = other.number / theirs - self.number / ours;
-        self.squares += other.squares + between * between * ours * theirs / (ours + theirs);
-        self.count = self.count.saturating_add(other.count);
-        self.number = match function {
-            Function::Min => self.number.min(other.number),
-            Function::Max => self.number.max(other.number),
-            _ => self.number + other.number,
-        };
-    }
-
-    fn result(self, function: Function) -> Value {
-        let count = self.count as f64;
-        Value::Number(match function {
-            Function::Count => count,
-            Function::CountDistinct => self.distinct.len() as f64,
-            Function::Sum | Function::Min | Function::Max => self.number,
-            Function::Average => self.number / count.max(1.0),
-            Function::Deviation => (self.squares / (count - 1.0).max(1.0)).sqrt(),
-            Function::List => return Value::List(self.distinct.into_iter().collect()),
-        })
-    }
-}
-
 impl Groups {
-    pub fn encode(&self, out: &mut Writer) {
+    pub fn encode(&self, out: &mut Writer, is_revised: bool) {
         out.list(&self.states, |out, (key, states)| {
             out.list(key, |out, value| value.encode(out));
-            out.list(states, |out, state| {
-                out.number(state.count);
-                out.float(state.number);
-                out.float(state.squares);
-                out.list(&state.distinct, |out, value| value.encode(out));
-            });
+            out.list(states, |out, state| state.encode(out, is_revised));
         });
     }
 
-    pub fn decode(input: &mut Reader<'_>) -> Option<Groups> {
-        let state = |input: &mut Reader<'_>| {
-            let (count, number, squares) = (input.number()?, input.float()?, input.float()?);
-            let distinct = input.list(Value::decode)?.into_iter().collect();
-            Some(State { count, number, squares, distinct })
-        };
+    pub fn decode(input: &mut Reader<'_>, is_revised: bool) -> Option<Groups> {
+        let state = |input: &mut Reader<'_>| State::decode(input, is_revised);
         let states = input.list(|input| Some((input.list(Value::decode)?, input.list(state)?)))?;
         Some(Groups { states: states.into_iter().collect(), bytes: 0 })
     }

@@ -23,24 +23,19 @@ pub(crate) struct Column {
 
 pub(crate) enum Values {
     Terms(Dictionary),
-    /// Pairs of an [`ordered`] number and a document.
+    /// Pairs of the code of a number or a place, and a document.
     Numbers(BTreeSet<(u64, u32)>),
     Vectors(Box<larder_vector::Index>),
-}
-
-/// An integer that is ordered like the number.
-pub(crate) fn ordered(number: f64) -> u64 {
-    // Adding zero makes -0 equal to 0.
-    let bits = (number + 0.0).to_bits();
-    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
 }
 
 impl Column {
     pub fn new(field: &Field) -> Column {
         let values = match &field.kind {
-            FieldKind::Text { stems, .. } => Values::Terms(Dictionary::new(*stems)),
-            FieldKind::Tag { .. } => Values::Terms(Dictionary::new(false)),
-            FieldKind::Numeric => Values::Numbers(BTreeSet::new()),
+            FieldKind::Text { stems, .. } => {
+                Values::Terms(Dictionary::new(*stems, field.has_suffix_trie))
+            }
+            FieldKind::Tag { .. } => Values::Terms(Dictionary::new(false, field.has_suffix_trie)),
+            FieldKind::Numeric | FieldKind::Geo => Values::Numbers(BTreeSet::new()),
             FieldKind::Vector(options) => Values::Vectors(Box::new(larder_vector::Index::new(
                 options.space,
                 options.algorithm,
@@ -71,18 +66,15 @@ impl Column {
                 }
                 remove_terms(dictionary, doc, old.terms(at).collect(), terms);
                 if let Some(first) = strings.first().filter(|_| field.is_sortable) {
-                    let keeps_case = field.is_unnormalized
-                        || matches!(field.kind, FieldKind::Tag { is_case_sensitive: true, .. });
-                    let text = if keeps_case { first.clone() } else { to_lower(first) };
+                    let text = if field.sorts_verbatim() { first.clone() } else { to_lower(first) };
                     parts.push((entry::sort_text(at), text));
                 }
             }
             (Values::Numbers(tree), new) => {
-                old.numbers(at).for_each(|number| _ = tree.remove(&(ordered(number), doc)));
-                if let Extracted::Numbers(numbers) = new {
-                    part.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
-                    let indexed = numbers.iter().filter(|_| field.is_indexed);
-                    tree.extend(indexed.map(|number| (ordered(*number), doc)));
+                old.codes(at).for_each(|code| _ = tree.remove(&(code, doc)));
+                if let Extracted::Codes(codes) = new {
+                    part.extend(codes.iter().flat_map(|code| code.to_le_bytes()));
+                    tree.extend(codes.iter().filter(|_| field.is_indexed).map(|code| (*code, doc)));
                 }
             }
             (Values::Vectors(vectors), Extracted::Vector(vector)) => vectors.insert(doc, &vector),
@@ -104,6 +96,11 @@ impl Column {
             unreachable!("the parser checks types")
         };
         dictionary
+    }
+
+    pub fn codes(&self) -> &BTreeSet<(u64, u32)> {
+        let Values::Numbers(tree) = &self.values else { unreachable!("the parser checks types") };
+        tree
     }
 
     pub fn vectors(&self) -> &larder_vector::Index {
@@ -129,6 +126,22 @@ impl Column {
                 summary.unlinked += vectors.unlinked() as u64;
             }
         }
+    }
+}
+
+/// Takes the place of [`Column::replace`] for strings that have not changed.
+pub(super) fn keep(
+    schema: &Schema,
+    at: usize,
+    old: &Parts,
+    parts: &mut Vec<(u16, Vec<u8>)>,
+) -> usize {
+    for label in [entry::values(at), entry::sort_text(at)] {
+        parts.extend(old.get(label).map(|part| (label, part.to_vec())));
+    }
+    match schema.fields.get(at) {
+        Some(Field { kind: FieldKind::Text { .. }, .. }) => old.terms(at).count(),
+        _ => 0,
     }
 }
 

@@ -25,18 +25,23 @@ pub(crate) struct Entry {
 
 /// What a document has for each field, in one allocation: a label, a length and the bytes, again and again.
 ///
-/// Terms are numbers of four bytes, in the order of the text. NUMERIC values take eight bytes each. Vectors have no part.
+/// Terms are numbers of four bytes, in the order of the text. The codes of numbers and places take eight bytes each. Vectors have no part.
 #[derive(Default)]
 pub(crate) struct Parts(Box<[u8]>);
 
 /// The label of the part with a field's values.
 pub(crate) fn values(field: usize) -> u16 {
-    u16::try_from(2 * field).unwrap_or_else(|_| unreachable!("a schema has few fields"))
+    u16::try_from(3 * field).unwrap_or_else(|_| unreachable!("a schema has few fields"))
 }
 
 /// The label of the part with the text that a SORTABLE field is sorted by.
 pub(crate) fn sort_text(field: usize) -> u16 {
     values(field) + 1
+}
+
+/// The label of the part with the keyed hash of a field's long text.
+pub(crate) fn fingerprint(field: usize) -> u16 {
+    values(field) + 2
 }
 
 impl Parts {
@@ -79,8 +84,16 @@ impl Parts {
         self.raw_terms(field).iter().map(|it| u32::from_le_bytes(*it)).filter(|term| *term != GAP)
     }
 
-    pub fn numbers(&self, field: usize) -> impl Iterator<Item = f64> {
-        let (numbers, _) = self.get(values(field)).unwrap_or_default().as_chunks();
-        numbers.iter().map(|it| f64::from_le_bytes(*it))
+    pub fn codes(&self, field: usize) -> impl Iterator<Item = u64> {
+        let (codes, _) = self.get(values(field)).unwrap_or_default().as_chunks();
+        codes.iter().map(|it| u64::from_le_bytes(*it))
+    }
+
+    /// How often the terms follow each other in a field.
+    pub fn phrase_count(&self, field: usize, words: &[u32]) -> usize {
+        let is_it = |terms: &&[[u8; 4]]| {
+            terms.iter().zip(words).all(|(term, word)| *term == word.to_le_bytes())
+        };
+        self.raw_terms(field).windows(words.len()).filter(is_it).count()
     }
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
+use crate::pattern::{Letters, Pattern};
 use crate::text::stem;
 
 /// What a term takes besides its text and its postings: entries in the list and the trees, and headers of allocations.
-const TERM_BYTES: usize = 96;
+const TERM_BYTES: usize = 104;
 
 /// The documents of one term. Most tags that are identifiers have only one.
 pub(crate) enum Postings {
@@ -32,16 +33,26 @@ impl Postings {
         }
     }
 
-    pub fn add_to(&self, sum: &mut RoaringBitmap) {
+    /// The first document that has this number or a higher one.
+    pub fn first_from(&self, first: u32) -> Option<u32> {
         match self {
-            Postings::One(only) => _ = sum.insert(*only),
-            Postings::Many(all) => *sum |= &**all,
+            Postings::One(only) => Some(*only).filter(|only| *only >= first),
+            Postings::Many(all) => all.range(first..).next(),
+        }
+    }
+
+    /// Those of `docs` that have the term.
+    pub fn among(&self, docs: &RoaringBitmap) -> RoaringBitmap {
+        match self {
+            Postings::One(only) => docs.contains(*only).then_some(*only).into_iter().collect(),
+            Postings::Many(all) => &**all & docs,
         }
     }
 }
 
 pub(crate) struct Term {
     pub text: Arc<[u8]>,
+    pub letters: Letters,
     pub postings: Postings,
 }
 
@@ -53,14 +64,20 @@ pub(crate) struct Dictionary {
     free: Vec<u32>,
     /// The stems that differ from their terms, if the field has stemming.
     stems: Option<BTreeSet<(Vec<u8>, u32)>>,
+    /// With WITHSUFFIXTRIE, the terms in which each pair of bytes occurs.
+    pairs: Option<BTreeMap<[u8; 2], RoaringBitmap>>,
     text_bytes: usize,
     /// Pairs of a term and a document.
     pub records: usize,
 }
 
 impl Dictionary {
-    pub fn new(has_stems: bool) -> Dictionary {
-        Dictionary { stems: has_stems.then(BTreeSet::new), ..Dictionary::default() }
+    pub fn new(has_stems: bool, has_pairs: bool) -> Dictionary {
+        Dictionary {
+            stems: has_stems.then(BTreeSet::new),
+            pairs: has_pairs.then(BTreeMap::new),
+            ..Dictionary::default()
+        }
     }
 
     pub fn len(&self) -> usize {
@@ -69,7 +86,11 @@ impl Dictionary {
 
     /// An estimate of its memory.
     pub fn bytes(&self) -> usize {
-        self.text_bytes + self.len() * TERM_BYTES + self.records * size_of::<u16>()
+        let pair_bytes = self
+            .pairs
+            .as_ref()
+            .map_or(0, |pairs| pairs.len() * TERM_BYTES + self.text_bytes * size_of::<u16>());
+        pair_bytes + self.text_bytes + self.len() * TERM_BYTES + self.records * size_of::<u16>()
     }
 
     pub fn find(&self, text: &[u8]) -> Option<u32> {
@@ -77,18 +98,54 @@ impl Dictionary {
     }
 
     pub fn term(&self, number: u32) -> &Term {
-        let term = self.terms.get(number as usize).and_then(Option::as_ref);
-        term.unwrap_or_else(|| unreachable!("a term stays while a document has it"))
+        self.get(number).unwrap_or_else(|| unreachable!("a term stays while a document has it"))
     }
 
-    /// The terms that begin with `prefix`.
-    pub fn with_prefix<'d>(&'d self, prefix: &'d [u8]) -> impl Iterator<Item = (&'d [u8], u32)> {
-        let later = self.numbers.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
-        later.map(|(text, number)| (&**text, *number)).take_while(|it| it.0.starts_with(prefix))
+    /// The term that has this number now, if any has.
+    pub fn get(&self, number: u32) -> Option<&Term> {
+        self.terms.get(number as usize)?.as_ref()
+    }
+
+    /// The numbers from `first` on, each with its term unless it is free.
+    pub fn numbered_from(&self, first: u32) -> impl Iterator<Item = (u32, Option<&Term>)> {
+        (first..u32::MAX)
+            .zip(self.terms.get(first as usize..).unwrap_or_default().iter().map(Option::as_ref))
+    }
+
+    /// The terms from `first` on, in the order of their bytes.
+    pub fn sorted_from(&self, first: &[u8]) -> impl Iterator<Item = (&[u8], u32)> + use<'_> {
+        let later = self.numbers.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        later.map(|(text, number)| (&**text, *number))
+    }
+
+    /// The numbers of the terms that may contain all these strings, if the dictionary can narrow them down.
+    pub fn containing(&self, pieces: &[Vec<u8>]) -> Option<RoaringBitmap> {
+        /// Further pairs would hardly exclude more.
+        const PAIRS_MAX: usize = 8;
+        let (pairs, none) = (self.pairs.as_ref()?, RoaringBitmap::new());
+        let wanted = pieces.iter().flat_map(|piece| pairs_of(piece)).take(PAIRS_MAX);
+        let mut sets: Vec<_> = wanted.map(|pair| pairs.get(&pair).unwrap_or(&none)).collect();
+        sets.sort_by_key(|set| set.len());
+        let (rarest, others) = sets.split_first()?;
+        Some(others.iter().fold((*rarest).clone(), |common, set| common & *set))
+    }
+
+    /// The terms of a pattern, if they can be looked up without a search.
+    pub fn listed(&self, pattern: &Pattern) -> Option<Vec<u32>> {
+        match pattern {
+            Pattern::Exact(word) => Some(Vec::from_iter(self.find(word))),
+            Pattern::Stemmed { word, stem } => Some(self.related(word, stem)),
+            _ => None,
+        }
+    }
+
+    /// The terms of a phrase, if all of them exist.
+    pub fn find_all(&self, words: &[Vec<u8>]) -> Option<Vec<u32>> {
+        words.iter().map(|word| self.find(word)).collect()
     }
 
     /// The word, and with stemming all terms that have its stem or are that stem.
-    pub fn related(&self, word: &[u8], stem: &[u8]) -> Vec<u32> {
+    fn related(&self, word: &[u8], stem: &[u8]) -> Vec<u32> {
         let mut numbers = Vec::from_iter(self.find(word));
         if let Some(stems) = &self.stems {
             numbers.extend(self.find(stem));
@@ -115,10 +172,17 @@ impl Dictionary {
 
     fn add_term(&mut self, text: &[u8], doc: u32) -> u32 {
         let text: Arc<[u8]> = text.into();
-        let term = Term { text: Arc::clone(&text), postings: Postings::One(doc) };
+        let term = Term {
+            text: Arc::clone(&text),
+            letters: Letters::of(&text),
+            postings: Postings::One(doc),
+        };
         let number = super::store(&mut self.terms, &mut self.free, term);
         if let Some(stems) = &mut self.stems {
             stems.extend(stem(&text).map(|stem| (stem, number)));
+        }
+        if let Some(pairs) = &mut self.pairs {
+            pairs_of(&text).for_each(|pair| _ = pairs.entry(pair).or_default().insert(number));
         }
         self.text_bytes += text.len();
         self.records += 1;
@@ -128,7 +192,7 @@ impl Dictionary {
 
     /// Notes that a document no longer has a term.
     pub fn remove(&mut self, number: u32, doc: u32) {
-        let Term { text, postings } = term_mut(&mut self.terms, number);
+        let Term { text, postings, .. } = term_mut(&mut self.terms, number);
         assert!(postings.contains(doc), "the postings and the documents agree");
         self.records -= 1;
         if let Postings::Many(all) = postings {
@@ -145,11 +209,25 @@ impl Dictionary {
         {
             stems.remove(&(stem, number));
         }
+        if let Some(pairs) = &mut self.pairs {
+            for pair in pairs_of(text) {
+                if pairs
+                    .get_mut(&pair)
+                    .is_some_and(|terms| terms.remove(number) && terms.is_empty())
+                {
+                    pairs.remove(&pair);
+                }
+            }
+        }
         super::release(&mut self.terms, &mut self.free, number);
         if self.numbers.is_empty() {
             (self.terms, self.free) = (Vec::new(), Vec::new());
         }
     }
+}
+
+fn pairs_of(text: &[u8]) -> impl Iterator<Item = [u8; 2]> {
+    text.windows(2).filter_map(|pair| pair.try_into().ok())
 }
 
 fn term_mut(terms: &mut [Option<Term>], number: u32) -> &mut Term {

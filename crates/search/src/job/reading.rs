@@ -1,10 +1,11 @@
 //! The part of a job that needs the records: exact distances, and the fields of the rows.
 
 use super::{Job, Mode, Rank, Round, Scope, Stage};
-use crate::document::{Document, Extracted, extract, load};
+use crate::document::{Document, Extracted, Form, Matches, extract, load};
 use crate::error::Error;
 use crate::fields::too_large;
 use crate::index::Index;
+use crate::matching::Subject;
 use crate::partial::Row;
 use crate::query::Target;
 use crate::request::{Output, SortBy, Source};
@@ -28,7 +29,7 @@ impl Job {
     }
 
     pub(super) fn read_first(
-        &mut self,
+        &self,
         round: &mut Round,
         index: &Index,
         scope: &Scope<'_>,
@@ -36,26 +37,53 @@ impl Job {
     ) -> Result<(), Error> {
         let Some((first, doc)) = round.queue.pop_first() else { unreachable!("a key is due") };
         round.queue_bytes -= first.size();
-        let Some((mut row, distances)) =
-            self.check(round, index, scope, (doc, first.key), document)
+        let Some((subject, distances)) =
+            self.check(round, index, scope, (doc, &first.key), document)
         else {
             round.dropped += 1;
             return Ok(());
         };
+        if let (Stage::Nearest(neighbours), Some(Some(distance))) =
+            (&mut round.stage, distances.last())
+        {
+            neighbours.search.accept(subject.doc, *distance);
+        }
+        self.add_row(round, subject, &distances, document)
+    }
+
+    /// Adds a document that matches to the result.
+    pub(super) fn add_row(
+        &self,
+        round: &mut Round,
+        subject: Subject<'_>,
+        distances: &[Option<f64>],
+        document: Option<&dyn Document>,
+    ) -> Result<(), Error> {
+        let mut row = Row {
+            // Most rows of a large query are folded into groups, and need no copy of their key.
+            key: Vec::new(),
+            score: self.score(round, subject),
+            distance: distances.last().copied().flatten().unwrap_or(0.0),
+            sort: self.sort_value(subject, distances, document).unwrap_or_default(),
+            fields: Vec::with_capacity(self.request.loads.len()),
+        };
         if let (Mode::Every, Output::Pipeline(pipeline)) = (self.mode, &self.request.output) {
-            self.load_fields(&mut row, &distances, document)?;
-            if let Some(fields) = pipeline.begin(row.fields, &mut round.result.groups) {
-                let row = Row { fields, ..row };
+            self.load_fields(&mut row, subject, distances, document)?;
+            if let Some(fields) =
+                pipeline.begin(row.fields, &subject.entry.key, &mut round.result.groups)
+            {
+                let row = Row { key: subject.entry.key.to_vec(), fields, ..row };
                 round.bytes += row.size();
                 round.result.rows.push(row);
                 round.result.total += 1;
-                if pipeline.prune(&mut round.result.rows, |row| &row.fields) {
+                if pipeline.prune(&mut round.result.rows, |row| (&row.fields, &row.key)) {
                     round.bytes = round.result.rows.iter().map(Row::size).sum();
                 }
             }
         } else {
+            row.key = subject.entry.key.to_vec();
             round.result.total += u64::from(self.mode != Mode::Ranked);
-            let value = match (self.mode, self.sort()) {
+            let value = match (self.mode, self.sort) {
                 (Mode::Nearest, _) => Value::Number(row.distance),
                 (_, Some(_)) => row.sort.clone(),
                 (_, None) => Value::Number(row.score),
@@ -67,7 +95,7 @@ impl Job {
                     _ => return Ok(()),
                 }
             }
-            self.load_fields(&mut row, &distances, document)?;
+            self.load_fields(&mut row, subject, distances, document)?;
             round.bytes += row.size();
             round.best.insert(rank, row);
         }
@@ -77,21 +105,21 @@ impl Job {
         }
     }
 
-    /// The row of a key without its fields, and its distances, if the key still matches.
-    fn check(
-        &mut self,
-        round: &mut Round,
-        index: &Index,
+    /// The entry of a key, and its distances, if the key still matches.
+    fn check<'i>(
+        &self,
+        round: &Round,
+        index: &'i Index,
         scope: &Scope<'_>,
-        (selected, key): (u32, Vec<u8>),
+        (selected, key): (u32, &[u8]),
         document: Option<&dyn Document>,
-    ) -> Option<(Row, Vec<Option<f64>>)> {
+    ) -> Option<(Subject<'i>, Vec<Option<f64>>)> {
         // The key seldom has another number by now, and a lookup would miss the cache.
         let kept = index.entry(selected).filter(|entry| *entry.key == *key).map(|_| selected);
-        let doc = kept.or_else(|| index.number_of(&key));
+        let doc = kept.or_else(|| index.number_of(key));
         let doc = doc.filter(|_| document.is_some() || !self.needs_records)?;
         let entry = index.entry(doc).filter(|entry| self.may_see(entry, scope))?;
-        let plan = self.plan(index);
+        let subject = Subject { index, doc, entry };
         let query = &self.request.query;
         let distance =
             |target: &Target| match extract(document?, index.schema.fields.get(target.field)?) {
@@ -104,31 +132,38 @@ impl Job {
         }
         if entry.changed > round.began || !query.ranges.is_empty() {
             let within = |at: usize| distances.get(at).map(Option::is_some);
-            plan.condition.matches(index, (doc, entry), &within).filter(|matches| *matches)?;
+            subject.matches(&query.filter, &within).filter(|matches| *matches)?;
         }
-        let mut distance = 0.0;
-        if let Stage::Nearest(neighbours) = &mut round.stage {
-            distance = (*distances.last()?)?;
-            neighbours.search.accept(doc, distance);
+        let lacks_vector = query.knn.is_some() && distances.last() == Some(&None);
+        (!lacks_vector).then_some((subject, distances))
+    }
+
+    fn sort_value(
+        &self,
+        Subject { index, entry, .. }: Subject<'_>,
+        distances: &[Option<f64>],
+        document: Option<&dyn Document>,
+    ) -> Option<Value> {
+        match self.sort?.by {
+            SortBy::Field(at) if Index::can_sort(&index.schema, at) => {
+                Some(index.sort_value(entry, at))
+            }
+            SortBy::Field(at) => {
+                let form = Form { has_numbers: false, matches: self.request.matches };
+                Some(
+                    load(document?, &index.schema.fields.get(at)?.identifier, form)?
+                        .plain()
+                        .clone(),
+                )
+            }
+            SortBy::Distance(at) => number(distances.get(at)),
         }
-        let sort = match self.sort().map(|sort| sort.by) {
-            Some(SortBy::Field(at)) if Index::can_sort(&index.schema, at) => {
-                index.sort_value(entry, at)
-            }
-            Some(SortBy::Field(at)) => {
-                let field = index.schema.fields.get(at).zip(document);
-                field.map_or(Value::Null, |(field, it)| load(it, &field.identifier, false))
-            }
-            Some(SortBy::Distance(at)) => number(distances.get(at)),
-            None => Value::Null,
-        };
-        let score = self.score(&plan, index, doc, entry);
-        Some((Row { key, score, distance, sort, fields: Vec::new() }, distances))
     }
 
     fn load_fields(
         &self,
         row: &mut Row,
+        Subject { index, entry, .. }: Subject<'_>,
         distances: &[Option<f64>],
         document: Option<&dyn Document>,
     ) -> Result<(), Error> {
@@ -136,37 +171,37 @@ impl Job {
         let mut bytes = 0;
         for wanted in &request.loads {
             let value = match (&wanted.source, document) {
-                (Source::Key, _) => Value::Text(row.key.clone()),
-                (Source::Score, _) => Value::Number(row.score),
+                (Source::Key, _) => Some(Value::Text(entry.key.to_vec())),
+                (Source::Score, _) => Some(Value::Number(row.score)),
                 (Source::Distance(at), _) => number(distances.get(*at)),
-                (Source::Document { identifier, is_number: true }, Some(document)) => {
-                    let value = load(document, identifier, false);
-                    value.to_number().map_or(value, Value::Number)
+                (Source::Index(at), _) => {
+                    Some(index.sort_value(entry, *at)).filter(|it| !it.is_null())
                 }
-                (Source::Document { identifier, .. }, Some(document)) => {
-                    load(document, identifier, request.loads_arrays)
+                (Source::Document { identifier, form }, Some(document)) => {
+                    load(document, identifier, *form)
                 }
                 (Source::Document { .. }, None) => unreachable!("the job reads records"),
             };
+            let Some(value) = value else { continue };
             bytes += value.size();
             if bytes > bytes_max {
                 return Err(too_large(bytes_max));
             }
-            if !value.is_null() {
-                row.fields.push((wanted.name.clone(), value));
-            }
+            row.fields.push((wanted.name.clone(), value));
         }
         let loaded = row.fields.len();
         if let Some(document) = document.filter(|_| request.loads_all) {
             document.visit_all(&mut |name, value| {
                 bytes += name.len() + value.len();
-                if bytes <= bytes_max && !row.fields.iter().take(loaded).any(|(it, _)| it == name) {
-                    let value = if request.loads_arrays {
+                if bytes <= bytes_max
+                    && !row.fields.iter().take(loaded).any(|(it, _)| **it == *name)
+                {
+                    let value = if request.matches == Matches::All {
                         [b"[", value, b"]"].concat()
                     } else {
                         value.to_vec()
                     };
-                    row.fields.push((name.to_vec(), Value::Text(value)));
+                    row.fields.push((name.into(), Value::Text(value)));
                 }
             });
         }
@@ -174,6 +209,6 @@ impl Job {
     }
 }
 
-fn number(distance: Option<&Option<f64>>) -> Value {
-    distance.copied().flatten().map_or(Value::Null, Value::Number)
+fn number(distance: Option<&Option<f64>>) -> Option<Value> {
+    distance.copied().flatten().map(Value::Number)
 }

@@ -6,16 +6,21 @@ use std::sync::Arc;
 use larder_vector::{Filter, Goal, Search, Step};
 use roaring::RoaringBitmap;
 
-use super::{BATCH, Job, Mode, Plan, Rank, Round, Scope, Stage};
+use super::{BATCH, Job, Mode, Rank, Round, Scope, Stage};
+use crate::candidates::{Expansions, Finder};
+use crate::error::Error;
 use crate::index::Index;
 use crate::index::entry::Entry;
-use crate::partial::Partial;
+use crate::limits::STEP_WORK;
+use crate::matching::Subject;
+use crate::partial::{Partial, Row};
 use crate::query::Target;
-use crate::request::{Output, Page, Sort, SortBy};
+use crate::request::{Output, Sort, SortBy};
+use crate::scoring::Scoring;
 use crate::value::Value;
 
-/// The work of one step, in checks of one condition. Writers wait for a step.
-const STEP_WORK: usize = 4096;
+/// The work of making one row of a pipeline from the index, besides its steps.
+const ROW_WORK: usize = 8;
 
 struct Among<'a>(&'a RoaringBitmap);
 
@@ -43,7 +48,7 @@ pub(super) struct Neighbours {
 
 impl Neighbours {
     fn new(target: &Target, goal: Goal, index: &Index, round: &Round) -> Neighbours {
-        let is_filtered = !index.column(target.field).present.is_subset(&round.candidates.docs);
+        let is_filtered = !index.column(target.field).present.is_subset(&round.candidates);
         Neighbours {
             search: Search::new(target.vector.clone(), goal),
             field: target.field,
@@ -59,12 +64,17 @@ impl Neighbours {
 }
 
 impl Job {
-    pub(super) fn begin(&mut self, index: &Index) -> Round {
+    pub(super) fn begin(&self, index: &Index) -> Round {
         assert!(Arc::ptr_eq(&self.request.schema, &index.schema), "the request is for this index");
-        let mut round = Round {
+        Round {
             began: index.clock,
-            stage: Stage::Done,
-            candidates: self.plan(index).condition.candidates(index, &[]),
+            stage: match self.request.output {
+                Output::Tags(field) => Stage::Tags { field, term: 0, doc: 0 },
+                Output::Page(_) | Output::Pipeline(_) => self.find(index.clock),
+            },
+            candidates: RoaringBitmap::new(),
+            scoring: None,
+            fresh_scoring: None,
             near: Vec::new(),
             queue: BTreeMap::new(),
             queue_bytes: 0,
@@ -73,30 +83,26 @@ impl Job {
             best: BTreeMap::new(),
             result: Partial::default(),
             bytes: 0,
-        };
-        round.stage = self.next_range(&mut round, index);
-        round
-    }
-
-    /// The stage for the first range that has not been searched, or the one that follows the ranges.
-    fn next_range(&mut self, round: &mut Round, index: &Index) -> Stage {
-        if let Some(range) = self.request.query.ranges.get(round.near.len()) {
-            round.near.push(RoaringBitmap::new());
-            let goal = Goal::Within { radius: range.radius, epsilon: range.epsilon };
-            return Stage::Range(Neighbours::new(&range.target, goal, index, round));
-        }
-        if !round.near.is_empty() {
-            round.candidates = self.plan(index).condition.candidates(index, &round.near);
-        }
-        match self.mode {
-            Mode::Nearest if round.candidates.are_exact => self.after_scan(round, index),
-            _ => Stage::Scan(0),
         }
     }
 
-    fn after_scan(&self, round: &Round, index: &Index) -> Stage {
-        let knn = self.request.query.knn.as_ref().filter(|knn| knn.count > 0);
-        knn.map_or(Stage::Done, |knn| {
+    fn find(&self, began: u64) -> Stage {
+        Stage::Find(Finder::new(&self.request.query.filter, self.request.only_keys.clone(), began))
+    }
+
+    /// The stage for the first range that has not been searched, if there is one.
+    fn next_range(&self, round: &mut Round, index: &Index) -> Option<Stage> {
+        let range = self.request.query.ranges.get(round.near.len())?;
+        round.near.push(RoaringBitmap::new());
+        let goal = Goal::Within { radius: range.radius, epsilon: range.epsilon };
+        Some(Stage::Range(Neighbours::new(&range.target, goal, index, round)))
+    }
+
+    fn after_ranges(&self, round: &Round, index: &Index) -> Stage {
+        self.request.query.knn.as_ref().map_or(Stage::Scan(0), |knn| {
+            if knn.count == 0 {
+                return Stage::Done;
+            }
             let all = index.column(knn.target.field).vectors().len();
             let goal =
                 Goal::Nearest { k: knn.count, ef: if knn.scans { all } else { knn.ef_runtime } };
@@ -105,25 +111,41 @@ impl Job {
     }
 
     /// Does one step of the round's stage.
-    pub(super) fn select(&mut self, round: &mut Round, index: &Index, scope: &Scope<'_>) {
+    pub(super) fn select(
+        &self,
+        round: &mut Round,
+        index: &Index,
+        scope: &Scope<'_>,
+    ) -> Result<(), Error> {
         match &mut round.stage {
+            Stage::Find(finder) => {
+                if let Some(candidates) = finder.step(index, &round.near) {
+                    round.candidates = candidates;
+                    round.scoring = Some(self.scoring(index, &finder.expansions));
+                    round.stage = self
+                        .next_range(round, index)
+                        .unwrap_or_else(|| self.after_ranges(round, index));
+                }
+            }
             Stage::Range(search) => {
                 let Some(near) = round.near.last_mut() else {
                     unreachable!("each range has a set")
                 };
-                match search.step(index, &round.candidates.docs) {
+                match search.step(index, &round.candidates) {
                     Step::Again => {}
                     // Their exact distances are computed when they are read.
                     Step::Check(docs) => near.extend(docs),
-                    Step::Done => round.stage = self.next_range(round, index),
+                    Step::Done => {
+                        round.stage =
+                            self.next_range(round, index).unwrap_or_else(|| self.find(round.began))
+                    }
                 }
             }
-            Stage::Nearest(search) => match search.step(index, &round.candidates.docs) {
+            Stage::Nearest(search) => match search.step(index, &round.candidates) {
                 Step::Again => {}
                 Step::Check(docs) => {
-                    let plan = self.plan(index);
                     for (doc, place) in docs.into_iter().zip(0u32..) {
-                        let Some(entry) = self.admit(round, &plan, index, scope, doc) else {
+                        let Some(entry) = self.admit(round, index, scope, doc) else {
                             continue;
                         };
                         self.enqueue(round, Value::Number(place.into()), doc, &entry.key);
@@ -131,49 +153,97 @@ impl Job {
                 }
                 Step::Done => round.stage = Stage::Done,
             },
-            Stage::Scan(first) => {
-                let first = *first;
-                round.stage = self.scan(round, first, index, scope);
+            &mut Stage::Scan(first) => round.stage = self.scan(round, first, index, scope)?,
+            &mut Stage::Tags { field, term, doc } => {
+                round.stage = self.list_tags(round, field, (term, doc), index, scope)
             }
             Stage::Done => unreachable!("the stage has work"),
         }
+        Ok(())
     }
 
-    /// Checks the candidates from `first` on. For KNN it only removes those that do not match.
-    fn scan(&mut self, round: &mut Round, first: u32, index: &Index, scope: &Scope<'_>) -> Stage {
-        let plan = self.plan(index);
-        let mut docs = std::mem::take(&mut round.candidates.docs);
-        let (mut work, mut rejected, mut next) = (0, Vec::new(), None);
+    /// Counts and ranks the candidates from `first` on.
+    fn scan(
+        &self,
+        round: &mut Round,
+        first: u32,
+        index: &Index,
+        scope: &Scope<'_>,
+    ) -> Result<Stage, Error> {
+        let docs = std::mem::take(&mut round.candidates);
+        let scores = round.scoring.as_ref().is_some_and(Scoring::has_words);
+        let steps =
+            if let Output::Pipeline(pipeline) = &self.request.output { pipeline.cost() } else { 0 };
+        let (mut work, mut next) = (0, Stage::Done);
         for doc in docs.range(first..) {
             if work >= STEP_WORK || self.mode == Mode::Every && round.queue.len() >= BATCH {
-                next = Some(Stage::Scan(doc));
+                next = Stage::Scan(doc);
                 break;
             }
-            let is_examined = plan.has_words || !round.candidates.are_exact;
-            let entry = index.entry(doc).filter(|_| is_examined);
-            work += 1 + entry.map_or(0, |entry| plan.cost * (1 + entry.parts.len() / 128));
-            match (self.admit(round, &plan, index, scope, doc), self.mode) {
-                (None, Mode::Nearest) => rejected.push(doc),
-                (None, _) | (_, Mode::Nearest) => {}
-                (Some(entry), Mode::Every) => self.enqueue(round, Value::Null, doc, &entry.key),
-                (Some(entry), Mode::Ranked) => {
-                    round.result.total += 1;
-                    if self.wanted > 0 {
-                        let value = self.ranking_value(&plan, index, doc, entry);
-                        self.enqueue(round, value, doc, &entry.key);
-                    }
+            let examined = index.entry(doc).filter(|entry| scores || entry.changed > round.began);
+            work += 1 + examined.map_or(0, |entry| self.cost * (1 + entry.parts.len() / 128));
+            let Some(entry) = self.admit(round, index, scope, doc) else { continue };
+            let subject = Subject { index, doc, entry };
+            if self.mode == Mode::Ranked {
+                round.result.total += 1;
+                if self.wanted > 0 {
+                    let value = self.ranking_value(round, subject);
+                    self.enqueue(round, value, doc, &entry.key);
                 }
+            } else if self.needs_records {
+                self.enqueue(round, Value::Null, doc, &entry.key);
+            } else {
+                work +=
+                    ROW_WORK + (steps + self.request.loads.len()) * (1 + entry.parts.len() / 1024);
+                self.add_row(round, subject, &[], None)?;
             }
         }
-        docs -= RoaringBitmap::from_iter(rejected);
-        round.candidates.docs = docs;
-        next.unwrap_or_else(|| self.after_scan(round, index))
+        round.candidates = docs;
+        Ok(next)
+    }
+
+    /// Makes a row of each tag that a visible document has. A tag of another user's keys must stay hidden.
+    fn list_tags(
+        &self,
+        round: &mut Round,
+        field: usize,
+        (first, mut doc): (u32, u32),
+        index: &Index,
+        scope: &Scope<'_>,
+    ) -> Stage {
+        let mut work = 0;
+        for (term, tag) in index.column(field).dictionary().numbered_from(first) {
+            loop {
+                if work >= STEP_WORK {
+                    return Stage::Tags { field, term, doc };
+                }
+                work += 2;
+                let Some((tag, next)) =
+                    tag.and_then(|tag| Some((tag, tag.postings.first_from(doc)?)))
+                else {
+                    break;
+                };
+                if index.entry(next).is_some_and(|entry| self.may_see(entry, scope)) {
+                    let row = Row { key: tag.text.to_vec(), ..Row::default() };
+                    work += row.key.len() / 64;
+                    round.bytes += row.size();
+                    round.result.rows.push(row);
+                    break;
+                }
+                doc = next + 1;
+            }
+            doc = 0;
+        }
+        Stage::Done
     }
 
     fn enqueue(&self, round: &mut Round, value: Value, doc: u32, key: &[u8]) {
         if self.mode == Mode::Ranked && round.queue.len() >= self.width {
             round.is_truncated = true;
-            if round.queue.keys().next_back().is_some_and(|last| last.compare(&value, key).is_le())
+            if round
+                .queue
+                .last_key_value()
+                .is_some_and(|(last, _)| last.compare(&value, key).is_le())
             {
                 return;
             }
@@ -188,7 +258,6 @@ impl Job {
     fn admit<'i>(
         &self,
         round: &Round,
-        plan: &Plan,
         index: &'i Index,
         scope: &Scope<'_>,
         doc: u32,
@@ -196,44 +265,52 @@ impl Job {
         // A later key with this number was absent at some moment of the query, and may have been seen under its old number.
         let entry =
             index.entry(doc).filter(|it| it.born <= round.began && self.may_see(it, scope))?;
-        if round.candidates.are_exact && entry.changed <= round.began {
+        if entry.changed <= round.began {
             return Some(entry);
         }
         let within = |at: usize| round.near.get(at).filter(|it| !it.contains(doc)).map(|_| false);
-        (plan.condition.matches(index, (doc, entry), &within) != Some(false)).then_some(entry)
+        (Subject { index, doc, entry }.matches(&self.request.query.filter, &within) != Some(false))
+            .then_some(entry)
     }
 
     pub(super) fn may_see(&self, entry: &Entry, scope: &Scope<'_>) -> bool {
         let is_named =
-            |keys: &Vec<Vec<u8>>| keys.binary_search_by(|it| it.as_slice().cmp(&entry.key)).is_ok();
+            |keys: &[Vec<u8>]| keys.binary_search_by(|it| it.as_slice().cmp(&entry.key)).is_ok();
         entry.deadline > scope.now
             && (scope.allows)(entry.slot, &entry.key)
-            && self.request.only_keys.as_ref().is_none_or(is_named)
-    }
-
-    pub(super) fn sort(&self) -> Option<&Sort> {
-        match &self.request.output {
-            Output::Page(Page { sort, .. }) => sort.as_ref(),
-            Output::Pipeline(_) => None,
-        }
+            && self.request.only_keys.as_deref().is_none_or(is_named)
     }
 
     /// Whether greater values of a [`Rank`] come first.
     pub(super) fn descends(&self) -> bool {
-        self.mode != Mode::Nearest && self.sort().is_none_or(|sort| sort.descends)
+        self.mode != Mode::Nearest && self.sort.is_none_or(|sort| sort.descends)
     }
 
-    fn ranking_value(&self, plan: &Plan, index: &Index, doc: u32, entry: &Entry) -> Value {
-        match self.sort() {
-            Some(Sort { by: SortBy::Field(field), .. }) => index.sort_value(entry, *field),
-            _ => Value::Number(self.score(plan, index, doc, entry)),
+    fn ranking_value(&self, round: &mut Round, subject: Subject<'_>) -> Value {
+        match (self.sort, &self.request.output) {
+            (Some(Sort { by: SortBy::Field(field), .. }), _) => {
+                subject.index.sort_value(subject.entry, field)
+            }
+            (_, Output::Page(_)) => Value::Number(self.score(round, subject)),
+            _ => Value::Null,
         }
     }
 
-    pub(super) fn score(&self, plan: &Plan, index: &Index, doc: u32, entry: &Entry) -> f64 {
-        match plan.has_words {
-            true => self.request.scorer.score(&plan.condition, index, doc, entry),
-            false => index.schema.score,
+    fn scoring(&self, index: &Index, expansions: &Expansions) -> Scoring {
+        Scoring::new(self.request.scorer, &self.request.query.filter, index, expansions)
+    }
+
+    pub(super) fn score(&self, round: &mut Round, subject: Subject<'_>) -> f64 {
+        let Subject { index, entry, .. } = subject;
+        match &round.scoring {
+            Some(scoring) if entry.changed <= round.began || !scoring.has_words() => {
+                scoring.score(subject)
+            }
+            _ => {
+                round.fresh_scoring.take_if(|(clock, _)| *clock < entry.changed);
+                let bind = || (index.clock, self.scoring(index, &Expansions::default()));
+                round.fresh_scoring.get_or_insert_with(bind).1.score(subject)
+            }
         }
     }
 }

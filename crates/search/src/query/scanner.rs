@@ -86,6 +86,28 @@ impl<'a> Scanner<'a> {
         unescape(self.escaped_while(is_word_byte))
     }
 
+    /// The length of the number that comes here as one word of a query, such as `-5` or `3.5`. It is 0 if none does.
+    pub fn numeral_len(&self) -> usize {
+        let rest = self.rest();
+        let digits =
+            |from: usize| rest.iter().skip(from).take_while(|byte| byte.is_ascii_digit()).count();
+        let sign = usize::from(rest.starts_with(b"-"));
+        let whole = sign + digits(sign);
+        match rest.get(whole) {
+            _ if whole == sign => 0,
+            Some(b'.') if digits(whole + 1) > 0 => whole + 1 + digits(whole + 1),
+            Some(byte) if sign == 0 && (is_word_byte(*byte) || *byte == b'\\') => 0,
+            _ => whole,
+        }
+    }
+
+    /// A word of a query, which may be a number with a sign or a fraction.
+    pub fn word_or_numeral(&mut self) -> Vec<u8> {
+        let numeral = self.rest().get(..self.numeral_len()).unwrap_or_default();
+        self.at += numeral.len();
+        if numeral.is_empty() { self.word() } else { numeral.to_vec() }
+    }
+
     /// The bytes up to the closing quote, with their backslashes.
     pub fn quoted(&mut self, quote: u8) -> Result<&'a [u8], Error> {
         let text = self.escaped_while(|byte| byte != quote);

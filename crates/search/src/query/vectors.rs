@@ -71,7 +71,7 @@ impl<'a> Parser<'a> {
             }
         }
         Ok(match weight {
-            Some(weight) => node.map(|node| Node::Weighted(weight, Box::new(node))),
+            Some(weight) => node.map(|node| Node::Weighted(weight, node.into())),
             None => node,
         })
     }

@@ -26,7 +26,7 @@ pub struct Field {
     pub indexes_empty: bool,
     /// INDEXMISSING: `ismissing` may ask for it.
     pub indexes_missing: bool,
-    /// WITHSUFFIXTRIE. Suffixes can be searched in every field, so only FT.INFO shows it.
+    /// WITHSUFFIXTRIE. Suffixes and infixes are then found without a look at every term.
     pub has_suffix_trie: bool,
 }
 
@@ -49,6 +49,8 @@ pub enum FieldKind {
     },
     /// Numbers.
     Numeric,
+    /// Places on the earth.
+    Geo,
     /// One vector.
     Vector(VectorOptions),
 }
@@ -72,6 +74,7 @@ impl FieldKind {
             FieldKind::Text { .. } => "TEXT",
             FieldKind::Tag { .. } => "TAG",
             FieldKind::Numeric => "NUMERIC",
+            FieldKind::Geo => "GEO",
             FieldKind::Vector(_) => "VECTOR",
         }
     }
@@ -92,9 +95,8 @@ impl Field {
             }
             "NUMERIC" => FieldKind::Numeric,
             "VECTOR" => FieldKind::Vector(VectorOptions::parse(words)?),
-            kind @ ("GEO" | "GEOSHAPE") => {
-                return Err(Error::unsupported(&format!("{kind} fields")));
-            }
+            "GEO" => FieldKind::Geo,
+            "GEOSHAPE" => return Err(Error::unsupported("GEOSHAPE fields")),
             _ => return Err(Error::new(format!("Invalid field type for field `{}`", shown(name)))),
         };
         let mut field = Field {
@@ -111,20 +113,36 @@ impl Field {
         loop {
             let mut ahead = *words;
             if !field.read_option(&mut ahead)? {
+                // JSON values are sorted as they are, as in Redis.
+                field.is_unnormalized |= field.is_sortable && key_type == KeyType::Json;
                 return Ok(field);
             }
             *words = ahead;
         }
     }
 
+    /// Whether the value to sort by is the document's own, and not its lower case.
+    pub(crate) fn sorts_verbatim(&self) -> bool {
+        self.is_unnormalized
+            || matches!(
+                self.kind,
+                FieldKind::Tag { is_case_sensitive: true, .. } | FieldKind::Numeric
+            )
+    }
+
+    /// Whether the index holds the value to sort by.
+    pub(crate) fn has_sort_value(&self) -> bool {
+        self.is_sortable && self.kind != FieldKind::Geo || self.kind == FieldKind::Numeric
+    }
+
     /// Returns false if the next word is no option of this field, and so begins the next field.
     fn read_option(&mut self, words: &mut Words<'_>) -> Result<bool, Error> {
-        use FieldKind::{Numeric, Tag, Text};
+        use FieldKind::{Geo, Numeric, Tag, Text};
         match (words.keyword().unwrap_or_default().0.as_str(), &mut self.kind) {
             ("INDEXMISSING", _) => self.indexes_missing = true,
-            ("SORTABLE", Text { .. } | Tag { .. } | Numeric) => self.is_sortable = true,
+            ("SORTABLE", Text { .. } | Tag { .. } | Numeric | Geo) => self.is_sortable = true,
             ("UNF", _) if self.is_sortable => self.is_unnormalized = true,
-            ("NOINDEX", Text { .. } | Tag { .. } | Numeric) => self.is_indexed = false,
+            ("NOINDEX", Text { .. } | Tag { .. } | Numeric | Geo) => self.is_indexed = false,
             ("INDEXEMPTY", Text { .. } | Tag { .. }) => self.indexes_empty = true,
             ("WITHSUFFIXTRIE", Text { .. } | Tag { .. }) => self.has_suffix_trie = true,
             ("NOSTEM", Text { stems, .. }) => *stems = false,

@@ -1,11 +1,13 @@
 //! Random queries on random data, compared with a scan that knows nothing of the index.
 
+use std::collections::BTreeSet;
+
 use larder_base::rng::Rng;
 
 use super::{Hash, Store, blob, flat_reply};
 use crate::{Kind, Next, Partial};
 
-const SCHEMA: &str = "SCHEMA t TEXT g TAG INDEXMISSING n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
+const SCHEMA: &str = "SCHEMA t TEXT WITHSUFFIXTRIE g TAG INDEXMISSING n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2";
 /// The first three have one stem.
 const WORDS: [&str; 7] = ["run", "runs", "running", "red", "green", "grey", "blue"];
 
@@ -162,7 +164,7 @@ fn queries_find_what_a_scan_finds() {
 }
 
 #[test]
-fn conditions_too_wide_for_the_postings_are_checked_one_by_one() {
+fn wide_conditions_take_many_steps() {
     let mut store = Store::new("SCHEMA g TAG n NUMERIC");
     for n in 0..20_000 {
         store.set(&format!("k{n}"), &[("g", &format!("id{n}")), ("n", &n.to_string())]);
@@ -210,5 +212,36 @@ fn keys_that_go_or_change_during_a_query_are_replaced() {
                 .all(|key| !spoiled.iter().any(|it| it.as_bytes() == key)
                     && !key.starts_with(b"new"))
         );
+    }
+}
+
+#[test]
+fn a_key_that_matches_throughout_a_query_is_found_however_it_changes() {
+    let (mut store, mut rng) = (Store::new(SCHEMA), Rng::new(6));
+    churn(&mut store, &mut rng, 300);
+    for _ in 0..300 {
+        let (query, matches) = random_condition(&mut rng, 2, [0.0; 2]);
+        if query.contains("VECTOR_RANGE") {
+            continue;
+        }
+        let matching = store.records.iter().filter(|(_, hash)| matches(hash));
+        let mut always: BTreeSet<String> = matching.map(|(key, _)| key.clone()).collect();
+        let mut ever = always.clone();
+        let request =
+            store.parse(Kind::Search, &query, "NOCONTENT LIMIT 0 200 DIALECT 2", &[]).unwrap();
+        let part = store.run_with(&request, &|_, _| true, &mut |store, _| {
+            for _ in 0..3 {
+                let (key, hash) = (format!("k{}", rng.below(150)), random_hash(&mut rng));
+                if matches(&hash) {
+                    ever.insert(key.clone());
+                } else {
+                    always.remove(&key);
+                }
+                store.put(&key, hash);
+            }
+        });
+        let found: BTreeSet<String> =
+            part.unwrap().keys().map(|key| String::from_utf8_lossy(key).into()).collect();
+        assert!(always.is_subset(&found) && found.is_subset(&ever), "{query}");
     }
 }

@@ -6,7 +6,7 @@ use larder_protocol::{Reply, Version};
 use super::{Store, flat_reply, words};
 use crate::{Change, Definition, Kind, Partial, Summary, Verb, write_info};
 
-const SCHEMA: &str = "SCHEMA t TEXT SORTABLE INDEXEMPTY g TAG INDEXMISSING n NUMERIC v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";
+const SCHEMA: &str = "SCHEMA t TEXT SORTABLE INDEXEMPTY g TAG INDEXMISSING n NUMERIC p GEO v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";
 
 fn mix(rng: &mut Rng, pieces: &str, most: u64, glue: &str) -> String {
     let pieces: Vec<&str> = pieces.split(' ').collect();
@@ -17,10 +17,10 @@ fn mix(rng: &mut Rng, pieces: &str, most: u64, glue: &str) -> String {
 
 #[test]
 fn any_query_is_answered_or_refused() {
-    const QUERY: &str = "( ) | - ~ * · · @t: @g: @n: @v: @x: @n>= { } [ ] \" \\ w' ' $v $x run ru 1 -inf é => \
+    const QUERY: &str = "( ) | - ~ * · · @t: @g: @n: @v: @x: @n>= { } [ ] \" \\ w' ' $v $x run ru 1 -inf é % %rum% 1.5 ? @p:[1·2·3·km] @p:[1·2· => \
         =>[KNN·2·@v·$v·AS·d] @v:[VECTOR_RANGE·1·$v] =>{$weight:2} @g:{a} @n:[1·2] ismissing(@g) \"\" ,";
     const OPTIONS: &str = "DIALECT·2 DIALECT·2 DIALECT·3 LIMIT·1·1 SORTBY·t SORTBY·d SORTBY·1·@n RETURN·1·g LOAD·* \
-        LOAD·1·@g GROUPBY·1·@g GROUPBY·0·REDUCE·TOLIST·1·t WITHSCORES WITHSORTKEYS FILTER APPLY AS @n+1 !@t 1 INKEYS·1·a";
+        LOAD·1·@g GROUPBY·1·@g GROUPBY·0·REDUCE·TOLIST·1·t WITHSCORES WITHSORTKEYS FILTER APPLY AS @n+1 APPLY·timefmt(@n,@t) APPLY·month(@n) GROUPBY·0·REDUCE·QUANTILE·2·n·1 !@t 1 INKEYS·1·a";
     let (mut store, mut rng) = (Store::new(SCHEMA), Rng::new(3));
     store.set("a", &[("t", "run ru 1"), ("g", "a"), ("n", "1"), ("v", "12345678")]);
     store.set("b", &[("t", ""), ("n", "-inf")]);
@@ -68,8 +68,11 @@ fn damaged_encodings_are_read_or_refused() {
     let (mut store, mut rng) = (Store::new(SCHEMA), Rng::new(5));
     store.set("a", &[("t", "run"), ("g", "a"), ("n", "1")]);
     store.set("b", &[("n", "none")]);
-    let requests =
-        [(Kind::Search, "SORTBY n"), (Kind::Aggregate, "GROUPBY 1 @g REDUCE TOLIST 1 n")];
+    let requests = [
+        (Kind::Search, "SORTBY n"),
+        (Kind::Aggregate, "GROUPBY 1 @g REDUCE TOLIST 1 n"),
+        (Kind::Aggregate, "GROUPBY 0 REDUCE QUANTILE 2 n 1 REDUCE FIRST_VALUE 3 g BY n"),
+    ];
     let requests = requests.map(|(kind, options)| store.parse(kind, "*", options, &[]).unwrap());
     let summary = store.index.summary();
     assert_eq!(Summary::decode(&summary.encode()).as_ref(), Ok(&summary));

@@ -81,13 +81,13 @@ fn requests_beyond_a_limit_are_refused() {
     for (query, options, expected) in [
         ("(".repeat(100_000), "", "64 levels"),
         ("-".repeat(100_000), "DIALECT 2", "64 levels"),
-        ("x y|".repeat(1000), "", "64 levels"),
+        ("@t:x|".repeat(1000), "", "64 levels"),
         ("word ".repeat(100_000), "", "16384 terms"),
         ("*=>[KNN 10001 @v $v]".into(), "DIALECT 2", "The limit is 10000"),
         ("*=>[KNN 1 @v $v]".into(), "DIALECT 2", "vector is invalid"),
         ("*".into(), "LIMIT 999999 2", "LIMIT exceeds"),
         ("@t:''".into(), "DIALECT 2", "Use `INDEXEMPTY`"),
-        ("%word%".into(), "", "fuzzy"),
+        (format!("%{}%", "x".repeat(129)), "", "128 bytes"),
     ] {
         let error = answer(&mut store, Kind::Search, &query, options);
         assert!(error.contains(expected), "{error}");
@@ -128,4 +128,76 @@ fn the_stored_form_of_release_0_2_is_read() {
     let schema = Arc::clone(&Store::new("SCHEMA t TEXT").index.schema);
     let expected = Definition { name: b"i".to_vec(), aliases: vec![b"al".to_vec()], schema };
     assert_eq!(Definition::decode_all(stored).unwrap(), [expected]);
+}
+
+/// The differential test leaves these cases out, because the reference lets excluded keys through or ends its reply early.
+#[test]
+fn a_filter_holds_where_the_reference_is_wrong() {
+    let mut store = Store::new("SCHEMA t TEXT g TAG n NUMERIC");
+    store.set("a", &[("t", "running\nfox"), ("g", "x.y"), ("n", "1")]);
+    store.set("b", &[("t", "café"), ("g", "x y")]);
+    store.set("c", &[("t", "fox"), ("g", "z"), ("n", "3")]);
+    for (query, dialect, expected) in [
+        ("-@g:{z} fo*", 2, "1 a"),
+        ("@g:{x.y}", 2, "1 a"),
+        ("@g:{z} | @g:{x y}", 1, "2 b c"),
+        ("@g:{z}|café", 1, "2 b c"),
+        ("*un", 2, "0"),
+        ("%fxo%", 2, "0"),
+        ("%cafe% w'caf?'", 2, "1 b"),
+    ] {
+        assert_eq!(
+            answer(&mut store, Kind::Search, query, &format!("NOCONTENT DIALECT {dialect}")),
+            expected,
+            "{query}"
+        );
+    }
+    for (steps, expected) in [
+        ("FILTER @n!=1", "1 n 3"),
+        ("FILTER !(@n==1)", "1 n 3"),
+        ("APPLY @n*2 AS n FILTER @n<3", "1 n 2"),
+        ("FILTER @n>5||@t=='café'", "1 t café"),
+        ("GROUPBY 0 REDUCE FIRST_VALUE 3 g BY n AS g", "1 g x.y"),
+    ] {
+        assert_eq!(answer(&mut store, Kind::Aggregate, "*", steps), expected, "{steps}");
+    }
+}
+
+#[test]
+fn a_part_of_release_0_2_counts_only_if_the_query_has_kept_its_meaning() {
+    let mut store = Store::new("SCHEMA t TEXT g TAG");
+    let empty = b"\x01\x00\x00\x00";
+    for (query, options, is_kept) in [
+        ("@g:{a} x|y", "DIALECT 2", true),
+        ("@g:{a} x", "", true),
+        ("@g:{a} x|y", "", false),
+        ("x \"it\"", "DIALECT 2", false),
+    ] {
+        let request = store.parse(Kind::Search, query, options, &[]).unwrap();
+        assert_eq!(store.run(&request).encode() == empty, is_kept, "{query}");
+        let parts = vec![crate::Partial::decode(empty).unwrap()];
+        assert_eq!(
+            request.reply(parts, &mut Reply::new(&mut Vec::new(), Version::Resp2)).is_ok(),
+            is_kept,
+            "{query}"
+        );
+    }
+}
+
+#[test]
+fn a_long_text_stays_indexed_until_it_changes() {
+    let mut store = Store::new("SCHEMA t TEXT SORTABLE n NUMERIC");
+    let mut found_after = |word: &str, number| {
+        store.set("a", &[("t", &word.repeat(50)), ("n", number)]);
+        answer(
+            &mut store,
+            Kind::Search,
+            "\"red red\"",
+            "NOCONTENT WITHSCORES WITHSORTKEYS SORTBY t",
+        )
+    };
+    let first = found_after("red ", "1");
+    assert!(first.starts_with("1 a"));
+    assert_eq!(found_after("red ", "2"), first);
+    assert_eq!(found_after("rod ", "2"), "0");
 }

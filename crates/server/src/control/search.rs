@@ -1,6 +1,7 @@
 //! The FT commands. `search` holds the indexes, and the crate `search` parses and answers.
 
 mod cluster;
+pub mod cursors;
 pub mod definitions;
 pub mod parts;
 pub mod queries;
@@ -111,10 +112,34 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -3,
             complexity: QUERY_COST,
             summary: "Groups, filters and sorts the keys that match a query.",
-            usage: "index query [VERBATIM] [LOAD count field [field ...]] [step [step ...]] [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect]",
+            usage: "index query [VERBATIM] [LOAD count field [field ...]] [step [step ...]] [WITHCURSOR [COUNT count] [MAXIDLE milliseconds]] [TIMEOUT milliseconds] [PARAMS count name value [name value ...]] [DIALECT dialect]",
             ..READ.with(on_all_slots(SearchForm::Aggregate))
         },
         |call, args| queries::answer(call, Kind::Aggregate, args),
+    ),
+    ControlCommand::new(
+        Command {
+            name: "ft.cursor",
+            since: "0.3.0",
+            arity: -4,
+            complexity: "O(N) where N is the number of rows.",
+            summary: "Reads the next rows of an aggregation, or closes its cursor.",
+            usage: "<READ | DEL> index cursor [COUNT count]",
+            ..READ.with(Rules::LOCAL.forwarding(Forwarding::Search(SearchForm::Cursor)))
+        },
+        cursors::run,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "ft.tagvals",
+            since: "0.3.0",
+            arity: 3,
+            complexity: "O(N) where N is the number of tags.",
+            summary: "Lists the different tags of a field.",
+            usage: "index field",
+            ..READ.with(on_all_slots(SearchForm::TagValues))
+        },
+        |call, args| queries::answer(call, Kind::TagValues, args),
     ),
     ControlCommand::new(
         Command {

@@ -227,6 +227,14 @@ fn check_patterns(user: &User, request: &Request<'_>, db: DbIndex) -> Result<(),
     }
 }
 
+/// Logs that a command was refused because its user may not use all keys of a pattern.
+pub fn note_missing_keys(server: &Server, client: ClientView<'_>, pattern: &[u8], now: Millis) {
+    if let Some(user) = &client.session.login.user {
+        let refusal = Refusal { denial: Denial::Key(0), object: pattern.to_vec() };
+        note(server, client, user, &refusal, TOP_LEVEL, now);
+    }
+}
+
 /// What a request touches.
 struct Needs<'b> {
     keys: SmallVec<[KeyUse<'b>; 4]>,

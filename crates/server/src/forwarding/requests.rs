@@ -88,8 +88,7 @@ impl Forwarder {
         let planned = match entry.command.rules.forwarding {
             _ if entry.is_exec => plan_transaction(turn.server, &planner, client),
             Forwarding::Search(form) => {
-                search::plan(turn, &planner, &mut client.session, form, &request(), &mut deadline)
-                    .map(Some)
+                search::plan(turn, &planner, client, form, &request(), &mut deadline).map(Some)
             }
             _ => plan_request(turn.server, &planner, client, &request()),
         };

@@ -13,9 +13,10 @@ use larder_protocol::{Reply, Version};
 use larder_search::{Change, Error, Kind, Partial, Summary, write_info};
 
 use super::Turn;
-use crate::client::session::Session;
+use crate::client::connection::Client;
 use crate::control::search::parts::{PART, PURGE, Task, split_summary};
-use crate::control::search::{UNKNOWN_INDEX, queries};
+use crate::control::search::{UNKNOWN_INDEX, cursors, definitions, queries};
+use crate::search::cursors::{Opening, may_hold};
 use crate::search::{LiveIndex, fault, stored};
 use crate::server::held_settings::indexes;
 
@@ -26,33 +27,43 @@ use crate::server::held_settings::indexes;
 pub fn plan(
     turn: Turn<'_>,
     planner: &Planner<'_>,
-    session: &mut Session,
+    client: &mut Client,
     form: SearchForm,
     request: &Request<'_>,
     deadline: &mut Millis,
 ) -> Result<Plan, CommandError> {
     // The request may have begun here, while this node had all slots.
-    session.running.unfinished = None;
+    client.session.running.unfinished = None;
     let args = request.args;
     let index = turn.server.search.find(args.at(1));
+    let dialect = turn.server.node.config().search_default_dialect;
     let mut query = |kind| {
-        let index = index.clone().ok_or_else(|| queries::no_such_index(args.at(1)))?;
-        let query =
-            larder_search::Request::parse(kind, &index.schema, args.from(2)).map_err(fault)?;
+        let index = index.clone().ok_or_else(|| queries::no_such_index(kind, args.at(1)))?;
+        let query = larder_search::Request::parse(kind, &index.schema, args.from(2), dialect)
+            .map_err(fault)?;
         if let Some(limit) = query.timeout_ms.filter(|limit| *limit > 0) {
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             *deadline = turn.now.saturating_add(limit).min(*deadline);
         }
+        let opening = query
+            .has_cursor()
+            .then(|| cursors::opening(turn.server, &client.session, &index, planner.random));
         Ok::<_, CommandError>((
             index,
             PART,
             Task::Query(kind),
-            merge_results(query, planner.version),
+            merge_results(query, opening, planner.version),
         ))
     };
     let (index, command, task, ending) = match form {
         SearchForm::Search => query(Kind::Search)?,
         SearchForm::Aggregate => query(Kind::Aggregate)?,
+        SearchForm::TagValues => query(Kind::TagValues)?,
+        SearchForm::Cursor => {
+            let id = args.i64(3)?;
+            return Plan::of_cursor(args.all(), |node| may_hold(node, id), planner.topology)
+                .ok_or(cursors::NOT_FOUND);
+        }
         SearchForm::Info => {
             let index = index.ok_or(UNKNOWN_INDEX)?;
             (Arc::clone(&index), PART, Task::Summary, sum_figures(index, planner.version))
@@ -61,8 +72,9 @@ pub fn plan(
             let Replay::Index(kind) = request.row.rules.replay else {
                 unreachable!("the row says which change it is")
             };
-            let deletes =
-                matches!(stored::parse(kind, args)?, Change::Drop { deletes_keys: true, .. });
+            let proposal =
+                definitions::propose(turn.server, client.view(), args, stored::parse(kind, args)?)?;
+            let deletes = matches!(proposal.change, Change::Drop { deletes_keys: true, .. });
             let Some(index) = index.filter(|_| deletes) else { return planner.request(request) };
             indexes::check_members(turn.server)?;
             let words = [args.at(0), args.at(1), b"KEEPDOCS"];
@@ -73,14 +85,30 @@ pub fn plan(
     // The index is named here, so that all shards use the same one even if its alias moves meanwhile.
     let version = indexes::version(turn.server, &index.name).to_string();
     let head = [task.word(), &index.name, version.as_bytes()];
-    let words = head.iter().chain(args.from(1)).map(|word| word.to_vec()).collect();
+    let mut words: Vec<_> = head.iter().chain(args.from(1)).map(|word| word.to_vec()).collect();
+    if dialect != 1 && matches!(form, SearchForm::Search | SearchForm::Aggregate) {
+        // All shards must read the query alike. The client's own DIALECT comes later, and so overrides this one.
+        let after_query = head.len() + 2;
+        words.splice(
+            after_query..after_query,
+            [b"DIALECT".to_vec(), dialect.to_string().into_bytes()],
+        );
+    }
     Ok(Plan::gather(command, words, ending, planner.topology))
 }
 
-fn merge_results(query: larder_search::Request, version: Version) -> Ending {
+fn merge_results(
+    query: larder_search::Request,
+    opening: Option<Opening>,
+    version: Version,
+) -> Ending {
     ending(version, move |results, reply| {
         let parts = results.into_iter().map(|result| Partial::decode(&result));
-        query.reply(parts.collect::<Result<_, _>>()?, reply)
+        let parts = parts.collect::<Result<_, _>>()?;
+        match opening {
+            Some(opening) => opening.reply(&query, parts, reply),
+            None => query.reply(parts, reply),
+        }
     })
 }
 

@@ -40,6 +40,15 @@ pub const SEARCH: &[Metric] = &[
         "Writes that left their key out of one of the present search indexes because of a bad field.",
         |s| sum(s, |it| it.failures),
     ),
+    Metric::gauge("search_cursors", Number, "Open cursors of FT.AGGREGATE.", |s| {
+        Count(s.server.search.cursors().lock().count() as u64)
+    }),
+    Metric::gauge(
+        "search_used_memory_cursors",
+        Bytes,
+        "An estimate of the bytes of used_memory that the rows of open cursors take.",
+        |s| Count(s.server.search.cursors().lock().bytes() as u64),
+    ),
 ];
 
 fn sum(snapshot: &Snapshot<'_>, figure: fn(&Summary) -> u64) -> Value {

@@ -37,6 +37,8 @@ pub struct LiveIndex {
     /// Copies of the scan's counts, for threads that must not wait for it.
     slots_left: AtomicUsize,
     slots_to_scan: AtomicUsize,
+    /// So many fields, counted from the first, have all keys even while the scan runs. FT.ALTER has added the others.
+    fields_ready: AtomicUsize,
     uses: AtomicU64,
     /// Counts the writes that have asked for the lock of the data.
     writes: AtomicU64,
@@ -77,9 +79,35 @@ impl LiveIndex {
             slots_left: AtomicUsize::new(left.len()),
             slots_to_scan: AtomicUsize::new(left.len()),
             scan: Mutex::new(Scan { left, position: None, cold: Vec::new() }),
+            fields_ready: AtomicUsize::new(0),
             uses: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             used: AtomicI64::new(now().0),
+        }
+    }
+
+    /// Hands its data to an index with further fields, which reads all keys again for them.
+    pub(super) fn extended(&self, definition: &Definition, keyspace: &Keyspace) -> LiveIndex {
+        let is_complete = self.slots_left.load(Acquire) == 0;
+        let ready =
+            if is_complete { self.schema.fields.len() } else { self.fields_ready.load(Acquire) };
+        let mut data = self.clear();
+        data.extend(Arc::clone(&definition.schema));
+        LiveIndex {
+            data: RwLock::new(data),
+            fields_ready: AtomicUsize::new(ready),
+            uses: AtomicU64::new(self.uses.load(Relaxed)),
+            ..LiveIndex::new(definition, keyspace)
+        }
+    }
+
+    /// Takes over a key's new expiry time. The caller holds the key's slot.
+    pub(super) fn redate(&self, key: &[u8], record: Readable<'_>, now: Millis) {
+        if self.data.read().contains(key) {
+            self.writes.fetch_add(1, Relaxed);
+            self.note_use(now);
+            let deadline = documents::deadline(record);
+            self.data.write().set_deadline(key, deadline);
         }
     }
 
@@ -115,6 +143,7 @@ impl LiveIndex {
 
     fn reset(&self, left: SlotSet) -> Index {
         let mut scan = self.scan.lock();
+        self.fields_ready.store(0, Release);
         self.slots_left.store(left.len(), Release);
         self.slots_to_scan.store(left.len(), Relaxed);
         *scan = Scan { left, position: None, cold: Vec::new() };
@@ -166,9 +195,17 @@ impl LiveIndex {
     }
 
     /// Does one step of what must precede a query at `now`: reading the existing keys, and hashes whose fields have expired.
-    /// Only a caller that `may_wait` reads values from the storage tier.
-    pub fn catch_up(&self, server: &dyn TierHost, now: Millis, may_wait: bool) -> Progress {
-        let scanned = self.scan_step(server, now, may_wait);
+    /// The query uses the first `fields` fields. Only a caller that `may_wait` reads values from the storage tier.
+    pub fn catch_up(
+        &self,
+        server: &dyn TierHost,
+        fields: usize,
+        now: Millis,
+        may_wait: bool,
+    ) -> Progress {
+        let is_ready = fields <= self.fields_ready.load(Acquire);
+        let scanned =
+            if is_ready { Progress::Complete } else { self.scan_step(server, now, may_wait) };
         if scanned != Progress::Complete {
             return scanned;
         }

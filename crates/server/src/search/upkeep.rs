@@ -1,5 +1,5 @@
 //! The thread `search`: it reads the keys that existed before an index, links vectors into their graphs, and frees dropped
-//! indexes. It keeps its normal priority, because writers wait for the locks that it takes.
+//! indexes and old cursors. It keeps its normal priority, because writers wait for the locks that it takes.
 
 use std::io;
 use std::sync::Arc;
@@ -34,6 +34,8 @@ pub fn start<S: SearchHost>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Resu
         while let Some(server) = weak.upgrade().filter(|server| !server.node().is_stopping()) {
             let retired = std::mem::take(&mut *server.search().0.retired.lock());
             drop(retired);
+            let moment = now();
+            server.search().0.close_cursors(|cursor| cursor.is_due(moment));
             let all = server.search().all();
             let is_busy = all.iter().filter(|index| tend(&*server, index)).count() > 0;
             if all.iter().any(|index| index.is_abandoned(now())) {

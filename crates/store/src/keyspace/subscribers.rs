@@ -16,8 +16,10 @@ use crate::record::{Readable, RecordRef};
 pub enum KeyChange {
     /// The key was absent, and is stored.
     Added,
-    /// Its value, type or expiry time was written. The new one may equal the old one.
+    /// Its value or type was written, and perhaps its expiry time. The new one may equal the old one.
     Changed,
+    /// Only its expiry time was written.
+    Redated,
     /// The key is no longer stored. A key that is due is reported when it is deleted.
     Removed,
 }

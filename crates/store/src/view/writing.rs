@@ -341,7 +341,7 @@ impl View<'_> {
     pub fn set_deadline(&mut self, key: &[u8], when: Option<Millis>) -> bool {
         let Some(spot) = self.live(key) else { return false };
         self.preserve_shared(spot);
-        self.raise(spot.guard, spot.place, KeyChange::Changed, Impact::Changed);
+        self.raise(spot.guard, spot.place, KeyChange::Redated, Impact::Changed);
         if self.redate_in_place(spot, when) {
             return true;
         }

@@ -7,6 +7,7 @@ use crate::client::session::Via;
 use crate::control::settings;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
+use crate::search::rights::Proposal;
 use crate::server::held_settings::{Request, indexes};
 
 /// Whether this node's keys are all that a request needs. If not, the request is forwarded.
@@ -49,12 +50,12 @@ pub(super) fn check(
 pub(super) fn commit(
     call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
-    change: &Change,
+    proposal: Proposal,
 ) -> Result<(), CommandError> {
-    settings::hand_over(call, args, Request::Index(Box::new(change.clone())))
+    settings::hand_over(call, args, Request::Index(Box::new(proposal)))
 }
 
-fn not_nested(args: Args<'_>, reason: &str) -> CommandError {
+pub(super) fn not_nested(args: Args<'_>, reason: &str) -> CommandError {
     let name = String::from_utf8_lossy(args.at(0)).to_ascii_uppercase();
     CommandError::new(format!(
         "ERR {name} {reason}, so it cannot run in a transaction or a script. Send it by itself"

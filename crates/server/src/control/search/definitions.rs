@@ -11,12 +11,14 @@ use larder_search::{Change, shown};
 
 use super::cluster;
 use super::queries::TURN;
+use crate::client::view::ClientView;
 use crate::control::transactions::{self, Part};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::rights;
 use crate::dispatch::runner::Call;
 use crate::durability::record::Transaction;
 use crate::request::Request;
+use crate::search::rights::{Proposal, refusal};
 use crate::search::{INDEXED, LiveIndex, Progress, stored};
 use crate::server::Server;
 use crate::system::clock::now;
@@ -60,6 +62,27 @@ fn parse(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Change, CommandError
     }
 }
 
+/// Checks a client's rights to the change that its request means.
+///
+/// # Errors
+/// The user lacks the rights to a prefix. ACL LOG has that then, too.
+pub fn propose(
+    server: &Server,
+    client: ClientView<'_>,
+    args: Args<'_>,
+    change: Change,
+) -> Result<Proposal, CommandError> {
+    let Some(entry) = server.node.engine.registry.find(args.at(0)) else {
+        unreachable!("the command is running")
+    };
+    let proposal = Proposal::new(change, client.session, entry, args);
+    let Some(pattern) = proposal.missing_pattern(&server.search.definitions()) else {
+        return Ok(proposal);
+    };
+    rights::note_missing_keys(server, client, &pattern, now());
+    Err(refusal(&pattern))
+}
+
 /// Makes a client's change, and replies.
 fn change(
     call: &mut Call<'_, '_, '_>,
@@ -67,6 +90,7 @@ fn change(
     change: &Change,
 ) -> Result<(), CommandError> {
     let server = call.runner.server;
+    let proposal = propose(server, call.client(), args, change.clone())?;
     if matches!(change, Change::Create(_)) && call.session.db != INDEXED {
         return Err(CommandError::text("Cannot create index on db != 0"));
     }
@@ -80,7 +104,7 @@ fn change(
         return Ok(());
     }
     if server.node.engine.settings.in_cluster {
-        return cluster::commit(call, args, change);
+        return cluster::commit(call, args, proposal);
     }
     if let Some(transaction) = &mut call.transaction {
         transaction.make_way(Flags::WRITE, INDEXED, true);
@@ -113,7 +137,7 @@ pub fn delete_keys(
     let may_pause = call.transaction.is_none();
     let mut retry = Retry::Unfinished;
     while !may_pause || begun.elapsed() < TURN {
-        match index.catch_up(server, call.runner.now, !may_pause) {
+        match index.catch_up(server, index.schema.fields.len(), call.runner.now, !may_pause) {
             Progress::Complete => {}
             Progress::Barred if may_pause => {
                 retry = Retry::Barred;

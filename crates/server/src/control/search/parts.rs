@@ -71,14 +71,20 @@ pub enum Task {
 }
 
 impl Task {
-    const ALL: [Task; 4] =
-        [Task::Query(Kind::Search), Task::Query(Kind::Aggregate), Task::Summary, Task::Purge];
+    const ALL: [Task; 5] = [
+        Task::Query(Kind::TagValues),
+        Task::Query(Kind::Search),
+        Task::Query(Kind::Aggregate),
+        Task::Summary,
+        Task::Purge,
+    ];
 
     /// Its argument in a part.
     pub const fn word(self) -> &'static [u8] {
         match self {
             Task::Query(Kind::Search) => b"SEARCH",
             Task::Query(Kind::Aggregate) => b"AGGREGATE",
+            Task::Query(Kind::TagValues) => b"TAGVALS",
             Task::Summary => b"INFO",
             Task::Purge => b"PURGE",
         }
@@ -197,7 +203,7 @@ fn compute(
     slots: &SlotSet,
 ) -> Result<Option<Vec<u8>>, CommandError> {
     let (server, name, words) = (call.runner.server, args.at(4), args.from(6));
-    let index = || server.search.find(name).ok_or_else(|| no_such_index(args.at(6)));
+    let index = || server.search.find(name).ok_or_else(|| no_such_index(Kind::Search, args.at(6)));
     Ok(match task {
         Task::Query(kind) => {
             let done = run_local(call, kind, name, words, Some(slots))?;

@@ -1,4 +1,4 @@
-//! Runs FT.SEARCH and FT.AGGREGATE on this node's keys.
+//! Runs FT.SEARCH, FT.AGGREGATE and FT.TAGVALS on this node's keys.
 //!
 //! A query holds the index's lock only for one step, and one slot at a time. After a turn of a millisecond it leaves its state
 //! in the session, and its worker serves other clients before the request is dispatched again.
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use larder_acl::{CommandId, Databases, KeyUse, User};
+use larder_acl::{CommandId, KeyUse, User};
 use larder_base::limits::MIB;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
@@ -23,6 +23,7 @@ use smallvec::SmallVec;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 use crate::node::disk_wait;
+use crate::search::rights::acl_call;
 use crate::search::{INDEXED, LiveIndex, Progress, documents, fault};
 use crate::server::Server;
 
@@ -34,6 +35,8 @@ struct Query {
     index: Arc<LiveIndex>,
     generation: u64,
     request: Arc<Request>,
+    /// How many of the fields it waits for.
+    fields: usize,
     began: Instant,
     /// The job and its moment, once the index has caught up.
     job: Option<(Job, Millis)>,
@@ -64,6 +67,14 @@ pub(super) fn answer(
         return Ok(());
     }
     match run_local(call, kind, args.at(1), args.from(1), None)? {
+        Some((request, partial)) if request.has_cursor() => {
+            let server = call.runner.server;
+            let index =
+                server.search.find(args.at(1)).ok_or_else(|| no_such_index(kind, args.at(1)))?;
+            let opening =
+                super::cursors::opening(server, call.session, &index, call.runner.rng.next_u64());
+            opening.reply(&request, vec![partial], &mut call.reply()).map_err(fault)
+        }
         Some((request, partial)) => request.reply(vec![partial], &mut call.reply()).map_err(fault),
         None => Ok(()),
     }
@@ -86,17 +97,22 @@ pub fn run_local(
     let (server, words) = (call.runner.server, Args::new(words));
     let paused = call.session.running.take_unfinished::<Paused>();
     let paused = paused.filter(|it| it.words == words.all() && it.slots.as_ref() == slots);
-    let index = server.search.find(name).ok_or_else(|| no_such_index(words.at(0)))?;
+    let index = server.search.find(name).ok_or_else(|| no_such_index(kind, words.at(0)))?;
     let (earlier, kept_words) = paused.map(|it| (it.query, it.words)).unzip();
     let mut query = match earlier {
         Some(query) if Arc::ptr_eq(&query.index, &index) => query,
         earlier => {
-            let request = Request::parse(kind, &index.schema, words.from(1)).map_err(fault)?;
+            // The entry node of a cluster names its own default in each part, unless that is 1.
+            let dialect =
+                if slots.is_some() { 1 } else { server.node.config().search_default_dialect };
+            let request =
+                Request::parse(kind, &index.schema, words.from(1), dialect).map_err(fault)?;
             index.count_query(call.runner.now);
             let began = earlier.map_or_else(Instant::now, |query| query.began);
             Query {
                 generation: index.generation(),
                 index,
+                fields: request.fields_needed(),
                 request: Arc::new(request),
                 began,
                 job: None,
@@ -113,7 +129,9 @@ pub fn run_local(
     loop {
         let retry = match query.turn(call, &allows)? {
             Stop::Done(partial) => {
-                touch(call, &partial);
+                if kind != Kind::TagValues {
+                    touch(call, &partial);
+                }
                 return Ok(Some((query.request, partial)));
             }
             Stop::Pause(retry) => retry,
@@ -130,7 +148,10 @@ pub fn run_local(
 }
 
 /// The reply of a query for a missing index. Clients match this text.
-pub fn no_such_index(name: &[u8]) -> CommandError {
+pub fn no_such_index(kind: Kind, name: &[u8]) -> CommandError {
+    if kind == Kind::TagValues {
+        return CommandError::text("Unknown Index name");
+    }
     CommandError::new(format!("{}: no such index", shown(name)))
 }
 
@@ -148,7 +169,7 @@ impl Query {
         let mut prefetched: usize = 0;
         while begun.elapsed() < TURN {
             let Some((job, now)) = &mut self.job else {
-                match self.index.catch_up(server, call.runner.now, !may_pause(call)) {
+                match self.index.catch_up(server, self.fields, call.runner.now, !may_pause(call)) {
                     Progress::Partial => {}
                     Progress::Barred => return Ok(Stop::Pause(Retry::Barred)),
                     Progress::Complete => {
@@ -297,7 +318,11 @@ impl<'a> KeyRights<'a> {
     pub fn of(call: &Call<'_, '_, '_>, kind: Kind, index: &'a [u8]) -> KeyRights<'a> {
         let login = &call.session.login;
         let limited = login.user.as_ref().filter(|_| login.is_limited).map(|user| {
-            let name: &[u8] = if kind == Kind::Search { b"ft.search" } else { b"ft.aggregate" };
+            let name: &[u8] = match kind {
+                Kind::Search => b"ft.search",
+                Kind::Aggregate => b"ft.aggregate",
+                Kind::TagValues => b"ft.tagvals",
+            };
             let Some(entry) = call.runner.server.node.engine.registry.find_recorded(name) else {
                 unreachable!("a recorded command cannot be renamed away")
             };
@@ -316,21 +341,5 @@ impl<'a> KeyRights<'a> {
             let keys = [KeyUse { name: key, reads: true, writes: false }];
             user.judge(&acl_call(*command, self.index, &keys)).is_ok()
         })
-    }
-}
-
-fn acl_call<'a>(
-    command: CommandId,
-    index: &'a [u8],
-    keys: &'a [KeyUse<'a>],
-) -> larder_acl::Call<'a> {
-    let databases = Databases::These(&[0]);
-    larder_acl::Call {
-        command,
-        is_free: false,
-        argument: Some(index),
-        keys,
-        channels: &[],
-        databases,
     }
 }

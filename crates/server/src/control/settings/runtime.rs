@@ -37,7 +37,7 @@ const SECRET_BYTES_MAX: usize = 1024;
 enum Wanted {
     /// SETTINGS CHANGE, whose arguments are in the waiter.
     Settings(Caller),
-    Index(Box<larder_search::Change>),
+    Index(Box<crate::search::rights::Proposal>),
 }
 
 /// The server as the state machine sees it.

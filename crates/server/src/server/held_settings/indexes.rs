@@ -2,11 +2,12 @@
 //! journal carries definitions, and the settings have none.
 
 use larder_commands::CommandError;
-use larder_search::{Change, Definition};
+use larder_search::Definition;
 use larder_settings::map::{ClusterId, MAP_BYTES_MAX};
 use larder_settings::{Edit, Key, Kind, Map, NodeName};
 
 use super::State;
+use crate::search::rights::{Proposal, refusal};
 use crate::search::{documents, fault};
 use crate::server::Server;
 
@@ -41,10 +42,13 @@ pub fn install(server: &Server, state: &mut State) {
 ///
 /// # Errors
 /// The reply to the client.
-pub fn edits(map: &Map, change: &Change) -> Result<Vec<Edit>, CommandError> {
+pub fn edits(map: &Map, proposal: &Proposal) -> Result<Vec<Edit>, CommandError> {
     let before: Vec<Definition> = entries(map).filter_map(|(_, it)| it.ok()).collect();
+    if let Some(pattern) = proposal.missing_pattern(&before) {
+        return Err(refusal(&pattern));
+    }
     let mut after = before.clone();
-    change.apply(&mut after).map_err(fault)?;
+    proposal.change.apply(&mut after).map_err(fault)?;
     let edit = |name: &[u8], value| Edit { key: Kind::INDEX.key(name), value };
     let changed = after.iter().filter(|new| !before.contains(new));
     changed.clone().try_for_each(|new| documents::check(&new.schema))?;
@@ -87,7 +91,7 @@ pub fn unsupported(member: &NodeName) -> String {
 
 #[cfg(test)]
 mod tests {
-    use larder_search::Verb;
+    use larder_search::{Change, Verb};
 
     use super::*;
 
@@ -95,7 +99,11 @@ mod tests {
     fn indexes_leave_room_for_users_and_can_always_be_dropped() {
         let change = |map: &Map, verb, line: &str| {
             let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            let edits = edits(map, &Change::parse(verb, &words).unwrap()).ok()?;
+            let edits = edits(
+                map,
+                &Proposal { change: Change::parse(verb, &words).unwrap(), author: None },
+            )
+            .ok()?;
             Some(map.edited(edits, [0; 40], 0, ClusterId::MIN))
         };
         let small = change(&Map::default(), Verb::Create, "a SCHEMA f TAG").unwrap();

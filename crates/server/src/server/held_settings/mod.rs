@@ -83,7 +83,7 @@ pub enum Request {
     /// SETTINGS CHANGE.
     Change(Caller),
     /// FT.CREATE, or another change of an index or alias.
-    Index(Box<larder_search::Change>),
+    Index(Box<crate::search::rights::Proposal>),
     /// SETTINGS SECRET with a secret.
     Secret,
     /// SETTINGS EXCHANGE.

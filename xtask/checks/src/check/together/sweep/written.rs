@@ -62,6 +62,8 @@ const LINES: &[(&str, Check, &str)] = &[
     ("ft._createifnx", Answered, "FT._CREATEIFNX sweep PREFIX 1 sweep: SCHEMA g TAG ; FT._DROPINDEXIFX sweep"),
     ("ft.search", Answered, "FT.CREATE sweep PREFIX 1 sweep: SCHEMA g TAG ; FT.SEARCH sweep * ; FT.DROPINDEX sweep"),
     ("ft.aggregate", Answered, "FT.AGGREGATE none * GROUPBY 0 REDUCE COUNT 0"),
+    ("ft.cursor", Answered, "FT.CURSOR READ none 1"),
+    ("ft.tagvals", Answered, "FT.TAGVALS none g"),
     ("ft.info", Answered, "FT.INFO none"),
     ("ft._list", Answered, "FT._LIST"),
     ("ft._definitions", Answered, "FT._DEFINITIONS"),
