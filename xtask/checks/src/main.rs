@@ -74,6 +74,8 @@ enum Task {
     Replication(check::replication::Args),
     /// A cluster primary is killed, and restarts with full, older or no data.
     Restarts(check::restarts::Args),
+    /// Random queries get the replies of $LARDER_REFERENCE or its recorded ones, also from three shards.
+    Search(check::search::Args),
     /// The example with RedisVL and a real model in front of a slow function.
     SemanticCache(check::semantic_cache::Args),
     /// Real Sentinels fail a Larder primary over.
@@ -119,6 +121,7 @@ fn main() -> Result<()> {
         Task::RdbMatrix(args) => check::rdb_matrix::run(&args),
         Task::Replication(args) => check::replication::run(&args),
         Task::Restarts(args) => check::restarts::run(&args),
+        Task::Search(args) => check::search::run(&args),
         Task::SemanticCache(args) => check::semantic_cache::run(&args),
         Task::Sentinel(args) => check::sentinel::run(&args),
         Task::SlotMoves(args) => check::slot_moves::run(&args),

@@ -13,6 +13,7 @@ mod overcommit;
 mod regions;
 mod resync;
 mod saving;
+mod search;
 mod stall;
 mod storage;
 mod user_limits;
@@ -56,6 +57,8 @@ enum Task {
     Resync(resync::Args),
     /// The cost of BGSAVE and of a start.
     Saving(saving::Args),
+    /// CPU time of 15 kinds of query beside $LARDER_REFERENCE.
+    SearchCosts(search::Args),
     /// Latency while the server grows, deletes and expires much.
     Stall(stall::Args),
     /// The highest scheduled rate with p99 under 1 ms, beside a peer.
@@ -87,6 +90,7 @@ fn main() -> Result<()> {
         Task::Regions(args) => regions::run(&args),
         Task::Resync(args) => resync::run(&args),
         Task::Saving(args) => saving::run(&args),
+        Task::SearchCosts(args) => search::run(&args),
         Task::Stall(args) => stall::run(&args),
         Task::SteadyRate(args) => compare::steady::run(&args),
         Task::Storage(args) => storage::run(&args),

@@ -30,6 +30,7 @@ pub mod propagation;
 pub mod rdb_matrix;
 pub mod replication;
 pub mod restarts;
+pub mod search;
 pub mod semantic_cache;
 pub mod sentinel;
 pub mod slot_moves;
