@@ -1,13 +1,12 @@
 //! A server process that belongs to a test: Larder, a peer, a Sentinel or a whole `larder up`.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::{fs, io};
 
 use crate::client::Client;
-use crate::folder::Folder;
+use crate::folder::{Folder, print_end_on_failure};
 use crate::or_fail;
-use crate::ports::free_port;
 use crate::reply::Reply;
 use crate::request::Request;
 use crate::wait::holds_in_time;
@@ -28,15 +27,6 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a server without persistence on a free port, and waits until it serves.
-    pub fn plain(program: &str, options: &[&str]) -> io::Result<Server> {
-        let port = free_port();
-        let mut command = Command::new(program);
-        command.args(["--port", &port.to_string(), "--save", ""]).args(options);
-        command.stdout(Stdio::null());
-        Server::start(command, port)
-    }
-
     /// Runs a command that listens on `port`, and waits until it serves.
     pub fn start(command: Command, port: u16) -> io::Result<Server> {
         let mut server = Server::launch(command, port)?;
@@ -116,6 +106,12 @@ impl Server {
         self.wait_until_serving()
     }
 
+    /// Waits until the process exits, and returns its exit code. `None` means that a signal ended it.
+    #[track_caller]
+    pub fn ended(&mut self) -> Option<i32> {
+        or_fail(self.wait()).code()
+    }
+
     /// Kills the process, and starts it again with the files that it left.
     pub fn restart(&mut self) -> io::Result<()> {
         self.kill()?;
@@ -188,6 +184,12 @@ impl Server {
         self.connect().ask_any(request)
     }
 
+    /// Sends a command after which the server must close the connection without a reply, as SHUTDOWN does.
+    #[track_caller]
+    pub fn ask_closing(&self, request: impl Request) {
+        self.connect().ask_closing(request);
+    }
+
     /// A field of INFO, which must exist.
     #[track_caller]
     pub fn field(&self, name: &str) -> String {
@@ -213,6 +215,10 @@ impl Drop for Server {
             let _ = self.signal("-INT").and_then(|()| self.wait());
         }
         let _ = self.kill();
+        // A `Folder`, which lies directly in the temporary directory, prints its log itself.
+        if self.command.get_current_dir().and_then(Path::parent) != Some(&std::env::temp_dir()) {
+            print_end_on_failure(&self.path("log"));
+        }
     }
 }
 
@@ -285,6 +291,7 @@ pub fn probe(port: u16) -> Probe {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ports::free_port;
 
     #[test]
     fn a_program_that_exits_at_its_start_is_reported() {
