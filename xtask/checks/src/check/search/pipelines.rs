@@ -134,8 +134,10 @@ impl Pipeline<'_> {
             "t g h n m cost"
         };
         let mut keys = if dice.one_in(6) { Vec::new() } else { dice.different(2, fields) };
-// The reference makes one group of (0, null) and (null, "").
-if keys.contains(&"h") { keys.retain(|key| *key != "m"); }
+        // The reference makes one group of (0, null) and (null, "").
+        if keys.contains(&"h") {
+            keys.retain(|key| *key != "m");
+        }
         self.steps +=
             &counted("GROUPBY", &keys.iter().map(|key| format!("@{key} ")).collect::<String>());
         for function in

@@ -16,15 +16,15 @@ pub struct Queries<'a> {
 
 impl Queries<'_> {
     /// Within a union, the reference loses keys of an optional clause, and of a negation in a field's parentheses. So those stand alone.
-pub fn query(self) -> String {
-    match self.dice.below(25) {
-        0 => format!("{} ~{}", self.clause(0), self.term()),
-        1 => format!("@t:({})", Queries { is_in_field: true, ..self }.expression(0)),
-        _ => self.expression(2),
+    pub fn query(self) -> String {
+        match self.dice.below(25) {
+            0 => format!("{} ~{}", self.clause(0), self.term()),
+            1 => format!("@t:({})", Queries { is_in_field: true, ..self }.expression(0)),
+            _ => self.expression(2),
+        }
     }
-}
 
-pub fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         if self.inflects {
             scene::word(self.dice)
         } else {
