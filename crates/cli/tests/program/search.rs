@@ -165,7 +165,8 @@ fn values_on_disk_are_indexed_and_found() {
     until("all values are on disk", || client.figure("storage_cold_keys") == 500);
     ok(client, CREATE);
     assert_eq!(nearest(client, 1), ["d:0"]);
-    let sum = "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 n AS sum";
+    // The index has the numbers, so only LOAD makes the query read the values.
+    let sum = "FT.AGGREGATE i -@other:{none} LOAD 1 other GROUPBY 0 REDUCE SUM 1 n AS sum";
     assert_eq!(client.ask(sum), ["1", "sum", "124750"]);
     assert_eq!(client.figure("storage_blocking_reads"), 0);
     for line in ["MULTI", "FT.ALTER i SCHEMA ADD other TAG", sum] {
@@ -179,6 +180,8 @@ fn values_on_disk_are_indexed_and_found() {
     ok(client, "DEBUG STORAGE FAULT read-error");
     assert!(client.ask_error(sum).starts_with("IOERR"));
     ok(client, "DEBUG STORAGE FAULT none");
+    // The query can share a read that met the fault and has not reported that yet.
+    until("the failed reads have ended", || !client.ask_any(sum).is_error("IOERR"));
     assert_eq!(client.ask(sum), ["1", "sum", "124750"]);
 }
 

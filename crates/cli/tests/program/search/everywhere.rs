@@ -30,7 +30,11 @@ fn everywhere(test: impl Fn(&mut [Client; 3])) {
     let server = larder().start();
     run([server.port; 3]);
     let forwarding = free_port();
-    let cluster = larder().cluster(2, 0).replica_of(0).node(0, |node| node.option("forward-port", forwarding)).start();
+    let cluster = larder()
+        .cluster(2, 0)
+        .replica_of(0)
+        .node(0, |node| node.option("forward-port", forwarding))
+        .start();
     run([forwarding, cluster[1].port, cluster[2].port]);
 }
 
@@ -39,13 +43,24 @@ fn a_user_changes_only_indexes_whose_prefixes_it_may_write() {
     everywhere(|[first, second, admin]| {
         first.ask("FT.ALIASADD goods shop");
         for client in [first, second] {
-            client.pipeline(["AUTH blog x", "FT.CREATE blog PREFIX 1 blog:de: SCHEMA g TAG", "FT.ALIASADD posts blog"]);
+            client.pipeline([
+                "AUTH blog x",
+                "FT.CREATE blog PREFIX 1 blog:de: SCHEMA g TAG",
+                "FT.ALIASADD posts blog",
+            ]);
             for user in ["reader", "narrow", "split", "blog"] {
                 client.ask(["AUTH", user, "x"]);
                 for change in [
-                    "FT.CREATE all SCHEMA g TAG", "FT._CREATEIFNX both PREFIX 2 blog: shop: SCHEMA g TAG", "FT.ALTER goods SCHEMA ADD n NUMERIC",
-                    "FT.ALIASADD more shop", "FT.ALIASUPDATE goods blog", "FT.ALIASUPDATE posts shop", "FT.ALIASDEL goods",
-                    "FT.DROPINDEX goods", "FT._DROPINDEXIFX shop", "FT.DROP shop",
+                    "FT.CREATE all SCHEMA g TAG",
+                    "FT._CREATEIFNX both PREFIX 2 blog: shop: SCHEMA g TAG",
+                    "FT.ALTER goods SCHEMA ADD n NUMERIC",
+                    "FT.ALIASADD more shop",
+                    "FT.ALIASUPDATE goods blog",
+                    "FT.ALIASUPDATE posts shop",
+                    "FT.ALIASDEL goods",
+                    "FT.DROPINDEX goods",
+                    "FT._DROPINDEXIFX shop",
+                    "FT.DROP shop",
                 ] {
                     assert!(client.ask_error(change).starts_with("NOPERM"), "{user}: {change}");
                 }
@@ -66,7 +81,7 @@ fn a_cursor_gives_each_row_once_on_any_node_and_only_to_its_user() {
         clients[1].ask("AUTH reader x");
         assert_eq!(clients[1].ask_error(read(closed)), "Cursor not found");
         clients[1].ask(format!("{OPEN} MAXIDLE 1"));
-let revoked = clients[1].ask(OPEN)[1].integer();
+        let revoked = clients[1].ask(OPEN)[1].integer();
         clients[1].ask("ACL SETUSER reader resetkeys");
         assert_eq!(clients[1].ask_error(read(revoked)), "Cursor not found");
         clients[1].ask("AUTH default x");
@@ -114,7 +129,11 @@ fn tags_and_dialects_are_those_of_the_client_and_its_node() {
 #[test]
 fn fields_that_are_added_in_a_row_cover_all_keys() {
     everywhere(|[client, ..]| {
-        let replies = client.pipeline(["FT.ALTER shop SCHEMA ADD n NUMERIC", "FT.ALTER shop SCHEMA ADD p GEO", "FT.SEARCH shop '@n:[5 +inf]' LIMIT 0 0"]);
+        let replies = client.pipeline([
+            "FT.ALTER shop SCHEMA ADD n NUMERIC",
+            "FT.ALTER shop SCHEMA ADD p GEO",
+            "FT.SEARCH shop '@n:[5 +inf]' LIMIT 0 0",
+        ]);
         assert_eq!(replies[2], "25");
     });
 }
@@ -123,7 +142,12 @@ fn fields_that_are_added_in_a_row_cover_all_keys() {
 fn a_query_on_old_fields_and_a_new_ttl_index_no_key_again() {
     let server = larder().start();
     let client = &mut server.connect();
-    client.pipeline(["FT.CREATE i SCHEMA n NUMERIC", "HSET bad n text", "EXPIRE bad 100", "PERSIST bad"]);
+    client.pipeline([
+        "FT.CREATE i SCHEMA n NUMERIC",
+        "HSET bad n text",
+        "EXPIRE bad 100",
+        "PERSIST bad",
+    ]);
     assert_eq!(client.ask("FT.INFO i")["hash_indexing_failures"], 1);
     client.pipeline((0..2000).map(|n| format!("HSET k{n} n {n}")));
     // The background scan races with the query. A query that waited for the scan would lose every time.
