@@ -47,7 +47,7 @@ pub fn plan(
         }
         let opening = query
             .has_cursor()
-            .then(|| cursors::opening(turn.server, &client.session, &index, planner.random));
+            .then(|| queries::opening(turn.server, &client.session, &index, planner.random));
         Ok::<_, CommandError>((
             index,
             PART,

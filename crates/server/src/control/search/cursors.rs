@@ -1,35 +1,19 @@
 //! FT.CURSOR, which reads the further rows of an FT.AGGREGATE. Another node's cursor is read over the forwarding links.
 
-use std::sync::Arc;
-
-use larder_base::Rng;
 use larder_cluster::NodeId;
 use larder_commands::{Args, CommandError};
 
-use super::queries::result_bytes_max;
-use crate::client::session::{Session, Via};
+use crate::client::session::Via;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
-use crate::search::LiveIndex;
-use crate::search::cursors::{Opening, Owner, may_hold};
+use crate::search::cursors::{Owner, may_hold};
 use crate::server::Server;
 
 /// The reply for a cursor that has ended, or that belongs to another user. Clients match this text.
 pub const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
 
-/// Prepares a cursor for a session's query on an index.
-pub fn opening(server: &Server, session: &Session, index: &LiveIndex, random: u64) -> Opening {
-    Opening {
-        cursors: Arc::clone(server.search.cursors()),
-        index: index.name.clone(),
-        owner: Owner::of(session),
-        node: own_id(server),
-        rng: Rng::new(random),
-        bytes_max: result_bytes_max(server),
-    }
-}
-
-fn own_id(server: &Server) -> Option<NodeId> {
+/// The ID of this node, in a cluster.
+pub(super) fn own_id(server: &Server) -> Option<NodeId> {
     server.cluster.is_on().then(|| server.cluster.table().myself().map(|node| node.id)).flatten()
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_acl::{CommandId, KeyUse, User};
+use larder_base::Rng;
 use larder_base::limits::MIB;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
@@ -20,9 +21,11 @@ use larder_store::keyspace::{Ahead, Located};
 use larder_store::{ExpiryMode, Keyspace, RecordRef};
 use smallvec::SmallVec;
 
+use crate::client::session::Session;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 use crate::node::disk_wait;
+use crate::search::cursors::{Opening, Owner};
 use crate::search::rights::acl_call;
 use crate::search::{INDEXED, LiveIndex, Progress, documents, fault};
 use crate::server::Server;
@@ -71,12 +74,23 @@ pub(super) fn answer(
             let server = call.runner.server;
             let index =
                 server.search.find(args.at(1)).ok_or_else(|| no_such_index(kind, args.at(1)))?;
-            let opening =
-                super::cursors::opening(server, call.session, &index, call.runner.rng.next_u64());
+            let opening = opening(server, call.session, &index, call.runner.rng.next_u64());
             opening.reply(&request, vec![partial], &mut call.reply()).map_err(fault)
         }
         Some((request, partial)) => request.reply(vec![partial], &mut call.reply()).map_err(fault),
         None => Ok(()),
+    }
+}
+
+/// Prepares a cursor for a session's query on an index.
+pub fn opening(server: &Server, session: &Session, index: &LiveIndex, random: u64) -> Opening {
+    Opening {
+        cursors: Arc::clone(server.search.cursors()),
+        index: index.name.clone(),
+        owner: Owner::of(session),
+        node: super::cursors::own_id(server),
+        rng: Rng::new(random),
+        bytes_max: result_bytes_max(server),
     }
 }
 
