@@ -79,7 +79,7 @@ fn results_follow_every_change_of_a_key() {
 
 #[test]
 fn a_new_index_answers_for_the_existing_keys_and_can_delete_them() {
-    let server = larder().option("appendonly", "yes").start();
+    let server = larder().option("search-timeout", 0).option("appendonly", "yes").start();
     let (client, other) = (&mut server.connect(), &mut server.connect());
     fill(client, 0..5000, 0);
     ok(client, "SET d:string kept");
