@@ -41,7 +41,7 @@ const KINDS: [(&str, Query, &str); 15] = [
     ),
     ("A common word", |data| data.among(50), ""),
     ("Two words", |data| format!("{} {}", data.among(50), data.among(500)), ""),
-    ("A phrase", |data| format!("\"{} {}\"", data.among(50), data.among(50)), ""),
+    ("A phrase", Data::phrase, ""),
     ("A prefix", |data| format!("{}*", &data.among(VOCABULARY)[..3]), ""),
     ("An infix", |data| format!("*{}*", &data.among(VOCABULARY)[1..5]), ""),
     ("A fuzzy word", |data| format!("%{}%", data.among(VOCABULARY)), ""),
@@ -129,6 +129,7 @@ fn compare(clients: &mut [Client; 2], commands: &[Command], time: Duration) -> R
             *micros += (cpu_seconds(client)? - before) * 1e6 / count as f64 / f64::from(ROUNDS);
         }
     }
+    ensure!(!micros.contains(&0.0), "a server reports no CPU time; raise --milliseconds");
     Ok(micros)
 }
 
@@ -164,6 +165,12 @@ impl Data {
     /// One of the `count` most common words.
     fn among(&mut self, count: usize) -> String {
         self.words[self.rng.below_usize(count)].clone()
+    }
+
+    /// Two different common words. The reference finds `"a a"` wherever that word occurs once.
+    fn phrase(&mut self) -> String {
+        let first = self.rng.below_usize(25);
+        format!("\"{} {}\"", self.words[first], self.words[first + 1 + self.rng.below_usize(25)])
     }
 
     fn place(&mut self) -> String {
