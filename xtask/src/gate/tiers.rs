@@ -109,6 +109,7 @@ pub const CI: Tier = Tier {
         step("forwarding", &[REDIS_74], &[Check("forwarding")]),
         step("propagation", &[REDIS_74], &[Check("propagation")]),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --replies 200000")]),
+        step("search", &[], &[Check("search")]),
         step("field-ttl", &[REDIS_88, VALKEY_91], &[Check("field-ttl")]),
         step("slot-moves", &[VALKEY_91], &[Check("slot-moves")]),
         step(
@@ -198,6 +199,7 @@ pub const LONG: Tier = Tier {
             &[Cargo("LARDER_CRASH_ROUNDS=100 test --test program -- primary_crash")],
         ),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
+        step("search", &[], &[Check("search --queries 50000|200000")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("import-services", &[VALKEY_91], &[Check("import-services --rounds 8")]),
         step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),

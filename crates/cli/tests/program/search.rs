@@ -2,6 +2,7 @@
 //! the queries themselves, and `tests/conformance/modules/search.resp` the replies.
 
 mod copies;
+mod everywhere;
 
 use larder_testing::{Client, until};
 
@@ -78,7 +79,7 @@ fn results_follow_every_change_of_a_key() {
 
 #[test]
 fn a_new_index_answers_for_the_existing_keys_and_can_delete_them() {
-    let server = larder().option("appendonly", "yes").start();
+    let server = larder().option("search-timeout", 0).option("appendonly", "yes").start();
     let (client, other) = (&mut server.connect(), &mut server.connect());
     fill(client, 0..5000, 0);
     ok(client, "SET d:string kept");
@@ -164,7 +165,8 @@ fn values_on_disk_are_indexed_and_found() {
     until("all values are on disk", || client.figure("storage_cold_keys") == 500);
     ok(client, CREATE);
     assert_eq!(nearest(client, 1), ["d:0"]);
-    let sum = "FT.AGGREGATE i * GROUPBY 0 REDUCE SUM 1 n AS sum";
+    // The index has the numbers, so only LOAD makes the query read the values.
+    let sum = "FT.AGGREGATE i -@other:{none} LOAD 1 other GROUPBY 0 REDUCE SUM 1 n AS sum";
     assert_eq!(client.ask(sum), ["1", "sum", "124750"]);
     assert_eq!(client.figure("storage_blocking_reads"), 0);
     for line in ["MULTI", "FT.ALTER i SCHEMA ADD other TAG", sum] {
@@ -178,6 +180,8 @@ fn values_on_disk_are_indexed_and_found() {
     ok(client, "DEBUG STORAGE FAULT read-error");
     assert!(client.ask_error(sum).starts_with("IOERR"));
     ok(client, "DEBUG STORAGE FAULT none");
+    // The query can share a read that met the fault and has not reported that yet.
+    until("the failed reads have ended", || !client.ask_any(sum).is_error("IOERR"));
     assert_eq!(client.ask(sum), ["1", "sum", "124750"]);
 }
 
