@@ -6,8 +6,11 @@
 //! | Responder | `Challenge` | The responder's nonce |
 //! | Caller | `Proof` | Sealed: the digest of the caller's map |
 //! | Responder | `Welcome` or `Refused` | Sealed: the responder's map, or nothing if the digests are equal |
-//! | Caller | `Offer` | Sealed: the caller's map. Only for a change, and only between cluster members. |
+//! | Caller | `Offer` | Sealed: the caller's map. For a change, or for a primary that has lost it. |
 //! | Responder | `Stored` | Sealed: nothing |
+//!
+//! On the client port, requests without a login are small. There the caller sends the beginning of a long `Offer` as `Piece`s, each
+//! of which the responder answers with an empty `Piece`. A replica whose map has diverged from its primary's offers nothing.
 //!
 //! Sealed content is encrypted with AES-256-CBC and then signed with HMAC-SHA-256. Both keys derive from the secret, the step, both
 //! nonces and the responder's name, so a recorded message is useless and a host that relays the exchange reads nothing. The
@@ -24,6 +27,9 @@ use sha2::{Digest, Sha256};
 use crate::map::NodeName;
 
 const BLOCK_BYTES: usize = 16;
+
+/// The most content in a message to a client port.
+pub const PIECE_BYTES: usize = 8192;
 
 /// A number that is used in one exchange only.
 pub type Nonce = [u8; 32];
@@ -81,6 +87,8 @@ pub enum Step {
     Stored = 6,
     /// The responder has another secret, or none.
     Refused = 7,
+    /// A part of the sealed content of an offer, or its receipt.
+    Piece = 8,
 }
 
 /// One message: the step's number, the caller's nonce, and the content.
@@ -104,9 +112,9 @@ impl<'m> Message<'m> {
     /// Reads a message.
     #[must_use]
     pub fn decode(bytes: &'m [u8]) -> Option<Message<'m>> {
-        use Step::{Challenge, Hello, Offer, Proof, Refused, Stored, Welcome};
+        use Step::{Challenge, Hello, Offer, Piece, Proof, Refused, Stored, Welcome};
         let (number, rest) = bytes.split_first()?;
-        let steps = [Hello, Challenge, Proof, Welcome, Offer, Stored, Refused];
+        let steps = [Hello, Challenge, Proof, Welcome, Offer, Stored, Refused, Piece];
         let step = steps.into_iter().find(|step| *step as u8 == *number)?;
         let (call, content) = rest.split_first_chunk()?;
         Some(Message { step, call: *call, content })

@@ -1,4 +1,5 @@
 //! The settings file: a first line with the format's version, the secret, the map, and a SHA-256 of all that.
+//! Version 2 has the notes before the secret. A file without notes keeps version 1, which release 0.2 can read.
 
 use sha2::{Digest, Sha256};
 
@@ -8,6 +9,7 @@ use crate::map::Map;
 
 const SIGNATURE: &[u8] = b"LARDER SETTINGS ";
 const VERSION: &[u8] = b"1\n";
+const VERSION_WITH_NOTES: &[u8] = b"2\n";
 
 /// What a node keeps over a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +18,27 @@ pub struct Stored {
     pub secret: Option<Secret>,
     /// The settings.
     pub map: Map,
+    /// What the node knows about its map.
+    pub notes: Notes,
+}
+
+/// Facts about a node's own map that a restart must not make it forget.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Notes {
+    /// Outside a cluster: the address of the primary that last had this very map, or empty.
+    pub source: String,
+    /// The cluster or the primary holds settings that this node could not get.
+    pub is_missing: bool,
+    /// The node has been in no cluster with slots, so its map may be that of another cluster or of a copy.
+    pub is_joining: bool,
+}
+
+impl Notes {
+    fn read(reader: &mut Reader<'_>) -> Option<Notes> {
+        let source = str::from_utf8(reader.string()?).ok()?.to_owned();
+        let notes = Notes { source, is_missing: reader.flag()?, is_joining: reader.flag()? };
+        (notes != Notes::default()).then_some(notes)
+    }
 }
 
 /// Why a file cannot be used.
@@ -36,7 +59,14 @@ impl Stored {
     /// The content of the file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = [SIGNATURE, VERSION].concat();
+        let mut out = SIGNATURE.to_vec();
+        if self.notes == Notes::default() {
+            out.extend(VERSION);
+        } else {
+            out.extend(VERSION_WITH_NOTES);
+            put_string(&mut out, self.notes.source.as_bytes());
+            out.extend([self.notes.is_missing, self.notes.is_joining].map(u8::from));
+        }
         put_string(&mut out, self.secret.as_ref().map_or(&[], Secret::reveal));
         out.extend(self.map.encode());
         out.extend(Sha256::digest(&out));
@@ -56,8 +86,17 @@ impl Stored {
             return Err(FileError::Checksum);
         }
         let read = || {
-            let mut reader = Reader(content.strip_prefix(SIGNATURE)?.strip_prefix(VERSION)?);
-            Some(Stored { secret: Secret::new(reader.string()?), map: Map::decode(reader.0)? })
+            let mut reader = Reader(content.strip_prefix(SIGNATURE)?);
+            let notes = match reader.array::<2>()?.as_slice() {
+                VERSION => Notes::default(),
+                VERSION_WITH_NOTES => Notes::read(&mut reader)?,
+                _ => return None,
+            };
+            Some(Stored {
+                secret: Secret::new(reader.string()?),
+                map: Map::decode(reader.0)?,
+                notes,
+            })
         };
         read().ok_or(FileError::Format)
     }

@@ -7,11 +7,13 @@
 //! 2. The map carries the ID of its cluster. Maps with different IDs never merge.
 //! 3. Gossip carries only a [`Summary`]. Two nodes exchange maps after both have proved the cluster's secret ([`exchange`]).
 //! 4. A change first agrees with the majority of the voters, and succeeds once that majority has stored it. A node that starts
-//!    or joins compares with the same majority before it serves. Outside a cluster the primary alone decides ([`Machine`]).
-//! 5. A node stores a map ([`file`]) before it applies, announces or confirms it.
+//!    or joins compares with the same majority. If that does not answer, the node goes by its stored settings ([`Machine`]).
+//! 5. A node announces and confirms only what it has stored ([`file`]). If its disk fails, it still applies newer settings.
 //! 6. A map that holds only search indexes is *public*: members exchange it without the secret, unless one is configured. Applications
 //!    create indexes in clusters that never got a secret, and any member of the bus can already do more harm by claiming slots.
 //!    A public exchange never carries another kind of entry, in either direction.
+//! 7. Outside a cluster only the primary takes changes, and a replica never goes back to older settings.
+//! 8. A node that knows of settings which it cannot get serves no data, and must not become a primary.
 
 mod bytes;
 pub mod exchange;
@@ -21,9 +23,9 @@ pub mod map;
 mod view;
 
 pub use exchange::Secret;
-pub use file::Stored;
+pub use file::{Notes, Stored};
 pub use machine::{
-    Access, CHANGE_MS, ChangeError, Host, Machine, Peer, SecretError, Standing, Subject,
+    Access, CHANGE_MS, ChangeError, Host, Machine, Peer, Policy, SecretError, Standing, Subject,
 };
 pub use map::{Digest, Edit, Entry, Key, Kind, Map, NodeName};
 pub use view::{Heard, Member, Place, Summary, View};

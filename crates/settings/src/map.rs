@@ -33,6 +33,10 @@ impl Kind {
     /// The definition of a search index, with its aliases.
     pub const INDEX: Kind = Kind(Cow::Borrowed("index"));
 
+    /// A mark that leaves a user and its limits to each node's files again. It is a kind of its own, because a deletion also
+    /// removes the user of the files, and because release 0.2 would switch off a user whose value it cannot read.
+    pub const UNSET_USER: Kind = Kind(Cow::Borrowed("unset-user"));
+
     /// Its name in files and replies.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -199,6 +203,32 @@ impl Map {
             }
         }
         Some(Map::new(self.id.or(other.id), entries))
+    }
+
+    /// Whether this map has every entry of `other`, or a newer one.
+    #[must_use]
+    pub fn includes(&self, other: &Map) -> bool {
+        let has =
+            |(key, entry): (&Key, &Entry)| self.get(key).is_some_and(|own| !entry.supersedes(own));
+        other.is_empty() || (self.id == other.id && other.iter().all(has))
+    }
+
+    /// The map without the users and limits that were unset later. It keeps its digest, so it is for applying only.
+    #[must_use]
+    pub fn in_force(&self) -> Map {
+        let mut map = self.clone();
+        map.entries.retain(|key, entry| {
+            let mark = self.get(&Kind::UNSET_USER.key(&key.name));
+            let is_of_user = key.kind == Kind::USER || key.kind == Kind::LIMITS;
+            !is_of_user || mark.is_none_or(|mark| mark.counter <= entry.counter)
+        });
+        map
+    }
+
+    /// The same entries as the map of another cluster.
+    #[must_use]
+    pub fn with_id(&self, id: ClusterId) -> Map {
+        Map::new(Some(id), self.entries.clone())
     }
 
     /// The map after a change. An empty map takes `new_id`.

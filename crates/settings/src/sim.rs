@@ -3,19 +3,32 @@
 //! - A node that has compared has every change that succeeded before the node started.
 //! - Once the faults end, all nodes have the same map, with every change that succeeded or a newer entry.
 //! - A change that succeeds wins over those that succeeded before it began, and a deletion also over those that failed.
-//! - A map is stored before it is applied, and no message shows a value.
+//! - A map is stored before it is applied, unless the disk fails, and no message shows a value.
+//! - No node keeps logins out for long.
+//!
+//! `disasters` adds lost majorities and lost files, and `lone` plays a primary with its replicas. Both check that the documented
+//! commands lead out of every state.
 //!
 //! `LARDER_SIM_SEEDS` sets the number of seeds, and `LARDER_SIM_SEED` repeats one with its log.
 
+mod disasters;
+mod lone;
 mod world;
 
 use std::env;
 
 use self::world::{SECRET, World};
-use crate::{ChangeError, Kind, Secret, Standing};
+use crate::{ChangeError, Kind, Policy, Secret, Standing};
 
 fn number_from(variable: &str) -> Option<u64> {
     env::var(variable).ok()?.parse().ok()
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    match number_from("LARDER_SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(18),
+    }
 }
 
 fn play(seed: u64) -> World {
@@ -56,10 +69,7 @@ fn play(seed: u64) -> World {
 
 #[test]
 fn random_faults_lose_no_change_and_revive_no_user() {
-    let seeds = match number_from("LARDER_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(18),
-    };
+    let seeds = seeds();
     let is_many = seeds.end - seeds.start >= 18;
     let results: Vec<_> = seeds.flat_map(|seed| play(seed).changes).map(|it| it.result).collect();
     for wanted in [Ok(()), Err(ChangeError::NoMajority), Err(ChangeError::Uncertain)] {
@@ -71,7 +81,7 @@ fn random_faults_lose_no_change_and_revive_no_user() {
 }
 
 #[test]
-fn a_node_that_was_down_refuses_clients_until_it_reaches_the_majority() {
+fn a_strict_node_that_was_down_refuses_clients_until_it_reaches_the_majority() {
     let mut world = World::new(1, 3, 3);
     world.change(0, "leaver", false);
     world.run(2000);
@@ -79,6 +89,7 @@ fn a_node_that_was_down_refuses_clients_until_it_reaches_the_majority() {
     world.change(0, "leaver", true);
     world.run(2000);
     world.nodes[2].side = 1;
+    world.nodes[2].policy = Policy::Require;
     world.start(2);
     world.run(60_000);
     let access = world.machine(2).access();

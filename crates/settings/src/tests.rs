@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use crate::exchange::{Message, Session, Step};
 use crate::file::FileError;
 use crate::map::ClusterId;
-use crate::{Edit, Kind, Map, Secret, Stored, Summary};
+use crate::{Edit, Kind, Map, Notes, Secret, Stored, Summary};
 
 /// Changes as the writer, the name and the value.
 type History = Vec<(u8, u8, Option<Vec<u8>>)>;
@@ -33,6 +33,7 @@ proptest! {
         let merge = |one: &Map, other: &Map| one.merged(other).unwrap();
         prop_assert_eq!(merge(&a, &b), merge(&b, &a));
         prop_assert_eq!(merge(&merge(&a, &b), &c), merge(&a, &merge(&b, &c)));
+        prop_assert_eq!(a.includes(&b), merge(&a, &b) == a);
         prop_assert_eq!(merge(&a, &a), a);
     }
 
@@ -56,8 +57,10 @@ proptest! {
         history in history(),
         at in any::<prop::sample::Index>(),
         flips in 1..=255u8,
+        (source, is_missing, is_joining) in ("[a-z:]{0,2}", any::<bool>(), any::<bool>()),
     ) {
-        let stored = Stored { secret: Secret::new(b"secret"), map: map_of(history) };
+        let notes = Notes { source, is_missing, is_joining };
+        let stored = Stored { secret: Secret::new(b"secret"), map: map_of(history), notes };
         let mut file = stored.encode();
         prop_assert_eq!(Stored::decode(&file), Ok(stored));
         prop_assert!(Stored::decode(&file[..at.index(file.len())]).is_err());
@@ -114,4 +117,19 @@ fn the_file_of_release_0_2_is_read() {
     assert_eq!(stored.map.get(&Kind::USER.key(b"leaver")).unwrap().value, None);
     assert_eq!(stored.map.version(), 2);
     assert_eq!(Stored::decode(b""), Err(FileError::Signature));
+}
+
+#[test]
+fn an_unset_user_is_out_of_force_until_it_is_set_again() {
+    let write = |map: &Map, kind: Kind| {
+        let edit = Edit { key: kind.key(b"shop"), value: Some(Vec::new()) };
+        map.edited(vec![edit], [0; 40], 0, ClusterId::MIN)
+    };
+    let holds = |map: &Map| {
+        [Kind::USER, Kind::LIMITS].map(|kind| map.in_force().get(&kind.key(b"shop")).is_some())
+    };
+    let set = write(&write(&Map::default(), Kind::USER), Kind::LIMITS);
+    let unset = write(&set, Kind::UNSET_USER);
+    assert_eq!(holds(&unset.merged(&set).unwrap()), [false, false]);
+    assert_eq!(holds(&write(&unset, Kind::USER)), [true, false]);
 }

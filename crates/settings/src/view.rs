@@ -144,6 +144,13 @@ pub enum Place {
     Cluster(View),
     /// A primary outside a cluster, with its run ID.
     Primary(NodeName),
-    /// A replica outside a cluster.
-    Replica,
+    /// A replica outside a cluster, with the address of its primary.
+    Replica(String),
+    /// A member of a cluster that loads its data. Its bus is still closed, so it reads from the other voters' client ports.
+    Loading {
+        /// The other voters in its nodes.conf.
+        voters: Vec<NodeName>,
+        /// This node is a voter too.
+        is_voter: bool,
+    },
 }

@@ -1,10 +1,10 @@
-//! Both sides of the exchange: which nodes this one calls, when it tries again, and what it does with each message.
+//! The caller's side of the exchange: which nodes this one calls, when it tries again, and what it does with each message.
 
 use larder_base::time::Millis;
 
 use super::{Host, Machine, Peer};
-use crate::exchange::{Message, Nonce, Session, Step};
-use crate::file::Stored;
+use crate::exchange::{Message, Nonce, PIECE_BYTES, Session, Step};
+
 use crate::map::{Digest, Map, NodeName};
 use crate::view::{Heard, Member, Place, Summary};
 
@@ -14,12 +14,10 @@ const STEP_MS: i64 = 500;
 const POLL_MS: i64 = 500;
 /// The most calls at one time that only catch up. A change calls all voters.
 const CATCH_UP_CALLS_MAX: usize = 8;
-/// The most exchanges that this node answers at one time. The oldest one gives way.
-const ANSWERING_MAX: usize = 2048;
 /// The responder's name in an exchange on the client port.
-const UNNAMED: NodeName = [0; 40];
+pub(super) const UNNAMED: NodeName = [0; 40];
 /// The content of a `Hello` that asks for a public exchange.
-const IN_PUBLIC: &[u8] = &[1];
+pub(super) const IN_PUBLIC: &[u8] = &[1];
 
 /// What this node knows from its calls to one peer.
 #[derive(Default)]
@@ -27,7 +25,7 @@ pub(super) struct Contact {
     call: Option<Call>,
     /// When the call is given up, or when the next one may begin.
     due: Option<Millis>,
-    failures: u32,
+    pub failures: u32,
     /// The peer has said that it lacks this node's secret.
     pub has_refused: bool,
     /// The result of the last call that was made for a change.
@@ -54,15 +52,17 @@ struct Call {
     /// The peer's summary when the call began.
     announced: Summary,
     is_public: bool,
+    /// The part of a sealed offer to the primary that is still to be sent.
+    unsent: Vec<u8>,
 }
 
-/// An exchange that another node has begun.
-pub(super) struct Answering {
-    from: Peer,
-    call: Nonce,
-    awaited: Step,
-    session: Session,
-    is_public: bool,
+impl Call {
+    fn send_piece(&mut self, host: &mut dyn Host) {
+        let content: Vec<u8> = self.unsent.drain(..self.unsent.len().min(PIECE_BYTES)).collect();
+        let step = if self.unsent.is_empty() { Step::Offer } else { Step::Piece };
+        self.awaited = if self.unsent.is_empty() { Step::Stored } else { Step::Piece };
+        host.send(Peer::Primary, Message { step, call: self.nonce, content: &content }.encode());
+    }
 }
 
 impl Contact {
@@ -78,22 +78,18 @@ impl Machine {
         match message.step {
             Step::Hello => self.challenge(host, from, &message),
             Step::Proof | Step::Offer => self.answer(host, from, &message),
-            Step::Challenge | Step::Welcome | Step::Stored | Step::Refused => {
+            Step::Piece if from == Peer::Client => self.collect(host, &message),
+            Step::Challenge | Step::Welcome | Step::Stored | Step::Refused | Step::Piece => {
                 self.continue_call(host, from, &message);
             }
         }
     }
 
-    /// The primary of this replica does not support settings, so there is nothing to compare with.
-    pub fn primary_is_unsupported(&mut self) {
-        if self.place == Place::Replica {
-            self.comparing = None;
+    /// Ends a call without backing off, because a primary that returns with old settings uses them until the next call.
+    pub(super) fn call_primary_soon(&mut self) {
+        if let Some(contact) = self.contacts.get_mut(&Peer::Primary) {
+            (contact.call, contact.due) = (None, Some(self.now.saturating_add(POLL_MS)));
         }
-    }
-
-    /// Takes over what the primary of this replica has said on the replication link, where no secret is needed.
-    pub fn primary_holds_settings(&mut self, holds: bool) {
-        self.primary_holds = holds;
     }
 
     pub(super) fn forget_exchanges(&mut self) {
@@ -104,14 +100,22 @@ impl Machine {
     /// Whether a member has settings that this node lacks and would take.
     pub(super) fn lacks_settings_of(&self, member: &Member) -> bool {
         let (own, theirs) = (self.stored.map.id(), member.summary());
-        !self.contains(theirs) && (own.is_none() || own == theirs.id)
+        !self.contains(theirs)
+            && (own.is_none()
+                || own == theirs.id
+                || self.hides_map()
+                || self.prevailing_id == theirs.id)
     }
 
     /// The peers that this node has a reason to call.
     pub(super) fn wanted_peers(&self) -> Vec<Peer> {
         match &self.place {
-            Place::Replica if self.secret().is_some() => vec![Peer::Primary],
-            Place::Primary(_) | Place::Replica => Vec::new(),
+            Place::Replica(_) if self.secret().is_some() => vec![Peer::Primary],
+            Place::Loading { voters, .. } if self.secret().is_some() => {
+                let unread = voters.iter().filter(|name| !self.read_voters.contains(*name));
+                unread.copied().map(Peer::Listed).collect()
+            }
+            Place::Primary(_) | Place::Replica(_) | Place::Loading { .. } => Vec::new(),
             Place::Cluster(view) => {
                 let is_wanted = |member: &&Member| {
                     matches!(member.heard, Heard::Summary(_))
@@ -150,8 +154,16 @@ impl Machine {
             let is_public = member.is_some_and(|member| self.calls_in_public(member));
             let (awaited, session) = (Step::Challenge, None);
             let contact = self.contacts.entry(peer).or_default();
-            contact.call =
-                Some(Call { nonce, round, awaited, session, sent, announced, is_public });
+            contact.call = Some(Call {
+                nonce,
+                round,
+                awaited,
+                session,
+                sent,
+                announced,
+                is_public,
+                unsent: Vec::new(),
+            });
             contact.wait_from(now);
             let content = if is_public { IN_PUBLIC } else { &[] };
             host.send(peer, Message { step: Step::Hello, call: nonce, content }.encode());
@@ -178,6 +190,10 @@ impl Machine {
             Step::Refused if call.is_public => return,
             Step::Refused => return self.note_refusal(host, peer),
             Step::Challenge => self.prove(host, peer, &mut call, message.content),
+            Step::Piece => {
+                call.send_piece(host);
+                Some(Progress::Continues)
+            }
             _ => {
                 let plain = call.session.as_ref().and_then(|session| session.open(message));
                 plain.and_then(|plain| self.take_answer(host, peer, &mut call, &plain))
@@ -203,9 +219,10 @@ impl Machine {
     fn note_refusal(&mut self, host: &mut dyn Host, peer: Peer) {
         self.contacts.entry(peer).or_default().has_refused = true;
         let subject = match peer {
-            Peer::Member(name) => format!("The node {}", name.escape_ascii()),
+            Peer::Member(name) | Peer::Listed(name) => format!("The node {}", name.escape_ascii()),
             Peer::Primary | Peer::Client => {
-                self.primary_is_unsupported();
+                self.call_primary_soon();
+                self.comparing = None;
                 "The primary".to_owned()
             }
         };
@@ -239,19 +256,32 @@ impl Machine {
         call: &mut Call,
         plain: &[u8],
     ) -> Option<Progress> {
-        if peer == Peer::Primary {
-            return self.follow(host, plain);
-        }
-        if call.awaited == Step::Stored || plain.is_empty() {
+        if call.awaited == Step::Stored {
             return Some(Progress::Done);
         }
-        let theirs = Map::decode(plain)?;
-        self.merge(host, &theirs, call.is_public)?;
+        // No content means that the peer has the map whose digest this node has sent.
+        let theirs = if plain.is_empty() { None } else { Some(Map::decode(plain)?) };
+        if peer == Peer::Primary {
+            let Some(offer) = self.follow(host, theirs) else { return Some(Progress::Done) };
+            let sealed = call.session.as_ref()?.seal(Step::Offer, &offer);
+            call.unsent = Message::decode(&sealed)?.content.to_vec();
+            call.send_piece(host);
+            return Some(Progress::Continues);
+        }
+        if let Some(theirs) = &theirs {
+            self.merge(host, theirs, call.is_public)?;
+        }
+        if let Peer::Listed(name) = peer {
+            self.read_voters.insert(name);
+        }
+        let Some(theirs) = theirs else { return Some(Progress::Done) };
         // The peer's last summary may be that of an earlier map, which this one contains.
         if call.announced.id == theirs.id() {
             self.note_contained(call.announced);
         }
         call.sent = self.stored.map.digest();
+        // Taking the cluster's map in place of this node's own has ended the round.
+        call.round.take_if(|_| self.changes.round().is_none());
         if call.round.is_none() || call.sent == theirs.digest() {
             return Some(Progress::Done);
         }
@@ -260,85 +290,27 @@ impl Machine {
         Some(Progress::Continues)
     }
 
-    /// Takes the map of the primary as it is. A primary without settings has lost its file or has not got them yet, which must
-    /// not take the protections of its replicas away.
-    fn follow(&mut self, host: &mut dyn Host, plain: &[u8]) -> Option<Progress> {
-        let map = if plain.is_empty() { Map::default() } else { Map::decode(plain)? };
-        if self.place != Place::Replica {
-            return None;
-        }
-        if !map.is_empty() && map != self.stored.map {
-            let stored = Stored { secret: self.stored.secret.clone(), map };
-            let result = self.replace(host, stored);
-            self.check_stored(host, result)?;
-        }
-        self.comparing = None;
-        Some(Progress::Done)
-    }
-
     /// A public exchange ends here if either map has more than indexes, so nothing else is read or written without the secret.
-    fn merge(&mut self, host: &mut dyn Host, theirs: &Map, is_public: bool) -> Option<()> {
+    pub(super) fn merge(
+        &mut self,
+        host: &mut dyn Host,
+        theirs: &Map,
+        is_public: bool,
+    ) -> Option<()> {
         if is_public && !(self.is_public() && theirs.is_public()) {
             return None;
         }
-        let merged = self.stored.map.merged(theirs)?;
-        let result = self.extend(host, merged);
-        self.check_stored(host, result)?;
+        // A node that joins may come from a copy of this cluster, so none of its entries may stay.
+        if !theirs.is_empty() && (self.hides_map() || self.prevailing_id == theirs.id()) {
+            self.replace(host, theirs.clone());
+        } else {
+            self.extend(host, self.stored.map.merged(theirs)?);
+        }
         self.note_contained(Summary::of(theirs));
+        if !theirs.is_public() {
+            self.change_notes(host, |notes| notes.is_missing = false);
+        }
         Some(())
-    }
-
-    pub(super) fn check_stored(
-        &mut self,
-        host: &mut dyn Host,
-        result: Result<(), String>,
-    ) -> Option<()> {
-        let warn = |reason| self.warn_seldom(host, &format!("Newer settings must wait: {reason}"));
-        result.map_err(warn).ok()
-    }
-
-    fn challenge(&mut self, host: &mut dyn Host, from: Peer, hello: &Message<'_>) {
-        let call = hello.call;
-        let is_public = hello.content == IN_PUBLIC && from != Peer::Client;
-        // A replica that has not compared yet has nothing to vouch for.
-        if from == Peer::Client && self.comparing.is_some() {
-            return;
-        }
-        let nonce = self.draw_nonce();
-        let Some(secret) = self.key(is_public) else { return refuse(host, from, call) };
-        let me = self.view().filter(|_| from != Peer::Client).map_or(UNNAMED, |view| view.me);
-        let session = Session::new(&secret, call, &nonce, &me);
-        self.answering.truncate(ANSWERING_MAX - 1);
-        let awaited = Step::Proof;
-        self.answering.push_front(Answering { from, call, awaited, session, is_public });
-        host.send(from, Message { step: Step::Challenge, call, content: &nonce }.encode());
-    }
-
-    fn answer(&mut self, host: &mut dyn Host, from: Peer, message: &Message<'_>) {
-        let is_it = |it: &Answering| {
-            it.call == message.call && it.from == from && it.awaited == message.step
-        };
-        let found = self.answering.iter().position(is_it);
-        let Some(answering) = found.and_then(|at| self.answering.remove(at)) else { return };
-        let is_public = answering.is_public;
-        let plain = answering.session.open(message).filter(|_| !is_public || self.is_public());
-        let Some(plain) = plain else {
-            return refuse(host, from, message.call);
-        };
-        if message.step == Step::Offer {
-            if Map::decode(&plain).and_then(|theirs| self.merge(host, &theirs, is_public)).is_some()
-            {
-                host.send(from, answering.session.seal(Step::Stored, &[]));
-            }
-            return;
-        }
-        let empty = Map::default();
-        let map = if self.hides_map() { &empty } else { &self.stored.map };
-        let content = if plain == map.digest().0 { Vec::new() } else { map.encode() };
-        host.send(from, answering.session.seal(Step::Welcome, &content));
-        if matches!(from, Peer::Member(_)) {
-            self.answering.push_front(Answering { awaited: Step::Offer, ..answering });
-        }
     }
 }
 
@@ -346,8 +318,4 @@ impl Machine {
 enum Progress {
     Continues,
     Done,
-}
-
-fn refuse(host: &mut dyn Host, to: Peer, call: Nonce) {
-    host.send(to, Message { step: Step::Refused, call, content: &[] }.encode());
 }

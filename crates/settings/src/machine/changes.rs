@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use larder_base::time::Millis;
 
 use super::{Host, Machine, Peer};
-use crate::map::{ClusterId, MAP_BYTES_MAX, NodeName};
-use crate::view::{Member, Place};
+use crate::file::{Notes, Stored};
+use crate::map::{MAP_BYTES_MAX, NodeName};
+use crate::view::{Member, Place, Summary};
 
 /// The time that a change may take, from its request on.
 pub const CHANGE_MS: i64 = 8000;
@@ -22,6 +23,8 @@ pub enum ChangeError {
     Unsupported(NodeName),
     /// This node is a replica outside a cluster.
     Replica,
+    /// A replica holds settings that this primary lacks.
+    Diverged,
     /// The cluster has no voters yet.
     NoVoters,
     /// The majority did not answer in time.
@@ -162,7 +165,10 @@ impl Machine {
     /// The name under which this node writes, if it may make a change.
     fn writer(&self) -> Result<NodeName, ChangeError> {
         let name = match &self.place {
-            Place::Replica => return Err(ChangeError::Replica),
+            Place::Replica(_) => return Err(ChangeError::Replica),
+            Place::Loading { .. } => return Err(ChangeError::NoMajority),
+            Place::Primary(_) if self.stored.notes.is_missing => return Err(ChangeError::NoSecret),
+            Place::Primary(_) if self.divergence.is_some() => return Err(ChangeError::Diverged),
             Place::Primary(name) => *name,
             Place::Cluster(view) if view.voters() == 0 => return Err(ChangeError::NoVoters),
             Place::Cluster(view) => match view.unsupported_member() {
@@ -183,14 +189,18 @@ impl Machine {
     /// Makes the change on this node and begins the second round. Returns false if the host has refused the change.
     fn write(&mut self, host: &mut dyn Host, writer: NodeName) -> Result<bool, ChangeError> {
         let Some(edits) = host.prepare(&self.stored.map) else { return Ok(false) };
-        let [a, b, c, d, ..] = self.draw_nonce();
-        let id = ClusterId::new(u32::from_be_bytes([a, b, c, d])).unwrap_or(ClusterId::MIN);
+        let id = self.draw_id();
         let map = self.stored.map.edited(edits, writer, host.wall_clock(), id);
         // A map that merging has made too large may still shrink.
         if map.encode().len() > MAP_BYTES_MAX.max(self.stored.map.encode().len()) {
             return Err(ChangeError::TooLarge);
         }
-        self.extend(host, map).map_err(ChangeError::Disk)?;
+        let before = Summary::of(&self.stored.map);
+        let stored = Stored { secret: self.stored.secret.clone(), map, notes: Notes::default() };
+        host.store(&stored).map_err(ChangeError::Disk)?;
+        self.unstored = None;
+        self.enact(host, stored);
+        self.note_contained(before);
         self.announce(host, true);
         self.begin_round(Phase::Writing);
         Ok(true)

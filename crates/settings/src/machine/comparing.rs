@@ -1,20 +1,36 @@
 //! When a node that starts or joins may serve, and when it gives up a map that is not its cluster's.
 //!
 //! The node has compared once its map contains those of a majority of the voters, by the summaries that they have sent since it
-//! started. Every change that has succeeded is stored on one of them.
+//! started. Every change that has succeeded is stored on one of them. A node that cannot compare goes by its stored settings after a
+//! moment, like a running node that is cut off: the command that brings the majority back needs a login.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Host, Machine, Peer};
-use crate::file::Stored;
+use super::following::Divergence;
+use super::{Host, Machine};
 use crate::map::{ClusterId, Map};
 use crate::view::{Heard, Member, Place, View};
 
-/// How long requests wait for the comparison, and how long that waits for members beyond the majority.
+/// How long requests wait for the comparison.
+const WAIT_MS: i64 = 3000;
+/// How long a node that reaches its majority may take to fetch newer settings from it, before it counts as cut off.
+const FETCH_MS: i64 = 30_000;
+/// How long the comparison waits for members beyond the majority.
 const PATIENCE_MS: i64 = 2000;
-/// After this time a replica outside a cluster accepts logins again, so that Sentinel or an operator can give it another primary.
+/// With [`Policy::Require`], a replica outside a cluster accepts logins after this time, so that it can get another primary.
 const ORPHAN_MS: i64 = 30_000;
+
+/// What a node does until it has compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    /// It waits for a moment, and then goes by its stored settings.
+    Compare,
+    /// It refuses logins.
+    Require,
+    /// It serves at once, even if it knows of settings that it cannot get.
+    Trust,
+}
 
 /// Where a node stands with its settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +41,11 @@ pub enum Standing {
     Current,
     /// Newer settings may exist.
     Comparing,
-    /// The cluster or the primary holds settings, but this node lacks the secret.
+    /// It could not compare, and goes by its stored settings meanwhile.
+    Unconfirmed,
+    /// Outside a cluster: a replica holds settings that its primary lacks.
+    Diverged,
+    /// The cluster or the primary holds settings that this node could not get, as a rule for lack of the secret.
     NoSecret,
 }
 
@@ -38,13 +58,17 @@ pub struct Access {
     pub waits: bool,
     /// Logins are checked, and not refused outright.
     pub accepts_logins: bool,
+    /// The node may become a primary.
+    pub is_electable: bool,
+    /// The settings that are in force are on the disk too.
+    pub is_stored: bool,
 }
 
 impl Access {
     /// Whether the node serves data and is ready.
     #[must_use]
     pub const fn serves(&self) -> bool {
-        matches!(self.standing, Standing::Unused | Standing::Current)
+        !matches!(self.standing, Standing::Comparing | Standing::NoSecret)
     }
 }
 
@@ -52,76 +76,114 @@ impl Machine {
     /// What clients may do at present.
     #[must_use]
     pub fn access(&self) -> Access {
-        let is_alone = self.view().is_some_and(|view| view.voters() == 0 && !view.shows_settings());
-        let waited = self.comparing.filter(|_| !is_alone).map(|since| self.now.since(since));
+        let comparing = self.comparing.filter(|_| !self.is_alone() && self.policy != Policy::Trust);
+        let waited = comparing.map(|since| self.now.since(since));
         let holds = !self.stored.map.is_empty();
+        let are_used = holds || self.primary_holds || self.view().is_some_and(View::shows_settings);
         let standing = match waited {
-            _ if self.lacks_secret() => Standing::NoSecret,
-            Some(_)
-                if holds || self.primary_holds || self.view().is_some_and(View::shows_settings) =>
-            {
-                Standing::Comparing
-            }
+            _ if self.stored.notes.is_missing => Standing::NoSecret,
+            _ if self.divergence.is_some() => Standing::Diverged,
+            Some(_) if are_used && self.has_opened => Standing::Unconfirmed,
+            Some(_) if are_used => Standing::Comparing,
             _ if holds => Standing::Current,
             _ => Standing::Unused,
         };
-        let is_orphan = self.place == Place::Replica && waited >= Some(ORPHAN_MS);
+        let is_orphan = self.is_replica() && waited >= Some(ORPHAN_MS);
         Access {
             standing,
             // A node with a secret and no settings may have been down during the first change.
-            waits: waited.is_some_and(|waited| waited < PATIENCE_MS)
-                && (self.secret().is_some() || standing == Standing::Comparing)
-                && standing != Standing::NoSecret,
+            waits: waited.is_some_and(|waited| waited < WAIT_MS)
+                && (self.secret().is_some() || are_used),
             accepts_logins: standing != Standing::Comparing || is_orphan,
+            is_electable: standing != Standing::NoSecret
+                && (self.divergence != Some(Divergence::Apart) || self.policy == Policy::Trust),
+            is_stored: self.unstored.is_none(),
         }
     }
 
-    /// Whether the cluster or the primary holds settings that this node cannot get. A node that serves already believes that only from a
-    /// majority, because any host can join the bus.
-    fn lacks_secret(&self) -> bool {
-        let refuses = |peer: Peer| {
-            self.secret().is_none() || self.contacts.get(&peer).is_some_and(|it| it.has_refused)
-        };
-        let Some(view) = self.view() else { return self.primary_holds && refuses(Peer::Primary) };
-        let is_closed = |member: &&Member| {
-            let is_public = self.is_public() && member.summary().is_public;
-            !is_public && !self.contains(member.summary()) && refuses(Peer::Member(member.name))
-        };
-        let closed = view.other_voters().filter(is_closed).count();
-        match self.comparing {
-            // With users or options of its own, the node may only have met a member that has the wrong secret.
-            Some(_) if self.secret().is_none() || self.stored.map.is_public() => closed > 0,
-            Some(_) => closed >= view.quorum(),
-            None => self.stored.map.is_public() && closed >= view.quorum(),
-        }
+    /// Whether this is a cluster node that has nobody to compare with yet.
+    pub(super) fn is_alone(&self) -> bool {
+        self.view().is_some_and(|view| view.voters() == 0 && !view.shows_settings())
+    }
+
+    pub(super) fn compare_again(&mut self) {
+        (self.comparing, self.has_opened) = (Some(self.now), false);
     }
 
     pub(super) fn compare(&mut self, host: &mut dyn Host) {
-        let Some(view) = self.view() else {
-            if self.place != Place::Replica || self.secret().is_none() {
-                self.comparing = None;
+        let has_compared = match &self.place {
+            Place::Cluster(_) => self.compare_in_cluster(host),
+            Place::Primary(_) => true,
+            _ if self.secret().is_none() => true,
+            Place::Replica(_) => false,
+            Place::Loading { voters, is_voter } => {
+                let own = usize::from(*is_voter);
+                voters.is_empty() || 2 * (self.read_voters.len() + own) > voters.len() + own
             }
-            return;
         };
-        if view.voters() == 0 {
-            (self.is_joining, self.comparing) = (true, Some(self.now));
-            return;
-        }
-        if self.holds_foreign_map(view) {
-            let empty = Stored { secret: self.stored.secret.clone(), map: Map::default() };
-            let result = self.replace(host, empty);
-            if self.check_stored(host, result).is_none() {
-                return;
+        self.comparing.take_if(|_| has_compared);
+        let Some(since) = self.comparing.filter(|_| !self.has_opened) else { return };
+        let is_fetching = self.view().is_some_and(|view| self.is_fetching(view));
+        if self.policy != Policy::Require
+            && self.now.since(since) >= if is_fetching { FETCH_MS } else { WAIT_MS }
+        {
+            self.has_opened = true;
+            // The files alone would revive the users that the cluster has deleted.
+            let has_users = |it: &Member| !it.summary().is_public && !self.contains(it.summary());
+            if self.has_only_files()
+                && self.view().is_some_and(|view| view.other_voters().any(has_users))
+            {
+                self.change_notes(host, |notes| notes.is_missing = true);
             }
-            host.warn("This node's settings were not those of its cluster, and are discarded");
-            self.comparing = Some(self.now);
         }
-        let Some(view) = self.view() else { return };
+    }
+
+    fn compare_in_cluster(&mut self, host: &mut dyn Host) -> bool {
+        let Some(view) = self.view() else { return false };
+        if view.voters() == 0 {
+            // A member that has only lost its voters may hold the last copy of the settings.
+            if !self.stored.map.is_empty()
+                && !view.shows_settings()
+                && (view.others.is_empty() || !self.has_seen_voters)
+            {
+                self.change_notes(host, |notes| notes.is_joining = true);
+            }
+            if self.is_alone() {
+                self.compare_again();
+            }
+            return false;
+        }
+        self.has_seen_voters = true;
+        self.review_id(host);
+        let Some(view) = self.view() else { return false };
         let (has_caught_up, has_compared) = (self.has_caught_up(view), self.has_compared(view));
-        self.is_promoted &= !has_caught_up;
+        self.is_promoted &= !has_caught_up || self.unstored.is_some();
         if has_compared {
-            (self.is_joining, self.comparing) = (false, None);
+            self.change_notes(host, |notes| notes.is_joining = false);
         }
+        has_compared
+    }
+
+    /// Notices a map that is not the cluster's. If both hold users, it stays in force until the other has arrived.
+    fn review_id(&mut self, host: &mut dyn Host) {
+        self.prevailing_id = None;
+        let Some(view) = self.view().filter(|_| self.restored.is_none()) else { return };
+        let Some(id) = self.id_of_others(view) else { return };
+        let has_users =
+            |it: &Member| id.is_some() && it.summary().id == id && !it.summary().is_public;
+        if !self.stored.map.is_public() && view.other_voters().any(has_users) {
+            self.prevailing_id = id;
+        } else {
+            self.replace(host, Map::default());
+        }
+    }
+
+    /// Whether the node reaches its majority, and is about to get newer settings from it.
+    fn is_fetching(&self, view: &View) -> bool {
+        let reached =
+            || view.other_voters().filter(|it| it.is_reachable && it.heard != Heard::Nothing);
+        reached().count() + usize::from(view.is_voter) >= view.quorum()
+            && reached().any(|it| self.lacks_settings_of(it) && !self.is_closed(it))
     }
 
     /// Whether a member has sent a summary, and this node has all that it stands for.
@@ -151,10 +213,10 @@ impl Machine {
             || (agreeing + view.quorum() > view.voters() && ahead().all(|it| !it.is_reachable))
     }
 
-    /// Whether the cluster's map has another ID than this node's. That happens to a node from another cluster, and when two first
+    /// The ID of the cluster's map, or its lack of one, if this node's map has another. That happens to a node from another cluster, and when two first
     /// changes run at the same time. The ID of a majority wins. Without one, the most frequent ID wins once every voter has one.
-    fn holds_foreign_map(&self, view: &View) -> bool {
-        let Some(own) = self.stored.map.id() else { return false };
+    fn id_of_others(&self, view: &View) -> Option<Option<ClusterId>> {
+        let own = self.stored.map.id()?;
         let mut counts: BTreeMap<Option<ClusterId>, usize> = BTreeMap::new();
         let heard = view.other_voters().filter(|member| member.heard != Heard::Nothing);
         let ids = heard.map(|member| member.summary().id).chain(view.is_voter.then_some(Some(own)));
@@ -162,10 +224,11 @@ impl Machine {
         let is_complete = !counts.contains_key(&None)
             && counts.values().sum::<usize>() == view.voters()
             && view.voters() >= view.quorum();
-        match counts.into_iter().max_by_key(|(id, count)| (*count, Reverse(*id))) {
-            Some((None, count)) => self.hides_map() && count >= view.quorum(),
-            Some((Some(id), count)) => id != own && (count >= view.quorum() || is_complete),
-            None => false,
-        }
+        let (id, count) = counts.into_iter().max_by_key(|(id, count)| (*count, Reverse(*id)))?;
+        let prevails = match id {
+            None => self.hides_map() && count >= view.quorum(),
+            Some(id) => id != own && (count >= view.quorum() || is_complete),
+        };
+        prevails.then_some(id)
     }
 }

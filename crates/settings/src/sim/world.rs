@@ -7,7 +7,7 @@ use larder_base::time::Millis;
 
 use crate::{
     ChangeError, Edit, Entry, Heard, Host, Key, Kind, Machine, Map, Member, NodeName, Peer, Place,
-    Secret, Standing, Stored, Subject, Summary, View,
+    Policy, Secret, Standing, Stored, Subject, Summary, View,
 };
 
 pub const SECRET: &[u8] = b"the secret of the cluster";
@@ -15,6 +15,8 @@ const PASSWORD: &[u8] = b"password";
 const STEP_MS: i64 = 10;
 const HEARTBEAT_MS: i64 = 1000;
 const SUSPECT_MS: i64 = 2500;
+/// Logins wait for three seconds. A node that loses its majority while it fetches notices that later, and may have to begin again.
+const CLOSED_MS_MAX: i64 = 10_000;
 
 /// The voters as one node knows them.
 #[derive(Clone, Default)]
@@ -45,6 +47,9 @@ pub struct SimHost {
     pub is_disk_full: bool,
     pub crashes_after_store: bool,
     has_crashed: bool,
+    /// The replication login may read the secret.
+    pub may_fetch: bool,
+    fetching: Option<usize>,
     summary: Summary,
     is_urgent: bool,
     outbox: Vec<(usize, Summary, Vec<u8>)>,
@@ -66,6 +71,9 @@ pub struct Node {
     heard: BTreeMap<usize, (Summary, i64)>,
     started: i64,
     has_compared: bool,
+    pub policy: Policy,
+    /// When the node last answered logins at once.
+    open_at: i64,
 }
 
 struct Packet {
@@ -80,6 +88,8 @@ pub struct World {
     pub rng: Rng,
     pub nodes: Vec<Node>,
     pub changes: Vec<Change>,
+    /// Files were lost or a majority was overridden, so a comparison no longer proves anything.
+    has_lost_majority: bool,
     seed: u64,
     /// Each new state of a node is printed.
     is_traced: bool,
@@ -107,7 +117,8 @@ impl Host for SimHost {
     }
 
     fn apply(&mut self, map: &Map, _: bool) {
-        assert_eq!(*map, self.disk.map, "a map is stored before it is applied");
+        let has_failed = self.is_disk_full || self.has_crashed;
+        assert!(*map == self.disk.map || has_failed, "a map is stored before it is applied");
     }
 
     fn announce(&mut self, summary: Summary, is_urgent: bool) {
@@ -122,6 +133,15 @@ impl Host for SimHost {
         if !self.has_crashed {
             self.outbox.push(((to - b'0').into(), self.summary, message));
         }
+    }
+
+    fn fetch_secret(&mut self, from: Peer) {
+        let Peer::Member([from, ..]) = from else { panic!("a cluster node asks {from:?}") };
+        self.fetching = self.may_fetch.then_some((from - b'0').into());
+    }
+
+    fn return_secret(&mut self, _: &Secret) {
+        panic!("a cluster node gives its secret away");
     }
 
     fn prepare(&mut self, _: &Map) -> Option<Vec<Edit>> {
@@ -147,7 +167,7 @@ impl World {
     pub fn new(seed: u64, voters: usize, nodes: usize) -> World {
         let node = |_| Node {
             host: SimHost {
-                disk: Stored { secret: Secret::new(SECRET), map: Map::default() },
+                disk: Stored { secret: Secret::new(SECRET), ..Stored::default() },
                 ..SimHost::default()
             },
             machine: None,
@@ -156,6 +176,8 @@ impl World {
             heard: BTreeMap::new(),
             started: 0,
             has_compared: false,
+            policy: Policy::Compare,
+            open_at: 0,
         };
         let (nodes, links) = ((0..nodes).map(node).collect(), BTreeMap::new());
         let is_traced = std::env::var_os("LARDER_SIM_SEED").is_some();
@@ -164,6 +186,7 @@ impl World {
             is_traced,
             nodes,
             changes: Vec::new(),
+            has_lost_majority: false,
             seed,
             now: 0,
             links,
@@ -190,9 +213,10 @@ impl World {
         let key = std::array::from_fn(|_| self.rng.next_u64().to_le_bytes()[0]);
         let place = self.place(at);
         let node = &mut self.nodes[at];
-        node.machine = Some(Machine::new(node.host.disk.clone(), place, key, Millis(self.now)));
-        (node.started, node.has_compared) = (self.now, false);
-        node.host.summary = Machine::first_summary(&node.host.disk.map, false);
+        node.machine =
+            Some(Machine::new(node.host.disk.clone(), place, node.policy, key, Millis(self.now)));
+        (node.started, node.open_at, node.has_compared) = (self.now, self.now, false);
+        node.host.summary = Machine::first_summary(&node.host.disk, false);
         node.host.is_urgent = true;
         self.drive(at, None);
     }
@@ -245,7 +269,8 @@ impl World {
         let mut electorate = newest.unwrap().clone();
         let (electors, lost): (Vec<usize>, Vec<usize>) =
             electorate.voters.iter().partition(|voter| self.are_connected(**voter, heir));
-        if electors.contains(&heir)
+        if self.nodes[heir].machine.as_ref().is_none_or(|it| !it.access().is_electable)
+            || electors.contains(&heir)
             || lost.is_empty()
             || electors.len() <= electorate.voters.len() / 2
         {
@@ -266,6 +291,27 @@ impl World {
         }
         self.nodes[heir].electorate = electorate;
         self.drive(heir, None);
+    }
+
+    /// Runs an operator's command on a node.
+    pub fn command(&mut self, at: usize, run: impl FnOnce(&mut Machine, &mut SimHost)) {
+        let node = &mut self.nodes[at];
+        run(node.machine.as_mut().unwrap(), &mut node.host);
+        self.drive(at, None);
+    }
+
+    /// A node restarts with another settings file.
+    pub fn swap_file(&mut self, at: usize, file: Stored) {
+        self.crash(at);
+        (self.nodes[at].host.disk, self.has_lost_majority) = (file, true);
+        self.start(at);
+    }
+
+    /// An operator makes these nodes the voters, as with `failover --takeover` and `fix --accept-loss`.
+    pub fn take_over(&mut self, voters: &[usize]) {
+        let epoch = self.nodes.iter().map(|node| node.electorate.epoch).max().unwrap() + 1;
+        self.nodes[voters[0]].electorate = Electorate { epoch, voters: voters.to_vec() };
+        self.has_lost_majority = true;
     }
 
     /// Ends all faults, and lets the nodes converge.
@@ -340,7 +386,7 @@ impl World {
         let Node { host, machine: Some(machine), .. } = &mut self.nodes[at] else { return };
         // Wall clocks differ by seconds.
         host.clock = now + i64::from(name(at)[0] % 3) * 5000;
-        machine.observe(place);
+        machine.observe(place, Millis(now));
         machine.advance(host, Millis(now));
         if let Some((from, message)) = input.filter(|(_, message)| !message.is_empty()) {
             machine.receive(host, Peer::Member(name(from)), message);
@@ -374,11 +420,34 @@ impl World {
             self.links.entry((at, to)).or_default().push_back(packet);
         }
         if self.nodes[at].host.has_crashed {
-            self.crash(at);
-        } else if !self.nodes[at].has_compared && !self.machine(at).is_comparing() {
+            return self.crash(at);
+        }
+        if !self.nodes[at].has_compared
+            && !self.machine(at).is_comparing()
+            && !self.has_lost_majority
+        {
             self.nodes[at].has_compared = true;
             self.check_has_changes_before(at, self.nodes[at].started);
         }
+        self.check_logins(at);
+        if let Some(from) =
+            self.nodes[at].host.fetching.take().filter(|from| self.are_connected(at, *from))
+            && let Some(secret) = self.machine(from).stored().secret.clone()
+        {
+            self.command(at, |machine, host| machine.take_fetched_secret(host, secret));
+        }
+    }
+
+    fn check_logins(&mut self, at: usize) {
+        let (access, node) = (self.machine(at).access(), &mut self.nodes[at]);
+        if (access.accepts_logins && !access.waits) || node.policy == Policy::Require {
+            node.open_at = self.now;
+        }
+        assert!(
+            self.now - node.open_at <= CLOSED_MS_MAX,
+            "seed {}: node {at} locks operators out",
+            self.seed
+        );
     }
 
     fn succeeded(&self) -> impl Iterator<Item = &Change> {
@@ -389,7 +458,7 @@ impl World {
         for change in self.succeeded().filter(|change| change.ended < Some(moment)) {
             let (key, entry): (&Key, _) = (&change.edit.key, change.entry.as_ref().unwrap());
             assert!(
-                self.map(at).get(key).is_some_and(|own| !entry.supersedes(own)),
+                self.machine(at).stored().map.get(key).is_some_and(|own| !entry.supersedes(own)),
                 "seed {} at {}: node {at} lacks {key} {entry:?}",
                 self.seed,
                 self.now
