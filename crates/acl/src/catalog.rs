@@ -55,6 +55,15 @@ pub struct Catalog {
     by_name: HashMap<Vec<u8>, CommandId>,
     /// For each category the commands in it.
     members: Vec<CommandSet>,
+    equivalents: Vec<Equivalent>,
+}
+
+/// A command of Larder's own, and the commands of Redis whose work it can do. Rules that were written for Redis cannot know it.
+pub(crate) struct Equivalent {
+    pub command: CommandId,
+    /// The command that it is a subcommand of, if that is Larder's own too.
+    pub parent: Option<CommandId>,
+    pub stands_for: Vec<CommandId>,
 }
 
 struct Row {
@@ -69,6 +78,7 @@ impl Catalog {
         let mut catalog = Catalog {
             rows: Vec::with_capacity(rows.len()),
             by_name: HashMap::with_capacity(rows.len()),
+            equivalents: Vec::new(),
             members: vec![CommandSet::none(rows.len()); CATEGORIES.len()],
         };
         for (at, row) in rows.into_iter().enumerate() {
@@ -89,6 +99,27 @@ impl Catalog {
             }
         }
         catalog
+    }
+
+    /// Lets a category grant the command `name` only together with all the commands that it stands for.
+    ///
+    /// # Panics
+    /// If a name is not in the catalog.
+    pub fn add_equivalent(&mut self, name: &str, stands_for: &[&str]) {
+        let id = |name: &str| match self.find(name.as_bytes()) {
+            Some(id) => id,
+            None => unreachable!("{name} is in the command table"),
+        };
+        let stands_for: Vec<CommandId> = stands_for.iter().map(|name| id(name)).collect();
+        let is_own = |parent: &CommandId| {
+            !self.subcommands(*parent).iter().any(|it| stands_for.contains(it))
+        };
+        let parent = name.split_once('|').map(|(parent, _)| id(parent)).filter(is_own);
+        self.equivalents.push(Equivalent { command: id(name), parent, stands_for });
+    }
+
+    pub(crate) fn equivalents(&self) -> &[Equivalent] {
+        &self.equivalents
     }
 
     /// The command or subcommand of this full name, in any case.

@@ -45,6 +45,8 @@ pub struct Defaults {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
     commands: CommandSet,
+    /// Those among `commands` that no rule names, and that stand for a command which is not allowed.
+    withheld: CommandSet,
     /// Every command, those of later versions included.
     all_commands: bool,
     /// The rules begin at `+@all`, not at `-@all`.
@@ -65,6 +67,7 @@ impl Selector {
     pub(crate) fn new(catalog: &Catalog, all_channels: bool) -> Selector {
         Selector {
             commands: catalog.set(false),
+            withheld: catalog.set(false),
             all_commands: false,
             from_all: false,
             rules: Vec::new(),
@@ -104,7 +107,20 @@ impl Selector {
             }
             _ => return Err(RuleError::Syntax),
         }
+        self.withhold_equivalents(catalog);
         Ok(())
+    }
+
+    fn withhold_equivalents(&mut self, catalog: &Catalog) {
+        for own in catalog.equivalents() {
+            let is_named = |id| {
+                self.rules.contains(&CommandRule { allows: true, target: Target::Command(id) })
+            };
+            let is_allowed = is_named(own.command)
+                || own.parent.is_some_and(is_named)
+                || own.stands_for.iter().all(|id| self.commands.has(*id));
+            self.withheld.set(own.command, !is_allowed);
+        }
     }
 
     fn reset_keys(&mut self, all: bool) {
@@ -255,7 +271,7 @@ impl Selector {
     /// Whether the command may run, whatever its arguments.
     #[inline]
     pub(crate) fn allows_command(&self, id: CommandId) -> bool {
-        self.all_commands || self.commands.has(id)
+        self.all_commands || (self.commands.has(id) && !self.withheld.has(id))
     }
 
     /// Whether the command may run with this first argument.

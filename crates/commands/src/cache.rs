@@ -36,7 +36,10 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(
             Group::String,
             get,
-            Rules::LEASE.and(Special::FastPath).waits(TimeoutForm::Wait),
+            Rules::LEASE
+                .and(Special::FastPath)
+                .waits(TimeoutForm::Wait)
+                .stands_for(&["get", "set"]),
         )
     },
     Command {
@@ -47,7 +50,11 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Gives up a lease after a failed load.",
         usage: "key token",
-        ..Command::data(Group::String, release, Rules::LEASE.invalidates(Invalidates::Never))
+        ..Command::data(
+            Group::String,
+            release,
+            Rules::LEASE.invalidates(Invalidates::Never).stands_for(&["set"]),
+        )
     },
     Command {
         name: "cache.set",
@@ -57,7 +64,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
         usage: "key value TTL milliseconds [TOKEN token] [STALE milliseconds] [JITTER percent] [ABSENT]",
-        ..Command::data(Group::String, set, Rules::LEASE)
+        ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
 ];
 

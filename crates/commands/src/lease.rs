@@ -29,7 +29,11 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Writes another lease over that of this token, or gives it back.",
         usage: "key token lease milliseconds",
-        ..Command::data(Group::String, renew, Rules::LEASE.invalidates(Invalidates::Never))
+        ..Command::data(
+            Group::String,
+            renew,
+            Rules::LEASE.invalidates(Invalidates::Never).stands_for(&["set"]),
+        )
     },
     Command {
         name: "lease.set",
@@ -39,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Stores an entry, unless a newer version is there or the lease is lost.",
         usage: "key entry milliseconds [TOKEN token | NEWER]",
-        ..Command::data(Group::String, set, Rules::LEASE)
+        ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
     Command {
         name: "lease.take",
@@ -49,7 +53,7 @@ pub const COMMANDS: &[Command] = &[
         since: "0.1.0",
         summary: "Takes the lease of an entry, which is created if need be, unless somebody has it.",
         usage: "key entry milliseconds unix-time-milliseconds fresh-until",
-        ..Command::data(Group::String, take, Rules::LEASE)
+        ..Command::data(Group::String, take, Rules::LEASE.stands_for(&["get", "set"]))
     },
 ];
 

@@ -23,7 +23,10 @@ pub const COMMANDS: &[Command] = &[Command {
     ..Command::data(
         Group::String,
         invalidate,
-        Rules::REPLACE.invalidates(Invalidates::Always).and(Special::Placeholder),
+        Rules::REPLACE
+            .invalidates(Invalidates::Always)
+            .and(Special::Placeholder)
+            .stands_for(&["del", "set"]),
     )
 }];
 

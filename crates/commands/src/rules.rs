@@ -34,6 +34,9 @@ pub struct Rules {
     pub undo: Undo,
     /// What the first argument is, if the command runs a script.
     pub script: Option<ScriptForm>,
+    /// For a command of Larder's own: the Redis commands whose work it can do. A category grants it only together with those, and
+    /// it is off if one of them is renamed. Read from the subcommand's row.
+    pub stands_for: &'static [&'static str],
     /// A bit for each [`Special`].
     specials: u32,
 }
@@ -73,6 +76,7 @@ impl Rules {
             secrets: Secrets::None,
             undo: Undo::Nothing,
             script: None,
+            stands_for: &[],
             specials: 0,
         }
     }
@@ -94,7 +98,7 @@ impl Rules {
 
     setters!(route: Route, forwarding: Forwarding, invalidates: Invalidates, ignores_absent: fn(Args<'_>) -> bool);
     setters!(touches: Touches, commit: Commit, replay: Replay, secrets: Secrets, undo: Undo);
-    setters!(uses_values: fn(Args<'_>) -> bool);
+    setters!(uses_values: fn(Args<'_>) -> bool, stands_for: &'static [&'static str]);
 
     /// The same rules for a command that needs no more of its keys than their types and expiry times.
     #[must_use]
@@ -431,6 +435,8 @@ pub enum Secrets {
     None,
     /// All arguments from this position on.
     From(usize),
+    /// A user's name and its rules. The server's log may show those that hold no password.
+    UserRules,
     /// The user and the password after HELLO's option AUTH.
     Login,
     /// The arguments of MIGRATE's options AUTH and AUTH2.
@@ -511,6 +517,10 @@ pub enum Special {
     /// Reads values of keys that it does not declare, and fails before any change if one is not available. It can
     /// therefore run again once the storage tier has fetched them.
     FindsKeys,
+    /// Changes users, options or the topology, or removes all keys, so the log names its caller. Read from the subcommand's row.
+    Logged,
+    /// Shows data or secrets although a stale replica serves it, so it needs the cluster's settings. Read from the subcommand's row.
+    Reveals,
     /// The subcommand that lists the others.
     Help,
 }

@@ -58,6 +58,8 @@ pub struct Registry {
     /// The same, by open addressing.
     places: Box<[Option<Entry>]>,
     numbers: usize,
+    /// The commands that `rename-command` names.
+    renamed: Vec<String>,
 }
 
 impl Registry {
@@ -71,6 +73,7 @@ impl Registry {
             all: Vec::new(),
             places: vec![None; PLACES].into(),
             numbers: 0,
+            renamed: renamed.iter().map(|(from, _)| from.clone()).collect(),
         };
         let data = larder_commands::families().map(|command| (command, None));
         let own = own.enumerate().map(|(at, command)| (command, Some(at)));
@@ -91,6 +94,7 @@ impl Registry {
         renamed: &[(String, String)],
     ) {
         let called = match called(renamed, command.name) {
+            _ if self.renamed_original(command, command).is_some() => "",
             name if name == command.name => command.name,
             // Rows live as long as the program; so must the names that they are found by.
             name => &*name.to_owned().leak(),
@@ -121,6 +125,14 @@ impl Registry {
             number,
         })));
         self.numbers += 1 + command.subcommands.len();
+    }
+
+    /// The renamed command that `row` stands for, which switches `row` off. A `rename-command` line for `command`, to which the row
+    /// belongs, shows that the operator knows of it, and keeps it on.
+    pub fn renamed_original(&self, command: &Command, row: &Command) -> Option<&'static str> {
+        let is_renamed = |name: &str| self.renamed.iter().any(|from| from == name);
+        let mut originals = row.rules.stands_for.iter().filter_map(|name| name.split('|').next());
+        originals.find(|name| is_renamed(name) && !is_renamed(command.name))
     }
 
     /// Adds an internal command, which is found by its name but not listed. It shares the rights and the statistics of the

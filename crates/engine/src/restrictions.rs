@@ -33,6 +33,8 @@ pub enum Restriction {
     Comparing,
     /// Logins and commands on data wait for a moment, while the node compares its settings.
     BrieflyComparing,
+    /// The node must not become a primary: it lacks settings that its cluster or primary holds.
+    Unelectable,
     /// The storage tier is on, so values may be on disk.
     Tiered,
 }
