@@ -53,7 +53,6 @@ pub(crate) fn value(name: &str, words: &[String]) -> Option<&'static str> {
         ("maxmemory-policy", "allkeys-lrm" | "volatile-lrm") => {
             Some("Larder does not record when a key was modified; the nearest policy is LRU")
         }
-        ("log-format", "json") => Some("Larder writes its log as plain lines only"),
         ("cluster-slot-stats-enabled", kinds) if kinds.contains("mem") => {
             Some("Larder does not count memory by slot; 'yes' counts CPU time and network bytes")
         }

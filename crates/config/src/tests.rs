@@ -111,7 +111,6 @@ fn options_of_other_servers_load_or_say_what_is_missing() {
         ("maxmemory-policy allkeys-lrm", "when a key was modified"),
         ("cluster-slot-stats-enabled 'cpu mem'", "memory by slot"),
         ("notify-keyspace-events KEo", "overwritten keys"),
-        ("log-format json", "plain lines"),
     ] {
         assert!(refused(line).contains(reason), "{line}");
     }

@@ -10,9 +10,9 @@ use super::split::split_words;
 use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
-    KeyspaceEvents, LogLevel, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimits,
-    Permission, PubsubDefault, Reason, Secret, StoredSettings, Supervision, TlsAuthClients,
-    TlsUser, Value, ValueCompression, parse,
+    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, OomScoreAdj,
+    OutputLimits, Permission, PubsubDefault, Reason, Secret, StoredSettings, Supervision,
+    TlsAuthClients, TlsUser, Value, ValueCompression, parse,
 };
 
 macro_rules! config {
@@ -358,6 +358,10 @@ config! {
     settings_file: Option<String> = "settings-file",
     /// Least important lines that are logged.
     loglevel: LogLevel = "loglevel",
+    /// The form of a log line.
+    log_format: LogFormat = "log-format",
+    /// The form of its time.
+    log_time: LogTime = "log-timestamp-format",
     /// `None` = standard output.
     logfile: Option<String> = "logfile",
     /// Whether the kernel is told how willingly to kill this process.

@@ -237,12 +237,36 @@ choice! {
 choice! {
     /// `stored-settings`.
     StoredSettings {
-        /// They are applied, and compared with the other nodes before this one serves.
+        /// They are applied, and the node waits a moment to compare them with the other nodes.
         Compare = "compare",
+        /// They are applied, and the node refuses logins until it has compared them.
+        Require = "require",
         /// They are applied, and the node serves at once.
         Trust = "trust",
         /// They are not applied.
         Ignore = "ignore",
+    }
+}
+choice! {
+    /// `log-format`.
+    LogFormat {
+        /// The lines of Redis.
+        Legacy = "legacy",
+        /// Fields as `name=value`.
+        Logfmt = "logfmt",
+        /// One JSON object per line.
+        Json = "json",
+    }
+}
+choice! {
+    /// `log-timestamp-format`.
+    LogTime {
+        /// The local date and time as Redis writes them.
+        Legacy = "legacy",
+        /// The local date and time with the offset from UTC.
+        Iso8601 = "iso8601",
+        /// Unix time in milliseconds.
+        Milliseconds = "milliseconds",
     }
 }
 choice! {

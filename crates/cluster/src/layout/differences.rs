@@ -30,6 +30,12 @@ pub enum Topic {
     Ignored,
     /// A node lacks the secret with which it would get the cluster's settings.
     NoSecret,
+    /// A node goes by stored settings that it could not compare since its start.
+    Unconfirmed,
+    /// A node applies settings that it cannot write to its disk.
+    Unstored,
+    /// A replica outside a cluster holds settings that its primary lacks.
+    Diverged,
     /// A node cannot read a value type that another node uses.
     Unreadable,
 }
@@ -57,6 +63,9 @@ impl Topic {
             Topic::Refused => "settings_refused",
             Topic::Ignored => "settings_ignored",
             Topic::NoSecret => "no_secret",
+            Topic::Unconfirmed => "settings_unconfirmed",
+            Topic::Unstored => "settings_unstored",
+            Topic::Diverged => "settings_diverged",
             Topic::Unreadable => "types_unreadable",
         }
     }
@@ -92,6 +101,15 @@ impl Difference {
             ),
             Topic::Unreadable => format!(
                 "Other nodes use values that {nodes} cannot read{names}. Replication and slot moves to there fail. Upgrade Larder there, or load the module."
+            ),
+            Topic::Unconfirmed => format!(
+                "The users and options of {nodes} may be outdated, because no majority or primary has answered since the start. Start or replace the nodes that are down."
+            ),
+            Topic::Unstored => format!(
+                "The settings are in force on {nodes}, but cannot be stored there. Free space on the disk, or make the data folder writable."
+            ),
+            Topic::Diverged => format!(
+                "The primary lacks settings that a replica holds, so changes are blocked on {nodes}. `larder cluster settings keep NODE` gives all nodes those of NODE."
             ),
             Topic::NoSecret => format!(
                 "The cluster's secret is missing on {nodes}, so its settings are too. `larder cluster add` hands the secret over."

@@ -9,7 +9,7 @@ use crate::{NodeId, SlotSet};
 /// The state of a cluster in a word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// All slots are served, and the cluster would survive the loss of any node, machine or zone.
+    /// All slots are served and accept writes, and the cluster would survive the loss of any node, machine or zone.
     Healthy,
     /// All slots are served, but something needs attention.
     AtRisk,
@@ -36,6 +36,8 @@ pub enum Finding {
     NodeUnknown(NodeId),
     /// This node refuses writes for lack of memory.
     Full(NodeId),
+    /// This primary refuses all writes with this error code.
+    RefusesWrites(NodeId, String),
     /// This node's storage tier needs attention.
     Storage(NodeId, StorageFault),
     /// These nodes name other owners for some slots.
@@ -80,6 +82,9 @@ impl Layout {
             findings.extend(alone.map(|owner| Finding::OneCopy(owner.id)));
             findings.extend(self.losses().into_iter().map(Finding::Loss));
         }
+        let refusal =
+            |node: &Node| Some(Finding::RefusesWrites(node.id, node.write_refusal.clone()?));
+        findings.extend(self.owners().filter(|node| node.health == Health::Up).filter_map(refusal));
         let storage = |node: &Node| Some(Finding::Storage(node.id, node.storage_fault?));
         findings.extend(self.nodes.iter().filter_map(storage));
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
@@ -162,6 +167,7 @@ impl Finding {
             | Finding::NodeDown(_)
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
+            | Finding::RefusesWrites(..)
             | Finding::Storage(..)
             | Finding::Disagreement(_)
             | Finding::Differs(_)
@@ -184,6 +190,7 @@ impl Finding {
             Finding::NodeDown(_) => "node_down",
             Finding::NodeUnknown(_) => "node_unknown",
             Finding::Full(_) => "node_full",
+            Finding::RefusesWrites(..) => "writes_refused",
             Finding::Storage(_, StorageFault::Failing) => "storage_failing",
             Finding::Storage(_, StorageFault::Full) => "storage_full",
             Finding::Storage(_, StorageFault::Damaged(_)) => "storage_damaged",
@@ -213,6 +220,7 @@ impl Finding {
             Finding::Full(id) => {
                 format!("Primary {} has reached maxmemory and refuses writes.", name(id))
             }
+            Finding::RefusesWrites(id, code) => refuses_writes(&name(id), code),
             Finding::Storage(id, fault) => fault.sentence(&name(id)),
             Finding::Disagreement(ids) => {
                 format!("Some slots have other owners in the view of {}.", layout.names(ids))
@@ -244,6 +252,18 @@ impl Finding {
 
 fn slots_text(slots: &SlotSet) -> String {
     format!("{} {}", if slots.len() == 1 { "slot" } else { "slots" }, ranges_text(slots))
+}
+
+fn refuses_writes(primary: &str, code: &str) -> String {
+    let cure = match code {
+        "MISCONF" => {
+            "It cannot write its AOF or its snapshot. Free space on its disk, or promote a replica."
+        }
+        "NOREPLICAS" => "Start or add replicas, or lower min-replicas-to-write or no-loss-copies.",
+        "PAUSED" => "CLIENT UNPAUSE ends the pause.",
+        _ => "The reply to a write has the reason.",
+    };
+    format!("Primary {primary} accepts no writes ({}). {cure}", code.escape_debug())
 }
 
 fn shard_down(layout: &Layout, id: NodeId) -> String {

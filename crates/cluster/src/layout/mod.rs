@@ -59,6 +59,8 @@ pub struct Node {
     pub may_fail_over: bool,
     /// It is at `maxmemory` and has nothing to evict, so it refuses writes.
     pub is_full: bool,
+    /// The error code with which it refuses all writes for another reason, such as `MISCONF`.
+    pub write_refusal: Option<String>,
     /// What is wrong with its storage tier.
     pub storage_fault: Option<StorageFault>,
     /// Its own table of slot owners differs from this layout.
@@ -223,6 +225,7 @@ impl Node {
             health: Health::Up,
             may_fail_over: true,
             is_full: false,
+            write_refusal: None,
             storage_fault: None,
             disagrees: false,
             is_keeper: false,

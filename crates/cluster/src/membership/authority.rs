@@ -64,7 +64,7 @@ impl Core {
 
     /// Runs a command that must be answered at once.
     pub(super) fn execute_at_once(&mut self, command: Command) -> Reply {
-        if let Command::Keepers(_) | Command::NoLoss(_) = command {
+        if let Command::Keepers(_) | Command::AbandonKeepers | Command::NoLoss(_) = command {
             return Err(not_in_transaction());
         }
         self.try_command(&command, 0).unwrap_or_else(|_| Err(not_in_transaction()))

@@ -50,7 +50,9 @@ impl Core {
                 ok()
             }
             Command::BeginLink => self.begin_link(),
-            Command::Keepers(_) | Command::NoLoss(_) => fail("Keepers are off"),
+            Command::Keepers(_) | Command::AbandonKeepers | Command::NoLoss(_) => {
+                fail("Keepers are off")
+            }
             Command::OfferSlots { about, target } => self.grant_slots(target, about.slots),
             Command::BeginImport(about) => self.begin_import(about),
             Command::PrepareImport(name) => self.prepare_import(name),

@@ -202,6 +202,8 @@ pub enum Command {
     SaveConfig,
     /// `KEEPERS ON|OFF`.
     Keepers(bool),
+    /// `KEEPERS ACCEPT-LOSS`: switches keepers and no-loss mode off, although no majority of the keepers answers.
+    AbandonKeepers,
     /// `NO-LOSS ON|OFF`.
     NoLoss(bool),
     /// This replica connects to its primary. The reply is its [`Credentials`](crate::roster::Credentials), or empty outside

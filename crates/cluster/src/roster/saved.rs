@@ -110,6 +110,12 @@ impl Saved {
         Saved { roster: Some(Arc::new(roster)), ..Saved::default() }
     }
 
+    /// The keepers, while they are on.
+    #[must_use]
+    pub fn keepers(&self) -> Option<&[NodeId]> {
+        self.roster.as_ref().filter(|roster| roster.is_active()).map(|it| it.keepers.as_slice())
+    }
+
     /// Whether the roster is in no-loss mode.
     #[must_use]
     pub fn is_no_loss(&self) -> bool {

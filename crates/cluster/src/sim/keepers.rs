@@ -3,7 +3,7 @@
 use super::faults::{Plan, Trouble};
 use super::scenarios::{eventually, for_each_seed, form};
 use super::world::World;
-use crate::membership::{Command, Core};
+use crate::membership::{Command, Core, FailoverKind};
 
 fn all_have_keepers(world: &World, on: bool) -> Result<(), String> {
     let mut cores = world.nodes.iter().filter_map(|node| node.core.as_ref());
@@ -55,5 +55,23 @@ fn keepers_are_switched_on_and_off_under_faults() {
         all_have_keepers(&world, true).or_else(|_| all_have_keepers(&world, false))?;
         world.check_coverage()?;
         world.check_agreement()
+    });
+}
+
+#[test]
+fn the_last_keeper_is_overridden_only_without_a_majority_and_the_others_follow_if_they_return() {
+    for_each_seed(2, |seed, print| {
+        let mut world = with_keepers(seed, 1, 3, print)?;
+        world.command(2, Command::AbandonKeepers);
+        all_have_keepers(&world, true)?;
+        (0..2).for_each(|node| world.stop(node, seed % 2 == 0));
+        world.run_until(world.now + 5000);
+        world.command(2, Command::AbandonKeepers);
+        world.command(2, Command::Failover(FailoverKind::Takeover));
+        let end = world.now + 10_000;
+        eventually(&mut world, end, World::check_coverage)?;
+        (0..2).for_each(|node| world.start(node));
+        eventually(&mut world, end + 10_000, World::check_agreement)?;
+        all_have_keepers(&world, false)
     });
 }

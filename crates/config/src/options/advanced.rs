@@ -1,6 +1,6 @@
 //! Rows: the process, its log, signals, threads and debugging. They must never know the process itself.
 
-use super::super::values::{LogLevel, OomScoreAdj, Supervision};
+use super::super::values::{LogFormat, LogLevel, LogTime, OomScoreAdj, Supervision};
 use super::{INT, Kind, Row};
 
 const SYSLOG: &str = "there is no system log: lines go to the standard output or to 'logfile'";
@@ -57,15 +57,15 @@ pub(super) static ROWS: &[Row] = &[
         "Least important lines that are logged.",
     ),
     Row::new("logfile", Kind::Text, "", "File for the log; empty = standard output.").immutable(),
-    Row::new("log-format", Kind::Choice(&["legacy", "logfmt"]), "legacy", "Form of a log line.")
-        .harmless("there is one form"),
+    Row::new("log-format", Kind::Choice(LogFormat::NAMES), "legacy", "Form of a log line.")
+        ,
     Row::new(
         "log-timestamp-format",
-        Kind::Choice(&["legacy", "iso8601", "milliseconds"]),
+        Kind::Choice(LogTime::NAMES),
         "legacy",
         "Form of the time in a log line.",
     )
-    .harmless("there is one form"),
+    ,
     Row::new("syslog-enabled", Kind::Bool, "no", "Log to the system log.")
         .immutable()
         .harmless(SYSLOG),

@@ -101,6 +101,7 @@ impl Core {
                     "The keepers assign slots and epochs. Move slots with CLUSTER MIGRATESLOTS, or switch keepers off",
                 ));
             }
+            Command::AbandonKeepers => return Ok(self.abandon_keepers()),
             Command::SetSlot(slot, change) => return self.confirm_slot(*slot, change, age),
             Command::Failover(FailoverKind::AcceptLoss) if self.is_guarded() => {
                 return self.accept_loss();
@@ -233,6 +234,21 @@ impl Core {
                 Ok(ok())
             }
         }
+    }
+
+    fn abandon_keepers(&mut self) -> Reply {
+        let keepers = self.keeping.agent.roster().map_or(0, |roster| roster.keepers.len());
+        let answers = |node: &&Node| {
+            node.key == self.members.me.key || (node.is_ok() && self.is_in_contact(node))
+        };
+        if 2 * self.members.all().filter(|node| node.is_voter()).filter(answers).count() > keepers {
+            return fail(
+                "Most keepers have answered lately, so no loss needs to be accepted. Try again if they have just failed",
+            );
+        }
+        self.keeping.agent.abandon_keepers();
+        self.apply_roster();
+        ok()
     }
 
     fn switch_no_loss(&mut self, on: bool) -> Step {

@@ -6,13 +6,15 @@ use super::{Agent, Output};
 use crate::node_id::NodeId;
 use crate::roster::message::Message;
 use crate::roster::paxos::{Attempt, Ballot, Proposal};
-use crate::roster::record::Roster;
+use crate::roster::record::{Mode, Roster};
 
 /// Keepers that have not answered are asked again after this time, with the same ballot: a slow disk must not restart the run.
 const REPEAT_MS: i64 = 100;
 /// The unit of the random delay after a lost attempt. It doubles with each further loss.
 const BACKOFF_MS: u64 = 25;
 const DOUBLINGS_MAX: u32 = 4;
+/// The numbers that a roster without a decision skips. It then also replaces those that the lost keepers chose unnoticed.
+const UNNOTICED_MAX: u64 = 1000;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Deciding {
@@ -44,6 +46,15 @@ impl Agent {
             return Vec::new();
         };
         attempt.keepers(roster).iter().filter(|id| !attempt.votes.contains(id)).copied().collect()
+    }
+
+    /// Writes the last roster without a decision, on an operator's word that most keepers are gone for good.
+    pub fn abandon_keepers(&mut self) {
+        let Some(present) = self.roster() else { return };
+        let number = present.number.saturating_add(UNNOTICED_MAX);
+        let last = Arc::new(Roster { number, ..present.with_mode(Mode::Off) });
+        self.outputs.push_back(Output::Broadcast(Message::Chosen(Arc::clone(&last))));
+        self.learn(last);
     }
 
     pub(super) fn advance_deciding(&mut self) {
