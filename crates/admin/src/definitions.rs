@@ -279,7 +279,7 @@ impl Pool {
     }
 }
 
-/// The nodes that cannot get the cluster's settings, or were told to ignore them. A standalone replica without the secret does
+/// The nodes that cannot get, compare or store the settings, or were told to ignore them. A standalone replica without the secret does
 /// not know that its primary holds any.
 fn without_settings(survey: &Survey) -> Vec<Difference> {
     let infos =
@@ -287,9 +287,14 @@ fn without_settings(survey: &Survey) -> Vec<Difference> {
     let need_secret = infos.clone().any(|(_, info)| info.number("settings_need_secret") == Some(1));
     let mut found: BTreeMap<Topic, Vec<NodeId>> = BTreeMap::new();
     for (id, info) in infos {
+        if info.number("settings_stored") == Some(0) {
+            found.entry(Topic::Unstored).or_default().push(id);
+        }
         let topic = match info.settings_state() {
             Some(SettingsState::Ignored) => Topic::Ignored,
             Some(SettingsState::NoSecret) => Topic::NoSecret,
+            Some(SettingsState::Unconfirmed) => Topic::Unconfirmed,
+            Some(SettingsState::Diverged) => Topic::Diverged,
             Some(_) if need_secret && !info.has_cluster_secret() => Topic::NoSecret,
             _ => continue,
         };

@@ -200,6 +200,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         node.health = if is_ready { Health::Up } else { Health::Unready };
         node.zone = info.zone();
         node.is_full = info.is_full();
+        node.write_refusal = info.write_refusal();
         node.storage_fault = info.storage_fault();
         node.has_never_synced = info.has_never_synced();
     }

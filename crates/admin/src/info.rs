@@ -29,6 +29,10 @@ pub(crate) enum SettingsState {
     Current,
     /// It has started or joined, and waits for the others' copies.
     Comparing,
+    /// It could not compare them, and serves meanwhile.
+    Unconfirmed,
+    /// It is a replica with settings that its primary lacks, or that primary.
+    Diverged,
     /// It lacks the secret that the exchange needs.
     NoSecret,
     /// It was started to store them without applying them.
@@ -188,9 +192,26 @@ impl Info {
         match self.text("settings_state") {
             "" => None,
             "comparing" => Some(SettingsState::Comparing),
+            "unconfirmed" => Some(SettingsState::Unconfirmed),
+            "diverged" => Some(SettingsState::Diverged),
             "no-secret" => Some(SettingsState::NoSecret),
             "ignored" => Some(SettingsState::Ignored),
             _ => Some(SettingsState::Current),
+        }
+    }
+
+    /// Whether it has `user unset` and SETTINGS RESTORE, which came after release 0.2 together with this field.
+    pub(crate) fn can_restore_settings(&self) -> bool {
+        self.number("settings_stored").is_some()
+    }
+
+    /// The error code with which the server refuses all writes. Other products only show whether their AOF fails.
+    #[must_use]
+    pub fn write_refusal(&self) -> Option<String> {
+        match self.text("write_refusal") {
+            "none" => None,
+            "" => (self.text("aof_last_write_status") == "err").then(|| "MISCONF".to_owned()),
+            code => Some(code.to_owned()),
         }
     }
 

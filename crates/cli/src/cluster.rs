@@ -59,6 +59,9 @@ enum Action {
     /// Show or change the options of all nodes
     #[command(subcommand)]
     Config(settings::Config),
+    /// Choose between settings that have diverged, or separate a copy of a cluster from its original
+    #[command(subcommand)]
+    Settings(settings::Settings),
     /// Change a password on all nodes without interrupting replication
     RotatePassword(settings::RotatePassword),
     /// Save a snapshot of each shard in a folder or an S3 bucket, from replicas where possible
@@ -223,6 +226,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         }),
         Action::User(user) => access.and_then(|access| user.run(access)),
         Action::Config(config) => access.and_then(|access| config.run(access)),
+        Action::Settings(settings) => access.and_then(|access| settings.run(access)),
         Action::RotatePassword(rotate) => access.and_then(|access| rotate.run(access)),
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
         Action::Restore(restore) => access.and_then(|access| restore.run(access)),

@@ -7,8 +7,9 @@ use larder_cluster::roster::KEEPERS_MIN;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
+use super::settings::joining;
 use super::{conditions, steps};
-use crate::plan::Draft;
+use crate::plan::{Draft, FailoverMode};
 use crate::survey::Survey;
 
 /// Options that let a replica's data differ from its primary's unless they are `yes`.
@@ -155,12 +156,12 @@ pub(super) fn require_enough_nodes(count: usize, advice: &str) -> Result<(), Fai
     if count < KEEPERS_MIN { Err(Failure::new(problem).advise(advice)) } else { Ok(()) }
 }
 
-/// Nothing can override the keepers.
+/// Only [`replace_lost`] overrides the keepers.
 pub(super) fn require_majority(layout: &Layout) -> Result<(), Failure> {
     let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
     no_majority.filter(|_| layout.has_keepers()).map_or(Ok(()), |finding| {
         Err(Failure::new(finding.sentence(layout))
-            .advise("Start the keepers that are down, with their nodes.conf."))
+            .advise("Start the keepers that are down, with their nodes.conf. If those files are gone for good, run `larder cluster fix --accept-loss`."))
     })
 }
 
@@ -172,11 +173,8 @@ pub(super) fn revive_shards(session: &mut Session, accepts_loss: bool) -> Result
     let mut plan = Plan::default();
     for owner in layout.owners() {
         let is_silent = survey.info(owner.id).is_none();
-        let shard = layout.replicas_of(owner.id).chain([owner]);
-        let answering = shard.filter(|node| survey.info(node.id).is_some());
-        let offset = |node: &&Node| survey.info(node.id)?.number("master_repl_offset");
         let name = layout.name(owner.id);
-        let Some(best) = answering.max_by_key(|node| (node.is_member, offset(node))) else {
+        let Some(best) = most_advanced(survey, owner) else {
             return Err(Failure::new(format!("No node of the shard of {name} answers.")).advise(format!(
                 "Start one. If all are gone for good, let an empty node join, send it CLUSTER REPLICATE {}, and run the \
                  command again.",
@@ -193,6 +191,7 @@ pub(super) fn revive_shards(session: &mut Session, accepts_loss: bool) -> Result
             if !accepts_loss {
                 return Err(Failure::new(Finding::ShardDown(owner.id).sentence(layout)));
             }
+            joining::require_settings(session, best.id)?;
             plan.warnings.push(format!(
                 "Acknowledged writes that {} lacks are lost for good.",
                 best.address
@@ -205,6 +204,101 @@ pub(super) fn revive_shards(session: &mut Session, accepts_loss: bool) -> Result
         session.wait_until(conditions::serving)?;
     }
     Ok(outcome)
+}
+
+/// The node of a shard that answers and has the most data.
+fn most_advanced<'s>(survey: &'s Survey, owner: &'s Node) -> Option<&'s Node> {
+    let shard = survey.layout.replicas_of(owner.id).chain([owner]);
+    let offset = |node: &Node| survey.info(node.id)?.number("master_repl_offset");
+    shard
+        .filter(|node| survey.info(node.id).is_some())
+        .max_by_key(|node| (node.is_member, offset(node)))
+}
+
+/// `fix --accept-loss` without a majority of the keepers. The primaries vote again, so that `fix_slots` can repair the cluster like
+/// any other. New keepers take over if enough nodes are left.
+pub(super) fn replace_lost(
+    session: &mut Session,
+    fix_slots: fn(&mut Session) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    let was_no_loss = session.layout().is_no_loss;
+    let again = format!(
+        "`larder cluster {} {} on`",
+        if was_no_loss { "no-loss" } else { "keepers" },
+        session.seed()
+    );
+    let mut plan = plan_without_keepers(session)?;
+    plan.warnings.push(format!(
+        "Acknowledged writes that only the silent nodes have are lost. Those nodes must not be running anywhere. If this command \
+         is interrupted, repeat it, and then run {again}."
+    ));
+    if session.execute(&plan)? == Outcome::DryRun {
+        return Ok(Outcome::DryRun);
+    }
+    session.refresh()?;
+    fix_slots(session)?;
+    match require_fit(session, was_no_loss) {
+        Ok(()) => drop(switch(session, true, was_no_loss)?),
+        Err(failure) => session.operator.note(&format!(
+            "Warning: keepers and no-loss mode stay off. {failure} {} Then run {again}.",
+            failure.advice()
+        )),
+    }
+    Ok(Outcome::Done)
+}
+
+fn plan_without_keepers(session: &Session) -> Result<Plan<'static>, Failure> {
+    let (survey, layout, mut plan) = (session.survey(), session.layout(), Plan::default());
+    let roster = |node: &&Node| survey.info(node.id)?.number("cluster_roster_number");
+    let newest = survey
+        .answering()
+        .into_iter()
+        .max_by_key(roster)
+        .map_or(session.seed(), |it| &it.address)
+        .clone();
+    plan.tasks.push(Task::new(
+        format!("Switch keepers off without their majority, with the roster of {newest}"),
+        move |session| {
+            session.insist(&newest, &["CLUSTER", "KEEPERS", "ACCEPT-LOSS"], |it| {
+                it.contains("Try again")
+            })?;
+            session.wait_until(|survey| {
+                survey.layout.has_keepers().then(|| "Not all nodes have switched yet.".to_owned())
+            })
+        },
+    ));
+    let is_silent = |node: &&Node| survey.info(node.id).is_none();
+    let mut gone: Vec<NodeId> =
+        layout.nodes.iter().filter(is_silent).filter(|it| it.is_keeper).map(|it| it.id).collect();
+    for owner in layout.owners() {
+        match most_advanced(survey, owner).map(|node| node.id) {
+            Some(heir) if is_silent(&owner) || (heir != owner.id && !owner.is_member) => {
+                joining::require_settings(session, heir)?;
+                let text = format!(
+                    "Serve the shard of {} with the data of {}",
+                    layout.name(owner.id),
+                    layout.name(heir)
+                );
+                plan.tasks.push(Task::new(text, move |session| {
+                    steps::fail_over(session, heir, FailoverMode::Takeover)
+                }));
+            }
+            Some(_) => {}
+            None => {
+                gone.retain(|id| *id != owner.id);
+                plan.warnings.push(format!(
+                    "The keys of the shard of {} are lost for good.",
+                    layout.name(owner.id)
+                ));
+            }
+        }
+    }
+    if !gone.is_empty() {
+        plan.tasks.push(Task::new(format!("Forget {}", layout.names(&gone)), move |session| {
+            steps::forget(session, &gone)
+        }));
+    }
+    Ok(plan)
 }
 
 fn accept_loss<'a>(layout: &Layout, id: NodeId) -> Task<'a> {

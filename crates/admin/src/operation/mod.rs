@@ -30,9 +30,10 @@ pub use membership::{AddOptions, CreateOptions, add, create, remove};
 pub use repair::{Promotion, failover, fix, rebalance};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};
+pub(crate) use settings::deleted_users;
 pub use settings::joining::NodeLogin;
 pub use settings::secret::new_secret;
 pub use settings::{
-    Change, Listed, Rotation, change_settings, list_options, list_users, plan_changes,
-    rotate_password,
+    Change, Listed, Rotation, change_settings, keep_settings, list_options, list_users,
+    plan_changes, renew_settings, rotate_password,
 };

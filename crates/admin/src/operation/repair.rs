@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 
 use larder_base::Slot;
-use larder_cluster::layout::{Finding, Health, Node};
+use larder_cluster::layout::{Finding, Health, Layout, Node};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
-use super::session::{Outcome, Session};
+use super::session::{Outcome, Plan, Session};
+use super::settings::joining;
 use super::{conditions, keepers, measure, steps};
 use crate::plan::{self, Draft, FailoverMode, Step, Weights};
 
@@ -61,7 +62,8 @@ pub fn failover(
     let heir = match (promotion, node.is_primary()) {
         (Promotion::To(_), true) => {
             if let Some(problem) = conditions::silence(session.survey(), id) {
-                let advice = "Start it, or promote one of its replicas with --from and --force.";
+                let flag = if has_majority(session.layout()) { "--force" } else { "--takeover" };
+let advice = format!("Start it, or promote one of its replicas with --from and {flag}.");
                 return Err(Failure::new(problem).advise(advice));
             }
             let note = format!(
@@ -75,13 +77,17 @@ pub fn failover(
         (Promotion::From(_), true) => {
             plan::best_heir(session.layout(), id, &[]).ok_or_else(|| {
                 Failure::new(format!("Primary {name} has no replica that answers."))
-                    .advise("Give it one with `larder cluster add --replica-of`.")
+                    .advise(match conditions::silence(session.survey(), id) {
+None => "Give it one with `larder cluster add --replica-of`.",
+Some(_) => "Start a node of its shard, or give the shard up with `larder cluster fix --accept-loss`.",
+})
             })?
         }
     };
     if let Some(problem) = conditions::silence(session.survey(), heir) {
         return Err(Failure::new(problem).advise("Start that replica, or name another one."));
     }
+    joining::require_settings(session, heir)?;
     require_possible(session, session.primary_of(heir)?, mode)?;
     let mut draft = Draft::new(session.layout().clone());
     draft.layout.node_mut(heir).into_iter().for_each(|node| node.health = Health::Up);
@@ -115,7 +121,8 @@ fn require_possible(session: &Session, primary: NodeId, mode: FailoverMode) -> R
 }
 
 /// Closes open slots, covers slots without an owner, introduces members that do not know each other, and forgets nodes whose
-/// address has gone to another. With `accepts_loss`, it also gives up the data of shards that have no node left.
+/// address has gone to another. With `accepts_loss`, it also gives up the data of shards that have no node left, and overrides
+/// keepers that have lost their majority.
 ///
 /// # Errors
 /// A shard is down, or a step fails.
@@ -127,6 +134,16 @@ pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure
         let failure = Failure::new("No node owns any slot.");
         return Err(failure.advise("Form a cluster with `larder cluster create`."));
     }
+    let tasks = Vec::from_iter(joining::supply_members(session)?);
+    let supplied = session.execute(&Plan { tasks, warnings: Vec::new() })?;
+    if accepts_loss && keepers::require_majority(session.layout()).is_err() {
+        return keepers::replace_lost(session, |session| fix_slots(session, true));
+    }
+    fix_slots(session, accepts_loss)
+        .map(|outcome| if outcome == Outcome::NothingToDo { supplied } else { outcome })
+}
+
+fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure> {
     if session.layout().has_keepers() && conditions::serving(session.survey()).is_some() {
         return keepers::revive_shards(session, accepts_loss);
     }
@@ -187,9 +204,14 @@ pub fn fix(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failure
     Ok(outcome)
 }
 
+fn has_majority(layout: &Layout) -> bool {
+    !layout.findings().iter().any(|it| matches!(it, Finding::NoMajority(_)))
+}
+
 /// The primaries of the shards in which no node answers.
 fn lost_shards(session: &Session, accepts_loss: bool) -> Result<Vec<NodeId>, Failure> {
     let (layout, seed) = (session.layout(), session.seed());
+    let flag = if has_majority(layout) { "--force" } else { "--takeover" };
     let mut lost = Vec::new();
     for owner in layout.owners() {
         let Some(problem) = conditions::silence(session.survey(), owner.id) else { continue };
@@ -197,7 +219,7 @@ fn lost_shards(session: &Session, accepts_loss: bool) -> Result<Vec<NodeId>, Fai
         match plan::best_heir(layout, owner.id, &[]).map(|heir| layout.name(heir)) {
             Some(heir) => {
                 return Err(failure.advise(format!(
-                    "Start it, or promote its replica with `larder cluster failover {seed} {heir} --force`."
+                    "Start it, or promote its replica with `larder cluster failover {seed} {heir} {flag}`."
                 )));
             }
             None if accepts_loss => lost.push(owner.id),

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant, SystemTime};
 use larder_base::modules::VALUE_TYPES;
 use larder_regions::{Member, Mode, RegionId, Settings};
 
-use super::{NamedRegion, Primary, Servers, Status, addresses_of, group_at, scan, servers};
+use super::{
+    NamedRegion, Primary, Servers, Status, addresses_of, group_at, member_servers, scan, servers,
+};
 use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
 use crate::restore::values::shown;
 use crate::{Address, Pool, module_types};
@@ -250,7 +252,7 @@ impl Operation<'_> {
         loop {
             let mut found = Vec::new();
             for name in group.members.iter().map(|it| &it.name).filter(|it| !except.contains(it)) {
-                let servers = servers(&mut self.pool, &addresses_of(&group, name, seed));
+                let servers = member_servers(&mut self.pool, &group, name, seed);
                 let region =
                     servers.and_then(|it| Found::staying(name, it)).map_err(|failure| {
                         let advice = failure.advice();

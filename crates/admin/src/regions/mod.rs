@@ -56,6 +56,8 @@ struct Servers {
     primaries: Vec<Primary>,
     /// The others, apart from replicas that are down: those get the settings from their primaries.
     missing: Vec<Missing>,
+    /// False for a cluster node that is on its own.
+    has_slots: bool,
 }
 
 /// A server that did not answer.
@@ -75,9 +77,40 @@ impl Servers {
 
 /// The server or cluster at the first of these addresses that answers. A refusal is a better explanation than a silence.
 fn servers(pool: &mut Pool, addresses: &[Address]) -> Result<Servers, Failure> {
+    first_found(addresses, |address| servers_at(pool, address))
+}
+
+/// The servers of a region that is in the group. A node at a remembered address may have been removed from the region's cluster
+/// since, and must not be taken for the region.
+fn member_servers(
+    pool: &mut Pool,
+    group: &Settings,
+    name: &str,
+    seed: &Address,
+) -> Result<Servers, Failure> {
+    let joined = group.member(name).map_or(0, |member| member.joined);
+    let has_left = |it: &Settings| it.group == group.group && it.epoch >= joined;
+    first_found(&addresses_of(group, name, seed), |address| {
+        let servers = servers_at(pool, address)?;
+        let settings = || servers.primaries.iter().map(|primary| &primary.settings);
+        if settings().any(|it| it.own().is_some())
+            || (servers.has_slots && !settings().any(has_left))
+        {
+            return Ok(servers);
+        }
+        Err(Failure::new(format!("{address} no longer belongs to region {name}.")).advise(format!(
+            "Give the group a present address of that region with `larder geo add-region {seed} {name}=ADDRESS` first."
+        )))
+    })
+}
+
+fn first_found(
+    addresses: &[Address],
+    mut find: impl FnMut(&Address) -> Result<Servers, Failure>,
+) -> Result<Servers, Failure> {
     let mut failures = Vec::new();
     for address in addresses {
-        match servers_at(pool, address) {
+        match find(address) {
             Ok(servers) => return Ok(servers),
             Err(failure) => failures.push(failure),
         }
@@ -88,7 +121,8 @@ fn servers(pool: &mut Pool, addresses: &[Address]) -> Result<Servers, Failure> {
 
 fn servers_at(pool: &mut Pool, seed: &Address) -> Result<Servers, Failure> {
     let survey = pool.survey_from(seed)?;
-    let mut servers = Servers::default();
+    let mut servers =
+        Servers { has_slots: survey.layout.owners().next().is_some(), ..Servers::default() };
     for node in &survey.layout.nodes {
         let address = node.address.clone();
         match survey.info(node.id) {
@@ -157,7 +191,7 @@ pub(crate) fn settings_at(pool: &mut Pool, address: &Address) -> Result<Settings
 
 /// The newest settings among the primaries at `seed`, which must be a region.
 fn group_at(pool: &mut Pool, seed: &Address) -> Result<Settings, Failure> {
-    let Servers { primaries, missing } = servers_at(pool, seed)?;
+    let Servers { primaries, missing, .. } = servers_at(pool, seed)?;
     let all = primaries.into_iter().map(|primary| primary.settings);
     all.filter(|it| it.own().is_some()).max_by_key(|it| it.epoch).ok_or_else(|| {
         if let Some(missing) = missing.into_iter().find(|it| it.owns_slots) {

@@ -3,7 +3,7 @@
 use larder_regions::Mode;
 use serde::Serialize;
 
-use super::{Primary, addresses_of, group_at, servers};
+use super::{Primary, group_at, member_servers};
 use crate::operation::Failure;
 use crate::{Address, Info, Pool};
 
@@ -70,7 +70,7 @@ impl Status {
         for member in &group.members {
             let (name, addresses) = (member.name.clone(), member.addresses.clone());
             let mut region = RegionStatus { name, addresses, ..RegionStatus::default() };
-            let servers = servers(pool, &addresses_of(&group, &member.name, seed));
+            let servers = member_servers(pool, &group, &member.name, seed);
             match servers.and_then(|servers| servers.require(|missing| missing.owns_slots)) {
                 Ok(primaries) => region.read(&primaries),
                 Err(failure) => region.error = Some(failure.problem),

@@ -37,9 +37,16 @@ pub fn plan(
     let target = Target::read(session, wanted)?;
     let (mut changes, mut warnings) = (Vec::new(), Vec::new());
     if wanted.users {
-        let users = saved.users.as_ref().ok_or_else(|| lacks("users"))?;
+        let mut users = saved.users.clone().ok_or_else(|| lacks("users"))?;
+        for name in operation::deleted_users(session)? {
+            if users.remove(&name).is_some() {
+                warnings.push(format!(
+                    "User {name} was deleted on the target, and stays deleted. To restore it, run `larder cluster user unset` for it first."
+        ));
+            }
+        }
         let limits = saved.options.as_ref().map(limits_in).transpose()?;
-        changes.extend(target.user_changes(users, &limits.unwrap_or_default(), &mut warnings)?);
+        changes.extend(target.user_changes(&users, &limits.unwrap_or_default(), &mut warnings)?);
     }
     if wanted.options {
         let options = saved.options.as_ref().ok_or_else(|| lacks("options"))?;
@@ -108,6 +115,16 @@ impl Target {
                          as that user. Change it with `larder cluster user set` or `rotate-password`."
                     ));
                 } else {
+                    if self
+                        .users
+                        .iter()
+                        .filter_map(|node| node.get(name))
+                        .any(|now| revives_login(now, text))
+                    {
+                        warnings.push(format!(
+                            "User {name} gets back a login that the target no longer accepts."
+                        ));
+                    }
                     rules.extend(["reset"].into_iter().chain(text.split(' ')).map(str::to_owned));
                 }
             }
@@ -155,6 +172,13 @@ impl Target {
         }
         changes
     }
+}
+
+/// Whether the rules of a backup switch a user on again, or bring back a password.
+fn revives_login(now: &str, saved: &str) -> bool {
+    let mut logins =
+        saved.split(' ').filter(|rule| ["on", "nopass"].contains(rule) || rule.starts_with('#'));
+    logins.any(|rule| now.split(' ').all(|own| own != rule))
 }
 
 /// Whether an option works only together with certificates or passwords, which a backup does not hold.

@@ -1,4 +1,4 @@
-//! `larder cluster user`, `config` and `rotate-password`: their arguments, the sources of a new password, and their tables. It
+//! `larder cluster user`, `config`, `settings` and `rotate-password`: their arguments, the sources of a new password, and their tables. It
 //! must never decide how a change reaches the nodes.
 
 use std::path::PathBuf;
@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use larder_admin::operation::{self, Change, Failure, Listed, Rotation, Session};
 use larder_admin::{Access, Address, Pool, is_secret_option};
 
-use super::Target;
 use super::console::{self, say};
+use super::{NODE_PASSWORD_VARIABLE, Target};
 use crate::login;
 
 const NEW_PASSWORD_VARIABLE: &str = "LARDER_NEW_PASSWORD";
@@ -19,6 +19,8 @@ pub enum User {
     Set(UserSet),
     /// Delete users on all nodes, and close their connections
     Delete(Names),
+    /// Take users out of the cluster's settings, so that each node's files decide
+    Unset(Names),
     /// Show the users with their rules and limits, and the nodes that differ
     List(Reading),
 }
@@ -31,6 +33,14 @@ pub enum Config {
     Get(ConfigGet),
     /// Take options out of the cluster's settings, so that each node's files decide
     Unset(Names),
+}
+
+#[derive(Subcommand)]
+pub(super) enum Settings {
+    /// Give a primary and all its replicas the settings of the named node
+    Keep(Target),
+    /// Give the settings a new ID and a new secret, as a copy of a cluster needs
+    Renew(Target),
 }
 
 #[derive(Args)]
@@ -139,6 +149,7 @@ impl User {
         match self {
             User::Set(set) => set.run(access),
             User::Delete(names) => names.run(access, |name| Change::DeleteUser { name }),
+            User::Unset(names) => names.run(access, |name| Change::UnsetUser { name }),
             User::List(reading) => {
                 reading.show(access, ["USER", "RULES AND LIMITS"], operation::list_users)
             }
@@ -155,6 +166,22 @@ impl Config {
                     .show(access, ["OPTION", "VALUE"], |it| operation::list_options(it, patterns))
             }
             Config::Unset(names) => names.run(access, |name| Change::UnsetOption { name }),
+        }
+    }
+}
+
+impl Settings {
+    pub fn run(&self, access: Access) -> Result<(), String> {
+        let mut pool = console::pool(access);
+        // Settings that have diverged may differ in the administrator's password.
+        if let Ok(password) = std::env::var(NODE_PASSWORD_VARIABLE) {
+            pool.set_second_password(password);
+        }
+        match self {
+            Settings::Keep(it) => it.conduct.run_with(pool, &it.address, operation::keep_settings),
+            Settings::Renew(it) => {
+                it.conduct.run_with(pool, &it.address, operation::renew_settings)
+            }
         }
     }
 }
@@ -176,14 +203,9 @@ impl NewPassword {
                 let text = std::fs::read_to_string(path);
                 let text =
                     text.map_err(|error| format!("Can't read {}: {error}", path.display()))?;
-                let line = text.trim_end_matches(['\r', '\n']);
-                if line.contains('\n') {
-                    return Err(format!(
-                        "{} has several lines. It must hold only the password.",
-                        path.display()
-                    ));
-                }
-                line.to_owned()
+                password_in(&text)
+                    .map_err(|fault| format!("{} {fault}", path.display()))?
+                    .to_owned()
             }
             None if self.ask_new_pass => console::ask_new_password()?,
             None => return Ok(None),
@@ -192,6 +214,21 @@ impl NewPassword {
             true => Err("The new password is empty. Nothing was changed.".to_owned()),
             false => Ok(Some(password)),
         }
+    }
+}
+
+/// The password in a file. Nobody sees a blank at its end, and so nobody could log in afterwards.
+fn password_in(text: &str) -> Result<&str, &'static str> {
+    let mut lines = text
+        .trim_start_matches('\u{feff}')
+        .split(['\r', '\n'])
+        .filter(|line| !line.trim().is_empty());
+    match (lines.next().unwrap_or_default(), lines.next()) {
+        (_, Some(_)) => Err("has several lines. It must hold only the password."),
+        (line, None) if line.trim() != line => {
+            Err("has spaces before or after the password. Remove them.")
+        }
+        (line, None) => Ok(line),
     }
 }
 
@@ -338,4 +375,19 @@ fn table([name, value]: [&str; 2], listed: &[Listed], asked: usize) -> String {
         ]
     }));
     console::table(&rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_file_may_have_blank_lines_but_no_hidden_spaces() {
+        for text in ["a b", "a b\r\n", "a b\n\n", "\u{feff}a b\n \t\n"] {
+            assert_eq!(password_in(text), Ok("a b"), "{text:?}");
+        }
+        for (text, fault) in [("word \n", "spaces"), ("\tword", "spaces"), ("a\nb", "lines")] {
+            assert!(password_in(text).unwrap_err().contains(fault), "{text:?}");
+        }
+    }
 }

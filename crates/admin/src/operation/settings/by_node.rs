@@ -74,11 +74,11 @@ pub(super) fn extend(
     text: &str,
     changes: &[Change],
 ) -> Result<(), Failure> {
-    if changes.iter().any(|change| matches!(change, Change::UnsetOption { .. })) {
+    if changes.iter().any(Change::is_unset) {
         return Err(Failure::new(
-            "An option can be unset only where all nodes hold the cluster's settings.",
+            "A user or an option can be unset only where all nodes hold the cluster's settings.",
         )
-        .advise("Give it the wanted value with `larder cluster config set`."));
+        .advise("Give it the wanted value with `larder cluster user set` or `config set`."));
     }
     let (nodes, mut options) = (answering(session), Vec::new());
     for &node in &nodes {

@@ -24,6 +24,11 @@ pub enum Change {
         /// The user.
         name: String,
     },
+    /// Takes a user and its limits out of the cluster's settings, so that each node's files decide again.
+    UnsetUser {
+        /// The user.
+        name: String,
+    },
     /// Sets an option.
     SetOption {
         /// The option.
@@ -36,6 +41,12 @@ pub enum Change {
         /// The option.
         name: String,
     },
+}
+
+impl Change {
+    pub(super) const fn is_unset(&self) -> bool {
+        matches!(self, Change::UnsetOption { .. } | Change::UnsetUser { .. })
+    }
 }
 
 /// The names and values of the options that the changes set.

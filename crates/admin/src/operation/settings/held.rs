@@ -6,6 +6,7 @@ use larder_cluster::NodeId;
 
 use super::change::Change;
 use crate::definitions::main_name;
+use crate::info::SettingsState;
 use crate::operation::failure::Failure;
 use crate::operation::session::Session;
 use crate::replies::{self, lossy};
@@ -17,7 +18,8 @@ pub(super) struct Held {
     /// The rules of each user; `None` for a deleted one.
     pub users: BTreeMap<String, Option<String>>,
     pub options: BTreeMap<String, String>,
-    pub has_limits: bool,
+    /// The users whose limits they hold.
+    pub limited: Vec<String>,
 }
 
 impl Held {
@@ -30,7 +32,7 @@ impl Held {
             match (replies::text(kind), value.as_bytes().map(|_| lossy(value))) {
                 ("user", rules) => drop(held.users.insert(lossy(name), rules)),
                 ("option", Some(value)) => drop(held.options.insert(lossy(name), value)),
-                ("limits", _) => held.has_limits = true,
+                ("limits", _) => held.limited.push(lossy(name)),
                 _ => {}
             }
         }
@@ -43,6 +45,9 @@ impl Held {
             Change::SetUser { name, .. } | Change::DeleteUser { name } => {
                 self.users.contains_key(name)
             }
+            Change::UnsetUser { name } => {
+                self.users.contains_key(name) || self.limited.contains(name)
+            }
             Change::SetOption { name, .. } | Change::UnsetOption { name } => {
                 self.options.contains_key(&main_name(name))
             }
@@ -50,11 +55,52 @@ impl Held {
     }
 }
 
+/// The users that the cluster's settings record as deleted.
+///
+/// # Errors
+/// The node with the newest settings does not list them.
+pub fn deleted_users(session: &mut Session) -> Result<Vec<String>, Failure> {
+    let users = Held::read(session)?.users.into_iter();
+    Ok(users.filter(|(_, rules)| rules.is_none()).map(|(name, _)| name).collect())
+}
+
+/// The names of the entries that `node` has, and of which `other` has neither the same version nor a newer one.
+pub(super) fn entries_beyond(
+    session: &mut Session,
+    node: NodeId,
+    other: Option<NodeId>,
+) -> Result<Vec<String>, Failure> {
+    let mut versions = |id: Option<NodeId>| -> Result<BTreeMap<_, _>, Failure> {
+        let holds = |id: &NodeId| {
+            session.survey().info(*id).and_then(|it| it.number("settings_version")) > Some(0)
+        };
+        let reply =
+            id.filter(holds).map(|id| session.call(id, &["SETTINGS", "LIST"])).transpose()?;
+        let rows =
+            reply.iter().flat_map(replies::items).filter_map(|row| match replies::items(row) {
+                [kind, name, _, counter, writer] => {
+                    Some(((lossy(kind), lossy(name)), (counter.as_integer(), lossy(writer))))
+                }
+                _ => None,
+            });
+        Ok(rows.collect())
+    };
+    let mut own = versions(Some(node))?;
+    let theirs = versions(other.filter(|_| !own.is_empty()))?;
+    own.retain(|key, version| {
+        let found =
+            theirs.get(key).or_else(|| theirs.get(&("unset-user".to_owned(), key.1.clone())));
+        found.is_none_or(|it| it != version && it.0 <= version.0)
+    });
+    Ok(own.into_keys().map(|(_, name)| name).collect())
+}
+
 /// The member with the newest settings; `None` if none holds any.
 pub(super) fn newest(survey: &Survey) -> Option<NodeId> {
     let is_member = |id| survey.state(survey.seed).is_some_and(|seed| seed.line(id).is_some());
     let members = survey.answering().into_iter().map(|node| node.id);
     let members = members.filter(|id| survey.layout.is_standalone || is_member(*id));
+    let members = members.filter(|id| survey.settings_state(*id) != Some(SettingsState::NoSecret));
     let versions =
         members.filter_map(|id| Some((survey.info(id)?.number("settings_version")?, id)));
     versions.filter(|(version, _)| *version > 0).max().map(|(_, id)| id)

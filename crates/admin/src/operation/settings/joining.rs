@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Difference, Node, Topic};
 
-use super::held::{Held, newest};
-use super::{DEFAULT_USER, secret, stored};
+use super::held::{Held, entries_beyond, newest};
+use super::{DEFAULT_USER, copies, secret, stored};
 use crate::definitions::{OPTIONS, USERS, is_secret_option};
 use crate::info::SettingsState;
 use crate::operation::conditions;
@@ -111,17 +111,24 @@ pub fn give_secret(session: &mut Session, nodes: &[Address]) -> Result<Outcome, 
     }
     session.refresh()?;
     session.lock()?;
+    if newest(session.survey()).is_none() {
+        ids.iter().try_for_each(|id| require_settings(session, *id))?;
+    }
     let mut plan = Plan::default();
     plan.tasks.extend(secret::task(session, &ids)?);
     let outcome = session.execute(&plan)?;
     if outcome == Outcome::Done {
-        session.wait_until(|survey| have_settings(survey, &ids))?;
+        session.wait_until(|survey| {
+            have_settings(survey, &ids).filter(|_| !copies::have_diverged(survey))
+        })?;
+        copies::require_no_divergence(session)?;
     }
     Ok(outcome)
 }
 
 /// Compares the `new` nodes with the members. From here on the session answers for their options as they will be.
 pub fn prepare(session: &mut Session, new: &[NodeId]) -> Result<Joining, Failure> {
+    new.iter().try_for_each(|id| require_no_own_settings(session, *id))?;
     let holds_settings = newest(session.survey()).is_some();
     let held = Held::read(session)?;
     let mut able = new.to_vec();
@@ -159,6 +166,48 @@ pub fn prepare(session: &mut Session, new: &[NodeId]) -> Result<Joining, Failure
     Ok(Joining { before, after, warnings })
 }
 
+/// A node from a copy of the cluster has its ID and its secret. Release 0.2 would spread that node's entries, and later ones drop them.
+fn require_no_own_settings(session: &mut Session, id: NodeId) -> Result<(), Failure> {
+    let survey = session.survey();
+    if survey.state(survey.seed).is_some_and(|seed| seed.line(id).is_some()) {
+        return Ok(());
+    }
+    let names = entries_beyond(session, id, newest(session.survey()))?;
+    if names.is_empty() {
+        return Ok(());
+    }
+    let (node, names) = (session.layout().name(id), Difference::list(&names));
+    Err(Failure::new(format!("Node {node} holds settings that the cluster lacks: {names}."))
+        .advise("It comes from another cluster, or from a copy of this one. Send it CLUSTER RESET HARD to discard them."))
+}
+
+/// The step that gives the secret to the members that serve nothing without it.
+pub fn supply_members(session: &mut Session) -> Result<Option<Task<'static>>, Failure> {
+    let survey = session.survey();
+    let ids = survey.layout.nodes.iter().map(|node| node.id);
+    let lacking: Vec<NodeId> =
+        ids.filter(|id| survey.settings_state(*id) == Some(SettingsState::NoSecret)).collect();
+    if lacking.is_empty() || newest(survey).is_none() {
+        return Ok(None);
+    }
+    secret::task(session, &lacking)
+}
+
+/// Refuses to promote a replica that could not serve.
+pub fn require_settings(session: &Session, id: NodeId) -> Result<(), Failure> {
+    if session.survey().settings_state(id) != Some(SettingsState::NoSecret) {
+        return Ok(());
+    }
+    let node = session.layout().name(id);
+    let failure = Failure::new(format!(
+        "Node {node} lacks the cluster's users and options, so it could not serve."
+    ));
+    Err(failure.advise(match newest(session.survey()).map(|holder| session.layout().name(holder)) {
+        Some(holder) => format!("Give it the secret with `larder cluster add {holder} {node}` first."),
+        None => "Start a node that has them. If all are gone for good, restart this one with `--stored-settings trust`: it then goes by its own files.".to_owned(),
+    }))
+}
+
 /// A cluster works without the secret until the first change of its settings.
 pub fn without_secret(failure: &Failure) -> String {
     format!("The nodes get no secret for the exchange of settings. {failure}")
@@ -169,8 +218,9 @@ fn have_settings(survey: &Survey, ids: &[NodeId]) -> Option<String> {
     let digest = |id| survey.info(id).map(|info| info.text("settings_digest"));
     let wanted = digest(newest(survey)?);
     ids.iter().find_map(|id| {
-        let has_them =
-            survey.settings_state(*id) == Some(SettingsState::Current) && digest(*id) == wanted;
+        let state = survey.settings_state(*id);
+        let has_them = matches!(state, Some(SettingsState::Current | SettingsState::Unconfirmed))
+            && digest(*id) == wanted;
         let missing = || {
             format!("Node {} does not apply the cluster's settings yet.", survey.layout.name(*id))
         };
@@ -204,7 +254,7 @@ fn warn_of_differences(session: &mut Session, new: &[NodeId], held: &Held) -> Ve
                 Topic::Users => held.users.contains_key(name),
                 _ => {
                     held.options.contains_key(name)
-                        || name == larder_config::user_limits::OPTION && held.has_limits
+                        || name == larder_config::user_limits::OPTION && !held.limited.is_empty()
                 }
             };
             let differences = subject.compare(&survey, &[members.as_slice(), &[newcomer]].concat());

@@ -4,11 +4,13 @@
 
 mod by_node;
 mod change;
+mod copies;
 mod held;
 pub(super) mod joining;
 mod listing;
 mod rotation;
 pub(super) mod secret;
+mod sentinels;
 mod stored;
 mod trial;
 
@@ -16,6 +18,8 @@ use larder_cluster::NodeId;
 use larder_config::{options, user_limits};
 
 pub use self::change::Change;
+pub use self::copies::{keep_settings, renew_settings};
+pub use self::held::deleted_users;
 pub use self::listing::{Listed, list_options, list_users};
 pub use self::rotation::{Rotation, rotate_password};
 use super::failure::Failure;
@@ -58,6 +62,7 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
         return Ok(plan);
     }
     let text = describe(session, changes)?;
+    plan.warnings.extend(sentinels::warning(session, changes));
     let options = change::options(changes);
     for id in answering(session) {
         plan.warnings.extend(room::check_options(session, id, &options)?);
@@ -112,7 +117,10 @@ fn require_cluster_wide(change: &Change) -> Result<(), Failure> {
 }
 
 /// Returns the way, and an empty plan with the warnings that apply to any change.
-fn choose_way(session: &Session) -> Result<(Way, Plan<'static>), Failure> {
+fn choose_way(session: &mut Session) -> Result<(Way, Plan<'static>), Failure> {
+    if obstacle(session).is_none() {
+        copies::require_no_divergence(session)?;
+    }
     let (survey, mut plan) = (session.survey(), Plan::default());
     let Some(reason) = obstacle(session) else {
         stored::require_majority(session)?;
@@ -159,6 +167,7 @@ fn describe(session: &mut Session, changes: &[Change]) -> Result<String, Failure
                 format!("set user {name} to `{}`", rules.join(" "))
             }
             Change::DeleteUser { name } => format!("delete user {name}"),
+            Change::UnsetUser { name } => format!("leave user {name} to each node's files"),
             Change::SetOption { name, value } => {
                 let now = present_values(session, name)?.join("' or '");
                 match is_secret_option(name) {

@@ -5,8 +5,9 @@ use larder_cluster::NodeId;
 
 use super::by_node::{self, is_set};
 use super::change::{self, Change};
-use super::{DEFAULT_USER, Way, answering, choose_way, lock, secret, stored};
-use crate::operation::failure::Failure;
+use super::held::Held;
+use super::{DEFAULT_USER, Way, answering, choose_way, lock, secret, sentinels, stored};
+use crate::operation::failure::{Failure, Remedy};
 use crate::operation::session::{Outcome, Plan, Session, Task};
 use crate::replies;
 
@@ -25,12 +26,38 @@ pub struct Rotation<'a> {
 }
 
 /// The nodes that each round concerns.
+#[derive(Default)]
 struct Nodes {
     all: Vec<NodeId>,
     /// The user has a password there. On the others, adding one would lock out the clients that send none.
     protected: Vec<NodeId>,
     /// They log in as this user to replicate.
     replicating: Vec<NodeId>,
+    /// An option shows the user's password already, or there is none yet. Otherwise the nodes hold only its hash, and no option
+    /// may get the new password, since CONFIG GET would show it.
+    has_plain_password: bool,
+    /// The same for `requirepass` alone.
+    sets_requirepass: bool,
+}
+
+impl Nodes {
+    fn read(session: &mut Session, user: &str) -> Result<Nodes, Failure> {
+        let mut nodes = Nodes { all: answering(session), ..Nodes::default() };
+        for id in nodes.all.iter().copied() {
+            let is_protected = needs_password(session, id, user)?;
+            nodes.protected.extend(is_protected.then_some(id));
+            let is_open = !is_protected && !is_set(session, id, "aclfile")?;
+            nodes.sets_requirepass |=
+                user == DEFAULT_USER && (is_open || is_set(session, id, "requirepass")?);
+            let login = session.option(id, "masteruser")?.filter(|name| !name.is_empty());
+            if login.as_deref().unwrap_or(DEFAULT_USER) == user {
+                nodes.replicating.push(id);
+                nodes.has_plain_password |= !is_protected || is_set(session, id, "masterauth")?;
+            }
+        }
+        nodes.has_plain_password |= nodes.sets_requirepass;
+        Ok(nodes)
+    }
 }
 
 impl Rotation<'_> {
@@ -57,17 +84,7 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
     let Rotation { user, keeps_old, .. } = rotation;
     lock(session)?;
     let (way, mut plan) = choose_way(session)?;
-    let mut nodes =
-        Nodes { all: answering(session), protected: Vec::new(), replicating: Vec::new() };
-    for id in &nodes.all {
-        if needs_password(session, *id, user)? {
-            nodes.protected.push(*id);
-        }
-        let login = session.option(*id, "masteruser")?.filter(|name| !name.is_empty());
-        if login.as_deref().unwrap_or(DEFAULT_USER) == user {
-            nodes.replicating.push(*id);
-        }
-    }
+    let mut nodes = Nodes::read(session, user)?;
     if keeps_old && nodes.protected.len() < nodes.all.len() {
         let failure =
             Failure::new(format!("User {user} has no password, so there is none to keep."));
@@ -75,6 +92,7 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
             .advise("Give the clients the new password, and run the command without --keep-old."));
     }
     if !keeps_old {
+        plan.warnings.extend(sentinels::warning(session, &[rotation.retire()]));
         plan.warnings.push(format!(
             "Open connections of user {user} stay logged in, but new ones need the new password. --keep-old gives clients time to switch."
         ));
@@ -82,7 +100,10 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
     match way {
         Way::Stored => extend_stored(session, &mut plan, rotation, &nodes)?,
         Way::ByNode => {
-            plan.warnings.extend(by_node::about_stored(session, &[rotation.accept()])?);
+            require_not_stored(session, rotation)?;
+            if !nodes.has_plain_password {
+                nodes.replicating.clear();
+            }
             extend_by_node(&mut plan, rotation, nodes);
         }
     }
@@ -101,7 +122,7 @@ fn extend_stored(
     };
     let (mut accept, mut replicate, mut retire) = (Vec::new(), Vec::new(), Vec::new());
     accept.extend((nodes.protected.len() == nodes.all.len()).then(|| rotation.accept()));
-    if replicates_as_user(session, rotation.user, nodes)? {
+    if nodes.has_plain_password && replicates_as_user(session, rotation.user, nodes)? {
         replicate.push(option("masterauth", rotation.password));
         // A standalone primary may have another masteruser, and so may a replica that is down and thus unknown.
         if session.layout().is_standalone {
@@ -111,19 +132,17 @@ fn extend_stored(
     }
     if !rotation.keeps_old {
         retire.push(rotation.retire());
+        // CONFIG GET should not show the retired password, and forwarding may log in with this option.
+        retire.extend(nodes.sets_requirepass.then(|| option("requirepass", rotation.password)));
     }
     let all = [accept.as_slice(), &replicate, &retire].concat();
     let warnings = stored::check(session, &all).map_err(|it| change::without_secrets(it, &all));
-    plan.warnings.extend(warnings?);
+    plan.warnings.extend(warnings.map_err(with_own_advice)?);
     plan.tasks.extend(secret::task(session, &[])?);
     for (text, changes) in [(rotation.accept_text(), accept), (REPLICATE.to_owned(), replicate)] {
-        plan.tasks.extend((!changes.is_empty()).then(|| stored::task(text, changes)));
+        plan.tasks.extend((!changes.is_empty()).then(|| stored::task_for_all(text, changes)));
     }
     if !retire.is_empty() {
-        // CONFIG GET should not show the retired password.
-        retire.extend(
-            (rotation.user == DEFAULT_USER).then(|| option("requirepass", rotation.password)),
-        );
         let store = stored::task(RETIRE, retire);
         plan.tasks.push(Task::new(RETIRE, move |session| {
             confirm_retirement(session)?;
@@ -131,6 +150,29 @@ fn extend_stored(
         }));
     }
     Ok(())
+}
+
+/// The usual advice for a lock-out is to use this very command.
+fn with_own_advice(failure: Failure) -> Failure {
+    if failure.remedy != Remedy::Advice(change::LOCKOUT_ADVICE.to_owned()) {
+        return failure;
+    }
+    failure.advise("Add --keep-old, and restart the nodes with masterauth in their files instead of their arguments. Then run the command again.")
+}
+
+/// A restart would bring the stored password back, whatever the files and arguments say by then.
+fn require_not_stored(session: &mut Session, rotation: Rotation<'_>) -> Result<(), Failure> {
+    if !Held::read(session)?.decides(&rotation.accept()) {
+        return Ok(());
+    }
+    let problem = format!(
+        "The cluster's settings hold user {}, so a restart would bring the old password back.",
+        rotation.user
+    );
+    Err(Failure::new(problem).advise(match session.options.saves_files {
+        true => "Upgrade or remove the members that cannot hold settings first.",
+        false => "Leave out --no-save.",
+    }))
 }
 
 /// The settings hold one `masterauth` for all nodes, so all replicas must log in as the same user.
@@ -153,8 +195,10 @@ fn replicates_as_user(session: &Session, user: &str, nodes: &Nodes) -> Result<bo
 }
 
 fn extend_by_node<'a>(plan: &mut Plan<'a>, rotation: Rotation<'a>, nodes: Nodes) {
-    let (Rotation { user, password, .. }, Nodes { all, protected, replicating }) =
-        (rotation, nodes);
+    let (
+        Rotation { user, password, .. },
+        Nodes { all, protected, replicating, sets_requirepass, .. },
+    ) = (rotation, nodes);
     if !protected.is_empty() {
         plan.tasks.push(Task::new(rotation.accept_text(), move |session| {
             protected
@@ -171,7 +215,9 @@ fn extend_by_node<'a>(plan: &mut Plan<'a>, rotation: Rotation<'a>, nodes: Nodes)
         }));
     }
     if !rotation.keeps_old {
-        plan.tasks.push(Task::new(RETIRE, move |session| retire_by_node(session, &all, rotation)));
+        plan.tasks.push(Task::new(RETIRE, move |session| {
+            retire_by_node(session, &all, rotation, sets_requirepass)
+        }));
     }
 }
 
@@ -199,14 +245,13 @@ fn retire_by_node(
     session: &mut Session,
     nodes: &[NodeId],
     rotation: Rotation<'_>,
+    sets_requirepass: bool,
 ) -> Result<(), Failure> {
     let Rotation { user, password, .. } = rotation;
     confirm_retirement(session)?;
     for id in nodes {
-        // The option would bring the old password back at the next start. With an ACL file it may be unused.
-        if user == DEFAULT_USER
-            && (is_set(session, *id, "requirepass")? || !is_set(session, *id, "aclfile")?)
-        {
+        // The option would bring the old password back at the next start.
+        if sets_requirepass {
             session.call(*id, &["CONFIG", "SET", "requirepass", password])?;
         }
         set_user(session, *id, &[user, "resetpass", &format!(">{password}")])?;

@@ -11,7 +11,7 @@ use larder_remote::Error;
 
 use super::change::{self, Change};
 use super::held::Held;
-use super::{answering, by_node, secret};
+use super::{answering, by_node, copies, secret};
 use crate::definitions::ask;
 use crate::info::{Info, SettingsState};
 use crate::operation::conditions;
@@ -42,7 +42,7 @@ pub(super) fn require_majority(session: &Session) -> Result<(), Failure> {
     };
     problem.map_or(Ok(()), |problem| {
         Err(Failure::new(problem)
-            .advise("A change needs those nodes. Start them, and run the command again."))
+            .advise("A change needs those nodes. Start them, or promote their replicas. Then run the command again."))
     })
 }
 
@@ -54,8 +54,8 @@ pub(super) fn about_silent(session: &Session, silent: &[NodeId]) -> Option<Strin
     Some(match survey.answering().iter().any(has_secret) {
         true => format!("These nodes do not answer, and get the change when they return: {names}."),
         false => format!(
-            "These nodes do not answer, and will lack the cluster's new secret: {names}. They serve no data after their return \
-             until `larder cluster add` has given it to them."
+            "These nodes do not answer, and will lack the cluster's new secret: {names}. Unless their masterauth may read it, \
+             they serve no data after their return until `larder cluster add` has given it to them."
         ),
     })
 }
@@ -68,10 +68,13 @@ pub(super) fn extend(
     changes: &[Change],
 ) -> Result<(), Failure> {
     let held = Held::read(session)?;
-    let is_idle = |it: &Change| matches!(it, Change::UnsetOption { .. }) && !held.decides(it);
+    let is_idle = |it: &Change| it.is_unset() && !held.decides(it);
     if changes.iter().all(is_idle) {
-        session.operator.note("The cluster's settings do not hold this option.");
+        session.operator.note("The cluster's settings do not hold this name.");
         return Ok(());
+    }
+    if changes.iter().any(|it| matches!(it, Change::UnsetUser { .. })) {
+        copies::require_new_release(session)?;
     }
     plan.warnings.extend(check(session, changes)?);
     plan.warnings.extend(by_node::about_unknown_users(session, changes)?);
@@ -106,9 +109,7 @@ pub(super) fn check_on(
 /// The step that stores a batch, and waits until the nodes that answer apply it.
 pub(super) fn task(text: impl Into<String>, changes: Vec<Change>) -> Task<'static> {
     Task::new(text, move |session| {
-        let id = store(session, &changes).map_err(|it| change::without_secrets(it, &changes))?;
-        let patience = SPREAD_PATIENCE.min(session.options.timeout);
-        if let Some(obstacle) = session.wait_at_most(patience, |survey| spread(survey, id)) {
+        if let Some(obstacle) = store_and_wait(session, &changes)? {
             session
                 .operator
                 .note(&format!("The change is stored, and spreads by itself. {obstacle}"));
@@ -117,17 +118,37 @@ pub(super) fn task(text: impl Into<String>, changes: Vec<Change>) -> Task<'stati
     })
 }
 
+/// The same for a batch on which the next step relies, so that it fails if a node that serves lacks it.
+pub(super) fn task_for_all(text: String, changes: Vec<Change>) -> Task<'static> {
+    Task::new(text, move |session| match store_and_wait(session, &changes)? {
+        Some(obstacle) => Err(Failure::new(obstacle)
+            .advise("Its log tells why. Repair or stop that node, and run the command again.")),
+        None => Ok(()),
+    })
+}
+
+/// Returns what is still missing after the wait.
+fn store_and_wait(session: &mut Session, changes: &[Change]) -> Result<Option<String>, Failure> {
+    let id = store(session, changes).map_err(|it| change::without_secrets(it, changes))?;
+    let patience = SPREAD_PATIENCE.min(session.options.timeout);
+    Ok(session.wait_at_most(patience, |survey| spread(survey, id)))
+}
+
 /// Returns the node that has stored the batch.
 fn store(session: &mut Session, changes: &[Change]) -> Result<NodeId, Failure> {
-    let begun = Instant::now();
+    let (begun, mut full) = (Instant::now(), Vec::new());
     loop {
-        let (id, request) = (coordinator(session)?, request(session, "CHANGE", changes)?);
+        let (id, request) = (coordinator(session, &full)?, request(session, "CHANGE", changes)?);
         let address = session.node(id)?.address.clone();
         let result = session.pool.connection(&address).and_then(|connection| {
             connection.set_timeout(CHANGE_TIMEOUT);
             connection.call(&request)
         });
         let Err(error) = result else { return Ok(id) };
+        if error.has_code("IOERR") && !full.contains(&id) {
+            full.push(id);
+            continue;
+        }
         let may_pass = ["NOQUORUM", "TRYAGAIN", "LOADING"].iter().any(|code| error.has_code(code));
         if !may_pass || begun.elapsed() > QUORUM_PATIENCE.min(session.options.timeout) {
             return Err(refusal(error));
@@ -139,17 +160,21 @@ fn store(session: &mut Session, changes: &[Change]) -> Result<NodeId, Failure> {
 }
 
 /// Outside a cluster the primary decides. Any member can in a cluster, and the operator's choice matters if only that node
-/// lets the operator in.
-fn coordinator(session: &Session) -> Result<NodeId, Failure> {
+/// lets the operator in. Nodes whose disks are `full` come last.
+fn coordinator(session: &Session, full: &[NodeId]) -> Result<NodeId, Failure> {
     let survey = session.survey();
     let mut nodes = survey.answering();
     match survey.layout.is_standalone {
         true => nodes.retain(|node| node.is_primary()),
         false => nodes.sort_by_key(|node| {
             let state = survey.settings_state(node.id);
-            let is_behind =
-                matches!(state, Some(SettingsState::Comparing | SettingsState::NoSecret));
-            (is_behind, node.id != survey.seed)
+            let is_behind = matches!(
+                state,
+                Some(
+                    SettingsState::Comparing | SettingsState::Unconfirmed | SettingsState::NoSecret
+                )
+            );
+            (full.contains(&node.id), is_behind, node.id != survey.seed)
         }),
     }
     nodes
@@ -185,12 +210,13 @@ fn request(session: &mut Session, verb: &str, changes: &[Change]) -> Result<Vec<
                     rules.iter().for_each(|rule| add(&[rule]));
                 }
                 if change::has_limits(rules) {
-                    let present = by_node::limits_of(session, coordinator(session)?)?;
+                    let present = by_node::limits_of(session, coordinator(session, &[])?)?;
                     let present = present.unwrap_or_default().get(name.as_bytes());
                     add(&["LIMITS", name, &change::with_limits(present, rules)?.to_string()]);
                 }
             }
             Change::DeleteUser { name } => add(&["DELUSER", name]),
+            Change::UnsetUser { name } => add(&["UNSETUSER", name]),
             Change::SetOption { name, value } => add(&["OPTION", name, value]),
             Change::UnsetOption { name } => add(&["UNSET", name]),
         }
@@ -200,7 +226,8 @@ fn request(session: &mut Session, verb: &str, changes: &[Change]) -> Result<Vec<
 
 /// An error of SETTINGS with its cure.
 fn refusal(error: Error) -> Failure {
-    const CURES: [(&str, &str); 6] = [
+    const CURES: [(&str, &str); 7] = [
+        ("DIVERGED", copies::KEEP_ADVICE),
         ("ERR", "Correct the command, and run it once more."),
         ("LOCKOUT", change::LOCKOUT_ADVICE),
         ("MIXED", "Start that member, so that the change can be made node by node, or remove it."),

@@ -116,7 +116,7 @@ pub(super) fn users(
 fn user_of(change: &Change) -> Option<&String> {
     match change {
         Change::SetUser { name, .. } | Change::DeleteUser { name } => Some(name),
-        Change::SetOption { .. } | Change::UnsetOption { .. } => None,
+        Change::SetOption { .. } | Change::UnsetOption { .. } | Change::UnsetUser { .. } => None,
     }
 }
 

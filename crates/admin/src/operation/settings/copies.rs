@@ -1,0 +1,170 @@
+//! `settings keep` and `settings renew`: the commands that give all nodes the whole settings of one node. It must never show what
+//! it passes on, which includes the secret.
+
+use std::time::Duration;
+
+use larder_cluster::NodeId;
+use larder_cluster::layout::Difference;
+
+use super::held::{entries_beyond, newest};
+use super::{answering, joining, lock, secret};
+use crate::info::{Info, SettingsState};
+use crate::operation::conditions;
+use crate::operation::failure::Failure;
+use crate::operation::session::{Outcome, Plan, Session, Task};
+use crate::survey::Survey;
+
+pub(super) const KEEP_ADVICE: &str = "Compare the nodes with `larder cluster user list` and `config get`. Then run \
+    `larder cluster settings keep NODE` with the node whose settings are right.";
+/// Time for a primary that has just started to take its settings back from a replica.
+const RETURN_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Gives a primary and all its replicas the settings of the node that the session began with.
+///
+/// # Errors
+/// The nodes are a cluster, or one of them does not answer or cannot store the settings.
+pub fn keep_settings(session: &mut Session) -> Result<Outcome, Failure> {
+    if !session.layout().is_standalone {
+        return Err(Failure::new(
+            "The members of a cluster merge their settings, so there are none to choose from.",
+        )
+        .advise("Correct a value with `larder cluster user set` or `config set`."));
+    }
+    begin(session)?;
+    let (source, mut plan) = (session.survey().seed, Plan::default());
+    joining::require_settings(session, source)?;
+    if unequal(session.survey()).is_none() {
+        return Ok(Outcome::NothingToDo);
+    }
+    for id in answering(session) {
+        if session.survey().settings_state(id) == Some(SettingsState::NoSecret) {
+            continue;
+        }
+        let lost = entries_beyond(session, id, Some(source))?;
+        if !lost.is_empty() {
+            let (node, lost) = (session.layout().name(id), Difference::list(&lost));
+            plan.warnings
+                .push(format!("Node {node} loses its own settings for these names: {lost}."));
+        }
+    }
+    plan.tasks.extend(secret::task(session, &[])?);
+    let text = format!("Give all nodes the settings of {}", session.layout().name(source));
+    plan.tasks.push(Task::new(text, move |session| copy(session, source, &[b"SETTINGS", b"DUMP"])));
+    session.execute(&plan)
+}
+
+/// Gives the settings a new ID and a new secret, so that a copy of a cluster and its original no longer exchange any.
+///
+/// # Errors
+/// A node does not answer or cannot store the settings.
+pub fn renew_settings(session: &mut Session) -> Result<Outcome, Failure> {
+    begin(session)?;
+    let mut plan = Plan::default();
+    plan.tasks.extend(joining::supply_members(session)?);
+    let survey = session.survey();
+    let source = newest(survey).unwrap_or(survey.seed);
+    // An interrupted run leaves two IDs on equal entries, and this run must be able to finish it.
+    if survey.layout.is_standalone {
+        for id in answering(session) {
+            if !entries_beyond(session, id, Some(source))?.is_empty() {
+                return Err(diverged());
+            }
+        }
+    }
+    let mut infos = session.survey().states.values().filter_map(|state| state.info.as_ref());
+    let is_configured = infos.any(|info| info.text("settings_secret") == "configured");
+    let mut request = ["SETTINGS", "DUMP", "RENEW"].map(|word| word.as_bytes().to_vec()).to_vec();
+    let text = if is_configured {
+        plan.warnings.push(
+            "The secret is configured, and stays. Change cluster-secret in the files of all nodes."
+                .to_owned(),
+        );
+        "Give the settings a new ID on all nodes"
+    } else {
+        request.push(secret::new_secret()?);
+        "Give the settings a new ID and a new secret on all nodes"
+    };
+    plan.tasks.push(Task::new(text, move |session| {
+        copy(session, source, &request.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    }));
+    session.execute(&plan)
+}
+
+fn begin(session: &mut Session) -> Result<(), Failure> {
+    lock(session)?;
+    if let Some(problem) = conditions::all_answer(session.survey()) {
+        return Err(Failure::new(problem).advise(
+            "All nodes must take part. Start that node. If it has another password, set LARDER_NODE_PASSWORD to that.",
+        ));
+    }
+    require_new_release(session)
+}
+
+/// The primary comes first, or its replicas would take its former settings again.
+fn copy(session: &mut Session, source: NodeId, request: &[&[u8]]) -> Result<(), Failure> {
+    let dump = session.call(source, request)?;
+    let dump =
+        dump.as_bytes().ok_or_else(|| Failure::new("The reply to SETTINGS DUMP is no string."))?;
+    session.wait_until(|survey| {
+        let mut nodes = survey.layout.nodes.iter();
+        let node =
+            nodes.find(|it| survey.settings_state(it.id) == Some(SettingsState::NoSecret))?;
+        Some(format!("Node {} has no settings yet.", node.address))
+    })?;
+    for id in answering(session).into_iter().rev() {
+        session.call(id, &[b"SETTINGS", b"RESTORE".as_slice(), dump])?;
+    }
+    session.wait_until(unequal)
+}
+
+fn unequal(survey: &Survey) -> Option<String> {
+    let digest = |id| survey.info(id).map(|info| info.text("settings_digest"));
+    let node =
+        survey.answering().into_iter().find(|node| digest(node.id) != digest(survey.seed))?;
+    Some(format!("Node {} has other settings.", node.address))
+}
+
+/// Refuses members that would not understand the command.
+pub(super) fn require_new_release(session: &Session) -> Result<(), Failure> {
+    let survey = session.survey();
+    match survey
+        .answering()
+        .into_iter()
+        .find(|it| !survey.info(it.id).is_some_and(Info::can_restore_settings))
+    {
+        Some(node) => Err(Failure::new(format!(
+            "Node {} is Redis, Valkey, or Larder before 0.3.",
+            node.address
+        ))
+        .advise("Upgrade that node first.")),
+        None => Ok(()),
+    }
+}
+
+/// Whether a node reports that a replica holds settings which its primary lacks.
+pub(super) fn have_diverged(survey: &Survey) -> bool {
+    survey
+        .layout
+        .nodes
+        .iter()
+        .any(|node| survey.settings_state(node.id) == Some(SettingsState::Diverged))
+}
+
+/// Refuses a change on a primary that lacks settings of a replica. Without a common secret, the nodes cannot know that themselves.
+pub(super) fn require_no_divergence(session: &mut Session) -> Result<(), Failure> {
+    let behind = |survey: &Survey| {
+        let primary = survey.layout.owners().next().filter(|_| survey.layout.is_standalone)?;
+        let version = |id| survey.info(id)?.number("settings_version");
+        let is_behind = version(primary.id)? < version(newest(survey)?)?;
+        is_behind.then(|| "The primary has older settings than a replica.".to_owned())
+    };
+    let stays_behind = |session: &mut Session| {
+        behind(session.survey()).is_some()
+            && session.wait_at_most(RETURN_PATIENCE, behind).is_some()
+    };
+    if have_diverged(session.survey()) || stays_behind(session) { Err(diverged()) } else { Ok(()) }
+}
+
+fn diverged() -> Failure {
+    Failure::new("A replica holds settings that its primary lacks.").advise(KEEP_ADVICE)
+}
