@@ -56,3 +56,14 @@ export function slotRanges(ranges) {
   const texts = ranges.slice(0, 2).map(([first, last]) => (first === last ? `${first}` : `${first}–${last}`));
   return texts.join(", ") + (ranges.length > 2 ? ` and ${ranges.length - 2} more` : "");
 }
+
+/**
+ * An age in its largest sensible unit.
+ * @param {number} seconds
+ */
+export function age(seconds) {
+  /** @type {[number, string][]} */
+  const units = [[86_400, "d"], [3600, "h"], [60, "min"]];
+  const [size, unit] = units.find(([length]) => seconds >= 2 * length) ?? [1, "s"];
+  return `${Math.floor(seconds / size)} ${unit}`;
+}

@@ -4,12 +4,15 @@
 
 const KEPT_MS = 10 * 60_000;
 const STORAGE_KEY = "larder-points-2";
+const USER_PREFIX = "userstat_";
 
 export class History {
   /** @type {Point[]} */
   points = restore();
   /** @type {Map<string, number>} Requests per second, by node ID. */
   rates = new Map();
+  /** @type {Map<string, number>} Requests per second, by user. */
+  userRates = new Map();
   /** @type {Status | null} */
   #last = null;
 
@@ -23,6 +26,7 @@ export class History {
       const requests = growth(before.requests, after.requests);
       if (requests !== null && seconds > 0) this.rates.set(id, requests / seconds);
     }
+    this.userRates = seconds > 0 ? ratesByUser(pairs, seconds) : new Map();
     const hits = sum(pairs.map(({ before, after }) => growth(before.hits, after.hits))) ?? 0;
     const misses = sum(pairs.map(({ before, after }) => growth(before.misses, after.misses))) ?? 0;
     const rateOf = (/** @type {"evictions" | "errors" | "oom_errors"} */ counter) => {
@@ -56,6 +60,36 @@ export class History {
 export function sum(values) {
   const known = values.flatMap((value) => value ?? []);
   return known.length > 0 ? known.reduce((total, value) => total + value) : null;
+}
+
+/**
+ * The figures of INFO userstats on one node, by user.
+ * @param {Details | undefined} details
+ * @returns {Map<string, Record<string, number>>}
+ */
+export function usersOf(details) {
+  const lines = Object.entries(details?.fields ?? {}).filter(([name]) => name.startsWith(USER_PREFIX));
+  return new Map(lines.map(([name, line]) => {
+    const figures = line.split(",").map((part) => part.split("=")).map(([figure, value]) => [figure, Number(value)]);
+    return [name.slice(USER_PREFIX.length), Object.fromEntries(figures)];
+  }));
+}
+
+/**
+ * @param {{ before: Details, after: Details }[]} pairs
+ * @param {number} seconds
+ */
+function ratesByUser(pairs, seconds) {
+  /** @type {Map<string, number>} */
+  const rates = new Map();
+  for (const { before, after } of pairs) {
+    const earlier = usersOf(before);
+    for (const [name, { requests }] of usersOf(after)) {
+      const added = growth(earlier.get(name)?.requests ?? null, requests);
+      if (added !== null) rates.set(name, (rates.get(name) ?? 0) + added / seconds);
+    }
+  }
+  return rates;
 }
 
 /**

@@ -13,6 +13,7 @@ import { slots } from "./panels/slots.js";
 import { slowCommands } from "./panels/slow.js";
 import { storage } from "./panels/storage.js";
 import { timeline } from "./panels/timeline.js";
+import { users } from "./panels/users.js";
 import { verdict } from "./panels/verdict.js";
 import { zones } from "./panels/zones.js";
 import { shardsOf } from "./shards.js";
@@ -20,7 +21,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, noLoss, regions, storage, timeline, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, noLoss, regions, storage, users, timeline, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;
@@ -70,7 +71,7 @@ async function fetchStatus() {
 
 /** @param {Status} status */
 function show(status) {
-  view = { status, points: [...history.points], rates: history.rates, shards: shardsOf(status.survey) };
+  view = { status, points: [...history.points], rates: history.rates, userRates: history.userRates, shards: shardsOf(status.survey) };
   const own = status.survey.nodes.find((node) => node.id === status.node);
   update(byId("source"), own ? `seen from ${own.address}` : "");
   update(byId("updated"), `Updated ${format.time(status.time_ms)}`);

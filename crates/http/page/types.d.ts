@@ -37,6 +37,7 @@ export interface StorageTier {
 export interface Survey {
   verdict: Verdict;
   mode: "cluster" | "standalone";
+  backup_age_seconds: number | null;
   findings: { kind: string; verdict: Verdict; text: string }[];
   nodes: ClusterNode[];
   moves: { slots: [number, number][]; from: string; to: string; atomic: boolean }[];
@@ -145,6 +146,8 @@ export interface View {
   points: Point[];
   /** Requests per second, by node ID. */
   rates: Map<string, number>;
+  /** Requests per second, by user. */
+  userRates: Map<string, number>;
   shards: Shard[];
 }
 

@@ -31,6 +31,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "panels/slow.js": SCRIPT,
     "panels/storage.js": SCRIPT,
     "panels/timeline.js": SCRIPT,
+    "panels/users.js": SCRIPT,
     "panels/verdict.js": SCRIPT,
     "panels/zones.js": SCRIPT,
 };

@@ -78,7 +78,7 @@ function reassurance({ survey }) {
 
 /** @param {View} view */
 function totals({ status, shards }) {
-  const { nodes, mode } = status.survey;
+  const { nodes, mode, backup_age_seconds: backupAge } = status.survey;
   const holders = mode === "standalone" ? shards[0].nodes.slice(0, 1) : nodes.filter((node) => node.slot_count > 0);
   // While a primary is down, its replica still knows how many keys the shard has.
   const keysOf = (/** @type {string} */ id) => nodes.find((node) => node.primary === id && node.keys !== null)?.keys;
@@ -87,6 +87,7 @@ function totals({ status, shards }) {
     ...(mode === "cluster" ? [["Shards", `${holders.length}`]] : []),
     ["Keys", format.count(sum(holders.map((node) => node.keys ?? keysOf(node.id))))],
     ["Clients", format.count(sum(nodes.map((node) => status.details[node.id]?.clients)))],
+    ...(backupAge === null ? [] : [["Backup age", format.age(backupAge)]]),
   ];
   return html("dl", { class: "totals" }, figures.map(([name, value]) => html("div", {}, html("dt", {}, name), html("dd", {}, value))));
 }

@@ -12,7 +12,7 @@ use crate::host::{Host, Viewer};
 
 /// The commands that each node is asked. Every field of these sections of INFO reaches the page, in `Details::fields`.
 pub const QUESTIONS: [&[&str]; 4] = [
-    &["INFO", "commandstats", "eviction", "regions", "storage"],
+    &["INFO", "commandstats", "eviction", "regions", "storage", "userstats"],
     &["LATENCY", "HISTOGRAM"],
     &["KEYSTATS"],
     &["SLOWLOG", "GET", "20"],
