@@ -31,6 +31,8 @@ enum Task {
     CrashPoints(check::crash_points::Args),
     /// Random commands get the same replies as from Redis.
     Differential(check::differential::Args),
+    /// Larder with stored users recovers from disasters as Valkey does.
+    Disasters(check::disasters::Args),
     /// Thousands of connections, endless pipelines and huge values.
     Endure(check::endure::Args),
     /// The disk of a real server fails under load; needs cc.
@@ -98,6 +100,7 @@ fn main() -> Result<()> {
         Task::Crash(args) => check::crash::run(&args),
         Task::CrashPoints(args) => check::crash_points::run(&args),
         Task::Differential(args) => check::differential::run(&args),
+        Task::Disasters(args) => check::disasters::run(&args),
         Task::Endure(args) => check::endure::run(&args),
         Task::Faults(args) => check::faults::run(&args),
         Task::FieldTtl(args) => check::field_ttl::run(&args),

@@ -10,6 +10,7 @@ pub mod counting;
 pub mod crash;
 pub mod crash_points;
 pub mod differential;
+pub mod disasters;
 pub mod endure;
 pub mod faults;
 pub mod field_ttl;

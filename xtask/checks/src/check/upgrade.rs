@@ -1,5 +1,6 @@
 //! `cargo xtask check upgrade`: a cluster, a no-loss cluster and two regions of an earlier release are upgraded node by node while
-//! checking clients write. Every handover is planned, so no mode may lose or double an acknowledged write.
+//! checking clients write. Every handover is planned, so no mode may lose or double an acknowledged write. A stored user changes
+//! through old and new nodes meanwhile.
 
 mod load;
 mod site;
@@ -89,11 +90,15 @@ fn upgrade(sites: &mut [Site], new: &str) -> Result<String> {
         progress.wait()?;
         for site in sites.iter_mut() {
             for (primary, replica) in site.shards()? {
+                site.change_user(new, primary)?;
                 site.restart(replica, new, primary)?;
+                site.change_user(new, primary)?;
                 progress.wait()?;
                 site.hand_over(primary, replica)?;
+                site.change_user(new, replica)?;
                 progress.wait()?;
                 site.restart(primary, new, replica)?;
+                site.check_user()?;
                 progress.wait()?;
             }
         }

@@ -16,6 +16,8 @@ pub struct Site {
     folder: Folder,
     is_cluster: bool,
     is_no_loss: bool,
+    /// The password of the stored user is the number of its changes.
+    user_changes: usize,
 }
 
 impl Site {
@@ -44,7 +46,13 @@ impl Site {
     }
 
     fn new(is_cluster: bool, is_no_loss: bool) -> Site {
-        Site { nodes: Vec::new(), folder: Folder::new("upgrade"), is_cluster, is_no_loss }
+        Site {
+            nodes: Vec::new(),
+            folder: Folder::new("upgrade"),
+            is_cluster,
+            is_no_loss,
+            user_changes: 0,
+        }
     }
 
     /// A cluster in the default mode restarts from RDB files, and the others from append-only files.
@@ -95,6 +103,30 @@ impl Site {
         }
         self.nodes.insert(replica, setup.try_start()?);
         self.wait_until_whole()
+    }
+
+    /// Gives a stored user a new password through one node, unless some node is too old to hold settings.
+    pub fn change_user(&mut self, program: &str, through: usize) -> Result<()> {
+        for node in &self.nodes {
+            if !node.try_ask("INFO")?.contains("settings_state") {
+                return Ok(());
+            }
+        }
+        self.check_user()?;
+        self.user_changes += 1;
+        let (node, password) = (self.nodes[through].address(), self.user_changes);
+        tool(program, &format!("cluster user set {node} stored on resetpass >{password} --yes"))?;
+        self.check_user()
+    }
+
+    /// Fails unless every node accepts only the newest password of that user.
+    pub fn check_user(&self) -> Result<()> {
+        let Some(former) = self.user_changes.checked_sub(1) else { return Ok(()) };
+        for node in &self.nodes {
+            node.try_ask(format!("AUTH stored {}", self.user_changes))?;
+            node.try_connect()?.try_ask_error(format!("AUTH stored {former}"))?;
+        }
+        Ok(())
     }
 
     /// Makes a replica the primary by a planned failover.
