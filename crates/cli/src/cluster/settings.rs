@@ -38,7 +38,13 @@ pub enum Config {
 #[derive(Subcommand)]
 pub(super) enum Settings {
     /// Give a primary and all its replicas the settings of the named node
-    Keep(Target),
+    Keep {
+        #[command(flatten)]
+        target: Target,
+        /// Replicas that cannot log in to their primary, as HOST:PORT
+        #[arg(value_name = "REPLICA")]
+        unlinked: Vec<Address>,
+    },
     /// Give the settings a new ID and a new secret, as a copy of a cluster needs
     Renew(Target),
 }
@@ -178,7 +184,11 @@ impl Settings {
             pool.set_second_password(password);
         }
         match self {
-            Settings::Keep(it) => it.conduct.run_with(pool, &it.address, operation::keep_settings),
+            Settings::Keep { target, unlinked } => {
+                target
+                    .conduct
+                    .run_with(pool, &target.address, |it| operation::keep_settings(it, unlinked))
+            }
             Settings::Renew(it) => {
                 it.conduct.run_with(pool, &it.address, operation::renew_settings)
             }

@@ -67,6 +67,8 @@ mod restarts;
 mod script_memory;
 mod scripts;
 mod search;
+mod settings_guards;
+mod settings_recovery;
 mod shared_settings;
 mod slot_failures;
 mod snapshot_memory;

@@ -22,7 +22,7 @@ pub(super) static ROWS: &[Row] = &[
         "stored-settings",
         Kind::Choice(StoredSettings::NAMES),
         "compare",
-        "Whether the node compares its stored users and options with the cluster's before it serves, trusts them, or ignores them.",
+        "What a starting node does with its stored users and options: compare them with the cluster's for up to 3 seconds, require that comparison before any login, trust them, or ignore them.",
     )
     .immutable(),
     Row::new(

@@ -1,6 +1,6 @@
 //! The responder's side of the exchange.
 
-use super::calls::{IN_PUBLIC, UNNAMED};
+use super::calls::{HOLDS_NOTHING, IN_PUBLIC, UNNAMED};
 use super::{Host, Machine, Peer};
 use crate::exchange::{Message, Nonce, Session, Step};
 use crate::map::{MAP_BYTES_MAX, Map};
@@ -30,7 +30,7 @@ impl Machine {
             return;
         }
         let nonce = self.draw_nonce();
-        let Some(secret) = self.key(is_public) else { return refuse(host, from, call) };
+        let Some(secret) = self.key(is_public) else { return self.refuse(host, from, call) };
         let me = self.view().filter(|_| from != Peer::Client).map_or(UNNAMED, |view| view.me);
         let session = Session::new(&secret, call, &nonce, &me);
         self.answering.truncate(ANSWERING_MAX - 1);
@@ -62,7 +62,7 @@ impl Machine {
             (answering.is_public, [&answering.pieces, message.content].concat());
         let plain = answering.session.open(&Message { content: &content, ..*message });
         let Some(plain) = plain.filter(|_| !is_public || self.is_public()) else {
-            return refuse(host, from, message.call);
+            return self.refuse(host, from, message.call);
         };
         if message.step == Step::Offer {
             if self.take_offer(host, from, Map::decode(&plain), is_public) {
@@ -101,8 +101,9 @@ impl Machine {
         let is_it = |it: &Answering| it.call == call && it.from == from && it.awaited == step;
         self.answering.remove(self.answering.iter().position(is_it)?)
     }
-}
 
-fn refuse(host: &mut dyn Host, to: Peer, call: Nonce) {
-    host.send(to, Message { step: Step::Refused, call, content: &[] }.encode());
+    fn refuse(&self, host: &mut dyn Host, to: Peer, call: Nonce) {
+        let content = if self.stored.map.is_empty() { HOLDS_NOTHING } else { &[] };
+        host.send(to, Message { step: Step::Refused, call, content }.encode());
+    }
 }

@@ -18,6 +18,8 @@ const CATCH_UP_CALLS_MAX: usize = 8;
 pub(super) const UNNAMED: NodeName = [0; 40];
 /// The content of a `Hello` that asks for a public exchange.
 pub(super) const IN_PUBLIC: &[u8] = &[1];
+/// The content of `Refused` from a node without settings.
+pub(super) const HOLDS_NOTHING: &[u8] = &[0];
 
 /// What this node knows from its calls to one peer.
 #[derive(Default)]
@@ -188,7 +190,13 @@ impl Machine {
         let outcome = match message.step {
             // The peer has got a user or an option meanwhile, which its next summary will show.
             Step::Refused if call.is_public => return,
-            Step::Refused => return self.note_refusal(host, peer),
+            Step::Refused => {
+                // A primary that has lost its folder no longer holds what it reported on the last link.
+                if message.content == HOLDS_NOTHING && !self.stored.map.is_empty() {
+                    self.primary_holds_settings(host, false);
+                }
+                return self.note_refusal(host, peer);
+            }
             Step::Challenge => self.prove(host, peer, &mut call, message.content),
             Step::Piece => {
                 call.send_piece(host);

@@ -45,9 +45,8 @@ impl Machine {
         }
     }
 
-    /// No connection to the primary could be made. It may return without its settings, so what it has said no longer holds.
+    /// No connection to the primary could be made.
     pub fn primary_is_down(&mut self) {
-        self.primary_holds = false;
         self.call_primary_soon();
     }
 

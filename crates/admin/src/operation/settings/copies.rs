@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use larder_cluster::NodeId;
-use larder_cluster::layout::Difference;
+use larder_cluster::layout::{Address, Difference};
 
 use super::held::{entries_beyond, newest};
 use super::{answering, joining, lock, secret};
@@ -19,21 +19,28 @@ pub(super) const KEEP_ADVICE: &str = "Compare the nodes with `larder cluster use
 /// Time for a primary that has just started to take its settings back from a replica.
 const RETURN_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Gives a primary and all its replicas the settings of the node that the session began with.
+/// Gives a primary and all its replicas the settings of the node that the session began with. `unlinked` are replicas that
+/// their primary does not know.
 ///
 /// # Errors
 /// The nodes are a cluster, or one of them does not answer or cannot store the settings.
-pub fn keep_settings(session: &mut Session) -> Result<Outcome, Failure> {
+pub fn keep_settings(session: &mut Session, unlinked: &[Address]) -> Result<Outcome, Failure> {
     if !session.layout().is_standalone {
         return Err(Failure::new(
             "The members of a cluster merge their settings, so there are none to choose from.",
         )
         .advise("Correct a value with `larder cluster user set` or `config set`."));
     }
+    joining::invite(session, unlinked)?;
     begin(session)?;
     let (source, mut plan) = (session.survey().seed, Plan::default());
     joining::require_settings(session, source)?;
     if unequal(session.survey()).is_none() {
+        if have_diverged(session.survey()) {
+            return Err(diverged().advise(
+                "That replica is not linked to the primary. Add its address to the command.",
+            ));
+        }
         return Ok(Outcome::NothingToDo);
     }
     for id in answering(session) {

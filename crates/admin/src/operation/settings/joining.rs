@@ -92,9 +92,8 @@ pub fn lack_only_secret(session: &mut Session, nodes: &[Address]) -> bool {
     ids.is_some_and(|ids| ids.iter().any(lacks))
 }
 
-/// Gives the secret to members that were down when it was made, or to the replicas of a standalone primary. Such a replica is
-/// unknown to its primary if it still has an older `masterauth`.
-pub fn give_secret(session: &mut Session, nodes: &[Address]) -> Result<Outcome, Failure> {
+/// Includes these nodes in the surveys. A standalone replica is unknown to its primary if it has another `masterauth`.
+pub(super) fn invite(session: &mut Session, nodes: &[Address]) -> Result<Vec<NodeId>, Failure> {
     let mut ids = Vec::new();
     for address in nodes {
         let (node, state) = session.pool.inspect_alone(address)?;
@@ -110,6 +109,12 @@ pub fn give_secret(session: &mut Session, nodes: &[Address]) -> Result<Outcome, 
         ids.push(node.id);
     }
     session.refresh()?;
+    Ok(ids)
+}
+
+/// Gives the secret to members that were down when it was made, or to the replicas of a standalone primary.
+pub fn give_secret(session: &mut Session, nodes: &[Address]) -> Result<Outcome, Failure> {
+    let ids = invite(session, nodes)?;
     session.lock()?;
     if newest(session.survey()).is_none() {
         ids.iter().try_for_each(|id| require_settings(session, *id))?;
