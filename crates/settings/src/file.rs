@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::bytes::{Reader, put_string};
+use crate::bytes::{Reader, put_string, read_string};
 use crate::exchange::Secret;
 use crate::map::Map;
 
@@ -35,7 +35,7 @@ pub struct Notes {
 
 impl Notes {
     fn read(reader: &mut Reader<'_>) -> Option<Notes> {
-        let source = str::from_utf8(reader.string()?).ok()?.to_owned();
+        let source = str::from_utf8(read_string(reader)?).ok()?.to_owned();
         let notes = Notes { source, is_missing: reader.flag()?, is_joining: reader.flag()? };
         (notes != Notes::default()).then_some(notes)
     }
@@ -93,7 +93,7 @@ impl Stored {
                 _ => return None,
             };
             Some(Stored {
-                secret: Secret::new(reader.string()?),
+                secret: Secret::new(read_string(&mut reader)?),
                 map: Map::decode(reader.0)?,
                 notes,
             })
