@@ -6,6 +6,7 @@ pub mod audit;
 pub mod fetching;
 pub mod forwarding;
 pub mod gates;
+pub mod health;
 pub mod limits;
 mod lookups;
 pub mod outcome;

@@ -237,6 +237,7 @@ impl Server {
             log.configure(limit, len_max);
         }
         crate::system::log::set_level(config.loglevel.into());
+        crate::system::log::set_form(config.log_format, config.log_time);
         crate::system::log::set_role(config.replicaof.is_some());
         if self.replication.kept.load(Ordering::Acquire) {
             self.node.engine.journal.set_backlog(config.repl_backlog_size);
@@ -254,10 +255,20 @@ impl Server {
         self.node.set_config(config);
         self.tier.configure(&self.node, &self.node.config());
         self.node.configure_budget(&self.node.config());
-        let differs = self.replication.state().differs;
-        self.cluster.configure(&self.node.config(), differs);
+        self.configure_cluster();
         self.held_settings().wake();
         self.node.observe();
+    }
+
+    /// Gives the cluster the present options, and whether this node may stand for election.
+    pub fn configure_cluster(&self) {
+        let is_unfit = self.replication.state().differs
+            || self
+                .node
+                .engine
+                .restrictions
+                .has(larder_engine::restrictions::Restriction::Unelectable);
+        self.cluster.configure(&self.node.config(), is_unfit);
     }
 
     /// Replaces the limits of one user, also on its open connections. Like every change of the configuration, it belongs

@@ -136,7 +136,7 @@ fn run(
             .is_on()
             .then(|| cluster::bus::start(&(Arc::clone(&server) as _)))
             .transpose()?;
-        settings::runtime::start(&server)?;
+
         lifecycle::begin(&(Arc::clone(&server) as _))
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
         workers.start(&server)?;
@@ -171,6 +171,7 @@ fn begin_log(raw: &RawConfig, config: &Config) -> Result<(), String> {
             .map_err(|error| format!("Can't open the log file {path}: {error}"))?;
     }
     crate::system::log::set_level(config.loglevel.into());
+    crate::system::log::set_form(config.log_format, config.log_time);
     crate::system::log::set_role(config.replicaof.is_some());
     let version = env!("CARGO_PKG_VERSION");
     notice(&format!("Larder {version} is starting, PID {}", std::process::id()));
@@ -261,6 +262,10 @@ impl Workers {
 
     /// Starts them, unless they run already.
     fn start(&mut self, server: &Arc<Server>) -> Result<(), String> {
+        // Logins depend on the settings, also during a load.
+        if !self.idle.is_empty() {
+            settings::runtime::start(server)?;
+        }
         for (number, reactor) in self.idle.drain(..).enumerate() {
             let worker = Worker::new(Arc::clone(server), number, reactor, random()?);
             let server = Arc::clone(server);
@@ -302,8 +307,10 @@ fn keep_running(
     let mut rounds = 0u32;
     let mut unaware = Some(supervisor);
     while !server.node.stopping.load(Ordering::Acquire) {
-        let serves = !server.node.engine.restrictions.has(Restriction::Comparing);
-        if let Some(supervisor) = unaware.take_if(|_| serves) {
+        // A supervisor would kill a node that waits for its secret, and so keep the operator from bringing it.
+        if let Some(supervisor) =
+            unaware.take_if(|_| server.held_settings().access().accepts_logins)
+        {
             supervisor.ready();
         }
         rounds = rounds.wrapping_add(1);

@@ -36,7 +36,8 @@ pub struct Notes {
 impl Notes {
     fn read(reader: &mut Reader<'_>) -> Option<Notes> {
         let source = str::from_utf8(read_string(reader)?).ok()?.to_owned();
-        let notes = Notes { source, is_missing: reader.flag()?, is_joining: reader.flag()? };
+        let notes =
+            Notes { source, is_missing: reader.flag().ok()?, is_joining: reader.flag().ok()? };
         (notes != Notes::default()).then_some(notes)
     }
 }
@@ -87,7 +88,7 @@ impl Stored {
         }
         let read = || {
             let mut reader = Reader(content.strip_prefix(SIGNATURE)?);
-            let notes = match reader.array::<2>()?.as_slice() {
+            let notes = match reader.array::<2>().ok()?.as_slice() {
                 VERSION => Notes::default(),
                 VERSION_WITH_NOTES => Notes::read(&mut reader)?,
                 _ => return None,

@@ -267,6 +267,7 @@ pub const LONG: Tier = Tier {
                 Measure("storage --megabytes 40|100 memory copies"),
             ],
         )),
+        timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
         timed(step("key-prefixes", &[], &[Check("key-prefixes")])),
         timed(step("import-speed", &[REDIS_88], &[Check("import speed")])),
         timed(step("endure", &[], &[Check("endure")])),

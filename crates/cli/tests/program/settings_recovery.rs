@@ -155,7 +155,7 @@ fn settings_that_have_diverged_block_changes_until_one_side_is_kept() {
     until_state(&pair[0], "diverged");
     assert!(accepts(&pair[1], "tester test") && !accepts(&pair[0], "tester test"));
     run(&pair, "config set @1 hz 20", 1, &["settings keep"]);
-    
+
     run(&pair, "settings keep @0 @1", 0, &["@1 loses its own settings for these names: tester"]);
     assert!(!accepts(&pair[1], "tester test"));
     run(&pair, "config set @0 hz 20", 0, &[]);
@@ -172,7 +172,7 @@ fn a_copy_of_a_cluster_cannot_change_the_original_and_can_be_renewed() {
     restore(&nodes[0], &staging);
     staging.ask("SETTINGS CHANGE USER leaver 2 on >word");
     restore(&staging, &stray);
-stray.restart().unwrap();
+    stray.restart().unwrap();
     nodes.nodes.push(stray);
     run(
         &nodes,

@@ -57,15 +57,13 @@ pub(super) static ROWS: &[Row] = &[
         .harmless("background work is shared by the workers and follows the load"),
     Row::new("loglevel", Kind::Choice(LogLevel::NAMES), "notice", "Verbosity of the log."),
     Row::new("logfile", Kind::Text, "", "File for the log; empty = standard output.").immutable(),
-    Row::new("log-format", Kind::Choice(LogFormat::NAMES), "legacy", "Form of a log line.")
-        ,
+    Row::new("log-format", Kind::Choice(LogFormat::NAMES), "legacy", "Form of a log line."),
     Row::new(
         "log-timestamp-format",
         Kind::Choice(LogTime::NAMES),
         "legacy",
         "Form of the time in a log line.",
-    )
-    ,
+    ),
     Row::new("syslog-enabled", Kind::Bool, "no", "Log to the system log.")
         .immutable()
         .harmless(SYSLOG),

@@ -117,7 +117,13 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
     let mut data = report(&**server);
     data.loaded.take_if(|_| no_loss::has_lost_its_aof(&**server, text.as_deref()));
     let start = Start { nodes_conf: text, data, ..random_start()? };
-    let mut core = Core::new(settings(&config), start, cluster.clock()).map_err(|error| {
+    let mut settings = settings(&config);
+    settings.replica_no_failover |= server
+        .node()
+        .engine
+        .restrictions
+        .has(larder_engine::restrictions::Restriction::Unelectable);
+    let mut core = Core::new(settings, start, cluster.clock()).map_err(|error| {
         format!(
             "Unrecoverable error: corrupted cluster config file {}: {error}",
             config.cluster_config_file

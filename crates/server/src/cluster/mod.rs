@@ -247,13 +247,13 @@ impl Cluster {
     }
 
     /// Takes a changed configuration over at once: what CLUSTER NODES shows of this node is what CONFIG SET said just before.
-    /// A replica that `differs` from its primary does not stand for election.
-    pub fn configure(&self, config: &Config, differs: bool) {
+    /// A replica that `is_unfit` does not stand for election.
+    pub fn configure(&self, config: &Config, is_unfit: bool) {
         if !self.on {
             return;
         }
         let mut settings = settings::settings(config);
-        settings.replica_no_failover |= differs;
+        settings.replica_no_failover |= is_unfit;
         let event = Event::Configure(Box::new(settings));
         let newer = self.core.lock().as_mut().map(|core| {
             core.handle(self.clock(), event);

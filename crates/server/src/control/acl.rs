@@ -1,7 +1,7 @@
 //! ACL: shows, changes, loads and saves users, and tells who was refused what.
 
 use larder_acl::{CATEGORIES, Catalog, CommandId, SetError, Users, category};
-use larder_commands::rules::{Rules, Secrets};
+use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_protocol::reply::Reply;
 
@@ -52,7 +52,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1) amortized time considering the typical user.",
         summary: "Deletes users, and closes their connections.",
         usage: "username [username ...]",
-        ..ADMIN.with(Rules::LOCAL)
+        ..ADMIN.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "dryrun",
@@ -94,7 +94,7 @@ const SUBCOMMANDS: &[Command] = &[
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
         summary: "Reads the users from the ACL file anew.",
-        ..ADMIN.with(Rules::LOCAL)
+        ..ADMIN.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "log",
@@ -122,7 +122,7 @@ const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N). Where N is the number of rules provided.",
         summary: "Makes or changes a user.",
         usage: "username [rule [rule ...]]",
-        ..ADMIN.with(Rules::LOCAL.secrets(Secrets::From(2)))
+        ..ADMIN.with(Rules::LOCAL.secrets(Secrets::UserRules).and(Special::Logged))
     },
     Command {
         name: "users",

@@ -132,6 +132,9 @@ fn apply_change(
 ) -> Result<(), CommandError> {
     let server = call.runner.server;
     let change = change_of(name, args)?;
+    if let Change::Failover(_) = change {
+        server.held_settings().check_promotion()?;
+    }
     let has_keepers = server.cluster.has_keepers();
     if let Change::SetSlot(slot, SlotChange::Migrating(target)) = &change
         && has_keepers
@@ -207,6 +210,7 @@ fn change_of(name: &str, args: Args<'_>) -> Result<Change, CommandError> {
         "delslotsrange" => Change::DelSlots(slot_ranges(args, name)?),
         "flushslots" => Change::FlushSlots,
         "bumpepoch" => Change::BumpEpoch,
+        "keepers" if args.is(2, "ACCEPT-LOSS") => Change::AbandonKeepers,
         "keepers" => Change::Keepers(switch_of(args)?),
         "no-loss" => Change::NoLoss(switch_of(args)?),
         "saveconfig" => Change::SaveConfig,

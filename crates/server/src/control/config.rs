@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::sync::Arc;
 
-use larder_commands::rules::{Rules, Secrets};
+use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_engine::restrictions::Restriction;
 use larder_settings::Kind;
@@ -64,9 +64,11 @@ pub const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) when N is the number of configuration parameters provided",
         summary: "Changes options.",
         usage: "parameter value [parameter value ...]",
-        ..SUB.with(Rules::LOCAL.secrets(Secrets::OptionValues))
+        ..SUB.with(Rules::LOCAL.secrets(Secrets::OptionValues).and(Special::Logged))
     },
 ];
+
+const CLUSTER_SECRET: &str = "cluster-secret";
 
 /// CONFIG.
 pub fn config(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -83,13 +85,32 @@ pub fn config(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
 }
 
 fn get(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
-    let found = call.runner.server.node.config().get(args.from(2));
+    let server = call.runner.server;
+    let mut found = server.node.config().get(args.from(2));
+    // The settings that this node lacks may have deleted the user.
+    if !server.held_settings().access().serves() {
+        found.retain(|(name, _)| {
+            options::find(name).is_none_or(|(_, row, _)| row.kind != options::Kind::Secret)
+        });
+    }
+    if !may_handle_secret(call) {
+        found
+            .retain(|(name, value)| value.is_empty() || !name.eq_ignore_ascii_case(CLUSTER_SECRET));
+    }
     let mut reply = call.reply();
     reply.map(found.len());
     for (name, value) in found {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }
+}
+
+fn may_handle_secret(call: &Call<'_, '_, '_>) -> bool {
+    call.session
+        .login
+        .user
+        .as_ref()
+        .is_none_or(|user| call.runner.server.users.may_handle_secret(user))
 }
 
 fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
@@ -126,6 +147,11 @@ fn set(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         .config()
         .set_from(&pairs, local)
         .map_err(|error| CommandError::new(error.to_string()))?;
+    if fresh.cluster_secret != server.node.config().cluster_secret && !may_handle_secret(call) {
+        return Err(CommandError::text(
+            "NOPERM Changing cluster-secret needs the right to SETTINGS SECRET",
+        ));
+    }
     let notices: Vec<_> = changed.iter().filter_map(|id| fresh.notice(*id)).collect();
     // Files may have changed under the same name: naming one again reads it again.
     for (name, _) in &pairs {

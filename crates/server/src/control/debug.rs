@@ -37,7 +37,7 @@ const DEBUG: Command = Command {
         .or(Flags::PROTECTED),
     complexity: "Depends on subcommand.",
     summary: "For tests.",
-    ..Command::control(Group::Server).with(Rules::LOCAL.and(Special::Probe))
+    ..Command::control(Group::Server).with(Rules::LOCAL.and(Special::Probe).and(Special::Reveals))
 };
 
 /// What one subcommand does.

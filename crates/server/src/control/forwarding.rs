@@ -1,6 +1,5 @@
 //! CLIENT FORWARDING, with which another node opens a link for the requests of its clients.
 
-use larder_acl::{Catalog, User};
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 
@@ -32,7 +31,7 @@ pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
             "NOPERM CLIENT FORWARDING is accepted once per connection, on the usual port of a cluster node",
         ));
     }
-    if call.session.login.user.as_ref().is_some_and(|own| !may_forward(own, server.users.catalog)) {
+    if call.session.login.user.as_ref().is_some_and(|own| !server.users.may_forward(own)) {
         let text =
             [b"NOPERM User ", call.session.username(), b" lacks the rule +client|forwarding"];
         return Err(CommandError::quoting(text.concat()));
@@ -51,11 +50,4 @@ pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     call.session.modes.no_evict = true;
     call.reply().ok();
     Ok(())
-}
-
-/// A limited user needs the rule by name. Otherwise `+@all` or `+client` would let it take on any user's keys.
-fn may_forward(user: &User, catalog: &Catalog) -> bool {
-    let rules = || user.root().describe_commands(catalog);
-    user.is_unlimited()
-        || rules().split(|byte| *byte == b' ').any(|rule| rule == b"+client|forwarding")
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use larder_commands::rules::Rules;
+use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
@@ -26,7 +26,8 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         summary: "Estimates of the hottest keys, the largest keys, and the load of the slots.",
         usage: "[SAMPLE keys events]",
-        ..Command::control(Group::Server).with(Rules::LOCAL)
+        ..Command::control(Group::Server)
+            .with(Rules::LOCAL.and(Special::Reveals).stands_for(&["scan"]))
     },
     key_stats,
 )];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use larder_cluster::routing::RoutingNode;
-use larder_commands::rules::{Merge, Rules};
+use larder_commands::rules::{Merge, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_memcached::Report;
 use larder_protocol::reply::{Reply, Version};
@@ -50,7 +50,7 @@ pub const COMMANDS: &[(ControlCommand, &str)] = &[
                 arity: 2,
                 flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
                 tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-                ..BASE.with(Rules::on_shards(Merge::AllSucceeded))
+                ..BASE.with(Rules::on_shards(Merge::AllSucceeded).and(Special::Logged))
             },
             flush,
         ),

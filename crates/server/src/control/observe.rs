@@ -1,6 +1,6 @@
 //! SLOWLOG, COMMANDLOG and MONITOR: what operators look at while the server runs.
 
-use larder_commands::rules::Rules;
+use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
 use super::named;
@@ -40,7 +40,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "monitor",
             flags: ADMIN.or(Flags::NOSCRIPT),
             summary: "Shows every command that the server runs.",
-            ..SUB.with(Rules::LOCAL)
+            ..SUB.with(Rules::LOCAL.and(Special::Reveals))
         },
         monitor,
     ),
@@ -56,7 +56,7 @@ const SLOWLOG: &[Command] = &[
         complexity: "O(N) where N is the number of entries returned",
         summary: "The newest entries.",
         usage: "[count]",
-        ..LOG.with(Rules::LOCAL)
+        ..LOG.with(Rules::LOCAL.and(Special::Reveals))
     },
     Command {
         name: "len",
@@ -86,7 +86,7 @@ const COMMANDLOG: &[Command] = &[
         complexity: "O(N) where N is the number of entries returned",
         summary: "The newest entries of one log.",
         usage: "count <SLOW | LARGE-REQUEST | LARGE-REPLY>",
-        ..LOG.with(Rules::LOCAL)
+        ..LOG.with(Rules::LOCAL.and(Special::Reveals))
     },
     Command {
         name: "len",

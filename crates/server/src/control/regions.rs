@@ -1,6 +1,6 @@
 //! REGION: the settings of active-active regions, and the start of a link. `larder geo` and other regions send these.
 
-use larder_commands::rules::Rules;
+use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_regions::link::PROTOCOL;
 use larder_regions::{Announcement, Settings};
@@ -34,7 +34,9 @@ const REGION: &[Command] = &[
         complexity: "O(N) where N is the number of keys, when the server joins a group.",
         summary: "Sets the members and prefixes of this server's group of regions.",
         usage: "settings",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(
+            Rules::LOCAL.and(Special::Logged).and(Special::Reveals).stands_for(&["replicaof"]),
+        )
     },
     Command::help(Group::Server, "0.1.0"),
     Command {
@@ -43,7 +45,7 @@ const REGION: &[Command] = &[
         flags: ADMIN,
         summary: "Turns the connection into a link from another region.",
         usage: "protocol",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Reveals).stands_for(&["psync", "restore"]))
     },
     Command {
         name: "settings",

@@ -31,10 +31,17 @@ const FOLLOW: Draft = Command {
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::exclusive(
-        Command { name: "replicaof", since: "5.0.0", ..FOLLOW.with(Rules::LOCAL) },
+        Command {
+            name: "replicaof",
+            since: "5.0.0",
+            ..FOLLOW.with(Rules::LOCAL.and(Special::Logged))
+        },
         replica_of,
     ),
-    ControlCommand::exclusive(Command { name: "slaveof", ..FOLLOW.with(Rules::LOCAL) }, replica_of),
+    ControlCommand::exclusive(
+        Command { name: "slaveof", ..FOLLOW.with(Rules::LOCAL.and(Special::Logged)) },
+        replica_of,
+    ),
     ControlCommand::new(
         Command {
             name: "role",
@@ -59,7 +66,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: ADMIN.or(Flags::STALE),
             summary: "Hands the primary's part over to a replica that has everything.",
             usage: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
-            ..BASE.with(Rules::LOCAL)
+            ..BASE.with(Rules::LOCAL.and(Special::Logged))
         },
         failover_command,
     ),
@@ -139,6 +146,7 @@ fn replica_of(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
     }
     let peer = call.session.remote.address.to_string();
     if args.is(1, "NO") && args.is(2, "ONE") {
+        server.held_settings().check_promotion()?;
         if replication.is_replica() {
             // A transaction cannot wait, because the stream is not applied during the exclusive section.
             if !call.in_exec && !roles::drain_link(server) {

@@ -47,7 +47,11 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "flushdb",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             summary: "Removes all keys of the selected database.",
-            ..FLUSH.with(Rules::on_shards(Merge::AllSucceeded).replay(Replay::FlushDatabase))
+            ..FLUSH.with(
+                Rules::on_shards(Merge::AllSucceeded)
+                    .replay(Replay::FlushDatabase)
+                    .and(Special::Logged),
+            )
         },
         |call, args| flush(call, args, false),
     ),
@@ -59,7 +63,8 @@ pub const COMMANDS: &[ControlCommand] = &[
             ..FLUSH.with(
                 Rules::on_shards(Merge::AllSucceeded)
                     .touches(Touches::AllDatabases)
-                    .replay(Replay::FlushAll),
+                    .replay(Replay::FlushAll)
+                    .and(Special::Logged),
             )
         },
         |call, args| flush(call, args, true),
@@ -74,7 +79,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(N) where N is the count of clients watching or blocking on keys from both databases.",
             summary: "Exchanges two databases.",
             usage: "index1 index2",
-            ..BASE.with(Rules::PRIMARY.touches(Touches::TwoDatabases).replay(Replay::Swap))
+            ..BASE.with(
+                Rules::PRIMARY
+                    .touches(Touches::TwoDatabases)
+                    .replay(Replay::Swap)
+                    .and(Special::Logged),
+            )
         },
         swapdb,
     ),

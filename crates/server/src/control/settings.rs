@@ -3,24 +3,29 @@
 
 mod applying;
 mod changes;
+mod consequences;
 mod files;
-mod follower;
 mod lockout;
+mod peers;
 pub mod runtime;
 
-use larder_commands::rules::{Rules, Secrets};
+use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_settings::ChangeError;
+use larder_settings::exchange::PIECE_BYTES;
+use larder_settings::{ChangeError, Standing};
 
 use super::{bad_subcommand, named};
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::server::held_settings::{Caller, Input, Request, conflicts, options};
+use crate::telemetry::change_log;
 
 const ADMIN: Flags = Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE).or(Flags::NO_MULTI);
 const BASE: Draft = Command { since: "0.2.0", ..Command::control(Group::Server) };
 const WITH_SECRETS: Rules = Rules::LOCAL.secrets(Secrets::From(2));
-/// The largest message that a client without a login can make the thread hold. A caller's messages are far shorter.
-const EXCHANGE_BYTES_MAX: usize = 256;
+/// The largest message that a client without a login can make the thread hold.
+const EXCHANGE_BYTES_MAX: usize = PIECE_BYTES + 64;
+/// The holder of the secret can read and change all users and options.
+const EVERYTHING: &[&str] = &["acl|list", "acl|setuser", "acl|deluser", "config|get", "config|set"];
 const BUSY: &str = "TRYAGAIN Too many requests for the settings are waiting";
 
 /// The rows. The command is Larder's own, and `since` is its version.
@@ -44,7 +49,7 @@ const SETTINGS: &[Command] = &[
         complexity: "O(N) where N is the size of the settings.",
         summary: "Changes users and options on all nodes, and returns the new digest once a majority has stored them.",
         usage: "change [change ...]",
-        ..BASE.with(WITH_SECRETS)
+        ..BASE.with(WITH_SECRETS.stands_for(&["acl|setuser", "acl|deluser", "config|set"]))
     },
     Command {
         name: "check",
@@ -53,7 +58,7 @@ const SETTINGS: &[Command] = &[
         complexity: "O(N) where N is the size of the settings.",
         summary: "Checks changes on this node without making them, and returns warnings.",
         usage: "change [change ...]",
-        ..BASE.with(WITH_SECRETS)
+        ..BASE.with(WITH_SECRETS.stands_for(&["acl|setuser", "acl|deluser", "config|set"]))
     },
     Command {
         name: "conflicts",
@@ -64,10 +69,20 @@ const SETTINGS: &[Command] = &[
         ..BASE.with(Rules::LOCAL)
     },
     Command {
+        name: "dump",
+        arity: -2,
+        since: "0.3.0",
+        flags: ADMIN,
+        complexity: "O(N) where N is the size of the settings.",
+        summary: "Returns all settings with the secret, or a copy of them with a new ID.",
+        usage: "[RENEW [secret]]",
+        ..BASE.with(WITH_SECRETS.and(Special::Reveals).stands_for(EVERYTHING))
+    },
+    Command {
         name: "exchange",
         arity: 3,
-        flags: ADMIN.or(Flags::NO_AUTH),
-        summary: "Internal: a replica proves the secret and reads its primary's settings.",
+        flags: ADMIN.or(Flags::NO_AUTH).or(Flags::LOADING),
+        summary: "Internal: a replica or a loading node proves the secret and compares settings.",
         usage: "message",
         ..BASE.with(WITH_SECRETS)
     },
@@ -76,7 +91,7 @@ const SETTINGS: &[Command] = &[
         arity: 2,
         flags: ADMIN,
         summary: "Returns requirepass and masterauth as the node was started with them.",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Reveals).stands_for(&["config|get"]))
     },
     Command::help(Group::Server, "0.2.0"),
     Command {
@@ -86,15 +101,25 @@ const SETTINGS: &[Command] = &[
         complexity: "O(N) where N is the size of the settings.",
         summary: "Lists the settings with their versions.",
         usage: "[WITHSECRETS]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Reveals).stands_for(&["acl|list", "config|get"]))
+    },
+    Command {
+        name: "restore",
+        arity: 3,
+        since: "0.3.0",
+        flags: ADMIN,
+        complexity: "O(N) where N is the size of the settings.",
+        summary: "Replaces this node's settings and stored secret with a reply of SETTINGS DUMP.",
+        usage: "payload",
+        ..BASE.with(WITH_SECRETS.and(Special::Reveals).stands_for(EVERYTHING))
     },
     Command {
         name: "secret",
         arity: -2,
-        flags: ADMIN,
+        flags: ADMIN.or(Flags::LOADING),
         summary: "Returns or stores the secret that nodes prove before they exchange settings.",
         usage: "[secret [REPLACE]]",
-        ..BASE.with(WITH_SECRETS)
+        ..BASE.with(WITH_SECRETS.stands_for(EVERYTHING))
     },
     Command {
         name: "unsaved",
@@ -102,7 +127,7 @@ const SETTINGS: &[Command] = &[
         flags: ADMIN,
         complexity: "O(N) where N is the size of the configuration files.",
         summary: "Lists the users and options that a restart would change.",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.stands_for(&["config|get"]))
     },
 ];
 
@@ -119,15 +144,20 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         }
         ("check", _) => check(call, args),
         ("conflicts", _) => list_conflicts(call),
+        ("dump", 2) => hand_over(call, args, Request::Dump),
+        ("dump", 3 | 4) if args.is(2, "RENEW") => hand_over(call, args, Request::Dump),
         ("exchange", _) if args.at(2).len() <= EXCHANGE_BYTES_MAX => {
             hand_over(call, args, Request::Exchange)
         }
         ("filepass", _) => files::passwords(call),
         ("list", 2) => list(call, false),
         ("list", 3) if args.is(2, "WITHSECRETS") => list(call, true),
+        ("restore", _) => hand_over(call, args, Request::Restore(caller(call))),
         ("secret", 2) => show_secret(call),
-        ("secret", 3) => hand_over(call, args, Request::Secret),
-        ("secret", 4) if args.is(3, "REPLACE") => hand_over(call, args, Request::Secret),
+        ("secret", 3) => hand_over(call, args, Request::Secret(caller(call))),
+        ("secret", 4) if args.is(3, "REPLACE") => {
+            hand_over(call, args, Request::Secret(caller(call)))
+        }
         ("unsaved", _) => files::unsaved(call),
         _ => Err(bad_subcommand(args)),
     }
@@ -137,6 +167,7 @@ fn caller(call: &Call<'_, '_, '_>) -> Caller {
     Caller {
         user: call.session.username().to_vec(),
         is_local: call.session.remote.address.is_local(),
+        actor: change_log::actor(call.session),
     }
 }
 
@@ -207,7 +238,9 @@ fn list_conflicts(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
 fn show_secret(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     let stored = || server.held_settings().state().stored.secret.clone();
-    match runtime::configured_secret(server).or_else(stored) {
+    // Whatever such a node has is not its cluster's secret, and its users may be outdated.
+    let is_valid = server.held_settings().access().standing != Standing::NoSecret;
+    match runtime::configured_secret(server).or_else(stored).filter(|_| is_valid) {
         Some(secret) => call.reply().bulk(secret.reveal()),
         None => call.reply().null(),
     }

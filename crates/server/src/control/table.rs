@@ -89,8 +89,12 @@ pub fn catalog() -> &'static Catalog {
     static CATALOG: OnceLock<Catalog> = OnceLock::new();
     CATALOG.get_or_init(|| {
         let rows = table();
-        Catalog::new(
+        let mut catalog = Catalog::new(
             rows.map(|(name, command)| CatalogRow { name, categories: command.all_categories() }),
-        )
+        );
+        for (name, command) in table().filter(|(_, command)| !command.rules.stands_for.is_empty()) {
+            catalog.add_equivalent(&name, command.rules.stands_for);
+        }
+        catalog
     })
 }

@@ -177,7 +177,8 @@ impl Gate {
                 }
             }
             Gate::State => {
-                gates::check_state(server, session, entry, gates::flags_of(entry, args))?
+                gates::check_state(server, session, entry, gates::flags_of(entry, args))?;
+                gates::check_settings(server, entry, args)?;
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
             Gate::Transaction => gates::check_transaction(session, entry)?,

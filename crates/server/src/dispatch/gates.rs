@@ -19,6 +19,7 @@ use crate::client::rejection::{Redirect, Rejection};
 use crate::client::session::{Multi, Session, Via};
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
+use crate::server::held_settings::needs_settings;
 
 const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
 /// Data is being loaded.
@@ -144,6 +145,21 @@ pub fn check_state(
         server.replication.check_replicas()?;
     }
     Ok(server.replication.check_role(fresh, writes)?)
+}
+
+/// Refuses what a stale replica would serve, but what shows data or secrets, while the node lacks its settings.
+#[inline]
+pub(super) fn check_settings(
+    server: &Server,
+    entry: Entry,
+    args: Args<'_>,
+) -> Result<(), CommandError> {
+    match server.node.engine.restrictions.has(Restriction::Comparing)
+        && needs_settings(entry.command.row(args))
+    {
+        true => Err(server.held_settings().refusal()),
+        false => Ok(()),
+    }
 }
 
 /// Checks that the data is loaded, if the command or the transaction that it ends needs that.

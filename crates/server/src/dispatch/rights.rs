@@ -334,6 +334,7 @@ pub fn note_wrong_password(
     username: &[u8],
     now: Millis,
 ) {
+    server.users.note_failed_login(username, &client.session.remote.address, now);
     let entry = log::Entry {
         reason: "auth",
         context: if client.session.multi.is_some() { MULTI } else { TOP_LEVEL },

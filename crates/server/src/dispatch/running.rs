@@ -30,6 +30,7 @@ use crate::pubsub::Address;
 use crate::request::Request;
 use crate::server::Server;
 use crate::system::clock::{Ticks, now};
+use crate::telemetry::change_log;
 use crate::telemetry::monitor::is_shown;
 use crate::tier::Deferral;
 
@@ -69,7 +70,13 @@ impl CommandRunner<'_> {
             session.last_command.1 = sub.map_or("", |(_, sub)| sub.name);
         }
         let verdict = match self.admit(session, token, &request, Attempt::First) {
-            Ok(routing::Verdict::Forwarded) => return Outcome::Retry(Retry::Forward),
+            Ok(routing::Verdict::Forwarded) => {
+                // The nodes that run it see only this node's address.
+                if entry.command.rules.has(Special::Logged) {
+                    change_log::record_request(session, entry.command, args);
+                }
+                return Outcome::Retry(Retry::Forward);
+            }
             Ok(verdict) => verdict,
             Err(stop) => return self.turn_away(session, args, stop),
         };

@@ -4,6 +4,7 @@ use larder_commands::rules::Special;
 use larder_commands::{Args, Command, CommandError};
 
 use super::runner::{Call, ControlCommand};
+use crate::telemetry::change_log;
 
 /// Runs a control command; what is wrong with the choice of a subcommand is found here, for all of them.
 ///
@@ -22,13 +23,31 @@ pub fn run(
         if !sub.fits(args.len()) {
             return Err(CommandError::arity(&format!("{}|{}", command.name, sub.name)));
         }
+        if let Some(original) =
+            call.runner.server.node.engine.registry.renamed_original(command, sub)
+        {
+            return Err(switched_off(command, original));
+        }
         let is_off = command.rules.has(Special::NeedsCluster) && !call.sees_cluster();
         if sub.rules.has(Special::Help) && !is_off {
             help(call, command);
             return Ok(());
         }
     }
-    (control.run)(call, args)
+    (control.run)(call, args)?;
+    if command.row(args).rules.has(Special::Logged) {
+        change_log::record_request(call.session, command, args);
+    }
+    Ok(())
+}
+
+#[cold]
+fn switched_off(command: &Command, original: &str) -> CommandError {
+    let (name, original) = (command.name.to_ascii_uppercase(), original.to_ascii_uppercase());
+    CommandError::new(format!(
+        "ERR This subcommand can do what {original} does, and is off because {original} is renamed. The line \
+         'rename-command {name} {name}' switches it on"
+    ))
 }
 
 /// The error for a subcommand that does not exist.

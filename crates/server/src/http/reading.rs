@@ -17,6 +17,7 @@ use crate::client::session::{Remote, Session};
 use crate::control::table;
 use crate::dispatch::runner::{Call, CommandRunner};
 use crate::server::Server;
+use crate::server::held_settings::needs_settings;
 use crate::system::clock::{Ticks, now};
 use crate::telemetry::stats::Stats;
 
@@ -24,6 +25,9 @@ use crate::telemetry::stats::Stats;
 pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) -> Option<Value> {
     let control = table::controls().of(server.node.engine.registry.find(args.at(0))?)?;
     assert!(!(control.exclusive)(args), "the status page runs nothing in the exclusive section");
+    if needs_settings(control.command.row(args)) && !server.held_settings().access().serves() {
+        return None;
+    }
     if (control.reads_metrics)(args) {
         let asked = Instant::now();
         while !server.try_collect(asked) {}

@@ -58,6 +58,7 @@ fn user_of_certificate(server: &Server, login: &Login<'_>) -> Option<Arc<User>> 
 }
 
 fn note_wrong_password(server: &Server, username: &[u8], login: &Login<'_>) {
+    server.users.note_failed_login(username, &login.peer, now());
     let entry = log::Entry {
         reason: "auth",
         context: "toplevel",

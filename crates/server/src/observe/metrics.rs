@@ -167,6 +167,16 @@ pub const CLIENTS: &[Metric] = &[
         "Awaited keys whose deletion ends a wait, as for XREADGROUP.",
         |s| of(s.server.node.engine.blocked.keys_of_consumers()),
     ),
+    Metric::text(
+        "write_refusal",
+        "The error code with which the server refuses all writes, or none.",
+        |s| {
+            Text(
+                crate::dispatch::health::write_refusal(s.server, s.now)
+                    .unwrap_or_else(|| "none".into()),
+            )
+        },
+    ),
     Metric::text("paused_reason", "Why commands are held back, if they are.", |s| {
         Word(Paused::now(s).reason)
     }),

@@ -127,7 +127,8 @@ pub const ROLE: &[Metric] = &[
         "The option replica-priority; 0 while the replica has diverged, so that no Sentinel promotes it.",
         |s| {
             of_link(s, |link| {
-                Count(if link.differs { 0 } else { s.options.replica_priority.into() })
+                let is_unfit = link.differs || !s.server.held_settings().access().is_electable;
+                Count(if is_unfit { 0 } else { s.options.replica_priority.into() })
             })
         },
     ),

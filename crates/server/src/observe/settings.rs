@@ -12,7 +12,7 @@ use crate::server::held_settings::conflicts;
 pub const SETTINGS: &[Metric] = &[
     Metric::text(
         "settings_state",
-        "Whether this node has its cluster's users and options: unused, current, comparing, no-secret or ignored.",
+        "Whether this node has its cluster's users and options: unused, current, comparing, unconfirmed, diverged, no-secret or ignored.",
         |s| Text(state(s.server).into()),
     ),
     Metric::text("settings_digest", "Nodes with equal digests hold equal settings.", |s| {
@@ -45,6 +45,12 @@ pub const SETTINGS: &[Metric] = &[
         |s| Count((!s.server.held_settings().state().stored.map.is_public()).into()),
     ),
     Metric::gauge(
+        "settings_stored",
+        Number,
+        "0 while this node cannot write the settings that it applies.",
+        |s| Count(s.server.held_settings().access().is_stored.into()),
+    ),
+    Metric::gauge(
         "settings_conflicts",
         Number,
         "Settings that are not in force on this node.",
@@ -57,6 +63,8 @@ fn state(server: &Server) -> &'static str {
     match held.access().standing {
         _ if held.is_ignored() => "ignored",
         Standing::Comparing => "comparing",
+        Standing::Unconfirmed => "unconfirmed",
+        Standing::Diverged => "diverged",
         Standing::NoSecret => "no-secret",
         Standing::Unused | Standing::Current if held.state().stored.map.is_empty() => "unused",
         Standing::Unused | Standing::Current => "current",

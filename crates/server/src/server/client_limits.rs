@@ -16,6 +16,9 @@ use crate::config::values::{OutputLimit, OutputLimits};
 use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;
 
+/// A lower `maxmemory-clients` would close every connection, also the one that comes to raise it.
+pub const CLIENTS_BYTES_MIN: u64 = 128 * 1024;
+
 /// The configured figures.
 #[derive(Default)]
 pub struct Limits {
@@ -45,7 +48,8 @@ impl Limits {
         let least = all.filter(|bytes| *bytes > 0).min().unwrap_or(u64::MAX);
         let least = usize::try_from(least).unwrap_or(usize::MAX);
         self.output_watch = least.min(UNAUTHENTICATED_OUTPUT_BYTES_MAX);
-        let clients = config.maxmemory_clients.resolve(config.maxmemory);
+        let clients =
+            config.maxmemory_clients.resolve(config.maxmemory).map(|it| it.max(CLIENTS_BYTES_MIN));
         self.clients = clients.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         self.idle_ms = i64::try_from(config.timeout.saturating_mul(1000)).unwrap_or(i64::MAX);
         true

@@ -190,7 +190,7 @@ impl ClusterHost for Server {
 
     fn first_settings_summary(&self) -> Summary {
         let has_secret = !self.node.config().cluster_secret.is_empty();
-        Machine::first_summary(&self.held_settings().state().stored.map, has_secret)
+        Machine::first_summary(&self.held_settings().state().stored, has_secret)
     }
 
     fn observe_members(&self, view: View) {

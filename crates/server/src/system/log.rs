@@ -7,8 +7,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use parking_lot::Mutex;
+
 use super::clock;
-use crate::config::LogLevel;
+use crate::config::{LogFormat, LogLevel, LogTime};
 
 /// How important a line is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +41,7 @@ impl From<LogLevel> for Level {
 
 static LEAST: AtomicU8 = AtomicU8::new(Level::Notice as u8);
 static FOLLOWS: AtomicBool = AtomicBool::new(false);
+static FORM: Mutex<(LogFormat, LogTime)> = Mutex::new((LogFormat::Legacy, LogTime::Legacy));
 /// The file is opened for each line, so that a file moved away by a log rotation is let go.
 static FILE: OnceLock<String> = OnceLock::new();
 
@@ -62,6 +65,11 @@ pub fn set_level(level: Level) {
     LEAST.store(level as u8, Ordering::Relaxed);
 }
 
+/// Sets the form of the lines and of their times.
+pub fn set_form(format: LogFormat, time: LogTime) {
+    *FORM.lock() = (format, time);
+}
+
 /// Whether lines are those of a replica from now on.
 pub fn set_role(follows: bool) {
     FOLLOWS.store(follows, Ordering::Relaxed);
@@ -72,23 +80,39 @@ pub fn line(level: Level, text: &str) {
     if (level as u8) < LEAST.load(Ordering::Relaxed) {
         return;
     }
-    let mark = match level {
-        Level::Debug => '.',
-        Level::Verbose => '-',
-        Level::Notice => '*',
-        Level::Warning | Level::Nothing => '#',
-    };
+    let (format, time) = *FORM.lock();
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let at_s = i64::try_from(since.as_secs()).unwrap_or(0);
-    let local_s = at_s.saturating_add(clock::local_offset_s(at_s));
-    let local = Duration::new(u64::try_from(local_s).unwrap_or(0), since.subsec_nanos());
-    let role = if FOLLOWS.load(Ordering::Relaxed) { 'S' } else { 'M' };
-    let text = escaped(text);
-    let line = format!("{}:{role} {} {mark} {text}\n", std::process::id(), moment(local));
+    let offset_s = clock::local_offset_s(i64::try_from(since.as_secs()).unwrap_or(0));
+    let line = render(format, level, &timestamp(time, since, offset_s), &escaped(text));
     let _ = match FILE.get() {
         Some(path) => append(path).and_then(|mut file| file.write_all(line.as_bytes())),
         None => io::stdout().lock().write_all(line.as_bytes()),
     };
+}
+
+/// `text` has no control characters.
+fn render(format: LogFormat, level: Level, time: &str, text: &str) -> String {
+    let (mark, level) = match level {
+        Level::Debug => ('.', "debug"),
+        Level::Verbose => ('-', "info"),
+        Level::Notice => ('*', "notice"),
+        Level::Warning | Level::Nothing => ('#', "warning"),
+    };
+    let (letter, role) =
+        if FOLLOWS.load(Ordering::Relaxed) { ('S', "replica") } else { ('M', "primary") };
+    let (pid, quoted) = (std::process::id(), || text.replace('\\', r"\\").replace('"', r#"\""#));
+    let line = match format {
+        LogFormat::Legacy => format!("{pid}:{letter} {time} {mark} {text}"),
+        LogFormat::Logfmt => format!(
+            r#"pid={pid} role={role} timestamp="{time}" level={level} message="{}""#,
+            quoted()
+        ),
+        LogFormat::Json => format!(
+            r#"{{"pid":{pid},"role":"{role}","timestamp":"{time}","level":"{level}","message":"{}"}}"#,
+            quoted()
+        ),
+    };
+    line + "\n"
 }
 
 /// The text without characters that could begin a line of their own, steer a terminal, or reverse the direction of writing.
@@ -123,11 +147,12 @@ pub fn verbose(text: &str) {
     line(Level::Verbose, text);
 }
 
-/// `24 Nov 2026 20:15:36.123`.
-fn moment(since: Duration) -> String {
+/// A Unix time in the zone that is `offset_s` ahead of UTC.
+fn timestamp(form: LogTime, since: Duration, offset_s: i64) -> String {
     const MONTHS: [&str; 12] =
         ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let (days, seconds) = (since.as_secs() / 86_400, since.as_secs() % 86_400);
+    let local_s = since.as_secs().saturating_add_signed(offset_s);
+    let (days, seconds) = (local_s / 86_400, local_s % 86_400);
     // Days to a date of the Gregorian calendar, in years that begin in March (so that leap days come last).
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
@@ -140,8 +165,18 @@ fn moment(since: Duration) -> String {
     let year = era * 400 + year_of_era + u64::from(month >= 10);
     let name = usize::try_from(index).ok().and_then(|at| MONTHS.get(at)).unwrap_or(&"???");
     let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    let ms = since.subsec_millis();
-    format!("{day:02} {name} {year} {hour:02}:{minute:02}:{second:02}.{ms:03}")
+    let time = format!("{hour:02}:{minute:02}:{second:02}.{:03}", since.subsec_millis());
+    let (sign, minutes) = (if offset_s < 0 { '-' } else { '+' }, offset_s.unsigned_abs() / 60);
+    match form {
+        LogTime::Legacy => format!("{day:02} {name} {year} {time}"),
+        LogTime::Iso8601 => format!(
+            "{year}-{:02}-{day:02}T{time}{sign}{:02}:{:02}",
+            index + 1,
+            minutes / 60,
+            minutes % 60
+        ),
+        LogTime::Milliseconds => since.as_millis().to_string(),
+    }
 }
 
 #[cfg(test)]
@@ -150,10 +185,16 @@ mod tests {
 
     #[test]
     fn moments_are_dates() {
-        let at = |secs: u64, ms: u64| moment(Duration::from_millis(secs * 1000 + ms));
+        let at = |secs: u64, ms: u64| {
+            timestamp(LogTime::Legacy, Duration::from_millis(secs * 1000 + ms), 0)
+        };
         assert_eq!(at(0, 7), "01 Jan 1970 00:00:00.007");
         assert_eq!(at(951_782_399, 0), "28 Feb 2000 23:59:59.000");
         assert_eq!(at(951_782_400, 0), "29 Feb 2000 00:00:00.000");
         assert_eq!(at(1_795_551_336, 123), "24 Nov 2026 20:15:36.123");
+        let in_newfoundland =
+            |form| timestamp(form, Duration::from_millis(951_782_400_007), -12_600);
+        assert_eq!(in_newfoundland(LogTime::Iso8601), "2000-02-28T20:30:00.007-03:30");
+        assert_eq!(in_newfoundland(LogTime::Milliseconds), "951782400007");
     }
 }

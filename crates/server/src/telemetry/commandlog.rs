@@ -117,6 +117,7 @@ fn is_secret(secrets: Secrets, args: Args<'_>, at: usize) -> bool {
     match secrets {
         Secrets::None => false,
         Secrets::From(first) => at >= first,
+        Secrets::UserRules => at >= 2,
         Secrets::Login => at > 2 && (follows(1, "AUTH") || follows(2, "AUTH")),
         Secrets::TargetLogin => {
             at > 6 && (follows(1, "AUTH") || follows(1, "AUTH2") || follows(2, "AUTH2"))

@@ -1,6 +1,7 @@
 //! Counters and logs that the layers above write to while they work. `observe` reads and names them.
 
 pub mod big_keys;
+pub mod change_log;
 pub mod commandlog;
 pub mod histogram;
 pub mod hot_keys;

@@ -1,6 +1,6 @@
 //! The subcommands of CLUSTER, a row each.
 
-use larder_commands::rules::{Commit, Rules, Touches};
+use larder_commands::rules::{Commit, Rules, Special, Touches};
 use larder_commands::{Command, Draft, Flags, Group};
 
 const BASE: Draft = Command::control(Group::Cluster);
@@ -21,7 +21,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Gives slots that nobody has to this node.",
         usage: "slot [slot ...]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "addslotsrange",
@@ -31,7 +31,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Gives ranges of slots that nobody has to this node.",
         usage: "start-slot end-slot [start-slot end-slot ...]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "bumpepoch",
@@ -41,7 +41,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Moves the epoch of this node's slots forward.",
         tips: &["nondeterministic_output"],
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "cancelslotmigrations",
@@ -50,7 +50,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(N) where N is the number of moves under way",
         summary: "Ends all moves of whole slots to other nodes.",
-        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases))
+        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases).and(Special::Logged))
     },
     Command {
         name: "count-failure-reports",
@@ -81,7 +81,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Forgets who has these slots.",
         usage: "slot [slot ...]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "delslotsrange",
@@ -91,7 +91,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of slots",
         summary: "Forgets who has the slots of these ranges.",
         usage: "start-slot end-slot [start-slot end-slot ...]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "failover",
@@ -101,7 +101,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Lets this replica take its primary's place.",
         usage: "[FORCE | TAKEOVER [ACCEPT-LOSS]]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "flushslot",
@@ -121,7 +121,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: CHANGES,
         complexity: "O(1)",
         summary: "Gives up all slots of this node.",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "forget",
@@ -131,7 +131,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Removes a node from what this one knows.",
         usage: "node-id",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "getkeysinslot",
@@ -142,7 +142,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         summary: "Names of keys in a slot of this node.",
         usage: "slot count",
         tips: &["nondeterministic_output"],
-        ..BASE.with(Rules::LOCAL.touches(Touches::Database))
+        ..BASE.with(Rules::LOCAL.touches(Touches::Database).and(Special::Reveals))
     },
     Command {
         name: "getslotmigrations",
@@ -171,8 +171,8 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         flags: RESETS,
         complexity: "O(N) where N is the number of nodes",
         summary: "Lets keepers decide failovers and slot moves, or the primaries again.",
-        usage: "<ON | OFF>",
-        ..BASE.with(Rules::LOCAL)
+        usage: "<ON | OFF | ACCEPT-LOSS>",
+        ..BASE.with(Rules::LOCAL.and(Special::Logged).stands_for(&["cluster|failover"]))
     },
     Command {
         name: "keyslot",
@@ -202,7 +202,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Joins another node, and so its cluster.",
         usage: "ip port [cluster-bus-port]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "migrateslots",
@@ -212,7 +212,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of keys in the slots",
         summary: "Moves slots of this node with all their keys to other nodes.",
         usage: "SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id [SLOTSRANGE start-slot end-slot [start-slot end-slot ...] NODE node-id ...]",
-        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases))
+        ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases).and(Special::Logged))
     },
     Command {
         name: "myid",
@@ -241,7 +241,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of nodes",
         summary: "Switches no-loss mode on or off for the whole cluster.",
         usage: "<ON | OFF>",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged).stands_for(&["cluster|failover"]))
     },
     Command {
         name: "nodes",
@@ -272,7 +272,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Makes this node a replica of a primary, or an empty primary again.",
         usage: "<node-id | NO ONE>",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "reset",
@@ -282,7 +282,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of known nodes",
         summary: "Takes this node out of its cluster.",
         usage: "[HARD | SOFT]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "roster",
@@ -311,7 +311,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Sets the epoch of a node that knows no other.",
         usage: "config-epoch",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "setslot",
@@ -321,7 +321,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         complexity: "O(1)",
         summary: "Begins, gives up or ends the move of a slot.",
         usage: "slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> [TIMEOUT milliseconds]",
-        ..BASE.with(Rules::LOCAL)
+        ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
         name: "shards",

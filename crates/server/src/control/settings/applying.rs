@@ -1,6 +1,7 @@
 //! Puts a stored map in force on the running server. Only entries that have changed are applied, so a local CONFIG SET of another
 //! option stays.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use larder_acl::{User, Users};
@@ -14,14 +15,17 @@ use crate::server::held_settings::{State, conflicts, indexes, options, users};
 use crate::server::{Server, client_limits};
 use crate::system::log::notice;
 
-/// Applies `map` and publishes it. With `is_first`, clients that may have logged in with an outdated password are disconnected.
-pub fn apply(server: &Server, map: &Map, is_first: bool) {
+/// Whether an entry decides who can log in. Only those are applied while the node loads its data.
+pub fn concerns_logins(key: &Key) -> bool {
+    key.kind == Kind::USER || *key == users::requirepass()
+}
+
+/// Applies these entries of `map` and publishes it. With `is_first`, clients that may have logged in with an outdated password are
+/// disconnected.
+pub fn apply(server: &Server, map: &Map, mut keys: BTreeSet<Key>, is_first: bool) {
     let held = server.held_settings();
     let before = held.state();
-    let mut keys: Vec<&Key> = map.differences(&before.stored.map).collect();
-    // Options sort before users, which depend on `requirepass`.
-    keys.sort();
-    let stored = Stored { secret: before.stored.secret.clone(), map: map.clone() };
+    let stored = Stored { map: map.clone(), ..before.stored.clone() };
     let mut state = State { stored, refused: before.refused.clone() };
     // Indexes lock nobody out, so a node that ignores its settings still has them.
     keys.retain(|key| key.kind == Kind::INDEX || !held.is_ignored());
@@ -32,14 +36,16 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
         let mut all = Users::clone(&server.users.all());
         // The command line wins when the node starts or joins. A later change takes effect, as CONFIG SET does.
         let is_overridden = |key: &Key| is_first && held.origins().pinned.contains(key);
-        for key in keys.iter().copied().filter(|key| !is_overridden(key)) {
-            let applied = apply_option(server, map, key).and_then(|()| {
+        let due: Vec<&Key> = keys.iter().filter(|key| !is_overridden(key)).collect();
+        state.refused.retain(|key, _| due.binary_search(&key).is_err());
+        // Users depend on `requirepass`.
+        apply_options(server, map, &due, &mut state);
+        for key in due {
+            if let Err(reason) =
                 users::apply_entry(server, &mut all, &server.node.config(), map, key)
-            });
-            match applied {
-                Ok(()) => state.refused.remove(key),
-                Err(reason) => state.refused.insert(key.clone(), reason),
-            };
+            {
+                state.refused.insert(key.clone(), reason);
+            }
         }
         if keys.iter().any(|key| key.kind == Kind::OPTION) {
             client_limits::enact(server, others);
@@ -51,21 +57,39 @@ pub fn apply(server: &Server, map: &Map, is_first: bool) {
         held.set_state(state);
     });
     server.node.wake_all();
-    let names = names_for_log(keys.iter().copied());
+    let names = names_for_log(keys.iter());
     notice(&match map.version() {
         0 => format!("The settings are discarded, and the configuration files hold again: {names}"),
-        version => format!("Version {version} of the settings is stored and applied: {names}"),
+        version => format!("Version {version} of the settings is applied: {names}"),
     });
-    conflicts::log(server, |key| keys.binary_search(&key).is_ok());
+    conflicts::log(server, |key| keys.contains(key));
 }
 
-fn apply_option(server: &Server, map: &Map, key: &Key) -> Result<(), String> {
-    if !options::is_option(key) {
+/// Applies the options in one step, as CONFIG SET does. If this node refuses one, the others still take effect, but those of TLS only
+/// together: a certificate needs its key.
+fn apply_options(server: &Server, map: &Map, keys: &[&Key], state: &mut State) {
+    let keys: Vec<&Key> = keys.iter().copied().filter(|key| options::is_option(key)).collect();
+    if apply_together(server, map, &keys).is_ok() {
+        return;
+    }
+    for group in keys.chunk_by(|a, b| options::is_of_tls(a) && options::is_of_tls(b)) {
+        if let Err(reason) = apply_together(server, map, group) {
+            state.refused.extend(group.iter().map(|key| (Key::clone(key), reason.clone())));
+        }
+    }
+}
+
+fn apply_together(server: &Server, map: &Map, keys: &[&Key]) -> Result<(), String> {
+    if keys.is_empty() {
         return Ok(());
     }
-    let changed =
-        options::with_entry(&server.node.config(), server.held_settings().origins(), map, key)?;
-    config::enact(server, changed.config, &changed.options).map_err(options::explain)
+    let (mut config, mut ids) = ((*server.node.config()).clone(), Vec::new());
+    for key in keys {
+        let changed = options::with_entry(&config, server.held_settings().origins(), map, key)?;
+        config = changed.config;
+        ids.extend(changed.options);
+    }
+    config::enact(server, config, &ids).map_err(options::explain)
 }
 
 fn enact_users(server: &Server, others: &mut Others<'_>, all: Users, is_first: bool) {
@@ -78,7 +102,7 @@ fn enact_users(server: &Server, others: &mut Others<'_>, all: Users, is_first: b
 }
 
 /// Whether some way to log in as this user has stopped working.
-fn has_lost_a_login(old: &User, new: &User) -> bool {
+pub fn has_lost_a_login(old: &User, new: &User) -> bool {
     (old.is_enabled() && !new.is_enabled())
         || (old.needs_no_password() && !new.needs_no_password())
         || old.passwords().iter().any(|password| !new.admits(password))

@@ -1,31 +1,58 @@
 //! Turns the arguments of SETTINGS CHANGE and CHECK into edits of the map, and refuses what this node could not apply. It changes
 //! nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use larder_acl::{DEFAULT, Users};
+use larder_acl::{DEFAULT, Digest, User};
 use larder_commands::{Args, CommandError};
 use larder_settings::map::ClusterId;
 use larder_settings::{Edit, Key, Kind, Map};
 
-use super::lockout::{self, Setup};
+use super::consequences;
+use super::lockout::{self, Login, Setup};
 use crate::config::options::{Kind as OptionKind, row};
 use crate::control::config::check_here;
 use crate::node::certificates;
 use crate::server::Server;
 use crate::server::held_settings::{Caller, conflicts, options, users};
 use crate::server::users::defaults;
+use crate::telemetry::change_log::shown_rules;
+use crate::telemetry::commandlog::shortened_argument;
 
 const SYNTAX: CommandError = CommandError::text(
-    "ERR Each change is USER name count rule..., DELUSER name, OPTION name value, UNSET name or LIMITS name text",
+    "ERR Each change is USER name count rule..., DELUSER name, UNSETUSER name, OPTION name value, UNSET name or LIMITS name text",
 );
 
 /// One change of a request.
 pub enum Change<'a> {
     User { name: &'a [u8], rules: &'a [&'a [u8]] },
     DeleteUser { name: &'a [u8] },
+    UnsetUser { name: &'a [u8] },
     Option { name: &'a [u8], value: Option<&'a [u8]> },
     Limits { name: &'a [u8], text: &'a [u8] },
+}
+
+impl Change<'_> {
+    /// A valid change for the log, without its secrets.
+    pub fn describe(&self) -> String {
+        let shown = |value: &[u8]| shortened_argument(value).escape_ascii().to_string();
+        match *self {
+            Change::User { name, rules } => {
+                format!("set {} to {}", Kind::USER.key(name), shown_rules(rules))
+            }
+            Change::DeleteUser { name } => format!("deleted {}", Kind::USER.key(name)),
+            Change::UnsetUser { name } => format!("unset {}", Kind::USER.key(name)),
+            Change::Option { name, value } => match (Kind::OPTION.key(name), value) {
+                (key, None) => format!("unset {key}"),
+                (key, Some(_)) if options::is_secret(&key) => format!("set {key}"),
+                (key, Some(value)) => format!("set {key} to {}", shown(value)),
+            },
+            Change::Limits { name, text } => {
+                format!("set {} to {}", Kind::LIMITS.key(name), shown(text))
+            }
+        }
+    }
 }
 
 /// A request that this node accepts.
@@ -47,6 +74,7 @@ pub fn parse(args: Args<'_>) -> Result<Vec<Change<'_>>, CommandError> {
                 (Change::User { name, rules }, tail)
             }
             [_, name, tail @ ..] if is("DELUSER") => (Change::DeleteUser { name }, tail),
+            [_, name, tail @ ..] if is("UNSETUSER") => (Change::UnsetUser { name }, tail),
             [_, name, value, tail @ ..] if is("OPTION") => {
                 (Change::Option { name, value: Some(value) }, tail)
             }
@@ -68,16 +96,15 @@ pub fn plan(
     caller: &Caller,
 ) -> Result<Plan, CommandError> {
     let refused = |reason: String| CommandError::new(format!("ERR {reason}"));
-    let mut draft = Draft { server, map, values: BTreeMap::new() };
+    let before = setup_in_force(server, map);
+    let mut draft = Draft { server, map, before: &before, values: BTreeMap::new() };
     for change in parse(args)? {
         draft.add(&change).map_err(refused)?;
     }
     let edits: Vec<Edit> =
         draft.values.into_iter().map(|(key, value)| Edit { key, value }).collect();
-    let next = map.edited(edits.clone(), [0; 40], 0, ClusterId::MIN);
+    let next = map.edited(edits.clone(), [0; 40], 0, ClusterId::MIN).in_force();
     let origins = server.held_settings().origins();
-    let before =
-        Setup { config: (*server.node.config()).clone(), users: Users::clone(&server.users.all()) };
     // A restart brings back the command line's options, such as an old `masterauth`, and must lock nobody out either.
     let mut at_start = before.clone();
     for key in origins.pinned.iter().filter(|key| key.kind == Kind::OPTION) {
@@ -86,11 +113,11 @@ pub fn plan(
     }
     let (mut after, mut restarted, mut warnings) = (before.clone(), at_start.clone(), Vec::new());
     // Options sort before users, which depend on `requirepass`.
-    for Edit { key, value } in &edits {
+    for key in next.differences(map).collect::<BTreeSet<_>>() {
         apply(server, &mut after, &next, key).map_err(refused)?;
         if !origins.pinned.contains(key) {
             apply(server, &mut restarted, &next, key).map_err(refused)?;
-        } else if (value.is_some() || key.kind == Kind::USER)
+        } else if next.get(key).is_some_and(|it| it.value.is_some() || key.kind == Kind::USER)
             && conflicts::differs_from_start(server, &next, key)
         {
             warnings.push(conflicts::overridden(key));
@@ -105,7 +132,18 @@ pub fn plan(
         lockout::check(server, before, after, caller, args)
             .map_err(|reason| CommandError::new(format!("LOCKOUT {reason}")))?;
     }
+    warnings.extend(consequences::check(server, map, &before, &after).map_err(refused)?);
     Ok(Plan { edits, warnings })
+}
+
+/// The users and options of this node. One that ignores its settings judges a change as the other nodes will apply it.
+fn setup_in_force(server: &Server, map: &Map) -> Setup {
+    let mut setup = Setup::of(server);
+    for (key, _) in map.iter().filter(|_| server.held_settings().is_ignored()) {
+        // An entry that this node refuses may be the very one that the operator has come to repair.
+        let _ = apply(server, &mut setup, map, key);
+    }
+    setup
 }
 
 /// Applies one entry of `map` to a setup, unless this node would refuse it.
@@ -121,6 +159,7 @@ fn apply(server: &Server, setup: &mut Setup, map: &Map, key: &Key) -> Result<(),
 struct Draft<'d> {
     server: &'d Server,
     map: &'d Map,
+    before: &'d Setup,
     values: BTreeMap<Key, Option<Vec<u8>>>,
 }
 
@@ -132,7 +171,17 @@ impl Draft<'_> {
 
     fn add(&mut self, change: &Change<'_>) -> Result<(), String> {
         match *change {
-            Change::User { name, rules } => self.set_user(name, rules)?,
+            Change::User { name, rules } => {
+                let user = self.set_user(name, rules)?;
+                if let Some(user) = user.filter(|_| self.server.held_settings().is_ignored()) {
+                    self.replace_lost_password(&user, rules);
+                }
+            }
+            Change::UnsetUser { name } => {
+                self.values.remove(&Kind::USER.key(name));
+                self.values.remove(&Kind::LIMITS.key(name));
+                self.values.insert(Kind::UNSET_USER.key(name), None);
+            }
             Change::DeleteUser { name } if name == DEFAULT => {
                 return Err("The 'default' user cannot be removed".to_owned());
             }
@@ -154,9 +203,25 @@ impl Draft<'_> {
         Ok(())
     }
 
-    fn set_user(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<(), String> {
+    /// An operator who is locked out cannot know which options hold the lost password, so they follow the user's new one.
+    fn replace_lost_password(&mut self, user: &User, rules: &[&[u8]]) {
+        let Some(new) = rules.iter().rev().find_map(|rule| rule.strip_prefix(b">")) else { return };
+        let replication = Login::of_replication(&self.before.config);
+        for (key, owner, old) in [
+            (users::masterauth(), replication.user.as_bytes(), replication.password.as_str()),
+            (users::requirepass(), DEFAULT, self.before.config.requirepass.reveal()),
+        ] {
+            if owner == user.name() && !old.is_empty() && !user.admits(&Digest::of(old.as_bytes()))
+            {
+                self.values.entry(key).or_insert_with(|| Some(new.to_vec()));
+            }
+        }
+    }
+
+    /// Returns the user as it will be.
+    fn set_user(&mut self, name: &[u8], rules: &[&[u8]]) -> Result<Option<Arc<User>>, String> {
         let (catalog, key) = (self.server.users.catalog, Kind::USER.key(name));
-        let mut all = Users::clone(&self.server.users.all());
+        let mut all = self.before.users.clone();
         match self.value(&key) {
             // After a rule that this node does not know, only rules that begin with `reset` give a useful result.
             Some(Some(value)) => drop(users::define(&mut all, catalog, name, value)),
@@ -167,7 +232,7 @@ impl Draft<'_> {
         all.set(catalog, defaults(&self.server.node.config()), name, rules).map_err(failed)?;
         let value = all.find(name).map(|user| user.describe(catalog));
         self.values.insert(key, value);
-        Ok(())
+        Ok(all.find(name).cloned())
     }
 
     fn set_option(&mut self, name: &[u8], value: Option<&[u8]>) -> Result<(), String> {

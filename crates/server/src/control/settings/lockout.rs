@@ -19,6 +19,38 @@ pub struct Setup {
     pub users: Users,
 }
 
+/// What a node logs in to another with. The password is empty if it sends none.
+#[derive(PartialEq, Eq)]
+pub struct Login {
+    pub user: String,
+    pub password: String,
+}
+
+impl Login {
+    fn new(user: Option<&str>, password: &str) -> Login {
+        let user = user.filter(|_| !password.is_empty()).unwrap_or("default");
+        Login { user: user.to_owned(), password: password.to_owned() }
+    }
+
+    pub fn of_replication(config: &Config) -> Login {
+        Login::new(config.primaryuser.as_deref(), config.primaryauth.reveal())
+    }
+
+    pub fn of_forwarding(config: &Config) -> Login {
+        match config.primaryauth.is_empty() {
+            true => Login::new(None, config.requirepass.reveal()),
+            false => Login::of_replication(config),
+        }
+    }
+
+    pub fn of_region_links(config: &Config) -> Login {
+        match config.region_auth.reveal() {
+            "" => Login::of_replication(config),
+            password => Login::new(config.region_user.as_deref(), password),
+        }
+    }
+}
+
 /// Checks a change. `request` is the caller's own.
 pub fn check(
     server: &Server,
@@ -55,7 +87,9 @@ pub fn check(
     let is_replicated = !replicas.is_empty()
         || server.replication.is_replica()
         || (server.cluster.is_on() && !before.config.primaryauth.is_empty());
-    if is_replicated && breaks(&|setup| setup.replication_user().is_some_and(may_replicate)) {
+    if is_replicated
+        && breaks(&|setup| setup.admitted(Login::of_replication).is_some_and(may_replicate))
+    {
         return Err("Replicas could no longer log in with masteruser and masterauth. Set those in the same change, and \
                     remove them from the command line if they are there"
             .to_owned());
@@ -83,23 +117,26 @@ pub fn check(
 }
 
 impl Setup {
-    fn user(&self, name: &[u8]) -> Option<&User> {
+    pub fn of(server: &Server) -> Setup {
+        Setup { config: (*server.node.config()).clone(), users: Users::clone(&server.users.all()) }
+    }
+
+    pub fn user(&self, name: &[u8]) -> Option<&User> {
         self.users.find(name).map(|user| &**user)
     }
 
     /// The user as which a node with these options would log in to a node with these users.
-    fn replication_user(&self) -> Option<&User> {
-        let password = self.config.primaryauth.reveal();
-        if password.is_empty() {
-            return self.user(DEFAULT).filter(|user| is_open(user));
-        }
-        let name = self.config.primaryuser.as_deref().map_or(DEFAULT, str::as_bytes);
-        self.user(name).filter(|user| user.admits(&Digest::of(password.as_bytes())))
+    pub fn admitted(&self, login: fn(&Config) -> Login) -> Option<&User> {
+        let Login { user, password } = login(&self.config);
+        self.user(user.as_bytes()).filter(|user| match password.as_str() {
+            "" => is_open(user),
+            _ => user.admits(&Digest::of(password.as_bytes())),
+        })
     }
 }
 
 /// A command that `rename-command` has taken away needs no right.
-fn may_run(server: &Server, user: &User, words: &[&[u8]]) -> bool {
+pub fn may_run(server: &Server, user: &User, words: &[&[u8]]) -> bool {
     let args = Args::new(words);
     server.node.engine.registry.find(args.at(0)).is_none_or(|entry| {
         let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);

@@ -1,10 +1,9 @@
 //! The thread `settings`: it drives the state machine of the crate `settings`, and does the I/O that the machine asks for.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use larder_base::limits::MIB;
@@ -12,21 +11,24 @@ use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_cluster::membership::Event;
 use larder_commands::{Args, CommandError};
+use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use larder_settings::map::MAP_BYTES_MAX;
 use larder_settings::{
-    ChangeError, Edit, Host, Machine, Map, Peer, Place, Secret, SecretError, Standing, Stored,
+    ChangeError, Edit, Host, Key, Machine, Map, Peer, Place, Secret, SecretError, Standing, Stored,
     Subject, Summary,
 };
 
-use super::{BUSY, applying, changes, follower};
+use super::peers::Peers;
+use super::{BUSY, applying, changes};
 use crate::blocking::Waiter;
 use crate::config::rewrite::replace_file;
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
-use crate::server::held_settings::{Caller, Input, News, Request, State, indexes};
+use crate::server::held_settings::{Caller, Input, NO_SECRET, News, Request, State, indexes};
 use crate::system::clock::{now, uptime};
 use crate::system::log::{notice, warning};
+use crate::telemetry::change_log;
 
 const TICK: Duration = Duration::from_millis(100);
 const CHANGES_MAX: usize = 64;
@@ -47,12 +49,14 @@ struct Runtime {
     changes: VecDeque<(Wanted, Arc<Waiter>)>,
     /// The answer to the SETTINGS EXCHANGE that is being handled.
     answer: Option<Vec<u8>>,
-    to_primary: Option<SyncSender<Vec<u8>>>,
+    peers: Peers,
+    /// While the node loads its data at the start: the entries that must wait for the end of that.
+    deferred: Option<BTreeSet<Key>>,
     /// The state that was logged last.
     standing: Option<Standing>,
 }
 
-/// Takes the first step, so that clients are let in only as far as the machine allows, and starts the thread. The bus runs already.
+/// Takes the first step, so that clients are let in only as far as the machine allows, and starts the thread.
 ///
 /// # Errors
 /// What to tell the operator.
@@ -62,21 +66,30 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
         .map_err(|error| format!("The system gives no randomness: {error}"))?;
     let held = server.held_settings();
     let mut news = held.wait(Some(Duration::ZERO));
-    let place = news.view.take().map_or_else(|| place_outside_cluster(server), Place::Cluster);
-    let mut machine = Machine::new(held.state().stored.clone(), place, nonce_key, clock());
+    let is_loading =
+        server.node.engine.restrictions.has(Restriction::Loading) && !server.cluster.is_started();
+    let mut peers = Peers::new(Arc::clone(server));
+    let place = match news.view.take() {
+        Some(view) => Place::Cluster(view),
+        None if server.cluster.is_on() => peers.list_voters(),
+        None => place_outside_cluster(server),
+    };
+    let mut machine = Machine::new(held.take_first(), place, held.policy(), nonce_key, clock());
     let server = Arc::clone(server);
     let mut runtime = Runtime {
         server,
         changes: VecDeque::new(),
         answer: None,
-        to_primary: None,
+        peers,
+        deferred: is_loading.then(BTreeSet::new),
         standing: None,
     };
     runtime.step(&mut machine, news);
     let thread = std::thread::Builder::new().name("settings".to_owned());
     let run = move || {
         while !runtime.server.node.is_stopping() {
-            let news = runtime.server.held_settings().wait((!machine.is_idle()).then_some(TICK));
+            let is_busy = !machine.is_idle() || runtime.deferred.is_some();
+            let news = runtime.server.held_settings().wait(is_busy.then_some(TICK));
             runtime.step(&mut machine, news);
         }
     };
@@ -95,8 +108,8 @@ fn clock() -> Millis {
 
 fn place_outside_cluster(server: &Server) -> Place {
     let mut digits = server.run_id.bytes();
-    match server.node.config().replicaof {
-        Some(_) => Place::Replica,
+    match &server.node.config().replicaof {
+        Some((host, port)) => Place::Replica(format!("{host}:{port}")),
         None => Place::Primary(std::array::from_fn(|_| digits.next().unwrap_or(b'0'))),
     }
 }
@@ -105,12 +118,19 @@ impl Runtime {
     fn step(&mut self, machine: &mut Machine, news: News) {
         let server = Arc::clone(&self.server);
         machine.configure(configured_secret(&server));
+        let has_loaded =
+            news.view.is_some() || !server.node.engine.restrictions.has(Restriction::Loading);
+        if let Some(keys) = self.deferred.take_if(|_| has_loaded) {
+            applying::apply(&server, &machine.stored().map.in_force(), keys, true);
+        }
         if let Some(view) = news.view {
-            machine.observe(Place::Cluster(view));
+            machine.observe(Place::Cluster(view), clock());
         } else if !server.cluster.is_on() {
             let place = place_outside_cluster(&server);
-            self.to_primary.take_if(|_| place != Place::Replica);
-            machine.observe(place);
+            if !matches!(place, Place::Replica(_)) {
+                self.peers.leave_primary();
+            }
+            machine.observe(place, clock());
         }
         if news.must_reset {
             machine.reset(self);
@@ -120,16 +140,22 @@ impl Runtime {
             match input {
                 Input::Message(from, message) => machine.receive(self, from, &message),
                 Input::PrimaryUnsupported => machine.primary_is_unsupported(),
-                Input::PrimaryHolds(holds) => machine.primary_holds_settings(holds),
+                Input::PrimaryHolds(holds) => machine.primary_holds_settings(self, holds),
+                Input::PrimaryDown => machine.primary_is_down(),
+                Input::FetchedSecret(secret) => machine.take_fetched_secret(self, secret),
                 Input::Request(request, waiter) => self.handle(machine, request, waiter),
             }
             machine.advance(self, clock());
         }
+        self.publish_secret(machine.stored());
         let (held, access) = (server.held_settings(), machine.access());
-        if held.set_access(&server.node.engine.restrictions, access, !machine.is_comparing()) {
+        if held.set_access(&server.node.engine.restrictions, access, machine.is_starting()) {
             // Wakes the workers, whose clients may have waited.
             server.refresh_pause();
             self.log_standing(access.standing);
+        }
+        if server.node.engine.restrictions.set(Restriction::Unelectable, !access.is_electable) {
+            server.node.exclusively_unless(&server.node.stopping, |_| server.configure_cluster());
         }
     }
 
@@ -137,15 +163,24 @@ impl Runtime {
         match (self.standing.replace(standing), standing) {
             (Some(before), _) if before == standing => {}
             (_, Standing::Comparing) => {
-                notice(
-                    "Clients are refused until this node has compared its settings with its cluster or primary",
-                );
+                notice("Clients wait while this node compares its settings")
             }
-            (_, Standing::NoSecret) => warning(
-                "The cluster or primary holds users and options, but this node lacks the secret to get them, so it serves no data. \
-                 Set cluster-secret, or give it the secret with SETTINGS SECRET",
+            (_, Standing::Unconfirmed) => warning(
+                "No majority or primary answers, so this node goes by its stored users and options, which may be outdated",
             ),
-            (Some(Standing::Comparing | Standing::NoSecret), _) => {
+            (_, Standing::Diverged) => warning(
+                "A replica holds settings that its primary lacks. Both keep theirs until 'larder cluster settings keep' chooses",
+            ),
+            (_, Standing::NoSecret) => warning(NO_SECRET),
+            (
+                Some(
+                    Standing::Comparing
+                    | Standing::NoSecret
+                    | Standing::Unconfirmed
+                    | Standing::Diverged,
+                ),
+                _,
+            ) => {
                 notice("The settings are compared, and clients are served");
             }
             _ => {}
@@ -166,10 +201,28 @@ impl Runtime {
                 self.changes.push_back((Wanted::Index(change), waiter));
                 machine.request_change(Subject::Indexes, clock());
             }
-            Request::Secret => match self.set_secret(machine, argument, waiter.args.len() > 3) {
-                Ok(()) => self.reply(&waiter, |reply| reply.ok()),
-                Err(error) => self.refuse(&waiter, &error),
-            },
+            Request::Secret(caller) => {
+                let result = self.set_secret(machine, argument, waiter.args.len() > 3);
+                self.conclude(&waiter, &caller, "set the cluster's secret", result);
+            }
+            Request::Dump => {
+                let given = waiter.args.get(3).and_then(|text| Secret::new(text));
+                let secret = given
+                    .or_else(|| configured_secret(&self.server))
+                    .or_else(|| machine.stored().secret.clone());
+                let map = if argument.is_empty() {
+                    machine.stored().map.clone()
+                } else {
+                    machine.renewed_map()
+                };
+                self.reply(&waiter, |reply| {
+                    reply.bulk(&Stored { secret, map, ..Stored::default() }.encode())
+                });
+            }
+            Request::Restore(caller) => {
+                let result = self.restore(machine, argument);
+                self.conclude(&waiter, &caller, "replaced all settings", result);
+            }
             Request::Exchange => {
                 machine.receive(self, Peer::Client, argument);
                 match self.answer.take() {
@@ -225,17 +278,31 @@ impl Runtime {
         }
     }
 
-    fn send_to_primary(&mut self, message: Vec<u8>) {
-        if self.to_primary.is_none() {
-            let started = follower::start(Arc::clone(&self.server));
-            self.to_primary = started
-                .inspect_err(|error| {
-                    warning(&format!("No thread to read the primary's settings: {error}"))
-                })
-                .ok();
+    fn restore(&mut self, machine: &mut Machine, payload: &[u8]) -> Result<(), String> {
+        let stored = Stored::decode(payload)
+            .map_err(|error| format!("ERR The payload is refused: {error}"))?;
+        machine.restore(self, stored.map, stored.secret).map_err(|reason| format!("IOERR {reason}"))
+    }
+
+    /// Answers a request that changes only this node.
+    fn conclude(&self, waiter: &Waiter, caller: &Caller, action: &str, result: Result<(), String>) {
+        match result {
+            Ok(()) => {
+                change_log::record(&caller.actor, action);
+                self.reply(waiter, |reply| reply.ok());
+            }
+            Err(error) => self.refuse(waiter, &error),
         }
-        // A full queue loses the message, and the machine tries again.
-        drop(self.to_primary.as_ref().map(|sender| sender.try_send(message)));
+    }
+
+    /// The map is published when it is applied.
+    fn publish_secret(&self, stored: &Stored) {
+        let held = self.server.held_settings();
+        if held.state().stored.secret != stored.secret {
+            let mut state = State::clone(&held.state());
+            state.stored.secret.clone_from(&stored.secret);
+            held.set_state(state);
+        }
     }
 }
 
@@ -251,15 +318,18 @@ impl Host for Runtime {
                 )
             },
         )?;
-        // The map is published when it is applied.
-        let mut state = State::clone(&held.state());
-        state.stored.secret.clone_from(&stored.secret);
-        held.set_state(state);
+        self.publish_secret(stored);
         Ok(())
     }
 
     fn apply(&mut self, map: &Map, is_first: bool) {
-        applying::apply(&self.server, map, is_first);
+        let (map, before) = (map.in_force(), self.server.held_settings().state());
+        let mut keys: BTreeSet<Key> = map.differences(&before.stored.map).cloned().collect();
+        if let Some(deferred) = &mut self.deferred {
+            deferred.extend(keys.iter().filter(|key| !applying::concerns_logins(key)).cloned());
+            keys.retain(applying::concerns_logins);
+        }
+        applying::apply(&self.server, &map, keys, is_first);
     }
 
     fn announce(&mut self, summary: Summary, is_urgent: bool) {
@@ -274,9 +344,18 @@ impl Host for Runtime {
                 };
                 self.server.cluster.tell(Event::SendSettings { to, bytes });
             }
-            Peer::Primary => self.send_to_primary(bytes),
+            Peer::Primary => self.peers.send_to_primary(bytes),
+            Peer::Listed(_) => self.peers.send_to_listed(to, bytes),
             Peer::Client => self.answer = Some(bytes),
         }
+    }
+
+    fn fetch_secret(&mut self, from: Peer) {
+        self.peers.fetch_secret(from);
+    }
+
+    fn return_secret(&mut self, secret: &Secret) {
+        self.peers.return_secret(secret.clone());
     }
 
     fn prepare(&mut self, map: &Map) -> Option<Vec<Edit>> {
@@ -287,7 +366,8 @@ impl Host for Runtime {
             Wanted::Index(change) => indexes::edits(map, change),
             // The first round may have brought the deletion of the caller's own user.
             Wanted::Settings(caller) => match self.server.users.all().find(&caller.user) {
-                Some(_) => changes::plan(&self.server, map, args, caller).map(|plan| plan.edits),
+                Some(_) => changes::plan(&self.server, &map.in_force(), args, caller)
+                    .map(|plan| plan.edits),
                 None => Err(CommandError::text("NOPERM The user has been deleted")),
             },
         };
@@ -304,6 +384,13 @@ impl Host for Runtime {
     fn finish(&mut self, result: Result<(), ChangeError>) {
         let Some((wanted, waiter)) = self.changes.pop_front() else { return };
         let digest = self.server.held_settings().state().stored.map.digest().to_string();
+        if let (Wanted::Settings(caller), Ok(()) | Err(ChangeError::Uncertain)) = (&wanted, &result)
+        {
+            let words: Vec<&[u8]> = waiter.args.iter().map(Vec::as_slice).collect();
+            for change in changes::parse(Args::new(&words)).iter().flatten() {
+                change_log::record(&caller.actor, &change.describe());
+            }
+        }
         match (wanted, result) {
             (Wanted::Settings(_), Ok(())) => {
                 self.reply(&waiter, |reply| reply.bulk(digest.as_bytes()));
@@ -346,6 +433,9 @@ pub(super) fn explain(error: &ChangeError) -> String {
             name.escape_ascii()
         ),
         ChangeError::Replica => "READONLY A replica follows the settings of its primary. Change them there".to_owned(),
+        ChangeError::Diverged => "DIVERGED A replica holds settings that this primary lacks. Choose between them with \
+                                  'larder cluster settings keep'"
+            .to_owned(),
         ChangeError::NoVoters => "NOQUORUM The cluster has no slots yet. Create it first".to_owned(),
         ChangeError::NoMajority => "NOQUORUM The majority of the keepers or primaries did not answer, or has another \
                                     secret. Nothing has changed"

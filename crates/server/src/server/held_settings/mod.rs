@@ -20,7 +20,7 @@ use larder_base::limits::MIB;
 use larder_commands::rules::Special;
 use larder_commands::{Command, CommandError, Flags};
 use larder_engine::restrictions::{Restriction, Restrictions};
-use larder_settings::{Access, Key, NodeName, Peer, Standing, Stored, View};
+use larder_settings::{Access, Key, NodeName, Peer, Policy, Secret, Standing, Stored, View};
 use parking_lot::{Condvar, Mutex};
 
 use crate::blocking::Waiter;
@@ -30,15 +30,27 @@ use crate::config::{Config, StoredSettings};
 const INPUTS_MAX: usize = 4096;
 const INPUT_BYTES_MAX: usize = 64 * MIB;
 
-const OPEN: Access = Access { standing: Standing::Unused, waits: false, accepts_logins: true };
-const COMPARING: Access =
-    Access { standing: Standing::Comparing, waits: false, accepts_logins: false };
+/// Why a node without its settings serves no data, and the cure.
+pub const NO_SECRET: &str = "The cluster or primary holds users and options, but this node lacks the secret to get them. Give \
+    it the secret with 'larder cluster add'. If all nodes that hold them are lost, restart it with --stored-settings trust";
+const WAITS_FOR_MAJORITY: &str = "This node waits to compare its users and options with its cluster or primary. If those are \
+    lost for good, restart it without 'stored-settings require'";
+
+const OPEN: Access = Access {
+    standing: Standing::Unused,
+    waits: false,
+    accepts_logins: true,
+    is_electable: true,
+    is_stored: true,
+};
 
 /// The state that the thread of the settings shares. Its locks are leaves.
 #[derive(Default)]
 pub struct HeldSettings {
     origins: OnceLock<Origins>,
     state: Mutex<Arc<State>>,
+    /// The content of the file at the start, until the thread takes it.
+    first: Mutex<Stored>,
     /// The users as the files declare them, which hold again when settings are discarded.
     file_users: Mutex<Option<Users>>,
     inbox: Mutex<Inbox>,
@@ -60,7 +72,7 @@ pub struct Origins {
 /// The settings that are stored and applied.
 #[derive(Clone, Default)]
 pub struct State {
-    /// The content of the file.
+    /// The content of the file, without the users that were unset.
     pub stored: Stored,
     /// The entries that this node could not apply, with the reasons.
     pub refused: BTreeMap<Key, String>,
@@ -72,6 +84,10 @@ pub enum Input {
     Message(Peer, Vec<u8>),
     /// The primary of this replica does not know the command SETTINGS.
     PrimaryUnsupported,
+    /// No connection to the primary of this replica could be made.
+    PrimaryDown,
+    /// Another node has told this one the secret.
+    FetchedSecret(Secret),
     /// The primary has said on the replication link whether it holds settings.
     PrimaryHolds(bool),
     /// A client waits for the answer to a subcommand.
@@ -85,7 +101,11 @@ pub enum Request {
     /// FT.CREATE, or another change of an index or alias.
     Index(Box<larder_search::Change>),
     /// SETTINGS SECRET with a secret.
-    Secret,
+    Secret(Caller),
+    /// SETTINGS DUMP.
+    Dump,
+    /// SETTINGS RESTORE.
+    Restore(Caller),
     /// SETTINGS EXCHANGE.
     Exchange,
 }
@@ -96,6 +116,8 @@ pub struct Caller {
     pub user: Vec<u8>,
     /// It connects from this machine.
     pub is_local: bool,
+    /// Its user and address, for the log.
+    pub actor: String,
 }
 
 /// What has happened since the thread last looked. It handles the fields in their order.
@@ -118,7 +140,19 @@ struct Inbox {
     is_woken: bool,
     /// What clients may do. It shares this lock so that no view arrives unnoticed while the thread opens the node.
     access: Option<Access>,
-    has_compared: bool,
+    is_starting: bool,
+}
+
+impl Inbox {
+    fn enact(&mut self, restrictions: &Restrictions, access: Access) -> bool {
+        // In this order no request is refused that should wait, or served that should be refused.
+        if access.waits {
+            restrictions.set(Restriction::BrieflyComparing, true);
+        }
+        restrictions.set(Restriction::Comparing, !access.serves());
+        restrictions.set(Restriction::BrieflyComparing, access.waits);
+        self.access.replace(access) != Some(access)
+    }
 }
 
 impl Input {
@@ -127,9 +161,10 @@ impl Input {
     }
 }
 
-/// Whether a command waits while the node compares its settings. Those that a stale replica serves do not.
+/// Whether a command waits while the node compares its settings, and is refused while it lacks them.
 pub fn needs_settings(command: &Command) -> bool {
-    !command.flags.has(Flags::STALE) && !command.rules.has(Special::HealthCheck)
+    let uses_data = !command.flags.has(Flags::STALE) || command.flags.has(Flags::PUBSUB);
+    (uses_data && !command.rules.has(Special::HealthCheck)) || command.rules.has(Special::Reveals)
 }
 
 impl HeldSettings {
@@ -141,6 +176,20 @@ impl HeldSettings {
     /// The settings that are stored and applied.
     pub fn state(&self) -> Arc<State> {
         Arc::clone(&self.state.lock())
+    }
+
+    /// The whole content of the file at the start. Only the first call gets it.
+    pub fn take_first(&self) -> Stored {
+        std::mem::take(&mut self.first.lock())
+    }
+
+    /// What the node does until it has compared its settings.
+    pub fn policy(&self) -> Policy {
+        match self.origins().files.stored_settings {
+            StoredSettings::Compare => Policy::Compare,
+            StoredSettings::Require => Policy::Require,
+            StoredSettings::Trust | StoredSettings::Ignore => Policy::Trust,
+        }
     }
 
     /// Publishes new settings.
@@ -171,19 +220,30 @@ impl HeldSettings {
         if self.access().accepts_logins { Ok(()) } else { Err(self.refusal()) }
     }
 
+    /// Refuses an operator's command to make this node a primary that could not serve.
+    ///
+    /// # Errors
+    /// The reply to the command.
+    pub fn check_promotion(&self) -> Result<(), CommandError> {
+        match self.access().standing {
+            Standing::NoSecret => Err(CommandError::new(format!("NOSECRET {NO_SECRET}"))),
+            Standing::Unused
+            | Standing::Current
+            | Standing::Comparing
+            | Standing::Unconfirmed
+            | Standing::Diverged => Ok(()),
+        }
+    }
+
     /// The reply to requests that the node does not serve yet.
     #[cold]
     pub fn refusal(&self) -> CommandError {
-        CommandError::text(match self.access().standing {
-            Standing::NoSecret => {
-                "LOADING The cluster or primary holds users and options, but this node lacks the secret to get them. Set \
-                 cluster-secret, or give it the secret with SETTINGS SECRET"
-            }
-            Standing::Unused | Standing::Current | Standing::Comparing => {
-                "LOADING This node waits to compare its users and options with its cluster or primary. If those are \
-                 lost for good, restart it with --stored-settings trust"
-            }
-        })
+        let reason = match self.policy() {
+            _ if self.access().standing == Standing::NoSecret => NO_SECRET,
+            Policy::Require => WAITS_FOR_MAJORITY,
+            Policy::Compare | Policy::Trust => "This node is fetching newer users and options",
+        };
+        CommandError::new(format!("LOADING {reason}"))
     }
 
     /// A member that cannot hold settings, if this node has heard from one.
@@ -198,8 +258,21 @@ impl HeldSettings {
         if inbox.view.as_ref() == Some(&view) {
             return;
         }
-        if !inbox.has_compared && view.shows_settings() && inbox.access.unwrap_or(OPEN).serves() {
-            self.enact(&mut inbox, restrictions, Access { waits: true, ..COMPARING });
+        let access = inbox.access.unwrap_or(OPEN);
+        // The first view ends the load, during which the settings may have changed.
+        let may_be_behind = match inbox.view {
+            None => access.standing != Standing::Unused || view.shows_settings(),
+            Some(_) => inbox.is_starting && view.shows_settings(),
+        };
+        inbox.is_starting |= inbox.view.is_none();
+        if may_be_behind && access.serves() && self.policy() != Policy::Trust {
+            let comparing = Access {
+                standing: Standing::Comparing,
+                waits: true,
+                accepts_logins: false,
+                ..access
+            };
+            inbox.enact(restrictions, comparing);
         }
         (inbox.view, inbox.is_view_new) = (Some(view), true);
         self.arrived.notify_one();
@@ -210,27 +283,14 @@ impl HeldSettings {
         &self,
         restrictions: &Restrictions,
         access: Access,
-        has_compared: bool,
+        is_starting: bool,
     ) -> bool {
         let mut inbox = self.inbox.lock();
         if inbox.is_view_new && access.serves() {
             return false;
         }
-        inbox.has_compared = has_compared;
-        self.enact(&mut inbox, restrictions, access)
-    }
-
-    fn enact(&self, inbox: &mut Inbox, restrictions: &Restrictions, access: Access) -> bool {
-        if self.origins().files.stored_settings != StoredSettings::Compare {
-            return false;
-        }
-        // In this order no request is refused that should wait, or served that should be refused.
-        if access.waits {
-            restrictions.set(Restriction::BrieflyComparing, true);
-        }
-        restrictions.set(Restriction::Comparing, !access.serves());
-        restrictions.set(Restriction::BrieflyComparing, access.waits);
-        inbox.access.replace(access) != Some(access)
+        inbox.is_starting = is_starting;
+        inbox.enact(restrictions, access)
     }
 
     /// Hands a message of the exchange to the thread, or drops it if too many wait.

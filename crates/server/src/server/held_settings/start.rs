@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_acl::Users;
-use larder_settings::{Key, Kind, Secret, Stored};
+use larder_engine::restrictions::Restriction;
+use larder_settings::{Access, Key, Kind, Policy, Secret, Standing, Stored};
 
-use super::{COMPARING, Origins, State, conflicts, indexes, options, users};
+use super::{OPEN, Origins, State, conflicts, indexes, options, users};
 use crate::config::rewrite::replace_file;
 use crate::config::{self, Config, RawConfig, StoredSettings};
 use crate::server::Server;
@@ -21,6 +22,7 @@ const FILE_NAME: &str = "settings.larder";
 /// The stored settings of a server that is not open yet.
 pub struct Starting {
     origins: Origins,
+    stored: Stored,
     state: State,
     config: Config,
 }
@@ -56,7 +58,9 @@ pub fn read(raw: &RawConfig, files: Config) -> Result<Starting, String> {
         }
     };
     let origins = Origins { path, pinned: pinned(raw, &files), files };
-    let (mut config, mut state) = (origins.files.clone(), State { stored, ..State::default() });
+    let in_force = Stored { map: stored.map.in_force(), ..stored.clone() };
+    let (mut config, mut state) =
+        (origins.files.clone(), State { stored: in_force, ..State::default() });
     let map = &state.stored.map;
     for (key, _) in map.iter().filter(|(key, _)| options::is_option(key) && !is_ignored) {
         match options::with_entry(&config, &origins, map, key) {
@@ -65,7 +69,7 @@ pub fn read(raw: &RawConfig, files: Config) -> Result<Starting, String> {
             Err(reason) => drop(state.refused.insert(key.clone(), reason)),
         }
     }
-    Ok(Starting { origins, state, config })
+    Ok(Starting { origins, stored, state, config })
 }
 
 /// Gives a node that has not started yet the secret of its new cluster, unless one is configured.
@@ -102,6 +106,10 @@ fn pinned(raw: &RawConfig, files: &Config) -> BTreeSet<Key> {
         _ => Some(Kind::OPTION.key(config::options::find(words.first()?)?.1.name.as_bytes())),
     };
     let mut pinned: BTreeSet<Key> = raw.command_line().filter_map(key_of).collect();
+    // A stored default user overrides `--requirepass`. The same password in `--masterauth` must follow, or it could never change.
+    if files.primaryuser.is_none() && files.primaryauth == files.requirepass {
+        pinned.remove(&users::masterauth());
+    }
     if pinned.contains(&Kind::OPTION.key(config::user_limits::OPTION.as_bytes())) {
         pinned.extend(files.user_limits.iter().map(|(name, _)| Kind::LIMITS.key(name)));
     }
@@ -121,7 +129,7 @@ impl Starting {
 
     /// Applies the users to a server that has loaded those of its files, and keeps clients out if newer settings may exist.
     pub fn install(self, server: &Server) {
-        let Starting { origins, mut state, config } = self;
+        let Starting { origins, stored, mut state, config } = self;
         let (held, file_users) = (server.held_settings(), server.users.all());
         let origins = held.origins.get_or_init(|| origins);
         held.note_file_users(&file_users);
@@ -143,10 +151,25 @@ impl Starting {
                 map.iter().filter(|(key, entry)| entry.value.is_some() || key.kind == Kind::USER);
             let names = names_for_log(keys.map(|(key, _)| key));
             notice(&format!("The settings in {path} override the configuration files: {names}"));
-            if config.cluster_enabled || config.replicaof.is_some() {
-                held.enact(&mut held.inbox.lock(), &server.node.engine.restrictions, COMPARING);
-            }
         }
+        let has_others = config.cluster_enabled || config.replicaof.is_some();
+        if has_others
+            && held.policy() != Policy::Trust
+            && (!map.is_empty() || stored.notes.is_missing)
+        {
+            let restrictions = &server.node.engine.restrictions;
+            restrictions.set(Restriction::Unelectable, stored.notes.is_missing);
+            held.inbox.lock().enact(
+                restrictions,
+                Access {
+                    standing: Standing::Comparing,
+                    waits: true,
+                    accepts_logins: false,
+                    ..OPEN
+                },
+            );
+        }
+        *held.first.lock() = stored;
         indexes::install(server, &mut state);
         held.set_state(state);
         conflicts::log(server, |_| true);

@@ -12,6 +12,11 @@ pub fn requirepass() -> Key {
     Kind::OPTION.key(b"requirepass")
 }
 
+/// The key of the option with the password for replication.
+pub fn masterauth() -> Key {
+    Kind::OPTION.key(b"masterauth")
+}
+
 /// Defines a user by the value of its entry.
 ///
 /// # Errors
@@ -65,7 +70,12 @@ pub fn apply_entry(
                 format!("{error}. The user is switched off")
             })?,
             Some(None) => drop(users.remove(&key.name)),
-            None => restore(users, &key.name),
+            None => {
+                restore(users, &key.name);
+                if *key == default && !held.origins().pinned.contains(&requirepass()) {
+                    apply_entry(server, users, config, map, &requirepass())?;
+                }
+            }
         }
     }
     Ok(())

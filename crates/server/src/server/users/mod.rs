@@ -13,6 +13,7 @@ use std::sync::Arc;
 use larder_acl::{
     Call, Catalog, CommandId, DEFAULT, Databases, Defaults, Digest, KeyUse, User, Users,
 };
+use larder_base::time::Millis;
 use larder_store::DbIndex;
 use parking_lot::{Mutex, RwLock};
 
@@ -20,6 +21,7 @@ use super::held_settings::HeldSettings;
 use crate::client::usage::Usage;
 use crate::config::user_limits::LimitsByUser;
 use crate::config::{Config, PubsubDefault};
+use crate::telemetry::change_log::FailedLogins;
 use crate::telemetry::commandlog::ARG_BYTES_MAX;
 
 /// The limits of the configuration, and the usage of the users that have limits or have had a connection.
@@ -46,6 +48,9 @@ pub struct Accounts {
     pub catalog: &'static Catalog,
     /// ACL LOG.
     pub log: log::AclLog,
+    failed_logins: FailedLogins,
+    /// `rename-command` has left ACL alone.
+    has_acl_command: bool,
     /// The settings that the cluster holds, which override the users of the files.
     pub(super) held: HeldSettings,
 }
@@ -56,7 +61,17 @@ impl Accounts {
         let users = with_default_password(Users::new(catalog), catalog, config);
         let (log, held) = (log::AclLog::default(), HeldSettings::default());
         let users = RwLock::new(Arc::new(users));
-        Accounts { users, usages: Mutex::default(), catalog, log, held }
+        let is_acl = |name: &str| catalog.find(name.as_bytes()) == catalog.find(b"acl");
+        let has_acl_command = !config.renamed_commands.iter().any(|(from, _)| is_acl(from));
+        Accounts {
+            users,
+            usages: Mutex::default(),
+            catalog,
+            log,
+            failed_logins: FailedLogins::default(),
+            has_acl_command,
+            held,
+        }
     }
 
     /// The users now.
@@ -74,6 +89,11 @@ impl Accounts {
         // Computed for unknown names, too: how long it takes must not tell which names there are.
         let digest = Digest::of(password);
         self.users.read().find(name).filter(|user| user.admits(&digest)).cloned()
+    }
+
+    /// Writes a failed login to the server's log.
+    pub fn note_failed_login(&self, name: &[u8], address: &dyn std::fmt::Display, now: Millis) {
+        self.failed_logins.record(self.all().find(name).map(|user| user.name()), address, now);
     }
 
     /// Whether a login under this name has nothing to be checked against: there is no such user, and no user has a password.

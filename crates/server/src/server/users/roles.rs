@@ -2,7 +2,7 @@
 
 use larder_acl::{Call, DEFAULT, Databases, User};
 
-use super::{Accounts, is_open};
+use super::{Accounts, is_open, may_see_all_keys};
 use crate::config::Config;
 
 /// The right to one of these commands makes a user an administrator.
@@ -35,6 +35,23 @@ impl Accounts {
             || is_named(&config.primaryuser)
             || is_named(&config.region_user)
             || (self.may_run_any(user, &OF_NODES) && !self.may_run_any(user, &OF_ADMINISTRATORS))
+    }
+
+    /// Whether a user may read and set the cluster's secret, whose holder can change all users.
+    pub fn may_handle_secret(&self, user: &User) -> bool {
+        self.may_run_any(user, &["settings|secret"])
+    }
+
+    /// Whether a user may act as any other on a forwarding link. A category is not enough for that, unless the user can read every
+    /// key and give itself every right anyway.
+    pub fn may_forward(&self, user: &User) -> bool {
+        let rules = || user.root().describe_commands(self.catalog);
+        user.is_unlimited()
+            || rules().split(|byte| *byte == b' ').any(|rule| rule == b"+client|forwarding")
+            || (self.may_run_any(user, &["client|forwarding"])
+                && self.may_run_any(user, &["acl|setuser"])
+                && self.has_acl_command
+                && may_see_all_keys(user, None))
     }
 
     fn may_run_any(&self, user: &User, commands: &[&str]) -> bool {
