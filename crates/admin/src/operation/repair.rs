@@ -63,7 +63,8 @@ pub fn failover(
         (Promotion::To(_), true) => {
             if let Some(problem) = conditions::silence(session.survey(), id) {
                 let flag = if has_majority(session.layout()) { "--force" } else { "--takeover" };
-let advice = format!("Start it, or promote one of its replicas with --from and {flag}.");
+                let advice =
+                    format!("Start it, or promote one of its replicas with --from and {flag}.");
                 return Err(Failure::new(problem).advise(advice));
             }
             let note = format!(
@@ -74,15 +75,7 @@ let advice = format!("Start it, or promote one of its replicas with --from and {
         }
         (Promotion::From(_), false) => return Ok(Outcome::NothingToDo),
         (Promotion::To(_), false) => id,
-        (Promotion::From(_), true) => {
-            plan::best_heir(session.layout(), id, &[]).ok_or_else(|| {
-                Failure::new(format!("Primary {name} has no replica that answers."))
-                    .advise(match conditions::silence(session.survey(), id) {
-None => "Give it one with `larder cluster add --replica-of`.",
-Some(_) => "Start a node of its shard, or give the shard up with `larder cluster fix --accept-loss`.",
-})
-            })?
-        }
+        (Promotion::From(_), true) => heir_of(session, id)?,
     };
     if let Some(problem) = conditions::silence(session.survey(), heir) {
         return Err(Failure::new(problem).advise("Start that replica, or name another one."));
@@ -102,6 +95,18 @@ Some(_) => "Start a node of its shard, or give the shard up with `larder cluster
         session.wait_at_most(steps::SETTLE, |survey| conditions::calm(survey, &[]));
     }
     Ok(outcome)
+}
+
+fn heir_of(session: &Session, primary: NodeId) -> Result<NodeId, Failure> {
+    let advice = if conditions::silence(session.survey(), primary).is_some() {
+        "Start a node of its shard, or give the shard up with `larder cluster fix --accept-loss`."
+    } else {
+        "Give it one with `larder cluster add --replica-of`."
+    };
+    let problem =
+        format!("Primary {} has no replica that answers.", session.layout().name(primary));
+    plan::best_heir(session.layout(), primary, &[])
+        .ok_or_else(|| Failure::new(problem).advise(advice))
 }
 
 fn require_possible(session: &Session, primary: NodeId, mode: FailoverMode) -> Result<(), Failure> {

@@ -14,6 +14,8 @@ const TEMPLATE: &str = "save \"\"\nworkers 1\nbind 127.0.0.1\nlogfile log\nrepl-
     user admin on >root ~* &* +@all\nuser leaver on >word ~* +@all\n";
 const CLUSTER: &str =
     "cluster-enabled yes\ncluster-node-timeout 60000\ncluster-ping-interval 200\n";
+/// For a node that starts while the others do not answer.
+const STRICT: &[&str] = &["--stored-settings", "require"];
 const ROTATION: &str =
     "DELUSER leaver OPTION requirepass current OPTION masterauth current OPTION maxmemory 64mb";
 
@@ -119,7 +121,7 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
 
     // The node returns while it can reach nobody.
     nodes[..2].iter().for_each(|node| node.signal("-STOP").unwrap());
-    nodes[2] = launch(&down);
+    nodes[2] = start(&folder, down, CLUSTER, STRICT);
     assert_ne!(login(down, "leaver word"), "OK");
     assert!(!is_ready(down) || admin(down).field("settings_digest") == digest);
     [0, 1, 3].into_iter().for_each(|at| nodes[at].signal("-CONT").unwrap());
@@ -143,7 +145,7 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
         admin(stranger).field("settings_state") == "no-secret"
     });
     assert!(admin(stranger).ask_error("DBSIZE").starts_with("LOADING") && !is_ready(stranger));
-    assert_eq!(admin(stranger).ask("SETTINGS LIST"), "");
+    assert_eq!(admin(stranger).figure("settings_entries"), 0);
     assert_eq!(admin(stranger).ask(format!("SETTINGS SECRET {SECRET}")), "OK");
     until("the stranger is ready", || is_ready(stranger));
     check_rotated(stranger);
@@ -180,7 +182,7 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
     second.kill().unwrap();
     change(primary, ROTATION);
     first.kill().unwrap();
-    let _second = start(&folder, replica, &lines, &[]);
+    let _second = start(&folder, replica, &lines, STRICT);
     assert_ne!(login(replica, "retired"), "OK");
     let _first = start(&folder, primary, &secret, &[]);
     check_rotated(replica);
@@ -189,8 +191,11 @@ fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
     });
 
     // The right to replicate does not bring the settings.
-    let (stranger, lines) =
-        (primary + 4, format!("masterauth current\nreplicaof 127.0.0.1 {primary}\n"));
+    change(primary, "USER copier 5 on >copy +psync +replconf +ping");
+    let (stranger, lines) = (
+        primary + 4,
+        format!("masteruser copier\nmasterauth copy\nreplicaof 127.0.0.1 {primary}\n"),
+    );
     let _third = start(&folder, stranger, &lines, &[]);
     until("it sees that it lacks the secret", || {
         admin(stranger).field("settings_state") == "no-secret"

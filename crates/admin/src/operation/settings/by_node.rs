@@ -138,7 +138,7 @@ fn new_limits(
                 limits.set(name.as_bytes(), own);
             }
             Change::DeleteUser { name } => limits.set(name.as_bytes(), UserLimits::default()),
-            Change::SetOption { .. } | Change::UnsetOption { .. } => {}
+            Change::SetOption { .. } | Change::UnsetOption { .. } | Change::UnsetUser { .. } => {}
         }
     }
     let text = limits.to_string();
@@ -191,7 +191,7 @@ fn set_users(session: &mut Session, id: NodeId, changes: &[Change]) -> Result<()
                 }
             }
             Change::DeleteUser { name } => drop(session.call(id, &["ACL", "DELUSER", name])?),
-            Change::SetOption { .. } | Change::UnsetOption { .. } => {}
+            Change::SetOption { .. } | Change::UnsetOption { .. } | Change::UnsetUser { .. } => {}
         }
     }
     Ok(())

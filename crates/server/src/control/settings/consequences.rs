@@ -13,7 +13,7 @@ use crate::server::client_limits::CLIENTS_BYTES_MIN;
 /// Room for the replies to INFO and CONFIG GET, without which no tool could undo the change.
 const REPLY_BYTES_MIN: u64 = 64 * 1024;
 /// Room for a few replicas and tools, on a node that has no reserve for administrators.
-const CLIENTS_MIN: usize = 16;
+const CLIENTS_MIN: u32 = 16;
 
 /// Returns the warnings, or the reason for a refusal.
 pub fn check(
