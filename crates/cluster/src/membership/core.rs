@@ -179,6 +179,8 @@ impl Core {
         self.expire_manual_failover();
         match event {
             Event::Tick => self.tick(),
+            // Any CONFIG SET comes here. It must not have nodes.conf written, which stops a node whose disk is full.
+            Event::Configure(settings) if *settings == self.settings => {}
             Event::Configure(settings) => {
                 let timeout = self.timeout();
                 self.settings = *settings;
@@ -314,5 +316,23 @@ impl Core {
         // Clients may be told of all of them in another way now.
         self.members.others_mut().for_each(drop);
         self.topology_changed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changed_options_have_nodes_conf_written() {
+        let mut core = Core::new(Settings::default(), Start::default(), Millis(0)).unwrap();
+        let mut writes = |now: i64, zone: &str| {
+            let settings = Settings { zone: zone.to_owned(), ..Settings::default() };
+            core.handle(Millis(now), Event::Configure(Box::new(settings)));
+            let actions = std::iter::from_fn(|| core.poll());
+            actions.filter(|action| matches!(action, Action::Persist { .. })).count()
+        };
+        writes(60_000, "");
+        assert_eq!([writes(120_000, ""), writes(180_000, "east")], [0, 1]);
     }
 }
