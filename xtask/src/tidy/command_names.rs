@@ -29,6 +29,7 @@ const EXCEPTIONS: &[(&str, &[&str], &str)] = &[
     ("server/src/control/config.rs", &["get", "set"], OWN_WORDS),
     ("server/src/control/debug.rs", &["set"], OWN_WORDS),
     ("server/src/control/functions.rs", &["dump", "restore"], OWN_WORDS),
+    ("server/src/control/settings.rs", &["dump", "restore"], OWN_WORDS),
     (
         "server/src/control/latency.rs",
         &["command", "reset"],

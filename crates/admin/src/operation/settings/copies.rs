@@ -1,23 +1,17 @@
 //! `settings keep` and `settings renew`: the commands that give all nodes the whole settings of one node. It must never show what
 //! it passes on, which includes the secret.
 
-use std::time::Duration;
-
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Difference};
 
 use super::held::{entries_beyond, newest};
+use super::preconditions::{diverged, have_diverged, require_new_release};
 use super::{answering, joining, lock, secret};
-use crate::info::{Info, SettingsState};
+use crate::info::SettingsState;
 use crate::operation::conditions;
 use crate::operation::failure::Failure;
 use crate::operation::session::{Outcome, Plan, Session, Task};
 use crate::survey::Survey;
-
-pub(super) const KEEP_ADVICE: &str = "Compare the nodes with `larder cluster user list` and `config get`. Then run \
-    `larder cluster settings keep NODE` with the node whose settings are right.";
-/// Time for a primary that has just started to take its settings back from a replica.
-const RETURN_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Gives a primary and all its replicas the settings of the node that the session began with. `unlinked` are replicas that
 /// their primary does not know.
@@ -129,49 +123,4 @@ fn unequal(survey: &Survey) -> Option<String> {
     let node =
         survey.answering().into_iter().find(|node| digest(node.id) != digest(survey.seed))?;
     Some(format!("Node {} has other settings.", node.address))
-}
-
-/// Refuses members that would not understand the command.
-pub(super) fn require_new_release(session: &Session) -> Result<(), Failure> {
-    let survey = session.survey();
-    match survey
-        .answering()
-        .into_iter()
-        .find(|it| !survey.info(it.id).is_some_and(Info::can_restore_settings))
-    {
-        Some(node) => Err(Failure::new(format!(
-            "Node {} is Redis, Valkey, or Larder before 0.3.",
-            node.address
-        ))
-        .advise("Upgrade that node first.")),
-        None => Ok(()),
-    }
-}
-
-/// Whether a node reports that a replica holds settings which its primary lacks.
-pub(super) fn have_diverged(survey: &Survey) -> bool {
-    survey
-        .layout
-        .nodes
-        .iter()
-        .any(|node| survey.settings_state(node.id) == Some(SettingsState::Diverged))
-}
-
-/// Refuses a change on a primary that lacks settings of a replica. Without a common secret, the nodes cannot know that themselves.
-pub(super) fn require_no_divergence(session: &mut Session) -> Result<(), Failure> {
-    let behind = |survey: &Survey| {
-        let primary = survey.layout.owners().next().filter(|_| survey.layout.is_standalone)?;
-        let version = |id| survey.info(id)?.number("settings_version");
-        let is_behind = version(primary.id)? < version(newest(survey)?)?;
-        is_behind.then(|| "The primary has older settings than a replica.".to_owned())
-    };
-    let stays_behind = |session: &mut Session| {
-        behind(session.survey()).is_some()
-            && session.wait_at_most(RETURN_PATIENCE, behind).is_some()
-    };
-    if have_diverged(session.survey()) || stays_behind(session) { Err(diverged()) } else { Ok(()) }
-}
-
-fn diverged() -> Failure {
-    Failure::new("A replica holds settings that its primary lacks.").advise(KEEP_ADVICE)
 }

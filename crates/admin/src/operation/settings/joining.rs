@@ -8,7 +8,7 @@ use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Difference, Node, Topic};
 
 use super::held::{Held, entries_beyond, newest};
-use super::{DEFAULT_USER, copies, secret, stored};
+use super::{DEFAULT_USER, preconditions, secret, stored};
 use crate::definitions::{OPTIONS, USERS, is_secret_option};
 use crate::info::SettingsState;
 use crate::operation::conditions;
@@ -124,9 +124,9 @@ pub fn give_secret(session: &mut Session, nodes: &[Address]) -> Result<Outcome, 
     let outcome = session.execute(&plan)?;
     if outcome == Outcome::Done {
         session.wait_until(|survey| {
-            have_settings(survey, &ids).filter(|_| !copies::have_diverged(survey))
+            have_settings(survey, &ids).filter(|_| !preconditions::have_diverged(survey))
         })?;
-        copies::require_no_divergence(session)?;
+        preconditions::require_no_divergence(session)?;
     }
     Ok(outcome)
 }

@@ -8,6 +8,7 @@ mod copies;
 mod held;
 pub(super) mod joining;
 mod listing;
+mod preconditions;
 mod rotation;
 pub(super) mod secret;
 mod sentinels;
@@ -119,7 +120,7 @@ fn require_cluster_wide(change: &Change) -> Result<(), Failure> {
 /// Returns the way, and an empty plan with the warnings that apply to any change.
 fn choose_way(session: &mut Session) -> Result<(Way, Plan<'static>), Failure> {
     if obstacle(session).is_none() {
-        copies::require_no_divergence(session)?;
+        preconditions::require_no_divergence(session)?;
     }
     let (survey, mut plan) = (session.survey(), Plan::default());
     let Some(reason) = obstacle(session) else {

@@ -11,7 +11,7 @@ use larder_remote::Error;
 
 use super::change::{self, Change};
 use super::held::Held;
-use super::{answering, by_node, copies, secret};
+use super::{answering, by_node, preconditions, secret};
 use crate::definitions::ask;
 use crate::info::{Info, SettingsState};
 use crate::operation::conditions;
@@ -74,7 +74,7 @@ pub(super) fn extend(
         return Ok(());
     }
     if changes.iter().any(|it| matches!(it, Change::UnsetUser { .. })) {
-        copies::require_new_release(session)?;
+        preconditions::require_new_release(session)?;
     }
     plan.warnings.extend(check(session, changes)?);
     plan.warnings.extend(by_node::about_unknown_users(session, changes)?);
@@ -227,7 +227,7 @@ fn request(session: &mut Session, verb: &str, changes: &[Change]) -> Result<Vec<
 /// An error of SETTINGS with its cure.
 fn refusal(error: Error) -> Failure {
     const CURES: [(&str, &str); 7] = [
-        ("DIVERGED", copies::KEEP_ADVICE),
+        ("DIVERGED", preconditions::KEEP_ADVICE),
         ("ERR", "Correct the command, and run it once more."),
         ("LOCKOUT", change::LOCKOUT_ADVICE),
         ("MIXED", "Start that member, so that the change can be made node by node, or remove it."),
