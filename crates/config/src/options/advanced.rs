@@ -1,6 +1,6 @@
 //! Rows: the process, its log, signals, threads and debugging. They must never know the process itself.
 
-use super::super::values::{LogLevel, OomScoreAdj, Supervision};
+use super::super::values::{LogFormat, LogLevel, LogTime, OomScoreAdj, Supervision};
 use super::{INT, Kind, Row};
 
 const SYSLOG: &str = "the log goes only to standard output or 'logfile'";
@@ -57,15 +57,13 @@ pub(super) static ROWS: &[Row] = &[
         .harmless("background work is shared by the workers and follows the load"),
     Row::new("loglevel", Kind::Choice(LogLevel::NAMES), "notice", "Verbosity of the log."),
     Row::new("logfile", Kind::Text, "", "File for the log; empty = standard output.").immutable(),
-    Row::new("log-format", Kind::Choice(&["legacy", "logfmt"]), "legacy", "Form of a log line.")
-        .harmless("there is one form"),
+    Row::new("log-format", Kind::Choice(LogFormat::NAMES), "legacy", "Form of a log line."),
     Row::new(
         "log-timestamp-format",
-        Kind::Choice(&["legacy", "iso8601", "milliseconds"]),
+        Kind::Choice(LogTime::NAMES),
         "legacy",
         "Form of the time in a log line.",
-    )
-    .harmless("there is one form"),
+    ),
     Row::new("syslog-enabled", Kind::Bool, "no", "Log to the system log.")
         .immutable()
         .harmless(SYSLOG),

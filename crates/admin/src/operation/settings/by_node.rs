@@ -74,11 +74,11 @@ pub(super) fn extend(
     text: &str,
     changes: &[Change],
 ) -> Result<(), Failure> {
-    if changes.iter().any(|change| matches!(change, Change::UnsetOption { .. })) {
+    if changes.iter().any(Change::is_unset) {
         return Err(Failure::new(
-            "An option can be unset only where all nodes hold the cluster's settings.",
+            "A user or an option can be unset only where all nodes hold the cluster's settings.",
         )
-        .advise("Give it the wanted value with `larder cluster config set`."));
+        .advise("Give it the wanted value with `larder cluster user set` or `config set`."));
     }
     let (nodes, mut options) = (answering(session), Vec::new());
     for &node in &nodes {
@@ -138,7 +138,7 @@ fn new_limits(
                 limits.set(name.as_bytes(), own);
             }
             Change::DeleteUser { name } => limits.set(name.as_bytes(), UserLimits::default()),
-            Change::SetOption { .. } | Change::UnsetOption { .. } => {}
+            Change::SetOption { .. } | Change::UnsetOption { .. } | Change::UnsetUser { .. } => {}
         }
     }
     let text = limits.to_string();
@@ -191,7 +191,7 @@ fn set_users(session: &mut Session, id: NodeId, changes: &[Change]) -> Result<()
                 }
             }
             Change::DeleteUser { name } => drop(session.call(id, &["ACL", "DELUSER", name])?),
-            Change::SetOption { .. } | Change::UnsetOption { .. } => {}
+            Change::SetOption { .. } | Change::UnsetOption { .. } | Change::UnsetUser { .. } => {}
         }
     }
     Ok(())
