@@ -228,7 +228,7 @@ impl Scene {
             answer(&self.source, &mut new_session(now()), &line);
         }
         let (source, mut file) = (&self.source, Vec::new());
-        let mut snapshot = source.keyspace.begin_snapshot().unwrap();
+        let mut snapshot = source.node.engine.keyspace.begin_snapshot().unwrap();
         let version = larder_persist::rdb::Version::REDIS_FIELD_TTL;
         let options = Options { version, ..Options::default() };
         match only {
@@ -257,7 +257,7 @@ impl Scene {
             moment,
         );
         work(&mut view);
-        reporting::publish_changes(server, &mut view, 0, &mut Vec::new());
+        reporting::publish_changes(&server.node.engine, &mut view, 0, &mut Vec::new());
     }
 
     fn sweep(&self, key: &str) {

@@ -61,7 +61,7 @@ fn prepare(owner: &Server, entry: &Server) -> Result<()> {
     let other = nodes.lines().find(|line| !line.contains("myself")).context("the entry node")?;
     let id = other.split(' ').next().unwrap_or_default();
     let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", FILLED_SLOT, FILLED_SLOT, "NODE", id];
-    until("the move begins", || direct.try_ask(&words).is_ok());
+    until("the move begins", || direct.try_ask(words).is_ok());
     until("the slot has moved", || {
         direct.try_ask_any("GET a").is_ok_and(|reply| reply.as_error().is_some())
     });

@@ -22,7 +22,7 @@ fn wait_for_blocked(port: u16, count: usize) {
 fn waiters(port: u16, count: usize, bytes: &str) -> Vec<Client> {
     let mut clients: Vec<Client> = (0..count).map(|_| Client::to(port)).collect();
     for client in &mut clients {
-        client.send_bytes(&bytes);
+        client.send_bytes(bytes);
     }
     wait_for_blocked(port, count);
     clients

@@ -62,7 +62,7 @@ fn only_the_probes_need_no_password() {
 
     let mut client = web.server.connect();
     client.ask("AUTH secret");
-    assert!(client.ask("ACL LOG").contains(&"HTTP".to_owned()));
+    assert!(client.ask("ACL LOG").contains("HTTP"));
     client.ask("ACL SETUSER watcher on >pass +ping");
     assert_eq!(web.get_as("watcher:pass", "/metrics").0, 403);
     client.ask("ACL SETUSER watcher +info");

@@ -89,7 +89,7 @@ fn payloads_of_both_versions_load_unless_they_are_damaged() {
     ];
     for (version, saved, reply) in cases {
         let words: [&[u8]; 5] = [b"RESTORE", b"k", b"0", &payload(version, saved), b"REPLACE"];
-        assert_eq!(client.ask_any(&words), reply);
+        assert_eq!(client.ask_any(words), reply);
         assert_eq!(client.ask("JSON.GET k"), r#"{"a":[1.5]}"#);
     }
 }

@@ -32,7 +32,7 @@ fn both_protocols_see_the_same_strings() {
     let counts = ["get_hits", "get_misses", "cmd_set", "cas_hits", "cas_badval", "curr_items"];
     assert_eq!(counts.map(|name| client.stat(name)), [5, 2, 4, 1, 1, 4]);
     assert!(server.ask("INFO stats").contains("memcached_get_hits:5\r\n"));
-    assert!(!server.ask("COMMAND LIST").contains(&"mc.get".to_owned()));
+    assert!(!server.ask("COMMAND LIST").contains("mc.get"));
     assert_eq!(
         client.ask("incr a 18446744073709551573|incr a 3|decr a 5"),
         "18446744073709551615|2|0"

@@ -90,7 +90,7 @@ fn with_keepers_one_shard_and_a_witness_fail_over() {
     cluster.expect("keepers @0 on --yes", 1, &["at least 3 nodes"]);
     assert!(cluster[0].ask_error("CLUSTER KEEPERS ON").contains("at least 3 nodes"));
     assert_eq!(cluster[2].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[0].port)), "OK");
-    until("the witness is known", || cluster[0].ask("CLUSTER NODES").contains(&cluster[2].id()));
+    until("the witness is known", || cluster[0].ask("CLUSTER NODES").contains(cluster[2].id()));
     cluster.expect("keepers @0 on --yes", 0, &["is healthy", "3 keepers"]);
     cluster.expect("remove @0 @2 --yes", 1, &["at least 3 nodes"]);
     let (old, _) = trial.run("SET k 1");

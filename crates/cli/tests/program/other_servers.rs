@@ -154,7 +154,7 @@ fn the_image_takes_the_commands_of_other_images() {
         let server = start(PROGRAM, &[&entry, command].concat());
         assert_eq!(server.ask("CONFIG GET appendonly hz"), ["appendonly", "yes", "hz", "11"]);
         let main = if command.contains(&own.as_str()) { &own } else { entry[1] };
-        assert!(server.ask("INFO server").contains(&format!("config_file:{main}")));
+        assert!(server.ask("INFO server").contains(format!("config_file:{main}")));
     }
     let version = run(&[&entry[..], &["redis-server", "--version"]].concat()).stdout;
     assert!(version.starts_with(b"Redis server v="));

@@ -201,7 +201,7 @@ fn any_bytes_may_stand_in_a_long_first_value() {
     let server = larder().start();
     let mut client = server.connect();
     let head = "*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$4\r\n";
-    client.send_bytes(&head);
+    client.send_bytes(head);
     let read = format!("tot-net-in={} ", head.len());
     until("its beginning is read", || server.ask("CLIENT LIST").contains(&read));
     client.send_bytes(b"\x16\x03\x01\x02\r\n");
@@ -289,7 +289,7 @@ fn a_key_lives_as_long_as_promised_behind_a_slow_command() {
     assert_eq!(texts, ["OK", "OK", "me", "1"]);
     slow.send("DEBUG SLEEP 0.4");
     std::thread::sleep(Duration::from_millis(100));
-    beside.send_bytes(&taken);
+    beside.send_bytes(taken);
     texts.clear();
     (0..3).for_each(|_| texts.extend(beside.read().texts()));
     assert_eq!(texts, ["OK", "me", "1"]);

@@ -29,7 +29,7 @@ impl Pair {
 }
 
 fn link_is(replica: &Server, status: &str) -> bool {
-    replica.ask("INFO replication").contains(&format!("master_link_status:{status}"))
+    replica.ask("INFO replication").contains(format!("master_link_status:{status}"))
 }
 
 /// Increments a key until the connection breaks, and keeps the last acknowledged value.

@@ -496,7 +496,7 @@ fn change_without(replica: &Server, primary: &Server, line: &str) {
         assert_eq!(primary.ask(format!("SET long {piece}")), "OK");
     }
     assert_eq!(primary.ask(line), "OK");
-    until_backlog_below(&primary, 20 * piece.len());
+    until_backlog_below(primary, 20 * piece.len());
     assert_eq!(replica.ask(format!("REPLICAOF 127.0.0.1 {}", primary.port)), "OK");
     until("it is back", || replica.ask("INFO replication").contains("master_link_status:up"));
 }

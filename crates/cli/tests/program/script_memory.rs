@@ -34,7 +34,7 @@ fn stored_data_and_arguments_fit_whatever_the_limit() {
             "local all = cjson.decode(redis.call('GET', KEYS[1])) return #cjson.encode(all)";
         assert_eq!(eval(&mut client, stored), json.len().to_string(), "{tiny}");
         let given = ["EVAL", "return #cjson.decode(ARGV[1])", "0", &json];
-        assert_eq!(client.ask(&given), "20000", "{tiny}");
+        assert_eq!(client.ask(given), "20000", "{tiny}");
     }
     let empty = vec![""; 20_000];
     assert_eq!(client.ask([&["EVAL", "return #ARGV", "0"], &empty[..]].concat()), "20000");

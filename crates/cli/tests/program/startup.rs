@@ -65,7 +65,7 @@ fn it_goes_to_the_background_when_it_listens() {
     assert_eq!(client.ask("CONFIG GET hz"), ["hz", "17"]);
     assert_eq!(client.ask("CONFIG GET daemonize"), ["daemonize", "yes"]);
     let own = fs::read_to_string(&pid).unwrap();
-    assert!(client.ask("INFO server").contains(&format!("process_id:{}\r\n", own.trim())));
+    assert!(client.ask("INFO server").contains(format!("process_id:{}\r\n", own.trim())));
     // As `pkill` looks for it.
     let name = fs::read_to_string(format!("/proc/{}/comm", own.trim())).unwrap();
     assert_eq!(name, "redis-server\n");
@@ -105,7 +105,7 @@ fn file_then_standard_input_then_arguments() {
     assert_eq!((value("timeout"), value("hz")), ("6".to_owned(), "20".to_owned()));
     assert_eq!((value("maxmemory"), value("save")), ("209715200".to_owned(), String::new()));
     assert_eq!(value("bind"), "127.0.0.1");
-    assert!(server.ask("INFO server").contains(&format!("config_file:{file}")));
+    assert!(server.ask("INFO server").contains(format!("config_file:{file}")));
 }
 
 #[test]

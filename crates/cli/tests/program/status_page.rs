@@ -40,11 +40,11 @@ fn keystats_finds_hot_and_big_keys_under_every_kind_of_policy() {
     let mut client = server.connect();
     repeat(&mut client, "GET unwatched", 200);
     client.ask("SETRANGE large 100000 x");
-    assert!(!client.ask("KEYSTATS").contains(&"unwatched".to_owned()), "nothing is sampled before");
+    assert!(!client.ask("KEYSTATS").contains("unwatched"), "nothing is sampled before");
     for policy in ["noeviction", "allkeys-lru", "volatile-lfu", "allkeys-random"] {
         assert_eq!(client.ask(format!("CONFIG SET maxmemory-policy {policy}")), "OK");
         repeat(&mut client, &format!("GET {policy}"), 400);
-        assert!(client.ask("KEYSTATS").contains(&policy.to_owned()), "{policy}");
+        assert!(client.ask("KEYSTATS").contains(policy), "{policy}");
     }
     let bytes = client.ask("MEMORY USAGE large").text();
     let wanted = format!("big-keys key large db 0 type string bytes {bytes} hot-slots");

@@ -38,7 +38,7 @@ fn a_wait_is_not_ended_by_the_time_of_the_one_before() {
 fn what_a_pause_holds_back_is_not_run_for_who_has_left() {
     let server = larder().option("workers", "1").start();
     let paused = |reason: &str| {
-        server.ask("INFO clients").contains(&format!("\r\npaused_reason:{reason}\r\n"))
+        server.ask("INFO clients").contains(format!("\r\npaused_reason:{reason}\r\n"))
     };
     assert!(paused("none\r\npaused_actions:none\r\npaused_timeout_milliseconds:0"));
     assert_eq!(server.ask("CLIENT PAUSE 1000000 WRITE"), "OK");

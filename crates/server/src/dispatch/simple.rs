@@ -159,12 +159,14 @@ mod tests {
             "ZADD z 1 m",
         ];
         let (short, usual) = (journaled_server(), journaled_server());
-        let readers = [&short, &usual].map(|it| (it, it.journal.join(it.journal.end()).unwrap()));
+        let readers = [&short, &usual]
+            .map(|it| (it, it.node.engine.journal.join(it.node.engine.journal.end()).unwrap()));
         let mut session = new_session(now());
         assert!(lines.iter().all(|line| run_as_sent(&mut session, &usual, line)));
         assert_eq!(run_simply(&short, &lines), Some(session.out));
         let [ours, theirs] = readers.map(|(server, reader)| {
-            let parts = reader.read_from(&server.journal, reader.position(), 1 << 20).unwrap();
+            let parts =
+                reader.read_from(&server.node.engine.journal, reader.position(), 1 << 20).unwrap();
             parts.iter().flat_map(|part| part.bytes().to_vec()).collect::<Vec<u8>>()
         });
         assert!(!ours.is_empty());
@@ -184,7 +186,7 @@ mod tests {
             (Stale, false),
         ] {
             let server = journaled_server();
-            server.restrictions.set(restriction, true);
+            server.node.engine.restrictions.set(restriction, true);
             let served =
                 ["STRLEN first", "INCR first"].map(|it| run_simply(&server, &[it]).is_some());
             assert_eq!(served, [serves_reads, false], "{restriction:?}");
@@ -203,12 +205,15 @@ mod tests {
     #[test]
     fn a_pass_ends_when_a_restriction_begins() {
         let (server, session) = (server(), new_session(now()));
-        let (get, at) = (server.registry.find(b"get").unwrap(), server.keyspace.locate(b"key"));
+        let (get, at) = (
+            server.node.engine.registry.find(b"get").unwrap(),
+            server.node.engine.keyspace.locate(b"key"),
+        );
         let words: [&[u8]; 2] = [b"GET", b"key"];
         let request = OneKey { entry: get, args: Args::new(&words), at };
         let pass = Pass::issue(&server, &session);
         assert!(pass.admits(&server, &session, request, now()));
-        server.restrictions.set(Paused, true);
+        server.node.engine.restrictions.set(Paused, true);
         assert!(!pass.admits(&server, &session, request, now()));
     }
 
@@ -216,7 +221,10 @@ mod tests {
     fn the_audit_notices_a_short_read_that_differs_from_its_handler() {
         let (server, session) = (journaled_server(), new_session(now()));
         let words: [&[u8]; 2] = [b"GET", b"first"];
-        let (entry, at) = (server.registry.find(b"get").unwrap(), server.keyspace.locate(b"first"));
+        let (entry, at) = (
+            server.node.engine.registry.find(b"get").unwrap(),
+            server.node.engine.keyspace.locate(b"first"),
+        );
         let request = OneKey { entry, args: Args::new(&words), at };
         let audit = Audit { server: &server, session: &session, request, now: now() };
         let passes = |answer: &[u8]| {

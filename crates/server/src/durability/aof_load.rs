@@ -351,7 +351,7 @@ mod tests {
         let replica = server_with(config.clone());
         // As it goes on from an RDB file that a replica saved.
         replica.set_journal(Mode::Follows, Some(Offset(100)));
-        replica.journal.append_raw(DbIndex(5), &[]);
+        replica.node.engine.journal.append_raw(DbIndex(5), &[]);
         let mut started = start(&replica).expect("a log");
         let mut command = Vec::new();
         encode_command(&mut command, &[b"SET".as_slice(), b"key", b"value"]);
@@ -359,7 +359,7 @@ mod tests {
         started.set.close().expect("a disk");
         let again = server_with(config.clone());
         start(&again).expect("the same log");
-        assert_eq!([0, 5].map(|db| again.keyspace.len(DbIndex(db))), [0, 1]);
+        assert_eq!([0, 5].map(|db| again.node.engine.keyspace.len(DbIndex(db))), [0, 1]);
         fs::remove_dir_all(&config.appenddirname).expect("the log");
     }
 
@@ -372,7 +372,7 @@ mod tests {
         config.replicaof = Some(("127.0.0.1".to_owned(), 1));
         let replica = server_with(config.clone());
         replica.set_journal(Mode::Follows, Some(Offset(100)));
-        replica.journal.append_raw(DbIndex(5), &[]);
+        replica.node.engine.journal.append_raw(DbIndex(5), &[]);
         let mut started = start(&replica).expect("a log");
         started.set.place(&"1".repeat(40), 100).expect("a disk");
         started.set.close().expect("a disk");

@@ -37,12 +37,12 @@ fn nobody_waits_for_a_place_in_a_journal_that_is_no_more() {
         (Offset(1 << 40), Offset(1 << 40));
     let mut client_slot = ClientSlot::default();
     client_slot.client = Some(Box::new(client));
-    server.applier_state.lock().clients.push(client_slot);
+    server.node.applier_state.lock().clients.push(client_slot);
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();
     server.durability.gate.promise(Watermark::Disk, Promise::All);
-    let applier_state = server.applier_state.lock();
+    let applier_state = server.node.applier_state.lock();
     let client = applier_state.clients[0].client.as_ref().expect("the same");
     assert_eq!(
         server.durability.gate.passage(client.session.delivery.depends, now()),
@@ -62,14 +62,20 @@ fn a_replicas_log_goes_on_where_the_disk_failed() {
     writer.begin();
     writer.complete();
     for _ in 0..=LAG_BYTES_MAX >> 20 {
-        server.journal.append_raw(DbIndex(0), &vec![0; 1 << 20]);
+        server.node.engine.journal.append_raw(DbIndex(0), &vec![0; 1 << 20]);
     }
     writer.fail(&io::Error::from(io::ErrorKind::StorageFull));
-    assert!(server.durability.gate.is_failing() && server.durability.log_lags(&server.journal));
+    assert!(
+        server.durability.gate.is_failing()
+            && server.durability.log_lags(&server.node.engine.journal)
+    );
     // The disk works again.
-    assert!(writer.turn(&server.config()).is_ok());
-    assert!(!server.durability.gate.is_failing() && !server.durability.log_lags(&server.journal));
-    assert_eq!(server.durability.gate.durable(), server.journal.end());
+    assert!(writer.turn(&server.node.config()).is_ok());
+    assert!(
+        !server.durability.gate.is_failing()
+            && !server.durability.log_lags(&server.node.engine.journal)
+    );
+    assert_eq!(server.durability.gate.durable(), server.node.engine.journal.end());
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -84,10 +90,10 @@ fn keep_alives_that_a_replicas_log_lacks_count_as_on_disk() {
     let mut writer = writer(&server);
     writer.begin();
     writer.complete();
-    server.journal.append_stream_only(b"*1\r\n$4\r\nPING\r\n");
-    assert!(writer.turn(&server.config()).is_ok());
-    assert_eq!(server.durability.gate.durable(), server.journal.end());
-    assert_eq!(server.durability.gate.taken(), Some(server.journal.end()));
+    server.node.engine.journal.append_stream_only(b"*1\r\n$4\r\nPING\r\n");
+    assert!(writer.turn(&server.node.config()).is_ok());
+    assert_eq!(server.durability.gate.durable(), server.node.engine.journal.end());
+    assert_eq!(server.durability.gate.taken(), Some(server.node.engine.journal.end()));
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
 }
 
@@ -104,10 +110,10 @@ fn writes_are_refused_where_a_log_was_and_the_next_finds_no_room() {
     writer.begin_again();
     assert!(writer.log.is_none() && server.durability.gate.is_failing());
     writer.begin();
-    assert!(writer.turn(&server.config()).is_ok());
+    assert!(writer.turn(&server.node.config()).is_ok());
     assert!(server.durability.gate.is_failing(), "a start would find the log before");
     writer.complete();
-    assert!(writer.turn(&server.config()).is_ok());
+    assert!(writer.turn(&server.node.config()).is_ok());
     assert!(!server.durability.gate.is_failing());
     std::fs::remove_dir_all(folder).expect("the log");
 }
@@ -126,7 +132,7 @@ fn writes_are_refused_where_a_log_was_until_the_next_has_its_base() {
     let base = PathBuf::from(&config.appenddirname).join(name);
     std::os::unix::fs::symlink("/dev/full", base).expect("a link");
     writer.begin_again();
-    assert!(writer.turn(&server.config()).is_ok());
+    assert!(writer.turn(&server.node.config()).is_ok());
     assert!(!server.durability.gate.is_failing(), "it may do");
     let wait = |writer: &Writer| {
         let is_written = || writer.rewrite.as_ref().is_none_or(Rewrite::is_done);
@@ -137,14 +143,14 @@ fn writes_are_refused_where_a_log_was_until_the_next_has_its_base() {
     wait(&writer);
     writer.rewrites();
     assert_eq!(server.durability.gate.reason(), "No space left on device");
-    assert!(writer.turn(&server.config()).is_ok());
+    assert!(writer.turn(&server.node.config()).is_ok());
     assert!(server.durability.gate.is_failing(), "the increment has room, which is not enough");
     // The next attempt finds room.
     while writer.owes_base() {
         wait(&writer);
         writer.rewrites();
     }
-    assert!(writer.turn(&server.config()).is_ok());
+    assert!(writer.turn(&server.node.config()).is_ok());
     assert!(!server.durability.gate.is_failing());
     assert!(server.durability.gate.is_closing(), "what is written now is to be on disk first");
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
@@ -166,12 +172,12 @@ fn a_log_that_owes_its_base_is_not_synced_for_each_batch_of_the_stream() {
         scope.spawn(|| {
             let over = over;
             while over.recv_timeout(Duration::from_millis(1)).is_err_and(|it| it == Timeout) {
-                server.journal.append_raw(DbIndex(0), b"*1\r\n$4\r\nPING\r\n");
-                server.journal.wake();
+                server.node.engine.journal.append_raw(DbIndex(0), b"*1\r\n$4\r\nPING\r\n");
+                server.node.engine.journal.wake();
             }
         });
         let begun = Instant::now();
-        assert!(writer.turn(&server.config()).is_ok());
+        assert!(writer.turn(&server.node.config()).is_ok());
         assert!(begun.elapsed() >= LOOK);
         drop(done);
     });
@@ -191,9 +197,12 @@ fn a_replica_reads_on_behind_a_full_copy_though_the_disk_fails() {
     writer.fail(&io::Error::from(io::ErrorKind::StorageFull));
     std::fs::remove_dir_all(&config.appenddirname).expect("the log");
     server.set_journal(Mode::Follows, Some(Offset(LAG_BYTES_MAX + 1)));
-    assert!(!server.durability.log_lags(&server.journal), "nothing of what came since waits");
+    assert!(
+        !server.durability.log_lags(&server.node.engine.journal),
+        "nothing of what came since waits"
+    );
     // A log that cannot be mended is not waited for.
-    assert!(matches!(writer.turn(&server.config()), Err(Trouble::Lost)));
+    assert!(matches!(writer.turn(&server.node.config()), Err(Trouble::Lost)));
 }
 
 /// A server whose log is to be in a folder of its own, where trials of the disk find it full.
@@ -212,7 +221,7 @@ fn nobody_is_stopped_for_a_log_that_finds_no_room() {
     let (server, folder) = server_with_a_full_disk("full");
     let mut writer = writer(&server);
     writer.begin();
-    assert!(writer.log.is_none() && !server.journal.is_active(), "there was no cut");
+    assert!(writer.log.is_none() && !server.node.engine.journal.is_active(), "there was no cut");
     // There is room again.
     writer.begin();
     assert!(writer.log.is_some());
@@ -248,7 +257,7 @@ fn nothing_of_a_journal_that_began_anew_counts_as_on_disk_before_its_base() {
 #[test]
 fn what_is_refused_for_want_of_room_is_refused_while_the_log_waits_for_snapshots() {
     let (server, folder) = server_with_a_full_disk("busy");
-    let snapshots = [(); 2].map(|()| server.keyspace.begin_snapshot().expect("a lane"));
+    let snapshots = [(); 2].map(|()| server.node.engine.keyspace.begin_snapshot().expect("a lane"));
     let mut writer = writer(&server);
     // A replica lost its log with a full copy, and leads now.
     writer.owed = true;
@@ -258,10 +267,12 @@ fn what_is_refused_for_want_of_room_is_refused_while_the_log_waits_for_snapshots
     });
     assert_eq!(fails, [true, true], "room for a trial is no log");
     assert!(writer.log.is_none());
-    snapshots.into_iter().for_each(|it| crate::durability::rdb_file::finish(&*server, it));
+    snapshots
+        .into_iter()
+        .for_each(|it| crate::durability::rdb_file::finish(&server.node.engine, it));
     writer.begin();
     writer.complete();
-    assert!(writer.turn(&server.config()).is_ok());
+    assert!(writer.turn(&server.node.config()).is_ok());
     assert!(!server.durability.gate.is_failing());
     std::fs::remove_dir_all(folder).expect("the log");
 }
@@ -285,23 +296,23 @@ fn data_that_cannot_be_read_back_is_not_served_in_part() {
     writer.begin();
     writer.complete();
     let read_back = |writer: &mut Writer| {
-        let result = server.exclusively(|states| writer.read_back(&*server, states));
+        let result = server.node.exclusively(|states| writer.read_back(&*server, states));
         (
             result.is_ok(),
-            server.keyspace.len(DbIndex(0)),
-            server.restrictions.has(Restriction::Loading),
+            server.node.engine.keyspace.len(DbIndex(0)),
+            server.node.engine.restrictions.has(Restriction::Loading),
         )
     };
     let set = b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n";
-    server.journal.append_raw(DbIndex(0), set);
+    server.node.engine.journal.append_raw(DbIndex(0), set);
     assert_eq!(read_back(&mut writer), (true, 1, false));
     let files = writer.log.as_ref().expect("a log").set.files().expect("names");
     let last = PathBuf::from(&config.appenddirname).join(files.last().expect("an increment"));
     let whole = std::fs::read(&last).expect("a file");
-    server.journal.append_raw(DbIndex(0), b"*1\r\n$7\r\nUNKNOWN\r\n");
+    server.node.engine.journal.append_raw(DbIndex(0), b"*1\r\n$7\r\nUNKNOWN\r\n");
     assert_eq!(read_back(&mut writer), (false, 0, true));
     assert!(!rewrite::is_due(&*server), "what is on disk is all that there is");
-    assert!(writer.turn(&server.config()).is_ok(), "the log goes on");
+    assert!(writer.turn(&server.node.config()).is_ok(), "the log goes on");
     // The operator mends the file.
     std::fs::write(&last, whole).expect("a disk");
     assert_eq!(read_back(&mut writer), (true, 1, false));

@@ -98,9 +98,9 @@ fn a_stream_is_repeated_and_passed_on_byte_by_byte() {
     assert_eq!(text(&server, 4, "c"), None, "flushed by the last transaction");
     assert_eq!(text(&server, 4, "e").as_deref(), Some("1"));
     assert_eq!(recorded(&server), stream);
-    assert_eq!(server.journal.database(), Some(DbIndex(4)));
-    let reader = server.journal.join(Offset(0)).expect("the beginning");
-    let marks = reader.marks(&server.journal, Offset(0)).expect("current");
+    assert_eq!(server.node.engine.journal.database(), Some(DbIndex(4)));
+    let reader = server.node.engine.journal.join(Offset(0)).expect("the beginning");
+    let marks = reader.marks(&server.node.engine.journal, Offset(0)).expect("current");
     assert_eq!(marks.hidden.len(), 3, "PING, GETACK and the message are in no log");
 }
 
@@ -109,7 +109,7 @@ fn a_transaction_that_is_given_up_selects_nothing() {
     let server = server();
     server.set_journal(Mode::Follows, Some(Offset(0)));
     let mut applier = Applier::new(&server, DbIndex(2));
-    let mut applier_state = server.applier_state.lock();
+    let mut applier_state = server.node.applier_state.lock();
     let mut play = |applier: &mut Applier<'_>, words: &[&[u8]]| {
         let mut raw = Vec::new();
         encode_command(&mut raw, words);
@@ -125,7 +125,7 @@ fn a_transaction_that_is_given_up_selects_nothing() {
     drop(applier_state);
     assert_eq!(text(&server, 7, "b"), None);
     assert_eq!(text(&server, 2, "b").as_deref(), Some("2"));
-    assert_eq!(server.journal.database(), Some(DbIndex(2)));
+    assert_eq!(server.node.engine.journal.database(), Some(DbIndex(2)));
 }
 
 #[test]
@@ -143,14 +143,15 @@ fn what_is_due_lives_until_the_stream_says_so() {
     let (results, _) = play(&server, &lines);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(text(&server, 0, "n"), None, "hidden from clients");
-    assert_eq!(server.keyspace.len(DbIndex(0)), 2, "but not deleted");
+    assert_eq!(server.node.engine.keyspace.len(DbIndex(0)), 2, "but not deleted");
     let (results, _) =
         play(&server, &["RENAME n m", "HSETEX h FXX KEEPTTL FIELDS 1 f 3", "PERSIST m"]);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     assert_eq!(text(&server, 0, "m").as_deref(), Some("6"));
     let (results, _) = play(&server, &["HPERSIST h FIELDS 1 f"]);
     assert_eq!(results, [Ok(Applied::Done)]);
-    let mut view = server.keyspace.view_all(&server.settings, DbIndex(0), now());
+    let mut view =
+        server.node.engine.keyspace.view_all(&server.node.engine.settings, DbIndex(0), now());
     let hash = view.read::<larder_store::Hash>(b"h").expect("a hash").expect("there");
     assert!(hash.get(b"f", now()).is_some_and(|value| value.is(b"3")));
 }
@@ -209,7 +210,8 @@ fn changed_keys_alone_bring_a_copy_up_to_date() {
     let tags =
         ["key:7", "key:8", "s", "fresh", "key:5"].map(|key| KeyFingerprint::of(key.as_bytes()));
     let tags = tags.into_iter().collect();
-    let mut snapshot = ours.exclusively(|_| ours.keyspace.begin_snapshot()).expect("a lane");
+    let mut snapshot =
+        ours.node.exclusively(|_| ours.node.engine.keyspace.begin_snapshot()).expect("a lane");
     let options = Options { version: Version::DEFAULT, compress: false, checksum: true };
     let mut wire = Vec::new();
     rdb_file::write_changes(
@@ -229,7 +231,8 @@ fn changed_keys_alone_bring_a_copy_up_to_date() {
         assert_eq!(text(&ours, 0, &key), text(&copy, 0, &key), "{key}");
     }
     assert_eq!(text(&copy, 3, "key:5"), None);
-    let mut view = copy.keyspace.view_all(&copy.settings, DbIndex(0), now());
+    let mut view =
+        copy.node.engine.keyspace.view_all(&copy.node.engine.settings, DbIndex(0), now());
     assert_eq!(view.read::<larder_store::Set>(b"s").expect("a set").expect("there").len(), 4);
 }
 
@@ -278,14 +281,25 @@ fn texts_are_as_long_as_they_were() {
 fn an_exchange_of_databases_lets_no_watched_key_go_unheard() {
     let server = server();
     server.set_journal(Mode::Own, Some(Offset(0)));
-    let at = server.keyspace.locate(b"k");
-    let mut view = server.keyspace.view(&server.settings, DbIndex(0), &[at], Millis(0));
+    let at = server.node.engine.keyspace.locate(b"k");
+    let mut view = server.node.engine.keyspace.view(
+        &server.node.engine.settings,
+        DbIndex(0),
+        &[at],
+        Millis(0),
+    );
     view.set_string(b"k", b"v", larder_store::Deadline::At(Millis(1)));
     drop(view);
     // In the other database it is watched: that it is due is found out only after the exchange.
-    server.watch.lock().insert(crate::by_slot::name(DbIndex(1), b"k"), Vec::new());
-    crate::durability::databases::swap(&server, DbIndex(0), DbIndex(1), now(), &mut Vec::new());
-    assert_eq!(server.keyspace.len(DbIndex(1)), 0);
+    server.node.engine.watch.lock().insert(crate::by_slot::name(DbIndex(1), b"k"), Vec::new());
+    crate::durability::databases::swap(
+        &server.node.engine,
+        DbIndex(0),
+        DbIndex(1),
+        now(),
+        &mut Vec::new(),
+    );
+    assert_eq!(server.node.engine.keyspace.len(DbIndex(1)), 0);
     let told = String::from_utf8(recorded(&server)).expect("text");
     assert!(
         told.contains("SELECT\r\n$1\r\n0\r\n") && told.contains("UNLINK\r\n$1\r\nk\r\n"),
@@ -302,7 +316,7 @@ fn what_comes_over_an_old_link_flushes_nothing() {
     let mut applier = Applier::new(&server, DbIndex(0));
     applier.serve_link(server.replication.state().generation);
     server.replication.state().generation += 1;
-    let mut applier_state = server.applier_state.lock();
+    let mut applier_state = server.node.applier_state.lock();
     let mut play = |line: &str| {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         applier.apply(&mut applier_state, Args::new(&words), b"raw")
@@ -328,10 +342,11 @@ fn a_collection_that_is_renamed_is_found_by_who_saves_it() {
     let server = server();
     let members = members_of_a_big_set();
     play(&server, &[&format!("SADD a {}", members.join(" "))]);
-    let mut snapshot = server.exclusively(|_| server.keyspace.begin_snapshot()).expect("a lane");
+    let mut snapshot =
+        server.node.exclusively(|_| server.node.engine.keyspace.begin_snapshot()).expect("a lane");
     let mut shown = 0;
     let mut step = || {
-        snapshot.step(&server.keyspace, 100, &mut |item| {
+        snapshot.step(&server.node.engine.keyspace, 100, &mut |item| {
             shown += usize::from(matches!(item, larder_store::snapshot::Item::Member(..)));
         })
     };
@@ -350,7 +365,8 @@ fn a_flush_disturbs_nobody_who_writes_the_data_down() {
     let (server, copy) = (server(), self::server());
     let members = members_of_a_big_set();
     play(&server, &["SET a 1", &format!("SADD s {}", members.join(" "))]);
-    let mut snapshot = server.exclusively(|_| server.keyspace.begin_snapshot()).expect("a lane");
+    let mut snapshot =
+        server.node.exclusively(|_| server.node.engine.keyspace.begin_snapshot()).expect("a lane");
     let options = Options { version: Version::DEFAULT, compress: false, checksum: true };
     let mut file = Vec::new();
     let written = rdb_file::write(&server, &mut snapshot, options, &[], &mut file, |begun, _| {
@@ -361,7 +377,10 @@ fn a_flush_disturbs_nobody_who_writes_the_data_down() {
     });
     written.expect("the data of its cut");
     rdb_file::load(&copy, file.as_slice(), Due::Keep).expect("whole");
-    assert_eq!((text(&copy, 0, "a").as_deref(), copy.keyspace.len(DbIndex(0))), (Some("1"), 2));
+    assert_eq!(
+        (text(&copy, 0, "a").as_deref(), copy.node.engine.keyspace.len(DbIndex(0))),
+        (Some("1"), 2)
+    );
     assert_eq!(text(&server, 0, "a").as_deref(), Some("2"));
 }
 

@@ -25,9 +25,9 @@ fn a_save_that_begins_anew_does_not_hold_up_the_end() {
     let server = server();
     play(&server, &["HSET h f v", "HPEXPIREAT h 99999999999999 FIELDS 1 f"]);
     start(&(Arc::clone(&server) as _)).expect("a thread");
-    let ended = server.node().exclusively(|_| {
+    let ended = server.node.exclusively(|_| {
         begin(&*server, 0).expect("begun");
-        while server.durability.saves.version(&server.node().config()) == Version::DEFAULT {
+        while server.durability.saves.version(&server.node.config()) == Version::DEFAULT {
             std::thread::sleep(Duration::from_millis(1));
         }
         save_before_end(&*server, 0)
@@ -39,12 +39,12 @@ fn a_save_that_begins_anew_does_not_hold_up_the_end() {
 #[test]
 fn only_a_save_in_the_background_stops_writes() {
     let server = server();
-    let failed = server.node().exclusively(|_| save_now(&*server, 0));
+    let failed = server.node.exclusively(|_| save_now(&*server, 0));
     assert!(matches!(failed, Err(SaveError::Io(_))), "{failed:?}");
     assert!(server.durability.saves.last().ok && !server.durability.saves.have_failed());
     start(&(Arc::clone(&server) as _)).expect("a thread");
     for (given_up, stops) in [(true, false), (false, true)] {
-        server.node().exclusively(|_| {
+        server.node.exclusively(|_| {
             begin(&*server, 0).expect("begun");
             if given_up {
                 server.durability.saves.give_up();
@@ -65,12 +65,12 @@ fn only_a_save_in_the_background_stops_writes() {
 fn nothing_is_saved_while_data_is_loading() {
     let server = server();
     start(&(Arc::clone(&server) as _)).expect("a thread");
-    server.engine().restrictions.set(Restriction::Loading, true);
-    let begun = server.node().exclusively(|_| begin(&*server, 0));
+    server.node.engine.restrictions.set(Restriction::Loading, true);
+    let begun = server.node.exclusively(|_| begin(&*server, 0));
     assert!(matches!(begun, Err(SaveError::Busy)), "{begun:?}");
     server.durability.saves.schedule();
     let is_due_after = |loads: bool| {
-        server.engine().restrictions.set(Restriction::Loading, loads);
+        server.node.engine.restrictions.set(Restriction::Loading, loads);
         tick(&*server);
         server.durability.saves.scheduled.load(Ordering::Acquire)
     };
@@ -85,7 +85,7 @@ fn what_replicas_heard_after_the_last_save_is_in_the_file() {
     server.durability.saves.end(Some(1), true);
     server.durability.saves.ended_at.store(1000, Ordering::Release);
     assert!(save_at_end(&*server).is_ok());
-    server.engine().journal.append_stream_only(b"a message");
+    server.node.engine.journal.append_stream_only(b"a message");
     let ended = save_at_end(&*server);
     assert!(matches!(ended, Err(SaveError::Io(_))), "it tries to save: {ended:?}");
 }
@@ -105,20 +105,20 @@ fn the_usual_version_comes_back_when_it_can_hold_the_data() {
     let server = server_with(Config::default());
     let write = || {
         let mut snapshot = server
-            .node()
-            .exclusively(|_| server.engine().keyspace.begin_snapshot())
+            .node
+            .exclusively(|_| server.node.engine.keyspace.begin_snapshot())
             .expect("a lane");
         let options = rdb::Options {
-            version: server.durability.saves.version(&server.node().config()),
+            version: server.durability.saves.version(&server.node.config()),
             ..rdb::Options::default()
         };
         let (mut sink, all) = (io::sink(), |_, _| Ok(()));
         let written = rdb_file::write(&server, &mut snapshot, options, &[], &mut sink, all);
-        rdb_file::finish(&server, snapshot);
+        rdb_file::finish(&server.node.engine, snapshot);
         if let Err(error) = &written {
             server.durability.saves.note_failure(error);
         }
-        (written.is_ok(), server.durability.saves.version(&server.node().config()))
+        (written.is_ok(), server.durability.saves.version(&server.node.config()))
     };
     play(&server, &["HSET h f v", "HPEXPIREAT h 99999999999999 FIELDS 1 f"]);
     assert_eq!(write(), (false, Version::Redis(12)));

@@ -85,7 +85,7 @@ mod tests {
 
     impl std::io::Write for Disk<'_> {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-            self.1 = self.1.max(self.0.uncounted());
+            self.1 = self.1.max(self.0.node.uncounted());
             Ok(bytes.len())
         }
         fn flush(&mut self) -> std::io::Result<()> {
@@ -98,13 +98,14 @@ mod tests {
         const LONG: usize = 10 << 20;
         let server = server_with(Config::default());
         play(&server, &[&format!("SET a {}", "x".repeat(LONG)), "SET b 1"]);
-        let before = server.uncounted();
+        let before = server.node.uncounted();
         let write = |write: &dyn Fn(&mut Snapshot, &mut Disk<'_>)| {
-            let snapshot = server.exclusively(|_| server.keyspace.begin_snapshot());
+            let snapshot =
+                server.node.exclusively(|_| server.node.engine.keyspace.begin_snapshot());
             let (mut snapshot, mut disk) = (snapshot.expect("a lane"), Disk(&server, 0));
             write(&mut snapshot, &mut disk);
             assert!(disk.1 >= before + LONG, "{} bytes", disk.1);
-            assert_eq!(server.uncounted(), before, "until it is written");
+            assert_eq!(server.node.uncounted(), before, "until it is written");
         };
         write(&|snapshot, disk| {
             let options = Options { compress: false, ..Options::default() };

@@ -303,35 +303,36 @@ mod tests {
     fn the_write_that_reaches_the_bound_starts_the_throttle_and_saving_ends_it() {
         let server = bounded();
         (0..20).for_each(|key| _ = play(&server, &[&format!("SETRANGE {key} 1000000 x")]));
-        let mut snapshot = server.keyspace.begin_snapshot().expect("a lane");
+        let mut snapshot = server.node.engine.keyspace.begin_snapshot().expect("a lane");
         let written = (0..20).take_while(|key| {
             play(&server, &[&format!("SET {key} new")]);
-            !server.is_throttled()
+            !server.node.is_throttled()
         });
         assert!(written.count() < 11);
-        assert!((9 * MIB..13 * MIB).contains(&server.budget_used()));
-        assert!(!server.drops_transfer(Duration::ZERO) && server.drops_transfer(STALL));
-        while server.is_throttled() {
-            assert!(snapshot.step(&server.keyspace, 1, &mut |_| {}));
+        assert!((9 * MIB..13 * MIB).contains(&server.node.budget_used()));
+        assert!(!server.node.drops_transfer(Duration::ZERO) && server.node.drops_transfer(STALL));
+        while server.node.is_throttled() {
+            assert!(snapshot.step(&server.node.engine.keyspace, 1, &mut |_| {}));
         }
-        assert!(server.budget_used() > 6 * MIB, "writes resume long before the snapshot ends");
-        assert!(!server.drops_transfer(STALL), "no write waits");
+        assert!(server.node.budget_used() > 6 * MIB, "writes resume long before the snapshot ends");
+        assert!(!server.node.drops_transfer(STALL), "no write waits");
     }
 
     #[test]
     fn a_transfer_releases_room_as_it_advances_and_other_readers_do_not_count() {
         let server = bounded();
         server.set_journal(Mode::Own, None);
-        let join = || server.journal.join(server.journal.end()).expect("the end");
-        let (_replica, syncing, transfer) = (join(), join(), server.budget.begin_transfer());
+        let join =
+            || server.node.engine.journal.join(server.node.engine.journal.end()).expect("the end");
+        let (_replica, syncing, transfer) = (join(), join(), server.node.budget.begin_transfer());
         syncing.set_budgeted(true);
-        (0..7).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
-        assert!(server.must_wait_for_budget());
+        (0..7).for_each(|_| _ = server.node.engine.journal.append(DbIndex(0), &vec![b'x'; MIB]));
+        assert!(server.node.must_wait_for_budget());
         transfer.advance(10, 10);
-        assert!(!server.must_wait_for_budget());
-        (0..7).for_each(|_| _ = server.journal.append(DbIndex(0), &vec![b'x'; MIB]));
-        assert!(server.must_wait_for_budget());
+        assert!(!server.node.must_wait_for_budget());
+        (0..7).for_each(|_| _ = server.node.engine.journal.append(DbIndex(0), &vec![b'x'; MIB]));
+        assert!(server.node.must_wait_for_budget());
         drop((syncing, transfer));
-        assert!(!server.must_wait_for_budget());
+        assert!(!server.node.must_wait_for_budget());
     }
 }

@@ -255,12 +255,13 @@ mod tests {
         server.node.set_workers(reactors.iter().map(worker).collect());
         for token in 0..600 {
             let who = Address { worker: usize::from(token % 2 == 0), token };
-            let mut pubsub = server.pubsub.write();
+            let mut pubsub = server.node.engine.pubsub.write();
             pubsub.subscribe(Space::Channel, b"news", who);
             pubsub.subscribe(Space::Pattern, b"*", who);
         }
-        (0..20).for_each(|_| assert_eq!(server.publish(b"news", &vec![0; 1 << 20]), 1200));
-        for worker in server.workers.iter() {
+        (0..20)
+            .for_each(|_| assert_eq!(server.node.engine.publish(b"news", &vec![0; 1 << 20]), 1200));
+        for worker in server.node.workers.iter() {
             let mut inbox = Vec::new();
             worker.mailbox.drain(&mut inbox);
             assert_eq!(inbox.len(), 20 * 600);

@@ -684,8 +684,8 @@ mod tests {
         let server = server();
         let replica = Arc::new(Replica::new(Client::unconnected(now()), ReplicaState::new(now())));
         server.replication.replicas.add(Arc::clone(&replica));
-        server.connected.open.store(5, Ordering::Release);
+        server.node.connected.open.store(5, Ordering::Release);
         (0..2).for_each(|_| leave(&server, &replica));
-        assert_eq!(server.connected.open.load(Ordering::Acquire), 4);
+        assert_eq!(server.node.connected.open.load(Ordering::Acquire), 4);
     }
 }

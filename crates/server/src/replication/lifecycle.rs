@@ -163,11 +163,11 @@ mod tests {
             .replicas
             .add(Arc::new(replicas::Replica::new(Client::unconnected(now()), replica_state)));
         server.set_journal(Mode::Own, Some(Offset(1000)));
-        server.stop();
-        ping(&server);
-        assert!(server.replication.replicas.some_lag(server.journal.end()));
+        server.node.stop();
+        ping(&server.node);
+        assert!(server.replication.replicas.some_lag(server.node.engine.journal.end()));
         finish(&server);
-        assert_eq!(server.journal.end(), Offset(1000));
+        assert_eq!(server.node.engine.journal.end(), Offset(1000));
     }
 
     #[test]
@@ -178,6 +178,6 @@ mod tests {
         server.set_journal(Mode::Own, Some(Offset(1000)));
         server.replication.pinged.store(now().0 + 7_200_000, Ordering::Relaxed);
         (0..2).for_each(|_| tick(&server));
-        assert_eq!(server.journal.end().since(Offset(1000)), PING.len() as u64, "once");
+        assert_eq!(server.node.engine.journal.end().since(Offset(1000)), PING.len() as u64, "once");
     }
 }

@@ -57,11 +57,11 @@ mod tests {
     #[test]
     fn a_key_is_remembered_once_and_as_long_as_it_has_a_deadline() {
         let server = server();
-        server.keyspace.suspend_expiry(true);
+        server.node.engine.keyspace.suspend_expiry(true);
         let mut client = Client::unconnected(now());
         let mut count_after = |line: &str| {
             assert!(run_as_sent(&mut client.session, &server, line));
-            server.own_deadlines.count()
+            server.node.engine.own_deadlines.count()
         };
         let lines = [
             ("SET a 1 EX 100", 1),

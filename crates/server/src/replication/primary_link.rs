@@ -743,7 +743,7 @@ mod tests {
         let answers = b"+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+OK\r\n+CONTINUE\r\n";
         assert_eq!(received_of(answers), answers.len() as u64, "nothing of it is for the log");
         assert_eq!(received_of(b"*1\r\n$4\r\nPING\r\n"), 0);
-        server.durability.gate.set_taken(Some(server.journal.end()));
+        server.durability.gate.set_taken(Some(server.node.engine.journal.end()));
         assert_eq!(received_of(b""), 14);
     }
 

@@ -142,7 +142,7 @@ mod tests {
         for start in [1000, 0].map(Offset) {
             server.set_journal(Mode::Own, Some(start));
             server.replication.waits.ask(&server, start);
-            assert!(server.journal.end() > start);
+            assert!(server.node.engine.journal.end() > start);
         }
     }
 }

@@ -144,10 +144,10 @@ mod tests {
         server.node.memory.used = || 2 << 20;
         play(&server, &["SET a 1"]);
         let keys_after = |loads: bool| {
-            server.restrictions.set(Restriction::Loading, loads);
+            server.node.engine.restrictions.set(Restriction::Loading, loads);
             let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
             let made = server.make_room(crate::system::clock::now(), rng, stats, &mut Vec::new());
-            (made, server.keyspace.len(DbIndex(0)))
+            (made, server.node.engine.keyspace.len(DbIndex(0)))
         };
         assert_eq!([true, false].map(keys_after), [(true, 1), (false, 0)]);
     }
@@ -164,7 +164,7 @@ mod tests {
             || if ASKED.fetch_add(1, Ordering::Relaxed) == 0 { 0 } else { 2 << 20 };
         let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
         assert!(server.make_room(crate::system::clock::now(), rng, stats, &mut Vec::new()));
-        assert_eq!(server.keyspace.len(DbIndex(0)), 1);
+        assert_eq!(server.node.engine.keyspace.len(DbIndex(0)), 1);
     }
 
     #[test]

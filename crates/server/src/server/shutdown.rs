@@ -293,7 +293,7 @@ mod tests {
         let stops = |signal| {
             ask_by_signal(&server, signal);
             assert!(server.shutdown.is_underway());
-            server.stopping.load(Ordering::Acquire)
+            server.node.stopping.load(Ordering::Acquire)
         };
         assert_eq!([SIGINT, SIGTERM, SIGINT].map(stops), [false, false, true]);
     }

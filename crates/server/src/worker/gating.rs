@@ -246,7 +246,7 @@ mod tests {
         server.listeners = BoundListeners::open(&config, None).unwrap();
         server.node.set_workers(vec![WorkerHandle::new(Mailbox::new(reactor.waker()))]);
         server.set_journal(Mode::Own, Some(Offset(0)));
-        server.journal.keep_slot_ends();
+        server.node.engine.journal.keep_slot_ends();
         server.durability.gate.promise(Watermark::Replicas, Promise::All);
         let server = Arc::new(server);
         let own = Arc::clone(&server);
@@ -257,7 +257,7 @@ mod tests {
             stream.write_all(format!("{line}\r\n").as_bytes()).unwrap();
             stream
         });
-        server.stop();
+        server.node.stop();
         worker.join().unwrap().unwrap();
     }
 

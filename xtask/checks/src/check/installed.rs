@@ -93,7 +93,7 @@ fn fill(client: &mut Client, length: usize) -> Result<()> {
             let key = format!("{length}:{number}").into_bytes();
             vec![b"SET".to_vec(), key, value.clone()]
         };
-        client.try_send_all(&(first..first + 500).map(set).collect::<Vec<_>>())?;
+        client.try_send_all((first..first + 500).map(set).collect::<Vec<_>>())?;
         for _ in 0..500 {
             client.try_read()?;
         }

@@ -108,7 +108,7 @@ impl Stage {
         let mut agreed = None;
         for sentinel in &self.sentinels {
             let words = ["SENTINEL", "get-master-addr-by-name", NAME];
-            let Ok(reply) = sentinel.try_ask(&words) else { return Ok(None) };
+            let Ok(reply) = sentinel.try_ask(words) else { return Ok(None) };
             let port = reply.as_array().and_then(|parts| parts.get(1)?.as_bytes());
             let port = port.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
             if port.is_none() || agreed.is_some_and(|agreed| Some(agreed) != port) {

@@ -63,7 +63,7 @@ pub fn run(bench: &mut Bench) -> Result<()> {
     try_settled([&source, &target])?;
     let id = target.try_ask("CLUSTER MYID")?.text();
     let line = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "16383", "NODE", &id];
-    source.try_ask(&line)?;
+    source.try_ask(line)?;
     wait("the slot move", || {
         let moves = source.try_ask("CLUSTER GETSLOTMIGRATIONS")?;
         let words = moves.texts();

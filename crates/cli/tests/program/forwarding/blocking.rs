@@ -29,7 +29,7 @@ fn a_blocked_reader_keeps_its_position_and_its_timeout_on_a_new_owner() {
         cluster[0].ask(format!("RPUSH {key} x"));
         assert_eq!(client.next(), format!("[{key} x]"));
         let log = cluster[0].ask("SLOWLOG GET -1");
-        assert!(log.contains(&format!("BLPOP {key} 9")), "the timeout has begun again: {log}");
+        assert!(log.contains(format!("BLPOP {key} 9")), "the timeout has begun again: {log}");
     }
 }
 

@@ -153,7 +153,7 @@ fn a_redis_member_prevents_changes_of_indexes() {
     assert_eq!(cluster[0].ask(format!("CLUSTER MEET 127.0.0.1 {port}")), "OK");
     let id = member.ask("CLUSTER MYID").text();
     until("the member is named", || {
-        cluster[0].ask_any(CREATE).starts_with(&format!("MIXED The node {id}"))
+        cluster[0].ask_any(CREATE).starts_with(format!("MIXED The node {id}"))
     });
     let reply = cluster.connect(0).ask_any("HSET k:0 n 0; FT.DROPINDEX i DD; DBSIZE");
     assert!(reply.starts_with("1; MIXED") && reply.ends_with("; 1"), "{reply}");

@@ -406,9 +406,9 @@ mod tests {
         let mut call = Call::new(&server, &primary, generation, &mut applier);
         let mut wire = call.connect().expect("a link");
         let named = || {
-            let end = server.journal.end();
-            let reader = server.journal.join(end).expect("the end");
-            reader.marks(&server.journal, end).expect("the same").name_at(end)
+            let end = server.node.engine.journal.end();
+            let reader = server.node.engine.journal.join(end).expect("the end");
+            reader.marks(&server.node.engine.journal, end).expect("the same").name_at(end)
         };
         assert_eq!(named(), Some(before));
         let copying = Copying { position: None, place: Place::Direct, changes: false };

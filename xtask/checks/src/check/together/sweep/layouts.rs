@@ -97,7 +97,7 @@ impl Launcher {
         client.try_ask("SET example 2")?;
         client.try_ask(["FUNCTION", "LOAD", LIBRARY])?;
         let mut bytes = |words: [&str; 2]| {
-            client.try_ask(&words).map(|reply| reply.as_bytes().unwrap_or_default().to_vec())
+            client.try_ask(words).map(|reply| reply.as_bytes().unwrap_or_default().to_vec())
         };
         let (dump, functions) = (bytes(["DUMP", "example"])?, bytes(["FUNCTION", "DUMP"])?);
         let source = start(&program, "")?;
