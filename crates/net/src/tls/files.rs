@@ -235,6 +235,12 @@ impl TlsConfig {
     pub fn begin(&self, peer: &str) -> io::Result<ClientConnection> {
         known(self.sides.connect.as_ref())?.begin(&self.hosts, peer)
     }
+
+    /// The options of outgoing connections, which check the chain but no name.
+    #[cfg(test)]
+    pub(super) fn connect(&self) -> io::Result<Arc<ClientConfig>> {
+        Ok(Arc::new(known(self.sides.connect.as_ref())?.config.clone()))
+    }
 }
 
 fn known<T>(side: Option<&Arc<T>>) -> io::Result<Arc<T>> {

@@ -40,7 +40,7 @@ pub fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     }
     let scope = match args.len() {
         4 if args.is(2, "JOIN") => None,
-        len if args.is(2, "ARM") && len % 2 == 0 => Some(parse_scope(call, args)?),
+        len if args.is(2, "ARM") && len.is_multiple_of(2) => Some(parse_scope(call, args)?),
         _ => return Err(CommandError::SYNTAX),
     };
     if !has_rights(call, scope.as_ref()) {
