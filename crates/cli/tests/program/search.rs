@@ -100,7 +100,10 @@ fn a_new_index_answers_for_the_existing_keys_and_can_delete_them() {
     let script =
         "redis.call('hset', 'd:1', 'g', 'own') return redis.call('ft.search', 'i', '@g:{own}')";
     assert_eq!(client.ask(format!("EVAL \"{script}\" 0")), ["1", "d:1", "g", "own"]);
-    until("all vectors are linked", || other.figure("search_unlinked_vectors") == 0);
+    // Linking yields to all other work, so on a busy machine only its progress can be demanded.
+    while let left @ 1.. = other.figure("search_unlinked_vectors") {
+        until("a vector is linked", || other.figure("search_unlinked_vectors") < left);
+    }
     assert_eq!(nearest(other, 1), ["d:0"]);
     ok(client, "FT.DROPINDEX i DD");
     assert_eq!(other.ask("KEYS *"), "d:string");
