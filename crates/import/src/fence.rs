@@ -17,7 +17,7 @@ use crate::replay::CommandTable;
 use crate::selection::Selection;
 use crate::side::{self, Endpoint, Shape, Shard};
 use crate::stop::{Result, Stop};
-use crate::{feed, wire};
+use crate::{notifications, wire};
 
 /// The code with which Larder refuses the import's writes after a client's.
 pub const GUARDED: &str = "GUARDED";
@@ -126,7 +126,7 @@ impl Fence {
         let (calls, mut tracking) = (self.write_calls(&mut connection)?, None);
         if !has_guard && (calls.is_none() || !self.selection.is_everything()) {
             let mut reports = target.open(&shard.address)?;
-            tracking = feed::subscribe(&mut reports, Method::Tracking, &self.selection)
+            tracking = notifications::subscribe(&mut reports, Method::Tracking, &self.selection)
                 .is_ok()
                 .then_some(reports);
         }
@@ -233,7 +233,7 @@ impl Fence {
             let has_named_key = primary
                 .tracking
                 .as_mut()
-                .map_or(Ok(true), |it| feed::has_reported(it, is_foreign))?;
+                .map_or(Ok(true), |it| notifications::has_reported(it, is_foreign))?;
             may_be_selected |=
                 std::mem::replace(&mut primary.has_named_key, has_named_key) || has_named_key;
         }

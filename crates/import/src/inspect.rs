@@ -19,7 +19,7 @@ use crate::side::{self, Endpoint, Shape, Shard, Side};
 use crate::stop::Result;
 use crate::walk::Walk;
 use crate::wire::{self, Wire};
-use crate::{databases, feed, writer};
+use crate::{databases, notifications, writer};
 
 /// The keys of each shard whose names and types stand for all.
 const SAMPLE_KEYS: usize = 2000;
@@ -43,7 +43,7 @@ pub fn offers(source: &Endpoint, shape: &Shape, selection: &Selection) -> Result
         )?;
         let abilities = Abilities::of(&mut connection, &shard.info, selection)?;
         let events = events(source.open(&shard.address)?, selection)?;
-        let tracking = refusal(feed::subscribe(
+        let tracking = refusal(notifications::subscribe(
             &mut source.open(&shard.address)?,
             Method::Tracking,
             selection,
@@ -123,7 +123,9 @@ fn replica(
 
 fn events(mut connection: Connection, selection: &Selection) -> Result<Option<Result<(), String>>> {
     let setting = connection.pipeline(&[vec!["CONFIG", "GET", "notify-keyspace-events"]])?.pop();
-    if let Err(reason) = refusal(feed::subscribe(&mut connection, Method::Events, selection))? {
+    if let Err(reason) =
+        refusal(notifications::subscribe(&mut connection, Method::Events, selection))?
+    {
         return Ok(Some(Err(reason)));
     }
     let Some([_, flags]) = setting.as_ref().map(replies::items) else { return Ok(None) };

@@ -32,6 +32,7 @@ mod ledger;
 mod memcached;
 mod memcached_stats;
 mod merging;
+mod notifications;
 mod pages;
 mod piece;
 mod plan;

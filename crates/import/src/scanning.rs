@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use crate::activity::Activity;
 use crate::copier::Copier;
 use crate::databases;
-use crate::feed::{self, Feed};
+use crate::feed::Feed;
+use crate::notifications;
 use crate::plan::Method;
 use crate::reader::Reader;
 use crate::selection::Selection;
@@ -55,7 +56,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let mut reports =
         (*method != Method::Scan).then(|| job.source.open(&shard.address)).transpose()?;
     if let Some(connection) = &mut reports {
-        feed::subscribe(connection, *method, selection)?;
+        notifications::subscribe(connection, *method, selection)?;
     }
     let mut reader = Reader::open(&job.source, shard, selection, job.piece_bytes)?;
     reader.avoids_torn_values = !job.follows;
