@@ -15,7 +15,10 @@ use larder_persist::crc64::Crc64;
 
 use crate::config::folder::{Draft, SHARED, sync_parent};
 
-/// See the head of this file.
+/// The extension that the second file adds to the name.
+const NEWEST: &str = "newest";
+
+/// The locked nodes.conf of this process.
 pub struct ConfFile {
     path: PathBuf,
     /// Holds the lock of the present file.
@@ -52,11 +55,16 @@ impl ConfFile {
         file.read_to_string(&mut text).map_err(|error| format!("Can't read {shown}: {error}"))?;
         let sum = sum_of(&text);
         let mut conf = ConfFile { path, locked: file, sum, newest: None };
-        let newest = std::fs::read_to_string(conf.newest_path());
-        let newest = newest.ok().and_then(|newest| behind(sum, &newest).map(str::to_owned));
+        let newest = newer_text(&conf.path, sum);
         conf.newest = OpenOptions::new().write(true).open(conf.newest_path()).ok();
         let text = newest.or_else(|| (!text.is_empty()).then_some(text));
         Ok((conf, text))
+    }
+
+    /// The text that [`ConfFile::open`] would return, without taking the lock. `None` if the file cannot be read.
+    pub fn peek(path: &Path) -> Option<String> {
+        let text = std::fs::read_to_string(path).ok()?;
+        Some(newer_text(path, sum_of(&text)).unwrap_or(text))
     }
 
     /// Puts another text in its place.
@@ -86,7 +94,7 @@ impl ConfFile {
     }
 
     fn newest_path(&self) -> PathBuf {
-        self.beside(".newest")
+        self.path.with_added_extension(NEWEST)
     }
 
     fn write_newest(&mut self, text: &str) -> io::Result<()> {
@@ -118,6 +126,12 @@ impl ConfFile {
     }
 }
 
+/// The text of the second file, if that is newer than the nodes.conf with this checksum.
+fn newer_text(path: &Path, sum: u64) -> Option<String> {
+    let newest = std::fs::read_to_string(path.with_added_extension(NEWEST)).ok()?;
+    behind(sum, &newest).map(str::to_owned)
+}
+
 fn sum_of(text: &str) -> u64 {
     Crc64::of(text.as_bytes())
 }
@@ -145,7 +159,9 @@ mod tests {
     }
 
     fn read(path: &Path) -> Option<String> {
-        ConfFile::open(path.to_owned()).unwrap().1
+        let text = ConfFile::open(path.to_owned()).unwrap().1;
+        assert_eq!(ConfFile::peek(path).filter(|text| !text.is_empty()), text);
+        text
     }
 
     #[test]

@@ -16,6 +16,7 @@ use larder_remote::Connection;
 use larder_settings::{NodeName, Peer, Place, Secret};
 
 use super::lockout::{Login, Setup};
+use crate::cluster::conf_file::ConfFile;
 use crate::server::Server;
 use crate::server::held_settings::Input;
 use crate::system::log::{notice, warning};
@@ -67,8 +68,8 @@ impl Peers {
 
     /// Reads the voters of a node whose bus is still closed. The bus reports a damaged file when it opens.
     pub fn list_voters(&mut self) -> Place {
-        let text = std::fs::read_to_string(&self.server.node.config().cluster_config_file);
-        let conf = text.ok().and_then(|text| NodesConf::parse(&text).ok().flatten());
+        let text = ConfFile::peek(self.server.node.config().cluster_config_file.as_ref());
+        let conf = text.and_then(|text| NodesConf::parse(&text).ok().flatten());
         let keepers = conf.as_ref().and_then(|conf| conf.roster.as_ref()?.keepers());
         let votes =
             |line: &&NodeLine| keepers.map_or(!line.slots.is_empty(), |all| all.contains(&line.id));
