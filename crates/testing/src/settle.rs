@@ -13,7 +13,7 @@ use crate::wait::try_until;
 ///
 /// - No node is loading, and every replication link is up at both ends.
 /// - All nodes of Larder hold the same settings, and none is still comparing them.
-/// - In a cluster, all nodes serve, are connected to each other, suspect none of the others, and agree on roles and
+/// - In a cluster, all nodes serve, are connected to each other, suspect none of the others, and agree on ports, roles and
 ///   slots. A node that is left out must own no slots, so leaving out a killed primary waits for its failover.
 ///
 /// It does not wait until replicas have received the latest writes; WAIT does that.
@@ -100,7 +100,7 @@ fn check_views(reports: &[Report]) -> io::Result<()> {
         for line in view.lines() {
             let complaint = format!("lists {line}");
             let words: Vec<&str> = line.split_whitespace().collect();
-            let [id, _, flags, primary, _, _, _, link, slots @ ..] = words.as_slice() else {
+            let [id, address, flags, primary, _, _, _, link, slots @ ..] = words.as_slice() else {
                 return require(false, *port, &complaint);
             };
             // A slot in brackets is being moved, which only the two nodes concerned know.
@@ -110,13 +110,19 @@ fn check_views(reports: &[Report]) -> io::Result<()> {
                 let is_suspect =
                     flags.split(',').any(|flag| matches!(flag, "fail" | "fail?" | "noaddr"));
                 require(*link == "connected" && !is_suspect, *port, &complaint)?;
-                layout.insert(*id, (flags.contains("master"), *primary, slots));
+                // An announced port arrives later than the node itself.
+                let port = address.split('@').next().and_then(|it| it.rsplit(':').next());
+                layout.insert(*id, (port, flags.contains("master"), *primary, slots));
             } else {
                 require(slots.is_empty() && !flags.contains("handshake"), *port, &complaint)?;
             }
         }
         layouts.insert(layout);
-        require(layouts.len() == 1, *port, &format!("disagrees on roles or slots: {layouts:?}"))?;
+        require(
+            layouts.len() == 1,
+            *port,
+            &format!("disagrees on ports, roles or slots: {layouts:?}"),
+        )?;
     }
     Ok(())
 }

@@ -36,6 +36,8 @@ fn refusal(site: &Site, settings: &Settings, ahead_ms: i64, messages: &[Message<
         message.encode(&mut bytes);
         put_frame(&mut frame, &bytes);
         client.send_bytes(&frame);
+        // A real sender also waits for the answer to its first message.
+        assert!(client.has_input_within(larder_testing::PATIENCE).unwrap());
     }
     let mut frames = Frames::default();
     loop {
