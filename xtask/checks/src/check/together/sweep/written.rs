@@ -101,6 +101,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("settings|check", Success, "SETTINGS CHECK UNSET hz"),
     ("settings|exchange", Answered, "SETTINGS EXCHANGE nonsense"),
     ("settings|filepass", Success, "SETTINGS FILEPASS"),
+    ("settings|restore", Answered, "SETTINGS RESTORE nonsense"),
     ("settings|unsaved", Success, "SETTINGS UNSAVED"),
     ("settings|secret", Answered, "SETTINGS SECRET ; SETTINGS SECRET short"),
     ("wait", Success, "WAIT 0 1"),
