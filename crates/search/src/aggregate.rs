@@ -8,6 +8,7 @@ mod expression;
 mod functions;
 mod groups;
 mod reducers;
+mod times;
 
 use self::expression::Expression;
 use self::groups::Grouping;

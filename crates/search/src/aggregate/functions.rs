@@ -2,18 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-use jiff::Timestamp;
-use jiff::civil::{Date, DateTime};
-use jiff::fmt::strtime::{BrokenDownTime, Config, PosixCustom};
-use jiff::tz::{Offset, TimeZone};
+use jiff::civil::Date;
 use larder_base::geo::{Place, distance_m};
 
+use super::times;
 use crate::geo::parse_place;
 use crate::text::to_lower;
 use crate::value::Value;
 
-/// The bytes of a time's format. A result can be the format of the next call, and must not grow without end.
-const FORMAT_BYTES_MAX: usize = 256;
 const DAY_SECONDS: f64 = 86_400.0;
 
 /// It returns `None` for an argument that it cannot use.
@@ -41,8 +37,8 @@ pub(super) const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
         Some(truth(args.first()?.to_text()?.starts_with(&args.get(1)?.to_text()?)))
     }),
     ("geodistance", 2..=4, geodistance),
-    ("timefmt", 1..=2, |args| or_null(format_time(args))),
-    ("parsetime", 2..=2, |args| or_null(parse_time(args))),
+    ("timefmt", 1..=2, |args| or_null(times::format(args))),
+    ("parsetime", 2..=2, |args| or_null(times::parse(args))),
     ("minute", 1..=1, |args| of_time(args, |time, _| time - time % 60.0)),
     ("hour", 1..=1, |args| of_time(args, |time, _| time - time % 3600.0)),
     ("day", 1..=1, |args| of_time(args, |time, _| time - time % DAY_SECONDS)),
@@ -92,36 +88,8 @@ fn geodistance(args: &[Value]) -> Option<Value> {
     args.next().is_none().then(|| number((metres * 100.0).round() / 100.0))
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "a time that is out of range is refused")]
-fn timestamp(value: &Value) -> Option<Timestamp> {
-    Timestamp::from_second(value.to_number().filter(|it| it.is_finite())? as i64).ok()
-}
-
 /// Applies a function to the whole seconds and the date of a time that is not before 1970.
 fn of_time(args: &[Value], function: fn(f64, Date) -> f64) -> Option<Value> {
-    let time = args.first().filter(|it| it.to_number() >= Some(0.0)).and_then(timestamp);
-    or_null(time.map(|time| {
-        Value::Number(function(time.as_second() as f64, Offset::UTC.to_datetime(time).date()))
-    }))
-}
-
-fn time_format(args: &[Value]) -> Option<Vec<u8>> {
-    args.get(1)
-        .map_or(Some(b"%FT%TZ".to_vec()), Value::to_text)
-        .filter(|format| format.len() <= FORMAT_BYTES_MAX)
-}
-
-fn format_time(args: &[Value]) -> Option<Value> {
-    let time = timestamp(args.first()?)?.to_zoned_datetime(TimeZone::UTC);
-    let config = Config::new().custom(PosixCustom::new()).lenient(true);
-    let text = BrokenDownTime::from(&time).to_string_with_config(&config, time_format(args)?);
-    Some(Value::Text(text.ok()?.into_bytes()))
-}
-
-fn parse_time(args: &[Value]) -> Option<Value> {
-    let (parts, _) =
-        BrokenDownTime::parse_prefix(time_format(args)?, args.first()?.to_text()?).ok()?;
-    let in_utc = |time: DateTime| Offset::UTC.to_timestamp(time);
-    let time = parts.to_timestamp().or_else(|_| parts.to_datetime().and_then(in_utc));
-    Some(Value::Number(time.ok()?.as_second() as f64))
+    let time = args.first().filter(|it| it.to_number() >= Some(0.0)).and_then(times::from_seconds);
+    or_null(time.map(|time| Value::Number(function(times::to_seconds(time), time.date()))))
 }
