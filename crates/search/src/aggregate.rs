@@ -14,7 +14,7 @@ use self::expression::Expression;
 use self::groups::Grouping;
 pub(crate) use self::groups::Groups;
 use crate::error::{Error, shown};
-use crate::fields::{Fields, get, set, size_of_fields, too_large};
+use crate::fields::{Fields, check_size, get, set, size_of_fields};
 use crate::limits::{FIELDS_MAX, RESULT_BYTES_MAX, RESULTS_MAX, STEPS_MAX};
 use crate::options::{Named, Paging, limit, named_fields, too_many_fields};
 use crate::value::Value;
@@ -62,6 +62,11 @@ pub(crate) struct Arrangement {
 
 pub(crate) fn unknown_property(name: &[u8]) -> Error {
     Error::new(format!("Property `{}` not loaded nor in pipeline", shown(name)))
+}
+
+/// The bytes that merged rows may grow to. The parts of many shards can exceed one node's limit, so that applies to the growth.
+pub(crate) fn grown_size(rows: &[Fields], growth_bytes_max: usize) -> usize {
+    (rows.iter().map(size_of_fields).sum::<usize>() + growth_bytes_max).min(RESULT_BYTES_MAX)
 }
 
 fn property(word: &[u8]) -> Vec<u8> {
@@ -209,14 +214,23 @@ impl Pipeline {
     }
 
     /// Runs a node's own steps. Returns the row unless it was filtered out or folded into `groups`. `place` orders it among the rows.
-    pub fn begin(&self, mut row: Fields, place: &[u8], groups: &mut Groups) -> Option<Fields> {
+    pub fn begin(
+        &self,
+        mut row: Fields,
+        place: &[u8],
+        groups: &mut Groups,
+        bytes_max: usize,
+    ) -> Result<Option<Fields>, Error> {
         let (local, grouping, _) = self.split();
-        if !local.iter().all(|step| step.keeps(&mut row)) {
-            return None;
+        for step in local {
+            if !step.keeps(&mut row) {
+                return Ok(None);
+            }
+            check_size(size_of_fields(&row), bytes_max)?;
         }
-        let Some(grouping) = grouping else { return Some(row) };
-        grouping.fold(&row, place, groups);
-        None
+        let Some(grouping) = grouping else { return Ok(Some(row)) };
+        grouping.fold(&row, place, groups, bytes_max)?;
+        Ok(None)
     }
 
     /// Drops rows that a following SORTBY or LIMIT cannot keep, once there are many of them. Returns whether it has dropped any.
@@ -240,6 +254,7 @@ impl Pipeline {
         mut rows: Vec<Fields>,
         mut pruned: usize,
         parts: Vec<Groups>,
+        growth_bytes_max: usize,
     ) -> Result<(usize, Vec<Fields>), Error> {
         let (_, grouping, rest) = self.split();
         if let Some(grouping) = grouping {
@@ -248,6 +263,7 @@ impl Pipeline {
             rows = grouping.rows(groups);
         }
         let mut total = rows.len();
+        let bytes_max = grown_size(&rows, growth_bytes_max);
         let mut work = 0;
         for step in rest {
             work += step.cost() * rows.iter().map(size_of_fields).sum::<usize>();
@@ -261,17 +277,15 @@ impl Pipeline {
                 Step::Apply(..) | Step::Filter(_) | Step::Reveal { .. } => {
                     let mut bytes = 0;
                     rows.retain_mut(|row| {
-                        let is_kept = bytes <= RESULT_BYTES_MAX && step.keeps(row);
+                        let is_kept = bytes <= bytes_max && step.keeps(row);
                         bytes += if is_kept { size_of_fields(row) } else { 0 };
                         is_kept
                     });
-                    if bytes > RESULT_BYTES_MAX {
-                        return Err(too_large(RESULT_BYTES_MAX));
-                    }
+                    check_size(bytes, bytes_max)?;
                     total = if let Step::Filter(_) = step { rows.len() } else { total };
                 }
                 Step::Group(grouping) => {
-                    rows = grouping.regroup(&rows)?;
+                    rows = grouping.regroup(&rows, bytes_max)?;
                     total = rows.len();
                 }
                 Step::Arrange(arrangement) => {

@@ -26,6 +26,10 @@ pub(crate) fn set(fields: &mut Fields, name: &[u8], value: Option<Value>) {
     }
 }
 
+pub(crate) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Error> {
+    if bytes > bytes_max { Err(too_large(bytes_max)) } else { Ok(()) }
+}
+
 pub(crate) fn too_large(bytes_max: usize) -> Error {
     Error::new(format!(
         "ERR The result takes more than {bytes_max} bytes. Narrow the query, or ask for fewer results or fields"

@@ -30,6 +30,8 @@ pub const NEIGHBOURS_MAX: usize = 10_000;
 pub const RESULT_BYTES_MAX: usize = 256 * MIB;
 /// Bytes of a fuzzy word.
 pub const FUZZY_BYTES_MAX: usize = 128;
+/// Bytes of a wildcard from its first `*` on. Matching may compare them at each position of a word, and cannot pause.
+pub const WILDCARD_BYTES_MAX: usize = KIB;
 /// Open cursors of one index on one node.
 pub const CURSORS_MAX: usize = 128;
 /// The longest time between two reads of a cursor.

@@ -2,9 +2,9 @@
 
 use larder_protocol::Reply;
 
-use crate::aggregate::{Groups, Pipeline};
+use crate::aggregate::{Groups, Pipeline, grown_size};
 use crate::error::Error;
-use crate::fields::Fields;
+use crate::fields::{Fields, check_size, size_of_fields};
 use crate::partial::{Partial, Row};
 use crate::request::{Output, Page, Request};
 use crate::value::Value;
@@ -111,20 +111,23 @@ impl Request {
     ) -> Result<(usize, Vec<Fields>), Error> {
         let Merged { total, rows, mut groups } = self.merge(parts, pipeline.depends_on_order())?;
         let pruned = usize::try_from(total).unwrap_or(usize::MAX).saturating_sub(rows.len());
-        let rows = rows.into_iter().map(|row| row.fields);
+        let rows: Vec<Fields> = rows.into_iter().map(|row| row.fields).collect();
         let rows = if self.query.knn.is_some() {
             // Only now is it known which rows are the nearest.
-            let mut folded = Groups::default();
-            let rows = rows
-                .enumerate()
-                .filter_map(|(place, row)| pipeline.begin(row, &place.to_be_bytes(), &mut folded))
-                .collect();
+            let bytes_max = grown_size(&rows, self.growth_bytes_max);
+            let (mut folded, mut kept, mut bytes) = (Groups::default(), Vec::new(), 0);
+            for (place, row) in rows.into_iter().enumerate() {
+                let row = pipeline.begin(row, &place.to_be_bytes(), &mut folded, bytes_max)?;
+                bytes += row.as_ref().map_or(0, size_of_fields);
+                check_size(bytes, bytes_max)?;
+                kept.extend(row);
+            }
             groups = vec![folded];
-            rows
+            kept
         } else {
-            rows.collect()
+            rows
         };
-        pipeline.finish(rows, pruned, groups)
+        pipeline.finish(rows, pruned, groups, self.growth_bytes_max)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::aggregate::Pipeline;
 use crate::document::{Form, Matches};
 use crate::error::Error;
 use crate::geo::Circle;
-use crate::limits::{FIELDS_MAX, QUERY_NODES_MAX, STEPS_MAX};
+use crate::limits::{FIELDS_MAX, QUERY_NODES_MAX, RESULT_BYTES_MAX, STEPS_MAX};
 use crate::options::{limit, too_many_fields};
 use crate::query::{self, Context, Node, Query, Test};
 use crate::schema::{FieldKind, KeyType, Schema, check_language};
@@ -30,6 +30,8 @@ pub enum Kind {
 pub struct Request {
     /// The option TIMEOUT. Zero means none.
     pub timeout_ms: Option<u64>,
+    /// The bytes by which a pipeline may enlarge the merged rows. A server with little memory lowers it.
+    pub growth_bytes_max: usize,
     pub(crate) schema: Arc<Schema>,
     pub(crate) query: Query,
     pub(crate) scorer: Scorer,
@@ -147,6 +149,7 @@ impl Request {
         let has_arrays = options.dialect >= 3 && schema.key_type == KeyType::Json;
         let mut request = Request {
             timeout_ms: options.timeout_ms,
+            growth_bytes_max: RESULT_BYTES_MAX,
             schema: Arc::clone(schema),
             query: options.query(if kind == Kind::TagValues { b"*" } else { text }, schema)?,
             scorer: options.scorer.unwrap_or(Scorer::Bm25),

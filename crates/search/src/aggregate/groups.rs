@@ -6,8 +6,8 @@ use std::sync::Arc;
 use super::property;
 use super::reducers::{Reducer, State};
 use crate::error::Error;
-use crate::fields::{Fields, get, too_large};
-use crate::limits::{RESULT_BYTES_MAX, STEPS_MAX};
+use crate::fields::{Fields, check_size, get};
+use crate::limits::STEPS_MAX;
 use crate::value::Value;
 use crate::wire::{Reader, Writer};
 use crate::words::{Words, bad};
@@ -56,30 +56,39 @@ impl Grouping {
         self.reducers.iter().any(Reducer::keeps_values)
     }
 
-    fn key(&self, row: &Fields) -> Vec<Value> {
-        self.keys.iter().map(|name| get(row, name).cloned().unwrap_or_default()).collect()
+    fn key(&self, row: &Fields, bytes_max: usize) -> Result<Vec<Value>, Error> {
+        let values = self.keys.iter().map(|name| get(row, name).unwrap_or(&Value::Null));
+        check_size(values.clone().map(Value::size).sum(), bytes_max)?;
+        Ok(values.cloned().collect())
     }
 
     /// Adds a row without lists to its group. `place` orders it among the rows.
-    pub fn fold(&self, row: &Fields, place: &[u8], groups: &mut Groups) {
+    pub fn fold(
+        &self,
+        row: &Fields,
+        place: &[u8],
+        groups: &mut Groups,
+        bytes_max: usize,
+    ) -> Result<(), Error> {
         match self.keys.as_slice() {
             [only] => self.fold_into(
                 std::slice::from_ref(get(row, only).unwrap_or(&Value::Null)),
                 row,
                 place,
                 groups,
+                bytes_max,
             ),
-            _ => self.fold_into(&self.key(row), row, place, groups),
+            _ => self.fold_into(&self.key(row, bytes_max)?, row, place, groups, bytes_max),
         }
     }
 
     /// Groups the rows that earlier steps have left. A row whose key is a list belongs to the group of each element.
-    pub fn regroup(&self, rows: &[Fields]) -> Result<Vec<Fields>, Error> {
+    pub fn regroup(&self, rows: &[Fields], bytes_max: usize) -> Result<Vec<Fields>, Error> {
         let (mut groups, mut copied) = (Groups::default(), 0);
         for (place, row) in rows.iter().enumerate() {
             let inputs = self.reducers.iter().flat_map(Reducer::inputs);
             let size: usize = inputs.filter_map(|name| get(row, name)).map(Value::size).sum();
-            let mut keys = vec![self.key(row)];
+            let mut keys = vec![self.key(row, bytes_max)?];
             while let Some(mut key) = keys.pop() {
                 let list = key.iter_mut().enumerate().find(|(_, it)| matches!(it, Value::List(_)));
                 match list.map(|(at, list)| (at, std::mem::take(list))) {
@@ -89,24 +98,28 @@ impl Grouping {
                             key.splice(at..=at, [item]);
                             // The reducers read their inputs again for each element.
                             copied += size + key.iter().map(Value::size).sum::<usize>();
-                            if copied > RESULT_BYTES_MAX {
-                                return Err(too_large(RESULT_BYTES_MAX));
-                            }
+                            check_size(copied, bytes_max)?;
                             keys.push(key);
                         }
                     }
                     Some(_) => keys.push(key),
-                    None => self.fold_into(&key, row, &place.to_be_bytes(), &mut groups),
-                }
-                if groups.bytes > RESULT_BYTES_MAX {
-                    return Err(too_large(RESULT_BYTES_MAX));
+                    None => {
+                        self.fold_into(&key, row, &place.to_be_bytes(), &mut groups, bytes_max)?
+                    }
                 }
             }
         }
         Ok(self.rows(groups))
     }
 
-    fn fold_into(&self, key: &[Value], row: &Fields, place: &[u8], groups: &mut Groups) {
+    fn fold_into(
+        &self,
+        key: &[Value],
+        row: &Fields,
+        place: &[u8],
+        groups: &mut Groups,
+        bytes_max: usize,
+    ) -> Result<(), Error> {
         let states = match groups.states.get_mut(key) {
             Some(states) => states,
             None => {
@@ -119,8 +132,10 @@ impl Grouping {
             }
         };
         for (reducer, state) in self.reducers.iter().zip(states) {
+            check_size(groups.bytes, bytes_max)?;
             reducer.fold(state, row, place, &mut groups.bytes);
         }
+        check_size(groups.bytes, bytes_max)
     }
 
     /// Adds the groups of another node.

@@ -69,9 +69,12 @@ impl Job {
         };
         if let (Mode::Every, Output::Pipeline(pipeline)) = (self.mode, &self.request.output) {
             self.load_fields(&mut row, subject, distances, document)?;
-            if let Some(fields) =
-                pipeline.begin(row.fields, &subject.entry.key, &mut round.result.groups)
-            {
+            if let Some(fields) = pipeline.begin(
+                row.fields,
+                &subject.entry.key,
+                &mut round.result.groups,
+                self.bytes_max,
+            )? {
                 let row = Row { key: subject.entry.key.to_vec(), fields, ..row };
                 round.bytes += row.size();
                 round.result.rows.push(row);

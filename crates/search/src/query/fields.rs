@@ -143,7 +143,7 @@ impl<'a> Parser<'a> {
             self.count(fields.len())?;
             let pattern = if self.input.eat("w'") {
                 let text = normal(self.input.quoted(b'\'')?);
-                Some(self.wildcard(&text))
+                Some(self.wildcard(&text)?)
             } else {
                 let is_suffix = self.input.eat("*");
                 self.is_revised |= is_suffix && matches!(self.input.peek(), Some(b'"' | b'\''));

@@ -4,7 +4,7 @@ use super::parser::{Parsed, Parser};
 use super::scanner::unescape;
 use super::{Node, Test};
 use crate::error::{Error, shown};
-use crate::limits::FUZZY_BYTES_MAX;
+use crate::limits::{FUZZY_BYTES_MAX, WILDCARD_BYTES_MAX};
 use crate::pattern::Pattern;
 use crate::text::{for_each_word, to_lower};
 
@@ -20,7 +20,7 @@ impl Parser<'_> {
         }
         if !self.is_old() && self.input.eat("w'") {
             let text = to_lower(self.input.quoted(b'\'')?);
-            return Ok(Some(term(self.wildcard(&text))));
+            return Ok(Some(term(self.wildcard(&text)?)));
         }
         let is_suffix = self.input.eat("*");
         let is_parameter = self.input.peek() == Some(b'$');
@@ -60,9 +60,14 @@ impl Parser<'_> {
         Ok((!word.is_empty()).then(|| to_lower(&word)))
     }
 
-    pub fn wildcard(&mut self, text: &[u8]) -> Pattern {
+    pub fn wildcard(&mut self, text: &[u8]) -> Result<Pattern, Error> {
+        if text.iter().skip_while(|byte| **byte != b'*').count() > WILDCARD_BYTES_MAX {
+            return Err(Error::new(format!(
+                "ERR A wildcard is limited to {WILDCARD_BYTES_MAX} bytes from its first `*` on"
+            )));
+        }
         self.is_revised |= text.contains(&b'?');
-        Pattern::of_wildcard(text)
+        Ok(Pattern::of_wildcard(text))
     }
 
     /// What follows the first `%`.

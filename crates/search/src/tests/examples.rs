@@ -75,6 +75,35 @@ fn a_pipeline_holds_only_the_rows_that_it_can_return() {
 }
 
 #[test]
+fn every_step_of_a_pipeline_keeps_to_the_limit_of_memory() {
+    let mut store =
+        Store::new("SCHEMA n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2");
+    for number in (0..30).map(|number| number.to_string()) {
+        store.set(&number, &[("n", &number), ("v", "AAAA"), ("text", &"x".repeat(20_000))]);
+    }
+    let mut run = |query, steps: &str| {
+        let options = format!("DIALECT 2 LOAD 2 n text {steps}");
+        let mut request = store.parse(Kind::Aggregate, query, &options, &[0.0]).unwrap();
+        Arc::get_mut(&mut request).unwrap().growth_bytes_max = 100_000;
+        let part = store.run_with(&request, &|_, _| true, &mut |_, _| {})?;
+        request.reply(vec![part], &mut Reply::new(&mut Vec::new(), Version::Resp2))
+    };
+    run("*", "LIMIT 0 30 APPLY @n AS copy").unwrap();
+    let copies: Vec<_> = (0..60).map(|number| format!("APPLY @text AS copy{number}")).collect();
+    for (query, steps) in [
+        ("*", "LIMIT 0 30 APPLY @text AS copy"),
+        ("*", "LIMIT 0 30 GROUPBY 1 @n REDUCE FIRST_VALUE 3 text BY text"),
+        ("*", "GROUPBY 0 REDUCE TOLIST 1 n AS all GROUPBY 3 @all @all @all"),
+        ("*", &format!("{} FILTER 0", copies.join(" "))),
+        ("*=>[KNN 30 @v $v]", "APPLY @text AS copy"),
+        ("*=>[KNN 30 @v $v]", "GROUPBY 3 @n @text @text"),
+    ] {
+        let error = run(query, steps).expect_err(steps).to_string();
+        assert!(error.contains("takes more than"), "{steps}: {error}");
+    }
+}
+
+#[test]
 fn requests_beyond_a_limit_are_refused() {
     let mut store =
         Store::new("SCHEMA t TEXT v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2");
@@ -88,6 +117,7 @@ fn requests_beyond_a_limit_are_refused() {
         ("*".into(), "LIMIT 999999 2", "LIMIT exceeds"),
         ("@t:''".into(), "DIALECT 2", "Use `INDEXEMPTY`"),
         (format!("%{}%", "x".repeat(129)), "", "128 bytes"),
+        (format!("w'*{}'", "x".repeat(1024)), "DIALECT 2", "1024 bytes"),
     ] {
         let error = answer(&mut store, Kind::Search, &query, options);
         assert!(error.contains(expected), "{error}");

@@ -17,7 +17,7 @@ use crate::client::connection::Client;
 use crate::control::search::parts::{PART, PURGE, Task, split_summary};
 use crate::control::search::{UNKNOWN_INDEX, cursors, definitions, queries};
 use crate::search::cursors::{Opening, may_hold};
-use crate::search::{LiveIndex, fault, stored};
+use crate::search::{LiveIndex, stored};
 use crate::server::held_settings::indexes;
 
 /// The plan for a request. A query with a TIMEOUT brings its `deadline` forward.
@@ -39,8 +39,7 @@ pub fn plan(
     let dialect = turn.server.node.config().search_default_dialect;
     let mut query = |kind| {
         let index = index.clone().ok_or_else(|| queries::no_such_index(kind, args.at(1)))?;
-        let query = larder_search::Request::parse(kind, &index.schema, args.from(2), dialect)
-            .map_err(fault)?;
+        let query = queries::parse(turn.server, kind, &index, args.from(2), dialect)?;
         if let Some(limit) = query.timeout_ms.filter(|limit| *limit > 0) {
             let limit = i64::try_from(limit).unwrap_or(i64::MAX);
             *deadline = turn.now.saturating_add(limit).min(*deadline);

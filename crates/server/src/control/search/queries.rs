@@ -82,6 +82,22 @@ pub(super) fn answer(
     }
 }
 
+/// Parses a query and its options, and gives it this node's limit of memory.
+///
+/// # Errors
+/// As [`Request::parse`].
+pub fn parse(
+    server: &Server,
+    kind: Kind,
+    index: &LiveIndex,
+    words: &[&[u8]],
+    dialect: usize,
+) -> Result<Request, CommandError> {
+    let mut request = Request::parse(kind, &index.schema, words, dialect).map_err(fault)?;
+    request.growth_bytes_max = result_bytes_max(server);
+    Ok(request)
+}
+
 /// Prepares a cursor for a session's query on an index.
 pub fn opening(server: &Server, session: &Session, index: &LiveIndex, random: u64) -> Opening {
     Opening {
@@ -119,8 +135,7 @@ pub fn run_local(
             // The entry node of a cluster names its own default in each part, unless that is 1.
             let dialect =
                 if slots.is_some() { 1 } else { server.node.config().search_default_dialect };
-            let request =
-                Request::parse(kind, &index.schema, words.from(1), dialect).map_err(fault)?;
+            let request = parse(server, kind, &index, words.from(1), dialect)?;
             index.count_query(call.runner.now);
             let began = earlier.map_or_else(Instant::now, |query| query.began);
             Query {
