@@ -129,6 +129,11 @@ pub fn compare(comparison: &Comparison, report: &mut dyn FnMut(Finding)) -> Resu
         allows_extra: false,
     };
     let compared = compare_keys(terms, [a, b], &selection, report).map_err(Stop::into_failure)?;
+    if compared == 0 && !selection.is_everything() {
+        report(Finding::Note(
+            "Warning: No key of A is selected. Check the patterns and the database.".to_owned(),
+        ));
+    }
     if selection.is_everything()
         && [a, b].iter().all(|party| party.endpoint.protocol == Protocol::Redis)
     {

@@ -45,6 +45,11 @@ pub fn probe(connection: &mut Connection) -> Result<Vec<(u64, u64)>> {
     Ok(found)
 }
 
+/// The number of keys without a TTL in all databases that INFO lists.
+pub fn keys_without_ttl(info: &Info) -> u64 {
+    info.keys().saturating_sub(info.figures("db", "expires").map(|(_, count)| count).sum())
+}
+
 /// The keys in the selected database. `None` if the node refuses to count them.
 pub fn size(connection: &mut Connection) -> Result<Option<u64>> {
     match connection.call(&["DBSIZE"]) {

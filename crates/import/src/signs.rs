@@ -86,10 +86,15 @@ impl Allowances {
         self.0.retain(|entry| entry.looked_at > reached);
     }
 
+    /// Whether the source has lately removed any key or field by itself.
+    pub fn has_removals(&self) -> bool {
+        self.0.iter().any(|entry| entry.counted.keys + entry.counted.fields > 0)
+    }
+
     /// Whether expiry and eviction explain these changes, which must have been reported before the last look.
     pub fn explain(&mut self, signs: &Signs) -> bool {
         let any = |holds: fn(Allowance) -> bool| self.0.iter().any(|entry| holds(entry.counted));
-        let has_only_expiry = any(|it| it.keys + it.fields > 0) && !any(|it| it.may_have_writes);
+        let has_only_expiry = self.has_removals() && !any(|it| it.may_have_writes);
         let explains_fields = signs.field_removals == 0 || any(|it| it.fields > 0);
         let mut unexplained = signs.key_removals;
         for entry in &mut self.0 {

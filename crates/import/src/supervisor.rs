@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use larder_admin::operation::{Failure, Operator};
+use larder_admin::operation::{Failure, Operator, Remedy};
 
 use crate::activity::{QUIET, Verdict};
 use crate::fence::Closure;
@@ -22,7 +22,7 @@ use crate::resume::Record;
 use crate::side::{Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::worker::{Assignment, Job, Leftovers, Status, View};
-use crate::{crawling, replica, scanning};
+use crate::{crawling, databases, replica, scanning};
 pub use definitions::Definitions;
 use evidence::Evidence;
 use watch::{Change, Watch};
@@ -134,7 +134,18 @@ impl Supervisor<'_, '_> {
         let (mut work, mut progressed) = (0, begun);
         loop {
             if is_stopped.load(Ordering::Relaxed) && self.job.follows {
-                return self.conclude();
+                if self.verdict == Verdict::Copying && !self.job.fence.is_armed() {
+                    return self.conclude();
+                }
+                // A cache may switch without waiting for a safe moment, so a later run must not take its keys for leftovers.
+                let result = self.conclude();
+                self.plan.record.forget();
+                return result.map_err(Stop::into_failure).map_err(|failure| {
+                    match failure.remedy {
+                        Remedy::Repeat => failure.advise(AFTER_SWITCH).into(),
+                        _ => failure.into(),
+                    }
+                });
             }
             let is_last = is_stopped.load(Ordering::Relaxed);
             let reached = self.round(is_last)?;
@@ -201,9 +212,12 @@ impl Supervisor<'_, '_> {
     }
 
     fn compare(&mut self) -> Result<()> {
-        self.tell(
-            "The source may not report every change, so the import compares both sides.".to_owned(),
-        );
+        let reason = if self.lacks_keys() {
+            "The target counts fewer keys than the source"
+        } else {
+            "The source may not report every change"
+        };
+        self.tell(format!("{reason}, so the import compares both sides."));
         self.evidence.compare(
             self.job,
             [&self.plan.source_shape, &self.plan.target_shape],
@@ -211,9 +225,21 @@ impl Supervisor<'_, '_> {
         )
     }
 
+    /// Whether the counts suggest that a client has removed keys of the target before the fence was armed. Keys with a TTL do not
+    /// count, because each side removes them in its own time.
+    fn lacks_keys(&self) -> bool {
+        let job = self.job;
+        job.follows
+            && job.selection.is_everything()
+            && !job.allows_eviction
+            && !job.fence.is_armed()
+            && self.plan.target_shape.total(databases::keys_without_ttl)
+                < self.plan.source_shape.total(databases::keys_without_ttl)
+    }
+
     /// Gathers the remaining proof for a source that looks quiet, and arms the fence. Returns whether a switch is safe.
     fn prepare_switch(&mut self, reached: Instant, is_last: bool) -> Result<bool> {
-        if self.evidence.needs_comparison(self.plan.choice.method) {
+        if self.evidence.needs_comparison(self.plan.choice.method) || self.lacks_keys() {
             if !self.evidence.is_compared() {
                 return if is_last { Ok(false) } else { self.compare().map(|()| false) };
             } else if !self.evidence.is_equal(reached)? && self.verdict != Verdict::Safe {

@@ -80,7 +80,14 @@ impl Evidence {
             self.note_write(None);
         }
         if !self.allowances.explain(&dropped) {
-            self.note_write(dropped.example.map(|key| format!("key '{}'", shown(&key))));
+            // The counters show that there is a removal too many, but not which one.
+            let is_certain = dropped.has_write() || !self.allowances.has_removals();
+            let doubt = if is_certain {
+                ""
+            } else {
+                "a deletion among expiries or evictions, possibly of "
+            };
+            self.note_write(dropped.example.map(|key| format!("{doubt}key '{}'", shown(&key))));
         }
         reached.into_iter().for_each(|time| self.allowances.retire(time));
         // The counters do not tell which keys were written.
@@ -171,8 +178,8 @@ impl Evidence {
     /// write explains it.
     pub fn is_equal(&self, reached: Instant) -> Result<bool> {
         match self.comparison.as_ref().filter(|it| it.ended <= reached).map(|it| &it.difference) {
-            Some(Some(line)) => Err(Failure::new(format!("The source (A) has changed without a report, and the target (B) differs: {line}."))
-                .advise("Set the source's notify-keyspace-events to KEA if the method is events, or else stop the writes first. Then run the command again with --replace.")
+            Some(Some(line)) => Err(Failure::new(format!("The source (A) has changed without a report, or another client has written to the target (B): {line}."))
+                .advise("Keep other writers off the target until the switch. Set the source's notify-keyspace-events to KEA if the method is events, or else stop the writes first. Then run the command again with --replace.")
                 .into()),
             outcome => Ok(outcome.is_some()),
         }

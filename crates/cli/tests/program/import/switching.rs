@@ -238,3 +238,56 @@ fn a_quiet_source_that_was_replaced_or_cut_off_is_not_safe() {
         assert_eq!(tool.interrupted(1, &[]).contains("may have been replaced"), is_replaced);
     });
 }
+
+#[test]
+fn a_second_run_keeps_the_writes_of_clients_that_switched_without_a_safe_moment() {
+    let (source, target) = (server(&[]), server(&[]));
+    let (folder, sides) = (folder_of(&source), format!("{} {}", source.port, target.port));
+    let mut tool = Tool::start(&folder, &format!("import {sides} --follow"));
+    tool.until("the copy", |output| source.ask("INCR n") != 0 && output.contains("In sync"));
+    signal(tool.child.id(), "-INT").unwrap();
+    until("the end", || source.ask("INCR n") != 0 && tool.child.try_wait().unwrap().is_some());
+    assert!(!tool.output().contains("Run the same command again"), "{}", tool.output());
+    target.ask("MSET n own session own");
+    Tool::start(&folder, &format!("import {sides}")).ends(1, &["The target holds other data"]);
+    assert_eq!(target.ask("MGET n session"), ["own", "own"]);
+}
+
+#[test]
+fn a_target_whose_queue_was_emptied_during_the_copy_is_not_safe() {
+    let (source, target) = (server(&[]), server(&[]));
+    source.ask("RPUSH jobs 1");
+    let mut worker = target.connect();
+    worker.send("BLPOP jobs 0");
+    until("the worker waits", || target.ask("CLIENT LIST").contains("cmd=blpop"));
+    let folder = folder_of(&source);
+    let output = Tool::start(&folder, &format!("import {} {} --follow", source.port, target.port))
+        .ends(1, &["fewer keys", "'jobs': only in A"]);
+    assert!(!output.contains(SAFE), "{output}");
+}
+
+#[test]
+fn a_late_deletion_is_not_blamed_on_an_evicted_key() {
+    let (source, target) = (server(&["--maxmemory-policy", "volatile-lru"]), server(&[]));
+    write(&source, "SET app:evicted 1 EX 100000; SET app:deleted 1");
+    let folder = folder_of(&source);
+    let line = format!("import {} {} --follow --match app:*", source.port, target.port);
+    let mut tool = Tool::start(&folder, &line);
+    tool.says(SAFE);
+    target.ask("SET app:own 1");
+    tool.says(WATCHING);
+    source.ask("CONFIG SET maxmemory 1");
+    until("the eviction", || source.ask("EXISTS app:evicted") == 0);
+    write(&source, "DEL app:deleted; CONFIG SET maxmemory 0");
+    let output = tool.interrupted(1, &["written to after the switch"]);
+    assert!(!output.contains("that: key 'app:evicted'"), "{output}");
+}
+
+#[test]
+fn compare_warns_of_a_pattern_that_selects_nothing() {
+    let (source, target) = (server(&[]), server(&[]));
+    source.ask("SET app:1 1");
+    let folder = folder_of(&source);
+    Tool::start(&folder, &format!("compare {} {} --match app", source.port, target.port))
+        .ends(0, &["No key of A is selected"]);
+}
