@@ -89,8 +89,12 @@ pub(super) fn plan_open_slots(survey: &Survey, draft: &mut Draft) {
 /// Turns a draft into a plan, with a warning for each risk that will remain.
 pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let findings = draft.layout.findings().into_iter();
-    let risks = findings
-        .filter(|it| it.verdict() != Verdict::Healthy && !matches!(it, Finding::Disagreement(_)));
+    let risks = findings.filter(|finding| match finding {
+        Finding::Disagreement(_) => false,
+        // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
+        Finding::RefusesWrites(_, code) => code == "MISCONF",
+        _ => finding.verdict() != Verdict::Healthy,
+    });
     Plan {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
         warnings: risks

@@ -57,6 +57,43 @@ fn renaming_a_command_switches_off_those_that_stand_for_it() {
 }
 
 #[test]
+fn a_cluster_with_an_index_grows_although_config_is_renamed() {
+    for secret in ["", "cluster-secret of-this-test-alone"] {
+        let hardened = || template().config("rename-command CONFIG \"\"").config(secret);
+        let mut nodes = operated(hardened().cluster(1, 0).start().nodes);
+        nodes[0].ask("FT.CREATE products SCHEMA colour TAG");
+        nodes.nodes.push(hardened().cluster_enabled().start());
+        run(&nodes, "add @0 @1 --replica-of @0", 0, &[]);
+        until("the new node has the index", || nodes[1].ask("FT._LIST") == ["products"]);
+    }
+}
+
+#[test]
+fn plans_do_not_warn_of_refusals_that_they_end() {
+    let mut nodes = operated(template().cluster(1, 0).start().nodes);
+    nodes[0].ask("CONFIG SET min-replicas-to-write 1");
+    nodes.nodes.push(template().cluster_enabled().start());
+    for line in ["add @0 @1 --replica-of @0", "failover @1 --dry-run"] {
+        let output = run(&nodes, line, 0, &[]);
+        assert!(!output.contains("Afterwards: Primary"), "{output}");
+    }
+}
+
+#[test]
+fn a_plan_warns_if_primaries_will_have_too_few_replicas() {
+    let nodes = operated(template().cluster(1, 1).start().nodes);
+    for (options, warns) in [
+        ("min-replicas-to-write 1", false),
+        ("min-replicas-to-write 2", true),
+        ("min-slaves-to-write 2", true),
+        ("min-replicas-to-write 2 min-replicas-max-lag 0", false),
+    ] {
+        let output = run(&nodes, &format!("config set @0 {options} --dry-run"), 0, &[]);
+        assert_eq!(output.contains("NOREPLICAS"), warns, "{output}");
+    }
+}
+
+#[test]
 fn a_rotation_keeps_a_hashed_password_out_of_the_options() {
     let nodes =
         operated(vec![Setup::new(PROGRAM).config("user default on >old ~* &* +@all").start()]);

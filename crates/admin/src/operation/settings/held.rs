@@ -26,7 +26,8 @@ impl Held {
     /// Asks the node with the newest settings.
     pub(super) fn read(session: &mut Session) -> Result<Held, Failure> {
         let (survey, mut held) = (session.survey(), Held::default());
-        let Some(id) = newest(survey) else { return Ok(held) };
+        let holder = newest(survey).filter(|id| !holds_only_indexes(survey, *id));
+        let Some(id) = holder else { return Ok(held) };
         for row in replies::items(&session.call(id, &["SETTINGS", "LIST"])?) {
             let [kind, name, value, ..] = replies::items(row) else { continue };
             match (replies::text(kind), value.as_bytes().map(|_| lossy(value))) {
@@ -93,6 +94,11 @@ pub(super) fn entries_beyond(
         found.is_none_or(|it| it != version && it.0 <= version.0)
     });
     Ok(own.into_keys().map(|(_, name)| name).collect())
+}
+
+/// Whether this node's settings have no users or options. INFO shows that also where `rename-command` has switched SETTINGS off.
+pub(super) fn holds_only_indexes(survey: &Survey, id: NodeId) -> bool {
+    survey.info(id).and_then(|info| info.number("settings_need_secret")) == Some(0)
 }
 
 /// The member with the newest settings; `None` if none holds any.

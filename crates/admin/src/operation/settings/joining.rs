@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Difference, Node, Topic};
 
-use super::held::{Held, entries_beyond, newest};
+use super::held::{Held, entries_beyond, holds_only_indexes, newest};
 use super::{DEFAULT_USER, preconditions, secret, stored};
 use crate::definitions::{OPTIONS, USERS, is_secret_option};
 use crate::info::SettingsState;
 use crate::operation::conditions;
-use crate::operation::failure::Failure;
+use crate::operation::failure::{Failure, Remedy};
 use crate::operation::session::{Outcome, Plan, Session, Task};
 use crate::replies;
 use crate::survey::Survey;
@@ -140,7 +140,7 @@ pub fn prepare(session: &mut Session, new: &[NodeId]) -> Result<Joining, Failure
     able.retain(|id| session.survey().settings_state(*id).is_some());
     let mut warnings = warn_of_differences(session, new, &held);
     let before = match secret::task(session, new) {
-        Err(failure) if !holds_settings => {
+        Err(failure) if !holds_settings || can_join_despite(session.survey(), &failure) => {
             warnings.push(without_secret(&failure));
             None
         }
@@ -169,6 +169,18 @@ pub fn prepare(session: &mut Session, new: &[NodeId]) -> Result<Joining, Failure
         })
     });
     Ok(Joining { before, after, warnings })
+}
+
+/// Whether new nodes can get the settings although a node refuses SETTINGS SECRET. Search indexes travel without a stored secret, but
+/// a configured one must be on all nodes. A failure with a known remedy, such as differing secrets, still stops the command.
+fn can_join_despite(survey: &Survey, failure: &Failure) -> bool {
+    let is_configured =
+        |id| survey.info(id).is_some_and(|info| info.text("settings_secret") == "configured");
+    failure.remedy == Remedy::Unknown
+        && newest(survey).is_some_and(|holder| {
+            holds_only_indexes(survey, holder)
+                && survey.answering().iter().all(|it| is_configured(it.id) == is_configured(holder))
+        })
 }
 
 /// A node from a copy of the cluster has its ID and its secret. Release 0.2 would spread that node's entries, and later ones drop them.

@@ -8,6 +8,7 @@ mod copies;
 mod held;
 pub(super) mod joining;
 mod listing;
+mod min_replicas;
 mod preconditions;
 mod rotation;
 pub(super) mod secret;
@@ -65,6 +66,7 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
     let text = describe(session, changes)?;
     plan.warnings.extend(sentinels::warning(session, changes));
     let options = change::options(changes);
+    plan.warnings.extend(min_replicas::warning(session, &options)?);
     for id in answering(session) {
         plan.warnings.extend(room::check_options(session, id, &options)?);
     }
