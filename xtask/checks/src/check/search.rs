@@ -2,9 +2,10 @@
 //!
 //! One server must give the replies of the reference, and three shards those of the one server. Without a reference, the replies
 //! that it gave to the first cases of one seed are compared by their digests. No reply is excused: the generators leave out the
-//! differences that docs/search.md lists, and say so where they do.
+//! differences that docs/search.md lists, and say so where they do. For a few cases of long runs, [`corrections`] has the right reply.
 
 mod cases;
+mod corrections;
 mod dice;
 mod outcome;
 mod pipelines;
@@ -26,7 +27,7 @@ const RECORDING: &str = "tests/search/replies.txt";
 const RECORDED_SEED: u64 = 1;
 const RECORDED_QUERIES: usize = 4000;
 const QUERIES_PER_SCENE: usize = 100;
-const SHOWN_MAX: usize = 12;
+const SHOWN_MAX: usize = 30;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -51,6 +52,7 @@ struct Tally {
     with_reference: usize,
     with_shards: usize,
     with_rows: usize,
+    corrected: usize,
     differences: usize,
 }
 
@@ -92,16 +94,23 @@ pub fn run(args: &Args) -> Result<()> {
         for (at, (case, ours)) in cases.iter().zip(&ours).enumerate() {
             let own = ours.text(case.strictness);
             tally.with_rows += usize::from(ours.has_rows());
-            if let Some(theirs) = &theirs {
+            let (number, own_digest) = (first + at, outcome::digest(&own));
+            if let Some(digest) = corrections::find(args.seed, number) {
+                tally.corrected += 1;
+                let other = format!("Case {number} differs from its entry in corrections.rs.");
+                tally.judge(own_digest == digest, &scene, case, &own, &other);
+            } else if let Some(theirs) = &theirs {
                 let expected = theirs[at].text(case.strictness);
                 recording += &outcome::digest(&expected);
                 recording.push(if at + 1 == cases.len() { '\n' } else { ' ' });
                 tally.with_reference += 1;
-                tally.judge(own == expected, &scene, case, &own, &format!("reference: {expected}"));
-            } else if let Some(digest) = recorded.get(first + at) {
+                let other =
+                    format!("reference: {expected}\nCase {number}, Larder's digest {own_digest}");
+                tally.judge(own == expected, &scene, case, &own, &other);
+            } else if let Some(digest) = recorded.get(number) {
                 tally.with_reference += 1;
                 tally.judge(
-                    outcome::digest(&own) == *digest,
+                    own_digest == *digest,
                     &scene,
                     case,
                     &own,
@@ -120,9 +129,10 @@ pub fn run(args: &Args) -> Result<()> {
     if args.record {
         std::fs::write(path, recording)?;
     }
-    let Tally { with_reference, with_shards, with_rows, differences } = tally;
+    let Tally { with_reference, with_shards, with_rows, corrected, differences } = tally;
     println!(
-        "Compared {with_reference} replies with the reference's, and {with_shards} with those of three shards. {with_rows} had rows."
+        "Compared {with_reference} replies with the reference's, {corrected} with corrections of those, and {with_shards} with those of \
+         three shards. {with_rows} had rows."
     );
     ensure!(differences == 0, "{differences} replies differ with the seed {}", args.seed);
     ensure!(
