@@ -121,7 +121,7 @@ fn a_replica_that_returns_after_new_writes_waits_for_an_operator() {
     cluster.await_log(3, "this replica keeps its data");
     let mut reader = cluster[3].connect();
     assert_eq!(reader.ask("READONLY"), "OK");
-    let mut read = || reader.ask(format!("GET {KEY}"));
+    let mut read = || reader.ask_any(format!("GET {KEY}"));
     until("the replica serves its own data", || read() == "old");
     let primary = id_of(cluster[0].port);
     assert_eq!(cluster[3].ask(format!("CLUSTER REPLICATE {primary}")), "OK");

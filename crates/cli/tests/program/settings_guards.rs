@@ -64,7 +64,7 @@ fn a_cluster_with_an_index_grows_although_config_is_renamed() {
         nodes[0].ask("FT.CREATE products SCHEMA colour TAG");
         nodes.nodes.push(hardened().cluster_enabled().start());
         run(&nodes, "add @0 @1 --replica-of @0", 0, &[]);
-        until("the new node has the index", || nodes[1].ask("FT._LIST") == ["products"]);
+        until("the new node has the index", || nodes[1].ask_any("FT._LIST") == ["products"]);
     }
 }
 

@@ -277,7 +277,7 @@ fn a_late_deletion_is_not_blamed_on_an_evicted_key() {
     target.ask("SET app:own 1");
     tool.says(WATCHING);
     source.ask("CONFIG SET maxmemory 1");
-    until("the eviction", || source.ask("EXISTS app:evicted") == 0);
+    until("the eviction", || source.ask_any("EXISTS app:evicted") == 0);
     write(&source, "DEL app:deleted; CONFIG SET maxmemory 0");
     let output = tool.interrupted(1, &["written to after the switch"]);
     assert!(!output.contains("that: key 'app:evicted'"), "{output}");
