@@ -49,7 +49,7 @@ fn a_delayed_flush_takes_what_was_stored_meanwhile_unless_another_replaces_it() 
     assert_eq!(client.ask("flush_all 1|flush_all 10000|set a 0 0 1|1"), "OK|OK|STORED");
     std::thread::sleep(std::time::Duration::from_millis(1200));
     assert_eq!(client.ask("mg a|flush_all 2|set b 0 0 1|1"), "HD|OK|STORED");
-    until("the flush comes", || client.ask_any("get a") == "END");
+    until("the flush comes", || client.ask("get a") == "END");
     assert_eq!(client.ask("set c 0 0 1|1|mg c"), "STORED|HD");
 }
 
