@@ -5,13 +5,17 @@
 use larder_base::time::Millis;
 use larder_settings::exchange::Message;
 use larder_settings::{
-    ChangeError, Edit, Host, Machine, Map, Peer, Place, Secret, Stored, Summary,
+    ChangeError, Edit, Host, Machine, Map, Peer, Place, Policy, Secret, Stored, Summary,
 };
 use libfuzzer_sys::fuzz_target;
 
 struct Untouched;
 
 impl Host for Untouched {
+    fn fetch_secret(&mut self, _: Peer) {}
+    fn return_secret(&mut self, _: &Secret) {
+        panic!("a stranger made the node send its secret");
+    }
     fn store(&mut self, _: &Stored) -> Result<(), String> {
         panic!("a stranger has changed the settings")
     }
@@ -31,7 +35,7 @@ impl Host for Untouched {
 fuzz_target!(|bytes: &[u8]| {
     if let Some(map) = Map::decode(bytes) {
         assert_eq!(map.encode(), bytes);
-        let stored = Stored { secret: None, map };
+        let stored = Stored { map, ..Stored::default() };
         assert_eq!(Stored::decode(&stored.encode()), Ok(stored));
     }
     if let Ok(stored) = Stored::decode(bytes) {
@@ -42,8 +46,9 @@ fuzz_target!(|bytes: &[u8]| {
     }
     assert!(Message::decode(bytes).is_none_or(|message| message.encode() == bytes));
 
-    let stored = Stored { secret: Secret::new(b"secret"), map: Map::default() };
-    let mut machine = Machine::new(stored, Place::Primary([0; 40]), [0; 32], Millis(0));
+    let stored = Stored { secret: Secret::new(b"secret"), ..Stored::default() };
+    let mut machine =
+        Machine::new(stored, Place::Primary([0; 40]), Policy::Compare, [0; 32], Millis(0));
     for message in bytes.split(|byte| *byte == b'\n') {
         machine.advance(&mut Untouched, Millis(0));
         machine.receive(&mut Untouched, Peer::Member([1; 40]), message);
