@@ -227,7 +227,7 @@ impl NewPassword {
     }
 }
 
-/// The password in a file. Nobody sees a blank at its end, and so nobody could log in afterwards.
+/// The password in a file. A trailing space is invisible, and would make later logins fail.
 fn password_in(text: &str) -> Result<&str, &'static str> {
     let mut lines = text
         .trim_start_matches('\u{feff}')

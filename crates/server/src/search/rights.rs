@@ -1,4 +1,4 @@
-//! Who may change an index. A change affects every application that searches the index, so it needs the right to write all keys
+//! The rights to change an index. A change affects every application that searches the index, so it needs the right to write all keys
 //! under each of the index's prefixes.
 
 use std::sync::Arc;
