@@ -41,16 +41,12 @@ pub const TURN_MESSAGES_BYTES_MAX: usize = 32 * MIB;
 
 // ---- Replies -------------------------------------------------------------------------------------
 
-/// Bytes of unread replies that every connection may have waiting before it is no longer read.
+/// Bytes of unread replies that every connection may have without `maxmemory`, and that it gets in one turn.
 pub const UNREAD_OWN_BYTES_MAX: usize = MIB;
 /// The same beyond that, of all connections together; one of them has at most half.
 pub const UNREAD_SHARED_BYTES_MAX: usize = 64 * MIB;
-/// Where memory is limited, at most this part of it.
-pub const UNREAD_SHARE_OF_MEMORY: usize = 16;
-/// Bytes of requests that wait until replies are read, of all connections together; one of them has at most half.
+/// Bytes of requests that wait until replies are read, of all connections together without `maxmemory`; one of them has at most half.
 pub const UNRUN_SHARED_BYTES_MAX: usize = 256 * MIB;
-/// Where memory is limited, at most this part of it.
-pub const UNRUN_SHARE_OF_MEMORY: usize = 8;
 /// Deepest nesting of aggregates that the reply parser follows.
 pub const RESPONSE_DEPTH_MAX: usize = 32;
 /// Longest error text: some quote what a client sent, however long that is.

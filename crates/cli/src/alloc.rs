@@ -16,9 +16,17 @@ use tikv_jemalloc_sys as jemalloc;
 const COUNTERS: usize = 64;
 
 #[repr(align(128))]
-struct Counter(AtomicIsize);
+struct Counter {
+    bytes: AtomicIsize,
+    /// What `bytes` was when the thread's present work began; `IDLE` while it has none.
+    before_work: AtomicIsize,
+}
 
-static USED: [Counter; COUNTERS] = [const { Counter(AtomicIsize::new(0)) }; COUNTERS];
+const IDLE: isize = isize::MAX;
+
+static USED: [Counter; COUNTERS] =
+    [const { Counter { bytes: AtomicIsize::new(0), before_work: AtomicIsize::new(IDLE) } };
+        COUNTERS];
 static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
@@ -29,8 +37,26 @@ thread_local! {
 pub fn used_memory() -> usize {
     let threads = THREADS.load(Ordering::Relaxed).min(COUNTERS);
     let sum: isize =
-        USED.iter().take(threads + 1).map(|counter| counter.0.load(Ordering::Relaxed)).sum();
+        USED.iter().take(threads + 1).map(|counter| counter.bytes.load(Ordering::Relaxed)).sum();
     usize::try_from(sum).unwrap_or(0) + larder_heap::used()
+}
+
+/// The calling thread begins or ends a piece of work; see [`in_progress`].
+pub fn set_working(is_working: bool) {
+    if let Some(own) = USED.split_at(1).1.get(MINE.get()) {
+        let before = if is_working { own.bytes.load(Ordering::Relaxed) } else { IDLE };
+        own.before_work.store(before, Ordering::Relaxed);
+    }
+}
+
+/// Bytes that other threads have allocated and not freed since their present work began.
+pub fn in_progress() -> usize {
+    let counters = USED.iter().skip(1).take(THREADS.load(Ordering::Relaxed)).enumerate();
+    let growth = counters.filter(|(at, _)| *at != MINE.get()).map(|(_, counter)| {
+        let before = counter.before_work.load(Ordering::Relaxed);
+        usize::try_from(counter.bytes.load(Ordering::Relaxed).saturating_sub(before)).unwrap_or(0)
+    });
+    growth.sum()
 }
 
 /// What jemalloc and the heap say of the memory that they hold. Costs microseconds: for INFO, not for commands.
@@ -98,11 +124,11 @@ fn count(bytes: isize) {
     });
     let (first, own) = USED.split_at(1);
     match mine.ok().and_then(|at| own.get(at)) {
-        Some(Counter(own)) => {
+        Some(Counter { bytes: own, .. }) => {
             own.store(own.load(Ordering::Relaxed).wrapping_add(bytes), Ordering::Relaxed);
         }
         None => {
-            for Counter(everybodys) in first {
+            for Counter { bytes: everybodys, .. } in first {
                 everybodys.fetch_add(bytes, Ordering::Relaxed);
             }
         }

@@ -112,6 +112,8 @@ fn serve(base: Option<&Path>, args: Vec<OsString>, memcached: Option<AsMemcached
 fn memory_probe() -> MemoryProbe {
     MemoryProbe {
         used: alloc::used_memory,
+        set_working: alloc::set_working,
+        in_progress: alloc::in_progress,
         allocator: "jemalloc-5.3.1",
         figures: alloc::figures,
         report: alloc::report,

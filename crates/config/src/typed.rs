@@ -165,6 +165,8 @@ config! {
     active_defrag_cycle_us: u64 = "active-defrag-cycle-us",
     /// Most memory of all clients together.
     maxmemory_clients: MemoryLimit = "maxmemory-clients",
+    /// Most memory of the process above `maxmemory`.
+    maxmemory_headroom: MemoryLimit = "maxmemory-headroom",
     /// Most memory that snapshots may add.
     snapshot_memory_limit: MemoryLimit = "snapshot-memory-limit",
     /// Larger counts more slowly.

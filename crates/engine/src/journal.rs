@@ -146,6 +146,11 @@ impl Reader {
         self.place.is_budgeted.store(is_budgeted, Ordering::Relaxed);
     }
 
+    /// From now on, what is kept for this reader counts in [`Journal::paced_bytes`].
+    pub fn set_paced(&self) {
+        self.place.is_paced.store(true, Ordering::Relaxed);
+    }
+
     /// It reads nothing more, so nothing is kept for it.
     pub fn release(&self) {
         self.place.at.store(GONE, Ordering::Release);
@@ -179,6 +184,7 @@ struct Place {
     /// Bytes of what was open when it last read: it was given a copy.
     copied: AtomicUsize,
     is_budgeted: AtomicBool,
+    is_paced: AtomicBool,
 }
 
 impl Place {
@@ -259,6 +265,8 @@ pub struct Journal {
     surplus: AtomicUsize,
     /// The part of the surplus that budgeted readers need.
     budgeted: AtomicUsize,
+    /// The part that paced readers need.
+    paced: AtomicUsize,
     tail: Mutex<Tail>,
     slot_ends: SlotEnds,
     /// Readers that sleep.
@@ -320,6 +328,7 @@ impl Journal {
             at: AtomicU64::new(from.0),
             copied: AtomicUsize::new(0),
             is_budgeted: AtomicBool::new(false),
+            is_paced: AtomicBool::new(false),
         });
         tail.readers.push(Arc::clone(&place));
         Ok(Reader { place, generation: tail.generation })
@@ -447,17 +456,32 @@ impl Journal {
     ) -> Offset {
         let mut tail = self.tail.lock();
         tail.select(db);
-        let start = tail.end();
-        for mark in marks {
-            // The AOF leaves marked bytes out, so a wrong mark would cost it a write.
-            assert!(
-                mark.start.plus(mark.len).0 <= effects.len() as u64,
-                "a mark is in its effects"
-            );
-            let mark = StreamOnly { start: start.plus(mark.start.0), ..mark.clone() };
-            tail.hide(mark);
-        }
+        tail.mark(marks, effects.len());
         tail.push(effects);
+        self.slot_ends.note(tail.end(), scope);
+        self.finish(tail)
+    }
+
+    /// The same between MULTI and EXEC. A large transaction becomes a block without a second copy.
+    pub fn append_transaction(
+        &self,
+        db: DbIndex,
+        mut effects: Vec<u8>,
+        marks: &[StreamOnly],
+        scope: impl FnOnce() -> Scope,
+    ) -> Offset {
+        let mut tail = self.tail.lock();
+        tail.select(db);
+        encode_command(&mut tail.open, &[b"MULTI"]);
+        tail.mark(marks, effects.len());
+        if effects.len() < OPEN_MAX {
+            tail.push(&effects);
+        } else {
+            // A block holds whole units, so what is open goes in front.
+            effects.splice(..0, tail.open.drain(..));
+            tail.open = effects;
+        }
+        encode_command(&mut tail.open, &[b"EXEC"]);
         self.slot_ends.note(tail.end(), scope);
         self.finish(tail)
     }
@@ -541,11 +565,21 @@ impl Journal {
         let held = tail.held + tail.open.capacity() + copied.sum::<usize>();
         let surplus = held.saturating_sub(tail.backlog);
         self.surplus.store(surplus, Ordering::Relaxed);
-        let budgeted = tail.readers.iter().filter(|it| it.is_budgeted.load(Ordering::Relaxed));
-        let slowest = budgeted.map(|reader| reader.at.load(Ordering::Acquire)).min();
-        let behind = slowest.map_or(0, |at| tail.open_start.since(Offset(at)));
-        let behind = usize::try_from(behind).unwrap_or(usize::MAX);
-        self.budgeted.store(behind.min(surplus), Ordering::Relaxed);
+        let kept_for = |flag: fn(&Place) -> &AtomicBool| {
+            let readers = tail.readers.iter().filter(|it| flag(it).load(Ordering::Relaxed));
+            let slowest = readers.map(|reader| reader.at.load(Ordering::Acquire)).min();
+            let behind = slowest.map_or(0, |at| tail.open_start.since(Offset(at)));
+            usize::try_from(behind).unwrap_or(usize::MAX).min(surplus)
+        };
+        self.budgeted.store(kept_for(|it| &it.is_budgeted), Ordering::Relaxed);
+        self.paced.store(kept_for(|it| &it.is_paced), Ordering::Relaxed);
+    }
+
+    /// Bytes held beyond the backlog for the replicas that are online. Up to date after [`Journal::trim`].
+    #[inline]
+    #[must_use]
+    pub fn paced_bytes(&self) -> usize {
+        self.paced.load(Ordering::Relaxed)
     }
 
     /// Bytes held beyond the backlog for the readers that writers are slowed down for. Up to date after [`Journal::trim`].
@@ -634,6 +668,16 @@ impl Tail {
 
     fn push(&mut self, bytes: &[u8]) {
         self.open.extend_from_slice(bytes);
+    }
+
+    /// Hides ranges of the next `len` bytes from the AOF.
+    fn mark(&mut self, marks: &[StreamOnly], len: usize) {
+        let start = self.end();
+        for mark in marks {
+            // The AOF leaves marked bytes out, so a wrong mark would cost it a write.
+            assert!(mark.start.plus(mark.len).0 <= len as u64, "a mark is in its effects");
+            self.hide(StreamOnly { start: start.plus(mark.start.0), ..mark.clone() });
+        }
     }
 
     fn hide(&mut self, mark: StreamOnly) {

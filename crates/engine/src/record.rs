@@ -174,16 +174,7 @@ impl<'b> Unit<'b> {
         let end = match self.count {
             0 => return,
             1 => journal.append_marked(db, &self.bytes, &self.marks, || self.scope),
-            _ => {
-                let mut whole = Vec::with_capacity(self.bytes.len() + 32);
-                encode_command(&mut whole, &[b"MULTI"]);
-                for mark in &mut self.marks {
-                    mark.start = mark.start.plus(whole.len() as u64);
-                }
-                whole.extend_from_slice(&self.bytes);
-                encode_command(&mut whole, &[b"EXEC"]);
-                journal.append_marked(db, &whole, &self.marks, || self.scope)
-            }
+            _ => journal.append_transaction(db, self.bytes, &self.marks, || self.scope),
         };
         self.log.note(end, self.tags);
     }

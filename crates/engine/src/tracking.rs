@@ -154,16 +154,53 @@ struct Cached {
     order: VecDeque<Arc<[u8]>>,
     /// Pairs of key and connection.
     items: usize,
+    /// Bytes of the names in `order`, and of the lists of readers.
+    bytes: usize,
+}
+
+/// What a name takes with its two counts.
+fn name_bytes(key: &[u8]) -> usize {
+    (key.len() + 2 * size_of::<usize>()).next_multiple_of(16)
+}
+
+fn list_bytes(readers: &Readers) -> usize {
+    readers.capacity() * size_of::<Arc<Reader>>()
 }
 
 impl Cached {
+    const MAP_ENTRY_BYTES: usize = size_of::<(Arc<[u8]>, Readers)>() * 8 / 7 + 2;
+    const ORDER_ENTRY_BYTES: usize = size_of::<Arc<[u8]>>();
+
+    fn memory(&self) -> usize {
+        self.bytes
+            + self.readers.capacity() * Self::MAP_ENTRY_BYTES
+            + self.order.capacity() * Self::ORDER_ENTRY_BYTES
+    }
+
+    /// The memory that these entries can come to take. Unlike [`Cached::memory`], it falls with each entry that is removed.
+    fn memory_after_growth(&self) -> usize {
+        self.bytes
+            + 3 * self.readers.len() * Self::MAP_ENTRY_BYTES
+            + 2 * self.order.len() * Self::ORDER_ENTRY_BYTES
+    }
+
+    /// Drops the names of keys that have changed.
+    fn compact(&mut self) {
+        self.order.retain(|key| {
+            let is_cached = Arc::strong_count(key) > 1;
+            self.bytes -= if is_cached { 0 } else { name_bytes(key) };
+            is_cached
+        });
+    }
+
     fn add(&mut self, reader: &Arc<Reader>, key: &[u8]) {
         if !self.readers.contains_key(key) {
             let key: Arc<[u8]> = Arc::from(key);
+            self.bytes += name_bytes(&key);
             self.order.push_back(Arc::clone(&key));
             self.readers.insert(key, Vec::new());
             if self.order.len() > 2 * self.readers.len() + 64 {
-                self.order.retain(|key| Arc::strong_count(key) > 1);
+                self.compact();
             }
         }
         let Some(readers) = self.readers.get_mut(key) else { return };
@@ -174,7 +211,9 @@ impl Cached {
         if before == readers.capacity() {
             // As many must come again before all are looked at again.
             readers.retain(|other| !other.has_ended());
-            readers.reserve(readers.len() + 1);
+            self.bytes -= list_bytes(readers);
+            readers.reserve_exact(readers.len() + 1);
+            self.bytes += list_bytes(readers);
         }
         let at = readers.partition_point(|other| Arc::as_ptr(other) < Arc::as_ptr(reader));
         readers.insert(at, Arc::clone(reader));
@@ -184,6 +223,7 @@ impl Cached {
     fn remove(&mut self, key: &[u8]) -> Option<Readers> {
         let readers = self.readers.remove(key)?;
         self.items -= readers.len();
+        self.bytes -= list_bytes(&readers);
         Some(readers)
     }
 
@@ -191,6 +231,7 @@ impl Cached {
     fn remove_oldest(&mut self) -> Option<(Arc<[u8]>, Readers)> {
         loop {
             let key = self.order.pop_front()?;
+            self.bytes -= name_bytes(&key);
             if Arc::strong_count(&key) > 1
                 && let Some(readers) = self.remove(&key)
             {
@@ -206,6 +247,8 @@ pub struct Tracking {
     keys: Mutex<Cached>,
     /// Keys remembered at most; 0 = no limit.
     limit: AtomicUsize,
+    /// Bytes that they may take; 0 = no limit.
+    bytes_max: AtomicUsize,
     /// Those that are told of what they read.
     readers: Mutex<Vec<Arc<Tracker>>>,
     /// Those with prefixes, apart: every change looks at each of them.
@@ -290,6 +333,16 @@ impl Tracking {
         self.limit.store(limit, Ordering::Relaxed);
     }
 
+    /// Bounds the memory of the remembered keys.
+    pub fn limit_memory(&self, bytes: usize) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The bytes that the remembered keys take.
+    pub fn memory(&self) -> usize {
+        if self.is_idle() { 0 } else { self.keys.lock().memory() }
+    }
+
     /// A tracker read a key. Called under the key's slot lock. Above the limit the keys that are known
     /// longest are forgotten: those who cache them are told so, as if they had changed.
     pub fn remember(&self, engine: &Engine, tracker: &Arc<Tracker>, key: &[u8]) {
@@ -302,16 +355,26 @@ impl Tracking {
     /// Forgets what a lowered limit leaves no room for, whether or not anybody reads; so many keys at most at one go.
     pub fn keep_limit(&self, engine: &Engine) {
         const AT_ONCE: usize = 1000;
-        let limit = self.limit.load(Ordering::Relaxed);
-        if limit > 0 && !self.is_idle() {
-            self.trim(engine, self.keys.lock(), AT_ONCE);
+        if self.is_idle() {
+            return;
         }
+        let mut keys = self.keys.lock();
+        if keys.readers.capacity() > 8 * keys.readers.len() + AT_ONCE {
+            keys.compact();
+            keys.readers.shrink_to_fit();
+            keys.order.shrink_to_fit();
+        }
+        self.trim(engine, keys, AT_ONCE);
     }
 
     fn trim(&self, engine: &Engine, mut keys: MutexGuard<'_, Cached>, at_once: usize) {
-        let limit = self.limit.load(Ordering::Relaxed);
+        let exceeds = |figure: usize, limit: &AtomicUsize| {
+            (1..figure).contains(&limit.load(Ordering::Relaxed))
+        };
         for _ in 0..at_once {
-            if limit == 0 || keys.readers.len() <= limit {
+            if !exceeds(keys.readers.len(), &self.limit)
+                && !exceeds(keys.memory_after_growth(), &self.bytes_max)
+            {
                 break;
             }
             let Some((key, readers)) = keys.remove_oldest() else { break };

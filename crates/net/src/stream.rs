@@ -169,6 +169,17 @@ impl Stream {
         self.tls.is_some()
     }
 
+    /// About how many bytes the state of TLS takes while the connection is idle.
+    pub fn state_bytes(&self) -> usize {
+        const TLS_STATE_BYTES: usize = 10 * 1024;
+        if self.is_tls() { TLS_STATE_BYTES } else { 0 }
+    }
+
+    /// Bytes that TLS keeps until the socket takes them.
+    pub fn buffered_output(&self) -> usize {
+        self.tls.as_ref().map_or(0, |tls| tls.lock().buffered_output())
+    }
+
     /// Whether it is encrypted and the two sides have not agreed on how yet.
     pub fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.lock().is_handshaking())

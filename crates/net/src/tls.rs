@@ -7,6 +7,7 @@ pub mod formats;
 pub mod leaf;
 mod outgoing;
 mod pem;
+pub mod session_memory;
 mod sessions;
 mod trust;
 
@@ -84,6 +85,11 @@ impl TlsState {
     pub(crate) fn is_issued_for(&self, host: &str) -> bool {
         let shown = self.connection.peer_certificates().and_then(<[_]>::first);
         shown.is_some_and(|shown| outgoing::lists_name(shown, host))
+    }
+
+    /// Bytes that are encrypted and may not have been sent.
+    pub(crate) fn buffered_output(&self) -> usize {
+        self.taken
     }
 
     pub(crate) fn is_handshaking(&self) -> bool {
@@ -243,13 +249,18 @@ impl TlsState {
         let mut written = 0;
         loop {
             match self.flush(fd) {
-                Ok(true) => written += std::mem::take(&mut self.taken),
+                Ok(true) => {
+                    // The caller may give fewer bytes than last time.
+                    let known = self.taken.min(bytes.len() - written);
+                    self.taken -= known;
+                    written += known;
+                }
                 Ok(false) => return WriteOutcome::Bytes(written),
                 Err(error) => return WriteOutcome::Failed(error),
             }
             let rest = bytes.get(written..).unwrap_or(&[]);
             if rest.is_empty() {
-                return WriteOutcome::Bytes(written.min(bytes.len()));
+                return WriteOutcome::Bytes(written);
             }
             let next = rest.get(..ENCRYPTED_MAX).unwrap_or(rest);
             match self.connection.writer().write(next) {

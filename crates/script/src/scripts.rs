@@ -122,6 +122,8 @@ struct Cache {
     uses: u64,
     evicted: u64,
     source_bytes: usize,
+    evictable_bytes: usize,
+    evictable_bytes_max: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -177,8 +179,16 @@ impl Scripts {
 
     /// Forgets all scripts, for SCRIPT FLUSH. What is returned is to be dropped wherever it holds nobody up.
     pub fn flush(&self) -> Vec<Arc<Script>> {
-        let old = std::mem::take(&mut *self.cache.lock());
+        let mut cache = self.cache.lock();
+        let old = std::mem::take(&mut *cache);
+        cache.evictable_bytes_max = old.evictable_bytes_max;
+        drop(cache);
         old.scripts.into_values().map(|cached| cached.script).collect()
+    }
+
+    /// Bounds the sources of the scripts that only EVAL brought. The latest one is kept in any case.
+    pub fn limit_source_bytes(&self, bytes: usize) {
+        self.cache.lock().evictable_bytes_max = Some(bytes);
     }
 
     /// How much the cache holds.
@@ -188,6 +198,7 @@ impl Scripts {
         ScriptStatistics {
             scripts: cache.scripts.len(),
             source_bytes: cache.source_bytes,
+            evictable_bytes: cache.evictable_bytes,
             evicted: cache.evicted,
         }
     }
@@ -200,6 +211,8 @@ pub struct ScriptStatistics {
     pub scripts: usize,
     /// Bytes of their sources.
     pub source_bytes: usize,
+    /// The part of that which only EVAL brought.
+    pub evictable_bytes: usize,
     /// `evicted_scripts`: those that made room for later ones.
     pub evicted: u64,
 }
@@ -222,16 +235,19 @@ impl Cache {
         if let Some(cached) = self.scripts.get_mut(&digest) {
             if keep && let Some(last_use) = cached.last_use.take() {
                 self.evictable.remove(&last_use);
+                self.evictable_bytes -= bytes;
             }
             return;
         }
-        if !keep && self.evictable.len() >= EVAL_SCRIPTS_MAX {
+        let room = self.evictable_bytes_max.unwrap_or(usize::MAX).saturating_sub(bytes);
+        while !keep && (self.evictable.len() >= EVAL_SCRIPTS_MAX || self.evictable_bytes > room) {
             self.evict_oldest();
         }
         self.uses += 1;
         let last_use = (!keep).then_some(self.uses);
         if let Some(last_use) = last_use {
             self.evictable.insert(last_use, digest);
+            self.evictable_bytes += bytes;
         }
         self.source_bytes += bytes;
         self.scripts.insert(digest, Cached { script, last_use });
@@ -242,6 +258,7 @@ impl Cache {
             && let Some(cached) = self.scripts.remove(&digest)
         {
             self.source_bytes -= cached.script.source.len();
+            self.evictable_bytes -= cached.script.source.len();
             self.evicted += 1;
         }
     }

@@ -224,25 +224,29 @@ impl Forwarder {
         if connection.replies.waits() {
             self.waiting.insert(token);
         }
-        connection.forwarding.held.shrink(connection.replies.memory());
+        if !connection.forwarding.owed.is_empty() || connection.forwarding.partial_bytes > 0 {
+            let links = self.links.of_client(token).into_iter();
+            connection.forwarding.partial_bytes =
+                links.filter_map(|id| Some(self.links.get(id)?.link.partial_bytes())).sum();
+        }
         if !connection.forwarding.owed.is_empty() {
-            self.grant_credit(turn, client, token);
+            self.grant_credit(turn, client);
         }
         given_up
     }
 
     /// Lets the owners send more replies if the client has room for them. Replies that must wait behind a pending one take room
     /// from the same pool as those that the client has yet to read.
-    fn grant_credit(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
-        if !client.takes_replies(&turn.server.buffers.unread) {
+    fn grant_credit(&mut self, turn: Turn<'_>, client: &mut Client) {
+        if !client.takes_replies(&turn.server.node.ledger) {
             return;
         }
         let Connection { replies, forwarding, .. } = &mut client.connection;
-        let links = self.links.of_client(token).into_iter();
-        let partial: usize =
-            links.filter_map(|id| Some(self.links.get(id)?.link.partial_bytes())).sum();
-        let has_room =
-            forwarding.held.has_room(&turn.server.buffers.unread, replies.memory() + partial);
+        let has_room = turn
+            .server
+            .node
+            .ledger
+            .has_room_for_unread(replies.memory() + forwarding.partial_bytes);
         for id in forwarding.owed.extract_if(.., |id| has_room || replies.awaits(*id)) {
             self.links.grant(id, turn.now);
         }

@@ -19,6 +19,7 @@ pub mod system;
 pub mod telemetry;
 pub mod tier;
 pub mod worker;
+pub mod working_memory;
 
 pub use crate::node::memory::{AllocatorFigures, MemoryProbe};
 pub use larder_config as config;

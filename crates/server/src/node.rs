@@ -60,6 +60,7 @@ use crate::telemetry::KeyStats;
 use crate::telemetry::latency::Latency;
 use crate::telemetry::monitor::Monitors;
 use crate::telemetry::stats::Stats;
+use crate::working_memory::Ledger;
 
 /// The shared base of a server. The runtimes see this much of it.
 pub struct Node {
@@ -81,6 +82,8 @@ pub struct Node {
     pub scripts: AllScripts,
     /// The bound on the memory that snapshots add.
     pub budget: Budget,
+    /// The accounts of working memory.
+    pub ledger: Arc<Ledger>,
     /// Counts the configurations that were in force: a thread that keeps a copy of options can see that the copy is old.
     pub revision: AtomicU64,
     /// The configuration in force; see [`Node::config`].
@@ -154,6 +157,7 @@ impl Node {
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             budget: Budget::default(),
+            ledger: Arc::default(),
             revision: AtomicU64::new(0),
             config: RwLock::new(Arc::new(Config::default())),
             oom_score: OomScore::default(),
@@ -321,17 +325,29 @@ impl Node {
         self.background.press();
         // What waits to be freed is as good as free.
         let counted = used.saturating_sub(self.uncounted());
-        counted.saturating_sub(self.background.waiting_bytes()).saturating_sub(limit)
+        match counted.saturating_sub(self.background.waiting_bytes()).saturating_sub(limit) {
+            0 => 0,
+            excess => excess.saturating_sub((self.memory.in_progress)()),
+        }
     }
 
-    /// Bytes that no key must go for: what replicas and the log have yet to take, and which keys changed. Each key that
-    /// goes would be one more thing for them to take. Nor for what snapshots alone still hold: a key that they have yet to
-    /// save is there until then, and would free nothing. Nor for what they are written to on the way to their place.
+    /// The working memory for which no key is evicted. An eviction itself adds to the journal and to what snapshots keep, so these
+    /// figures must be exact.
     #[inline]
     pub fn uncounted(&self) -> usize {
-        let of_snapshots =
-            self.engine.keyspace.snapshot_bytes() + self.budget.staged.load(Ordering::Relaxed);
-        self.engine.journal.surplus() + self.engine.changed.memory() + of_snapshots
+        let for_copies = self.engine.journal.surplus() + self.engine.changed.memory();
+        for_copies + self.snapshot_bytes() + self.ledger.uncounted()
+    }
+
+    /// The old values that only snapshots still hold, and the buffers that they are written to.
+    #[inline]
+    pub fn snapshot_bytes(&self) -> usize {
+        self.engine.keyspace.snapshot_bytes() + self.budget.staged.load(Ordering::Relaxed)
+    }
+
+    /// The bytes of the messages that wait in the workers' mailboxes.
+    pub fn mail_bytes(&self) -> usize {
+        self.workers.iter().map(WorkerHandle::mail_bytes).sum()
     }
 
     /// Tells everybody to end.

@@ -11,6 +11,7 @@ pub mod held_settings;
 mod hosts;
 mod kept_keys;
 pub mod leaving;
+mod memory_accounts;
 pub mod password_file;
 pub mod shutdown;
 pub mod shutdown_state;
@@ -30,7 +31,6 @@ use parking_lot::Mutex;
 
 use self::shutdown_state::Shutdown;
 use self::users::Accounts;
-use crate::client::reply_budget::Unread;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::user_limits::UserLimits;
@@ -86,8 +86,8 @@ pub struct Server {
     pub memory_marks: MemoryMarks,
     /// How much memory saves and rewrites took.
     pub snapshot_memory: Mutex<SnapshotMemory>,
-    /// The memory that connections hold.
-    pub buffers: ClientBuffers,
+    /// Bytes that all connections hold, as `maxmemory-clients` counts them; only while that is set.
+    pub client_bytes: AtomicUsize,
     /// The files and arguments as they were read at the start.
     pub sources: RawConfig,
     /// Where the server listens; the first worker accepts.
@@ -116,16 +116,6 @@ pub struct Server {
     pub started: Millis,
     /// A random name of this run of the server, 40 hex digits.
     pub run_id: String,
-}
-
-/// The sums over the buffers of all connections.
-pub struct ClientBuffers {
-    /// Bytes that all connections hold; counted only while `maxmemory-clients` limits them.
-    pub total: AtomicUsize,
-    /// Replies that clients have yet to read.
-    pub unread: Arc<Unread>,
-    /// Requests that wait until their clients have read replies.
-    pub unrun: Arc<Unread>,
 }
 
 impl Server {
@@ -164,11 +154,7 @@ impl Server {
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),
             output_max: AtomicUsize::new(usize::MAX),
-            buffers: ClientBuffers {
-                total: AtomicUsize::new(0),
-                unread: Arc::new(Unread::replies()),
-                unrun: Arc::new(Unread::requests()),
-            },
+            client_bytes: AtomicUsize::new(0),
             sources,
             listeners,
         };
@@ -208,8 +194,7 @@ impl Server {
         let maxmemory = if evicts { config.maxmemory } else { 0 };
         let maxmemory = usize::try_from(maxmemory).unwrap_or(usize::MAX);
         self.node.maxmemory.store(maxmemory, Ordering::Release);
-        self.buffers.unread.configure(config.maxmemory);
-        self.buffers.unrun.configure(config.maxmemory);
+        self.configure_working_memory(&config);
         let maxclients = usize::try_from(config.maxclients).unwrap_or(usize::MAX);
         self.maxclients.store(maxclients, Ordering::Release);
         let busy_after_ms = u64::try_from(config.busy_reply_threshold).unwrap_or(0);
@@ -246,7 +231,7 @@ impl Server {
             self.node
                 .engine
                 .changed
-                .start(config.repl_changed_keys, self.node.engine.journal.end());
+                .start(self.node.changed_keys_max(&config), self.node.engine.journal.end());
         }
         self.replication.refresh(&config);
         if config.spread_connections {
@@ -288,7 +273,7 @@ impl Server {
         {
             return usize::MAX;
         }
-        most.saturating_add(session.delivery.sent)
+        most.saturating_sub(session.delivery.backlog.len())
     }
 
     /// Whether a failed save is a reason to refuse writes.

@@ -12,6 +12,7 @@ mod forwarding;
 mod gating;
 pub mod limits;
 mod memcached;
+mod memory;
 mod over_rate;
 mod parking;
 pub mod placement;
@@ -51,9 +52,10 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
 use crate::server::Server;
 use crate::server::client_limits::Limits;
-use crate::server::leaving::forget;
+use crate::server::leaving::{Reason, forget};
 use crate::system::clock::{self, Ticks, now};
 use crate::telemetry::stats::CommandStats;
+use crate::working_memory::charge::Charge;
 use sweeping::Sweeper;
 use timers::Timers;
 
@@ -139,6 +141,10 @@ struct Queues {
     awaiting_commit: gating::AwaitingCommit,
     /// The request that was just tried waits for its connection's pending replies.
     is_last_behind_replies: bool,
+    /// It waits for room for its reply.
+    is_last_short_of_memory: bool,
+    /// Connections that wait for working memory.
+    memory: memory::MemoryQueue,
     /// Which share of the connections was looked at last for idle ones.
     idle_share: usize,
 }
@@ -204,7 +210,8 @@ impl Worker {
             ready: Vec::new(),
             inbox: Vec::new(),
             now: now(),
-            batch: Batch::with_room(),
+            // The other workers may never get a connection.
+            batch: if number == 0 { Batch::with_room() } else { Batch::empty() },
             sweeper: Sweeper::new(now()),
             beaten: Instant::now(),
             spare_out: Vec::new(),
@@ -250,6 +257,10 @@ impl Worker {
             let mut state = state.lock();
             self.take_time();
             handle.note_turn(Some(self.now));
+            let is_limited = self.limits.has_budget;
+            if is_limited {
+                (server.node.memory.set_working)(true);
+            }
             let commands = state.stats.commands;
             self.heavy = 0;
             self.refresh_limits(&mut state);
@@ -282,8 +293,15 @@ impl Worker {
             if !self.forwarder.is_idle() {
                 self.serve_links(&mut state);
             }
+            if self.queues.memory.is_awaited() {
+                self.grant_memory(&mut state);
+            }
             self.flush(&mut state);
             self.give_back();
+            if is_limited {
+                self.stop_excess(&mut state);
+                (server.node.memory.set_working)(false);
+            }
             state.note_turn(Ticks::now().nanos_since(begun), commands);
             handle.note_turn(None);
             drop(state);
@@ -465,10 +483,10 @@ impl Worker {
         {
             self.limits.weigh(&self.server, client);
             if self.is_left_unread(state, token) {
-                state.stats.dropped += 1;
-                self.close(state, token);
+                self.close_for(state, token, Reason::Output);
             } else {
                 self.queues.dirty.push(token);
+                self.limit_output(state, token);
             }
         }
     }
@@ -521,10 +539,7 @@ impl Worker {
                 if let Some(handle) = self.server.node.workers.get(self.number) {
                     handle.forget_overrun(token);
                 }
-                if state.client(token).is_some() {
-                    state.stats.dropped += 1;
-                    self.close(state, token);
-                }
+                self.close_for(state, token, Reason::Overrun);
             }
             WorkerMessage::BoundListeners => {
                 if let Some(handle) = self.server.node.workers.get(self.number) {
@@ -572,7 +587,7 @@ impl Worker {
         }
     }
 
-    /// Makes room for the counts of all commands, half a megabyte, when a worker gets its first connection: many never do.
+    /// Makes room for the counts of all commands when a worker gets its first connection: many never do.
     fn make_counts(&self, state: &mut WorkerState) {
         if state.commands.is_empty() {
             state
@@ -590,7 +605,8 @@ impl Worker {
     ) {
         state.stats.connections += 1;
         self.server.reports.note_arrived(self.number);
-        let client = self.server.client_of(stream, admitted, self.now);
+        let mut client = self.server.client_of(stream, admitted, self.now);
+        client.charge(&self.server.node.ledger);
         self.make_counts(state);
         let token = state.add_client(Box::new(client));
         if let Some(client) = state.client(token)
@@ -623,9 +639,20 @@ impl Worker {
         }
     }
 
+    /// Closes a client that has broken a limit, and logs that.
+    #[cold]
+    fn close_for(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, reason: Reason) {
+        let WorkerState { clients, stats, .. } = &mut **state;
+        if let Some(client) = client_slots::find(clients, token) {
+            reason.report(client, stats);
+            self.close(state, token);
+        }
+    }
+
     /// Lets a connection go that replicates, brings slots or becomes a trunk.
     fn hand_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let Some(mut client) = self.release(state, token) else { return };
+        client.connection.charge = Charge::default();
         match client.connection.departs.take() {
             Some(Departure::Threads(take_over)) => take_over(*client),
             Some(Departure::Trunk) => self.deal_trunk(client),
@@ -658,7 +685,7 @@ impl Worker {
             self.forwarder.forget(token);
         }
         if client.connection.accounted > 0 {
-            self.server.buffers.total.fetch_sub(client.connection.accounted, Ordering::Relaxed);
+            self.server.client_bytes.fetch_sub(client.connection.accounted, Ordering::Relaxed);
         }
         if client.connection.unauthenticated {
             self.server.node.connected.unauthenticated.fetch_sub(1, Ordering::Relaxed);

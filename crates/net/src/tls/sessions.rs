@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustls::server::StoresServerSessions;
 
+use super::session_memory::{self, Counted};
+
 /// The bound where the user sets none.
 const COUNT_MAX: usize = 1_000_000;
 
@@ -26,7 +28,7 @@ pub(super) struct SessionCache {
 
 #[derive(Default)]
 struct Sessions {
-    by_id: HashMap<Vec<u8>, Vec<u8>>,
+    by_id: HashMap<Vec<u8>, Counted>,
     /// Ids, the oldest first; also of sessions that were taken since.
     order: VecDeque<(Instant, Vec<u8>)>,
 }
@@ -43,7 +45,7 @@ impl SessionCache {
     fn with<T>(&self, work: impl FnOnce(&mut Sessions) -> T) -> T {
         let mut sessions = self.sessions.lock();
         loop {
-            let is_full = sessions.order.len() > self.limits.count;
+            let is_full = sessions.order.len() > self.limits.count || session_memory::is_exceeded();
             let goes = |(made, _): &mut (Instant, _)| is_full || made.elapsed() >= self.limits.age;
             let Some((_, id)) = sessions.order.pop_front_if(goes) else { break };
             sessions.by_id.remove(&id);
@@ -56,17 +58,17 @@ impl StoresServerSessions for SessionCache {
     fn put(&self, id: Vec<u8>, session: Vec<u8>) -> bool {
         self.with(|sessions| {
             sessions.order.push_back((Instant::now(), id.clone()));
-            sessions.by_id.insert(id, session);
+            sessions.by_id.insert(id, Counted::new(session));
         });
         true
     }
 
     fn get(&self, id: &[u8]) -> Option<Vec<u8>> {
-        self.with(|sessions| sessions.by_id.get(id).cloned())
+        self.with(|sessions| sessions.by_id.get(id).map(Counted::to_vec))
     }
 
     fn take(&self, id: &[u8]) -> Option<Vec<u8>> {
-        self.with(|sessions| sessions.by_id.remove(id))
+        self.with(|sessions| sessions.by_id.remove(id)).map(|session| session.to_vec())
     }
 
     fn can_cache(&self) -> bool {

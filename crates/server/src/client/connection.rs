@@ -11,9 +11,9 @@ use larder_net::{Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 use super::codec::{Codec, RespCodec};
 use super::forwarding::Forwarding;
 use super::input::Input;
-use super::reply_budget::{Share, Unread};
 use super::session::{Remote, Session};
 use super::trunk::Multiplexed;
+use crate::working_memory::charge::Charge;
 
 /// A session with the connection that it came over. Workers own these.
 pub struct Client {
@@ -53,10 +53,8 @@ pub struct Connection {
     pub behind: bool,
     /// The replies wait at the commit gate; until they leave nothing more is read or run.
     pub awaiting_commit: bool,
-    /// The connection's share of the room for unread replies (`Server::unread`).
-    pub unread: Share,
-    /// Its share of the room for requests that wait for that (`Server::unrun`).
-    pub unrun: Share,
+    /// The client's part of the working memory.
+    pub charge: Charge,
     /// When the unsent replies came above the soft limit.
     pub above_soft: Option<Millis>,
     /// Bytes counted for this client under `maxmemory-clients`.
@@ -142,26 +140,6 @@ impl Client {
         }
     }
 
-    /// Whether the client takes its replies quickly enough to get more of them.
-    #[inline]
-    pub fn takes_replies(&mut self, store: &Arc<Unread>) -> bool {
-        self.connection.unread.has_room(store, self.session.unsent())
-    }
-
-    /// The same after some of them were sent.
-    pub fn has_taken_replies(&mut self, store: &Arc<Unread>) -> bool {
-        self.connection.unread.shrink(self.session.unsent());
-        self.takes_replies(store)
-    }
-
-    /// Forgets what was to be sent.
-    pub fn drop_output(&mut self) {
-        self.session.out.clear();
-        self.connection.replies.note_output(0);
-        (self.session.delivery.sent, self.session.delivery.heard) = (0, 0);
-        self.connection.above_soft = None;
-    }
-
     /// A client whose socket leads nowhere.
     #[cfg(test)]
     pub(crate) fn unconnected(since: Millis) -> Client {
@@ -190,8 +168,7 @@ impl Connection {
             hold: Hold::None,
             behind: false,
             awaiting_commit: false,
-            unread: Share::default(),
-            unrun: Share::default(),
+            charge: Charge::default(),
             above_soft: None,
             accounted: 0,
             unauthenticated: false,

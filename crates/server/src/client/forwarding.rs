@@ -8,8 +8,6 @@ use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
 
-use super::reply_budget::Share;
-
 /// The forwarding state of one connection.
 #[derive(Default)]
 pub struct Forwarding {
@@ -21,8 +19,8 @@ pub struct Forwarding {
     pub usual_links: Vec<((Lane, NodeId), LinkId)>,
     /// Its streams that get no credit until it has room for more replies.
     pub owed: Vec<LinkId>,
-    /// Its share of the room for unread replies (`Server::unread`), for those that wait behind a pending one.
-    pub held: Share,
+    /// Bytes of replies that have arrived in part on its streams.
+    pub partial_bytes: usize,
     /// It has sent requests over links that cannot hold their replies back.
     pub uses_plain_links: bool,
     /// The deadline of all keys of the memcached request that is running.

@@ -11,19 +11,20 @@ use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState};
 use larder_commands::Flags;
 use larder_commands::rules::{Rules, Special};
-use larder_engine::request::OwnedArgs;
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
 use super::depends::Depends;
 use super::names::Names;
+use super::queued::Queued;
 use super::reserve::Guest;
 use super::usage::Meter;
 use crate::blocking::Waiter;
 use crate::pubsub::Message;
 use crate::request::Request;
 use crate::tracking::{Mode, Tracker};
+use crate::working_memory::backlog::Backlog;
 
 /// Output up to this many bytes is what Redis keeps in a client's own buffer, the rest in a list.
 pub(super) const FIRST_BUFFER: usize = 16 * 1024;
@@ -197,8 +198,8 @@ pub enum Role {
 /// The state of the replies in [`Session::out`].
 #[derive(Default)]
 pub struct Delivery {
-    /// How much is sent already.
-    pub sent: usize,
+    /// Earlier output that the connection has not taken. It is sent first.
+    pub backlog: Backlog,
     /// Bytes of messages that were added since the buffer was last empty.
     pub heard: usize,
     /// A reply became larger than may ever be sent, so nothing more is sent.
@@ -217,6 +218,8 @@ pub struct Running {
     /// Memory was used up when it was admitted, and nothing could be evicted. Scripts go by this: a full cache is a little
     /// above its limit much of the time.
     pub lacks_memory: bool,
+    /// While memory is short: a read with a larger reply is taken back. It then leaves the size of its reply here.
+    pub reply_room: Option<usize>,
     /// Its error was already counted, when a command of its script answered it.
     pub error_is_counted: AtomicBool,
     /// It has begun to run a script, which may have written and may answer any error.
@@ -249,7 +252,7 @@ pub enum Life {
 #[derive(Default)]
 pub struct Multi {
     /// The commands, in order.
-    pub queue: Vec<OwnedArgs>,
+    pub queue: Vec<Queued>,
     /// Bytes that they take.
     pub bytes: usize,
     /// A command was refused: EXEC will refuse all.
@@ -504,7 +507,7 @@ impl Session {
     /// Bytes of output that wait to be sent.
     #[inline]
     pub fn unsent(&self) -> usize {
-        self.out.len().saturating_sub(self.delivery.sent)
+        self.out.len().wrapping_add(self.delivery.backlog.len())
     }
 
     /// The same as Redis counts it: whole blocks, without what would fit into the first buffer.

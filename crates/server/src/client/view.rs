@@ -51,6 +51,7 @@ impl ClientView<'_> {
         size_of::<Client>()
             + of_connection
             + session.out.capacity()
+            + session.delivery.backlog.len()
             + session.multi.as_ref().map_or(0, |multi| multi.bytes)
             + session.waiting.as_ref().map_or(0, |waiter| waiter.memory())
             + session.subscriptions.iter().map(Names::memory).sum::<usize>()

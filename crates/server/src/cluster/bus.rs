@@ -320,7 +320,7 @@ impl Bus {
 
     /// A changed `cluster-link-sendbuf-limit` holds for all links.
     fn limit_queues(&mut self) {
-        let wanted = self.server.node().config().cluster_link_sendbuf_limit;
+        let wanted = self.server.node().bus_queue_max();
         if std::mem::replace(&mut self.queue_max, wanted) == wanted {
             return;
         }

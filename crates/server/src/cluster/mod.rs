@@ -349,6 +349,12 @@ impl Cluster {
         self.link_count() * LINK_BYTES + waiting + self.outbox.bytes()
     }
 
+    /// The memory of the published messages that wait for other nodes. The links share their copies.
+    pub fn queued_bytes(&self) -> usize {
+        let longest = self.backlogs.lock().values().copied().max();
+        longest.unwrap_or(0) + self.outbox.bytes()
+    }
+
     /// Hands a request to the bus thread.
     pub fn send(&self, request: Request) {
         let Some(inbox) = self.inbox.get() else { return };

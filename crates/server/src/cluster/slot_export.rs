@@ -300,6 +300,7 @@ impl<'s> Export<'s> {
             aof_base::write_slots(server.node(), &mut snapshot, &slots, &mut wire, progress);
         let end = wire.end.take();
         set_budgeted(false);
+        reader.iter().for_each(Reader::set_paced);
         server.engine().journal.trim();
         rdb_file::finish(server.engine(), snapshot);
         written.map_err(|error| end.unwrap_or_else(|| End::Failed(error.to_string())))?;
@@ -538,6 +539,11 @@ impl<'s> Export<'s> {
     /// The journal keeps what is yet to be sent: no more of it than for a replica.
     fn check_lag(&mut self, from: Offset) -> Result<(), End> {
         self.check_budget(Duration::ZERO)?;
+        if self.job.stage() != Stage::Snapshotting
+            && self.lag.exceeds_budget(self.server.node(), from)
+        {
+            return End::failed("The target node is too slow (maxmemory-headroom)");
+        }
         let behind = self.server.engine().journal.end().since(from);
         match self.lag.is_too_long(&self.server.node().config(), behind, now()) {
             true => End::failed("The target node is too slow (client-output-buffer-limit replica)"),

@@ -180,7 +180,7 @@ fn redirect_waiting(server: &dyn ClusterHost, client: &mut Client) {
     let Some(waiter) = &client.session.waiting else { return };
     if let Err(fault) = judge::of_waiting(server, &client.session, waiter)
         && unblock(server.node(), client, waiter, fault)
-        && client.session.out.is_empty()
+        && client.session.unsent() == 0
         && client.connection.replies.is_empty()
     {
         // Its command has had no effect, so the redirect need not pass the commit gate.

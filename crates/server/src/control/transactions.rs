@@ -1,14 +1,12 @@
 //! MULTI, EXEC, DISCARD, WATCH, UNWATCH: queueing, and running a queue as one. All keys of all queued
 //! commands are locked at once, so a transaction is as atomic as one command.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::rng::Rng;
 use larder_commands::rules::{Commit, Forwarding, Replay, Route, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec, Run};
-use larder_engine::registry::Entry;
 use larder_engine::reporting;
 use larder_protocol::reply::Reply;
 use larder_store::{ExpiryMode, Interest, View};
@@ -16,7 +14,7 @@ use larder_store::{ExpiryMode, Interest, View};
 use crate::by_slot;
 use crate::client::session::{Multi, Session};
 use crate::control::persistence;
-use crate::dispatch::queue::{BROKEN, resolve, words_of};
+use crate::dispatch::queue::{BROKEN, resolve_one};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{rights, routing, running, subcommands};
@@ -188,7 +186,7 @@ fn unwatch(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError>
 }
 
 fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let Some(multi) = call.session.multi.take() else {
+    let Some(mut multi) = call.session.multi.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };
     let flag = call.session.watches.changed.clone();
@@ -200,11 +198,11 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     if call.others.is_some() {
         call.in_exec = true;
         call.hear_first();
-        run_exclusive(call, &multi, flag.as_deref());
+        run_exclusive(call, multi, flag.as_deref());
         call.in_exec = false;
         let dirty = persistence::modifications(call);
         save::begin_scheduled(server, dirty);
-    } else if !run_locked(call, &multi, flag.as_deref()) {
+    } else if !run_locked(call, &mut multi, flag.as_deref()) {
         call.session.multi = Some(multi);
         return Ok(());
     }
@@ -212,82 +210,57 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Data commands only; false if the transaction was not begun, since somebody holds its slots for long.
-fn run_locked(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&AtomicBool>) -> bool {
-    let words = words_of(multi);
-    let requests = resolve(&call.runner.server.node.engine, &words);
-    let Some(all) = run_queue(call, &requests, flag) else { return false };
-    for (done, request) in all.iter().zip(&requests) {
-        book(call, request.entry, request.args, done);
-    }
-    true
-}
-
-/// One command of a transaction that ran.
-struct Done {
-    nanos: u64,
-    failed: bool,
-    /// Where its reply is, of what is to be sent.
-    reply: Range<usize>,
-}
-
-/// Runs a queue with all its slots, and those of the watched keys, locked at once; `None` if they could not be.
-fn run_queue(
-    call: &mut Call<'_, '_, '_>,
-    requests: &[Request<'_>],
-    flag: Option<&AtomicBool>,
-) -> Option<Vec<Done>> {
+/// Runs a queue of data commands with all its slots, and those of the watched keys, locked at once. Each command is freed once it
+/// has run. False if the transaction was not begun, since another thread holds one of the slots for long.
+fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&AtomicBool>) -> bool {
     let server = call.runner.server;
-    let db = call.session.db;
-    let keys = requests.iter().flat_map(|request| &request.keys);
+    let (engine, db) = (&server.node.engine, call.session.db);
     let watched = call.session.watches.keys.keys();
-    let places: Vec<_> = keys
-        .map(|key| (db, key.at))
-        .chain(watched.map(|(db, key)| (*db, server.node.engine.keyspace.locate(key))))
-        .collect();
-    let mut view = call.lock(places)?;
+    let mut places: Vec<_> = watched.map(|(db, key)| (*db, engine.keyspace.locate(key))).collect();
+    for queued in &multi.queue {
+        places.extend(resolve_one(engine, &queued.words()).keys.iter().map(|key| (db, key.at)));
+    }
+    let (mut out, mut rng);
+    let Some(mut view) = call.lock(places) else { return false };
     let changed = has_changed(call.session, &mut view, flag);
     view.select(db);
     if changed {
-        reporting::publish_changes(
-            &server.node.engine,
-            &mut view,
-            call.session.id,
-            call.runner.ready,
-        );
+        reporting::publish_changes(engine, &mut view, call.session.id, call.runner.ready);
         call.reply().null_array();
-        return Some(Vec::new());
+        return true;
     }
-    if !server.node.monitors.is_idle() {
-        for request in requests {
-            show(&server.node, call.session, request);
+    call.reply().array(multi.queue.len());
+    view.no_touch = call.session.modes.no_touch;
+    // With the output taken out, the session can be read while the execution writes replies.
+    (out, rng) = (std::mem::take(&mut call.session.out), Rng::new(call.runner.rng.next_u64()));
+    let (caller, reply) =
+        (running::caller(server, call.session), Reply::new(&mut out, call.session.version));
+    let mut execution =
+        Execution::begin(engine, Origin::Transaction, caller, reply, &mut rng, || view);
+    for queued in multi.queue.drain(..) {
+        let words = queued.words();
+        let request = resolve_one(engine, &words);
+        if !server.node.monitors.is_idle() {
+            show(&server.node, call.session, &request);
         }
-    }
-    call.reply().array(requests.len());
-    let session = &mut *call.session;
-    let now = call.runner.now;
-    let check =
-        |request| rights::check_queued(server, call.runner.view(session), request, now).err();
-    let refusals: Vec<Option<CommandError>> = match session.login.is_limited {
-        true => requests.iter().map(check).collect(),
-        false => Vec::new(),
-    };
-    let mut execution = begin(server, session, Origin::Transaction, view, call.runner.rng);
-    let mut all = Vec::with_capacity(requests.len());
-    for request in requests {
         let (begun, start) = (Ticks::now(), execution.reply().len());
-        let failed = match refusals.get(all.len()) {
-            Some(Some(fault)) => {
+        let failed = match rights::check_queued(server, call.client(), &request, call.runner.now) {
+            Ok(()) => execution.call(&request, call.runner.ready).is_err(),
+            Err(fault) => {
                 execution.reply().error_bytes(fault.as_bytes());
                 true
             }
-            _ => execution.call(request, call.runner.ready).is_err(),
         };
-        let nanos = Ticks::now().nanos_since(begun);
-        all.push(Done { nanos, failed, reply: start..execution.reply().len() });
+        let (nanos, reply) =
+            (Ticks::now().nanos_since(begun), execution.reply().written_since(start));
+        let ran =
+            CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
+        call.runner.recorder().enter(call.session, &ran);
     }
     execution.commit(call.runner.stats, call.runner.ready);
-    Some(all)
+    drop(execution);
+    call.session.out = out;
+    true
 }
 
 /// Begins the data commands of a client's transaction or script, whose replies go to the client's output.
@@ -321,15 +294,8 @@ fn has_changed(session: &Session, view: &mut View<'_>, flag: Option<&AtomicBool>
     changed
 }
 
-fn book(call: &mut Call<'_, '_, '_>, entry: Entry, args: Args<'_>, done: &Done) {
-    let session = &*call.session;
-    let reply = session.out.get(done.reply.clone()).unwrap_or(&[]);
-    let ran = CompletedCommand { entry, args, nanos: done.nanos, failed: done.failed, reply };
-    call.runner.recorder().enter(session, &ran);
-}
-
 /// With control commands or such that touch undeclared keys: one by one, while nobody else runs.
-fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&AtomicBool>) {
+fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: Multi, flag: Option<&AtomicBool>) {
     let server = call.runner.server;
     let db = call.session.db;
     let mut view =
@@ -341,14 +307,14 @@ fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&Atomi
         call.reply().null_array();
         return;
     }
-    let words = words_of(multi);
-    let requests = resolve(&server.node.engine, &words);
-    call.reply().array(requests.len());
+    call.reply().array(multi.queue.len());
+    let part = if multi.queue.len() == 1 { Part::Whole } else { Part::OfTransaction };
     call.transaction = Some(Transaction::of(server.node.engine.effect_log()));
-    for request in &requests {
+    for queued in multi.queue {
+        let words = queued.words();
+        let request = &resolve_one(&server.node.engine, &words);
         let (entry, args) = (request.entry, request.args);
         let (begun, start) = (Ticks::now(), call.session.out.len());
-        let part = if requests.len() == 1 { Part::Whole } else { Part::OfTransaction };
         let failed = match rights::check_queued(server, call.client(), request, call.runner.now) {
             Ok(()) => run_alone(call, request, part),
             Err(fault) => {
@@ -361,8 +327,10 @@ fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: &Multi, flag: Option<&Atomi
         if !server.node.monitors.is_idle() {
             show(&server.node, call.session, request);
         }
-        let done = Done { nanos, failed, reply: start..call.session.out.len() };
-        book(call, entry, args, &done);
+        let reply = call.session.out.get(start..).unwrap_or(&[]);
+        call.runner
+            .recorder()
+            .enter(call.session, &CompletedCommand { entry, args, nanos, failed, reply });
     }
     if let Some(whole) = call.transaction.take() {
         whole.end();

@@ -63,6 +63,8 @@ pub enum Retry {
     OverRate,
     /// When the storage tier has read its values.
     Fetch,
+    /// When there is room for its reply, whose size is in `Running::reply_room`.
+    Memory,
     /// On another node: the session forwards, and this node does not serve the request.
     Forward,
 }

@@ -4,10 +4,10 @@ use larder_commands::rules::{Route, Touches};
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
-use larder_engine::request;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
 
+use crate::client::queued::Queued;
 use crate::client::session::{Multi, Session};
 use crate::request::Request;
 use crate::server::Server;
@@ -31,8 +31,9 @@ pub fn queue(engine: &Engine, session: &mut Session, entry: Entry, args: Args<'_
         // One that fails leaves the database as it is.
         multi.selected = database_at(engine, args, 1).or(multi.selected);
     }
-    multi.bytes += request::memory_of(args.all());
-    multi.queue.push(request::owned(args));
+    let queued = Queued::new(args);
+    multi.bytes += queued.memory();
+    multi.queue.push(queued);
     Reply::new(&mut session.out, session.version).simple("QUEUED");
 }
 
@@ -54,24 +55,26 @@ pub fn abort(server: &Server, session: &mut Session, fault: &CommandError) -> Co
 /// Whether the transaction of this client has a command that must run in the exclusive section.
 pub fn needs_exclusive(engine: &Engine, session: &Session) -> bool {
     let queue = session.multi.as_ref().map_or(&[][..], |multi| &multi.queue);
-    queue.iter().filter_map(|args| engine.registry.find(args.first()?)).any(|entry| {
+    queue.iter().filter_map(|queued| engine.registry.find(queued.name())).any(|entry| {
         entry.command.flags.has(Flags::WHOLE_KEYSPACE) || matches!(entry.command.run, Run::Control)
     })
 }
 
 /// The queued requests as arguments.
 pub fn words_of(multi: &Multi) -> Vec<Vec<&[u8]>> {
-    multi.queue.iter().map(|owned| owned.iter().map(Vec::as_slice).collect()).collect()
+    multi.queue.iter().map(|queued| queued.words().into_vec()).collect()
 }
 
 /// Finds commands and keys of the queued requests.
 pub fn resolve<'q>(engine: &Engine, words: &'q [Vec<&'q [u8]>]) -> Vec<Request<'q>> {
-    let one = |words: &'q Vec<&'q [u8]>| {
-        let entry = engine.registry.find(words.first()?)?;
-        Some(Request::resolve(&engine.keyspace, entry, Args::new(words), None))
+    words.iter().map(|words| resolve_one(engine, words)).collect()
+}
+
+/// Finds the command and the keys of one queued request.
+pub fn resolve_one<'q>(engine: &Engine, words: &'q [&'q [u8]]) -> Request<'q> {
+    let args = Args::new(words);
+    let Some(entry) = engine.registry.find(args.at(0)) else {
+        unreachable!("only known commands are queued")
     };
-    let requests: Vec<_> = words.iter().filter_map(one).collect();
-    // Leaving one out would run a part of the transaction.
-    assert_eq!(requests.len(), words.len(), "only known commands are queued");
-    requests
+    Request::resolve(&engine.keyspace, entry, args, None)
 }

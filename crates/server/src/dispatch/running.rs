@@ -337,7 +337,12 @@ impl CommandRunner<'_> {
         let cold_keys = deferral.map(Deferral::finish).filter(|keys| !keys.is_empty());
         // One that locks slots as it goes has come to one that is held: what it answers lacks that.
         let is_cut_short = execution.keys().has_given_up();
-        if is_cut_short || cold_keys.is_some() {
+        let size = execution.reply().len() - start;
+        let is_too_large = session
+            .running
+            .reply_room
+            .is_some_and(|room| size > room && !exclusive && can_run_twice(request.entry));
+        if is_cut_short || cold_keys.is_some() || is_too_large {
             execution.reply().truncate(start);
             execution.keys().forget_reads();
         }
@@ -364,11 +369,22 @@ impl CommandRunner<'_> {
                     Reply::new(&mut session.out, session.version).error_bytes(fault.as_bytes())
                 }
             }
+        } else if is_too_large {
+            drop(execution);
+            session.out.shrink_to_fit();
+            session.running.reply_room = Some(size);
+            return Err(Retry::Memory);
         } else if outcome.is_err() {
             explain_refusal(&server.node.engine, request.entry.command, request.args);
         }
         Ok(outcome.is_err())
     }
+}
+
+/// Whether a command only reads the keys that it names, so that its reply can be dropped and made again later.
+pub fn can_run_twice(entry: Entry) -> bool {
+    let flags = entry.command.flags;
+    entry.control.is_none() && flags.has(Flags::READONLY) && !flags.has(Flags::WHOLE_KEYSPACE)
 }
 
 /// A client as the engine sees it.

@@ -7,10 +7,13 @@
 //!
 //! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`), or
 //! than the storage tier can write (`tier`).
+//!
+//! All of this is working memory. Limits that have their default value are lowered to a share of its budget, and writes also wait
+//! while lagging replicas or undelivered messages fill their shares. A limit that the operator has changed is left alone.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use larder_engine::restrictions::Restriction;
@@ -35,6 +38,14 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const RESERVED_AT_START: usize = 500;
 const RESERVED_AT_END: usize = 200;
 
+/// The part of the budget for working memory that undelivered messages may take, and the list of changed keys.
+const MAIL_PART: usize = 8;
+const CHANGED_KEYS_PART: usize = 8;
+/// The same for the published messages that wait for a node of the cluster. All links share their copies.
+const BUS_PART: usize = 4;
+
+static DEFAULTS: LazyLock<Config> = LazyLock::new(Config::default);
+
 /// The state of the throttle.
 #[derive(Default)]
 pub struct Budget {
@@ -54,6 +65,9 @@ pub struct Budget {
     /// The number of running transfers, so that the list is locked only while there is one.
     running: Arc<AtomicUsize>,
     waits: Mutex<Waits>,
+    /// The budget for working memory bounds snapshots, and the lag of replicas.
+    bounds_snapshots: AtomicBool,
+    bounds_lag: AtomicBool,
 }
 
 /// What the throttle asks the storage tier, which is a higher layer.
@@ -123,19 +137,13 @@ impl Budget {
         self.waits.lock().before = Duration::ZERO;
     }
 
-    /// Where writes begin to wait. The rest of the bound is for the snapshots' buffers, for the free memory that
-    /// both allocators keep, and for writes that have already begun.
-    fn threshold(&self) -> usize {
-        self.limit.load(Relaxed) / 8 * 5
-    }
-
-    fn reserved_bytes(&self) -> usize {
+    fn reserved_bytes(&self, threshold: usize) -> usize {
         if self.running.load(Relaxed) == 0 {
             return 0;
         }
         let transfers = self.transfers.lock();
         let shares = transfers.iter().filter_map(Weak::upgrade).map(|it| it.reserved.load(Relaxed));
-        self.threshold() / 1000 * shares.max().unwrap_or(0)
+        threshold / 1000 * shares.max().unwrap_or(0)
     }
 }
 
@@ -144,8 +152,57 @@ impl Node {
     pub fn configure_budget(&self, config: &Config) {
         let limit = limit_of(config.snapshot_memory_limit, config.maxmemory);
         self.budget.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Relaxed);
+        let is_limited = self.ledger.budget().is_some();
+        let is_default = config.snapshot_memory_limit == DEFAULTS.snapshot_memory_limit;
+        self.budget.bounds_snapshots.store(is_limited && is_default, Relaxed);
+        let lag_max = config.client_output_buffer_limit.replica.hard;
+        let is_raised = lag_max == 0 || lag_max > DEFAULTS.client_output_buffer_limit.replica.hard;
+        self.budget.bounds_lag.store(is_limited && !is_raised, Relaxed);
         self.budget.first_training.configure(self.engine.settings.compression, config.maxmemory);
         self.review_budget();
+    }
+
+    /// How many changed keys are remembered for replicas.
+    pub fn changed_keys_max(&self, config: &Config) -> usize {
+        match config.repl_changed_keys {
+            count if count != DEFAULTS.repl_changed_keys => count,
+            count => count.min(self.ledger.part(CHANGED_KEYS_PART) / size_of::<u64>()),
+        }
+    }
+
+    /// The limit for the send queue of a link of the cluster bus; 0 for the queue's own.
+    pub fn bus_queue_max(&self) -> usize {
+        match (self.config().cluster_link_sendbuf_limit, self.ledger.budget()) {
+            (0, Some(budget)) => (budget / BUS_PART).min(256 << 20),
+            (limit, _) => limit,
+        }
+    }
+
+    /// How far beyond the backlog a replica can lag before writes wait; `None` if only its output limit bounds that.
+    pub fn lag_room(&self) -> Option<usize> {
+        self.budget.bounds_lag.load(Relaxed).then(|| {
+            let room = self.ledger.journal_room();
+            room.saturating_sub(self.snapshot_bytes()).max(room / 3)
+        })
+    }
+
+    /// Whether lagging replicas or undelivered messages have filled their shares.
+    #[inline]
+    fn waits_for_receivers(&self) -> bool {
+        let Some(budget) = self.ledger.budget() else { return false };
+        let lag = self.engine.journal.paced_bytes();
+        self.mail_bytes() > budget / MAIL_PART
+            || (lag > 0 && self.lag_room().is_some_and(|room| lag > room))
+    }
+
+    /// Where writes begin to wait for snapshots. The rest of the bound is for the snapshots' buffers, for the free memory that
+    /// both allocators keep, and for writes that have already begun.
+    fn snapshot_threshold(&self) -> usize {
+        let own = self.budget.limit.load(Relaxed) / 8 * 5;
+        match self.budget.bounds_snapshots.load(Relaxed) {
+            true => own.min(self.ledger.journal_room()),
+            false => own,
+        }
     }
 
     /// The bytes that count against the bound.
@@ -159,6 +216,7 @@ impl Node {
         if self.engine.journal.budgeted_bytes() > 0
             || self.engine.keyspace.has_snapshot()
             || self.engine.restrictions.has(Restriction::Throttled)
+            || self.waits_for_receivers()
             || self.budget.first_training.is_on()
             || self.waits_for_spilling()
         {
@@ -182,7 +240,7 @@ impl Node {
     /// `stalled`.
     pub fn drops_transfer(&self, stalled: Duration) -> bool {
         let Some(since) = self.budget.waits.lock().since else { return false };
-        let keeps_much = self.budgeted_journal() >= self.budget.threshold() / 4;
+        let keeps_much = self.budgeted_journal() >= self.snapshot_threshold() / 4;
         let drops = stalled >= STALL || (keeps_much && since.elapsed() >= PATIENCE);
         self.budget.dropped.fetch_add(u64::from(drops), Relaxed);
         drops
@@ -215,6 +273,7 @@ impl Node {
         }
         let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
         if is_near_bound
+            || self.waits_for_receivers()
             || self.budget.first_training.holds_writes(self)
             || self.waits_for_spilling()
         {
@@ -233,13 +292,13 @@ impl Node {
     /// Whether less than `wanted` bytes are left. The keyspace learns how much is left for old values, because a few
     /// short commands can preserve many large values within one loop turn.
     fn is_near_bound(&self, wanted: usize) -> bool {
-        let threshold = self.budget.threshold();
+        let threshold = self.snapshot_threshold();
         if threshold == 0 {
             self.engine.keyspace.limit_snapshot_bytes(usize::MAX);
             return false;
         }
         let (preserved, flushed) = (self.engine.keyspace.snapshot_bytes(), self.flushed_excess());
-        let (journal, reserved) = (self.budgeted_journal(), self.budget.reserved_bytes());
+        let (journal, reserved) = (self.budgeted_journal(), self.budget.reserved_bytes(threshold));
         if preserved + flushed + journal > self.budget.peak.load(Relaxed) {
             self.budget.peak.fetch_max(preserved + flushed + journal, Relaxed);
         }

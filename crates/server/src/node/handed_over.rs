@@ -56,8 +56,7 @@ impl HandedOverList {
         request: &'static [&'static [u8]],
     ) -> (Arc<HandedOver>, Buffered) {
         let input = std::mem::take(&mut client.connection.input).into_bytes();
-        let sent = std::mem::take(&mut client.session.delivery.sent);
-        let output = std::mem::take(&mut client.session.out).split_off(sent);
+        let output = client.take_output();
         let entry = Arc::new(HandedOver { client, request, is_closed: AtomicBool::new(false) });
         let mut list = self.0.lock();
         list.retain(|other| other.strong_count() > 0);

@@ -7,6 +7,11 @@ use std::sync::atomic::AtomicUsize;
 pub struct MemoryProbe {
     /// Bytes allocated now, counted exactly.
     pub used: fn() -> usize,
+    /// The calling worker begins or ends a loop turn.
+    pub set_working: fn(bool),
+    /// What other workers have allocated in their present turns. Until a turn ends, a script's variables or a half-written reply
+    /// cannot be told from data.
+    pub in_progress: fn() -> usize,
     /// The allocator's name for INFO.
     pub allocator: &'static str,
     /// What the allocator says itself.

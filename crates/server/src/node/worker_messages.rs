@@ -146,7 +146,7 @@ impl WorkerHandle {
             }
             return false;
         }
-        self.messages.fetch_add(message.weight(), Ordering::Relaxed);
+        self.messages.fetch_add(work_for(&message), Ordering::Relaxed);
         self.mailbox.push(WorkerMessage::Deliver(token, message, first));
         true
     }
@@ -158,7 +158,7 @@ impl WorkerHandle {
 
     /// A message left the mailbox, as `tell` put it in.
     pub fn hand_over(&self, message: &Message, first: bool) {
-        self.messages.fetch_sub(message.weight(), Ordering::Relaxed);
+        self.messages.fetch_sub(work_for(message), Ordering::Relaxed);
         self.held.fetch_sub(held_for(message, first), Ordering::Relaxed);
     }
 
@@ -188,6 +188,12 @@ impl WorkerHandle {
         self.overrun.lock().remove(&token);
     }
 
+    /// The bytes of the messages that wait for its connections.
+    #[inline]
+    pub fn mail_bytes(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+
     /// Whether so many messages wait that a turn should end for them.
     #[inline]
     pub fn has_much_to_tell(&self) -> bool {
@@ -195,9 +201,14 @@ impl WorkerHandle {
     }
 }
 
+/// A short message counts as a kilobyte, so that the entries in the mailbox take little memory before a turn ends.
+fn work_for(message: &Message) -> usize {
+    message.weight().max(limits::KIB)
+}
+
 /// What a message with a message adds to what a worker holds.
 fn held_for(message: &Message, first: bool) -> usize {
-    if first { message.weight() } else { size_of::<WorkerMessage>() }
+    size_of::<WorkerMessage>() + if first { message.weight() } else { 0 }
 }
 
 #[cfg(test)]

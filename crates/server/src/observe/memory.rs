@@ -196,7 +196,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "mem_not_counted_for_evict",
         Bytes,
-        "Bytes that the limit does not count: what replicas and the log have yet to take, the list of changed keys, and what is there only for a save or a replica's copy that runs: what changed or went, and what is on its way.",
+        "Bytes of working memory that maxmemory does not count.",
         |s| of(s.server.node.uncounted()),
     ),
     Metric::gauge(

@@ -32,6 +32,7 @@ mod storage;
 mod tests;
 pub mod turns;
 mod users;
+mod working_memory;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -107,6 +108,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     server.cluster.tell(larder_cluster::membership::Event::ResetStats);
     server.node.evictions.reset();
     server.node.budget.reset();
+    server.node.ledger.waits.store(0, Ordering::Relaxed);
     server.tier.get().into_iter().for_each(|tier| tier.counts.reset());
     server.node.background.reset();
     server.node.defragmentation.reset();

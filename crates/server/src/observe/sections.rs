@@ -5,6 +5,7 @@ use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, forwarding, lists, memcached, memory, metrics, modules, no_loss,
     persistence, regions, replication, search, settings, sizing, storage, turns, users,
+    working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -47,7 +48,11 @@ const fn section(name: &'static str, shown: Shown, rows: &'static [&'static dyn 
 pub const SECTIONS: &[Section] = &[
     section("Server", Shown::Usually, &[&metrics::SERVER, &lists::LISTENERS]),
     section("Clients", Shown::Usually, &[&metrics::CLIENTS]),
-    section("Memory", Shown::Usually, &[&memory::MEMORY, &sizing::COMPRESSION]),
+    section(
+        "Memory",
+        Shown::Usually,
+        &[&memory::MEMORY, &sizing::COMPRESSION, &working_memory::WORKING_MEMORY],
+    ),
     section("Storage", Shown::Usually, &[&storage::STORAGE]),
     section("Persistence", Shown::Usually, &[&persistence::PERSISTENCE]),
     section(

@@ -78,6 +78,14 @@ impl Session {
             return Err(LinkError::new("the members of this shard did not confirm its writes"));
         }
         let behind = server.engine().journal.end().since(self.reader.position());
+        // No write waits for another region, so a slow link gets no more room than a stalled one.
+        let backlog = server.node().config().repl_backlog_size;
+        if server.node().lag_room().is_some_and(|room| behind > room.saturating_add(backlog) as u64)
+        {
+            return Err(LinkError::new(
+                "the link lags by more than 'maxmemory-headroom' has room for",
+            ));
+        }
         if self.lag.is_too_long(&server.node().config(), behind, uptime_ms()) {
             return Err(LinkError::new(
                 "the link lags by more than 'client-output-buffer-limit replica'",

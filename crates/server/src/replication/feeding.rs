@@ -54,6 +54,8 @@ enum End {
     Behind,
     #[error("its sync keeps writes waiting for memory (snapshot-memory-limit)")]
     OverBudget,
+    #[error("it does not keep up, and its lag has used up its working memory (maxmemory-headroom)")]
+    OutOfMemory,
     #[error("the history began anew")]
     OutOfReach,
     #[error("this server has lost its own primary")]
@@ -87,7 +89,7 @@ pub fn take_over(server: &Arc<dyn ReplicationHost>, mut client: Client, request:
     replica_state.stage = Stage::Waiting;
     client.session.replication.role = Role::Replica;
     let input = std::mem::take(&mut client.connection.input).into_bytes();
-    let before = std::mem::take(&mut client.session.out).split_off(client.session.delivery.sent);
+    let before = client.take_output();
     if server.node().config().repl_disable_tcp_nodelay {
         client.connection.stream.set_nodelay(false);
     }
@@ -199,8 +201,8 @@ impl<'s> ReplicaSender<'s> {
                 None => self.full_sync(request)?,
             },
         };
-        // From here on only `client-output-buffer-limit` bounds its lag: no write waits for a replica that is online.
         reader.set_budgeted(false);
+        reader.set_paced();
         self.transfer = None;
         self.server.engine().journal.trim();
         let mut replica_state = self.replica.replica_state.lock();
@@ -481,6 +483,11 @@ impl<'s> ReplicaSender<'s> {
             let behind = self.server.engine().journal.end().since(reader.position());
             if self.lag.is_too_long(&config, behind, moment) {
                 return Err(End::Behind);
+            }
+            if self.transfer.is_none()
+                && self.lag.exceeds_budget(self.server.node(), reader.position())
+            {
+                return Err(End::OutOfMemory);
             }
         }
         let most = i64::from(config.repl_timeout) * 1000;

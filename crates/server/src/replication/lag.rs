@@ -1,16 +1,50 @@
-//! How far a reader of the journal may be behind: `client-output-buffer-limit replica`. It knows no connection.
+//! How far a reader of the journal may be behind: `client-output-buffer-limit replica`, and its share of the working memory.
+//! It knows no connection.
 
+use larder_base::replication::Offset;
 use larder_base::time::Millis;
 
 use crate::config::Config;
+use crate::node::Node;
+use crate::system::clock::uptime_ms;
 
-/// Keeps the time for the soft limit.
+/// A reader that is behind has stalled if it does not take so many bytes in so much time.
+const PROGRESS_BYTES: u64 = 1 << 20;
+const PROGRESS_MS: i64 = 1_000;
+/// Writes slow down for a reader for at most this long.
+const PACED_MS_MAX: i64 = 60_000;
+
+/// Keeps the times for the limits.
 #[derive(Default)]
 pub struct Lag {
     above_soft: Option<Millis>,
+    /// Where the reader was when it last made progress, and when.
+    progress: Option<(Offset, Millis)>,
+    /// Since when it has filled half of its room.
+    paced: Option<Millis>,
 }
 
 impl Lag {
+    /// Whether a reader at `position` must be dropped to keep the budget for working memory. It lags by `bytes`, and writes wait
+    /// when that exceeds `room`. A stalled reader is dropped before they do.
+    pub fn exceeds_room(&mut self, room: u64, position: Offset, bytes: u64, now: Millis) -> bool {
+        let (last, moved) = self.progress.get_or_insert((position, now));
+        if bytes < PROGRESS_BYTES || position.since(*last) >= PROGRESS_BYTES {
+            (*last, *moved) = (position, now);
+        }
+        self.paced = (bytes >= room / 2).then(|| self.paced.unwrap_or(now));
+        let is_too_slow = self.paced.is_some_and(|since| now.since(since) > PACED_MS_MAX);
+        bytes >= room / 8 * 7 && (is_too_slow || now.since(*moved) >= PROGRESS_MS)
+    }
+
+    /// The same by the node's present figures.
+    pub fn exceeds_budget(&mut self, node: &Node, position: Offset) -> bool {
+        let Some(room) = node.lag_room() else { return false };
+        // The backlog is kept anyway.
+        let room = (room as u64).max(node.config().repl_backlog_size as u64 / 7 * 8);
+        self.exceeds_room(room, position, node.engine.journal.end().since(position), uptime_ms())
+    }
+
     /// Whether it is too far behind. What the backlog keeps anyway is never too far.
     pub fn is_too_long(&mut self, config: &Config, bytes: u64, now: Millis) -> bool {
         let limit = config.client_output_buffer_limit.replica;
@@ -30,6 +64,25 @@ impl Lag {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reader_that_fills_its_room_stays_while_it_advances_but_not_for_ever() {
+        const ROOM: u64 = 20 << 20;
+        let dropped_at = |bytes: u64, speed: u64| {
+            let mut lag = Lag::default();
+            (0..100u8).find(|second| {
+                lag.exceeds_room(
+                    ROOM,
+                    Offset(speed * u64::from(*second)),
+                    bytes,
+                    Millis(1000 * i64::from(*second)),
+                )
+            })
+        };
+        assert_eq!(dropped_at(ROOM / 2, 0), None);
+        assert_eq!(dropped_at(ROOM, 1000), Some(1));
+        assert_eq!(dropped_at(ROOM, 50 << 20), Some(61));
+    }
 
     #[test]
     fn the_hard_limit_holds_at_once_and_the_soft_one_after_a_while() {

@@ -15,6 +15,7 @@ use super::held_settings::needs_settings;
 use crate::client::codec::Codec;
 use crate::client::connection::{Admitted, Client, Connection, Service};
 use crate::client::memcached::MemcachedCodec;
+use crate::client::queued::Queued;
 use crate::client::session::{Session, Via};
 use crate::client::trunk::{Multiplexed, TrunkStream};
 use crate::node::functions::FunctionRegistry;
@@ -35,8 +36,8 @@ impl Server {
             return true;
         }
         let queued = || session.multi.iter().flat_map(|multi| &multi.queue);
-        let queued_writes = |words: &Vec<Vec<u8>>| {
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let queued_writes = |queued: &Queued| {
+            let words = queued.words();
             let args = Args::new(&words);
             self.node
                 .engine

@@ -10,6 +10,7 @@ use larder_base::time::Millis;
 use parking_lot::MutexGuard;
 
 use super::Server;
+use super::leaving::{Reason, dismiss};
 use crate::client::connection::Client;
 use crate::client::session::Via;
 use crate::config::values::{OutputLimit, OutputLimits};
@@ -30,6 +31,8 @@ pub struct Limits {
     /// `maxmemory-clients`, if any.
     pub(crate) clients: Option<usize>,
     pub(crate) idle_ms: i64,
+    /// Working memory has a budget.
+    pub(crate) has_budget: bool,
 }
 
 impl Limits {
@@ -41,6 +44,7 @@ impl Limits {
         }
         let config = server.node.config();
         self.revision = revision;
+        self.has_budget = server.node.ledger.budget().is_some();
         self.query_buffer = config.client_query_buffer_limit;
         self.output = config.client_output_buffer_limit;
         let OutputLimits { normal, replica, pubsub } = self.output;
@@ -69,11 +73,14 @@ impl Limits {
     /// Whether a connection that does not read its replies may send more requests, which wait until it does. It may have sent them
     /// all before it reads: it would never come to that if it were held back. Half of what closes it is left for what it sends then.
     #[cold]
-    pub fn may_ask_on(&self, server: &Server, client: &mut Client) -> bool {
+    pub fn may_ask_on(&self, server: &Server, client: &Client) -> bool {
         let waiting = client.connection.input.len();
         !client.connection.has_ended()
             && !self.input_exceeded(client, 2 * waiting)
-            && client.connection.unrun.take(&server.buffers.unrun, waiting)
+            && server
+                .node
+                .ledger
+                .has_room_for_unrun(waiting, client.connection.charge.held().requests)
     }
 
     /// Whether a connection has more output waiting than it may. Notes when it came above the soft limit.
@@ -137,7 +144,7 @@ impl Limits {
     /// Whether all connections together hold more than they may.
     #[inline]
     pub fn clients_exceed(&self, server: &Server) -> bool {
-        self.clients.is_some_and(|limit| server.buffers.total.load(Ordering::Relaxed) > limit)
+        self.clients.is_some_and(|limit| server.client_bytes.load(Ordering::Relaxed) > limit)
     }
 
     /// Chooses those that hold most until the others hold no more than they may; their workers close them. A connection whose
@@ -161,12 +168,13 @@ impl Limits {
         {
             total -= bytes;
             let Some(state) = states.get_mut(worker) else { continue };
-            let Some(client_slot) = state.clients.get_mut(at) else { continue };
+            let WorkerState { clients, stats, .. } = &mut **state;
+            let Some(client_slot) = clients.get_mut(at) else { continue };
             let generation = client_slot.generation();
             if let Some(client) = &mut client_slot.client {
                 let token = u64::from(generation) << 32 | at as u64;
-                crate::server::leaving::dismiss(server, Address { worker, token }, client);
-                state.stats.evicted_clients += 1;
+                Reason::Evicted.report(client, stats);
+                dismiss(server, Address { worker, token }, client);
             }
         }
     }
@@ -188,6 +196,7 @@ impl Limits {
         self.idle_ms > 0
             && client.session.waiting.is_none()
             && !client.connection.is_held()
+            && !client.connection.charge.is_waiting()
             && client.connection.replies.is_empty()
             && client.session.via != Via::Link
             && client.session.subscription_count() == 0
@@ -217,9 +226,9 @@ pub(crate) fn account(server: &Server, client: &mut Client) {
     }
     let bytes = client.view().memory();
     if bytes >= client.connection.accounted {
-        server.buffers.total.fetch_add(bytes - client.connection.accounted, Ordering::Relaxed);
+        server.client_bytes.fetch_add(bytes - client.connection.accounted, Ordering::Relaxed);
     } else {
-        server.buffers.total.fetch_sub(client.connection.accounted - bytes, Ordering::Relaxed);
+        server.client_bytes.fetch_sub(client.connection.accounted - bytes, Ordering::Relaxed);
     }
     client.connection.accounted = bytes;
 }
@@ -284,11 +293,11 @@ mod tests {
         let limits = Limits { output, output_watch: 50_000, ..Limits::default() };
         client.session.out = vec![0; 200_000];
         assert!(!limits.output_exceeded(&mut client, Millis(0)));
-        client.session.delivery.sent = 10_000;
+        client.session.out.truncate(190_000);
         assert!(limits.is_above_soft(&mut client));
-        client.session.delivery.sent = 190_000;
+        client.session.out.truncate(10_000);
         assert!(!limits.is_above_soft(&mut client));
-        client.session.delivery.sent = 0;
+        client.session.out.resize(200_000, 0);
         assert!(!limits.output_exceeded(&mut client, Millis(10_000)));
         assert!(limits.output_exceeded(&mut client, Millis(16_000)));
     }

@@ -52,6 +52,12 @@ impl Server {
         {
             return true;
         }
+        if self.node.ledger.is_review_due(now) {
+            self.review_working_memory();
+            if !self.node.is_out_of_memory() {
+                return true;
+            }
+        }
         if self.tier.makes_room(&self.node) {
             // The next writes wait for it.
             self.node.watch_budget();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_base::limits::ERROR_ECHO_BYTES_MAX;
 use larder_engine::Engine;
 
 use super::Server;
@@ -12,6 +13,74 @@ use crate::client::session::{Life, Session, Standing};
 use crate::node::Node;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
+use crate::system::log;
+use crate::telemetry::stats::Stats;
+
+/// Why the server closes a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// `client-output-buffer-limit`, or a fixed limit on output.
+    Output,
+    /// `client-query-buffer-limit`.
+    Input,
+    /// `maxmemory-clients`.
+    Evicted,
+    /// Its worker's mailbox was full.
+    Overrun,
+    /// Its unread messages exceed the budget for working memory.
+    BehindMessages,
+    /// It holds working memory that is needed, and makes no progress.
+    Stalled,
+    /// Its subscriptions or watched keys exceed the budget.
+    State,
+}
+
+impl Reason {
+    /// Counts and logs that a client is closed.
+    #[cold]
+    pub fn report(self, client: &Client, stats: &mut Stats) {
+        let (counter, text) = match self {
+            Reason::Output => {
+                (&mut stats.dropped, "it does not read its output (client-output-buffer-limit)")
+            }
+            Reason::Input => {
+                (&mut stats.overfed, "too much of its input waits (client-query-buffer-limit)")
+            }
+            Reason::Evicted => (
+                &mut stats.evicted_clients,
+                "all clients together hold too much (maxmemory-clients)",
+            ),
+            Reason::Overrun => {
+                (&mut stats.dropped, "too many messages arrived while its worker was busy")
+            }
+            Reason::BehindMessages => (
+                &mut stats.closed_for_memory,
+                "it reads its messages too slowly (maxmemory-headroom)",
+            ),
+            Reason::Stalled => (
+                &mut stats.closed_for_memory,
+                "it has stalled while memory is short (maxmemory-headroom)",
+            ),
+            Reason::State => (
+                &mut stats.closed_for_memory,
+                "it subscribes to or watches too much (maxmemory-headroom)",
+            ),
+        };
+        *counter += 1;
+        let session = &client.session;
+        let line = format!(
+            "Client {} is closed: {text}. addr={} name={} user={} cmd={} tot-mem={}",
+            session.id,
+            session.remote.address,
+            session.name.get(..ERROR_ECHO_BYTES_MAX).unwrap_or(&session.name).escape_ascii(),
+            session.username().escape_ascii(),
+            session.last_command.0,
+            client.view().memory(),
+        );
+        // Clients without a login must not be able to fill the log.
+        if session.login.authenticated { log::warning(&line) } else { log::verbose(&line) }
+    }
+}
 
 /// Lets a connection be gone for everybody, at once: the next command finds that it waits for nothing, listens to nothing and
 /// runs nothing more. Its worker closes it soon. Only in the exclusive section.
@@ -20,8 +89,7 @@ pub fn dismiss(server: &Server, at: Address, client: &mut Client) {
     client.connection.departs = None;
     // No other client pays for what it holds until then.
     server
-        .buffers
-        .total
+        .client_bytes
         .fetch_sub(std::mem::take(&mut client.connection.accounted), Ordering::Relaxed);
     forget(&server.node, at, &mut client.session);
     server.node.post(at.worker, WorkerMessage::Close(at.token));

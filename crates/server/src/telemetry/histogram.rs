@@ -10,30 +10,33 @@ const TOP: u32 = 25;
 const COUNTERS: usize = 16 + (TOP as usize - 3) * PARTS as usize;
 
 /// Microseconds of calls.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Histogram {
-    counts: [u64; COUNTERS],
-}
-
-impl Default for Histogram {
-    fn default() -> Histogram {
-        Histogram { counts: [0; COUNTERS] }
-    }
+    /// Empty before the first call: each worker has a histogram for each command, and uses few of them.
+    counts: Vec<u64>,
 }
 
 impl Histogram {
     /// Counts one call.
     #[inline]
     pub fn record(&mut self, usec: u64) {
-        if let Some(count) = self.counts.get_mut(position(usec)) {
-            *count = count.saturating_add(1);
+        match self.counts.get_mut(position(usec)) {
+            Some(count) => *count = count.saturating_add(1),
+            None => self.record_first(usec),
         }
+    }
+
+    #[cold]
+    fn record_first(&mut self, usec: u64) {
+        assert!(self.counts.is_empty(), "every duration has a counter");
+        self.counts = (0..COUNTERS).map(|at| u64::from(at == position(usec))).collect();
     }
 
     /// Adds another's counts.
     pub fn add(&mut self, other: &Histogram) {
-        for (sum, count) in self.counts.iter_mut().zip(other.counts) {
-            *sum = sum.saturating_add(count);
+        self.counts.resize(self.counts.len().max(other.counts.len()), 0);
+        for (sum, count) in self.counts.iter_mut().zip(&other.counts) {
+            *sum = sum.saturating_add(*count);
         }
     }
 

@@ -49,7 +49,7 @@ impl Clients {
         self.pubsub += usize::from(client.session.subscription_count() > 0);
         self.watching += usize::from(!client.session.watches.keys.is_empty());
         self.bytes += client.memory();
-        raise(&mut self.largest, [client.input_len(), client.session.out.len()]);
+        raise(&mut self.largest, [client.input_len(), client.session.unsent()]);
     }
 
     /// Adds the totals of other connections.

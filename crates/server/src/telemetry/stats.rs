@@ -54,6 +54,7 @@ counters! {
     dropped: "Connections dropped because they did not read their output.",
     overfed: "Connections dropped because they sent more than may wait.",
     evicted_clients: "Connections closed because all of them held too much memory.",
+    closed_for_memory: "Connections closed to keep the budget for working memory.",
     forwarded: "Requests that were forwarded.",
     forward_retries: "Times that a part of one was sent again.",
     forward_failures: "Parts that were given up.",

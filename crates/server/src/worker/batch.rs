@@ -7,6 +7,7 @@
 
 mod memcached;
 mod prefetch;
+mod sizing;
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -29,6 +30,7 @@ use crate::client::input::Input;
 use crate::client::usage::RESERVED_MAX;
 use crate::dispatch::runner::ReadAhead;
 use crate::server::Server;
+use crate::working_memory::Ledger;
 
 /// Requests taken from one connection in one turn: the others wait no longer than these take.
 pub const REQUESTS_MAX: usize = 256;
@@ -44,8 +46,6 @@ const ARENA: usize = 16 * READ_MAX;
 /// A read is not worth its system call with less room than this.
 const ROOM_MIN: usize = 16 * 1024;
 
-/// Bytes read at first from a connection that is likely to send a long argument, which has to be copied as far as it is in them.
-const HEAD_READ_MAX: usize = 2048;
 /// Room behind a long argument for the options of its request. A read that leaves some of it free has emptied the socket.
 const TAIL_ROOM: usize = 128;
 /// A socket is read straight into a long argument's buffer while that has at most this much room, which bounds one read.
@@ -275,18 +275,14 @@ impl Batch {
         self.requests.len() >= TURN_MAX || self.arena.len() - self.filled < ROOM_MIN
     }
 
-    /// Bytes that the next read from this connection takes at most.
-    pub fn room_for(&self, client: &Client) -> usize {
-        let connection = &client.connection;
-        if reads_directly(client) {
-            return connection.input.room();
-        }
-        let expects_long = connection.codec.last_long() > 0 && connection.input.is_empty();
-        (self.arena.len() - self.filled).min(if expects_long { HEAD_READ_MAX } else { READ_MAX })
-    }
-
-    /// Reads from a connection and parses what came. The caller has seen that it is not full.
-    pub fn read(&mut self, server: &Server, client: &mut Client, token: u64) -> ReadOutcome {
+    /// Reads up to [`Batch::room_for`] bytes from a connection, and parses them. The caller has seen that it is not full.
+    pub fn read(
+        &mut self,
+        server: &Server,
+        client: &mut Client,
+        token: u64,
+        room: usize,
+    ) -> ReadOutcome {
         if reads_directly(client)
             && let Some(outcome) = client.connection.input.read_from(&client.connection.stream)
         {
@@ -297,7 +293,7 @@ impl Batch {
             return outcome;
         }
         let from = self.filled;
-        let until = from + self.room_for(client);
+        let until = from + room;
         let Some(room) = self.arena.get_mut(from..until) else { return ReadOutcome::WouldBlock };
         let outcome = client.connection.read(room);
         if let ReadOutcome::Bytes(count) = outcome {
@@ -346,7 +342,7 @@ impl Batch {
     fn parse(&mut self, server: &Server, client: &mut Client, token: u64, source: Source) {
         if client.session.is_closing()
             || client.session.waiting.is_some()
-            || !client.takes_replies(&server.buffers.unread)
+            || !client.takes_replies(&server.node.ledger)
         {
             // Behind QUIT or an error nothing runs any more, whatever room there is.
             client.connection.behind |=
@@ -354,7 +350,11 @@ impl Batch {
             if let Source::Arena(range) = source {
                 client.connection.input.add(self.arena.get(range).unwrap_or(&[]));
             }
-            return;
+            return client.charge(&server.node.ledger);
+        }
+        if let Source::Own = source {
+            // Its buffer may have grown, and the requests of other clients run before it is charged again.
+            client.charge(&server.node.ledger);
         }
         client.connection.batched = true;
         let own = match &source {
@@ -574,7 +574,13 @@ impl Batch {
     }
 
     /// Gives a connection back what was not used of its input, of which the first `used` bytes ran.
-    pub fn give_back(&mut self, number: usize, client: &mut Client, used: usize) {
+    pub fn give_back(
+        &mut self,
+        ledger: &Arc<Ledger>,
+        number: usize,
+        client: &mut Client,
+        used: usize,
+    ) {
         client.connection.batched = false;
         let Some(piece) = self.pieces.get_mut(number) else { return };
         client.connection.codec.resp().wanted = piece.wanted;
@@ -596,9 +602,11 @@ impl Batch {
             codec.split = Some(Box::new(SplitRequest { bytes: head.to_vec(), args }));
             // A client that has just sent such an argument is trusted to send this one too.
             let shown = begun.len().max(codec.last_long.min(DIRECT_READ_MAX) / 8);
-            let mut input = Vec::with_capacity(begun.len() + room_ahead(shown, piece.wanted));
-            input.extend_from_slice(begun);
-            client.connection.input = input.into();
+            client.connection.input = begun.to_vec().into();
+            if client.ask_for_input(ledger) {
+                client.connection.input.reserve(room_ahead(shown, piece.wanted));
+            }
+            client.connection.charge.is_stale = true;
             return;
         }
         self.return_input(number, client, used);

@@ -20,7 +20,9 @@ use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
 use crate::forwarding::must_wait;
 use crate::node::client_slots::WorkerState;
+use crate::server::leaving::Reason;
 use crate::system::clock::Ticks;
+use crate::working_memory::charge::Need;
 
 /// What became of a request that a worker tried to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +96,7 @@ impl Worker {
         if held && client.session.must_park() {
             self.read_ahead(&mut client.session, batch, number, done + 1..requests.end);
         }
-        batch.give_back(number, &mut client, used);
+        batch.give_back(&self.server.node.ledger, number, &mut client, used);
         if held && client.connection.hold == Hold::OverRate {
             self.await_turn(&mut client, token, requests.end - done);
         } else {
@@ -114,14 +116,17 @@ impl Worker {
         self.greet(&mut client);
         let full = self.limits.input_exceeded(&client, client.connection.input.len());
         let follows = client.connection.departs.is_some();
+        let holds_memory = client.has_uncharged_memory();
         state.put_back(token, client);
         if follows {
             self.hand_over(state, token);
         } else if full {
-            state.stats.overfed += 1;
-            self.close(state, token);
+            self.close_for(state, token, Reason::Input);
         } else {
             self.queues.dirty.push(token);
+            if holds_memory {
+                self.limit_output(state, token);
+            }
         }
     }
 
@@ -152,7 +157,7 @@ impl Worker {
                 done = next;
                 self.note_weight(0);
                 if produced(&client.session) > in_one_go
-                    || !client.takes_replies(&self.server.buffers.unread)
+                    || !client.takes_replies(&self.server.node.ledger)
                 {
                     break;
                 }
@@ -178,7 +183,7 @@ impl Worker {
             if client.session.waiting.is_some()
                 || client.connection.departs.is_some()
                 || produced(&client.session) > in_one_go
-                || !client.takes_replies(&self.server.buffers.unread)
+                || !client.takes_replies(&self.server.node.ledger)
             {
                 break;
             }
@@ -196,6 +201,12 @@ impl Worker {
         more: bool,
         ran: bool,
     ) {
+        // A client that lacks room for a reply is treated like one that does not read: its further requests are still taken in.
+        let lacks_room = held && std::mem::take(&mut self.queues.is_last_short_of_memory);
+        let held = held && !lacks_room;
+        if ran && !lacks_room {
+            client.connection.charge.end_reply_grant();
+        }
         let waits = held && std::mem::take(&mut self.queues.barred.is_last);
         let is_unfinished = waits && std::mem::take(&mut self.queues.barred.is_last_unfinished);
         let hold = match (held, waits) {
@@ -241,7 +252,7 @@ impl Worker {
             && !client.session.is_closing()
             && client.connection.departs.is_none()
         {
-            client.connection.behind = !client.takes_replies(&self.server.buffers.unread);
+            client.connection.behind = !client.takes_replies(&self.server.node.ledger);
             if !client.connection.behind {
                 client.connection.pending = true;
                 let queue = if ran { &mut self.queues.again } else { &mut self.queues.first };
@@ -270,6 +281,23 @@ impl Worker {
     /// Runs one request of a connection, which comes back unless it was closed.
     #[inline]
     pub(super) fn run_one(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        mut client: Box<Client>,
+        token: u64,
+        (parsed, batch): (&Parsed, &Batch),
+        args: Args<'_>,
+    ) -> Option<(Box<Client>, Ran)> {
+        client.connection.charge.is_stale = true;
+        match self.server.node.ledger.is_short() {
+            true => self.run_sparingly(state, client, token, (parsed, batch), args),
+            false => self.dispatch_one(state, client, token, (parsed, batch), args),
+        }
+    }
+
+    /// The same, whatever room there is for its reply.
+    #[inline]
+    pub(super) fn dispatch_one(
         &mut self,
         state: &mut MutexGuard<'_, WorkerState>,
         mut client: Box<Client>,
@@ -346,6 +374,7 @@ impl Worker {
             | Retry::Reports
             | Retry::Forward
             | Retry::Fetch
+            | Retry::Memory
             | Retry::Unfinished => false,
             // At the first try any command of another worker may have had the slot.
             Retry::Barred => client.connection.is_barred(),
@@ -371,6 +400,13 @@ impl Worker {
                 Some((client, if ran { Ran::Here } else { Ran::Held }))
             }
             Retry::Paused | Retry::Fetch => Some((client, Ran::Held)),
+            Retry::Memory => {
+                let Some(size) = client.session.running.reply_room.take() else {
+                    unreachable!("a reply that was taken back has left its size")
+                };
+                client.connection.charge.ask(&self.server.node.ledger, Need::Reply, size);
+                Some((client, self.hold_for_memory()))
+            }
             Retry::OverRate => {
                 client.connection.hold = Hold::OverRate;
                 Some((client, Ran::Held))

@@ -1,7 +1,6 @@
 //! Where a worker's event loop meets its forwarder: requests go in, and connections with due replies come out.
 
 use larder_base::Slot;
-use larder_base::limits::UNREAD_SHARE_OF_MEMORY;
 use larder_base::time::Millis;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
@@ -25,11 +24,12 @@ use crate::node::Node;
 use crate::node::client_slots::{self, WorkerState};
 use crate::pubsub::Message;
 use crate::server::Server;
+use crate::server::leaving::Reason;
 
 /// A client is closed if this much output waits for it that nothing can hold back: messages behind a pending reply, or replies
 /// over plain links, which must be read for the sake of their other clients.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// With `maxmemory`, a client of plain links may hold this much beyond the pool for unread replies.
+/// With `maxmemory`, a client of plain links may hold this much beyond a quarter of the budget for working memory.
 const BACKLOG_BYTES_MIN: usize = 8 << 20;
 
 /// What the worker lends to its forwarder. It borrows only these fields.
@@ -174,7 +174,7 @@ impl Worker {
 
     /// Looks at a client whose next request waits for pending replies.
     fn review_hold(&mut self, client: &mut Client, token: u64) {
-        if !client.takes_replies(&self.server.buffers.unread) {
+        if !client.takes_replies(&self.server.node.ledger) {
             // No more replies come until it reads, and it may be sending a long pipeline before it does. So it is treated like
             // any client that does not read, whose requests are taken in without being run.
             let connection = &mut client.connection;
@@ -206,18 +206,15 @@ impl Worker {
         {
             return true;
         }
-        let id = session.id;
-        crate::system::log::warning(&format!("Client {id} is closed: it does not read its output"));
-        state.stats.dropped += 1;
-        self.close(state, token);
+        self.close_for(state, token, Reason::Output);
         false
     }
 }
 
 fn backlog_max(node: &Node, forwarding: &Forwarding) -> usize {
-    match usize::try_from(node.config().maxmemory) {
-        Ok(memory @ 1..) if forwarding.uses_plain_links => {
-            BACKLOG_BYTES_MAX.min(BACKLOG_BYTES_MIN + memory / UNREAD_SHARE_OF_MEMORY)
+    match node.ledger.budget() {
+        Some(budget) if forwarding.uses_plain_links => {
+            BACKLOG_BYTES_MAX.min(BACKLOG_BYTES_MIN + budget / 4)
         }
         _ => BACKLOG_BYTES_MAX,
     }

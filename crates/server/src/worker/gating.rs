@@ -139,7 +139,7 @@ impl Worker {
         if client.connection.awaiting_commit {
             return true;
         }
-        if client.session.out.is_empty() {
+        if client.session.unsent() == 0 {
             return false;
         }
         let mut passage = server.durability.gate.passage(client.session.delivery.depends, self.now);

@@ -131,7 +131,7 @@ impl Worker {
                 }
                 if client.session.waiting.is_some()
                     || client.session.unsent() > in_one_go
-                    || !client.takes_replies(&self.server.buffers.unread)
+                    || !client.takes_replies(&self.server.node.ledger)
                 {
                     break 'windows;
                 }

@@ -281,6 +281,8 @@ impl Worker {
         }
         // This worker may have taken over new limits before the connection came.
         client.session.review_limits();
+        // It may have been taken off the list of waiting clients while it was away.
+        (client.connection.charge.is_listed, client.connection.charge.is_stale) = (false, true);
         if client.connection.holds_input() {
             // The socket does not tell of it.
             self.queues.unfinished.push((token, false));
@@ -322,6 +324,8 @@ fn may_move(client: &Client) -> bool {
         || client.connection.is_held()
         || client.connection.awaiting_commit
         || client.connection.behind
+        || client.connection.charge.is_listed
+        || client.connection.charge.has_left_input
         || !client.connection.replies.is_empty()
         || client.connection.forwarding.has_links
         || client.connection.multiplexed.is_some();
@@ -331,7 +335,7 @@ fn may_move(client: &Client) -> bool {
         || client.connection.has_ended();
     let follows =
         client.connection.departs.is_some() || client.session.replication.role != Role::Client;
-    let idle = client.connection.interest == Interest::Arrivals && client.session.out.is_empty();
+    let idle = client.connection.interest == Interest::Arrivals && client.session.unsent() == 0;
     idle && !(waits || ends || follows || client.connection.batched)
 }
 

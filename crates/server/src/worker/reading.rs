@@ -12,6 +12,7 @@ use crate::client::connection::{Client, Hold, PeerState};
 use crate::client::session::Via;
 use crate::forwarding;
 use crate::node::client_slots::{self, WorkerState};
+use crate::server::leaving::Reason;
 
 impl Worker {
     pub(super) fn on_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
@@ -69,6 +70,9 @@ impl Worker {
         if self.batch.is_full() {
             self.take_messages(state);
             self.execute(state);
+            if self.batch.grow(&self.server.node.ledger) {
+                self.charge_buffers();
+            }
         }
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
@@ -78,20 +82,23 @@ impl Worker {
         if client.connection.batched || client.connection.pending || client.connection.is_barred() {
             return self.read_later(state, token, ended);
         }
-        let takes_replies = client.takes_replies(&self.server.buffers.unread);
+        let takes_replies = client.takes_replies(&self.server.node.ledger);
         if !takes_replies {
             // What it sends only waits: it is weighed, and watched for what it may do then.
             self.queues.dirty.push(token);
-            if !self.limits.may_ask_on(&self.server, client) {
-                return self.queues.unfinished.push((token, ended));
-            }
+        }
+        if !(takes_replies || self.limits.may_ask_on(&self.server, client))
+            || !client.has_room_for_input(&self.server.node.ledger)
+        {
+            client.connection.charge.has_left_input = true;
+            return self.queues.dirty.push(token);
         }
         let (len, capacity) = (client.connection.input.len(), client.connection.input.room());
         if self.heavy >= HEAVY_MAX && len >= HEAVY_MAX {
             return self.queues.unfinished.push((token, ended));
         }
-        let room = self.batch.room_for(client);
-        match self.batch.read(&self.server, client, token) {
+        let room = self.batch.room_for(&self.server.node.ledger, client);
+        match self.batch.read(&self.server, client, token, room) {
             ReadOutcome::Bytes(count) => {
                 if len >= HEAVY_MAX && count > capacity {
                     // All of it had to move to a larger place.
@@ -104,8 +111,7 @@ impl Worker {
                     self.load.note_forwarding();
                 }
                 if self.limits.input_exceeded(client, len + count) {
-                    stats.overfed += 1;
-                    self.close(state, token);
+                    self.close_for(state, token, Reason::Input);
                 } else if count == room || ended || client.connection.holds_input() {
                     self.queues.unfinished.push((token, ended));
                 }

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_base::time::Millis;
 use larder_commands::{Flags, cache, string};
 use larder_engine::Engine;
@@ -25,6 +24,7 @@ use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerHandle;
 use crate::server::Server;
 use crate::system::clock::Ticks;
+use crate::working_memory::SMALL_BYTES;
 
 /// Requests with more arguments take the usual path.
 const ARGS_MAX: usize = 12;
@@ -32,8 +32,9 @@ const ARGS_MAX: usize = 12;
 /// The pass of a client, which `cached` remembers. `None` if its requests must take the usual path.
 #[inline]
 pub(super) fn pass_of(server: &Server, client: &Client, cached: &mut Option<Pass>) -> Option<Pass> {
-    // A short path writes its reply at once, so it would overtake the replies that other nodes still owe.
-    if !client.connection.replies.is_empty() {
+    // A short path writes its reply at once, so it would overtake the replies that other nodes still owe. Nor can it wait
+    // for room for a reply.
+    if !client.connection.replies.is_empty() || server.node.ledger.is_short() {
         return None;
     }
     let pass = *cached.get_or_insert_with(|| Pass::issue(server, &client.session));
@@ -126,7 +127,7 @@ impl Worker {
             recorder: CommandRecorder { server, stats, commands, now },
             clock: self.clock,
             nanos_left: TIME_AGE_MAX_NANOS.saturating_sub(self.clock.nanos_since(self.timed)),
-            output_max: client.session.delivery.sent.saturating_add(UNREAD_OWN_BYTES_MAX),
+            output_max: client.session.out.len() + SMALL_BYTES,
         };
         // With the output taken out, a reply can borrow it while the session is read and changed.
         let mut out = std::mem::take(&mut client.session.out);

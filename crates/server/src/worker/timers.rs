@@ -72,7 +72,11 @@ impl Worker {
         // Nothing announces that a snapshot or the AOF has released memory.
         let is_throttled = !self.queues.paused.is_empty()
             && self.server.node.engine.restrictions.has(Restriction::Throttled);
-        let barred = if is_throttled { barred.min(THROTTLED_REST) } else { barred };
+        let barred = if is_throttled || self.queues.memory.is_awaited() {
+            barred.min(THROTTLED_REST)
+        } else {
+            barred
+        };
         let over_rate = &self.queues.over_rate;
         let barred = if over_rate.is_empty() { barred } else { barred.min(over_rate.rest()) };
         let Some(when) = next else { return barred };
@@ -147,6 +151,7 @@ impl Worker {
         self.follow_cluster();
         self.close_overdue(state);
         self.relieve_stalled(state);
+        self.review_memory(state);
         self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
         // A pause may have been weakened: they look again, and wait on if it holds them still.
         self.queues.again.append(&mut self.queues.paused);
@@ -184,7 +189,7 @@ impl Worker {
         for client in state.clients.iter().filter_map(|client_slot| client_slot.client.as_deref()) {
             let [input, output] = &mut buffers;
             *input = (*input).max(client.connection.input.len());
-            *output = (*output).max(client.session.out.len());
+            *output = (*output).max(client.session.unsent());
         }
         let Stats { commands, bytes_in, bytes_out, turns, turn_nanos, .. } = state.stats;
         let counts = Activity { commands, received: bytes_in, sent: bytes_out, turns, turn_nanos };

@@ -94,10 +94,9 @@ impl Worker {
         };
         session.log_in(user);
         let (number, socket) = (session.id, Arc::clone(&connection.stream));
-        let handshake = session.out.get(session.delivery.sent..).unwrap_or_default();
-        let trunk = Trunk::new(number, socket, handshake, Arc::clone(&self.trunks.agenda));
-        connection.multiplexed = Some(Multiplexed::Trunk(Arc::clone(&trunk)));
-        client.drop_output();
+        let trunk =
+            Trunk::new(number, socket, &client.take_output(), Arc::clone(&self.trunks.agenda));
+        client.connection.multiplexed = Some(Multiplexed::Trunk(Arc::clone(&trunk)));
         let (token, interest) = (state.add_client(client), Interest::Read);
         let watched = self.reactor.register(&trunk.socket, Token(TOKENS + number), interest);
         self.trunks.by_number.insert(number, Served { trunk, token: Some(token), interest });

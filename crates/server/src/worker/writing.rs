@@ -5,6 +5,7 @@
 //! test server, because the kernel spends that time in TCP processing.
 
 use std::io::IoSlice;
+use std::sync::Arc;
 
 use larder_base::number;
 use larder_net::{Interest, WriteOutcome};
@@ -14,25 +15,35 @@ use super::Worker;
 use crate::client::connection::{Client, Hold};
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::Server;
+use crate::server::leaving::Reason;
 use crate::system::clock::now;
 use crate::telemetry::stats::Stats;
+use crate::working_memory::charge::Need;
+use crate::working_memory::shared::SHARED_BYTES_MIN;
 
 /// Buffers larger than this are given back when empty.
 const KEEP_BUFFER: usize = 64 * 1024;
 /// The same while keys must go for the memory.
 const KEEP_SMALL: usize = 4 * 1024;
+/// So much output is written at once instead of at the end of the turn, so that a crowd of clients never has it all in memory.
+const EARLY_BYTES: usize = 64 * 1024;
 /// Empty buffers kept for reuse.
 const SPARE_MAX: usize = 64;
 
 /// Adds a bulk string to a client's output. If nothing holds that output back, the value goes from its record to the socket at
-/// once, and only what the socket does not take is copied.
-pub(super) fn send_bulk(server: &Server, client: &mut Client, stats: &mut Stats, value: &[u8]) {
+/// once. What the socket does not take stays shared with the record.
+pub(super) fn send_bulk(
+    server: &Server,
+    client: &mut Client,
+    stats: &mut Stats,
+    value: &Arc<Vec<u8>>,
+) {
     const END: &[u8] = b"\r\n";
     let Client { connection, session } = client;
     let may_leave = !server.durability.gate.is_closing()
         && !session.delivery.wrote
         && !session.delivery.overflown
-        && session.delivery.sent == 0
+        && session.delivery.backlog.is_empty()
         && connection.replies.is_empty()
         && connection.forwarding.owed.is_empty()
         && connection.multiplexed.is_none()
@@ -43,7 +54,7 @@ pub(super) fn send_bulk(server: &Server, client: &mut Client, stats: &mut Stats,
     let mut sent = 0;
     if may_leave {
         server.replication.send_to_replicas(&server.node.engine.journal);
-        let parts = [&session.out, value, END].map(IoSlice::new);
+        let parts = [session.out.as_slice(), value, END].map(IoSlice::new);
         // The write at the end of the turn meets a failure again, and deals with it.
         if let Some(WriteOutcome::Bytes(count)) = connection.stream.write_parts(&parts) {
             sent = count;
@@ -52,17 +63,14 @@ pub(super) fn send_bulk(server: &Server, client: &mut Client, stats: &mut Stats,
             session.totals.sent += count as u64;
         }
     }
-    let before = sent.min(session.out.len());
-    session.out.drain(..before);
-    let (rest, beyond) = (value.get(sent - before..), (sent - before).saturating_sub(value.len()));
-    let (rest, end) = (rest.unwrap_or_default(), END.get(beyond..).unwrap_or_default());
-    session.out.reserve(rest.len() + end.len());
-    session.out.extend_from_slice(rest);
-    session.out.extend_from_slice(end);
-    if session.out.is_empty() {
-        (session.out, session.delivery.heard, connection.above_soft) = (Vec::new(), 0, None);
+    let before = session.out.len();
+    if sent == before + value.len() + END.len() {
+        return client.drop_output();
     }
-    connection.replies.note_output(session.out.len());
+    let (ledger, of_value) = (&server.node.ledger, sent.saturating_sub(before));
+    client.move_to_backlog(ledger, sent);
+    client.session.delivery.backlog.push_value(ledger, value, of_value);
+    client.session.out.extend_from_slice(END.split_at(of_value.saturating_sub(value.len())).1);
 }
 
 impl Worker {
@@ -76,16 +84,25 @@ impl Worker {
         }
     }
 
-    /// A part of its output has left.
-    fn keep_rest(&mut self, client: &mut Client, token: u64) {
-        // Moved up only when that costs less than what was sent.
-        if client.session.delivery.sent > client.session.out.len() / 2 {
-            client.session.out.drain(..client.session.delivery.sent);
-            client.session.delivery.sent = 0;
+    /// Charges a client that has got output in the middle of a turn. Much output is sent or shared at once.
+    #[inline(never)]
+    pub(super) fn limit_output(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
+        let (Some(client), ledger) = (state.client(token), &self.server.node.ledger) else {
+            return;
+        };
+        let len = client.session.out.len();
+        let is_socket_full = matches!(client.connection.interest, Interest::Write | Interest::Both);
+        if len >= SHARED_BYTES_MIN && is_socket_full && client.connection.replies.is_empty() {
+            client.move_to_backlog(ledger, 0);
+            client.charge(ledger);
+        } else if len >= EARLY_BYTES || (len >= SHARED_BYTES_MIN && ledger.is_short()) {
+            client.charge(ledger);
+            self.server.replication.send_to_replicas(&self.server.node.engine.journal);
+            self.write(state, token);
+        } else if client.has_uncharged_memory() {
+            client.charge(ledger);
         }
-        if self.limits.is_above_soft(client) && !self.queues.above_soft.contains(&token) {
-            self.queues.above_soft.push(token);
-        }
+        self.stop_excess(state);
     }
 
     /// Writes the replicas, and then every connection that has something to send, once.
@@ -118,19 +135,17 @@ impl Worker {
         }
         client.session.delivery.wrote = false;
         if client.session.delivery.overflown || self.limits.output_exceeded(client, self.now) {
-            stats.dropped += 1;
-            let id = client.session.id;
-            crate::system::log::warning(&format!(
-                "Client {id} is closed: it does not read its output"
-            ));
-            return self.close(state, token);
+            return self.close_for(state, token, Reason::Output);
         }
         if !self.send(state, token) {
             return;
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        let takes_replies = client.has_taken_replies(&self.server.buffers.unread);
+        if client.connection.charge.is_stale && !self.settle(client, token) {
+            return self.close_for(state, token, Reason::State);
+        }
+        let takes_replies = client.takes_replies(&self.server.node.ledger);
         if !self.watch(client, token, takes_replies) {
             return self.close(state, token);
         }
@@ -144,7 +159,7 @@ impl Worker {
         self.limits.weigh(&self.server, client);
         // The client that asked for the end hears of it by the end of the process: only then is the port free, and all on disk.
         if client.session.is_closing()
-            && client.session.out.is_empty()
+            && client.session.unsent() == 0
             && client.connection.replies.is_empty()
             && !self.server.node.is_stopping()
         {
@@ -159,18 +174,15 @@ impl Worker {
         }
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return false };
-        if client.session.out.is_empty() {
+        if client.session.unsent() == 0 {
             return true;
         }
-        let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or(&[]);
-        let WriteOutcome::Bytes(count) = client.connection.write(unsent) else {
+        let Ok(count) = client.send_output(&self.server.node.ledger) else {
             self.lose_peer(client, token);
             return true;
         };
         stats.bytes_out += count as u64;
         stats.writes += 1;
-        client.session.totals.sent += count as u64;
-        client.session.delivery.sent += count;
         if count > 0 {
             // A client that takes a long reply is not idle.
             client.session.active = self.now;
@@ -178,15 +190,11 @@ impl Worker {
                 self.forwarder.touch(token);
             }
         }
-        if client.session.delivery.sent == client.session.out.len() {
-            client.session.delivery.sent = 0;
-            client.session.delivery.heard = 0;
-            client.connection.above_soft = None;
-            client.session.out.clear();
+        if client.session.unsent() == 0 {
             let spare = std::mem::take(&mut client.session.out);
             self.keep(spare);
-        } else {
-            self.keep_rest(client, token);
+        } else if self.limits.is_above_soft(client) && !self.queues.above_soft.contains(&token) {
+            self.queues.above_soft.push(token);
         }
         client.connection.replies.note_output(client.session.out.len());
         true
@@ -215,9 +223,13 @@ impl Worker {
 
     /// Waits for what a connection may do next; false if that is impossible.
     fn watch(&mut self, client: &mut Client, token: u64, takes_replies: bool) -> bool {
-        client.connection.unrun.keep(client.connection.input.len());
-        let reads_on = takes_replies || self.limits.may_ask_on(&self.server, client);
-        let wanted = match (client.session.out.is_empty(), reads_on) {
+        let reads_on = (takes_replies || self.limits.may_ask_on(&self.server, client))
+            && !client.connection.charge.awaits(Need::Input);
+        if reads_on && client.connection.charge.has_left_input {
+            client.connection.charge.has_left_input = false;
+            self.queues.unfinished.push((token, true));
+        }
+        let wanted = match (client.session.unsent() == 0, reads_on) {
             // What it sends during a pause is read afterwards: its socket would be ready all the time.
             (true, _) if client.connection.hold == Hold::Paused => Interest::End,
             (true, _) => Interest::Arrivals,
@@ -243,7 +255,6 @@ impl Worker {
 mod tests {
     use std::io::Read;
     use std::net::TcpListener;
-    use std::sync::Arc;
     use std::time::Duration;
 
     use larder_base::time::Millis;

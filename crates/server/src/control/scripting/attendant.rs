@@ -10,7 +10,7 @@ use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
 use larder_engine::request::OwnedArgs;
-use larder_net::{ReadOutcome, WriteOutcome};
+use larder_net::{ReadOutcome};
 use larder_protocol::Reply;
 use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
 
@@ -227,7 +227,7 @@ impl Counter<'_> {
 
     /// Sends what a connection is owed; false if something is left. What data commands answered before may have to wait for the disk.
     fn send(&self, client: &mut Client) -> bool {
-        if client.session.out.is_empty() {
+        if client.session.unsent() == 0 {
             return true;
         }
         let is_safe = self.server.durability.gate.passage(client.session.delivery.depends, now())
@@ -236,18 +236,7 @@ impl Counter<'_> {
             return false;
         }
         self.server.replication.send_to_replicas(&self.server.node.engine.journal);
-        let unsent = client.session.out.get(client.session.delivery.sent..).unwrap_or_default();
-        let WriteOutcome::Bytes(count) = client.connection.write(unsent) else {
-            return false;
-        };
-        client.session.totals.sent += count as u64;
-        client.session.delivery.sent += count;
-        if client.session.delivery.sent < client.session.out.len() {
-            return false;
-        }
-        (client.session.delivery.sent, client.session.delivery.heard) = (0, 0);
-        client.session.out.clear();
-        true
+        client.send_output(&self.server.node.ledger).is_ok() && client.session.unsent() == 0
     }
 
     /// Answers all whole requests that a connection has sent.

@@ -22,7 +22,7 @@ use crate::system::log::notice;
 pub(super) fn note_from_now(node: &Node, is_larder: bool) {
     let writes = node.engine.journal.records_effects();
     if is_larder && writes && !node.engine.changed.is_on() {
-        node.engine.changed.start(node.config().repl_changed_keys, node.engine.journal.end());
+        node.engine.changed.start(node.changed_keys_max(&node.config()), node.engine.journal.end());
     }
 }
 

@@ -1,0 +1,58 @@
+//! How much a batch reads and keeps. A worker's buffers grow with its load, so that many workers fit into a small memory.
+
+use super::{ARENA, Batch, Parsed, Piece, READ_MAX, reads_directly};
+use crate::client::connection::Client;
+use crate::working_memory::{Account, Ledger, SMALL_BYTES};
+
+/// Bytes read at first from a connection that is likely to send a long argument, which has to be copied as far as it is in them.
+const HEAD_READ_MAX: usize = 2048;
+/// Bytes read at once while memory is short: a client that then has to wait keeps them.
+const SHORT_READ_MAX: usize = SMALL_BYTES / 2;
+
+impl Batch {
+    /// Bytes that the next read from this connection takes at most.
+    #[inline]
+    pub fn room_for(&self, ledger: &Ledger, client: &Client) -> usize {
+        let connection = &client.connection;
+        if reads_directly(client) {
+            return connection.input.room();
+        }
+        let most = if connection.codec.last_long() > 0 && connection.input.is_empty() {
+            HEAD_READ_MAX
+        } else if ledger.is_short() && connection.charge.held().input_needed <= READ_MAX {
+            SHORT_READ_MAX
+        } else {
+            READ_MAX
+        };
+        most.min(self.arena.len() - self.filled)
+    }
+
+    /// Enlarges the arena of a batch that was full and has run. Returns whether it did.
+    #[cold]
+    pub fn grow(&mut self, ledger: &Ledger) -> bool {
+        let has_room = self.arena.len() < ARENA && ledger.of(Account::Workers) < ledger.part(8);
+        let grows = self.arena.is_empty() || has_room;
+        if grows {
+            self.arena.resize((2 * self.arena.len()).max(READ_MAX), 0);
+        }
+        grows
+    }
+
+    /// The bytes that it takes between two turns, apart from its spare buffers.
+    pub fn memory(&self) -> usize {
+        self.arena.capacity()
+            + self.ranges.capacity() * size_of::<super::ArgRange>()
+            + self.requests.capacity() * size_of::<Parsed>()
+            + self.pieces.capacity() * size_of::<Piece>()
+    }
+
+    /// The bytes of the empty buffers that it keeps for connections.
+    pub fn spare_bytes(&self) -> usize {
+        self.spare.iter().map(Vec::capacity).sum()
+    }
+
+    /// Frees those buffers.
+    pub fn drop_spares(&mut self) {
+        self.spare.clear();
+    }
+}

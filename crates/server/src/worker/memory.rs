@@ -1,0 +1,208 @@
+//! How a worker applies `working_memory` to its clients: which of them wait for room, and which are closed.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use larder_base::limits::KIB;
+use larder_base::time::Millis;
+use larder_commands::{Args, Flags};
+use larder_engine::registry::Entry;
+use parking_lot::MutexGuard;
+
+use super::Worker;
+use super::batch::{Batch, Parsed};
+use super::execution::Ran;
+use crate::client::connection::Client;
+use crate::dispatch::running::can_run_twice;
+use crate::node::client_slots::WorkerState;
+use crate::server::leaving::Reason;
+use crate::working_memory::charge::Need;
+use crate::working_memory::victims::Verdict;
+use crate::working_memory::{Account, SMALL_BYTES};
+
+/// Between two ticks, the clients are judged again once their excess has grown by this much.
+const EXCESS_STEP: usize = 256 * KIB;
+
+/// What a worker remembers about working memory.
+#[derive(Default)]
+pub(super) struct MemoryQueue {
+    /// The clients that wait for room, the oldest first.
+    waiting: Vec<u64>,
+    /// When they last asked again.
+    asked: Option<Millis>,
+    /// The excess after the clients were last judged.
+    excess: usize,
+    /// The commands that cannot run twice and whose last reply was large, by number, with the size of that reply. For EXEC it is
+    /// the size per queued command.
+    large_replies: Vec<(usize, usize)>,
+    /// The worker's own bytes in the ledger.
+    charged: usize,
+}
+
+impl MemoryQueue {
+    /// Whether a client waits.
+    #[inline]
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+}
+
+/// Whether a command's reply must be foreseen. Administrative commands never wait, because they are needed most then.
+fn is_foreseen(entry: Entry) -> bool {
+    let returns_data = entry.control.is_none()
+        || entry.runs_scripts
+        || entry.is_exec
+        || entry.command.flags.has(Flags::READONLY);
+    returns_data && !can_run_twice(entry)
+}
+
+impl Worker {
+    /// Runs a request while memory is short. A read whose reply turns out too large is taken back, and waits for room. Any other
+    /// command waits if its last reply would be too large.
+    #[cold]
+    pub(super) fn run_sparingly(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        mut client: Box<Client>,
+        token: u64,
+        (parsed, batch): (&Parsed, &Batch),
+        args: Args<'_>,
+    ) -> Option<(Box<Client>, Ran)> {
+        let multi = client.session.multi.as_ref();
+        let entry = parsed.entry.filter(|it| is_foreseen(*it) && (multi.is_none() || it.is_exec));
+        let number = entry.map(|entry| entry.number(args));
+        let commands = multi.map_or(1, |multi| multi.queue.len().max(1));
+        if !client.connection.charge.has_reply_grant() && !client.connection.is_peer_gone() {
+            let (ledger, known) = (&self.server.node.ledger, &self.queues.memory.large_replies);
+            if let Some((_, size)) = known.iter().find(|(other, _)| Some(*other) == number)
+                && !client.connection.charge.ask(ledger, Need::Reply, size.saturating_mul(commands))
+            {
+                client.session.running.claim = None;
+                return Some((client, self.hold_for_memory()));
+            }
+            client.session.running.reply_room = Some(ledger.largest_reply());
+        }
+        let before = client.session.out.len();
+        let (mut client, ran) = self.dispatch_one(state, client, token, (parsed, batch), args)?;
+        client.session.running.reply_room = None;
+        if ran != Ran::Held {
+            client.connection.charge.end_reply_grant();
+        }
+        if let Some(number) = number.filter(|_| ran == Ran::Here) {
+            let (size, known) = (
+                client.session.out.len().saturating_sub(before),
+                &mut self.queues.memory.large_replies,
+            );
+            if size > SMALL_BYTES {
+                known.retain(|(other, _)| *other != number);
+                known.push((number, size / commands));
+            }
+        }
+        Some((client, ran))
+    }
+
+    /// The request that was just tried runs again when its client takes replies.
+    pub(super) fn hold_for_memory(&mut self) -> Ran {
+        self.queues.is_last_short_of_memory = true;
+        Ran::Held
+    }
+
+    /// Charges a client whose output was just written, and lets it wait if it was refused room. False if it must be closed.
+    #[inline(never)]
+    pub(super) fn settle(&mut self, client: &mut Client, token: u64) -> bool {
+        let ledger = &self.server.node.ledger;
+        client.charge(ledger);
+        let charge = &mut client.connection.charge;
+        if charge.is_waiting() && !std::mem::replace(&mut charge.is_listed, true) {
+            ledger.waits.fetch_add(1, Relaxed);
+            self.queues.memory.waiting.push(token);
+        }
+        charge.held().state <= ledger.part(1) || client.session.modes.no_evict
+    }
+
+    /// Grants waiting clients the room that has become free. Nothing announces that, so they ask once a millisecond.
+    #[cold]
+    pub(super) fn grant_memory(&mut self, state: &mut WorkerState) {
+        let (ledger, queue) = (&self.server.node.ledger, &mut self.queues.memory);
+        if queue.asked.replace(self.now) == Some(self.now) {
+            return;
+        }
+        queue.waiting.retain(|token| {
+            let Some(Client { connection, session }) = state.client(*token) else { return false };
+            if connection.charge.ask_again(ledger) {
+                session.active = self.now;
+                self.queues.dirty.push(*token);
+                if !connection.forwarding.owed.is_empty() {
+                    self.forwarder.touch(*token);
+                }
+            }
+            connection.charge.is_listed = connection.charge.is_waiting();
+            connection.charge.is_listed
+        });
+        if queue.is_awaited() {
+            ledger.note_awaited(self.now);
+        }
+    }
+
+    /// Closes clients if their excess keeps growing.
+    #[inline]
+    pub(super) fn stop_excess(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let ledger = &self.server.node.ledger;
+        if ledger.is_short() && ledger.excess() > self.queues.memory.excess + EXCESS_STEP {
+            self.close_victims(state, false);
+        }
+    }
+
+    /// What is due at each tick.
+    pub(super) fn review_memory(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let ledger = &self.server.node.ledger;
+        let workers_hold_much = ledger.of(Account::Workers) > ledger.part(4);
+        if ledger.is_short() || workers_hold_much {
+            self.spare_out.clear();
+            self.batch.drop_spares();
+        }
+        if !ledger.is_short() {
+            self.queues.memory.large_replies.clear();
+        }
+        if self.number == 0 {
+            self.server.review_working_memory();
+        }
+        self.charge_buffers();
+        let ledger = &self.server.node.ledger;
+        let is_awaited = ledger.is_awaited(self.now);
+        self.queues.memory.excess = ledger.excess();
+        if is_awaited || self.queues.memory.excess > 0 {
+            self.close_victims(state, is_awaited);
+        }
+    }
+
+    /// Enters the worker's own buffers. The first worker's batch exists from the start, and counts like the rest of an empty server.
+    pub(super) fn charge_buffers(&mut self) {
+        let batch = if self.number == 0 { 0 } else { self.batch.memory() };
+        let spare =
+            self.spare_out.iter().map(Vec::capacity).sum::<usize>() + self.batch.spare_bytes();
+        let old = std::mem::replace(&mut self.queues.memory.charged, batch + spare);
+        self.server.node.ledger.change(Account::Workers, old, batch + spare);
+    }
+
+    #[cold]
+    fn close_victims(&mut self, state: &mut MutexGuard<'_, WorkerState>, is_awaited: bool) {
+        let ledger = &self.server.node.ledger;
+        for client in state.clients.iter_mut().filter_map(|slot| slot.client.as_deref_mut()) {
+            let charge = &mut client.connection.charge;
+            if ledger.excess() > 0
+                && ledger.is_huge(charge.held().largest_piece.max(charge.held().replies))
+            {
+                charge.overdraw(ledger);
+            }
+        }
+        let holders = state.with_tokens().filter_map(|(token, it)| it.as_holder(token, self.now));
+        for (token, verdict) in ledger.victims(holders.collect(), is_awaited) {
+            let reason = match verdict {
+                Verdict::BehindMessages => Reason::BehindMessages,
+                Verdict::Stalled => Reason::Stalled,
+            };
+            self.close_for(state, token, reason);
+        }
+        self.queues.memory.excess = self.server.node.ledger.excess();
+    }
+}

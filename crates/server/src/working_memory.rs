@@ -1,0 +1,323 @@
+//! Working memory: everything that grows with load and is not data. Each kind has an [`Account`], and all share one budget, the
+//! room above `maxmemory`. This layer holds the sums and the rules. It knows no socket and no command.
+//!
+//! Snapshots, the journal and the server's tables each get a share of the budget, which shrinks while others need the room.
+//! Clients get the rest, and are restrained in steps as they fill it:
+//!
+//! | From | What happens |
+//! |---|---|
+//! | 1/3 in replies | A client with unread replies runs no further request. |
+//! | 1/2 | Memory is *short*: reads from sockets get smaller, and each large reply needs room. |
+//! | 3/4, 7/8 | Requests and replies that do not fit wait, the larger ones from 3/4 on. One client at a time may *overdraw*. |
+//! | All | Clients that cannot be slowed down are closed ([`victims`]). |
+
+pub mod backlog;
+pub mod charge;
+pub mod shared;
+#[cfg(test)]
+mod tests;
+pub mod victims;
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize};
+
+use larder_base::limits::{
+    KIB, MIB, UNREAD_OWN_BYTES_MAX, UNREAD_SHARED_BYTES_MAX, UNRUN_SHARED_BYTES_MAX,
+};
+use larder_base::time::Millis;
+
+/// Requests and replies up to this size never wait for memory.
+pub const SMALL_BYTES: usize = 16 * KIB;
+/// Those up to this size have a reserve that larger ones cannot take.
+const MEDIUM_BYTES: usize = 256 * KIB;
+/// Resident memory that no account sees: the program, stacks, and pages that the allocators keep ready.
+const PROGRAM_BYTES: usize = 24 * MIB;
+/// The part of `maxmemory` that is set aside for fragmentation.
+const FRAGMENTATION_PART: usize = 12;
+/// A small cache gets this budget, although its room is smaller: with less, ordinary clients would wait.
+const BUDGET_BYTES_MIN: usize = 32 * MIB;
+/// Derived limits are rounded to this, so that they are seldom written while all workers read them.
+const STEP_BYTES: usize = 256 * KIB;
+
+/// A kind of working memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Account {
+    /// Input that has not run, and queued transactions.
+    Requests,
+    /// Unsent replies, and the deleted values that they keep alive.
+    Replies,
+    /// Unsent output of subscribers, monitors and tracking clients.
+    Messages,
+    /// The state of connections: TLS, subscriptions, watched keys, blocked commands.
+    Connections,
+    /// Messages on their way to a worker or to another node.
+    Transit,
+    /// The buffers of the workers.
+    Workers,
+    /// The keys that clients cache.
+    Tracking,
+    /// Interpreters and cached scripts.
+    Scripts,
+    /// TLS sessions that can be resumed.
+    TlsSessions,
+    /// The rows of search cursors.
+    Cursors,
+    /// Values on their way to or from the storage tier.
+    Storage,
+    /// The list of changed keys for replicas.
+    ChangedKeys,
+    /// Writes that replicas or the AOF have yet to take.
+    Journal,
+    /// Old values and buffers of snapshots.
+    Snapshots,
+}
+
+const ACCOUNTS: usize = Account::Snapshots as usize + 1;
+
+impl Account {
+    /// Whether clients are restrained by it.
+    fn is_traffic(self) -> bool {
+        matches!(self, Account::Requests | Account::Replies | Account::Messages)
+    }
+
+    /// Whether eviction asks the holder for the exact figure, and never counts any of it.
+    fn is_asked_directly(self) -> bool {
+        matches!(self, Account::ChangedKeys | Account::Journal | Account::Snapshots)
+    }
+}
+
+/// The budget of a cache that may use `headroom` bytes above `maxmemory`.
+pub fn budget_of(maxmemory: usize, headroom: usize) -> usize {
+    headroom.saturating_sub(PROGRAM_BYTES + maxmemory / FRAGMENTATION_PART).max(BUDGET_BYTES_MIN)
+}
+
+/// The accounts of one server.
+pub struct Ledger {
+    accounts: [AtomicUsize; ACCOUNTS],
+    /// The sum of the accounts that eviction does not ask directly.
+    charged: AtomicUsize,
+    /// The sum of the accounts of traffic, and of the room that was granted and is not yet used.
+    traffic: AtomicUsize,
+    /// `usize::MAX` if there is none.
+    budget: AtomicUsize,
+    /// What the other accounts leave for `traffic`.
+    room: AtomicUsize,
+    /// The share of snapshots and the journal together.
+    journal_room: AtomicUsize,
+    /// So much of `charged` counts against `maxmemory`.
+    taken_from_data: AtomicUsize,
+    is_overdrawn: AtomicBool,
+    /// The part of `traffic` that the overdrawing client holds.
+    overdraft: AtomicUsize,
+    /// Clients with unsent messages.
+    listeners: AtomicUsize,
+    /// When a client was last seen waiting for memory.
+    awaited_at: AtomicI64,
+    reviewed_at: AtomicI64,
+    shared: shared::Registry,
+    /// Times that a client had to wait for memory.
+    pub waits: AtomicU64,
+}
+
+impl Default for Ledger {
+    fn default() -> Ledger {
+        Ledger {
+            accounts: Default::default(),
+            charged: AtomicUsize::new(0),
+            traffic: AtomicUsize::new(0),
+            budget: AtomicUsize::new(usize::MAX),
+            room: AtomicUsize::new(usize::MAX),
+            journal_room: AtomicUsize::new(usize::MAX),
+            taken_from_data: AtomicUsize::new(0),
+            is_overdrawn: AtomicBool::new(false),
+            overdraft: AtomicUsize::new(0),
+            listeners: AtomicUsize::new(0),
+            awaited_at: AtomicI64::new(0),
+            reviewed_at: AtomicI64::new(0),
+            shared: shared::Registry::default(),
+            waits: AtomicU64::new(0),
+        }
+    }
+}
+
+/// Replaces one holder's part of a sum.
+fn shift(sum: &AtomicUsize, old: usize, new: usize) {
+    if old != new {
+        sum.fetch_add(new.wrapping_sub(old), Relaxed);
+    }
+}
+
+impl Ledger {
+    /// Sets the budget, and how much working memory counts against `maxmemory`.
+    pub fn configure(&self, budget: Option<usize>, taken_from_data: usize) {
+        self.budget.store(budget.unwrap_or(usize::MAX), Relaxed);
+        self.taken_from_data.store(taken_from_data, Relaxed);
+        self.divide();
+    }
+
+    /// The budget, if there is one.
+    #[inline]
+    pub fn budget(&self) -> Option<usize> {
+        Some(self.budget.load(Relaxed)).filter(|bytes| *bytes != usize::MAX)
+    }
+
+    /// The budget divided by `divisor`, or `usize::MAX` if there is none.
+    pub fn part(&self, divisor: usize) -> usize {
+        self.budget().map_or(usize::MAX, |budget| budget / divisor)
+    }
+
+    fn sum_of(&self, account: Account) -> &AtomicUsize {
+        self.accounts
+            .get(account as usize)
+            .unwrap_or_else(|| unreachable!("every account has a sum"))
+    }
+
+    /// The bytes in one account.
+    pub fn of(&self, account: Account) -> usize {
+        self.sum_of(account).load(Relaxed)
+    }
+
+    /// The bytes in all accounts.
+    pub fn total(&self) -> usize {
+        self.accounts.iter().map(|sum| sum.load(Relaxed)).sum()
+    }
+
+    /// One of several holders, which had `old` bytes in an account, has `new` ones now.
+    pub fn change(&self, account: Account, old: usize, new: usize) {
+        shift(self.sum_of(account), old, new);
+        self.carry(account, old, new);
+    }
+
+    /// Enters the figure of an account that has only one holder.
+    pub fn set(&self, account: Account, bytes: usize) {
+        if self.of(account) != bytes {
+            self.carry(account, self.sum_of(account).swap(bytes, Relaxed), bytes);
+        }
+    }
+
+    fn carry(&self, account: Account, old: usize, new: usize) {
+        if !account.is_asked_directly() {
+            shift(&self.charged, old, new);
+        }
+        if account.is_traffic() {
+            shift(&self.traffic, old, new);
+        }
+    }
+
+    /// The charged bytes for which no key is evicted.
+    #[inline]
+    pub fn uncounted(&self) -> usize {
+        // Two threads that set one account can make the sum negative for a moment.
+        let charged = self.charged.load(Relaxed).cast_signed().max(0).cast_unsigned();
+        charged.saturating_sub(self.taken_from_data.load(Relaxed))
+    }
+
+    /// True for one caller in each millisecond, which then enters the figures of the single holders.
+    pub fn is_review_due(&self, now: Millis) -> bool {
+        self.reviewed_at.load(Relaxed) != now.get()
+            && self.reviewed_at.swap(now.get(), Relaxed) != now.get()
+    }
+
+    /// The most that a holder of `own` bytes may have: what the others leave, within so many eighths of the budget.
+    pub fn share(&self, own: usize, [least, most]: [usize; 2]) -> usize {
+        let Some(eighth) = self.budget().map(|budget| budget / 8) else { return usize::MAX };
+        let others = self.total().saturating_sub(own).saturating_sub(self.overdraft.load(Relaxed));
+        (7 * eighth).saturating_sub(others).clamp(least * eighth, most * eighth)
+    }
+
+    /// Divides the budget by the present figures.
+    pub fn divide(&self) {
+        let journal = self.of(Account::Journal) + self.of(Account::Snapshots);
+        let traffic =
+            [Account::Requests, Account::Replies, Account::Messages].map(|it| self.of(it));
+        let tables = self.total().saturating_sub(journal + traffic.iter().sum::<usize>());
+        // The journal exceeds its share only by one command, or by limits that the operator has raised.
+        let room = self.budget().map_or(usize::MAX, |budget| {
+            budget.saturating_sub(tables + journal.min(budget / 8 * 5)).max(budget / 4)
+        });
+        for (limit, bytes) in
+            [(&self.room, room), (&self.journal_room, self.share(journal, [2, 5]))]
+        {
+            let bytes = bytes / STEP_BYTES * STEP_BYTES;
+            if limit.load(Relaxed) != bytes {
+                limit.store(bytes, Relaxed);
+            }
+        }
+    }
+
+    /// The share of snapshots and the journal together.
+    #[inline]
+    pub fn journal_room(&self) -> usize {
+        self.journal_room.load(Relaxed)
+    }
+
+    #[inline]
+    fn room(&self) -> usize {
+        self.room.load(Relaxed)
+    }
+
+    /// Whether clients have taken half of their room.
+    #[inline]
+    pub fn is_short(&self) -> bool {
+        self.traffic.load(Relaxed) > self.room() / 2
+    }
+
+    /// The clients' bytes. One huge request takes at most half of their room, so that the others go on beside it.
+    fn used(&self) -> usize {
+        let excused = self.overdraft.load(Relaxed).saturating_sub(self.room() / 2);
+        self.traffic.load(Relaxed).saturating_sub(excused)
+    }
+
+    /// By how much the clients exceed their room.
+    pub fn excess(&self) -> usize {
+        self.used().saturating_sub(self.room())
+    }
+
+    /// What is free for a request or reply of this size.
+    fn free_for(&self, size: usize) -> usize {
+        let eighths = if size <= MEDIUM_BYTES { 7 } else { 6 };
+        (self.room() / 8 * eighths).saturating_sub(self.used())
+    }
+
+    /// Whether a client may take `more` bytes, and hold `size` then. It must leave as much as it holds, so a crowd of large
+    /// requests always leaves room for smaller ones.
+    fn fits(&self, size: usize, more: usize) -> bool {
+        size <= SMALL_BYTES || size.saturating_add(more) <= self.free_for(size)
+    }
+
+    /// The size of the largest reply that fits now.
+    pub fn largest_reply(&self) -> usize {
+        let medium = (self.free_for(MEDIUM_BYTES) / 2).clamp(SMALL_BYTES, MEDIUM_BYTES);
+        medium.max(self.free_for(usize::MAX) / 2)
+    }
+
+    /// Whether a client with so many bytes of unread replies may get more.
+    pub fn has_room_for_unread(&self, bytes: usize) -> bool {
+        let own = if self.budget().is_some() { 0 } else { UNREAD_OWN_BYTES_MAX };
+        let all = UNREAD_SHARED_BYTES_MAX.min(self.room() / 3);
+        bytes <= own + all.saturating_sub(self.of(Account::Replies)).min(self.free_for(bytes))
+    }
+
+    /// Whether a client that does not read its replies may add to so many bytes of waiting requests. This also bounds a client
+    /// that overdraws, because one that never reads would never stop.
+    pub fn has_room_for_unrun(&self, bytes: usize, own_charge: usize) -> bool {
+        match self.budget() {
+            Some(budget) => bytes <= budget / 2,
+            None => {
+                let others = self.of(Account::Requests).saturating_sub(own_charge);
+                bytes <= UNRUN_SHARED_BYTES_MAX.saturating_sub(others) / 2
+            }
+        }
+    }
+
+    /// Notes that a client is waiting for memory.
+    pub fn note_awaited(&self, now: Millis) {
+        self.awaited_at.store(now.get(), Relaxed);
+    }
+
+    /// Whether a client of any worker is waiting for memory.
+    pub fn is_awaited(&self, now: Millis) -> bool {
+        const RECENT_MS: i64 = 50;
+        now.since(Millis(self.awaited_at.load(Relaxed))).abs() <= RECENT_MS
+    }
+}

@@ -1,0 +1,168 @@
+use std::sync::Arc;
+
+use larder_base::Rng;
+
+use super::backlog::Backlog;
+use super::charge::{Charge, Holding, Need};
+use super::victims::{Holder, STALL_MS_MAX, STALL_MS_MAX_IN_EXCESS, Verdict};
+use super::*;
+
+fn ledger() -> Arc<Ledger> {
+    let ledger = Arc::new(Ledger::default());
+    ledger.configure(Some(32 * MIB), MIB);
+    ledger
+}
+
+fn below(rng: &mut Rng, bound: usize) -> usize {
+    usize::try_from(rng.below(bound as u64)).unwrap()
+}
+
+fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut rng = Rng::new(seed);
+    (0..len).map(|_| rng.next_u64().to_le_bytes()[0]).collect()
+}
+
+fn input(bytes: usize) -> Holding {
+    Holding { requests: bytes, input_needed: bytes, ..Holding::default() }
+}
+
+#[test]
+fn a_crowd_of_large_requests_leaves_room_for_smaller_ones() {
+    let ledger = ledger();
+    let mut crowd: Vec<Charge> = (0..200).map(|_| Charge::default()).collect();
+    let granted = crowd.iter_mut().map(|it| it.ask(&ledger, Need::Input, 2 * MIB)).filter(|is| *is);
+    assert_eq!(granted.count(), 11);
+    assert!(Charge::default().ask(&ledger, Need::Input, MIB));
+    assert_eq!(crowd.iter_mut().map(|it| it.ask_again(&ledger)).filter(|is| *is).count(), 1);
+    assert_eq!(ledger.uncounted(), 0, "granted room is not allocated yet");
+    drop(crowd);
+    assert!(!ledger.is_short() && Charge::default().overdraw(&ledger));
+}
+
+#[test]
+fn requests_above_the_budget_take_turns_and_others_go_on() {
+    let ledger = ledger();
+    let [mut first, mut second] = [Charge::default(), Charge::default()];
+    assert!(
+        !first.ask(&ledger, Need::Input, 100 * MIB) && !second.ask(&ledger, Need::Input, 100 * MIB)
+    );
+    assert!(first.ask_again(&ledger) && !second.ask_again(&ledger));
+    first.enter(&ledger, input(100 * MIB));
+    assert_eq!((ledger.excess(), ledger.uncounted()), (0, 99 * MIB));
+    assert!(Charge::default().ask(&ledger, Need::Reply, 2 * MIB));
+    first.enter(&ledger, input(40 * KIB));
+    assert!(!first.ask(&ledger, Need::Input, 100 * MIB) && second.ask_again(&ledger));
+}
+
+/// Transactions grow in steps, and release nothing before they are complete.
+#[test]
+fn clients_that_grow_together_all_finish_within_the_budget() {
+    for seed in 0..20 {
+        let (ledger, mut rng) = (ledger(), Rng::new(seed));
+        let mut clients: Vec<_> =
+            (0..100).map(|_| (Charge::default(), 0, below(&mut rng, 3 * MIB))).collect();
+        while !clients.is_empty() {
+            let mut has_moved = false;
+            clients.retain_mut(|(charge, held, size)| {
+                if charge.ask_again(&ledger) || charge.ask(&ledger, Need::Input, *held) {
+                    *held += 1 + below(&mut rng, 64 * KIB);
+                    charge.enter(&ledger, input(*held));
+                    has_moved = true;
+                }
+                assert!(ledger.total() <= 32 * MIB, "seed {seed}");
+                *held < *size
+            });
+            assert!(has_moved, "seed {seed}: all wait");
+        }
+        assert_eq!((ledger.total(), ledger.used()), (0, 0));
+    }
+}
+
+#[test]
+fn shares_shrink_while_others_need_the_room() {
+    let ledger = ledger();
+    assert_eq!((ledger.room(), ledger.journal_room()), (32 * MIB, 20 * MIB));
+    ledger.change(Account::Replies, 0, 16 * MIB);
+    ledger.set(Account::Snapshots, 10 * MIB);
+    ledger.divide();
+    assert_eq!((ledger.room(), ledger.journal_room()), (22 * MIB, 12 * MIB));
+}
+
+#[test]
+fn equal_output_of_one_user_exists_once() {
+    let (ledger, page) = (ledger(), noise(1, 500_000));
+    let receive = |user: &[u8], number: usize| {
+        let (mut backlog, out) =
+            (Backlog::default(), [number.to_string().as_bytes(), &page].concat());
+        backlog.push_output(&ledger, Account::Replies, user, out, number * 100);
+        backlog
+    };
+    let _readers: Vec<Backlog> = (0..100).map(|number| receive(b"web", number)).collect();
+    assert!((500_000..510_000).contains(&ledger.total()));
+    let _other = receive(b"other", 0);
+    assert!(ledger.total() > 1_000_000);
+}
+
+#[test]
+fn a_value_is_charged_once_its_key_is_gone() {
+    let (ledger, value) = (ledger(), Arc::new(vec![7; MIB]));
+    let mut readers = [Backlog::default(), Backlog::default()];
+    readers.iter_mut().for_each(|reader| reader.push_value(&ledger, &value, 10));
+    ledger.charge_deleted_values();
+    assert_eq!(ledger.total(), 0);
+    drop(value);
+    ledger.charge_deleted_values();
+    assert!((MIB..MIB + KIB).contains(&ledger.total()));
+    drop(readers);
+    assert_eq!(ledger.total(), 0);
+}
+
+#[test]
+fn backlogs_give_back_exactly_their_bytes_however_similar_those_are() {
+    let (ledger, mut rng, common) = (ledger(), Rng::new(1), noise(2, 20_000));
+    let mut clients: Vec<(Backlog, Vec<u8>)> = (0..4).map(|_| Default::default()).collect();
+    for _ in 0..3000 {
+        let (backlog, expected) = &mut clients[below(&mut rng, 4)];
+        let mut bytes = common[below(&mut rng, common.len())..].to_vec();
+        let (changed, sent) = (below(&mut rng, 3 * bytes.len()), below(&mut rng, bytes.len() + 1));
+        if let Some(byte) = bytes.get_mut(changed / (1 + 20 * below(&mut rng, 2))) {
+            *byte ^= 1;
+        }
+        expected.extend_from_slice(&bytes[sent..]);
+        backlog.push_output(&ledger, Account::Messages, b"", bytes, sent);
+        let count = below(&mut rng, 12_000);
+        assert_eq!(backlog.advance(count), count.saturating_sub(expected.len()));
+        expected.drain(..count.min(expected.len()));
+        assert!(backlog.parts().collect::<Vec<_>>().concat() == *expected);
+        assert_eq!(backlog.len(), expected.len());
+    }
+    drop(clients);
+    assert_eq!(ledger.total(), 0);
+}
+
+#[test]
+fn a_stalled_client_is_closed_only_if_its_memory_is_needed() {
+    let ledger = ledger();
+    let holder =
+        |token, bytes, stalled_ms| Holder { token, bytes, stalled_ms, ..Holder::default() };
+    let holders = vec![
+        holder(1, MIB, STALL_MS_MAX),
+        holder(2, 2 * MIB, STALL_MS_MAX_IN_EXCESS),
+        holder(3, 3 * MIB, 0),
+        holder(4, KIB, STALL_MS_MAX),
+    ];
+    assert_eq!(ledger.victims(holders.clone(), false), []);
+    assert_eq!(ledger.victims(holders.clone(), true), [(1, Verdict::Stalled)]);
+    ledger.change(Account::Replies, 0, 33 * MIB);
+    assert_eq!(ledger.victims(holders, false), [(2, Verdict::Stalled)]);
+}
+
+#[test]
+fn a_subscriber_does_not_pay_for_one_on_another_worker() {
+    let ledger = ledger();
+    let listener = |bytes| Holder { token: 1, bytes, unread_messages: bytes, ..Holder::default() };
+    ledger.change(Account::Messages, 0, 33 * MIB);
+    ledger.listeners.store(2, Relaxed);
+    assert_eq!(ledger.victims(vec![listener(MIB)], false), []);
+    assert_eq!(ledger.victims(vec![listener(32 * MIB)], false), [(1, Verdict::BehindMessages)]);
+}
