@@ -230,6 +230,9 @@ async def start_replica(scene: Scene) -> None:
 
 async def stalled_replica(scene: Scene) -> None:
     await start_replica(scene)
+    primary = await scene.connect()
+    while "state=online" not in (await primary.info())["slave0"]:
+        await asyncio.sleep(0.1)
     scene.processes[-1].send_signal(signal.SIGSTOP)
     await scene.write(300 * MIB)
 

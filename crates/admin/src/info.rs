@@ -1,6 +1,6 @@
 //! The fields of a reply to INFO or CLUSTER INFO. It must never know connections.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use larder_cluster::layout::Address;
 
@@ -86,6 +86,15 @@ impl Info {
         self.0.iter().filter_map(move |(name, line)| {
             Some((name.strip_prefix(prefix)?, part(line, figure)?.parse().ok()?))
         })
+    }
+
+    /// The bytes in each account of working memory that is not empty. Other servers have none.
+    #[must_use]
+    pub fn working_memory(&self) -> BTreeMap<&str, u64> {
+        let accounts = self.0.iter().filter_map(|(name, bytes)| {
+            Some((name.strip_prefix("mem_working_")?, bytes.parse().ok().filter(|it| *it > 0)?))
+        });
+        accounts.collect()
     }
 
     /// The number of keys in all databases.

@@ -1,5 +1,7 @@
 //! The JSON form of a survey. Scripts depend on it, so fields may be added but not renamed. It must never know connections.
 
+use std::collections::BTreeMap;
+
 use larder_cluster::layout::{Finding, Layout, Node};
 use larder_cluster::{NodeId, SlotSet};
 use serde::{Serialize, Serializer};
@@ -43,6 +45,7 @@ struct NodeReport<'a> {
     keys: Option<u64>,
     used_memory: Option<u64>,
     maxmemory: Option<u64>,
+    working_memory: BTreeMap<&'a str, u64>,
     storage: Option<Storage<'a>>,
     full: bool,
     ops_per_sec: Option<u64>,
@@ -106,6 +109,7 @@ fn node<'a>(survey: &'a Survey, node: &'a Node) -> NodeReport<'a> {
         keys: info.map(Info::keys),
         used_memory: number("used_memory"),
         maxmemory: info.and_then(Info::memory_limit),
+        working_memory: info.map(Info::working_memory).unwrap_or_default(),
         storage: info.and_then(Info::storage),
         full: node.is_full,
         ops_per_sec: number("instantaneous_ops_per_sec"),

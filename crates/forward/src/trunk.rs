@@ -174,6 +174,11 @@ impl Window {
         self.sent < WINDOW_BYTES
     }
 
+    /// How many bytes it takes.
+    pub fn credit(&self) -> usize {
+        WINDOW_BYTES - self.sent
+    }
+
     /// Sends as many of `bytes` as the peer takes, and returns their number.
     #[inline]
     pub fn send(&mut self, stream: StreamId, bytes: &[u8], out: &mut Buffer) -> usize {

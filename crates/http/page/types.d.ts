@@ -15,6 +15,7 @@ export interface ClusterNode {
   product: string | null;
   keys: number | null;
   used_memory: number | null;
+  working_memory: Record<string, number>;
   maxmemory: number | null;
   storage: StorageTier | null;
   full: boolean;

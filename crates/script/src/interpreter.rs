@@ -22,7 +22,7 @@ use crate::scripts::{Script, ScriptDigest};
 /// Scripts whose constants an interpreter keeps; with more it begins anew, which takes less than a tenth of a millisecond.
 const LOADED_SCRIPTS_MAX: usize = 1000;
 /// Bytes of what it keeps for them.
-const LOADED_BYTES_MAX: usize = 16 * larder_base::limits::MIB;
+const LOADED_BYTES_MAX: usize = 2 * larder_base::limits::MIB;
 
 /// An interpreter with all libraries of scripts. It can go from thread to thread.
 ///

@@ -7,7 +7,7 @@
 //! | From | What happens |
 //! |---|---|
 //! | 1/3 in replies | A client with unread replies runs no further request. |
-//! | 1/2 | Memory is *short*: reads from sockets get smaller, and each large reply needs room. |
+//! | 1/2 | Memory is *short*: reads from sockets get smaller, and each large reply needs room. A client that does not read gets none. |
 //! | 3/4, 7/8 | Requests and replies that do not fit wait, the larger ones from 3/4 on. One client at a time may *overdraw*. |
 //! | All | Clients that cannot be slowed down are closed ([`victims`]). |
 
@@ -33,7 +33,7 @@ const MEDIUM_BYTES: usize = 256 * KIB;
 /// Resident memory that no account sees: the program, stacks, and pages that the allocators keep ready.
 const PROGRAM_BYTES: usize = 24 * MIB;
 /// The part of `maxmemory` that is set aside for fragmentation.
-const FRAGMENTATION_PART: usize = 12;
+const FRAGMENTATION_PART: usize = 8;
 /// A small cache gets this budget, although its room is smaller: with less, ordinary clients would wait.
 const BUDGET_BYTES_MIN: usize = 32 * MIB;
 /// Derived limits are rounded to this, so that they are seldom written while all workers read them.

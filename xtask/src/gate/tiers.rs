@@ -299,6 +299,7 @@ pub const LONG: Tier = Tier {
             ],
         )),
         timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
+        timed(step("memory-pressure", &[VALKEY_91], &[Check("memory")])),
         timed(step("key-prefixes", &[], &[Check("key-prefixes")])),
         timed(step("import-speed", &[REDIS_88], &[Check("import speed")])),
         timed(step("endure", &[], &[Check("endure")])),

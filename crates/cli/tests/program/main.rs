@@ -91,3 +91,4 @@ mod users;
 mod value_compression;
 mod waits;
 mod whole_slots;
+mod working_memory;

@@ -35,9 +35,9 @@ fn all_that_came_runs_though_no_more_will_come() {
     assert_eq!(server.ask("SETRANGE huge 99999999 x"), 100_000_000);
     assert_eq!(server.ask("SETRANGE long 999999 x"), 1_000_000);
     let (mut other, mut client) = (server.connect(), server.connect());
-    other.send("GET huge");
+    other.send("GETRANGE huge 0 -1");
     until("it takes all room", || {
-        server.ask("CLIENT LIST").text().lines().any(|line| line.contains("cmd=get "))
+        server.ask("CLIENT LIST").text().lines().any(|line| line.contains("cmd=getrange "))
     });
     let requests = format!("{}SET late 1\r\n", "GET long\r\n".repeat(30));
     client.send_bytes(&requests);

@@ -13,6 +13,11 @@ use crate::buffer::Buffer;
 /// Data stops at [`UNSENT_BYTES_MAX`], so only a peer that asks for answers without reading them gets this far.
 const OVERDUE_BYTES_MAX: usize = 32 << 20;
 
+/// The entry node holds a reply until it is whole. So only this many streams are in the middle of a long one at a time.
+const UNFINISHED_MAX: usize = 16;
+/// Less output than this never waits for that.
+const LONG_BYTES_MIN: usize = 32 << 10;
+
 /// What has happened to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Readiness {
@@ -40,7 +45,7 @@ struct Stream {
     unblock: Option<Unblock>,
     /// It is in [`Streams::changed`].
     is_changed: bool,
-    /// It is in [`Streams::stalled`].
+    /// It is in [`Streams::stalled`] or [`Streams::deferred`].
     is_stalled: bool,
 }
 
@@ -64,6 +69,10 @@ pub struct Streams {
     changed: VecDeque<StreamId>,
     /// Streams that found the trunk's output full.
     stalled: Vec<StreamId>,
+    /// Streams whose last write was longer than their credit.
+    unfinished: Vec<StreamId>,
+    /// Streams that wait to become one of those.
+    deferred: VecDeque<StreamId>,
 }
 
 impl Streams {
@@ -182,13 +191,43 @@ impl Streams {
     pub fn write(&mut self, id: StreamId, bytes: &[u8]) -> Option<usize> {
         let is_full = self.is_full();
         let stream = self.streams.get_mut(&id).filter(|stream| !stream.is_cancelled)?;
-        if !is_full {
-            return Some(stream.window.send(id, bytes, &mut self.output));
+        let credit = stream.window.credit();
+        let is_long = bytes.len() > credit.max(LONG_BYTES_MIN);
+        let begins = is_long && credit > 0 && !self.unfinished.contains(&id);
+        if is_full || (begins && self.unfinished.len() >= UNFINISHED_MAX) {
+            match std::mem::replace(&mut stream.is_stalled, true) {
+                true => {}
+                false if is_full => self.stalled.push(id),
+                false => self.deferred.push_back(id),
+            }
+            return Some(0);
         }
-        if !std::mem::replace(&mut stream.is_stalled, true) {
-            self.stalled.push(id);
+        let count = stream.window.send(id, bytes, &mut self.output);
+        if begins {
+            self.unfinished.push(id);
+        } else if !is_long && let Some(at) = self.unfinished.iter().position(|it| *it == id) {
+            self.unfinished.swap_remove(at);
+            self.resume_deferred(1);
         }
-        Some(0)
+        Some(count)
+    }
+
+    /// Gives the turn to the streams that wait with a long reply. Call it a few times a second: the clients of those that have
+    /// it may have stopped reading. Returns whether any waited.
+    pub fn rotate(&mut self) -> bool {
+        let has_waiting = !self.deferred.is_empty();
+        self.unfinished.clear();
+        self.resume_deferred(usize::MAX);
+        has_waiting
+    }
+
+    fn resume_deferred(&mut self, count: usize) {
+        for id in self.deferred.drain(..count.min(self.deferred.len())) {
+            if let Some(stream) = self.streams.get_mut(&id) {
+                stream.is_stalled = false;
+                stream.note_change(id, &mut self.changed);
+            }
+        }
     }
 
     /// Ends a stream after what was written to it.
@@ -231,5 +270,25 @@ impl Streams {
                 stream.note_change(id, &mut self.changed);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::trunk::WINDOW_BYTES;
+
+    #[test]
+    fn few_long_replies_are_under_way_and_stalled_ones_lose_their_turn() {
+        let (mut streams, long) = (Streams::default(), vec![0; 2 * WINDOW_BYTES]);
+        (0..40).for_each(|id| streams.open(id).unwrap());
+        let write = |streams: &mut Streams, id, bytes: &[u8]| {
+            streams.note_sent(streams.unsent().len());
+            streams.write(id, bytes) != Some(0)
+        };
+        assert_eq!((1..40).filter(|id| write(&mut streams, *id, &long)).count(), UNFINISHED_MAX);
+        assert!(write(&mut streams, 0, b"+OK\r\n"));
+        assert!(streams.rotate());
+        assert_eq!((1..40).filter(|id| write(&mut streams, *id, &long)).count(), UNFINISHED_MAX);
     }
 }

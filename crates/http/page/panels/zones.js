@@ -92,5 +92,17 @@ function nodeCard(node, { rates }) {
     html("p", { class: "address" }, node.address),
     figures,
     node.maxmemory !== null && bar((node.used_memory ?? 0) / node.maxmemory),
+    ...largestAccounts(node).map(([name, bytes]) =>
+      html("p", { class: "figures" }, html("span", {}, `held by ${name.replace("_", " ")}`), html("span", {}, format.bytes(bytes))),
+    ),
   );
+}
+
+/**
+ * The accounts of working memory that are large enough to matter, the largest first.
+ * @param {ClusterNode} node
+ */
+function largestAccounts(node) {
+  const accounts = Object.entries(node.working_memory).filter(([, bytes]) => bytes >= 4 * 1024 * 1024);
+  return accounts.sort(([, one], [, other]) => other - one).slice(0, 3);
 }

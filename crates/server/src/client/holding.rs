@@ -35,7 +35,8 @@ impl Client {
         let messages = if session.delivery.heard > 0 { output } else { 0 };
         let forwarded = match connection.replies.is_empty() {
             true => 0,
-            false => connection.replies.memory() + connection.forwarding.partial_bytes,
+            // A request is also in its link's buffer, and the buffer of a reply has room to grow.
+            false => 2 * (connection.replies.memory() + connection.forwarding.partial_bytes),
         };
         let queued = session.multi.as_ref().map_or(0, |multi| multi.bytes);
         let (requests, input_needed) = match connection.batched {

@@ -116,6 +116,13 @@ impl Trunk {
         self.streams.lock().has_news()
     }
 
+    /// See [`Streams::rotate`].
+    pub fn rotate(&self) {
+        if self.streams.lock().rotate() {
+            self.put_on_agenda();
+        }
+    }
+
     /// Ends the connection, and cancels all streams.
     pub fn close(&self) {
         self.socket.shutdown();

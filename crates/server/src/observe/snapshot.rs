@@ -122,6 +122,7 @@ impl<'s> Snapshot<'s> {
     pub fn of_reports(server: &'s Server, now: Millis) -> Snapshot<'s> {
         // Memory that no reader of the journal needs any more is not shown as used.
         server.node.engine.journal.trim();
+        server.review_working_memory();
         // The snapshot's own allocations are gone when its reader sees the figure.
         let used = server.note_memory();
         let (totals, replicated) = server.reports.totals(server.applier_number());

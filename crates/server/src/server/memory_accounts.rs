@@ -58,8 +58,6 @@ impl Server {
         ledger.set(Account::Snapshots, node.snapshot_bytes());
         ledger.charge_deleted_values();
         ledger.divide();
-        if !engine.tracking.is_idle() {
-            engine.tracking.limit_memory(ledger.share(tracking, [1, 3]));
-        }
+        engine.tracking.limit_memory(ledger.share(tracking, [1, 3]));
     }
 }

@@ -152,6 +152,7 @@ impl Worker {
         self.close_overdue(state);
         self.relieve_stalled(state);
         self.review_memory(state);
+        self.rotate_streams();
         self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
         // A pause may have been weakened: they look again, and wait on if it holds them still.
         self.queues.again.append(&mut self.queues.paused);

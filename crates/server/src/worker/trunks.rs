@@ -171,6 +171,11 @@ impl Worker {
         );
     }
 
+    /// Lets the streams of each trunk take turns with their long replies.
+    pub(super) fn rotate_streams(&self) {
+        self.trunks.by_number.values().for_each(|served| served.trunk.rotate());
+    }
+
     /// Writes each trunk that has something to send, once.
     pub(super) fn flush_trunks(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let mut due = std::mem::take(&mut self.trunks.due);

@@ -123,7 +123,10 @@ impl Charge {
         }
         self.ledger.get_or_insert_with(|| Arc::clone(ledger));
         self.is_stale = true;
-        if !self.overdraws && !ledger.fits(size, size.saturating_sub(held.max(claim.granted))) {
+        // Clients that do not read leave half of the room, in which one of them can take its pipeline to the end.
+        let is_restrained = self.held.largest_piece > 0 && ledger.is_short();
+        let more = size.saturating_sub(held.max(claim.granted));
+        if !self.overdraws && (is_restrained || !ledger.fits(size, more)) {
             claim.awaited = size;
             return false;
         }

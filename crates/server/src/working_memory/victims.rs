@@ -12,6 +12,9 @@ pub const STALL_MS_MAX: i64 = 5_000;
 /// The same while the clients exceed their room.
 pub const STALL_MS_MAX_IN_EXCESS: i64 = 500;
 
+/// The same while they exceed it by a quarter. Forwarded replies can arrive faster than any client is asked to wait.
+const STALL_MS_MAX_IN_DANGER: i64 = 20;
+
 /// A client that could be closed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Holder {
@@ -55,7 +58,11 @@ impl Ledger {
             (self.excess(), if is_awaited { self.room() / 8 } else { 0 });
         let mut victims = Vec::new();
         for Holder { token, bytes, unread_messages, stalled_ms, overdraws } in holders {
-            let patience = if self.is_huge(bytes) { STALL_MS_MAX } else { STALL_MS_MAX_IN_EXCESS };
+            let patience = match (self.is_huge(bytes), self.is_huge(excess)) {
+                (true, _) => STALL_MS_MAX,
+                (false, false) => STALL_MS_MAX_IN_EXCESS,
+                (false, true) => STALL_MS_MAX_IN_DANGER,
+            };
             let exceeds = excess > 0 && !overdraws && stalled_ms >= patience;
             let obstructs = wanted > 0 && stalled_ms >= STALL_MS_MAX;
             if excess > 0 && unread_messages >= behind_min {

@@ -23,6 +23,7 @@ pub mod json_differential;
 pub mod key_prefixes;
 pub mod manifests;
 pub mod memcached;
+pub mod memory;
 pub mod modules;
 pub mod monitoring;
 pub mod object_store;

@@ -10,7 +10,7 @@ use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
 use larder_engine::request::OwnedArgs;
-use larder_net::{ReadOutcome};
+use larder_net::ReadOutcome;
 use larder_protocol::Reply;
 use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
 
