@@ -302,7 +302,9 @@ impl Worker {
 
     /// What runs from here on happens now.
     fn take_time(&mut self) {
-        (self.now, self.timed) = (now(), Ticks::now());
+        // In this order, a process pause between the two readings cannot make an old time look fresh.
+        self.timed = Ticks::now();
+        self.now = now();
     }
 
     /// Takes the time anew if what has run made it old: a key must live for as long as it was promised to after the reply.

@@ -173,9 +173,7 @@ impl Core {
 
     /// Takes an event in. Execute what [`Core::poll`] returns afterwards.
     pub fn handle(&mut self, now: Millis, event: Event) {
-        let before = self.now;
-        self.now = before.max(now);
-        self.notice_standstill(before);
+        self.advance_clock(now);
         self.expire_manual_failover();
         match event {
             Event::Tick => self.tick(),
@@ -227,7 +225,7 @@ impl Core {
     /// # Errors
     /// Why the command is refused.
     pub fn command(&mut self, now: Millis, command: Command) -> Result<String, CommandError> {
-        self.now = self.now.max(now);
+        self.advance_clock(now);
         let result = self.execute_at_once(command);
         self.settle();
         result
@@ -261,6 +259,12 @@ impl Core {
     #[must_use]
     pub const fn config_epoch(&self) -> u64 {
         self.members.me.config_epoch
+    }
+
+    fn advance_clock(&mut self, now: Millis) {
+        let before = self.now;
+        self.now = before.max(now);
+        self.notice_standstill(before);
     }
 
     fn data_reported(&mut self, mut report: DataReport) {

@@ -198,8 +198,12 @@ impl Cluster {
         let is_demoted = newest.role != Role::Primary && self.table.read().role == Role::Primary;
         // The system's clock is read first, so that a pause between the two readings makes the deadline earlier.
         let moment = now();
-        let left = if is_demoted { -1 } else { core.deadline().since(self.clock()).max(-1) };
-        self.deadline.store(moment.saturating_add(left).0, Ordering::Relaxed);
+        let left = core.deadline().since(self.clock());
+        // A worker compares with the time that it read before its request, which may be any time ago. So a deadline that
+        // has passed must lie before every such reading, and not merely before this one.
+        let deadline =
+            if is_demoted || left <= 0 { i64::MIN } else { moment.saturating_add(left).0 };
+        self.deadline.store(deadline, Ordering::Relaxed);
     }
 
     /// The table that decides about a slot.
@@ -393,5 +397,25 @@ impl Cluster {
         }
         self.open.store(&open);
         *self.table.write() = table;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_cluster::membership::{Settings, Start};
+
+    use super::*;
+
+    #[test]
+    fn a_passed_deadline_also_stops_a_worker_that_read_the_clock_before_the_bus() {
+        const HOUR_MS: i64 = 3_600_000;
+        let cluster = Cluster::new(true);
+        let settings = Settings { node_timeout_ms: 600_000, ..Settings::default() };
+        let last_run_at = |at| Core::new(settings.clone(), Start::default(), at).unwrap();
+        let read_by_worker = now().saturating_add(-10);
+        cluster.fence(&last_run_at(cluster.clock()));
+        assert!(cluster.is_before_deadline(read_by_worker));
+        cluster.fence(&last_run_at(cluster.clock().saturating_add(-HOUR_MS)));
+        assert!(!cluster.is_before_deadline(read_by_worker));
     }
 }
