@@ -216,6 +216,12 @@ impl Cluster {
         Arc::clone(&self.table.read())
     }
 
+    /// The table in which to look up a node that a client names. It has every node that CLUSTER NODES has shown, even while
+    /// nodes.conf is still being written.
+    fn newest_table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.newest.read())
+    }
+
     /// Whether a failover by hand, or the last step of a move of slots, holds writes back.
     pub fn pauses_writes(&self, now: Millis) -> bool {
         now.0 < self.paused_until.load(Ordering::Relaxed) || self.slot_jobs.pauses_writes(now)

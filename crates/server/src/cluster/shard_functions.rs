@@ -26,7 +26,7 @@ fn are_missed_by(server: &dyn ClusterHost, target: NodeId) -> bool {
     if server.node().functions.read(|all| all.libraries().next().is_none()) {
         return false;
     }
-    let table = server.cluster().table();
+    let table = server.cluster().newest_table();
     let is_own = |slot| table.owner(slot).is_some_and(|node| node.id == target);
     table.node(target).is_some_and(|node| !node.is_replica)
         && !(0..).map_while(Slot::new).any(is_own)
@@ -78,7 +78,7 @@ pub fn set_slot(
 }
 
 fn copy(server: &dyn ClusterHost, target: NodeId) -> Result<(), PeerError> {
-    let table = server.cluster().table();
+    let table = server.cluster().newest_table();
     let node = table.node(target).ok_or(PeerError::Connect)?;
     let libraries =
         server.node().functions.read(|all| all.libraries().cloned().collect::<Vec<_>>());

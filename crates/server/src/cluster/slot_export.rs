@@ -112,7 +112,7 @@ pub fn begin(
         if *target == me {
             return fail("Target node can not be this node.".to_owned());
         }
-        match table.node(*target) {
+        match server.cluster().newest_table().node(*target) {
             None => return fail(format!("Unknown node name: {target}")),
             Some(node) if node.is_replica => {
                 return fail("Target node is not a primary node.".to_owned());
@@ -216,7 +216,7 @@ struct Export<'s> {
 
 impl<'s> Export<'s> {
     fn connect(server: &'s Arc<dyn ClusterHost>, job: &'s SlotJob) -> Result<Export<'s>, End> {
-        let (config, table) = (server.node().config(), server.cluster().table());
+        let (config, table) = (server.node().config(), server.cluster().newest_table());
         let Some(node) = table.node(job.target) else {
             return End::failed("The target node is not known any more");
         };
