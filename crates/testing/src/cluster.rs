@@ -99,7 +99,7 @@ impl ClusterSetup {
                 cluster.replicate(number, *primary)?;
             }
         }
-        cluster.try_settled()?;
+        cluster.finish_joining()?;
         Ok(cluster)
     }
 
@@ -150,7 +150,14 @@ impl Cluster {
         if let Some(primary) = primary {
             self.replicate(self.nodes.len() - 1, primary)?;
         }
-        self.try_settled()
+        self.finish_joining()
+    }
+
+    /// CLUSTER NODES is ahead of nodes.conf, and of the routing that waits for that file. Both have caught up when
+    /// SAVECONFIG answers, so a test finds the same cluster however soon it uses or kills a node.
+    fn finish_joining(&self) -> io::Result<()> {
+        self.try_settled()?;
+        self.iter().try_for_each(|node| node.try_ask("CLUSTER SAVECONFIG").map(drop))
     }
 
     /// Introduces every pair of nodes, which is quicker than gossip. A handshake that has timed out is repeated.

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use crate::failure::{print_end_on_failure, remember_panics};
+
 /// A new folder that is removed when it is dropped. If the test fails, the end of its file `log` is printed first.
 pub struct Folder(pub PathBuf);
 
@@ -16,6 +18,7 @@ impl Folder {
     /// If the folder of temporary files is not writable.
     pub fn new(name: &str) -> Folder {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        remember_panics();
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(format!("larder-{name}-{process}-{number}"));
         // A killed process with the same id may have left its files here.
@@ -51,15 +54,5 @@ impl Drop for Folder {
     fn drop(&mut self) {
         print_end_on_failure(&self.path("log"));
         let _ = fs::remove_dir_all(&self.0);
-    }
-}
-
-pub(crate) fn print_end_on_failure(path: &Path) {
-    if std::thread::panicking()
-        && let Ok(log) = fs::read_to_string(path)
-    {
-        let lines: Vec<&str> = log.lines().collect();
-        let last = lines.get(lines.len().saturating_sub(30)..).unwrap_or_default();
-        eprintln!("{} ends with:\n{}", path.display(), last.join("\n"));
     }
 }

@@ -11,6 +11,7 @@
 
 mod client;
 mod cluster;
+mod failure;
 mod folder;
 mod info;
 mod patience;

@@ -5,7 +5,8 @@ use std::process::{Child, Command, ExitStatus};
 use std::{fs, io};
 
 use crate::client::Client;
-use crate::folder::{Folder, print_end_on_failure};
+use crate::failure::{print_end_on_failure, remember_panics};
+use crate::folder::Folder;
 use crate::or_fail;
 use crate::reply::Reply;
 use crate::request::Request;
@@ -36,6 +37,7 @@ impl Server {
 
     /// Runs a command that listens on `port`, and returns at once.
     pub fn launch(mut command: Command, port: u16) -> io::Result<Server> {
+        remember_panics();
         let home = Folder(home_of(port));
         fs::create_dir_all(&home.0)?;
         if command.get_current_dir().is_none() {
