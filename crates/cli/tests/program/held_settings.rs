@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
-use larder_testing::{Client, Folder, Server, free_ports, until};
+use larder_testing::{Client, Folder, Server, free_ports, try_settled_at, until};
 
 use crate::harness::{PROGRAM, larder, refusal, start_exactly};
 
@@ -90,6 +90,7 @@ fn knows(port: u16, count: usize) -> bool {
 fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
     let (folder, first) = (Folder::new("settings"), free_ports(12));
     let ports: Vec<u16> = (first..first + 12).step_by(2).collect();
+    // The nodes are joined by hand, because the kit's builder would write their files.
     let launch = |port: &u16| start(&folder, *port, CLUSTER, &[]);
     let mut nodes: Vec<Server> = ports[..4].iter().map(launch).collect();
     let (down, cut_off) = (ports[2], ports[3]);
@@ -108,6 +109,7 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
         admin(cut_off).ask(format!("CLUSTER REPLICATE {}", admin(first).ask("CLUSTER MYID"))),
         "OK"
     );
+    try_settled_at(ports[..4].iter().copied(), |port| Ok(admin(port))).unwrap();
     let digest = change(cut_off, "USER shop 4 on >basket ~shop:* +@read LIMITS shop max-rate=100");
     ports[..4].iter().for_each(|port| until_held(*port, &digest));
     assert_eq!(login(down, "shop basket"), "OK");

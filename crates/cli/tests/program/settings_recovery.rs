@@ -38,6 +38,15 @@ fn until_state(node: &Server, state: &str) {
     });
 }
 
+/// Until then a replica may be loading its full sync, and refuse any command for that reason.
+#[track_caller]
+fn until_linked(replica: &Server) {
+    until("the replica has synced", || {
+        let info = replica.try_connect().and_then(|mut client| client.try_info("replication"));
+        info.is_ok_and(|info| info.has("master_link_status", "up"))
+    });
+}
+
 fn pair() -> Operated {
     let primary = template().start();
     let replica = template().start_replica_of(&primary);
@@ -87,6 +96,7 @@ fn a_member_by_meet_fetches_the_secret_or_is_not_promoted() {
         node.ask(format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].port));
         let replicate = format!("CLUSTER REPLICATE {}", nodes[0].id());
         until("it replicates", || node.try_ask(&replicate).is_ok());
+        until_linked(&node);
         nodes.nodes.push(node);
     }
     until_state(&nodes[1], "current");
@@ -95,7 +105,8 @@ fn a_member_by_meet_fetches_the_secret_or_is_not_promoted() {
     until("the primary knows that it cannot stand", || {
         nodes[0].ask("CLUSTER NODES").contains("nofailover")
     });
-    assert!(nodes[2].ask_error("CLUSTER FAILOVER TAKEOVER").starts_with("NOSECRET"));
+    let refusal = nodes[2].ask_error("CLUSTER FAILOVER TAKEOVER");
+    assert!(refusal.starts_with("NOSECRET"), "{refusal}");
     run(&nodes, "failover @2", 1, &["larder cluster add"]);
     run(&nodes, "fix @0", 0, &["secret"]);
     until_state(&nodes[2], "current");
@@ -152,6 +163,7 @@ fn settings_that_have_diverged_block_changes_until_one_side_is_kept() {
     pair[1].ask("REPLICAOF NO ONE");
     pair[1].ask("SETTINGS CHANGE USER tester 2 on >test");
     pair[1].ask(format!("REPLICAOF 127.0.0.1 {}", pair[0].port));
+    until_linked(&pair[1]);
     until_state(&pair[0], "diverged");
     assert!(accepts(&pair[1], "tester test") && !accepts(&pair[0], "tester test"));
     run(&pair, "config set @1 hz 20", 1, &["settings keep"]);

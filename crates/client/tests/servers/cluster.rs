@@ -111,6 +111,8 @@ async fn over_all_slots(client: &Client) {
         Some(Notice::Message { channel: "other".into(), payload: "x".into() })
     );
 
+    // A replica that is fresh enough may still lack the latest writes.
+    assert_eq!(client.query::<u64>(cmd("WAIT").arg(1).arg(0)).await.unwrap(), 1);
     let before = client.stats().replica_reads;
     until("a replica is known to be fresh enough", || async {
         let read = cmd("GET").key("key:100").read_from(ReadFrom::replicas(PATIENCE));

@@ -40,25 +40,24 @@ fn links_use_tls_host_names_and_the_password() {
     let (folder, first) = (Folder::new("forward-tls"), free_ports(6));
     let path = |name: &str| folder.path(name).display().to_string();
     assert!(run(&["tls-init", &path("")]).status.success());
-    let node = |at: u16| {
-        with_tls(larder(), &folder.0, first + 2 + at)
-            .port(first + at)
-            .cluster_enabled()
-            .password("pw")
-            .option("forward-port", first + 4 + at)
-            .args(&["--tls-cluster", "yes", "--cluster-announce-ip", "localhost"])
-            .start()
+    let common = larder().port(first).password("pw").args(&[
+        "--tls-cluster",
+        "yes",
+        "--cluster-announce-ip",
+        "localhost",
+    ]);
+    let with_ports = |number, node| {
+        let port = first + u16::try_from(number).unwrap();
+        with_tls(node, &folder.0, port + 2)
+            .option("forward-port", port + 4)
+            .option("cluster-port", port + 10_000)
     };
-    let _nodes = [0, 1].map(node);
-    let [mut one, mut two] = [first, first + 1].map(Plain::to);
-    one.expect("AUTH pw; CLUSTER ADDSLOTSRANGE 0 8191", "OK; OK");
-    two.expect("AUTH pw; CLUSTER ADDSLOTSRANGE 8192 16383", "OK; OK");
-    two.expect(&format!("CLUSTER MEET 127.0.0.1 {}", first + 2), "OK");
+    let cluster = common.cluster(2, 0).each(with_ports).start();
     let mut client = Plain::to(first + 4);
     client.expect("GET a; AUTH pw", "NOAUTH Authentication required.; OK");
     client.expect("MSET a 1 b 2; SETRANGE a 3000000 x", "OK; 3000001");
     assert_eq!(client.ask("GET a").len(), 3_000_001);
-    two.expect_in_last("CLIENT LIST", &format!("laddr=127.0.0.1:{}", first + 3));
+    assert!(cluster[1].ask("CLIENT LIST").contains(format!("laddr=127.0.0.1:{}", first + 3)));
 }
 
 #[test]
