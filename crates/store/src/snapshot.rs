@@ -368,6 +368,8 @@ pub struct Snapshot {
     order: Vec<(DbIndex, DbIndex)>,
     /// The settings and the marks of a region at the cut, for the writer to save with the data.
     pub region_state: Option<[Vec<u8>; 2]>,
+    /// `rdb-key-save-delay` at the cut. The writer's thread may start after the option has changed again.
+    pub key_delay: i64,
     /// Where the walk is: physical database, slot, bucket.
     at: (usize, u16, usize),
     current: Option<Big>,
@@ -411,6 +413,7 @@ impl Keyspace {
             lane,
             order: dbs.map(|db| (db, self.physical(db))).collect(),
             region_state: None,
+            key_delay: 0,
             at: (0, 0, 0),
             current: None,
             waiting: Vec::new(),

@@ -39,7 +39,7 @@ pub fn write(
     mut progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
     let mut base = Base::new(&server.node().budget.staged);
-    let mut pace = Pace::of(server.node().config().rdb_key_save_delay);
+    let mut pace = Pace::of(snapshot.key_delay);
     let step = if pace.is_slow() { 1 } else { STEP };
     if let Some([settings, marks]) = &snapshot.region_state {
         sink.write_all(&super::region_state::record([settings, marks]))?;
@@ -71,7 +71,7 @@ pub fn write_slots(
     progress: impl Fn(usize, usize),
 ) -> Result<(), SaveError> {
     let mut base = Base::new(&server.budget.staged);
-    let mut pace = Pace::of(server.config().rdb_key_save_delay);
+    let mut pace = Pace::of(snapshot.key_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     let mut wanted = false;
     let has = |key: &[u8]| slots.contains(Slot::of_key(key));

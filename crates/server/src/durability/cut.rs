@@ -25,7 +25,7 @@ pub struct Cut {
 impl Cut {
     /// Where the journal is when this snapshot begins. Only in the exclusive section.
     pub fn of(server: &Node, mut snapshot: Snapshot) -> Cut {
-        snapshot.region_state = region_state::of(server);
+        note_state(server, &mut snapshot);
         let journal = &server.engine.journal;
         if journal.records_effects() {
             // A reader that begins here knows no database.
@@ -55,6 +55,12 @@ pub fn whole(server: &Node) -> Result<Snapshot, Busy> {
         return Err(Busy);
     }
     let mut snapshot = server.engine.keyspace.begin_snapshot()?;
-    snapshot.region_state = region_state::of(server);
+    note_state(server, &mut snapshot);
     Ok(snapshot)
+}
+
+/// Adds what the writer must take from the moment of the cut, besides the data.
+fn note_state(server: &Node, snapshot: &mut Snapshot) {
+    snapshot.region_state = region_state::of(server);
+    snapshot.key_delay = server.config().rdb_key_save_delay;
 }

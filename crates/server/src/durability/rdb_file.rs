@@ -125,7 +125,7 @@ fn write_keys(
         (has_stamps || db != DbIndex::SHADOW)
             && only.is_none_or(|only| only.contains(&KeyFingerprint::of(key)))
     };
-    let mut pace = Pace::of(server.node().config().rdb_key_save_delay);
+    let mut pace = Pace::of(snapshot.key_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
     loop {
         let more = snapshot.step_where(&server.engine().keyspace, step, &is_wanted, &mut |item| {
