@@ -12,7 +12,7 @@ pub fn memory() -> Option<u64> {
     [memory_of_machine(), memory_of_group()].into_iter().flatten().min()
 }
 
-/// The limit of the control group that this process runs in, if it has one: beyond it the kernel kills the process.
+/// The limit of the control group that this process runs in, if it has one: beyond it the kernel kills or throttles the process.
 pub fn memory_of_group() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     limit(&groups, Path::new(MOUNT))
@@ -47,17 +47,19 @@ fn limit(groups: &str, mount: &Path) -> Option<u64> {
     let of = |line: &str| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, group) = rest.split_once(':')?;
-        let (folder, file) = match controllers {
-            "" => (mount.to_owned(), "memory.max"),
+        let (folder, files): (_, &[&str]) = match controllers {
+            // Above `memory.high` the kernel slows a process down so much that it stops serving.
+            "" => (mount.to_owned(), &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|name| name == "memory") => {
-                (mount.join("memory"), "memory.limit_in_bytes")
+                (mount.join("memory"), &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
         // In a container the path may be that of the host, which is not there: the mount itself is the group then.
         let group = Path::new(group.trim_start_matches('/'));
-        let limits = group.ancestors().filter_map(|group| {
-            fs::read_to_string(folder.join(group).join(file)).ok()?.trim().parse::<u64>().ok()
+        let paths = group.ancestors().flat_map(|group| files.iter().map(|file| group.join(file)));
+        let limits = paths.filter_map(|path| {
+            fs::read_to_string(folder.join(path)).ok()?.trim().parse::<u64>().ok()
         });
         limits.min()
     };
@@ -74,6 +76,8 @@ mod tests {
         let mount = std::env::temp_dir().join(format!("larder-cgroup-{}", std::process::id()));
         for (group, file, text) in [
             ("a/b", "memory.max", "max\n"),
+            ("a/b", "memory.high", "max\n"),
+            ("a/c", "memory.high", "268435456\n"),
             ("a", "memory.max", "1073741824\n"),
             ("memory/docker/x", "memory.limit_in_bytes", "9223372036854771712\n"),
             ("memory", "memory.limit_in_bytes", "536870912\n"),
@@ -82,6 +86,7 @@ mod tests {
             fs::write(mount.join(group).join(file), text).unwrap();
         }
         assert_eq!(limit("0::/a/b\n", &mount), Some(1 << 30));
+        assert_eq!(limit("0::/a/c\n", &mount), Some(256 << 20));
         assert_eq!(limit("0::/\n", &mount), None);
         assert_eq!(limit("5:cpu:/a\n4:memory,x:/docker/x\n", &mount), Some(512 << 20));
         // The path is that of the host.
