@@ -16,6 +16,7 @@ pub mod handed_over;
 pub mod listening;
 pub mod memcached;
 pub mod memory;
+pub mod reclaiming;
 pub mod script_flags;
 pub mod settings;
 pub mod slot_wait;

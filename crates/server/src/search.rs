@@ -10,6 +10,8 @@ pub mod rights;
 pub mod stored;
 pub mod upkeep;
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 
@@ -51,6 +53,8 @@ struct Catalog {
     all: RwLock<Vec<(Definition, Arc<LiveIndex>)>>,
     retired: Mutex<Vec<Index>>,
     cursors: Arc<Mutex<Cursors<Owner>>>,
+    /// The keys that are being loaded are not indexed ([`stored::defer_if_full`]).
+    is_deferred: AtomicBool,
     /// The thread of [`upkeep`].
     thread: OnceLock<Thread>,
 }
@@ -152,7 +156,7 @@ impl Subscriber for Catalog {
         change: KeyChange,
         record: Option<Readable<'_>>,
     ) {
-        if db == INDEXED {
+        if db == INDEXED && !self.is_deferred.load(Relaxed) {
             let all = self.all.read();
             for (_, index) in all.iter().filter(|(_, index)| index.schema.covers(key)) {
                 match (change, record) {

@@ -221,8 +221,13 @@ fn without_tls(reason: &str) -> String {
 
 fn start_chores(server: &Arc<Server>) -> std::io::Result<()> {
     crate::node::defragmentation::start(server)?;
+    crate::node::reclaiming::start(server)?;
     crate::node::compression::start(server)?;
-    crate::search::upkeep::start(server, crate::control::search::definitions::drop_abandoned)?;
+    crate::search::upkeep::start(
+        server,
+        crate::control::search::definitions::drop_abandoned,
+        Server::make_room_in_background,
+    )?;
     crate::observe::sizing::start(server)
 }
 

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | Above 90 % of `maxmemory` | The `spill` thread moves the coldest values to disk (`spilling`) |
 //! | Above `maxmemory`, in the state [`State::Ok`] | Writes wait for it (`node::budget`) |
-//! | Above `maxmemory`, in any other state | The eviction policy applies, as it does without the tier |
+//! | Above `maxmemory`, in any other state | The eviction policy applies to the keys whose eviction helps (`shortage`) |
 //!
 //! The `read-N` threads fetch the values that parked requests wait for (`reading`). The `compact` thread gives space back
 //! (`compacting`).
@@ -13,6 +13,8 @@
 mod compacting;
 pub mod files;
 mod reading;
+mod shortage;
+mod space;
 mod spilling;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,12 +24,13 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use larder_engine::restrictions::Restriction;
-use larder_store::cold;
+use larder_store::{Thresholds, cold};
 use larder_tier::{Reads, Storage};
 use parking_lot::Mutex;
 
 use self::files::Folder;
 pub use self::reading::{Damage, Deferral, unreadable};
+pub use self::shortage::{ColdVictims, Shortage};
 pub use self::spilling::Loading;
 use crate::config::Config;
 use crate::node::budget::Spilling;
@@ -82,13 +85,17 @@ pub struct Runtime {
     pub counts: Counts,
     /// The cold keys.
     pub stubs: Stubs,
+    /// Whether eviction has run out of victims.
+    pub shortage: Shortage,
     /// Damaged values whose keys are yet to be deleted.
     pub damage: Mutex<Vec<Damage>>,
     /// When the node began to hand its shard over because of them; else 0.
     pub resigned_at: AtomicU64,
     /// `maxmemory`, which counts on a replica too.
     maxmemory: AtomicUsize,
-    maxstorage: AtomicU64,
+    space: space::Space,
+    /// For hashes that return from disk. The parts that they use never change.
+    thresholds: Thresholds,
     spills_all: AtomicBool,
     /// The policy can evict any key.
     evicts_any: AtomicBool,
@@ -114,6 +121,21 @@ enum Obstacle {
     /// The files have had no room since then.
     NoRoom(u64),
     Lasting(State),
+}
+
+impl Obstacle {
+    /// Whether the disk has refused a write, or has had no room or given no answer for long.
+    fn is_of_disk(self) -> bool {
+        match self {
+            Obstacle::None => false,
+            Obstacle::Lasting(state) => state != State::Exhausted,
+            Obstacle::Writing(since) | Obstacle::NoRoom(since) => is_overdue(since),
+        }
+    }
+}
+
+fn is_overdue(since: u64) -> bool {
+    micros().saturating_sub(since) > PATIENCE_MICROS
 }
 
 /// The sums over all stubs.
@@ -201,7 +223,9 @@ pub fn start<S: TierHost>(server: &Arc<S>) -> Result<(), String> {
         damage: Mutex::default(),
         resigned_at: AtomicU64::new(0),
         maxmemory: AtomicUsize::new(0),
-        maxstorage: AtomicU64::new(0),
+        space: space::Space::default(),
+        shortage: Shortage::default(),
+        thresholds: server.engine().settings.thresholds,
         spills_all: AtomicBool::new(false),
         evicts_any: AtomicBool::new(false),
         is_pressed: AtomicBool::new(false),
@@ -222,7 +246,7 @@ pub fn start<S: TierHost>(server: &Arc<S>) -> Result<(), String> {
     // The `spill` thread frees values as fast as the workers store them.
     larder_heap::wait_for_room();
     server.tier().configure(server.node(), &config);
-    runtime.review_limit();
+    runtime.plan_space(&config);
     let spawn = |name: String, work: fn(&Runtime, &Node)| {
         let (runtime, server) = (Arc::clone(&runtime), Arc::clone(server));
         let thread =
@@ -262,9 +286,19 @@ impl Tier {
         tier.spills_all.store(config.storage_spill_all, Relaxed);
         tier.evicts_any
             .store(node.engine.settings.eviction.is_some_and(|it| !it.volatile_only), Relaxed);
-        tier.maxstorage.store(config.maxstorage, Relaxed);
+        tier.space.configure(config, tier.folder.shares_disk_with_dir());
         wake(&tier.spiller);
         wake(&tier.compactor);
+    }
+
+    /// The memory of the cold values that are being read, or that requests hold.
+    pub fn read_bytes(&self) -> usize {
+        self.get().map_or(0, |tier| tier.reads.held_bytes())
+    }
+
+    /// The memory of the batches that wait for the disk.
+    pub fn write_bytes(&self) -> usize {
+        self.get().map_or(0, |tier| tier.storage.writing_bytes())
     }
 
     /// Whether the tier will make room in memory, so that no key must be evicted and no write refused.
@@ -283,16 +317,24 @@ impl Tier {
 impl Runtime {
     /// Whether it takes further values.
     pub fn state(&self, node: &Node) -> State {
-        let is_overdue = |since: u64| micros().saturating_sub(since) > PATIENCE_MICROS;
         match *self.obstacle.lock() {
             Obstacle::Lasting(state) => return state,
             Obstacle::Writing(since) if is_overdue(since) => return State::Failing,
             Obstacle::NoRoom(since) if is_overdue(since) => return State::Full,
+            // A snapshot keeps the files that compaction has emptied, perhaps for minutes. A cache need not wait for it.
+            Obstacle::NoRoom(since)
+                if node.engine.keyspace.has_snapshot()
+                    && self.evicts_any.load(Relaxed)
+                    && node.maxmemory.load(Relaxed) > 0
+                    && micros().saturating_sub(since) > PATIENCE_MICROS / 10 =>
+            {
+                return State::Full;
+            }
             Obstacle::None | Obstacle::Writing(_) | Obstacle::NoRoom(_) => {}
         }
         // The entries of flushed keys count until the background has freed their stubs.
         let is_freeing = || node.background.waiting() > 0 && !node.engine.keyspace.has_snapshot();
-        if self.storage.is_full() && !is_freeing() {
+        if self.is_full(node) && !is_freeing() {
             State::Full
         } else if self.is_crowded() && !is_freeing() {
             State::Exhausted
@@ -322,6 +364,14 @@ impl Runtime {
         }
     }
 
+    /// The most that the cold values of all requests but one may take together.
+    pub fn read_bytes_max(&self) -> usize {
+        match self.maxmemory.load(Relaxed) {
+            0 => usize::MAX,
+            maxmemory => (maxmemory / 32).max(2 << 20),
+        }
+    }
+
     /// Whether reads have failed of late.
     pub fn fails_reads(&self) -> bool {
         let failed_at = self.read_failed_at.load(Relaxed);
@@ -343,13 +393,13 @@ impl Runtime {
         most > 0 && self.evicts_any.load(Relaxed) && self.stubs.memory() > most
     }
 
-    /// Sets the limit of the files from `maxstorage` and from the room in their file system.
-    fn review_limit(&self) {
-        let possible = self.folder.free_bytes().map(|free| free + self.storage.usage().files);
-        // Other files need room too, such as the log.
-        let possible = possible.map_or(u64::MAX, |bytes| bytes / 100 * 95);
-        let wanted = Some(self.maxstorage.load(Relaxed)).filter(|bytes| *bytes > 0);
-        self.storage.set_limit(wanted.map_or(possible, |bytes| bytes.min(possible)));
+    /// Whether the live values fill the files. A replica does not wait for them to fall further first: its primary may be
+    /// filling its own files meanwhile, and those values would stay in memory.
+    fn is_full(&self, node: &Node) -> bool {
+        match node.maxmemory.load(Relaxed) {
+            0 => self.storage.usage().live >= self.storage.live_max(),
+            _ => self.storage.is_full(),
+        }
     }
 
     fn is_pinned(&self) -> impl Fn(u64) -> bool {
@@ -364,7 +414,7 @@ impl Spilling for Runtime {
             return false;
         }
         wake(&self.spiller);
-        excess > self.margin() && self.state(node) == State::Ok
+        excess > self.margin() && (self.state(node) == State::Ok || self.shortage.holds_writes())
     }
 }
 

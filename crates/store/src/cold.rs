@@ -16,6 +16,7 @@ use larder_tier::Address;
 pub use self::loading::BulkReader;
 pub(crate) use self::loading::{StubCopy, load_sorted, take_part};
 pub use self::moving::{Admission, Presence, Sweep};
+use crate::value::Thresholds;
 
 /// Stubs that a reader of many values sorts together. The more there are, the more of them are neighbours on disk.
 pub(crate) const SORTED_TOGETHER: usize = 32 << 10;
@@ -80,6 +81,9 @@ pub trait Source: Send + Sync {
 
     /// Reads the values of many entries, which are sorted by address, and returns a result for each.
     fn read_sorted(&self, entries: &[(&[u8], Address)]) -> Vec<Result<Vec<u8>, Unreadable>>;
+
+    /// The hasher and the limits with which a hash that is not packed is built again.
+    fn thresholds(&self) -> Thresholds;
 
     /// Whether a value that is read for the second time should stay in memory.
     fn has_room(&self) -> bool;

@@ -1,5 +1,8 @@
 //! The reads that requests wait for. All who need an entry share one read, and its bytes stay in memory for as long as one
 //! of them holds it. The caller's threads do the reading. Times are microseconds of any steady clock.
+//!
+//! The bytes of all reads are bounded ([`Claim::may_read`]). One request at a time has the *turn*, which lets it exceed the
+//! bound, so requests that each hold a part of their values cannot wait for each other.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
@@ -17,6 +20,8 @@ use crate::storage::{Location, ReadError};
 const KEPT_BY_CLAIM: usize = 8;
 const KEPT_SHARED: usize = 1024;
 const NOT_BEGUN: u64 = u64::MAX;
+/// A request that no longer waits for the disk can lose its turn after this time, because its client may have stalled.
+const TURN_MICROS: u64 = 1_000_000;
 
 /// Stands for a party that waits. Each unfinished read holds a clone, so dropping the last clone is the signal to go on.
 pub type Waiter = Arc<dyn Send + Sync>;
@@ -48,6 +53,14 @@ pub struct Reads {
     unfinished_bytes: AtomicUsize,
     held_bytes: AtomicUsize,
     last_answer: AtomicU64,
+    turn: Mutex<Weak<Turn>>,
+}
+
+/// The right to exceed the bound. It ends when its claim drops it.
+struct Turn {
+    since: u64,
+    /// The bytes that its request reads.
+    bytes: AtomicUsize,
 }
 
 impl Reads {
@@ -195,6 +208,7 @@ pub struct Claim {
     own: ById<Arc<Read>>,
     own_bytes: usize,
     ahead: ById<Arc<Read>>,
+    turn: Option<Arc<Turn>>,
     /// Present from the moment at which the request finds that it must wait, until all its reads are started.
     pub waiter: Option<Waiter>,
 }
@@ -203,7 +217,7 @@ impl Claim {
     /// One that holds nothing.
     pub fn new(reads: &Arc<Reads>) -> Claim {
         let (pins, own, ahead) = Default::default();
-        Claim { reads: Arc::clone(reads), pins, own, own_bytes: 0, ahead, waiter: None }
+        Claim { reads: Arc::clone(reads), pins, own, own_bytes: 0, ahead, turn: None, waiter: None }
     }
 
     /// Pins a key. Returns whether this claim joins others that have pinned it before.
@@ -214,6 +228,39 @@ impl Claim {
     /// Whether the present request, or reading ahead, has started this read.
     pub fn has(&self, location: &Location) -> bool {
         self.own.contains_key(&location.id()) || self.ahead.contains_key(&location.id())
+    }
+
+    /// Whether the present request may read an entry now, if all reads together should stay within `bound` bytes. It takes the
+    /// turn if it needs that.
+    pub fn may_read(&mut self, location: &Location, bound: usize, now: u64) -> bool {
+        let (reads, len) = (&*self.reads, location.address.len as usize);
+        // Half of the bound is reserved for first values, so that wide requests do not hold up those for one key.
+        let share = if self.own.is_empty() { bound } else { bound / 2 };
+        if reads.held_bytes() + len <= share || reads.known.lock().contains_key(&location.id()) {
+            return true;
+        }
+        let mut place = reads.turn.lock();
+        if let Some(turn) = place.upgrade() {
+            if self.turn.as_ref().is_some_and(|own| Arc::ptr_eq(own, &turn)) {
+                turn.bytes.store(self.own_bytes + len, Relaxed);
+                return true;
+            }
+            if reads.held_bytes().saturating_sub(turn.bytes.load(Relaxed)) + len <= share {
+                return true;
+            }
+            if now.saturating_sub(turn.since) < TURN_MICROS || reads.unfinished_bytes() > bound {
+                return false;
+            }
+        }
+        let turn = Turn { since: now, bytes: AtomicUsize::new(self.own_bytes + len) };
+        *place = Arc::downgrade(self.turn.insert(Arc::new(turn)));
+        true
+    }
+
+    /// Gives up the turn. It outlasts its request, because the reply takes as much memory as the values did.
+    #[inline]
+    pub fn end_turn(&mut self) {
+        self.turn = None;
     }
 
     /// The read of an entry for the present request. It stays the same even if it fails.
@@ -262,6 +309,7 @@ impl Claim {
         self.pins.shrink_to(KEPT_BY_CLAIM);
         self.own.clear();
         self.own_bytes = 0;
+        self.turn.iter().for_each(|turn| turn.bytes.store(0, Relaxed));
         self.own.shrink_to(KEPT_BY_CLAIM);
         self.waiter = None;
     }

@@ -98,6 +98,7 @@ pub struct Storage {
     files: AtomicU64,
     live: AtomicU64,
     segments: AtomicU64,
+    writing: AtomicU64,
     is_full: AtomicBool,
     /// The last batch of new values found no room.
     lacks_room: AtomicBool,
@@ -139,6 +140,7 @@ impl Storage {
             files: AtomicU64::new(0),
             live: AtomicU64::new(0),
             segments: AtomicU64::new(0),
+            writing: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             lacks_room: AtomicBool::new(false),
         };
@@ -166,6 +168,11 @@ impl Storage {
             self.is_full.store(is_full, Relaxed);
         }
         is_full
+    }
+
+    /// The bytes of the batches that wait for the disk.
+    pub fn writing_bytes(&self) -> usize {
+        to_usize(self.writing.load(Relaxed))
     }
 
     /// The live bytes at which it is full.
@@ -269,7 +276,10 @@ impl Storage {
             }
         };
         let base = segment.size.fetch_add(len, SeqCst);
-        if let Err(error) = segment.file.write_at(base, batch.seal(segment.serial, base)) {
+        self.writing.fetch_add(len, Relaxed);
+        let written = segment.file.write_at(base, batch.seal(segment.serial, base));
+        self.writing.fetch_sub(len, Relaxed);
+        if let Err(error) = written {
             // Nothing may follow bytes of unknown content.
             close_if(&mut stream, |_| true);
             return Err(WriteError::Disk(error));

@@ -200,3 +200,32 @@ fn waiters_share_a_read_and_a_silent_disk_fails_it() {
     drop((read, first, second));
     assert_eq!((reads.held_bytes(), reads.unfinished_bytes(), reads.pins.has(9)), (0, 0, false));
 }
+
+#[test]
+fn one_request_at_a_time_exceeds_the_bound_on_reads() {
+    const BOUND: usize = 5000;
+    const LATER: u64 = 2_000_000;
+    let mut model = Model::new(1 << 20);
+    model.put((0..30).map(|key| (key, vec![7; 1000]))).unwrap();
+    let reads = Arc::new(Reads::default());
+    let [mut first, mut second, mut third] = [(); 3].map(|()| Claim::new(&reads));
+    let read = |claim: &mut Claim, keys: std::ops::Range<u16>, now| {
+        let start = |key: &u16| {
+            let may_read = claim.may_read(&model.location(*key), BOUND, now);
+            may_read.then(|| claim.read(model.location(*key), &key.to_be_bytes(), now)).is_some()
+        };
+        keys.take_while(start).count()
+    };
+    assert_eq!(read(&mut first, 0..10, 0), 10);
+    assert_eq!(read(&mut second, 10..20, 0), 2);
+    assert_eq!(read(&mut third, 20..30, 0), 1, "a first value has a reserve");
+    assert_eq!(read(&mut second, 12..20, LATER), 0, "the first request still waits for the disk");
+    while reads.unfinished_bytes() > 0 {
+        reads.next(|| 0).finish(Ok(Vec::new()), 0);
+    }
+    first.end_request();
+    assert_eq!(read(&mut second, 12..20, 0), 0, "its reply has not left");
+    assert_eq!(read(&mut second, 12..20, LATER), 8, "its client has stalled");
+    drop(second);
+    assert_eq!(read(&mut third, 21..30, LATER), 9);
+}

@@ -174,7 +174,7 @@ pub(super) static ROWS: &[Row] = &[
         "Shorter strings are not compressed.",
     ),
     Row::new("storage-provider", Kind::StorageProvider, "none", "Moves cold values to files in this folder when memory is nearly full. The files do not outlive a restart.").immutable(),
-Row::new("maxstorage", Kind::Memory(0, i64::MAX.unsigned_abs()), "0", "Maximum size of the storage tier's files; 0 = 95 % of the available disk space."),
+Row::new("maxstorage", Kind::Memory(0, i64::MAX.unsigned_abs()), "0", "Maximum size of the storage tier's files; 0 = the available disk space, less room for snapshots and the AOF."),
 Row::new("storage-spill-all", Kind::Bool, "no", "Moves every value to the storage tier at once, for tests.").hidden(),
 Row::new(
         "activedefrag",

@@ -216,6 +216,18 @@ pub(super) fn enact(server: &Server, fresh: Config, changed: &[OptionId]) -> Res
     Ok(())
 }
 
+fn warn_if_above_maxmemory(server: &Server) {
+    let maxmemory = usize::try_from(server.node.config().maxmemory).unwrap_or(usize::MAX);
+    let excess = server.node.memory_above(maxmemory);
+    if excess > 0 {
+        crate::system::log::warning(&format!(
+            "WARNING: the new maxmemory ({maxmemory} bytes) is smaller than the current memory usage ({} bytes). \
+             Depending on maxmemory-policy, keys may be evicted or writes refused",
+            maxmemory + excess
+        ));
+    }
+}
+
 /// Whether this machine gives what the options ask for.
 pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Result<(), SetError> {
     check_no_loss(server, fresh, names)?;
@@ -292,6 +304,9 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
         return Err(refuse(name, reason.to_owned()));
     }
     server.configure(fresh);
+    if names.contains(&"maxmemory") {
+        warn_if_above_maxmemory(server);
+    }
     if let Some(name) = of_listeners {
         let fresh = server.node.config();
         if server.listeners.reopen(&old, &fresh, tls.as_ref()).is_err() {

@@ -155,8 +155,10 @@ impl Gate {
                 if server.node.engine.restrictions.has_any(HOLDING)
                     && server.holds(session, entry, args, now)
                 {
-                    // With the storage tier the throttle is routine, so such a write must run even if its client leaves.
-                    let is_routine = server.node.engine.restrictions.has(Restriction::Tiered)
+                    // Waiting for the storage tier or for freed memory is routine, so such a write must run even if its
+                    // client leaves.
+                    let is_routine = (server.node.engine.restrictions.has(Restriction::Tiered)
+                        || server.node.budget.reclaiming.holds_writes())
                         && !server
                             .node
                             .engine

@@ -12,7 +12,7 @@ use larder_commands::{Args, CommandError};
 use larder_engine::Engine;
 use larder_engine::request::Key;
 use larder_store::DbIndex;
-use larder_store::cold::Presence;
+use larder_store::cold::{Presence, Unreadable};
 use larder_store::keyspace::Located;
 use larder_tier::{Claim, Location, Waiter};
 
@@ -29,7 +29,7 @@ use crate::tier::{self, Runtime};
 
 /// No further request starts reads while so many bytes wait for the disk.
 const UNFINISHED_BYTES_MAX: usize = 16 << 20;
-/// Nothing is read ahead while all reads together hold so many bytes.
+/// Nothing is read ahead if all reads together would hold more bytes.
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 /// Reads ahead for one connection.
 const AHEAD_MAX: usize = 128;
@@ -165,7 +165,15 @@ impl<'f> Fetching<'f> {
             };
         let read = match is_used {
             true if self.is_too_large() => return Err(TOO_LARGE.into()),
-            true if !self.may_start && !self.claim.has(&location) => return Err(Stop::Barred),
+            true if !self.may_read(&location) => {
+                // Behind a disk that hangs, one request after another would wait for its own timeout.
+                let is_hopeless = self.tier.fails_reads();
+                return Err(if is_hopeless {
+                    CommandError::from(Unreadable::Disk).into()
+                } else {
+                    Stop::Barred
+                });
+            }
             true => Some(self.claim.read(location, key, tier::micros())),
             false => None,
         };
@@ -181,6 +189,12 @@ impl<'f> Fetching<'f> {
             }
         }
         Ok(())
+    }
+
+    fn may_read(&mut self, location: &Location) -> bool {
+        self.claim.has(location)
+            || (self.may_start
+                && self.claim.may_read(location, self.tier.read_bytes_max(), tier::micros()))
     }
 
     fn is_too_large(&self) -> bool {
@@ -320,8 +334,8 @@ pub(super) fn settle(session: &mut Session, outcome: &Outcome) {
                 | Retry::Unfinished
                 | Retry::Exclusive
                 | Retry::Reports,
-            )
-            | Outcome::Waits => {}
+            ) => {}
+            Outcome::Waits => claim.end_turn(),
             _ => claim.end_request(),
         }
     }
@@ -332,12 +346,16 @@ pub fn read_ahead(server: &Server, session: &mut Session, key: &[u8], at: Locate
     let (Some(tier), Some(claim)) = (server.tier.get(), &mut session.running.claim) else {
         return false;
     };
-    if claim.ahead() >= AHEAD_MAX || tier.reads.held_bytes() >= AHEAD_BYTES_MAX {
+    if claim.ahead() >= AHEAD_MAX {
         return false;
     }
     if let Presence::Disk(location) =
         find(&server.node.engine, tier, session.db, key, at, Duration::ZERO)
     {
+        let bytes_max = AHEAD_BYTES_MAX.min(tier.read_bytes_max() / 2);
+        if tier.reads.held_bytes() + location.address.len as usize > bytes_max {
+            return false;
+        }
         claim.read_ahead(location, key, tier::micros());
     }
     true

@@ -25,6 +25,7 @@ pub fn flush(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: boo
     definitions::database_flushed(server, db);
     let keys = trash.len() as u64;
     server.node().background.free_tables(trash, bytes, at_once);
+    server.node().budget.reclaiming.note_freed(bytes);
     keys
 }
 

@@ -32,6 +32,7 @@ use super::save_state::SaveError;
 use super::staged::{Held, Staged};
 use crate::node::Node;
 use crate::node::compression::Arrivals;
+use crate::search::stored;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 use crate::tier::Loading;
@@ -341,7 +342,7 @@ fn load_keys(
             let bytes = string_bytes(batch);
             putting.put_all(batch);
             arrivals.note(bytes);
-            loading.keep_pace();
+            loading.keep_bound()
         })
     } else {
         let (queue, batches) = sync_channel::<Vec<Entry>>(2 * helpers);
@@ -366,13 +367,14 @@ fn load_keys(
                     putting.put_all(&mut mine);
                 }
                 arrivals.note(bytes);
-                loading.keep_pace();
+                loading.keep_bound()
             });
             // They end when the queue does.
             drop(queue);
             result
         })
     };
+    stored::resume(server);
     let loaded = putting.failed.into_inner().map_or(result, Err)?;
     arrivals.finish();
     if std::ptr::eq(keyspace, &server.engine().keyspace) {
@@ -395,7 +397,7 @@ fn read(
     due: Due,
     changes: bool,
     putting: &Putting<'_>,
-    hand_on: &mut dyn FnMut(&mut Vec<Entry>),
+    hand_on: &mut dyn FnMut(&mut Vec<Entry>) -> Result<(), String>,
 ) -> Result<Loaded, String> {
     let refuse = |error: rdb::Error| error.to_string();
     let mut reader = Reader::new(source, &server.engine().settings.thresholds).map_err(refuse)?;
@@ -439,8 +441,11 @@ fn read(
         })?;
         if batch.len() == BATCH || batch_bytes >= STAGED {
             batch_bytes = 0;
-            hand_on(&mut batch);
+            hand_on(&mut batch)?;
             batch.clear();
+            if is_served && !changes {
+                stored::defer_if_full(server);
+            }
             server.durability().load_progress.reach(reader.offset());
             if told.elapsed() > Duration::from_secs(5) {
                 told = Instant::now();
@@ -448,7 +453,7 @@ fn read(
             }
         }
     }
-    hand_on(&mut batch);
+    hand_on(&mut batch)?;
     loaded.bytes = reader.offset();
     if loaded.lost_member_ttls > 0 {
         warning(&format!(

@@ -44,6 +44,8 @@ struct Counters {
     freed: AtomicU64,
     /// A command needs memory.
     pressed: AtomicBool,
+    /// Writes wait for the memory.
+    is_awaited: AtomicBool,
 }
 
 /// See the head of this file.
@@ -123,6 +125,7 @@ impl Pace {
             return;
         }
         let in_need = counters.pressed.swap(false, Ordering::Relaxed)
+            || counters.is_awaited.load(Ordering::Relaxed)
             || counters.jobs.load(Ordering::Relaxed) > CROWD;
         if !in_need {
             std::thread::sleep(REST);
@@ -177,6 +180,11 @@ impl Background {
         if !self.counters.pressed.load(Ordering::Relaxed) {
             self.counters.pressed.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Says whether writes wait for the memory. The thread takes no rests meanwhile.
+    pub fn set_awaited(&self, is_awaited: bool) {
+        self.counters.is_awaited.store(is_awaited, Ordering::Relaxed);
     }
 
     fn bring(&self, trash: Trash, bytes: usize) {

@@ -6,7 +6,7 @@
 //! instead if it keeps writes waiting for long, because that server can try again.
 //!
 //! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`), or
-//! than the storage tier can write (`tier`).
+//! than the storage tier can write (`tier`), or than freed memory returns to the system (`node::reclaiming`).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::Node;
 use super::compression::FirstTraining;
+use super::reclaiming::Reclaiming;
 use crate::config::{Config, MemoryLimit};
 
 /// What a percentage of `maxmemory` gets in addition, so that small caches have room for buffers of a fixed size.
@@ -48,6 +49,8 @@ pub struct Budget {
     pub dropped: AtomicU64,
     /// Whether compression needs a dictionary before more data arrives.
     pub first_training: FirstTraining,
+    /// Whether freed memory must return to the system before more data arrives.
+    pub reclaiming: Reclaiming,
     /// The storage tier, once it has started.
     pub spilling: OnceLock<Arc<dyn Spilling>>,
     transfers: Mutex<Vec<Weak<Transfer>>>,
@@ -207,7 +210,7 @@ impl Node {
     }
 
     /// Starts or ends the throttle. Returns whether the bound is a reason for it.
-    fn review_budget(&self) -> bool {
+    pub(super) fn review_budget(&self) -> bool {
         let was_throttled = self.engine.restrictions.has(Restriction::Throttled);
         if was_throttled {
             // Only writes release what the journal's readers have taken.
@@ -215,6 +218,7 @@ impl Node {
         }
         let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
         if is_near_bound
+            || self.budget.reclaiming.holds_writes()
             || self.budget.first_training.holds_writes(self)
             || self.waits_for_spilling()
         {

@@ -11,7 +11,7 @@ use crate::system::thread_priority::{self, Share};
 /// A chore keeps a slot locked for about this long at most.
 pub const HOLD: Duration = Duration::from_micros(100);
 
-/// Starts a thread that calls `chore` with this pause in between.
+/// Starts a thread that calls `chore` with this pause in between. Unparking the thread ends a pause.
 ///
 /// # Errors
 /// If the system has no thread.
@@ -29,7 +29,7 @@ pub fn start<S: NodeHost>(
         {
             chore(&server);
             drop(server);
-            std::thread::sleep(pause);
+            std::thread::park_timeout(pause);
         }
     };
     std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)

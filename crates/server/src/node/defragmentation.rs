@@ -2,9 +2,10 @@
 //! `activedefrag` it empties sparse ones by moving their data. It knows no key.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use larder_heap::{CHUNK, Compaction, Usage};
@@ -35,9 +36,28 @@ pub struct Defragmentation {
     pub effort: AtomicUsize,
     /// When the running pass began.
     pub since: Mutex<Option<Instant>>,
+    /// Writes wait for a pass (`node::reclaiming`).
+    is_hurried: AtomicBool,
+    thread: OnceLock<Thread>,
 }
 
 impl Defragmentation {
+    /// Asks for a pass at once and without pauses, if `activedefrag` is on.
+    pub(super) fn hurry(&self) {
+        self.is_hurried.store(true, Relaxed);
+        self.thread.get().into_iter().for_each(Thread::unpark);
+    }
+
+    /// Whether that pass has yet to end.
+    pub(super) fn is_hurried(&self) -> bool {
+        self.is_hurried.load(Relaxed)
+    }
+
+    /// Returns to the usual pace.
+    pub(super) fn relax(&self) {
+        self.is_hurried.store(false, Relaxed);
+    }
+
     /// CONFIG RESETSTAT.
     pub fn reset(&self) {
         let counters = self.allocations.iter().chain(&self.keys).chain([&self.total_ms]);
@@ -88,12 +108,13 @@ struct Watch {
 
 impl Watch {
     fn look(&mut self, node: &Node) {
-        let usage = larder_heap::usage();
+        node.defragmentation.thread.get_or_init(std::thread::current);
+        let (usage, is_hurried) = (larder_heap::usage(), node.defragmentation.is_hurried());
         let mut pace = Pace::new(node);
         let rests = self.futile.is_some_and(|(when, left)| {
             when.elapsed() < BACK_OFF && waste(usage) < left + left / 8 + CHUNK
         });
-        if !rests && pace.effort.is_some() {
+        if (is_hurried && !pace.is_called_off) || (!rests && pace.effort.is_some()) {
             let released = pass(node, &mut pace);
             self.futile = (released == 0).then(|| (Instant::now(), waste(larder_heap::usage())));
         } else if self.released.0.elapsed() >= RELEASE_EVERY
@@ -101,6 +122,9 @@ impl Watch {
         {
             Compaction::begin().release_empty(|| pace.keep());
             self.released = (Instant::now(), [usage.used, larder_heap::usage().held]);
+        }
+        if is_hurried {
+            node.defragmentation.relax();
         }
     }
 }
@@ -113,7 +137,7 @@ fn pass(node: &Node, pace: &mut Pace<'_>) -> usize {
     let mut released = compaction.release_empty(|| pace.keep());
     if compaction.close_sparse(|| pace.keep()) > 0 {
         let mut walk = Defragmenter::default();
-        let mut answers = Compaction::answers();
+        let (mut answers, mut released_at) = (Compaction::answers(), Instant::now());
         while !pace.is_called_off {
             figures.effort.store(pace.effort.unwrap_or(1), Relaxed);
             let until = Instant::now() + HOLD;
@@ -126,6 +150,11 @@ fn pass(node: &Node, pace: &mut Pace<'_>) -> usize {
             }
             for (counter, keys) in figures.keys.iter().zip(std::mem::take(&mut walk.keys)) {
                 counter.fetch_add(keys, Relaxed);
+            }
+            // No other thread can release the chunks that a flush empties during the pass.
+            if released_at.elapsed() >= LOOK && node.budget.reclaiming.holds_writes() {
+                released += compaction.release_empty(|| pace.keep());
+                released_at = Instant::now();
             }
             pace.keep();
         }
@@ -166,8 +195,10 @@ impl<'n> Pace<'n> {
             return;
         }
         let effort = u32::try_from(self.effort.unwrap_or(EFFORT)).unwrap_or(99).clamp(1, 99);
-        // On a busy machine most of a long turn was spent waiting for a core.
-        std::thread::sleep(worked.min(2 * self.turn.1 + HOLD) * (100 - effort) / effort);
+        if !self.node.defragmentation.is_hurried() && !self.node.budget.reclaiming.holds_writes() {
+            // On a busy machine most of a long turn was spent waiting for a core.
+            std::thread::sleep(worked.min(2 * self.turn.1 + HOLD) * (100 - effort) / effort);
+        }
         *self = Pace::new(self.node);
     }
 }

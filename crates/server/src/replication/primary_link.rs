@@ -452,6 +452,7 @@ impl<'s, 'a> Call<'s, 'a> {
         let is_throttled = adds && server.node().must_wait_for_budget();
         let must_wait = is_full
             || is_throttled
+            || (adds && server.tier().holds_replication(server.node()))
             || (adds && server.durability().log_lags(&server.engine().journal));
         if must_wait && !self.is_draining() {
             self.send_deferred(wire)?;

@@ -26,7 +26,7 @@ pub fn with<R>(
 }
 
 /// Whether a record has the name and the type of a schema's keys. This needs no value.
-pub(super) fn is_covered(schema: &Schema, record: RecordRef<'_>) -> bool {
+pub fn is_covered(schema: &Schema, record: RecordRef<'_>) -> bool {
     schema.covers(record.key())
         && match schema.key_type {
             KeyType::Hash => record.kind() == Kind::Hash,

@@ -22,6 +22,10 @@ use crate::tier::TierHost;
 const STEP_KEYS: usize = 8;
 /// Values that a scan reads from the storage tier in parallel.
 const COLD_KEYS: usize = 64;
+/// It reads fewer if they take more bytes than this.
+const COLD_BYTES: usize = 1 << 20;
+/// A smaller index is built however full the memory is.
+const SMALL_BYTES: u64 = 1 << 20;
 
 /// An index that follows the keyspace.
 pub struct LiveIndex {
@@ -52,6 +56,7 @@ struct Scan {
     position: Option<(Slot, u64)>,
     /// Keys that were passed over, because their values are on disk.
     cold: Vec<Vec<u8>>,
+    cold_bytes: usize,
 }
 
 /// What a step of catching up has achieved.
@@ -63,6 +68,8 @@ pub enum Progress {
     Partial,
     /// Nothing, because another thread holds a slot or the scan, or the next step needs the disk.
     Barred,
+    /// Nothing, because memory is full.
+    LacksMemory,
 }
 
 impl LiveIndex {
@@ -78,7 +85,7 @@ impl LiveIndex {
             generation: AtomicU64::new(0),
             slots_left: AtomicUsize::new(left.len()),
             slots_to_scan: AtomicUsize::new(left.len()),
-            scan: Mutex::new(Scan { left, position: None, cold: Vec::new() }),
+            scan: Mutex::new(Scan { left, position: None, cold: Vec::new(), cold_bytes: 0 }),
             fields_ready: AtomicUsize::new(0),
             uses: AtomicU64::new(0),
             writes: AtomicU64::new(0),
@@ -146,7 +153,7 @@ impl LiveIndex {
         self.fields_ready.store(0, Release);
         self.slots_left.store(left.len(), Release);
         self.slots_to_scan.store(left.len(), Relaxed);
-        *scan = Scan { left, position: None, cold: Vec::new() };
+        *scan = Scan { left, position: None, cold: Vec::new(), cold_bytes: 0 };
         self.generation.fetch_add(1, Release);
         self.data.write().take()
     }
@@ -237,14 +244,30 @@ impl LiveIndex {
         let is_visible = |slot: &Slot| !server.engine().keyspace.is_hidden(slot.get());
         let begun = scan.position.filter(|(slot, _)| is_visible(slot));
         let first = || scan.left.iter().find(is_visible).map(|slot| (slot, u64::from(slot.get())));
-        let progress = match begun.or_else(first).filter(|_| scan.cold.len() < COLD_KEYS) {
-            Some((slot, cursor)) => self.read_slot(server.node(), &mut scan, slot, cursor, now),
+        let takes_more = scan.cold.len() < COLD_KEYS && scan.cold_bytes < COLD_BYTES;
+        let progress = match begun.or_else(first).filter(|_| takes_more) {
             None if scan.cold.is_empty() => Progress::Complete,
+            _ if self.lacks_memory(server.node()) => Progress::LacksMemory,
+            Some((slot, cursor)) => self.read_slot(server.node(), &mut scan, slot, cursor, now),
             None if may_wait => self.read_cold(server, &mut scan.cold, now),
             None => Progress::Barred,
         };
+        if scan.cold.is_empty() {
+            scan.cold_bytes = 0;
+        }
         self.slots_left.store(scan.left.len().max(usize::from(!scan.cold.is_empty())), Release);
         progress
+    }
+
+    /// Whether no more of the existing keys may be indexed. Writers keep a full cache at `maxmemory`, so a build may go a
+    /// little beyond that. A replica may go further, because it must wait for the evictions of its primary.
+    pub(super) fn lacks_memory(&self, node: &Node) -> bool {
+        let (maxmemory, share) = match node.maxmemory.load(Relaxed) {
+            0 => (usize::try_from(node.config().maxmemory).unwrap_or(usize::MAX), 8),
+            maxmemory => (maxmemory, 32),
+        };
+        node.memory_above(maxmemory) > maxmemory / share
+            && self.data.read().summary().bytes() > SMALL_BYTES
     }
 
     fn read_slot(
@@ -261,9 +284,12 @@ impl LiveIndex {
         let next = view
             .scan_until(slot.get(), cursor, STEP_KEYS, is_covered, |key| keys.push(key.to_vec()));
         for key in keys {
-            match view.stored_record(&key).is_some_and(RecordRef::is_cold) {
-                true => scan.cold.push(key),
-                false => self.update(&key, view.record(&key), now),
+            match view.stored_record(&key).filter(|it| it.is_cold()).map(RecordRef::cold_bytes) {
+                Some(bytes) => {
+                    scan.cold_bytes += bytes;
+                    scan.cold.push(key);
+                }
+                None => self.update(&key, view.record(&key), now),
             }
         }
         scan.position = Some((slot, next)).filter(|_| next != 0);

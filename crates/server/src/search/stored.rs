@@ -57,6 +57,24 @@ pub fn adopt(server: &dyn SearchHost) {
     server.search().0.wake();
 }
 
+/// Stops indexing the keys of a snapshot as they arrive, if memory is full. The index may have been incomplete for that reason
+/// when the snapshot was written. The load must call [`resume`] when it ends.
+pub fn defer_if_full(server: &dyn SearchHost) {
+    let (indexes, node) = (server.search(), server.node());
+    if !server.tier().makes_room(node) && indexes.all().iter().any(|index| index.lacks_memory(node))
+    {
+        indexes.0.is_deferred.store(true, Ordering::Relaxed);
+        indexes.all().iter().for_each(|index| drop(index.clear()));
+    }
+}
+
+/// Builds the indexes in the background, if a load has deferred them.
+pub fn resume(server: &dyn SearchHost) {
+    if server.search().0.is_deferred.swap(false, Ordering::Relaxed) {
+        adopt(server);
+    }
+}
+
 /// Parses a command whose row says that it changes indexes.
 ///
 /// # Errors

@@ -23,11 +23,16 @@ const LULL: Duration = Duration::from_micros(100);
 const LULLS_MAX: usize = 8;
 const REPORT_EVERY: Duration = Duration::from_secs(5);
 
-/// Starts the thread, which ends with the server. It calls `drop_abandoned` while a TEMPORARY index is due.
+/// Starts the thread, which ends with the server. It calls `drop_abandoned` while a TEMPORARY index is due, and `evict`
+/// while a build lacks memory. That returns whether it has evicted a key.
 ///
 /// # Errors
 /// If the system has no thread.
-pub fn start<S: SearchHost>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Result<()> {
+pub fn start<S: SearchHost>(
+    server: &Arc<S>,
+    drop_abandoned: fn(&S),
+    evict: fn(&S) -> bool,
+) -> io::Result<()> {
     let weak = Arc::downgrade(server);
     let work = move || {
         let mut reported = Instant::now();
@@ -37,7 +42,8 @@ pub fn start<S: SearchHost>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Resu
             let moment = now();
             server.search().0.close_cursors(|cursor| cursor.is_due(moment));
             let all = server.search().all();
-            let is_busy = all.iter().filter(|index| tend(&*server, index)).count() > 0;
+            let is_busy =
+                all.iter().filter(|index| tend(&*server, index, &|| evict(&server))).count() > 0;
             if all.iter().any(|index| index.is_abandoned(now())) {
                 drop_abandoned(&server);
             }
@@ -58,10 +64,15 @@ pub fn start<S: SearchHost>(server: &Arc<S>, drop_abandoned: fn(&S)) -> io::Resu
 }
 
 /// Works on an index for one turn. Returns whether there is more to do.
-fn tend(server: &dyn SearchHost, index: &LiveIndex) -> bool {
+fn tend(server: &dyn SearchHost, index: &LiveIndex, evict: &dyn Fn() -> bool) -> bool {
     let begun = Instant::now();
     while begun.elapsed() < TURN {
-        if index.scan_step(server, now(), true) != Progress::Partial {
+        let has_advanced = match index.scan_step(server, now(), true) {
+            Progress::Partial => true,
+            Progress::LacksMemory => evict(),
+            Progress::Complete | Progress::Barred => false,
+        };
+        if !has_advanced {
             let writes = index.writes();
             if !link(index) {
                 return false;

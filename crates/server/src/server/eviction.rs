@@ -1,6 +1,7 @@
 //! Making room: at `maxmemory`, keys go before a command that needs memory runs, within a bounded time. Which
 //! keys, `store::eviction` decides.
 
+use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -9,11 +10,14 @@ use larder_base::time::Millis;
 use larder_engine::counts::Counts;
 use larder_engine::reporting::{self, Ready};
 use larder_engine::restrictions::Restriction;
+use larder_store::RecordRef;
 use larder_store::eviction::{Choice, Pool};
 
 use crate::node::slot_wait;
+use crate::search::documents;
 use crate::server::Server;
 use crate::telemetry::stats::Stats;
+use crate::tier::{ColdVictims, Runtime};
 
 /// How long one command may be held up by eviction, as Redis reads `maxmemory-eviction-tenacity`.
 fn patience(tenacity: u32) -> Duration {
@@ -58,14 +62,80 @@ impl Server {
             return true;
         }
         let Some(eviction) = self.node.engine.settings.eviction else { return false };
-        let begun = Instant::now();
-        let patience = patience(self.node.config().maxmemory_eviction_tenacity);
         let choice = Choice {
             keyspace: &self.node.engine.keyspace,
             settings: &self.node.engine.settings,
             eviction,
             now,
+            spares: None,
         };
+        match self.tier.get() {
+            None => self.evict(&choice, rng, stats, ready),
+            Some(tier) => self.evict_beside_tier(tier, choice, rng, stats, ready),
+        }
+    }
+
+    /// Evicts for a thread that is no worker, and that holds no lock. Returns whether a key was evicted.
+    pub fn make_room_in_background(&self) -> bool {
+        let Some(mut state) = self.node.applier_state.try_lock() else { return false };
+        let (now, before) = (crate::system::clock::now(), state.stats.evicted);
+        let (mut rng, mut ready) = (Rng::new(now.0.unsigned_abs() ^ before), Vec::new());
+        self.make_room(now, &mut rng, &mut state.stats, &mut ready);
+        self.node.serve_ready(&mut ready, now, &mut state.stats, &mut rng);
+        let has_evicted = state.stats.evicted > before;
+        drop(state);
+        self.node.engine.journal.wake();
+        self.node.wake_all();
+        has_evicted
+    }
+
+    /// Spares the cold keys whose eviction would not help. If only those are left, writers wait for a while.
+    fn evict_beside_tier(
+        &self,
+        tier: &Runtime,
+        choice: Choice<'_>,
+        rng: &mut Rng,
+        stats: &mut Stats,
+        ready: &mut Vec<Ready>,
+    ) -> bool {
+        let limit = self.node.maxmemory.load(Ordering::Relaxed);
+        let for_data = limit.saturating_sub(self.memory_marks.at_start.load(Ordering::Relaxed));
+        let indexes = match tier.cold_victims(&self.node, for_data) {
+            ColdVictims::All => return self.evict(&choice, rng, stats, ready),
+            ColdVictims::Indexed => self.search.all(),
+            ColdVictims::None => Vec::new(),
+        };
+        let has_spared = Cell::new(false);
+        let spares = |record: RecordRef<'_>| {
+            let stays = record.is_cold()
+                && !indexes.iter().any(|index| documents::is_covered(&index.schema, record));
+            has_spared.set(has_spared.get() || stays);
+            stays
+        };
+        if !tier.shortage.is_search_futile() {
+            let has_room =
+                self.evict(&Choice { spares: Some(&spares), ..choice }, rng, stats, ready);
+            if !self.node.is_out_of_memory() {
+                tier.shortage.end();
+            }
+            if has_room || !has_spared.get() {
+                return has_room;
+            }
+            tier.shortage.note();
+        }
+        self.node.watch_budget();
+        tier.shortage.holds_writes()
+    }
+
+    fn evict(
+        &self,
+        choice: &Choice<'_>,
+        rng: &mut Rng,
+        stats: &mut Stats,
+        ready: &mut Vec<Ready>,
+    ) -> bool {
+        let (Choice { eviction, now, .. }, begun) = (*choice, Instant::now());
+        let patience = patience(self.node.config().maxmemory_eviction_tenacity);
         // Another worker that evicts now has the pool; fresh samples alone do nearly as well.
         let mut own = Pool::default();
         let mut shared = self.node.evictions.pool.try_lock();
@@ -83,7 +153,7 @@ impl Server {
         while gone < wanted && self.node.memory_above(goal) > 0 && !self.tier.makes_room(&self.node)
         {
             let expected = (wanted - gone).div_ceil(usual_bytes.max(1));
-            let Some(victim) = pool.victim(&choice, expected, rng) else {
+            let Some(victim) = pool.victim(choice, expected, rng) else {
                 found = false;
                 break;
             };
@@ -118,6 +188,7 @@ impl Server {
             }
         }
         self.node.evictions.usual_bytes.store(usual_bytes, Ordering::Relaxed);
+        self.node.budget.reclaiming.note_freed(gone);
         let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         self.node.latency.note("eviction-cycle", took, now);
         // Where nothing was wanted any more, another worker made room.

@@ -4,7 +4,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU8;
@@ -61,6 +61,7 @@ pub struct Folder(Arc<Shared>);
 struct Shared {
     path: PathBuf,
     lock: fs::File,
+    device: u64,
     is_direct: bool,
     fault: AtomicU8,
 }
@@ -99,12 +100,18 @@ impl Folder {
         let is_direct = DIRECT != 0
             && options(true).open(&probe).and_then(|it| write_aligned(&it, 0, &[0; BLOCK])).is_ok();
         remove_segments(&path).map_err(unusable)?;
-        Ok(Folder(Arc::new(Shared { path, lock, is_direct, fault: AtomicU8::new(0) })))
+        let device = lock.metadata().map_err(unusable)?.dev();
+        Ok(Folder(Arc::new(Shared { path, lock, device, is_direct, fault: AtomicU8::new(0) })))
     }
 
     /// Whether reads and writes bypass the page cache.
     pub fn is_direct(&self) -> bool {
         self.0.is_direct
+    }
+
+    /// Whether snapshots and the AOF, which go to the working directory, are in the same file system.
+    pub fn shares_disk_with_dir(&self) -> bool {
+        fs::metadata(".").is_ok_and(|dir| dir.dev() == self.0.device)
     }
 
     /// The room that is left in the file system, if that is known.

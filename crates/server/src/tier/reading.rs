@@ -8,7 +8,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use larder_store::cold::{Footprint, Presence, Source};
-use larder_store::{DbIndex, Keyspace, Unreadable};
+use larder_store::{DbIndex, Keyspace, Thresholds, Unreadable};
 use larder_tier::{Address, Claim, Location, Read, ReadError, Waiter};
 
 use super::{PATIENCE_MICROS, Runtime, Tier, micros, wake};
@@ -278,6 +278,10 @@ impl Source for Runtime {
             });
             results.collect()
         })
+    }
+
+    fn thresholds(&self) -> Thresholds {
+        self.thresholds
     }
 
     fn has_room(&self) -> bool {

@@ -10,7 +10,7 @@ use larder_store::Keyspace;
 use larder_store::cold::{Admission, Sweep};
 use larder_tier::{Batch, WriteError};
 
-use super::{Obstacle, Runtime, State, Tier, TierHost, micros, rest, wake};
+use super::{Obstacle, PATIENCE_MICROS, Runtime, State, Tier, TierHost, micros, rest, wake};
 use crate::node::Node;
 use crate::node::budget::Spilling;
 use crate::system::clock::now;
@@ -87,11 +87,14 @@ impl Runtime {
             let excess = self.excess(node);
             let is_pressed = excess > self.margin();
             self.is_pressed.store(is_pressed, Relaxed);
+            if !is_pressed {
+                self.shortage.end();
+            }
             if excess == 0 && !self.spills_all.load(Relaxed) {
                 self.set_obstacle(Obstacle::None);
                 (spiller.round, spiller.empty_since) = ((Instant::now(), false), None);
                 rest(100);
-            } else if self.storage.is_full() || self.is_crowded() {
+            } else if self.is_full(node) || self.is_crowded() {
                 self.set_obstacle(Obstacle::None);
                 std::thread::sleep(Duration::from_millis(2));
                 rest(100);
@@ -187,7 +190,7 @@ impl Runtime {
                     Obstacle::Lasting(if is_full { State::Full } else { State::Failing });
                 if std::mem::replace(&mut *self.obstacle.lock(), obstacle) != obstacle {
                     warning(&format!(
-                        "The storage tier cannot write: {error}. Values stay in memory, and maxmemory-policy applies"
+                        "The storage tier cannot write: {error}. Values stay in memory. At maxmemory the policy applies to them, and a replica stops reading from its primary"
                     ));
                 }
                 std::thread::sleep(RETRY_AFTER);
@@ -278,6 +281,8 @@ pub struct Loading<'n> {
     sweep: Sweep,
     /// The keyspace had nothing to spill, and is left alone until then.
     rests_until: Option<Instant>,
+    /// The disk has refused the last write for a keyspace beside the node's own.
+    has_failed: bool,
 }
 
 impl<'n> Loading<'n> {
@@ -289,12 +294,16 @@ impl<'n> Loading<'n> {
             keyspace,
             sweep: Sweep::default(),
             rests_until: None,
+            has_failed: false,
         }
     }
 
     /// Waits until there is room for more. The caller holds no slot.
     #[inline]
     pub fn keep_pace(&mut self) {
+        while self.node.budget.reclaiming.holds_writes() {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         let Some(tier) = self.tier.get() else { return };
         // The `spill` thread sees only the node's own keyspace.
         if !std::ptr::eq(self.keyspace, &self.node.engine.keyspace) {
@@ -305,6 +314,24 @@ impl<'n> Loading<'n> {
         }
     }
 
+    /// As [`Loading::keep_pace`], for a load that may fail. A replica also waits a while for a disk that takes no values.
+    ///
+    /// # Errors
+    /// If that was in vain, and the rest of the data would have to stay in memory.
+    pub fn keep_bound(&mut self) -> Result<(), String> {
+        for _ in 0..u128::from(PATIENCE_MICROS) / RETRY_AFTER.as_micros() {
+            self.keep_pace();
+            let is_stuck = |tier: &Runtime| {
+                tier.outgrows_replica(self.node) && (self.has_failed || tier.has_disk_trouble())
+            };
+            if self.node.is_stopping() || !self.tier.get().is_some_and(is_stuck) {
+                return Ok(());
+            }
+            std::thread::sleep(RETRY_AFTER);
+        }
+        Err("the data exceeds maxmemory, and the storage tier cannot write. Check the disk of 'storage-provider'".to_owned())
+    }
+
     fn spill_beside(&mut self, tier: &Runtime) {
         let begun = Instant::now();
         if self.rests_until.is_some_and(|until| begun < until) {
@@ -313,6 +340,7 @@ impl<'n> Loading<'n> {
         while tier.excess(self.node) > 0 && !tier.storage.is_full() && !self.node.is_stopping() {
             let (node, sweep) = (self.node, &mut self.sweep);
             let attempt = tier.spill(node, self.keyspace, sweep, Choice::Eager, usize::MAX);
+            self.has_failed = matches!(attempt.spilled, Err(WriteError::Disk(_)));
             if attempt.found_none || attempt.spilled.is_err() {
                 wake(&tier.compactor);
                 self.rests_until = Some(Instant::now() + begun.elapsed() * IDLE_REST);

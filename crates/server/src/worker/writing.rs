@@ -130,6 +130,12 @@ impl Worker {
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
+        if let Some(claim) = &mut client.session.running.claim
+            && !claim.is_in_use()
+            && client.session.out.is_empty()
+        {
+            claim.end_turn();
+        }
         let takes_replies = client.has_taken_replies(&self.server.buffers.unread);
         if !self.watch(client, token, takes_replies) {
             return self.close(state, token);

@@ -55,6 +55,10 @@ impl Source for Tier {
         reads.map(|read| read.map_err(|_| Unreadable::Disk)).collect()
     }
 
+    fn thresholds(&self) -> crate::Thresholds {
+        Settings::default().thresholds
+    }
+
     fn has_room(&self) -> bool {
         true
     }

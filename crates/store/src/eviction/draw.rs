@@ -20,6 +20,10 @@ const RUN: usize = 8;
 const VISITS_TOGETHER: usize = 16;
 /// Bounds a visit where few of a slot's keys may be evicted.
 const BUCKETS_MAX: usize = 128;
+/// Where records are spared, most of them usually are. A round may then make this many times its usual visits.
+const SPARING_EFFORT: usize = 8;
+/// Bounds a search where records are spared, since no count tells which slots have others.
+const SPARING_BUCKETS_MAX: usize = 16 << 10;
 
 /// A record that may be evicted.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +89,8 @@ impl<'a> Draw<'a> {
         let ordinary = keys.saturating_sub(in_giants);
         let goal = self.found.len() + self.share(wanted, ordinary, keys);
         let per_visit = (ordinary / slots).clamp(1, RUN);
-        let mut visits_left = 2 * (VISITS_TOGETHER + wanted);
+        let effort = self.choice.spares.map_or(1, |_| SPARING_EFFORT);
+        let mut visits_left = 2 * effort * (VISITS_TOGETHER + wanted);
         while self.found.len() < goal && visits_left > 0 {
             let count = (goal - self.found.len()).div_ceil(per_visit).min(VISITS_TOGETHER);
             visits_left = visits_left.saturating_sub(count);
@@ -181,12 +186,15 @@ impl<'a> Draw<'a> {
         let mut slots = keyspace.occupied_slots(self.db);
         let start = self.rng.below_usize(slots.len());
         slots.rotate_left(start);
+        let mut allowed = self.choice.spares.map_or(usize::MAX, |_| SPARING_BUCKETS_MAX);
         for slot in slots.into_iter().filter(|slot| !keyspace.is_hidden(*slot)) {
             let Some(mut data) = keyspace.lock_soon(self.db, slot) else { continue };
             let mut left = data.table.buckets();
             let mut from = self.rng.below_usize(left);
             while left > 0 && self.in_scope(&data) > 0 && self.found.len() == before {
                 let step = left.min(BUCKETS_MAX);
+                let Some(rest) = allowed.checked_sub(step) else { return };
+                allowed = rest;
                 self.score(&Visit { slot, buckets: from..from + step }, &data.table);
                 (from, left) = (from + step, left - step);
                 SlotGuard::bump(&mut data);

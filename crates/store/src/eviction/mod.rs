@@ -103,6 +103,9 @@ pub struct Choice<'a> {
     pub eviction: Eviction,
     /// The present moment.
     pub now: Millis,
+    /// Selects the records that must stay, because evicting them would not free what is short. With it, the search for a
+    /// victim is bounded, and may miss a rare one.
+    pub spares: Option<&'a dyn Fn(RecordRef<'_>) -> bool>,
 }
 
 impl Pool {
@@ -181,7 +184,8 @@ impl Choice<'_> {
 
     #[inline]
     fn may_take(&self, record: RecordRef<'_>) -> bool {
-        !self.eviction.volatile_only || record.deadline().is_some()
+        (!self.eviction.volatile_only || record.deadline().is_some())
+            && self.spares.is_none_or(|spares| !spares(record))
     }
 
     /// The higher, the sooner a record goes. `None` where chance decides.

@@ -52,7 +52,7 @@ impl Cache {
     fn evict(&mut self) -> Option<String> {
         let eviction = self.settings.eviction.expect("a policy");
         let (keyspace, settings, now) = (&self.keyspace, &self.settings, self.now);
-        let choice = Choice { keyspace, settings, eviction, now };
+        let choice = Choice { keyspace, settings, eviction, now, spares: None };
         for _ in 0..10 {
             let victim = self.pool.victim(&choice, self.batch, &mut self.rng)?;
             let mut view = keyspace.view_slots(settings, victim.db, &[victim.at.slot], now);

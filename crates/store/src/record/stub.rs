@@ -139,11 +139,12 @@ impl<'a> RecordRef<'a> {
     pub(crate) fn flat_len(self) -> Option<usize> {
         match self.value() {
             Some(ValueRef::Module(module)) => Some(flat::module_len(module)),
+            Some(ValueRef::Hash(hash)) if !hash.is_packed() => hash.flat_len(),
             _ => self.flat().map(|flat| flat.bytes.len()),
         }
     }
 
-    /// The value as it would go to disk. That of a module type is a copy.
+    /// The value as it would go to disk. That of a module type or an unpacked hash is a copy.
     pub(crate) fn flat(self) -> Option<Flat<'a>> {
         let (mut code, mut prefix) = (self.encoded().map_or(PLAIN, |it| it.code), None);
         let bytes = match self.value() {
@@ -158,7 +159,7 @@ impl<'a> RecordRef<'a> {
             Some(value) => {
                 let (count, bytes) = flat::flatten(value)?;
                 prefix = Some(count);
-                bytes.into()
+                bytes
             }
         };
         let inline = self.raw.meta() & (FORM_MASK | RAW);
@@ -197,7 +198,7 @@ impl<'a> RecordRef<'a> {
                 debug_assert!(false, "a module type does not load what it saves: {reason:?}");
                 Unreadable::Disk
             })?,
-            kind => flat::inflate(kind, bytes),
+            kind => flat::inflate(kind, bytes, &cold::source().thresholds()),
         };
         let mut record = Record::noted_boxed(self.key(), value, self.deadline(), self.note());
         record.as_mut().copy_bits(self);

@@ -1,7 +1,7 @@
 //! Packed collections and values of module types as plain bytes, for the storage tier. The bytes are valid only in this
 //! process. It knows no record and no file.
 //!
-//! A collection keeps its own bytes, and a JSON document is its text. Any other module value is its encoding version and its
+//! A packed collection keeps its own bytes, and a JSON document is its text. Any other module value is its encoding version and its
 //! saved fields: numbers take eight bytes, and a string follows its length.
 
 use std::borrow::Cow;
@@ -9,29 +9,37 @@ use std::borrow::Cow;
 use super::module::json::{self, Document};
 use super::module::{Field, Fields, Invalid, Module, ModuleId, TYPES};
 use super::packed::Blob;
-use super::{Hash, Kind, List, Set, SortedSet, Typed, Value, ValueRef};
+use super::{Hash, Kind, List, Set, SortedSet, Thresholds, Typed, Value, ValueRef};
 
 const FORM_SHIFT: u32 = 28;
+/// Takes the place of the count and the form for a hash that is not packed. No packed collection has so many elements.
+const UNPACKED_HASH: [u8; 4] = [u8::MAX; 4];
 
-/// The count and the form of a packed collection, and its bytes. `None` for other values, and for a hash whose fields have
-/// deadlines, because expiry must find those without the disk.
-pub(crate) fn flatten(value: ValueRef<'_>) -> Option<([u8; 4], &[u8])> {
+/// The count and the form of a hash or a packed collection, and its bytes. `None` for other values, and for a hash whose
+/// fields have deadlines, because expiry must find those without the disk.
+pub(crate) fn flatten(value: ValueRef<'_>) -> Option<([u8; 4], Cow<'_, [u8]>)> {
     let blob = match value {
         ValueRef::List(list) => list.blob(),
         ValueRef::Set(set) => set.blob(),
+        ValueRef::Hash(hash) if !hash.is_packed() => {
+            return Some((UNPACKED_HASH, hash.to_flat()?.into()));
+        }
         ValueRef::Hash(hash) => hash.blob().filter(|_| hash.earliest_expiry().is_none()),
         ValueRef::SortedSet(sorted) => sorted.blob(),
         ValueRef::Text(_) | ValueRef::Stream(_) | ValueRef::Module(_) => None,
     }?;
     let word = u32::try_from(blob.count()).ok()? | blob.form() << FORM_SHIFT;
-    Some((word.to_le_bytes(), blob.bytes()))
+    Some((word.to_le_bytes(), blob.bytes().into()))
 }
 
 /// The inverse of [`flatten`], for bytes whose checksum was verified.
-pub(crate) fn inflate(kind: Kind, bytes: &[u8]) -> Value {
+pub(crate) fn inflate(kind: Kind, bytes: &[u8], limits: &Thresholds) -> Value {
     let Some((word, bytes)) = bytes.split_first_chunk() else {
         unreachable!("a packed collection was written with its count")
     };
+    if *word == UNPACKED_HASH {
+        return Value::Hash(Hash::from_flat(bytes, limits));
+    }
     let (word, mut blob) = (u32::from_le_bytes(*word), Blob::of(bytes));
     blob.set_count((word & ((1 << FORM_SHIFT) - 1)) as usize, word >> FORM_SHIFT);
     match kind {

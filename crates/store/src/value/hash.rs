@@ -7,6 +7,7 @@
 
 mod build;
 mod fields;
+mod flat;
 mod small;
 
 use larder_base::rng::Rng;

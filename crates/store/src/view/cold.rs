@@ -7,6 +7,7 @@ use super::{EventClass, Impact, Spot, View, What, WrongType, locked};
 use crate::cold::{self, Unreadable};
 use crate::keyspace::DbIndex;
 use crate::record::{Readable, Record, RecordRef};
+use crate::value::Hash;
 
 /// The stubs of the values that were brought into memory for one command.
 #[must_use]
@@ -56,6 +57,7 @@ impl View<'_> {
             if self.impact != Impact::Unchanged
                 || record.deadline() != stub.deadline()
                 || record.note().is_some() != stub.as_ref().note().is_some()
+                || record.get::<Hash>().is_some_and(Hash::is_being_saved)
                 || (was_read && !self.no_touch && source.has_room())
             {
                 returned += 1;

@@ -10,7 +10,7 @@ use larder_engine::restrictions::Restriction;
 use larder_search::{Change, shown};
 
 use super::cluster;
-use super::queries::TURN;
+use super::queries::{TURN, await_memory};
 use crate::client::view::ClientView;
 use crate::control::transactions::{self, Part};
 use crate::dispatch::outcome::Retry;
@@ -139,6 +139,10 @@ pub fn delete_keys(
     while !may_pause || begun.elapsed() < TURN {
         match index.catch_up(server, index.schema.fields.len(), call.runner.now, !may_pause) {
             Progress::Complete => {}
+            Progress::LacksMemory => {
+                retry = await_memory(call, may_pause)?;
+                break;
+            }
             Progress::Barred if may_pause => {
                 retry = Retry::Barred;
                 break;

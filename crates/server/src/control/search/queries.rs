@@ -201,6 +201,9 @@ impl Query {
                 match self.index.catch_up(server, self.fields, call.runner.now, !may_pause(call)) {
                     Progress::Partial => {}
                     Progress::Barred => return Ok(Stop::Pause(Retry::Barred)),
+                    Progress::LacksMemory => {
+                        return await_memory(call, may_pause(call)).map(Stop::Pause);
+                    }
                     Progress::Complete => {
                         let job = Job::new(Arc::clone(&self.request), result_bytes_max(server));
                         self.job = Some((job, call.runner.now));
@@ -247,6 +250,22 @@ impl Query {
         Err(CommandError::new(format!(
             "Timeout limit was reached after {limit} ms. {cause}, or raise TIMEOUT or 'search-timeout'"
         )))
+    }
+}
+
+/// When to try again for an index whose build lacks memory.
+///
+/// # Errors
+/// If the request cannot wait, or neither eviction nor the storage tier makes room.
+pub(super) fn await_memory(call: &Call<'_, '_, '_>, may_wait: bool) -> Result<Retry, CommandError> {
+    let server = call.runner.server;
+    let evicts =
+        server.node.engine.settings.eviction.is_some() && !call.session.running.lacks_memory;
+    match may_wait && (evicts || server.tier.makes_room(&server.node)) {
+        true => Ok(Retry::Barred),
+        false => Err(CommandError::text(
+            "OOM The index is incomplete, because used memory > 'maxmemory'. Raise 'maxmemory', delete keys, or drop the index without DD",
+        )),
     }
 }
 
