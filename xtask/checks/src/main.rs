@@ -57,8 +57,12 @@ enum Task {
     Manifests(check::manifests::Args),
     /// The clients of memcached, or its own tests, drive Larder.
     MemcachedClients(check::memcached::clients::Args),
+    /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
+    Memory(check::memory::Args),
     /// Random requests get the same replies as from memcached.
     MemcachedDifferential(check::memcached::differential::Args),
+    /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
+    Memory(check::memory::Args),
     /// JSON and Bloom filters beside $LARDER_REFERENCE.
     #[command(subcommand)]
     Modules(check::modules::Case),

@@ -53,6 +53,7 @@ impl Server {
         ledger.set(Account::Tracking, tracking);
         ledger.set(Account::Scripts, scripts);
         ledger.set(Account::TlsSessions, session_memory::used());
+        ledger.set(Account::Storage, self.tier.read_bytes() + self.tier.write_bytes());
         ledger.set(Account::ChangedKeys, engine.changed.memory());
         ledger.set(Account::Journal, engine.journal.surplus());
         ledger.set(Account::Snapshots, node.snapshot_bytes());

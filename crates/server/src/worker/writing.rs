@@ -145,6 +145,12 @@ impl Worker {
         if client.connection.charge.is_stale && !self.settle(client, token) {
             return self.close_for(state, token, Reason::State);
         }
+        if let Some(claim) = &mut client.session.running.claim
+            && !claim.is_in_use()
+            && client.session.unsent() == 0
+        {
+            claim.end_turn();
+        }
         let takes_replies = client.takes_replies(&self.server.node.ledger);
         if !self.watch(client, token, takes_replies) {
             return self.close(state, token);
