@@ -155,10 +155,8 @@ impl Gate {
                 if server.node.engine.restrictions.has_any(HOLDING)
                     && server.holds(session, entry, args, now)
                 {
-                    // Waiting for the storage tier or for freed memory is routine, so such a write must run even if its
-                    // client leaves.
-                    let is_routine = (server.node.engine.restrictions.has(Restriction::Tiered)
-                        || server.node.budget.reclaiming.holds_writes())
+                    // The throttle is routine, so a write that it holds must run even if its client leaves.
+                    let is_routine = !server.cluster.slot_jobs.pauses_reads(now)
                         && !server
                             .node
                             .engine

@@ -147,7 +147,8 @@ impl Worker {
         }
         if let Some(claim) = &mut client.session.running.claim
             && !claim.is_in_use()
-            && client.session.unsent() == 0
+            && client.session.out.is_empty()
+            && client.session.delivery.backlog.is_empty()
         {
             claim.end_turn();
         }
