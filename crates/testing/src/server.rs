@@ -71,15 +71,27 @@ impl Server {
 
     /// Waits until it has loaded its data and answers. Fails if the process exits first.
     pub fn wait_until_serving(&mut self) -> io::Result<()> {
-        let mut exit = Ok(None);
-        let settled = holds_in_time(|| {
-            // The process is looked at first: once it has exited, an answer on its port comes from another one.
-            exit = self.child.try_wait();
-            !matches!(exit, Ok(None)) || probe(self.port) == Probe::Serving
-        });
+        /// A load that takes seconds of CPU time may need more than the usual patience on a busy machine.
+        const WAITS_WHILE_LOADING: usize = 5;
+        let (mut exit, mut found) = (Ok(None), Probe::Silent);
+        for _ in 0..WAITS_WHILE_LOADING {
+            let is_over = holds_in_time(|| {
+                // The process is looked at first: once it has exited, an answer on its port comes from another one.
+                exit = self.child.try_wait();
+                if !matches!(exit, Ok(None)) {
+                    return true;
+                }
+                found = probe(self.port);
+                found == Probe::Serving
+            });
+            if is_over || found != Probe::Loading {
+                break;
+            }
+        }
         match exit? {
             Some(status) => Err(self.error(&format!("exited at its start: {status}"))),
-            None if settled => Ok(()),
+            None if found == Probe::Serving => Ok(()),
+            None if found == Probe::Loading => Err(self.error("is still loading")),
             None => Err(self.error("does not answer")),
         }
     }

@@ -64,12 +64,14 @@ fn connections_are_spread_while_a_core_is_not_enough() {
     let mut tell = |text: &str| {
         assert_eq!(server.ask(format!("PUBLISH news {text}")), 4);
         assert_eq!(server.ask(format!("SET key {text}")), "OK");
+        // All at once, because each round trip waits for a long turn of a worker.
+        listening.iter_mut().chain(&mut caching).for_each(|client| client.send("PING"));
         for client in &mut listening {
-            assert_eq!(client.ask("PING"), ["message", "news", text]);
+            assert_eq!(client.read(), ["message", "news", text]);
             assert_eq!(client.read(), ["pong", ""]);
         }
         for client in &mut caching {
-            assert_eq!(client.ask("PING"), ["invalidate", "key"]);
+            assert_eq!(client.read(), ["invalidate", "key"]);
             assert_eq!(client.read(), "PONG");
         }
     };

@@ -308,6 +308,7 @@ fn a_pop_of_more_members_than_a_request_may_name_reaches_replicas_and_the_log() 
     }
     // The answer is too long to be read.
     client.send_bytes(b"CLIENT REPLY OFF\r\nSPOP s 1049000\r\n");
+    client.ask("CLIENT REPLY ON");
     until("the replica has heard of it", || replica.ask_any("SCARD s") == 1000);
     server.signal("-TERM").unwrap();
     assert_eq!(server.ended(), Some(0));
