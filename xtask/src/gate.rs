@@ -32,8 +32,18 @@ struct Step {
     name: &'static str,
     needs: &'static [Need],
     actions: &'static [Action],
-    /// It checks bounds on time, so it runs alone, after the others.
-    is_timed: bool,
+    turn: Turn,
+}
+
+/// When a step runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// At its place in the list.
+    Listed,
+    /// Beside the tests, if any are run. It only compiles, at the lowest priority, and so uses the time in which they wait.
+    Background,
+    /// Alone, after the others, because it checks bounds on time.
+    Timed,
 }
 
 /// In a command line, `10|40` stands for 10, or for 40 with `--large`.
@@ -45,6 +55,8 @@ enum Action {
     Check(&'static str),
     /// A task of `larder-measure` with its arguments.
     Measure(&'static str),
+    /// A command that a function puts together.
+    Built(fn() -> Result<Command>),
     Call(fn() -> Result<()>),
 }
 
@@ -82,14 +94,38 @@ pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
     let mut results = vec![("setup", Outcome::Passed, begun.elapsed())];
     let has_stopped = AtomicBool::new(false);
     let run = Run { tier, unmet: &unmet, begun, keeps_going, is_large, has_stopped };
-    let first_test =
-        steps.iter().position(|step| step.name == BUILD).map_or(steps.len(), |at| at + 1);
-    let (compiling, testing) = steps.split_at(first_test);
-    results.extend(run.in_lanes(compiling, 1));
-    let (timed, untimed): (Vec<&Step>, Vec<&Step>) = testing.iter().partition(|step| step.is_timed);
-    results.extend(run.in_lanes(&untimed, tier.lanes.min(untimed.len())));
-    results.extend(run.in_lanes(&timed, 1));
+    let Schedule { first, tests, background, timed } = Schedule::of(&steps);
+    results.extend(run.in_lanes(&first, 1, false));
+    let mut background_results = Vec::new();
+    std::thread::scope(|scope| {
+        scope.spawn(|| background_results = run.in_lanes(&background, 1, true));
+        results.extend(run.in_lanes(&tests, tier.lanes, tests.len() + background.len() > 1));
+    });
+    results.extend(background_results);
+    results.extend(run.in_lanes(&timed, 1, false));
     summarize(&results, &unmet, begun.elapsed())
+}
+
+/// The chosen steps, by when they run.
+struct Schedule<'s> {
+    /// One after the other, up to the build.
+    first: Vec<&'s Step>,
+    tests: Vec<&'s Step>,
+    background: Vec<&'s Step>,
+    timed: Vec<&'s Step>,
+}
+
+impl<'s> Schedule<'s> {
+    fn of(steps: &[&'s Step]) -> Schedule<'s> {
+        let first_test =
+            steps.iter().position(|step| step.name == BUILD).map_or(steps.len(), |at| at + 1);
+        let (compiling, testing) = steps.split_at(first_test);
+        let (timed, tests): (Vec<&Step>, Vec<&Step>) =
+            testing.iter().partition(|step| step.turn == Turn::Timed);
+        let (background, first) =
+            compiling.iter().partition(|step| step.turn == Turn::Background && !tests.is_empty());
+        Schedule { first, tests, background, timed }
+    }
 }
 
 /// One run of a tier.
@@ -105,13 +141,13 @@ struct Run<'r> {
 
 impl Run<'_> {
     /// Runs steps in their order, so many at a time.
-    fn in_lanes(&self, steps: &[&Step], lanes: usize) -> Vec<StepResult> {
+    fn in_lanes(&self, steps: &[&Step], lanes: usize, is_beside_others: bool) -> Vec<StepResult> {
         let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
         let lane = || {
             while !self.has_stopped.load(Ordering::Acquire) {
                 let number = next.fetch_add(1, Ordering::AcqRel);
                 let Some(step) = steps.get(number) else { return };
-                let result = self.step(step, lanes > 1);
+                let result = self.step(step, is_beside_others);
                 results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
             }
         };
@@ -164,6 +200,7 @@ impl Run<'_> {
         };
         let mut command = match action {
             Action::Call(function) => return function(),
+            Action::Built(function) => function()?,
             Action::Cargo(line) => {
                 let mut cargo = Command::new("cargo");
                 let mut words = line.split(' ').peekable();
@@ -178,7 +215,7 @@ impl Run<'_> {
             Action::Measure(line) => task("debug/larder-measure", line),
         };
         command.current_dir(root());
-        if step.is_timed {
+        if step.turn == Turn::Timed {
             command.env(TIMING_VARIABLE, "1");
         }
         if let Some(log) = log {
@@ -249,7 +286,9 @@ fn cause_in(output: &str) -> String {
     const LINES_MAX: usize = 12;
     let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
     let is_report = |line: &str| {
-        line.contains("FAILED:") || line.contains(" panicked at ") || line.starts_with("Error: ")
+        line.contains("FAILED:")
+            || line.contains(" panicked at ")
+            || ["Error: ", "error: ", "error["].iter().any(|start| line.starts_with(start))
     };
     let previous = std::iter::once(&"").chain(&lines);
     let reports =
@@ -280,6 +319,19 @@ mod tests {
         assert_eq!(chosen(&["format"]).unwrap(), ["format"]);
         assert_eq!(chosen(&["--keep-going"]).unwrap().len(), CI.steps.len());
         assert!(chosen(&["nonsense"]).unwrap_err().to_string().contains("sentinel"));
+    }
+
+    #[test]
+    fn type_checks_run_beside_the_tests_if_there_are_any() {
+        let scheduled = |line: &str| {
+            let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let Schedule { first, tests, background, .. } =
+                Schedule::of(&CI.choose(&args).unwrap());
+            [first, tests, background]
+                .map(|steps| steps.iter().map(|step| step.name).collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(scheduled("tidy clippy search"), ["tidy build", "search", "clippy"]);
+        assert_eq!(scheduled("tidy clippy"), ["tidy clippy", "", ""]);
     }
 
     #[test]

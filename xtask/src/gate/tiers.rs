@@ -1,13 +1,13 @@
-//! The steps of `cargo xtask check`, `ci` and `long`. Cheap steps come first, and everything is compiled before the
-//! first server starts, because a compiler beside a test takes away its cores.
+//! The steps of `cargo xtask check`, `ci` and `long`. Cheap steps come first. A compiler beside a test would take away its
+//! cores, so all programs are built before the first server starts, and the type checks have the lowest priority.
 
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use larder_testing::Peer;
 
-use super::Action::{Call, Cargo, Check, Measure};
-use super::{Action, BUILD, Step, Tier};
+use super::Action::{Built, Call, Cargo, Check, Measure};
+use super::{Action, BUILD, Step, Tier, Turn};
 use crate::foreign::{self, root};
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
 use crate::{fuzz, lint_scripts, targets, tidy};
@@ -24,7 +24,7 @@ const FORMAT: Step = step(
 );
 const TIDY: Step = step("tidy", &[], &[Call(tidy::run)]);
 /// It also covers what the gate does not build: the measurements, and the optional features of the client.
-const CLIPPY: Step = step("clippy", &[], &[Call(clippy)]);
+const CLIPPY: Step = background(step("clippy", &[], &[Built(clippy)]));
 // No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
 const UNIT_TESTS: Step = step("unit-tests", &[], &[Cargo("test --lib --bins --no-fail-fast")]);
@@ -65,7 +65,7 @@ pub const CI: Tier = Tier {
         step("dependencies", &[CargoDeny], &[Cargo("deny check licenses bans sources")]),
         step("script-lints", &[PythonPackages, Node], &[Call(lint_scripts::run)]),
         CLIPPY,
-        step("fuzz-targets", &[], &[Call(check_fuzz_targets)]),
+        background(step("fuzz-targets", &[], &[Built(check_fuzz_targets)])),
         step(BUILD, &[], &[BUILD_PROGRAMS, BUILD_TESTS, Call(build_redis_rs)]),
         TESTS,
         step(
@@ -321,27 +321,31 @@ pub const LONG: Tier = Tier {
 };
 
 const fn step(name: &'static str, needs: &'static [Need], actions: &'static [Action]) -> Step {
-    Step { name, needs, actions, is_timed: false }
+    Step { name, needs, actions, turn: Turn::Listed }
 }
 
 const fn timed(step: Step) -> Step {
-    Step { is_timed: true, ..step }
+    Step { turn: Turn::Timed, ..step }
 }
 
-fn clippy() -> Result<()> {
-    foreign::run(
-        type_check("clippy --workspace --all-targets --all-features")?
-            .args(["--", "-D", "warnings"]),
-    )
+const fn background(step: Step) -> Step {
+    Step { turn: Turn::Background, ..step }
+}
+
+fn clippy() -> Result<Command> {
+    let mut cargo = type_check("clippy --workspace --all-targets --all-features")?;
+    cargo.args(["--", "-D", "warnings"]);
+    Ok(cargo)
 }
 
 fn build_redis_rs() -> Result<()> {
     foreign::redis_rs().map(drop)
 }
 
-fn check_fuzz_targets() -> Result<()> {
+fn check_fuzz_targets() -> Result<Command> {
     let mut cargo = type_check("check --quiet --manifest-path fuzz/Cargo.toml")?;
-    foreign::run(cargo.env("CUSTOM_LIBFUZZER_PATH", "/unused/libfuzzer.a"))
+    cargo.env("CUSTOM_LIBFUZZER_PATH", "/unused/libfuzzer.a");
+    Ok(cargo)
 }
 
 /// A cargo command that links nothing, and so builds none of the large C libraries. It has a folder of its own, because
@@ -349,8 +353,8 @@ fn check_fuzz_targets() -> Result<()> {
 fn type_check(line: &str) -> Result<Command> {
     let host = Command::new("rustc").args(["--print", "host-tuple"]).current_dir(root()).output();
     let host = String::from_utf8(host.context("rustc does not start")?.stdout)?;
-    let mut cargo = Command::new("cargo");
-    cargo.current_dir(root()).args(line.split(' ')).args(["--target-dir", "target/check"]);
+    let mut cargo = Command::new("nice");
+    cargo.args(["-n", "19", "cargo"]).args(line.split(' ')).args(["--target-dir", "target/check"]);
     targets::without_c_libraries(&mut cargo, host.trim())?;
     Ok(cargo)
 }
