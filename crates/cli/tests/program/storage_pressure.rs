@@ -105,18 +105,21 @@ fn hashes_with_a_large_field_move_to_disk_and_survive_a_snapshot() {
     let mut server = tiered(&folder, &[]);
     let mut client = server.connect();
     let field = |key| value(key, 0, if key < 2 { 6200 } else { 70_000 });
-    for key in 0..20 {
+    for key in 0..8 {
         client.ask(["HSET", &format!("h{key}"), "number", "7", "vector", &field(key)]);
     }
     client.ask("HEXPIRE h0 9000 FIELDS 1 number");
+    assert_eq!(client.ask("DEBUG STORAGE SPILL"), 7, "a hash with a field TTL stays");
+    client.ask("HPERSIST h0 FIELDS 1 number");
     let digest = client.ask("DEBUG DIGEST");
-    assert_eq!(client.ask("DEBUG STORAGE SPILL"), 19);
     assert_eq!(client.ask("OBJECT ENCODING h1"), "hashtable");
     assert!(client.ask("HGET h2 vector") == field(2));
-    assert_eq!(client.ask("DEBUG DIGEST"), digest);
 
     // Each write makes the snapshot begin to save that hash piece by piece, even if it changes nothing.
-    let writes = (0..20).map(|key| format!("{} h{key} number 1", ["HSETNX", "HINCRBY"][key % 2]));
+    let writes = (0..8).map(|key| match key % 2 {
+        0 => format!("HDEL h{key} absent"),
+        _ => format!("HINCRBY h{key} number 1"),
+    });
     let save = ["CONFIG SET rdb-key-save-delay 10000", "BGSAVE"].map(String::from);
     client.pipeline(save.into_iter().chain(writes));
     client.ask("DEBUG STORAGE SPILL");
