@@ -57,8 +57,12 @@ enum Task {
     Manifests(check::manifests::Args),
     /// The clients of memcached, or its own tests, drive Larder.
     MemcachedClients(check::memcached::clients::Args),
+    /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
+    Memory(check::memory::Args),
     /// Random requests get the same replies as from memcached.
     MemcachedDifferential(check::memcached::differential::Args),
+    /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
+    Memory(check::memory::Args),
     /// JSON and Bloom filters beside $LARDER_REFERENCE.
     #[command(subcommand)]
     Modules(check::modules::Case),
@@ -117,7 +121,9 @@ fn main() -> Result<()> {
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
         Task::Manifests(args) => check::manifests::run(&args),
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),
+        Task::Memory(args) => check::memory::run(&args),
         Task::MemcachedDifferential(args) => check::memcached::differential::run(&args),
+        Task::Memory(args) => check::memory::run(&args),
         Task::Modules(args) => check::modules::run(&args),
         Task::Monitoring(args) => check::monitoring::run(&args),
         Task::ObjectStore(args) => check::object_store::run(&args),

@@ -93,3 +93,4 @@ mod users;
 mod value_compression;
 mod waits;
 mod whole_slots;
+mod working_memory;
