@@ -11,12 +11,14 @@ fn small_values_give_their_memory_to_large_ones() {
         active-defrag-ignore-bytes 1gb\nenable-debug-command yes\nworkers 1";
     let server = larder().config(options).start();
     let mut client = server.connect();
+    client.ask("SET first 1");
+    let empty = server.figure("used_memory");
     client.ask("DEBUG POPULATE 14000 small 4000");
     client.pipeline((0..500).map(|key| format!("SETRANGE large:{key} 99999 x")));
+    let both = 14_000 * 4000 + 500 * 100_000 + empty;
     until("the holes have returned to the system", || {
-        server.figure("allocator_resident") < 94 << 20
+        server.figure("active_defrag_hits") > 0 && server.figure("allocator_resident") < both
     });
-    assert!(server.figure("active_defrag_hits") > 0);
 }
 
 #[test]
