@@ -21,7 +21,7 @@ cargo xtask check                                     format, lints, tidy and th
 cargo xtask ci [--keep-going] [--without] [STEP ...]  the gate, some of its steps, or all but those
 cargo xtask long [--large] [STEP ...]                 every heavy suite, on a quiet machine
 cargo xtask check NAME [OPTIONS]                      one check of the real program; `check --help` lists them
-cargo xtask together [sweep | swarm] [OPTIONS]        all features in combination
+cargo xtask together [sweep|memory|swarm] [OPTIONS]   all features in combination
 cargo xtask measure NAME [OPTIONS]                    one measurement; `measure --help` lists them
 cargo xtask fuzz [--seconds T] [TARGET ...]           runs each fuzz target briefly
 cargo xtask setup                                     fetches the peers, clients and tools that the tests use

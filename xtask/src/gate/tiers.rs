@@ -71,7 +71,11 @@ pub const CI: Tier = Tier {
         step(
             "together",
             &[Need::Libfaketime],
-            &[Check("together sweep"), Check("together swarm --seed 1 --rounds 6")],
+            &[
+                Check("together sweep"),
+                Check("together memory"),
+                Check("together swarm --seed 1 --rounds 6"),
+            ],
         ),
         PEER_TESTS,
         step(

@@ -1,7 +1,9 @@
 //! One test of the whole program, with real processes. The sweep sends every request to every port of a node in every
-//! role. The swarm runs random combinations of features, clients and faults under one checker.
+//! role. The swarm runs random combinations of features, clients and faults under one checker. A third part strains the
+//! memory of a full cache.
 
 mod expected;
+mod memory;
 mod swarm;
 mod sweep;
 
@@ -25,18 +27,21 @@ enum Part {
     Sweep(sweep::Args),
     /// Random combinations of features, clients and faults.
     Swarm(swarm::Args),
+    /// Careless clients and snapshots on a full cache, with and without the storage tier.
+    Memory,
 }
 
-/// Runs the part that the arguments name, or both with their defaults.
+/// Runs the part that the arguments name, or all with their defaults.
 pub fn run(args: &Args) -> Result<()> {
     let (subject, expected) = (args.subject.tested(), Expected::load()?);
     let play = |part: &Part| match part {
         Part::Sweep(args) => sweep::run(&subject, args, &expected),
         Part::Swarm(args) => swarm::run(&subject, args, &expected),
+        Part::Memory => memory::run(&subject),
     };
     match &args.part {
         Some(part) => play(part),
-        None => ["sweep", "swarm"]
+        None => ["sweep", "memory", "swarm"]
             .into_iter()
             .try_for_each(|name| play(&Part::parse_from(["together", name]))),
     }

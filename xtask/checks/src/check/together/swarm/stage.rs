@@ -77,6 +77,8 @@ pub struct State {
     pub is_no_loss: bool,
     /// The machine has held up a node for so long in this phase that its peers may have given up on it.
     pub has_stalled: bool,
+    /// How often an event has changed `maxmemory`. The peak of a node may then be from a time without a limit.
+    pub maxmemory_changes: usize,
     pub findings: Vec<Finding>,
 }
 

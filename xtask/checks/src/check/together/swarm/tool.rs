@@ -119,6 +119,7 @@ impl World {
 
     /// Sets `maxmemory` on all nodes of the home site.
     pub fn set_maxmemory(&self, limit: &str) -> Result<()> {
+        self.stage.state().maxmemory_changes += 1;
         let command = format!("CONFIG SET maxmemory {limit}");
         self.ports(HOME).into_iter().try_for_each(|port| self.ask(port, &command).map(drop))
     }

@@ -2,11 +2,13 @@
 
 use anyhow::{Result, ensure};
 
+use super::super::super::memory::{ROOM, peak_resident};
 use super::super::features::FULL;
 use super::super::stage::HOME;
 use super::super::world::{Shard, World};
 
-/// Reports every node whose snapshots have taken more than their limit, whatever has caused them.
+/// Reports every node whose snapshots have taken more than their limit, whatever has caused them, and every node
+/// that has needed more room above `maxmemory` than the manual asks for.
 pub fn check_bound(world: &World) -> Result<()> {
     for port in world.ports(HOME).into_iter().filter(|_| world.features.has_any(FULL)) {
         let info = world.info(port, "memory")?;
@@ -15,6 +17,13 @@ pub fn check_bound(world: &World) -> Result<()> {
         if limit > 0 && peak > limit {
             let text = format!("the snapshots of node {port} took {peak} of {limit} bytes");
             world.stage.report("snapshot-outgrows-bound", text);
+        }
+        let resident = peak_resident(&world.info(port, "server")?.parse::<String>("process_id")?)?;
+        let maxmemory: u64 = info.parse("maxmemory")?;
+        let was_limited = world.stage.state().maxmemory_changes == 0;
+        if was_limited && resident > maxmemory + ROOM {
+            let text = format!("node {port} took {resident} bytes with maxmemory {maxmemory}");
+            world.stage.report("memory-outgrows-limit", text);
         }
     }
     Ok(())
