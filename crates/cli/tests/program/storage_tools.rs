@@ -13,7 +13,7 @@ use crate::harness::{PROGRAM, run};
 use crate::up::Up;
 
 /// About 1,000 values fit into the memory, and 6,000 onto the disk.
-const SMALL: &str = "storage-provider flash tier\nmaxmemory 10mb\nmaxstorage 32mb\n\
+const SMALL: &str = "storage-provider flash tier\nmaxmemory 8mb\nmaxstorage 32mb\n\
                      enable-debug-command yes\nrepl-backlog-size 256kb";
 const UNCHANGED: &str = "Nothing was changed.";
 
