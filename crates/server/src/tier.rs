@@ -23,8 +23,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::Duration;
 
+use larder_base::hash::KeyHasher;
 use larder_engine::restrictions::Restriction;
-use larder_store::{Thresholds, cold};
+use larder_store::cold;
 use larder_tier::{Reads, Storage};
 use parking_lot::Mutex;
 
@@ -94,8 +95,8 @@ pub struct Runtime {
     /// `maxmemory`, which counts on a replica too.
     maxmemory: AtomicUsize,
     space: space::Space,
-    /// For hashes that return from disk. The parts that they use never change.
-    thresholds: Thresholds,
+    /// Places the fields of hashes that return from disk.
+    hasher: KeyHasher,
     spills_all: AtomicBool,
     /// The policy can evict any key.
     evicts_any: AtomicBool,
@@ -225,7 +226,7 @@ pub fn start<S: TierHost>(server: &Arc<S>) -> Result<(), String> {
         maxmemory: AtomicUsize::new(0),
         space: space::Space::default(),
         shortage: Shortage::default(),
-        thresholds: server.engine().settings.thresholds,
+        hasher: server.engine().settings.thresholds.hasher,
         spills_all: AtomicBool::new(false),
         evicts_any: AtomicBool::new(false),
         is_pressed: AtomicBool::new(false),

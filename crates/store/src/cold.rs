@@ -11,12 +11,12 @@ mod tests;
 
 use std::sync::{Arc, OnceLock};
 
+use larder_base::hash::KeyHasher;
 use larder_tier::Address;
 
 pub use self::loading::BulkReader;
 pub(crate) use self::loading::{StubCopy, load_sorted, take_part};
 pub use self::moving::{Admission, Presence, Sweep};
-use crate::value::Thresholds;
 
 /// Stubs that a reader of many values sorts together. The more there are, the more of them are neighbours on disk.
 pub(crate) const SORTED_TOGETHER: usize = 32 << 10;
@@ -82,8 +82,8 @@ pub trait Source: Send + Sync {
     /// Reads the values of many entries, which are sorted by address, and returns a result for each.
     fn read_sorted(&self, entries: &[(&[u8], Address)]) -> Vec<Result<Vec<u8>, Unreadable>>;
 
-    /// The hasher and the limits with which a hash that is not packed is built again.
-    fn thresholds(&self) -> Thresholds;
+    /// The hasher with which a hash that is not packed is built again.
+    fn hasher(&self) -> KeyHasher;
 
     /// Whether a value that is read for the second time should stay in memory.
     fn has_room(&self) -> bool;

@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use larder_base::hash::KeyHasher;
 use larder_store::cold::{Footprint, Presence, Source};
-use larder_store::{DbIndex, Keyspace, Thresholds, Unreadable};
+use larder_store::{DbIndex, Keyspace, Unreadable};
 use larder_tier::{Address, Claim, Location, Read, ReadError, Waiter};
 
 use super::{PATIENCE_MICROS, Runtime, Tier, micros, wake};
@@ -280,8 +281,8 @@ impl Source for Runtime {
         })
     }
 
-    fn thresholds(&self) -> Thresholds {
-        self.thresholds
+    fn hasher(&self) -> KeyHasher {
+        self.hasher
     }
 
     fn has_room(&self) -> bool {

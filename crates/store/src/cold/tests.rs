@@ -55,8 +55,8 @@ impl Source for Tier {
         reads.map(|read| read.map_err(|_| Unreadable::Disk)).collect()
     }
 
-    fn thresholds(&self) -> crate::Thresholds {
-        Settings::default().thresholds
+    fn hasher(&self) -> KeyHasher {
+        Settings::default().thresholds.hasher
     }
 
     fn has_room(&self) -> bool {

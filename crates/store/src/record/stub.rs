@@ -198,7 +198,7 @@ impl<'a> RecordRef<'a> {
                 debug_assert!(false, "a module type does not load what it saves: {reason:?}");
                 Unreadable::Disk
             })?,
-            kind => flat::inflate(kind, bytes, &cold::source().thresholds()),
+            kind => flat::inflate(kind, bytes, cold::source().hasher()),
         };
         let mut record = Record::noted_boxed(self.key(), value, self.deadline(), self.note());
         record.as_mut().copy_bits(self);

@@ -6,6 +6,8 @@
 
 use std::borrow::Cow;
 
+use larder_base::hash::KeyHasher;
+
 use super::module::json::{self, Document};
 use super::module::{Field, Fields, Invalid, Module, ModuleId, TYPES};
 use super::packed::Blob;
@@ -33,12 +35,15 @@ pub(crate) fn flatten(value: ValueRef<'_>) -> Option<([u8; 4], Cow<'_, [u8]>)> {
 }
 
 /// The inverse of [`flatten`], for bytes whose checksum was verified.
-pub(crate) fn inflate(kind: Kind, bytes: &[u8], limits: &Thresholds) -> Value {
+pub(crate) fn inflate(kind: Kind, bytes: &[u8], hasher: KeyHasher) -> Value {
     let Some((word, bytes)) = bytes.split_first_chunk() else {
         unreachable!("a packed collection was written with its count")
     };
     if *word == UNPACKED_HASH {
-        return Value::Hash(Hash::from_flat(bytes, limits));
+        return Value::Hash(Hash::from_flat(
+            bytes,
+            &Thresholds { hasher, ..Thresholds::default() },
+        ));
     }
     let (word, mut blob) = (u32::from_le_bytes(*word), Blob::of(bytes));
     blob.set_count((word & ((1 << FORM_SHIFT) - 1)) as usize, word >> FORM_SHIFT);
