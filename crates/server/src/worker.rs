@@ -299,8 +299,7 @@ impl Worker {
             self.flush(&mut state);
             self.give_back();
             if is_limited {
-                self.stop_excess(&mut state);
-                (server.node.memory.set_working)(false);
+                self.end_limited_turn(&mut state);
             }
             state.note_turn(Ticks::now().nanos_since(begun), commands);
             handle.note_turn(None);

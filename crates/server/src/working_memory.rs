@@ -106,6 +106,8 @@ pub struct Ledger {
     journal_room: AtomicUsize,
     /// So much of `charged` counts against `maxmemory`.
     taken_from_data: AtomicUsize,
+    /// Freed memory that is still resident, beyond what is set aside for fragmentation.
+    unreturned: AtomicUsize,
     is_overdrawn: AtomicBool,
     /// The part of `traffic` that the overdrawing client holds.
     overdraft: AtomicUsize,
@@ -129,6 +131,7 @@ impl Default for Ledger {
             room: AtomicUsize::new(usize::MAX),
             journal_room: AtomicUsize::new(usize::MAX),
             taken_from_data: AtomicUsize::new(0),
+            unreturned: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
             overdraft: AtomicUsize::new(0),
             listeners: AtomicUsize::new(0),
@@ -218,6 +221,13 @@ impl Ledger {
             && self.reviewed_at.swap(now.get(), Relaxed) != now.get()
     }
 
+    /// Clients leave room for freed memory that is still resident. For example, their buffers cannot use the holes that the old
+    /// values of a snapshot have left in the heap.
+    pub fn set_unreturned(&self, bytes: usize) {
+        self.unreturned.store(bytes, Relaxed);
+        self.divide();
+    }
+
     /// The most that a holder of `own` bytes may have: what the others leave, within so many eighths of the budget.
     pub fn share(&self, own: usize, [least, most]: [usize; 2]) -> usize {
         let Some(eighth) = self.budget().map(|budget| budget / 8) else { return usize::MAX };
@@ -233,7 +243,8 @@ impl Ledger {
         let tables = self.total().saturating_sub(journal + traffic.iter().sum::<usize>());
         // The journal exceeds its share only by one command, or by limits that the operator has raised.
         let room = self.budget().map_or(usize::MAX, |budget| {
-            budget.saturating_sub(tables + journal.min(budget / 8 * 5)).max(budget / 4)
+            let unreturned = self.unreturned.load(Relaxed).min(budget / 2);
+            budget.saturating_sub(tables + unreturned + journal.min(budget / 8 * 5)).max(budget / 4)
         });
         for (limit, bytes) in
             [(&self.room, room), (&self.journal_room, self.share(journal, [2, 5]))]

@@ -92,7 +92,9 @@ impl Reading {
         let (resident, used) = ((node.memory.figures)().resident, (node.memory.used)());
         let waiting = if is_freeing(node) { node.background.waiting_bytes() } else { 0 };
         let idle = resident.saturating_sub(used.saturating_sub(waiting));
-        Reading { used, resident, idle, excess: idle.min(resident.saturating_sub(maxmemory)) }
+        let excess = idle.min(resident.saturating_sub(maxmemory));
+        node.ledger.set_unreturned(excess.saturating_sub(allowance(maxmemory) / 2 * 3));
+        Reading { used, resident, idle, excess }
     }
 }
 
@@ -123,13 +125,19 @@ impl Watch {
             return false;
         }
         let change = (node.memory.used)().abs_diff(self.last.used) + freed.load(Relaxed);
-        let is_due = change > 0 && self.read_at.is_none_or(|at| at.elapsed() >= LOOK_LATER);
+        // One kind of working memory can replace another without a change in the sum.
+        let is_tight = change > 0 && node.ledger.total() > node.ledger.part(2);
+        let may_differ = change > 0 || self.last.excess > allowance(maxmemory);
+        let is_due =
+            is_tight || may_differ && self.read_at.is_none_or(|at| at.elapsed() >= LOOK_LATER);
         if change >= CHANGE_MIN || is_due {
             freed.store(0, Relaxed);
             (self.last, self.read_at) = (Reading::take(node, maxmemory), Some(Instant::now()));
             self.review(node, maxmemory);
         }
-        change >= CHANGE_MIN || self.last.idle > self.tolerated + 2 * allowance(maxmemory)
+        is_tight
+            || change >= CHANGE_MIN
+            || self.last.idle > self.tolerated + 2 * allowance(maxmemory)
     }
 
     fn review(&mut self, node: &Node, maxmemory: usize) {

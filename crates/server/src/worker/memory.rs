@@ -22,6 +22,9 @@ use crate::working_memory::{Account, SMALL_BYTES};
 /// Between two ticks, the clients are judged again once their excess has grown by this much.
 const EXCESS_STEP: usize = 256 * KIB;
 
+/// About what a worker that serves takes for its statistics and its report.
+const STATISTICS_BYTES: usize = 48 * KIB;
+
 /// What a worker remembers about working memory.
 #[derive(Default)]
 pub(super) struct MemoryQueue {
@@ -36,6 +39,7 @@ pub(super) struct MemoryQueue {
     large_replies: Vec<(usize, usize)>,
     /// The worker's own bytes in the ledger.
     charged: usize,
+    charged_at: Option<Millis>,
 }
 
 impl MemoryQueue {
@@ -152,6 +156,15 @@ impl Worker {
         }
     }
 
+    /// What is due after each turn while there is a budget.
+    pub(super) fn end_limited_turn(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        self.stop_excess(state);
+        if self.queues.memory.charged_at.replace(self.now) != Some(self.now) {
+            self.charge_buffers();
+        }
+        (self.server.node.memory.set_working)(false);
+    }
+
     /// What is due at each tick.
     pub(super) fn review_memory(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let ledger = &self.server.node.ledger;
@@ -177,7 +190,10 @@ impl Worker {
 
     /// Enters the worker's own buffers. The first worker's batch exists from the start, and counts like the rest of an empty server.
     pub(super) fn charge_buffers(&mut self) {
-        let batch = if self.number == 0 { 0 } else { self.batch.memory() };
+        let batch = match self.batch.memory() {
+            bytes if bytes == 0 || self.number == 0 => 0,
+            bytes => bytes + STATISTICS_BYTES,
+        };
         let spare =
             self.spare_out.iter().map(Vec::capacity).sum::<usize>() + self.batch.spare_bytes();
         let old = std::mem::replace(&mut self.queues.memory.charged, batch + spare);

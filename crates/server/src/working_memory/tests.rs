@@ -1,3 +1,5 @@
+//! The rules of the ledger, without sockets.
+
 use std::sync::Arc;
 
 use larder_base::Rng;
