@@ -51,7 +51,7 @@ pub struct Logins {
     #[arg(long, value_name = "NAME")]
     source_sni: Option<String>,
     /// Accept any certificate of the first side
-    #[arg(long)]
+    #[arg(long, conflicts_with = "verify_hostname")]
     source_insecure: bool,
     /// The name of the primary, if the first address is a Sentinel that monitors several
     #[arg(long, value_name = "NAME", help_heading = "Sentinel")]
@@ -69,7 +69,7 @@ pub struct Logins {
     #[arg(long, value_name = "NAME")]
     target_sni: Option<String>,
     /// Accept any certificate of the second side
-    #[arg(long)]
+    #[arg(long, conflicts_with = "verify_hostname")]
     target_insecure: bool,
     /// The name of the primary, if the second address is a Sentinel that monitors several
     #[arg(long, value_name = "NAME", help_heading = "Sentinel")]
@@ -183,7 +183,7 @@ impl Logins {
         }
         let trusted = own.cacert.as_ref().or(self.cacert.as_ref());
         let is_insecure = own.is_insecure || self.insecure;
-        let trust = login::trust(trusted, self.verify_hostname && !is_insecure, is_insecure)?;
+        let trust = login::trust(trusted, self.verify_hostname, is_insecure)?;
         let (cert, key) =
             if own.cert.is_some() { (own.cert, own.key) } else { (&self.cert, &self.key) };
         let shown = cert.as_ref().map(|certificate| KeyFile {

@@ -94,3 +94,15 @@ fn links_send_the_name_that_they_dial() {
         assert!(String::from_utf8_lossy(&hello).contains("localhost"), "{line}");
     }
 }
+
+#[test]
+fn no_option_switches_a_demanded_name_check_off() {
+    let url = format!("rediss://127.0.0.1:{}", free_port());
+    for verb in ["import", "compare"] {
+        for option in ["--insecure", "--source-insecure", "--target-insecure"] {
+            let output = crate::harness::run(&[verb, &url, &url, option, "--verify-hostname"]);
+            let text = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && text.contains("cannot be used with"), "{text}");
+        }
+    }
+}
