@@ -65,7 +65,7 @@ const PLAIN: Service = Service {
 const MANAGED: Service =
     Service { tls: Tls::Public, refused: "PSYNC,SYNC,REPLCONF,CONFIG,HPEXPIRETIME", ..PLAIN };
 
-pub const SERVICES: [Service; 11] = [
+pub const SERVICES: [Service; 13] = [
     Service {
         name: "elasticache",
         shards: 2,
@@ -87,7 +87,8 @@ pub const SERVICES: [Service; 11] = [
         name: "memorydb",
         shards: 1,
         host: LONG_HOST,
-        fields: &["redis_version:7.0.7", "os:Amazon MemoryDB"],
+        fields: &["redis_version:6.2.6", "os:Amazon MemoryDB"],
+        refused: "PSYNC,SYNC,CONFIG,MODULE,HPEXPIRETIME,PEXPIRETIME,FUNCTION,CLIENT NO-TOUCH",
         ..MANAGED
     },
     Service {
@@ -99,9 +100,26 @@ pub const SERVICES: [Service; 11] = [
     },
     Service {
         name: "memorystore",
+        tls: Tls::OwnCa,
+        refused: "PSYNC,SYNC,REPLCONF,CONFIG,ACL,CLUSTER,COMMAND,OBJECT,CLIENT SETINFO,CLIENT NO-EVICT",
+        refusal: "NOPERM this user has no permissions to run the command",
+        errors: &[("HPEXPIRETIME", "ERR unknown command")],
+        ..MANAGED
+    },
+    Service {
+        name: "memorystore-valkey",
+        tls: Tls::OwnCa,
+        shards: 2,
+        refused: "PSYNC,SYNC,REPLCONF,CONFIG,ACL,CLIENT SETINFO,CLIENT NO-EVICT,CLIENT NO-TOUCH",
+        refusal: "NOPERM this user has no permissions to run the command",
+        ..MANAGED
+    },
+    Service {
+        name: "memorystore-5",
+        fields: &["redis_version:5.0.14"],
         changes: Changes::Events,
         tls: Tls::OwnCa,
-        refused: "PSYNC,SYNC,REPLCONF,CONFIG,HPEXPIRETIME,CLIENT,ACL",
+        refused: "PSYNC,SYNC,REPLCONF,CONFIG,HPEXPIRETIME,PEXPIRETIME,FUNCTION,HELLO,CLIENT,ACL,CLUSTER,COMMAND,OBJECT",
         ..MANAGED
     },
     Service {
