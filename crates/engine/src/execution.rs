@@ -298,7 +298,7 @@ fn run_restricted_write(
 ) -> Result<Outcome, CommandError> {
     let Run::Data(handler) = request.entry.command.run else { return Err(misplaced(request)) };
     if let Some(client) = client.filter(|_| engine.restrictions.has(Restriction::ImportGuard)) {
-        engine.import_guards.admit(client, context.keys.db(), request)?;
+        engine.import_guards.admit(client, context.keys.db(), request, &engine.restrictions)?;
     }
     if engine.restrictions.has(Restriction::Region) {
         region_writes::expire_due(engine, &mut context.keys, unit.as_deref_mut(), request);

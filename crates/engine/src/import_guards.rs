@@ -2,10 +2,11 @@
 //! it is armed, the first write of another client to one of its keys trips it, and all later writes of its members are refused.
 //!
 //! Both happen under the lock of the key, so no member's write to a key can follow a client's. A guard never refuses a client,
-//! and ends with its last member. It is neither saved nor replicated.
+//! and is neither saved nor replicated. An armed guard outlasts its members until it trips, so that an import which was killed
+//! can find out whether the keys are still its own.
 
-use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::glob;
 use larder_commands::rules::Touches;
@@ -18,6 +19,8 @@ use crate::restrictions::{Restriction, Restrictions};
 
 /// Each write is matched against the patterns of all armed guards.
 const GUARDS_MAX: usize = 16;
+/// A guard without members ends after so many writes to other keys, because it slows each of them a little.
+const UNATTENDED_WRITES_MAX: u64 = 10_000_000;
 const REFUSED: &str =
     "GUARDED Another client has written to a key of this import, so the import may write no more";
 
@@ -50,9 +53,11 @@ pub struct ImportGuards(RwLock<Vec<Guard>>);
 #[derive(Default)]
 struct Guard {
     name: Vec<u8>,
-    members: HashSet<u64>,
+    members: BTreeSet<u64>,
     scope: Option<Scope>,
     is_tripped: AtomicBool,
+    /// The writes that it has checked since its last member left.
+    unattended_writes: AtomicU64,
 }
 
 impl ImportGuards {
@@ -73,7 +78,14 @@ impl ImportGuards {
                 "ERR This connection has joined another import guard. Open a new connection",
             ));
         }
-        if guards.len() < GUARDS_MAX && guards.iter().all(|guard| guard.name != name) {
+        let is_new = guards.iter().all(|guard| guard.name != name);
+        if is_new
+            && guards.len() == GUARDS_MAX
+            && let Some(oldest) = guards.iter().position(|guard| guard.members.is_empty())
+        {
+            guards.remove(oldest);
+        }
+        if is_new && guards.len() < GUARDS_MAX {
             guards.push(Guard { name: name.to_vec(), ..Guard::default() });
         }
         let Some(guard) = guards.iter_mut().find(|guard| guard.name == name) else {
@@ -82,6 +94,7 @@ impl ImportGuards {
             ));
         };
         guard.members.insert(client);
+        *guard.unattended_writes.get_mut() = 0;
         guard.scope = guard.scope.take().or(scope);
         if guard.scope.is_none() {
             return Ok(GuardState::Idle);
@@ -94,9 +107,10 @@ impl ImportGuards {
     pub fn leave(&self, client: u64, restrictions: &Restrictions) {
         if self.0.read().iter().any(|guard| guard.members.contains(&client)) {
             let mut guards = self.0.write();
-            guards.retain_mut(|guard| !(guard.members.remove(&client) && guard.members.is_empty()));
-            restrictions
-                .set(Restriction::ImportGuard, guards.iter().any(|guard| guard.scope.is_some()));
+            for guard in guards.iter_mut() {
+                guard.members.remove(&client);
+            }
+            remove_ended(&mut guards, restrictions);
         }
     }
 
@@ -112,6 +126,7 @@ impl ImportGuards {
         client: u64,
         db: DbIndex,
         request: &Request<'_>,
+        restrictions: &Restrictions,
     ) -> Result<(), CommandError> {
         let (guards, command) = (self.0.read(), request.entry.command);
         if guards.iter().any(|guard| guard.is_tripped() && guard.members.contains(&client)) {
@@ -126,12 +141,31 @@ impl ImportGuards {
             for key in request.keys.iter().filter(|key| key.access.has(Access::WRITE)) {
                 guard.note_write((!may_leave_db).then_some(db), Some(key.name));
             }
+            if guard.members.is_empty() {
+                guard.unattended_writes.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        if guards.iter().any(Guard::has_ended) {
+            drop(guards);
+            remove_ended(&mut self.0.write(), restrictions);
         }
         Ok(())
     }
 }
 
+fn remove_ended(guards: &mut Vec<Guard>, restrictions: &Restrictions) {
+    guards.retain(|guard| !guard.has_ended());
+    restrictions.set(Restriction::ImportGuard, guards.iter().any(|guard| guard.scope.is_some()));
+}
+
 impl Guard {
+    fn has_ended(&self) -> bool {
+        self.members.is_empty()
+            && (self.scope.is_none()
+                || self.is_tripped()
+                || self.unattended_writes.load(Ordering::Relaxed) >= UNATTENDED_WRITES_MAX)
+    }
+
     fn is_tripped(&self) -> bool {
         self.is_tripped.load(Ordering::Acquire)
     }

@@ -31,6 +31,8 @@ pub struct Activity {
     earlier_history: String,
     /// The calls of each command that may write. `None` if the node does not count calls.
     writes: Option<BTreeMap<String, u64>>,
+    /// The calls of those that may remove a key.
+    deletions: u64,
     flushes: u64,
     swaps: u64,
     removals: u64,
@@ -82,6 +84,10 @@ impl Activity {
             writes: calls(statistics)
                 .next()
                 .map(|_| writes.map(|(name, count)| (name.to_owned(), count)).collect()),
+            deletions: calls(statistics)
+                .filter(|(name, _)| commands.may_delete(name))
+                .map(|(_, count)| count)
+                .sum(),
             flushes: total(&[Replay::FlushAll, Replay::FlushDatabase]),
             swaps: total(&[Replay::Swap]),
             removals: REMOVALS.iter().filter_map(|name| info.number(name)).sum(),
@@ -137,6 +143,9 @@ impl Activity {
                 may_have_writes: self.has_peers
                     || self.writes.is_none()
                     || self.writes != earlier.writes,
+                may_have_deletions: self.has_peers
+                    || self.writes.is_none()
+                    || self.deletions != earlier.deletions,
             },
             evictions: self.evictions.saturating_sub(earlier.evictions),
             writes: writes

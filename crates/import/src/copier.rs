@@ -54,7 +54,7 @@ impl<'a> Copier<'a> {
             side::is_larder(info) || source.is_some_and(|it| it.product() == info.product())
         };
         Copier {
-            writer: Writer::new(&job.target, target, &job.fence, job.piece_bytes / 2),
+            writer: Writer::new(job, target),
             streams: KeySet::new(job.key_bytes / 4),
             volatile_hashes: KeyFilter::default(),
             is_walking: false,

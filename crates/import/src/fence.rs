@@ -1,8 +1,9 @@
-//! Ends the import's writes for good when a client writes to a selected key of the target. It is armed before a switch is called
-//! safe, and every write needs its permit. It must never open again.
+//! Ends the import's writes for good when a client writes to a selected key of the target. Every write needs its permit. It must
+//! never open again.
 //!
-//! Larder checks each write under the lock of its key (CLIENT IMPORT-GUARD). Other servers are asked before and after each batch
-//! whether they have run more writes than the import has sent, so a client's very first write can lose to that one batch.
+//! Larder checks each write under the lock of its key (CLIENT IMPORT-GUARD), from the import's first write on. The fence is armed
+//! before a switch is called safe, and from then on a lost guard closes it too. Other servers are then asked before and after each
+//! batch whether they have run more writes than the import has sent, so a client's very first write can lose to that one batch.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -15,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use crate::plan::Method;
 use crate::replay::CommandTable;
 use crate::selection::Selection;
-use crate::side::{self, Endpoint, Shape, Shard};
+use crate::side::{Endpoint, Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::{notifications, wire};
 
@@ -70,18 +71,28 @@ pub struct Primary {
     has_named_key: bool,
 }
 
+/// A name for a guard that no other client can guess.
+pub fn new_guard_name() -> String {
+    let random = RandomState::new();
+    format!("{:016x}{:016x}", random.hash_one(0), random.hash_one(1))
+}
+
+/// Whether the guard of an earlier run is still armed on every primary, which proves that no client has written since.
+pub fn is_guard_intact(name: &str, target: &mut Side, shape: &Shape) -> Result<bool> {
+    for shard in &shape.shards {
+        let states =
+            target.connection(shard)?.pipeline(&[vec!["CLIENT", "IMPORT-GUARD", "JOIN", name]])?;
+        if states.iter().any(|state| replies::text(state) != "armed") {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 impl Fence {
-    pub fn new(
-        follows: bool,
-        target: &Shape,
-        selection: &Selection,
-        commands: &CommandTable,
-    ) -> Fence {
-        let has_guards = follows && target.shards.iter().any(|shard| side::is_larder(&shard.info));
-        let random = RandomState::new();
+    pub fn new(guard: Option<String>, selection: &Selection, commands: &CommandTable) -> Fence {
         Fence {
-            guard: has_guards
-                .then(|| format!("{:016x}{:016x}", random.hash_one(0), random.hash_one(1))),
+            guard,
             selection: selection.clone(),
             commands: commands.clone(),
             is_armed: RwLock::new(false),
@@ -90,15 +101,38 @@ impl Fence {
         }
     }
 
-    /// Marks a connection as the import's own. A node that refuses this also refuses to arm the guard, and is polled.
-    pub fn join(&self, connection: &mut Connection) -> Result<()> {
-        if let Some(name) = &self.guard {
-            connection.pipeline(&[vec!["CLIENT", "IMPORT-GUARD", "JOIN", name]])?;
+    /// Marks a connection as the import's own, and arms the guard of its node. Returns false if the node has none for it.
+    pub fn join(&self, connection: &mut Connection) -> Result<bool> {
+        let Some(name) = &self.guard else { return Ok(false) };
+        let Selection { patterns, only_db, .. } = &self.selection;
+        let db = only_db.map(|it| it.target.to_string());
+        let mut words: Vec<&[u8]> = vec![b"CLIENT", b"IMPORT-GUARD", b"ARM", name.as_bytes()];
+        words.extend(db.iter().flat_map(|db| [b"DB", db.as_bytes()]));
+        words.extend(patterns.matching.iter().flat_map(|it| [b"MATCH", it.as_slice()]));
+        words.extend(patterns.excluded.iter().flat_map(|it| [b"EXCLUDE", it.as_slice()]));
+        match connection.call(&words) {
+            Ok(state) => {
+                if replies::text(&state) == "tripped" {
+                    self.close(Closure::ClientWrote);
+                }
+                Ok(true)
+            }
+            Err(error) if error.has_code("ERR") || error.has_code("NOPERM") => Ok(false),
+            // After a passing refusal, this connection's writes would count as a client's.
+            Err(error) => Err(error.into()),
         }
-        Ok(())
     }
 
-    /// Begins to look out for clients. Returns whether all primaries check that atomically.
+    /// Arms and asks the guard of each primary, new ones included. Returns the guard's name if all of them have it.
+    pub fn join_all(&self, target: &mut Side, shape: &Shape) -> Result<Option<&str>> {
+        let mut is_complete = true;
+        for shard in &shape.shards {
+            is_complete &= self.join(target.connection(shard)?)?;
+        }
+        Ok(self.guard.as_deref().filter(|_| is_complete))
+    }
+
+    /// Begins to look out for clients before each write. Returns whether all primaries check that atomically.
     pub fn arm(&self, target: &Endpoint, shape: &Shape) -> Result<bool> {
         let mut is_armed = self.is_armed.write();
         let primaries: Vec<Primary> =
@@ -113,16 +147,7 @@ impl Fence {
 
     fn arm_on(&self, target: &Endpoint, shard: &Shard) -> Result<Primary> {
         let mut connection = target.open(&shard.address)?;
-        let mut has_guard = false;
-        if let Some(name) = &self.guard {
-            let Selection { patterns, only_db, .. } = &self.selection;
-            let db = only_db.map(|it| it.target.to_string());
-            let mut words: Vec<&[u8]> = vec![b"CLIENT", b"IMPORT-GUARD", b"ARM", name.as_bytes()];
-            words.extend(db.iter().flat_map(|db| [b"DB", db.as_bytes()]));
-            words.extend(patterns.matching.iter().flat_map(|it| [b"MATCH", it.as_slice()]));
-            words.extend(patterns.excluded.iter().flat_map(|it| [b"EXCLUDE", it.as_slice()]));
-            has_guard = connection.pipeline(&[words])?.iter().all(|reply| !reply.is_error());
-        }
+        let has_guard = self.join(&mut connection)?;
         let (calls, mut tracking) = (self.write_calls(&mut connection)?, None);
         if !has_guard && (calls.is_none() || !self.selection.is_everything()) {
             let mut reports = target.open(&shard.address)?;

@@ -26,6 +26,7 @@ mod fence;
 mod fingerprint;
 mod functions;
 mod groups;
+mod headroom;
 mod indexes;
 mod inspect;
 mod ledger;

@@ -55,6 +55,13 @@ const SPECIALS: &[(&str, Special)] = &[
     ("restore-asking", Special::Payload),
 ];
 
+/// Frequent writes that leave their keys in existence. Any other write may remove a key, for example with its last element.
+const KEEPING: &[&str] = &[
+    "append", "decr", "decrby", "hincrby", "hmset", "hset", "incr", "incrby", "lpush", "mset",
+    "pfadd", "psetex", "rpush", "sadd", "set", "setbit", "setex", "setnx", "xadd", "zadd",
+    "zincrby",
+];
+
 /// The commands that Larder has.
 #[derive(Clone)]
 pub struct CommandTable(HashMap<Vec<u8>, Row>);
@@ -135,6 +142,11 @@ impl CommandTable {
             Some(subcommand) => self.may_write(&format!("{name}|{subcommand}")),
             None => self.may_write(&name),
         }
+    }
+
+    /// Whether the command with this name in INFO commandstats may remove a key.
+    pub(crate) fn may_delete(&self, name: &str) -> bool {
+        self.may_write(name) && !KEEPING.contains(&name)
     }
 
     /// Whether a command may change a consumer group, which neither tracking nor every keyspace event reports.

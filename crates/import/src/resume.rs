@@ -14,12 +14,16 @@ use twox_hash::XxHash3_64;
 use crate::selection::Selection;
 use crate::side::Shape;
 
+const GUARD_PREFIX: &str = "guard ";
+
 /// The record of one import. It names the target's processes, so that it does not vouch for another server at that address.
 pub struct Record {
     /// `Err`: why there is no file.
     file: io::Result<File>,
     path: PathBuf,
-    run_ids: Vec<String>,
+    /// The run IDs, and the name of the guard if all primaries have one.
+    lines: Vec<String>,
+    is_forgotten: bool,
 }
 
 impl Record {
@@ -43,12 +47,21 @@ impl Record {
             // A damaged record vouches for nothing.
             let _ = file.read_to_string(&mut text);
         }
-        Ok(Record { file, path, run_ids: text.lines().map(str::to_owned).collect() })
+        Ok(Record {
+            file,
+            path,
+            lines: text.lines().map(str::to_owned).collect(),
+            is_forgotten: false,
+        })
     }
 
     /// Whether an import that did not end has written to this target.
     pub fn knows(&self, target: &Shape) -> bool {
-        target.identities().any(|id| self.run_ids.contains(&id))
+        target.identities().any(|id| self.lines.contains(&id))
+    }
+
+    pub fn guard(&self) -> Option<&str> {
+        self.lines.iter().find_map(|line| line.strip_prefix(GUARD_PREFIX))
     }
 
     pub fn warning(&self) -> Option<String> {
@@ -59,19 +72,23 @@ impl Record {
         ))
     }
 
-    pub fn remember(&mut self, target: &Shape) {
-        let run_ids: Vec<String> = target.identities().collect();
+    pub fn remember(&mut self, target: &Shape, guard: Option<&str>) {
+        if self.is_forgotten {
+            return;
+        }
+        let guard = guard.map(|name| format!("{GUARD_PREFIX}{name}"));
+        let lines: Vec<String> = guard.into_iter().chain(target.identities()).collect();
         if let Ok(file) = &self.file
-            && run_ids != self.run_ids
+            && lines != self.lines
         {
-            let text = run_ids.join("\n");
+            let text = lines.join("\n");
             // Without the record a restart is refused, with the cure.
             let _ = file
                 .write_all_at(text.as_bytes(), 0)
                 .and_then(|()| file.set_len(text.len() as u64))
                 .and_then(|()| file.sync_all());
         }
-        self.run_ids = run_ids;
+        self.lines = lines;
     }
 
     /// From now on the target's keys may be those of its clients.
@@ -79,13 +96,14 @@ impl Record {
         if let Ok(file) = &self.file {
             let _ = file.set_len(0);
         }
-        self.run_ids.clear();
+        self.lines.clear();
+        self.is_forgotten = true;
     }
 }
 
 impl Drop for Record {
     fn drop(&mut self) {
-        if self.run_ids.is_empty() {
+        if self.lines.is_empty() {
             let _ = fs::remove_file(&self.path);
         }
     }

@@ -13,7 +13,7 @@ use larder_admin::restore::values::shown;
 use parking_lot::Mutex;
 
 use crate::compare::{self, Party};
-use crate::fence::Fence;
+use crate::fence::{self, Fence};
 use crate::functions::{Librarian, Libraries};
 use crate::indexes::{Indexer, Outlook};
 use crate::plan::{self, Amount, Choice, Existing, Lacks, Method, Wishes};
@@ -119,12 +119,13 @@ pub fn import(
     };
     let shards = start.source_shape.shards.len().max(1);
     let job = Job {
-        fence: Fence::new(request.follows, &start.target_shape, &selection, &request.commands),
+        fence: Fence::new(start.guard.clone(), &selection, &request.commands),
         selection,
         follows: request.follows,
         allows_eviction: request.allows_eviction,
         rate: request.rate.map(Rate::new),
         piece_bytes: (PIECES_BYTES / shards).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX),
+        workers: shards,
         key_bytes: KEYS_BYTES / shards,
         merges: request.existing == Existing::Merge,
         target_view: Mutex::new(View { at: Instant::now(), shape: start.target_shape.clone() }),
@@ -206,6 +207,7 @@ impl Inspection<'_> {
             Libraries::of(&mut self.target, &self.target_shape)?.unwrap_or_default();
         let held = self.held_keys();
         let is_resumed = request.existing == Existing::Refuse && record.knows(&self.target_shape);
+        let guard = self.choose_guard(record.guard().filter(|_| is_resumed && held > 0))?;
         if is_resumed {
             self.require_source_intact(held)?;
         } else if request.existing == Existing::Refuse {
@@ -249,6 +251,7 @@ impl Inspection<'_> {
             definitions: Definitions::new(libraries.map(|_| Librarian { owned }), indexer),
             are_events_confirmed: self.are_events_confirmed,
             record,
+            guard,
             allows_flush: request.allows_flush,
             timeout: options.timeout,
         }))
@@ -422,6 +425,23 @@ impl Inspection<'_> {
                 .map(|(_, keys)| keys)
                 .sum()
         })
+    }
+
+    /// The name of the guard. A restart goes on with the `earlier` one, so that it undoes nothing that clients wrote in between.
+    fn choose_guard(&mut self, earlier: Option<&str>) -> Result<Option<String>> {
+        let Some(name) = earlier else {
+            // A single copy with --replace or --merge is meant to overwrite a target that is in use.
+            let is_wanted = self.request.follows || self.request.existing == Existing::Refuse;
+            let is_larder =
+                self.target_shape.shards.iter().any(|shard| side::is_larder(&shard.info));
+            return Ok((is_wanted && is_larder).then(fence::new_guard_name));
+        };
+        if fence::is_guard_intact(name, &mut self.target, &self.target_shape)? {
+            return Ok(Some(name.to_owned()));
+        }
+        Err(Failure::new("Clients may have written to the target since an earlier run was interrupted, and copying again would undo that.")
+            .advise("`larder compare` lists the keys that differ. Add --replace only if no client's writes to the target need to be kept.")
+            .into())
     }
 
     /// A restart must not repeat on the target a loss that the source had while the import was down.

@@ -4,6 +4,11 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use crate::changes::weight;
+use crate::selection::Key;
+
+/// Bounds the names of removed keys between two looks.
+const REMOVED_BYTES_MAX: usize = 4 << 20;
 /// Bounds the allowances while no checkpoint retires them.
 const ALLOWANCES_MAX: usize = 1024;
 
@@ -25,6 +30,9 @@ pub struct Signs {
     field_removals: u64,
     /// One of the keys; a written one if there is any.
     pub example: Option<Vec<u8>>,
+    /// The keys of the removals, if only some keys are selected.
+    removed: Vec<Key>,
+    removed_bytes: usize,
 }
 
 /// What the source's counters show between two looks.
@@ -35,6 +43,8 @@ pub struct Allowance {
     pub fields: u64,
     /// False only if the counters prove that no write command ran.
     pub may_have_writes: bool,
+    /// False only if they prove that no command ran which can remove a key.
+    pub may_have_deletions: bool,
 }
 
 /// The allowances whose changes may not have been reported yet, each with the end of its look.
@@ -59,6 +69,27 @@ impl Signs {
         } += 1;
     }
 
+    /// The same, and keeps the name of a removal. The source also counts the expiries of keys that are not selected.
+    pub fn note_by_name(&mut self, sign: Sign, db: u64, name: &[u8]) {
+        self.note(sign, name);
+        if sign != Sign::Written {
+            self.keep(Key { db, name: name.to_vec() });
+        }
+    }
+
+    fn keep(&mut self, key: Key) {
+        if self.removed_bytes < REMOVED_BYTES_MAX {
+            self.removed_bytes += weight(&key);
+            self.removed.push(key);
+        }
+    }
+
+    /// The keys of all removals. `None` if some names were not kept.
+    pub fn removed(&self) -> Option<&[Key]> {
+        (self.removed.len() as u64 == self.key_removals + self.field_removals)
+            .then_some(&self.removed)
+    }
+
     pub fn has_write(&self) -> bool {
         self.writes > 0
     }
@@ -70,6 +101,7 @@ impl Signs {
         self.writes += other.writes;
         self.key_removals += other.key_removals;
         self.field_removals += other.field_removals;
+        other.removed.into_iter().for_each(|key| self.keep(key));
     }
 }
 
@@ -89,6 +121,15 @@ impl Allowances {
     /// Whether the source has lately removed any key or field by itself.
     pub fn has_removals(&self) -> bool {
         self.0.iter().any(|entry| entry.counted.keys + entry.counted.fields > 0)
+    }
+
+    /// Whether a command has lately run that could have made one of these removals.
+    pub fn may_hide_deletion(&self, signs: &Signs) -> bool {
+        self.0.iter().any(|Entry { counted, .. }| {
+            (signs.key_removals > 0 && counted.may_have_deletions)
+                // With SCAN, any change of a hash with field TTLs looks like a removal.
+                || (signs.field_removals > 0 && counted.may_have_writes)
+        })
     }
 
     /// Whether expiry and eviction explain these changes, which must have been reported before the last look.
@@ -118,7 +159,8 @@ mod tests {
             signs.note(sign, b"k");
             signs
         };
-        let expiry = Allowance { keys: 1, fields: 0, may_have_writes: true };
+        let expiry =
+            Allowance { keys: 1, fields: 0, may_have_writes: true, may_have_deletions: true };
         allowances.add(now, expiry);
         let signs = [Sign::Written, Sign::FieldsRemoved, Sign::KeyRemoved, Sign::KeyRemoved];
         assert_eq!(signs.map(|sign| allowances.explain(&one(sign))), [false, false, true, false]);

@@ -22,7 +22,7 @@ use crate::resume::Record;
 use crate::side::{Shape, Shard, Side};
 use crate::stop::{Result, Stop};
 use crate::worker::{Assignment, Job, Leftovers, Status, View};
-use crate::{crawling, databases, replica, scanning};
+use crate::{crawling, databases, headroom, replica, scanning};
 pub use definitions::Definitions;
 use evidence::Evidence;
 use watch::{Change, Watch};
@@ -53,6 +53,8 @@ pub struct Start {
     /// The source's notify-keyspace-events could be read.
     pub are_events_confirmed: bool,
     pub record: Record,
+    /// The name of the guard on a Larder target.
+    pub guard: Option<String>,
     pub allows_flush: bool,
     /// An import that does not follow gives up after so long without progress.
     pub timeout: Duration,
@@ -123,7 +125,11 @@ pub fn run(
         // The usual advice, to run the command again, could undo the writes of the target's clients.
         job.fence.check();
         result.map_err(Stop::into_failure).map_err(|failure| {
-            if job.fence.is_closed() { failure.advise(AFTER_SWITCH) } else { failure }
+            match (job.fence.is_closed(), job.fence.is_armed()) {
+                (true, true) => failure.advise(AFTER_SWITCH),
+                (true, false) => written_early(),
+                (false, _) => failure,
+            }
         })
     })
 }
@@ -252,6 +258,9 @@ impl Supervisor<'_, '_> {
             }
             // Clients may write from now on, so a restart must not take the target's keys for its own.
             self.plan.record.forget();
+            if self.job.fence.closure() == Some(&Closure::ClientWrote) {
+                return Err(written_early().into());
+            }
         }
         Ok(true)
     }
@@ -277,6 +286,10 @@ impl Supervisor<'_, '_> {
         let reached = oldest.filter(|_| is_covered);
         if reached.is_some() {
             self.failures = 0;
+            // Clients may switch to a complete copy, and only a guard could tell a later run that they have not.
+            if self.plan.record.guard().is_none() {
+                self.plan.record.forget();
+            }
         }
         if is_steady && !is_last && Instant::now() >= self.starts_at {
             self.start_workers()?;
@@ -376,6 +389,7 @@ impl Supervisor<'_, '_> {
             Some(Closure::Unsure(reason)) => {
                 return Err(Failure::new(format!("{reason} A switch was called safe before, and the import can no longer tell whether clients write to the target.")).into());
             }
+            Some(_) if !fence.is_armed() => return Err(written_early().into()),
             _ if self.is_target_in_use => None,
             Some(Closure::ClientWrote) => Some("Other clients write to the target"),
             Some(Closure::Blind) => Some("The target does not show the writes of its clients"),
@@ -418,13 +432,15 @@ impl Supervisor<'_, '_> {
                 return Ok(());
             }
         } else {
-            self.plan.record.remember(&look.shape);
+            let guard = job.fence.join_all(&mut self.plan.target, &look.shape)?;
+            self.plan.record.remember(&look.shape, guard);
+            if job.fence.is_closed() {
+                return Ok(());
+            }
         }
         let evictions: u64 = look.changes.iter().map(|change| change.events.evictions).sum();
         if evictions > 0 && !job.allows_eviction {
-            return Err(Failure::new(format!("The target is too small: it has evicted {}.", plan::keys(evictions)))
-                .advise("Raise its maxmemory, add shards, or select fewer keys with --match. With --allow-eviction the target keeps what fits.")
-                .into());
+            return Err(headroom::too_small(&format!("it has evicted {}", plan::keys(evictions))));
         }
         if look.has_lost_primary {
             self.retire(
@@ -625,6 +641,11 @@ fn stopped_early() -> Stop {
         "Stopped before a switch was safe: the target may lack keys or their latest writes.",
     )
     .into()
+}
+
+fn written_early() -> Failure {
+    Failure::new("Another client has written to the target before a switch was safe. The import has stopped to keep that write, so the target may lack keys or their latest writes.")
+        .advise("If that write can be discarded, stop the client or leave its keys out with --exclude, and run the command again with --replace. --merge copies into a target that is in use.")
 }
 
 fn cannot_copy_again(reason: &str) -> Stop {

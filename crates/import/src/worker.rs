@@ -28,6 +28,8 @@ pub struct Job {
     pub follows: bool,
     pub allows_eviction: bool,
     pub rate: Option<Rate>,
+    /// The number of workers at the start.
+    pub workers: usize,
     /// For each worker: about the largest value that is held whole, and the memory for names of changed keys.
     pub piece_bytes: usize,
     pub key_bytes: usize,

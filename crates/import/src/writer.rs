@@ -16,10 +16,12 @@ use larder_persist::rdb::{self, DumpError, Reason};
 use larder_protocol::{encode_command, response};
 
 use crate::fence::{Closure, Fence, GUARDED, Permit};
+use crate::headroom::{self, Headroom};
 use crate::selection::Key;
 use crate::side::{Endpoint, Shape};
 use crate::stop::{Result, Stop};
 use crate::wire;
+use crate::worker::Job;
 
 /// How long a command is repeated that the target cannot run for the moment.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -58,6 +60,7 @@ struct Lane {
     tried_databases: BTreeSet<u64>,
     queued: Batch,
     sent: Batch,
+    headroom: Headroom,
 }
 
 /// A command that a node has not run.
@@ -78,26 +81,29 @@ pub struct Writer<'a> {
     /// The lane of each queued command.
     order: Vec<usize>,
     queued_bytes: usize,
+    /// Batches are smaller while the target's free memory is unknown or low.
     batch_bytes: usize,
+    batch_bytes_max: usize,
     uses_databases: bool,
+    /// The number of workers that may send a batch at the same time. `None` if the target's memory is not checked.
+    headroom_shares: Option<usize>,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(
-        endpoint: &'a Endpoint,
-        shape: &Shape,
-        fence: &'a Fence,
-        batch_bytes: usize,
-    ) -> Writer<'a> {
+    pub fn new(job: &'a Job, shape: &Shape) -> Writer<'a> {
+        // With a storage tier, full memory is the usual state.
+        let has_tier = shape.shards.iter().any(|shard| shard.info.storage().is_some());
         Writer {
-            dialer: Dialer { endpoint, fence: Some(fence) },
+            dialer: Dialer { endpoint: &job.target, fence: Some(&job.fence) },
+            headroom_shares: (!job.allows_eviction && !has_tier).then_some(job.workers),
             permit: None,
             is_cluster: shape.is_cluster,
             lanes: shape.shards.iter().map(|shard| Lane::to(shard.address.clone())).collect(),
             owners: shape.owners(),
             order: Vec::new(),
             queued_bytes: 0,
-            batch_bytes,
+            batch_bytes: 0,
+            batch_bytes_max: job.piece_bytes / 2,
             uses_databases: false,
         }
     }
@@ -233,6 +239,9 @@ impl<'a> Writer<'a> {
         if std::mem::take(&mut self.queued_bytes) > 0
             && let Some(fence) = self.dialer.fence
         {
+            if !fence.is_closed() {
+                self.require_headroom()?;
+            }
             self.permit = fence.permit(self.lanes.iter().map(|lane| lane.queued.bytes.as_slice()));
             if self.permit.is_none() {
                 self.abandon();
@@ -251,6 +260,22 @@ impl<'a> Writer<'a> {
             }
         }
         Ok(true)
+    }
+
+    fn require_headroom(&mut self) -> Result<()> {
+        self.batch_bytes = self.batch_bytes_max;
+        let Some(shares) = self.headroom_shares else { return Ok(()) };
+        for lane in self.lanes.iter_mut().filter(|lane| !lane.queued.items.is_empty()) {
+            let bytes =
+                shares * headroom::estimate(lane.queued.bytes.len(), lane.queued.items.len());
+            lane.connection(self.dialer)?;
+            if let Some(connection) = &mut lane.connection {
+                lane.headroom.spend(connection, bytes as u64)?;
+            }
+        }
+        let limits = self.lanes.iter().filter_map(|lane| lane.headroom.batch_bytes_max());
+        self.batch_bytes = limits.fold(self.batch_bytes, |least, limit| least.min(limit / shares));
+        Ok(())
     }
 
     /// Reads the replies to the batch that is on its way, and repeats the commands that were refused.
@@ -338,7 +363,14 @@ impl Drop for Writer<'_> {
 impl Lane {
     fn to(address: Address) -> Lane {
         let (queued, sent) = (Batch::default(), Batch::default());
-        Lane { address, connection: None, tried_databases: BTreeSet::new(), queued, sent }
+        Lane {
+            address,
+            connection: None,
+            tried_databases: BTreeSet::new(),
+            queued,
+            sent,
+            headroom: Headroom::default(),
+        }
     }
 
     fn connection(&mut self, dialer: Dialer<'_>) -> Result<&mut Connection> {
@@ -350,7 +382,7 @@ impl Lane {
             Some(connection) => Ok(connection),
             none => {
                 let mut connection = dialer.endpoint.open(&self.address)?;
-                dialer.fence.map_or(Ok(()), |fence| fence.join(&mut connection))?;
+                dialer.fence.map_or(Ok(false), |fence| fence.join(&mut connection))?;
                 Ok(none.insert(connection))
             }
         }

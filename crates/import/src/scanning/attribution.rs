@@ -100,7 +100,7 @@ impl<'a> Attribution<'a> {
                 _ if volatile_hashes.may_contain(name) => Sign::FieldsRemoved,
                 _ => Sign::Written,
             };
-            self.signs.note(sign, name);
+            self.signs.note_by_name(sign, db, name);
         }
         self.pair = Some(pair);
         Ok(())

@@ -7,15 +7,19 @@ use larder_admin::operation::{Failure, Operator};
 use larder_admin::restore::values::shown;
 
 use super::watch::Look;
-use crate::compare::{self, Finding, Party, Terms};
+use crate::compare::{self, Finding, Pair, Party, Terms};
 use crate::plan::{self, Method};
-use crate::side::Shape;
+use crate::selection::Key;
+use crate::side::{self, Shape};
 use crate::signs::Allowances;
 use crate::stop::Result;
 use crate::worker::{Job, Reports};
 
 /// How long a key that differs is read again.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// A key of the target that expires so soon is as good as gone. This allows for clocks that differ.
+const DUE_MS: i64 = 1000;
+const BATCH_KEYS: usize = 500;
 
 pub struct Evidence {
     /// When a look last found that selected keys had been written.
@@ -88,6 +92,16 @@ impl Evidence {
                 "a deletion among expiries or evictions, possibly of "
             };
             self.note_write(dropped.example.map(|key| format!("{doubt}key '{}'", shown(&key))));
+        } else if self.lost.is_none()
+            && !job.selection.is_everything()
+            && self.allowances.may_hide_deletion(&dropped)
+        {
+            // The counted expiries may be those of other keys. A removal that cannot be checked counts as a deletion.
+            let checked =
+                dropped.removed().and_then(|keys| surviving_key(job, &look.shape, keys).ok());
+            if let Some(key) = checked.unwrap_or(dropped.example) {
+                self.note_write(Some(format!("possibly a deletion in key '{}', which cannot be told from an expiry or an eviction", shown(&key))));
+            }
         }
         reached.into_iter().for_each(|time| self.allowances.retire(time));
         // The counters do not tell which keys were written.
@@ -184,4 +198,26 @@ impl Evidence {
             outcome => Ok(outcome.is_some()),
         }
     }
+}
+
+/// One of the keys in which the target still has what the source has removed.
+fn surviving_key(job: &Job, source: &Shape, removed: &[Key]) -> Result<Option<Vec<u8>>> {
+    let target = job.target_view.lock().shape.clone();
+    let parties = [
+        Party { endpoint: &job.source, shape: source },
+        Party { endpoint: &job.target, shape: &target },
+    ];
+    let mut pair = Pair::open(parties, &job.selection)?;
+    for batch in removed.chunk_by(|a, b| a.db == b.db).flat_map(|run| run.chunks(BATCH_KEYS)) {
+        let Some(first) = batch.first() else { continue };
+        let names: Vec<Vec<u8>> = batch.iter().map(|key| key.name.clone()).collect();
+        for ([original, copy], name) in pair.read(first.db, &names)?.into_iter().zip(names) {
+            let is_due = original.is_absent()
+                && copy.deadline().is_some_and(|it| it.0 <= side::now().0 + DUE_MS);
+            if !is_due && original.difference(&copy, pair.tolerance).is_some() {
+                return Ok(Some(name));
+            }
+        }
+    }
+    Ok(None)
 }

@@ -54,6 +54,7 @@ impl Look {
             keys: all().map(|it| it.keys).sum(),
             fields: all().map(|it| it.fields).sum(),
             may_have_writes: self.is_first_of_some || all().any(|it| it.may_have_writes),
+            may_have_deletions: self.is_first_of_some || all().any(|it| it.may_have_deletions),
         }
     }
 

@@ -173,8 +173,13 @@ fn play(case: &Case, setup: &Setup) -> Result<String> {
     load.wait_for_batches(20)?;
     drop(tool);
     load.wait_for_batches(20)?;
-    let mut tool = Tool::start(&setup.tool, &import, &folder)?;
-    tool.wait_for("an earlier run was interrupted")?;
+    // Only Larder can prove that no client has written since the kill.
+    let (options, step) = match case.target.0 {
+        None => ("", "an earlier run was interrupted"),
+        Some(_) => ("--replace --yes", "Delete the keys"),
+    };
+    let mut tool = Tool::start(&setup.tool, &format!("{import} {options}"), &folder)?;
+    tool.wait_for(step)?;
     tool.wait_for("The copy is complete")?;
     source.fail_over()?;
     tool.wait_for("again.")?;

@@ -93,6 +93,10 @@ fn a_guard_needs_the_rights_of_tracking_and_watch_and_has_limits() {
         .zip(0..)
         .map(|(it, name)| it.ask_any(format!("CLIENT IMPORT-GUARD JOIN {name}")));
     assert_eq!(replies.filter(|reply| *reply == "idle").count(), 15);
+    drop(client);
+    until("a guard without members gives way", || {
+        target.ask_any("CLIENT IMPORT-GUARD JOIN new") == "idle"
+    });
 }
 
 #[test]
@@ -254,9 +258,10 @@ fn a_second_run_keeps_the_writes_of_clients_that_switched_without_a_safe_moment(
 }
 
 #[test]
-fn a_target_whose_queue_was_emptied_during_the_copy_is_not_safe() {
+fn an_unguarded_target_whose_queue_was_emptied_during_the_copy_is_not_safe() {
     let (source, target) = (server(&[]), server(&[]));
     source.ask("RPUSH jobs 1");
+    target.ask("ACL SETUSER default -client|import-guard");
     let mut worker = target.connect();
     worker.send("BLPOP jobs 0");
     until("the worker waits", || target.ask("CLIENT LIST").contains("cmd=blpop"));
@@ -290,4 +295,110 @@ fn compare_warns_of_a_pattern_that_selects_nothing() {
     let folder = folder_of(&source);
     Tool::start(&folder, &format!("compare {} {} --match app", source.port, target.port))
         .ends(0, &["No key of A is selected"]);
+}
+
+/// Starts an import that cannot finish its copy, and waits for its first keys.
+fn slow_import(folder: &Folder, source: &Server, target: &Server, options: &str) -> Tool {
+    source.ask("DEBUG POPULATE 500");
+    let line = format!("import {} {} --rate 2 {options}", source.port, target.port);
+    let mut tool = Tool::start(folder, line.trim_end());
+    tool.until("the first key", |_| target.ask("DBSIZE") != 0);
+    tool
+}
+
+#[test]
+fn a_write_to_the_target_during_the_copy_stops_the_import_and_is_kept() {
+    each(["--follow", ""], |options| {
+        let (source, target) = (server(&[]), server(&[]));
+        let folder = folder_of(&source);
+        let tool = slow_import(&folder, &source, &target, options);
+        target.ask("SET hot own");
+        source.ask("SET hot later");
+        tool.ends(1, &["before a switch was safe", "--replace"]);
+        Tool::start(&folder, &format!("import {} {}", source.port, target.port))
+            .ends(1, &["--replace"]);
+        assert_eq!(target.ask("GET hot"), "own");
+    });
+}
+
+#[test]
+fn a_killed_import_is_repeated_only_if_no_client_has_written_since() {
+    each([("GET hot", 0, "later"), ("SET hot own", 1, "own")], |(request, code, value)| {
+        let (source, target) = (server(&[]), server(&[]));
+        let folder = folder_of(&source);
+        drop(slow_import(&folder, &source, &target, "--follow"));
+        until("its connections are closed", || target.figure("connected_clients") == 1);
+        target.ask(request);
+        source.ask("SET hot later");
+        Tool::start(&folder, &format!("import {} {}", source.port, target.port))
+            .ends(code, &["an earlier run was interrupted"]);
+        assert_eq!(target.ask("GET hot"), value);
+    });
+}
+
+#[test]
+fn a_complete_copy_without_a_guard_is_not_repeated_after_a_kill() {
+    let (source, target) = (server(&[]), server(&[]));
+    target.ask("ACL SETUSER default -client|import-guard");
+    let (folder, line) =
+        (folder_of(&source), format!("import {} {} --follow", source.port, target.port));
+    Tool::start(&folder, &line).until("the copy", |output| {
+        source.ask("INCR n") != 0 && output.contains("The copy is complete")
+    });
+    target.ask("SET session own");
+    Tool::start(&folder, &line).ends(1, &["The target holds other data"]);
+    assert_eq!(target.ask("GET session"), "own");
+}
+
+#[test]
+fn expiries_of_other_keys_do_not_hide_a_late_deletion() {
+    let cases = [
+        ("replica", "DEL app:session", 1),
+        ("scan", "DEL app:session", 1),
+        ("replica", "HDEL app:cart f", 1),
+        ("replica", "DEL app:ended", 0),
+    ];
+    each(cases, |(method, late, code)| {
+        let (source, target) = (server(&[]), server(&[]));
+        write(
+            &source,
+            "DEBUG SET-ACTIVE-EXPIRE 0; SET app:session 1 EX 100000; SET app:ended 1; HSET app:cart f 1 g 1; \
+             SET other 1 PX 1; HSET others f 1 g 1; HPEXPIRE others 1 FIELDS 1 f",
+        );
+        let folder = folder_of(&source);
+        let line = format!(
+            "import {} {} --follow --match app:* --method {method}",
+            source.port, target.port
+        );
+        let mut tool = Tool::start(&folder, &line);
+        tool.says(SAFE);
+        target.ask("DEL app:ended");
+        tool.says(WATCHING);
+        // Writing to these keys makes the source count their expiries together with the deletion.
+        write(&source, &format!("MULTI; INCR other; HINCRBY others f 1; {late}; EXEC"));
+        let phrase = if code == 0 { "Done." } else { late.split(' ').nth(1).unwrap() };
+        tool.interrupted(code, &[phrase]);
+    });
+}
+
+#[test]
+fn a_burst_stops_the_import_before_the_target_evicts() {
+    each(["replica", "scan"], |method| {
+        let (source, target) = (server(&[]), server(&["--maxmemory-policy", "allkeys-lru"]));
+        target.ask("DEBUG POPULATE 100 own");
+        target.ask(format!("CONFIG SET maxmemory {}", target.figure("used_memory") + (3 << 20)));
+        let folder = folder_of(&source);
+        let line = format!(
+            "import {} {} --follow --match app:* --method {method}",
+            source.port, target.port
+        );
+        let mut tool = Tool::start(&folder, &line);
+        tool.says("The copy is complete");
+        let value = "x".repeat(40_000);
+        for number in 0..100 {
+            source.ask(["SET", format!("app:{number}").as_str(), value.as_str()]);
+        }
+        tool.ends(1, &["would evict keys", "--allow-eviction"]);
+        assert_eq!(target.figure("evicted_keys"), 0);
+    });
 }

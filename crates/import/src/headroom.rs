@@ -1,0 +1,68 @@
+//! Stops the import before its writes make a node of the target evict keys, which may be those of other applications. It goes by
+//! an estimate, so the supervisor also watches the count of evictions. It must never write.
+
+use std::time::{Duration, Instant};
+
+use larder_admin::operation::Failure;
+use larder_admin::{Connection, Info};
+
+use crate::plan;
+use crate::stop::{Result, Stop};
+
+/// A command takes memory in the input buffer, as a value and in the replication backlog, and its key has an overhead.
+const BYTES_PER_SENT_BYTE: usize = 3;
+const BYTES_PER_COMMAND: usize = 64;
+/// Left free for the buffers of connections.
+const MARGIN_BYTES: u64 = 256 << 10;
+/// The node is asked again when one part in so many of its free memory is spent, because compressed values exceed the estimate.
+const TRUSTED_SHARE: u64 = 32;
+/// A compressed payload grows less than this.
+const EXPANSION_MAX: u64 = 128;
+/// Other clients use memory too.
+const TRUSTED_TIME: Duration = Duration::from_millis(200);
+
+/// What one worker may send to one node before it asks again.
+#[derive(Default)]
+pub struct Headroom {
+    bytes: u64,
+    free: u64,
+    asked_at: Option<Instant>,
+}
+
+/// The memory that a batch may take on its node.
+pub fn estimate(bytes: usize, commands: usize) -> usize {
+    bytes * BYTES_PER_SENT_BYTE + commands * BYTES_PER_COMMAND
+}
+
+pub fn too_small(reason: &str) -> Stop {
+    Failure::new(format!("The target is too small: {reason}."))
+        .advise("Raise its maxmemory, add shards, or select fewer keys with --match. With --allow-eviction the target keeps what fits.")
+        .into()
+}
+
+impl Headroom {
+    /// The size of a batch that fits even if all of it is compressed. `None` until the node has been asked.
+    pub fn batch_bytes_max(&self) -> Option<usize> {
+        self.asked_at.map(|_| usize::try_from(self.free / EXPANSION_MAX).unwrap_or(usize::MAX))
+    }
+
+    /// Fails if the node would have to evict keys for so many more bytes. No reply may be pending on the connection.
+    pub fn spend(&mut self, connection: &mut Connection, bytes: u64) -> Result<()> {
+        if bytes > self.bytes || self.asked_at.is_none_or(|at| at.elapsed() > TRUSTED_TIME) {
+            let info = match connection.text(&["INFO", "memory"]) {
+                Err(error) if error.reply().is_some() => Info::default(),
+                text => Info::parse(&text?),
+            };
+            let limit =
+                info.memory_limit().filter(|_| info.text("maxmemory_policy") != "noeviction");
+            let free = limit.unwrap_or(u64::MAX).saturating_sub(info.counted_memory());
+            if free < bytes + MARGIN_BYTES {
+                let (address, free) = (connection.address(), plan::size(free));
+                return Err(too_small(&format!("{address} has {free} left, and would evict keys")));
+            }
+            *self = Headroom { bytes: free / TRUSTED_SHARE, free, asked_at: Some(Instant::now()) };
+        }
+        self.bytes = self.bytes.saturating_sub(bytes);
+        Ok(())
+    }
+}
