@@ -280,3 +280,13 @@ fn a_move_that_the_replication_user_may_not_make_is_found_in_the_plan() {
     cluster.expect("keepers @0 on --yes", 0, &[]);
     cluster.expect("add @0 @3 --yes", 1, &[missing, "Nothing was changed"]);
 }
+
+#[test]
+fn all_clients_that_have_room_may_log_in_at_once() {
+    let server = larder().password("pw").option("maxclients", 100).start();
+    let mut clients: Vec<Client> = (0..80).map(|_| Client::to(server.port)).collect();
+    // The server has admitted all of them once it answers the last.
+    assert_eq!(clients.pop().unwrap().ask("AUTH pw"), "OK");
+    clients.iter_mut().for_each(|client| client.send("AUTH pw"));
+    clients.iter_mut().for_each(|client| assert_eq!(client.read(), "OK"));
+}

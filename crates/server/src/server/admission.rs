@@ -67,12 +67,6 @@ impl Server {
         let is_denied = config.protected_mode && !unauthenticated && !stream.peer().is_local();
         let refusal = if !self.has_room_for_client() {
             Some("ERR max number of clients reached")
-        } else if unauthenticated
-            && self.node.connected.unauthenticated.load(Ordering::Relaxed)
-                >= (self.maxclients.load(Ordering::Relaxed) / 4).max(1)
-        {
-            // Clients that never authenticate must not keep out those that do.
-            Some("ERR max number of unauthenticated clients reached")
         } else if is_denied {
             Some(
                 "DENIED Larder is running in protected mode: no password is set, so only connections \
@@ -114,6 +108,14 @@ impl Server {
         let open = self.node.connected.open.load(Ordering::Acquire);
         open.saturating_sub(self.node.connected.reserve.guests())
             < self.maxclients.load(Ordering::Relaxed)
+    }
+
+    /// Whether the server is full, and over a quarter of its connections have not logged in. As long as there is room, any number
+    /// of clients may log in at once, as they do after a failover.
+    pub fn is_full_of_unauthenticated(&self) -> bool {
+        !self.has_room_for_client()
+            && self.node.connected.unauthenticated.load(Ordering::Relaxed)
+                > self.maxclients.load(Ordering::Relaxed) / 4
     }
 
     /// The client of a connection that may stay.

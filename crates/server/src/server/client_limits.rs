@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::{
-    HANDSHAKE_MS_MAX, UNAUTHENTICATED_INPUT_BYTES_MAX, UNAUTHENTICATED_MS_MAX,
-    UNAUTHENTICATED_OUTPUT_BYTES_MAX,
+    HANDSHAKE_MS_MAX, RESERVE_LOGIN_MS_MAX, UNAUTHENTICATED_INPUT_BYTES_MAX,
+    UNAUTHENTICATED_MS_MAX, UNAUTHENTICATED_OUTPUT_BYTES_MAX,
 };
 use larder_base::time::Millis;
 use parking_lot::MutexGuard;
@@ -171,10 +171,12 @@ impl Limits {
         }
     }
 
-    /// Whether a connection has been idle, or an unauthenticated client, for too long.
-    pub fn overstays(&self, client: &Client, now: Millis) -> bool {
+    /// Whether a connection has been idle, or an unauthenticated client, for too long. `is_crowded` says that
+    /// unauthenticated clients keep others out.
+    pub fn overstays(&self, client: &Client, now: Millis, is_crowded: bool) -> bool {
+        let login_ms_max = if is_crowded { RESERVE_LOGIN_MS_MAX } else { UNAUTHENTICATED_MS_MAX };
         if !client.session.login.authenticated
-            && now.since(client.session.login.unknown_since) > UNAUTHENTICATED_MS_MAX
+            && now.since(client.session.login.unknown_since) > login_ms_max
         {
             return true;
         }

@@ -65,8 +65,12 @@ impl Worker {
         let encrypted = self.server.node.certificates.are_shown();
         if self.limits.idle_ms > 0 || unauthenticated || encrypted {
             self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;
+            let is_crowded = self.server.is_full_of_unauthenticated();
             for token in state.tokens_from(self.queues.idle_share, SHARES) {
-                if state.client(token).is_some_and(|c| self.limits.overstays(c, self.now)) {
+                if state
+                    .client(token)
+                    .is_some_and(|c| self.limits.overstays(c, self.now, is_crowded))
+                {
                     self.close(state, token);
                 }
             }

@@ -138,13 +138,13 @@ fn too_many_clients(scene: &mut Scene) -> Result<()> {
     expect(&scene.server, b"PING\r\n", b"+PONG\r\n", false).context("a place is free")
 }
 
-/// Those who do not know the password cannot take the places of those who do.
+/// Those who do not know the password cannot keep the places of those who do.
 fn too_many_strangers(scene: &mut Scene) -> Result<()> {
     let mut strangers: Vec<_> = (0..60).map(|_| scene.raw()).collect::<Result<_>>()?;
     let mut patience = Patience::of(LONG);
     let mut refused = 0;
-    // A quarter of the places is theirs. Some more wait in the reserve for administrators, until their time is over.
-    while refused < 50 {
+    // They fill the server and some of the reserve. All that find no place are closed, and so is one that has a place.
+    while refused < 22 {
         let before = strangers.len();
         let mut still_in = Vec::new();
         for mut stream in strangers.drain(..) {
@@ -159,13 +159,13 @@ fn too_many_strangers(scene: &mut Scene) -> Result<()> {
         }
     }
     let connected = scene.info("connected_clients")?;
-    if connected > 12 {
+    if connected >= 40 {
         bail!("{connected} connections, most of them strangers, hold places");
     }
+    expect(&scene.server, b"AUTH CANARY-7f3a\r\nGET absent\r\n", b"+OK\r\n$-1\r\n", false)
+        .context("one who knows the password")?;
     drop(strangers);
-    scene.wait_for("connected_clients", 1)?;
-    expect(&scene.server, b"AUTH CANARY-7f3a\r\n", b"+OK\r\n", false)
-        .context("one who knows the password")
+    scene.wait_for("connected_clients", 1)
 }
 
 /// A subscriber that does not read is dropped at the limit; one that reads gets everything.
