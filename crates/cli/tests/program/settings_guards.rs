@@ -270,3 +270,14 @@ fn the_log_says_in_json_who_changed_what_and_shows_no_password() {
     }
     assert!(!log.contains("hidden-"));
 }
+
+#[test]
+fn the_plan_warns_of_a_user_that_loses_what_tools_need() {
+    let nodes = operated(vec![template().start()]);
+    for way in ["--dry-run", "--dry-run --no-save"] {
+        run(&nodes, &format!("user set @0 default -info {way}"), 0, &["'default' loses INFO."]);
+        assert!(
+            !run(&nodes, &format!("user set @0 default -keys {way}"), 0, &[]).contains("loses")
+        );
+    }
+}

@@ -91,7 +91,7 @@ pub(super) fn extend(
         }
         options.push(Options { node, new, old });
     }
-    trial::users(session, &nodes, changes)?;
+    plan.warnings.extend(trial::users(session, &nodes, changes)?);
     plan.warnings.extend(about_stored(session, changes)?);
     plan.warnings.extend(about_unknown_users(session, changes)?);
     let changes = changes.to_vec();

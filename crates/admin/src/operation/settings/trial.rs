@@ -21,6 +21,8 @@ const NUMERIC: [&str; 3] = ["hz", "acllog-max-len", "slowlog-max-len"];
 /// What an administrator needs in order to undo a change.
 const ADMINISTRATION: [&[&str]; 2] = [&["ACL", "SETUSER", "name"], &["CONFIG", "SET", "hz", "10"]];
 const REPLICATION: [&[&str]; 2] = [&["PSYNC", "?", "-1"], &["REPLCONF", "ACK", "0"]];
+/// What tools send without being asked.
+const BASICS: [&[&str]; 4] = [&["INFO"], &["PING"], &["CLUSTER", "NODES"], &["CLUSTER", "SLOTS"]];
 
 /// What a user could do on one node. The default stands for a user that does not exist.
 #[derive(Default)]
@@ -30,6 +32,8 @@ struct Rights {
     hashes: Vec<String>,
     may_administer: bool,
     may_replicate: bool,
+    /// Those of [`BASICS`] that it may run.
+    basics: Vec<String>,
 }
 
 /// The `masteruser` and `masterauth` of a node.
@@ -81,11 +85,13 @@ pub(super) fn options(
 }
 
 /// Refuses rules that a node would refuse, and changes after which the caller or a replica could not log in to a node.
+/// Returns warnings.
 pub(super) fn users(
     session: &mut Session,
     nodes: &[NodeId],
     changes: &[Change],
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut warnings = BTreeSet::new();
     let caller = session.pool.access().user.clone().unwrap_or_else(|| DEFAULT_USER.to_owned());
     let changed: BTreeSet<&String> = changes.iter().filter_map(user_of).collect();
     let mut logins = replication_logins(session, nodes, changes)?;
@@ -101,6 +107,14 @@ pub(super) fn users(
             if **name == caller && !after.lets_administer() {
                 return locks_out(format!("your own user {caller}"), session);
             }
+            let mut lost = rights(session, id, name, &[])?.basics;
+            lost.retain(|command| after.is_enabled && !after.basics.contains(command));
+            if !lost.is_empty() {
+                warnings.insert(format!(
+                    "The user '{name}' loses {}. `larder cluster`, monitoring and some client libraries may then fail as that user.",
+                    lost.join(", ")
+                ));
+            }
         }
         for [old, new] in &logins {
             if rights(session, id, &old.user, &[])?.lets_replicate(&old.password)
@@ -110,7 +124,7 @@ pub(super) fn users(
             }
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 fn user_of(change: &Change) -> Option<&String> {
@@ -171,7 +185,7 @@ fn rights(
     let Some(rules) = rules else { return Ok(Rights::default()) };
     let set = ["ACL", "SETUSER", COPY].into_iter().chain(rules.iter().map(String::as_str));
     let mut requests = vec![vec!["MULTI"], set.collect(), vec!["ACL", "GETUSER", COPY]];
-    let tried = ADMINISTRATION.iter().chain(&REPLICATION);
+    let tried = ADMINISTRATION.iter().chain(&REPLICATION).chain(&BASICS);
     requests.extend(tried.map(|command| [&["ACL", "DRYRUN", COPY], *command].concat()));
     requests.extend([vec!["ACL", "DELUSER", COPY], vec!["EXEC"]]);
     let address = session.node(id)?.address.clone();
@@ -190,8 +204,11 @@ fn rights(
     // A command that is renamed away gives an error, and says nothing about the user.
     let allows =
         |replies: &[Value]| replies.iter().all(|it| it.is_error() || replies::text(it) == "OK");
-    let (administration, replication) = tried.split_at(ADMINISTRATION.len().min(tried.len()));
+    let (administration, rest) = tried.split_at(ADMINISTRATION.len().min(tried.len()));
+    let (replication, basics) = rest.split_at(REPLICATION.len().min(rest.len()));
+    let basics = BASICS.iter().zip(basics).filter(|(_, reply)| replies::text(reply) == "OK");
     Ok(Rights {
+        basics: basics.map(|(words, _)| words.join(" ")).collect(),
         is_enabled: list("flags").any(|flag| flag == "on"),
         needs_no_password: list("flags").any(|flag| flag == "nopass"),
         hashes: list("passwords").collect(),

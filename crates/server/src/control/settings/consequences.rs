@@ -33,7 +33,28 @@ pub fn check(
         incoming_links(server, before, after),
         tls_clients(&before.config, &after.config),
     ];
-    Ok(warnings.into_iter().flatten().collect())
+    Ok(warnings.into_iter().flatten().chain(lost_basics(server, before, after)).collect())
+}
+
+/// A warning for each user that loses a command which tools send without being asked.
+fn lost_basics(server: &Server, before: &Setup, after: &Setup) -> Vec<String> {
+    let in_cluster =
+        ["CLUSTER NODES", "CLUSTER SLOTS"].into_iter().filter(|_| server.cluster.is_on());
+    let basics: Vec<&str> = ["INFO", "PING"].into_iter().chain(in_cluster).collect();
+    let allows = |user: &User, line: &str| {
+        may_run(server, user, &line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+    };
+    let warnings = before.users.iter().filter_map(|old| {
+        let new = after.user(old.name()).filter(|new| old.is_enabled() && new.is_enabled())?;
+        let lost: Vec<&str> = basics.iter().copied().filter(|it| allows(old, it) && !allows(new, it)).collect();
+        let name = old.name().escape_ascii();
+        (!lost.is_empty()).then(|| format!(
+            "The user '{name}' loses {}. `larder cluster`, monitoring and some client libraries may then fail as that user. \
+             `larder cli SETTINGS CHANGE USER {name} 1 +COMMAND` returns a right",
+            lost.join(", ")
+        ))
+    });
+    warnings.collect()
 }
 
 fn too_small(server: &Server, setup: &Setup) -> impl Iterator<Item = &'static str> {
