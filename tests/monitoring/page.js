@@ -68,6 +68,8 @@ test("a healthy cluster is shown with its zones, load and keys", async () => {
   await shows(page, "#big-keys tbody tr:first-child", "queue:mail");
   await shows(page, "#prefixes code", "product:*");
   await shows(page, "#storage tbody tr", /of 64 MiB.*%/);
+  const tops = await page.locator("#zones, #timeline").evaluateAll((panels) => panels.map((panel) => panel.offsetTop));
+  assert.equal(tops[0], tops[1], "no optional panel splits the row of the zones and the timeline");
   await shows(page, "#slots .note", "Busiest slots");
   await page.getByRole("button", { name: "Memory" }).click();
   await shows(page, "#slots .legend", "MiB");

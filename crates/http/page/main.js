@@ -21,7 +21,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, noLoss, regions, storage, users, timeline, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, timeline, noLoss, regions, storage, users, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;
