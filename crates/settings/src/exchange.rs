@@ -50,6 +50,18 @@ impl Secret {
         Secret(b"public".to_vec())
     }
 
+    /// A message from which only a node with this password gets the secret, and which only such a node can have made.
+    #[must_use]
+    pub fn seal_with(&self, password: &[u8], nonce: Nonce) -> Vec<u8> {
+        Session::of_password(password, nonce).seal(Step::Return, &self.0)
+    }
+
+    /// The secret in such a message.
+    #[must_use]
+    pub fn open_with(password: &[u8], message: &Message<'_>) -> Option<Secret> {
+        Secret::new(&Session::of_password(password, message.call).open(message)?)
+    }
+
     /// The secret itself.
     #[must_use]
     pub fn reveal(&self) -> &[u8] {
@@ -89,6 +101,8 @@ pub enum Step {
     Refused = 7,
     /// A part of the sealed content of an offer, or its receipt.
     Piece = 8,
+    /// Outside any exchange: a replica returns the secret to its primary. See [`Secret::seal_with`].
+    Return = 9,
 }
 
 /// One message: the step's number, the caller's nonce, and the content.
@@ -112,9 +126,9 @@ impl<'m> Message<'m> {
     /// Reads a message.
     #[must_use]
     pub fn decode(bytes: &'m [u8]) -> Option<Message<'m>> {
-        use Step::{Challenge, Hello, Offer, Piece, Proof, Refused, Stored, Welcome};
+        use Step::{Challenge, Hello, Offer, Piece, Proof, Refused, Return, Stored, Welcome};
         let (number, rest) = bytes.split_first()?;
-        let steps = [Hello, Challenge, Proof, Welcome, Offer, Stored, Refused, Piece];
+        let steps = [Hello, Challenge, Proof, Welcome, Offer, Stored, Refused, Piece, Return];
         let step = steps.into_iter().find(|step| *step as u8 == *number)?;
         let (call, content) = rest.split_first_chunk()?;
         Some(Message { step, call: *call, content })
@@ -134,6 +148,11 @@ impl Session {
     pub fn new(secret: &Secret, call: Nonce, challenge: &Nonce, responder: &NodeName) -> Session {
         let key = derive(&secret.0, &[b"larder settings", &call, challenge, responder]);
         Session { call, key }
+    }
+
+    /// The password is not the HMAC's key, because a long key is replaced by its SHA-256, which ACL LIST shows.
+    fn of_password(password: &[u8], call: Nonce) -> Session {
+        Session { call, key: derive(&call, &[b"larder returned secret", password]) }
     }
 
     /// The encoded message of a step with sealed content. Each step may be sealed only once, since the IV is constant.

@@ -1,5 +1,5 @@
 //! One node's part in holding the settings: its state and its entry points. `calls` and `answering` run the exchanges, `changes` the
-//! operators' changes, and `comparing` decides when the node may serve. `following` has the rules outside a cluster, and
+//! operators' changes, and `comparing` decides when the node may serve. `following` and `succession` have the rules outside a cluster, and
 //! `secrets` those for a node that lacks the secret.
 
 mod answering;
@@ -8,6 +8,7 @@ mod changes;
 mod comparing;
 mod following;
 mod secrets;
+mod succession;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,6 +21,7 @@ pub use self::changes::{CHANGE_MS, ChangeError, Subject};
 pub use self::comparing::{Access, Policy, Standing};
 use self::following::Divergence;
 use self::secrets::Errands;
+use self::succession::Succession;
 use crate::exchange::{Nonce, Secret, derive};
 use crate::file::{Notes, Stored};
 use crate::map::{ClusterId, Edit, Map, NodeName};
@@ -41,6 +43,8 @@ pub enum Peer {
     Member(NodeName),
     /// The primary of this replica outside a cluster.
     Primary,
+    /// An earlier primary of this node, whose address [`Machine::former_primary`] returns.
+    Former(u64),
     /// A member of the cluster, over its client port.
     Listed(NodeName),
     /// A caller on the client port. Each of its messages gets at most one answer.
@@ -115,6 +119,7 @@ pub struct Machine {
     restored: Option<Millis>,
     divergence: Option<Divergence>,
     errands: Errands,
+    succession: Succession,
     /// The node has become a voter, and has not caught up with the other voters since.
     is_promoted: bool,
     /// The primary of this replica outside a cluster has said that it holds settings.
@@ -161,6 +166,7 @@ impl Machine {
             restored: None,
             divergence: None,
             errands: Errands::default(),
+            succession: Succession::default(),
             is_promoted: false,
             primary_holds: false,
             announced: None,
@@ -223,6 +229,7 @@ impl Machine {
             self.is_promoted = view.is_voter && (self.is_promoted || !before.is_voter);
         }
         if self.view().is_none() && place != self.place {
+            self.succession.note_move(&self.place, &place);
             (self.primary_holds, self.divergence) = (false, None);
             self.errands = Errands::default();
             self.forget_exchanges();

@@ -147,6 +147,45 @@ fn a_primary_takes_its_lost_settings_back_after_a_rotation() {
 }
 
 #[test]
+fn a_limited_replica_returns_the_secret_only_to_a_primary_with_its_requirepass() {
+    let primary = template().config(LIMITED).start();
+    let replica = template().config(LIMITED).start_replica_of(&primary);
+    let mut pair = operated(vec![primary, replica]);
+    run(&pair, "user delete @0 leaver", 0, &[]);
+    pair.nodes[0].kill().unwrap();
+    fs::remove_file(pair[0].path("settings.larder")).unwrap();
+    let empty = template().option("requirepass", "other").port(pair[0].port).start();
+    until("the replica has tried", || {
+        let calls = empty.ask("INFO commandstats").text();
+        calls.lines().any(|it| it.contains("settings|exchange") && !it.contains("failed_calls=0"))
+    });
+    assert_eq!(empty.field("settings_secret"), "none");
+    empty.ask("CONFIG SET requirepass old");
+    until_state(&empty, "current");
+    assert!(!accepts(&empty, "leaver word"));
+    assert_eq!(empty.ask("SETTINGS SECRET").text(), pair[1].ask("SETTINGS SECRET").text());
+}
+
+#[test]
+fn a_former_primary_gets_the_rotation_that_it_has_missed() {
+    let mut pair = pair();
+    pair.nodes[0].kill().unwrap();
+    pair[1].ask("REPLICAOF NO ONE");
+    until("it misses its former primary", || pair[1].log().contains("The former primary"));
+    pair[1].ask("SETTINGS CHANGE DELUSER copier");
+    run(&pair, "rotate-password @1 --for-user default --new-pass new", 0, &[]);
+    pair.nodes[0].start_again().unwrap();
+    let digest = pair[1].field("settings_digest");
+    until("it has the new settings", || {
+        pair[0].try_ask("INFO settings").is_ok_and(|info| info.contains(&digest))
+    });
+    assert_eq!(
+        ["new", "old", "copier copy"].map(|login| accepts(&pair[0], login)),
+        [true, false, false]
+    );
+}
+
+#[test]
 fn settings_that_have_diverged_block_changes_until_one_side_is_kept() {
     let pair = pair();
     pair[1].ask("REPLICAOF NO ONE");

@@ -11,8 +11,8 @@ pub mod runtime;
 
 use larder_commands::rules::{Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
-use larder_settings::exchange::PIECE_BYTES;
-use larder_settings::{ChangeError, Standing};
+use larder_settings::exchange::{Message, PIECE_BYTES, Step};
+use larder_settings::{ChangeError, Secret, Standing};
 
 use super::{bad_subcommand, named};
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -147,7 +147,10 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         ("dump", 2) => hand_over(call, args, Request::Dump),
         ("dump", 3 | 4) if args.is(2, "RENEW") => hand_over(call, args, Request::Dump),
         ("exchange", _) if args.at(2).len() <= EXCHANGE_BYTES_MAX => {
-            hand_over(call, args, Request::Exchange)
+            match Message::decode(args.at(2)).filter(|message| message.step == Step::Return) {
+                Some(message) => take_returned_secret(call, args, &message),
+                None => hand_over(call, args, Request::Exchange),
+            }
         }
         ("filepass", _) => files::passwords(call),
         ("list", 2) => list(call, false),
@@ -161,6 +164,33 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         ("unsaved", _) => files::unsaved(call),
         _ => Err(bad_subcommand(args)),
     }
+}
+
+/// Runs SETTINGS SECRET for a replica whose own user may not, and which proves `requirepass` instead.
+fn take_returned_secret(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    message: &Message<'_>,
+) -> Result<(), CommandError> {
+    let (server, login) = (call.runner.server, &call.session.login);
+    // Other clients must not get a way to try passwords that the log does not show.
+    let is_expected = login.authenticated
+        && login
+            .user
+            .as_deref()
+            .is_some_and(|user| lockout::may_run(server, user, &[b"PSYNC", b"?", b"-1"]))
+        && !server.cluster.is_on()
+        && server.held_settings().state().stored.secret.is_none();
+    let secret = is_expected.then(|| lockout::Setup::of(server)).and_then(|setup| {
+        Secret::open_with(setup.administrator_password(server)?.as_bytes(), message)
+    });
+    let Some(secret) = secret else {
+        return Err(CommandError::text(
+            "NOPERM Only a replica with the same requirepass can return a lost secret. Use 'larder cluster settings keep'",
+        ));
+    };
+    let (words, caller) = ([args.at(0), b"SECRET", secret.reveal()], caller(call));
+    hand_over(call, Args::new(&words), Request::Secret(caller))
 }
 
 fn caller(call: &Call<'_, '_, '_>) -> Caller {

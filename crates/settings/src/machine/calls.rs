@@ -59,11 +59,20 @@ struct Call {
 }
 
 impl Call {
-    fn send_piece(&mut self, host: &mut dyn Host) {
+    /// Begins to send an offer to a client port, if there is one.
+    fn offer(&mut self, host: &mut dyn Host, to: Peer, offer: Option<Vec<u8>>) -> Option<Progress> {
+        let Some(offer) = offer else { return Some(Progress::Done) };
+        let sealed = self.session.as_ref()?.seal(Step::Offer, &offer);
+        self.unsent = Message::decode(&sealed)?.content.to_vec();
+        self.send_piece(host, to);
+        Some(Progress::Continues)
+    }
+
+    fn send_piece(&mut self, host: &mut dyn Host, to: Peer) {
         let content: Vec<u8> = self.unsent.drain(..self.unsent.len().min(PIECE_BYTES)).collect();
         let step = if self.unsent.is_empty() { Step::Offer } else { Step::Piece };
         self.awaited = if self.unsent.is_empty() { Step::Stored } else { Step::Piece };
-        host.send(Peer::Primary, Message { step, call: self.nonce, content: &content }.encode());
+        host.send(to, Message { step, call: self.nonce, content: &content }.encode());
     }
 }
 
@@ -78,6 +87,7 @@ impl Machine {
     pub fn receive(&mut self, host: &mut dyn Host, from: Peer, bytes: &[u8]) {
         let Some(message) = Message::decode(bytes) else { return };
         match message.step {
+            Step::Return => {}
             Step::Hello => self.challenge(host, from, &message),
             Step::Proof | Step::Offer => self.answer(host, from, &message),
             Step::Piece if from == Peer::Client => self.collect(host, &message),
@@ -88,8 +98,8 @@ impl Machine {
     }
 
     /// Ends a call without backing off, because a primary that returns with old settings uses them until the next call.
-    pub(super) fn call_primary_soon(&mut self) {
-        if let Some(contact) = self.contacts.get_mut(&Peer::Primary) {
+    pub(super) fn call_soon(&mut self, peer: Peer) {
+        if let Some(contact) = self.contacts.get_mut(&peer) {
             (contact.call, contact.due) = (None, Some(self.now.saturating_add(POLL_MS)));
         }
     }
@@ -112,7 +122,10 @@ impl Machine {
     /// The peers that this node has a reason to call.
     pub(super) fn wanted_peers(&self) -> Vec<Peer> {
         match &self.place {
-            Place::Replica(_) if self.secret().is_some() => vec![Peer::Primary],
+            Place::Replica(_) if self.secret().is_some() => {
+                self.succession.peers().chain([Peer::Primary]).collect()
+            }
+            Place::Primary(_) if self.secret().is_some() => self.succession.peers().collect(),
             Place::Loading { voters, .. } if self.secret().is_some() => {
                 let unread = voters.iter().filter(|name| !self.read_voters.contains(*name));
                 unread.copied().map(Peer::Listed).collect()
@@ -192,14 +205,17 @@ impl Machine {
             Step::Refused if call.is_public => return,
             Step::Refused => {
                 // A primary that has lost its folder no longer holds what it reported on the last link.
-                if message.content == HOLDS_NOTHING && !self.stored.map.is_empty() {
+                if peer == Peer::Primary
+                    && message.content == HOLDS_NOTHING
+                    && !self.stored.map.is_empty()
+                {
                     self.primary_holds_settings(host, false);
                 }
                 return self.note_refusal(host, peer);
             }
             Step::Challenge => self.prove(host, peer, &mut call, message.content),
             Step::Piece => {
-                call.send_piece(host);
+                call.send_piece(host, peer);
                 Some(Progress::Continues)
             }
             _ => {
@@ -228,8 +244,12 @@ impl Machine {
         self.contacts.entry(peer).or_default().has_refused = true;
         let subject = match peer {
             Peer::Member(name) | Peer::Listed(name) => format!("The node {}", name.escape_ascii()),
+            Peer::Former(number) => {
+                self.succession.forget(number);
+                "The former primary".to_owned()
+            }
             Peer::Primary | Peer::Client => {
-                self.call_primary_soon();
+                self.call_soon(Peer::Primary);
                 self.comparing = None;
                 "The primary".to_owned()
             }
@@ -270,11 +290,11 @@ impl Machine {
         // No content means that the peer has the map whose digest this node has sent.
         let theirs = if plain.is_empty() { None } else { Some(Map::decode(plain)?) };
         if peer == Peer::Primary {
-            let Some(offer) = self.follow(host, theirs) else { return Some(Progress::Done) };
-            let sealed = call.session.as_ref()?.seal(Step::Offer, &offer);
-            call.unsent = Message::decode(&sealed)?.content.to_vec();
-            call.send_piece(host);
-            return Some(Progress::Continues);
+            let offer = self.follow(host, theirs);
+            return call.offer(host, peer, offer);
+        } else if let Peer::Former(number) = peer {
+            let offer = self.update_former(host, number, theirs);
+            return call.offer(host, peer, offer);
         }
         if let Some(theirs) = &theirs {
             self.merge(host, theirs, call.is_public)?;

@@ -14,7 +14,8 @@ use crate::view::{Heard, Member, Place, View};
 
 /// How long requests wait for the comparison.
 const WAIT_MS: i64 = 3000;
-/// How long a node that reaches its majority may take to fetch newer settings from it, before it counts as cut off.
+/// How long a node that reaches its majority may take to fetch newer settings from it, before it counts as cut off. It refuses
+/// logins meanwhile, because it knows that its users are outdated. That blocks no repair: the majority is up.
 const FETCH_MS: i64 = 30_000;
 /// How long the comparison waits for members beyond the majority.
 const PATIENCE_MS: i64 = 2000;

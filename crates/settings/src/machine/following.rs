@@ -4,7 +4,7 @@
 
 use larder_base::time::Millis;
 
-use super::{Host, Machine};
+use super::{Host, Machine, Peer};
 use crate::file::{Notes, Stored};
 use crate::map::Map;
 use crate::view::Place;
@@ -47,7 +47,7 @@ impl Machine {
 
     /// No connection to the primary could be made.
     pub fn primary_is_down(&mut self) {
-        self.call_primary_soon();
+        self.call_soon(Peer::Primary);
     }
 
     pub(super) const fn is_replica(&self) -> bool {
@@ -83,6 +83,7 @@ impl Machine {
             }
         }
         (self.comparing, self.divergence) = (None, divergence);
+        self.succession.agrees_with_primary = divergence.is_none();
         offer
     }
 
@@ -92,7 +93,7 @@ impl Machine {
             // Another replica was faster.
             Some(map) if self.stored.map.includes(&map) => {}
             Some(map) if map.includes(&self.stored.map) && self.restored.is_none() => {
-                host.warn("This node has started with older settings than it once had, and takes the newer ones back from a replica");
+                host.warn("This node has older settings than a present or former replica, and takes the newer ones");
                 // As after any comparison, logins by the older settings must end.
                 let comparing = self.comparing.replace(self.now);
                 self.extend(host, map);

@@ -163,3 +163,19 @@ fn nodes_keep_their_users_while_the_id_and_the_secret_are_renewed() {
     world.check_outcome();
     assert_eq!(*world.map(3), renewed);
 }
+
+#[test]
+fn a_slow_fetch_refuses_logins_only_while_the_majority_is_up() {
+    let mut world = with_user(6, 3, 3);
+    world.crash(2);
+    world.change(0, "leaver", true);
+    world.run(3000);
+    world.nodes[2].host.loses_exchanges = true;
+    world.start(2);
+    world.run(5000);
+    let access = world.machine(2).access();
+    assert!(has_user(&world, 2, "leaver") && !access.waits && !access.accepts_logins);
+    world.nodes[2].side = 1;
+    world.run(3000);
+    assert!(world.machine(2).access().accepts_logins);
+}

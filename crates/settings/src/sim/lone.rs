@@ -17,6 +17,7 @@ struct LoneHost {
     disk: Stored,
     applied: Map,
     sent: Option<Vec<u8>>,
+    to_former: Vec<(u64, Vec<u8>)>,
     fetches: bool,
     returned: Option<Secret>,
     edit: Option<Edit>,
@@ -41,7 +42,11 @@ impl Host for LoneHost {
         assert!(
             to == Peer::Client || Message::decode(&message).unwrap().content.len() <= PIECE_BYTES
         );
-        self.sent = Some(message);
+        if let Peer::Former(number) = to {
+            self.to_former.push((number, message));
+        } else {
+            self.sent = Some(message);
+        }
     }
 
     fn fetch_secret(&mut self, _: Peer) {
@@ -127,6 +132,17 @@ impl Group {
                     replica.talk_to(primary);
                 }
             }
+            for at in 0..3 {
+                while let Some(&(number, _)) = self.servers[at].host.to_former.last() {
+                    let address = self.servers[at].machine.former_primary(number);
+                    let Some(former) = address.map(|it| it.parse::<usize>().unwrap()) else {
+                        self.servers[at].host.to_former.pop();
+                        continue;
+                    };
+                    let [server, former] = self.servers.get_disjoint_mut([at, former]).unwrap();
+                    server.tell_former(former);
+                }
+            }
         }
     }
 
@@ -150,6 +166,17 @@ impl Group {
 }
 
 impl Server {
+    fn tell_former(&mut self, former: &mut Server) {
+        let (number, message) = self.host.to_former.pop().unwrap();
+        if self.is_cut_off || former.is_cut_off {
+            return self.machine.former_primary_is_down(&mut self.host, number);
+        }
+        former.machine.receive(&mut former.host, Peer::Client, &message);
+        if let Some(answer) = former.host.sent.take() {
+            self.machine.receive(&mut self.host, Peer::Former(number), &answer);
+        }
+    }
+
     fn talk_to(&mut self, primary: &mut Server) {
         if self.is_cut_off {
             if self.host.sent.take().is_some() {
@@ -235,4 +262,25 @@ fn a_replica_from_a_copy_blocks_changes_and_rewrites_nothing() {
     assert_eq!(production.standings(), [Standing::Diverged, Standing::Diverged, Standing::Current]);
     assert_eq!(production.change(b"shop", 1), Err(ChangeError::Diverged));
     assert_eq!(production.servers[0].host.applied.iter().len(), 1);
+}
+
+#[test]
+fn a_promoted_replica_updates_its_former_primary_only_after_a_failure() {
+    for has_failed in [true, false] {
+        let mut group = Group::new(3);
+        let [former, heir] = group.servers.get_disjoint_mut([0, 1]).unwrap();
+        heir.machine.observe(Place::Primary([1; 40]), Millis(group.now));
+        heir.host.edit =
+            Some(Edit { key: Kind::USER.key(b"large"), value: Some(vec![0; 3 * PIECE_BYTES]) });
+        heir.machine.request_change(Subject::Administration, Millis(group.now));
+        for step in 0..40 {
+            former.is_cut_off = has_failed && step < 20;
+            heir.machine.advance(&mut heir.host, Millis(group.now + 100 * step));
+            while !heir.host.to_former.is_empty() {
+                heir.tell_former(former);
+            }
+        }
+        assert_eq!(former.host.applied == heir.host.applied, has_failed);
+        assert!(heir.machine.is_idle());
+    }
 }

@@ -46,6 +46,8 @@ pub struct SimHost {
     pub disk: Stored,
     pub is_disk_full: bool,
     pub crashes_after_store: bool,
+    /// Only heartbeats reach the node.
+    pub loses_exchanges: bool,
     has_crashed: bool,
     /// The replication login may read the secret.
     pub may_fetch: bool,
@@ -388,7 +390,9 @@ impl World {
         host.clock = now + i64::from(name(at)[0] % 3) * 5000;
         machine.observe(place, Millis(now));
         machine.advance(host, Millis(now));
-        if let Some((from, message)) = input.filter(|(_, message)| !message.is_empty()) {
+        if let Some((from, message)) =
+            input.filter(|(_, message)| !message.is_empty() && !host.loses_exchanges)
+        {
             machine.receive(host, Peer::Member(name(from)), message);
             machine.advance(host, Millis(now));
         }

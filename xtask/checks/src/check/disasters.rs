@@ -12,7 +12,7 @@ use larder_testing::{Peer, checks_timing};
 
 use self::site::Shape::{Cluster, Keepers, Pair, Watched};
 use self::site::Step::{
-    Join, Kill, Move, Override, Reads, Rewind, Send, Start, Synced, Wipe, Writes,
+    Demoted, Join, Kill, Move, Override, Reads, Rewind, Rotate, Send, Start, Synced, Wipe, Writes,
 };
 use self::site::{Product, Shape, Site, Step};
 use crate::foreign;
@@ -23,7 +23,7 @@ const PROMOTE: &str = "REPLICAOF NO ONE";
 const MEET_FIRST: &str = "CLUSTER MEET 127.0.0.1 @0";
 
 /// The primaries have the first numbers, and the key of the application belongs to node 0.
-const DISASTERS: [(&str, Shape, &[Step]); 17] = [
+const DISASTERS: [(&str, Shape, &[Step]); 18] = [
     ("power-cut", Cluster(3, 0), &[Kill(&[0, 1, 2]), Start(&[0, 1, 2]), Writes(0)]),
     (
         "only-the-replica-returns",
@@ -120,6 +120,11 @@ const DISASTERS: [(&str, Shape, &[Step]); 17] = [
         "sentinel-replica-with-empty-folder",
         Watched,
         &[Kill(&[1]), Wipe(1), Start(&[1]), Synced(1), Reads(1), Kill(&[0]), Writes(1)],
+    ),
+    (
+        "sentinel-primary-misses-rotation",
+        Watched,
+        &[Kill(&[0]), Writes(1), Rotate(1), Start(&[0]), Demoted(0), Reads(0)],
     ),
     (
         "sentinel-primary-returns-empty",

@@ -125,6 +125,13 @@ impl Setup {
         self.users.find(name).map(|user| &**user)
     }
 
+    /// `requirepass`, if it logs in as a user that may read and set the secret.
+    pub fn administrator_password(&self, server: &Server) -> Option<&str> {
+        let user = self.admitted(|config| Login::new(None, config.requirepass.reveal()))?;
+        let password = self.config.requirepass.reveal();
+        (!password.is_empty() && server.users.may_handle_secret(user)).then_some(password)
+    }
+
     /// The user as which a node with these options would log in to a node with these users.
     pub fn admitted(&self, login: fn(&Config) -> Login) -> Option<&User> {
         let Login { user, password } = login(&self.config);

@@ -121,6 +121,29 @@ impl Peers {
         });
     }
 
+    /// `address` is the text of [`Place::Replica`].
+    pub fn send_to_former(&self, number: u64, address: &str, message: Vec<u8>) {
+        let Some((host, Ok(port))) =
+            address.rsplit_once(':').map(|(host, port)| (host, port.parse()))
+        else {
+            unreachable!("the address of a primary ends with its port")
+        };
+        let endpoint = Endpoint {
+            address: Address::new(host, port),
+            is_tls: self.server.node.config().tls_replication,
+        };
+        self.in_background(move |server| {
+            let words = [b"SETTINGS", b"EXCHANGE", message.as_slice()];
+            match endpoint.connect(server).map(|mut connection| connection.call(&words)) {
+                Some(Ok(reply)) => {
+                    Some(Input::Message(Peer::Former(number), reply.as_bytes()?.to_vec()))
+                }
+                Some(Err(error)) if error.reply().is_some() => None,
+                Some(Err(_)) | None => Some(Input::FormerPrimaryDown(number)),
+            }
+        });
+    }
+
     /// Asks for the secret with the login that this node sends to that peer anyway.
     pub fn fetch_secret(&self, peer: Peer) {
         let config = self.server.node.config();
@@ -137,21 +160,27 @@ impl Peers {
     }
 
     /// Gives the secret back to a primary that has lost its folder, and that may have the password of the files again. Any host at
-    /// that address gets `masterauth`, so this reveals nothing more as long as that login may read the secret.
-    pub fn return_secret(&self, secret: Secret) {
+    /// that address gets `masterauth`, so this reveals nothing more as long as that login may read the secret. Otherwise the
+    /// secret is sealed with the present `requirepass`, whose holder may read it too.
+    pub fn return_secret(&self, secret: &Secret) {
         let (server, setup) = (&self.server, Setup::of(&self.server));
         let logins =
             [&setup.config, &server.held_settings().origins().files].map(Login::of_replication);
-        if !setup
+        let may_read = setup
             .admitted(Login::of_replication)
-            .is_some_and(|user| server.users.may_handle_secret(user))
-        {
-            return;
-        }
+            .is_some_and(|user| server.users.may_handle_secret(user));
+        let mut nonce = [0; 32];
+        let (subcommand, argument) = match setup.administrator_password(server) {
+            _ if may_read => ("SECRET", secret.reveal().to_vec()),
+            Some(password) if getrandom::fill(&mut nonce).is_ok() => {
+                ("EXCHANGE", secret.seal_with(password.as_bytes(), nonce))
+            }
+            Some(_) | None => return,
+        };
         self.call(Peer::Primary, move |connection| {
             logins.iter().find(|login| {
                 log_in(connection, login);
-                connection.call(&[b"SETTINGS", b"SECRET".as_slice(), secret.reveal()]).is_ok()
+                connection.call(&[b"SETTINGS", subcommand.as_bytes(), argument.as_slice()]).is_ok()
             })?;
             notice("The primary had lost the secret for the settings, and has it again");
             None
@@ -163,11 +192,18 @@ impl Peers {
         peer: Peer,
         talk: impl FnOnce(&mut Connection) -> Option<Input> + Send + 'static,
     ) {
-        let has_room = Arc::strong_count(&self.calls) <= CALLS_MAX;
-        let Some(endpoint) = self.endpoint(peer).filter(|_| has_room) else { return };
+        if let Some(endpoint) = self.endpoint(peer) {
+            self.in_background(move |server| endpoint.connect(server).as_mut().and_then(talk));
+        }
+    }
+
+    fn in_background(&self, run: impl FnOnce(&Server) -> Option<Input> + Send + 'static) {
+        if Arc::strong_count(&self.calls) > CALLS_MAX {
+            return;
+        }
         let (server, running) = (Arc::clone(&self.server), Arc::clone(&self.calls));
         spawn("settings-call", move || {
-            if let Some(input) = endpoint.connect(&server).as_mut().and_then(talk) {
+            if let Some(input) = run(&server) {
                 server.held_settings().push(input);
             }
             drop(running);
@@ -183,7 +219,7 @@ impl Peers {
                 let node = table.node(NodeId::parse(&name)?)?;
                 Some(Endpoint::of_member(&self.server, &node.host, node.ports))
             }
-            Peer::Client => None,
+            Peer::Former(_) | Peer::Client => None,
         }
     }
 }

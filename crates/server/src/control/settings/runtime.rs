@@ -50,6 +50,8 @@ struct Runtime {
     /// The answer to the SETTINGS EXCHANGE that is being handled.
     answer: Option<Vec<u8>>,
     peers: Peers,
+    /// The messages of this step for former primaries, whose addresses the machine knows.
+    to_former: Vec<(u64, Vec<u8>)>,
     /// While the node loads its data at the start: the entries that must wait for the end of that.
     deferred: Option<BTreeSet<Key>>,
     /// The state that was logged last.
@@ -81,6 +83,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
         changes: VecDeque::new(),
         answer: None,
         peers,
+        to_former: Vec::new(),
         deferred: is_loading.then(BTreeSet::new),
         standing: None,
     };
@@ -142,10 +145,16 @@ impl Runtime {
                 Input::PrimaryUnsupported => machine.primary_is_unsupported(),
                 Input::PrimaryHolds(holds) => machine.primary_holds_settings(self, holds),
                 Input::PrimaryDown => machine.primary_is_down(),
+                Input::FormerPrimaryDown(number) => machine.former_primary_is_down(self, number),
                 Input::FetchedSecret(secret) => machine.take_fetched_secret(self, secret),
                 Input::Request(request, waiter) => self.handle(machine, request, waiter),
             }
             machine.advance(self, clock());
+        }
+        for (number, message) in self.to_former.drain(..) {
+            if let Some(address) = machine.former_primary(number) {
+                self.peers.send_to_former(number, address, message);
+            }
         }
         self.publish_secret(machine.stored());
         let (held, access) = (server.held_settings(), machine.access());
@@ -346,6 +355,7 @@ impl Host for Runtime {
             }
             Peer::Primary => self.peers.send_to_primary(bytes),
             Peer::Listed(_) => self.peers.send_to_listed(to, bytes),
+            Peer::Former(number) => self.to_former.push((number, bytes)),
             Peer::Client => self.answer = Some(bytes),
         }
     }
@@ -355,7 +365,7 @@ impl Host for Runtime {
     }
 
     fn return_secret(&mut self, secret: &Secret) {
-        self.peers.return_secret(secret.clone());
+        self.peers.return_secret(secret);
     }
 
     fn prepare(&mut self, map: &Map) -> Option<Vec<Edit>> {

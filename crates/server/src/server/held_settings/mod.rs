@@ -86,6 +86,8 @@ pub enum Input {
     PrimaryUnsupported,
     /// No connection to the primary of this replica could be made.
     PrimaryDown,
+    /// The former primary with this number does not answer.
+    FormerPrimaryDown(u64),
     /// Another node has told this one the secret.
     FetchedSecret(Secret),
     /// The primary has said on the replication link whether it holds settings.

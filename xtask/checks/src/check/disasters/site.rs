@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use larder_testing::{Client, Folder, Server, Setup, free_port, try_until};
 
 const PASSWORD: &str = "of-the-administrator";
+const NEW_PASSWORD: &str = "after-the-rotation";
 /// Its slot, 3300, belongs to the first shard.
 const KEY: &str = "b";
 
@@ -48,6 +49,10 @@ pub enum Step {
     Override(usize),
     /// Waits until the replica's link is up, and all primaries know it.
     Synced(usize),
+    /// The administrator's password changes on this node and in the Sentinels, and for Valkey in all files.
+    Rotate(usize),
+    /// Waits until a former primary replicates, after a rotation.
+    Demoted(usize),
     /// Waits until the application can read there.
     Reads(usize),
     /// Waits until the application can write there.
@@ -160,8 +165,35 @@ impl Site {
                 let info = self.nodes[node].try_connect()?.try_info("replication")?;
                 require(info.has("master_link_status", "up"), "its link is down")
             })?,
+            Step::Rotate(node) => self.rotate(node)?,
+            Step::Demoted(node) => try_until("the node replicates", || {
+                let mut client = Client::try_to(self.nodes[node].port)?;
+                client.try_ask(["AUTH", NEW_PASSWORD])?;
+                require(
+                    client.try_info("replication")?.has("master_link_status", "up"),
+                    "it has no link",
+                )
+            })?,
             Step::Reads(node) => self.wait_for_service(node, &["GET", KEY])?,
             Step::Writes(node) => self.wait_for_service(node, &["SET", KEY, "value"])?,
+        }
+        Ok(())
+    }
+
+    fn rotate(&mut self, node: usize) -> Result<()> {
+        for sentinel in &self.sentinels {
+            try_until("the failover has ended", || {
+                let address = sentinel.try_ask("INFO sentinel")?;
+                require(address.contains(&format!(":{},", self.nodes[node].port)), "it goes on")
+            })?;
+        }
+        self.operate(&format!("rotate-password 127.0.0.1:@{node} --new-pass {NEW_PASSWORD}"))?;
+        if self.product == Product::Valkey {
+            self.nodes[node].try_ask(["CONFIG", "SET", "requirepass", NEW_PASSWORD])?;
+            self.setups.iter_mut().for_each(|setup| *setup = setup.clone().password(NEW_PASSWORD));
+        }
+        for sentinel in &self.sentinels {
+            sentinel.try_ask(["SENTINEL", "SET", "main", "auth-pass", NEW_PASSWORD])?;
         }
         Ok(())
     }
