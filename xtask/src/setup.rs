@@ -56,6 +56,10 @@ pub enum Need {
     CargoDeny,
     /// Prometheus and promtool.
     Prometheus,
+    /// The load balancer in front of forwarding ports.
+    Haproxy,
+    /// Ruby with its Redis client.
+    Ruby,
     /// The browser that shows the status page.
     Chromium,
     /// An S3-compatible store for backups.
@@ -150,6 +154,10 @@ impl Need {
                 (&["prometheus", "--version"], "Prometheus (Debian: prometheus)"),
                 (&["promtool", "--version"], "promtool (Debian: prometheus or promtool)"),
             ]),
+            Need::Haproxy => require(&[(&["haproxy", "-v"], "HAProxy (Debian: haproxy)")]),
+            Need::Ruby => {
+                require(&[(&["ruby", "-e", "require 'redis'"], "redis-rb (Debian: ruby-redis)")])
+            }
             Need::Chromium => {
                 require(&[(&["chromium", "--version"], "Chromium (Debian: chromium)")])
             }
@@ -187,6 +195,8 @@ impl fmt::Display for Need {
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),
             Need::Prometheus => out.write_str("Prometheus"),
+            Need::Haproxy => out.write_str("HAProxy"),
+            Need::Ruby => out.write_str("Ruby"),
             Need::Chromium => out.write_str("Chromium"),
             Need::SeaweedFs => out.write_str("SeaweedFS"),
             Need::RabbitMq => out.write_str("RabbitMQ"),

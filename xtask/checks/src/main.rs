@@ -33,6 +33,8 @@ enum Task {
     Differential(check::differential::Args),
     /// Larder with stored users recovers from disasters as Valkey does.
     Disasters(check::disasters::Args),
+    /// Plain clients work through HAProxy and the Sentinel port during restarts, resizing and crashes.
+    Endpoint(check::endpoint::Args),
     /// Thousands of connections, endless pipelines and huge values.
     Endure(check::endure::Args),
     /// The disk of a real server fails under load; needs cc.
@@ -105,6 +107,7 @@ fn main() -> Result<()> {
         Task::CrashPoints(args) => check::crash_points::run(&args),
         Task::Differential(args) => check::differential::run(&args),
         Task::Disasters(args) => check::disasters::run(&args),
+        Task::Endpoint(args) => check::endpoint::run(&args),
         Task::Endure(args) => check::endure::run(&args),
         Task::Faults(args) => check::faults::run(&args),
         Task::FieldTtl(args) => check::field_ttl::run(&args),

@@ -206,6 +206,11 @@ pub const LONG: Tier = Tier {
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
         step("object-store", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),
         step("counting", &[], &[Check("counting --kills 10|20")]),
+        step(
+            "endpoint",
+            &[PythonPackages, Node, Need::Haproxy, Need::Ruby],
+            &[Check("endpoint --crashes 6|20")],
+        ),
         step("flips", &[], &[Check("flips --kilobytes 16|64")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),

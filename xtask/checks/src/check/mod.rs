@@ -11,6 +11,7 @@ pub mod crash;
 pub mod crash_points;
 pub mod differential;
 pub mod disasters;
+pub mod endpoint;
 pub mod endure;
 pub mod faults;
 pub mod field_ttl;

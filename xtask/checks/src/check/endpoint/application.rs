@@ -1,0 +1,207 @@
+//! One program with a client library, and the audit of what it reports.
+//!
+//! Its arguments are a name, the route, a pause in milliseconds, and the ports. It has one connection for each of four jobs,
+//! named `NAME:JOB`, repeats no request itself, and prints these lines:
+//!
+//! | Line | Meaning |
+//! |---|---|
+//! | `count KEY FIELD RESULT` | It has incremented a new field of a hash. The result is `ok` or an error. |
+//! | `pop N` | BLPOP has taken a number from `{NAME}jobs`. |
+//! | `subscribe N` | A number has arrived on the channel `NAME`. |
+//! | `cache N` | It has read the key `NAME`, through the library's own cache if there is one. |
+//! | `error JOB TEXT` | The library has raised an error. |
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::ops::RangeInclusive;
+use std::process::Command;
+
+use anyhow::{Result, bail, ensure};
+use larder_base::Slot;
+use larder_checks::servers::eventually;
+use larder_testing::{Client, Server, free_port};
+
+use super::site::Site;
+use crate::foreign::{self, root};
+
+pub const LIBRARIES: [&str; 4] = ["redis-py", "ioredis", "node-redis", "redis-rb"];
+/// The increments of one round, which are under way together.
+const ROUND: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Route {
+    Haproxy,
+    Sentinel,
+}
+
+/// What an event takes away.
+#[derive(Default)]
+pub struct Impact {
+    /// The connections whose node goes.
+    pub clients: Vec<String>,
+    /// The slots of that node, if it crashes.
+    pub crashed_slots: Option<Vec<RangeInclusive<i64>>>,
+}
+
+impl Impact {
+    /// Whether a request for this key on this connection went to a crashed node, or through it.
+    fn leaves_doubt(&self, connection: &String, key: &str) -> bool {
+        let slot = i64::from(Slot::of_key(key.as_bytes()).get());
+        self.crashed_slots.as_ref().is_some_and(|ranges| {
+            self.clients.contains(connection) || ranges.iter().any(|range| range.contains(&slot))
+        })
+    }
+}
+
+pub struct Application {
+    pub name: String,
+    _process: Server,
+    output: File,
+    /// The output that has not been audited.
+    unread: String,
+    last_job: u64,
+    last_message: Option<u64>,
+    /// How often each thing was seen, in planned changes and in crashes.
+    seen: BTreeMap<String, [u64; 2]>,
+}
+
+impl Application {
+    pub fn start(site: &Site, library: &str, route: Route, pause_ms: u64) -> Result<Application> {
+        let scripts = root().join("tests/clients");
+        let (program, script) = match library {
+            "redis-py" => (foreign::python(foreign::REDIS_PY)?, scripts.join("python/endpoint.py")),
+            "redis-rb" => ("ruby".into(), scripts.join("ruby/endpoint.rb")),
+            _ => ("node".into(), foreign::node_clients()?.join("endpoint.mjs")),
+        };
+        let (route, ports) = match route {
+            Route::Haproxy => ("haproxy", vec![site.proxy.port]),
+            Route::Sentinel => ("sentinel", site.sentinel_ports()),
+        };
+        let name = format!("{library}-{route}");
+        let (path, mut command) = (site.folder.path(&name), Command::new(program));
+        command.arg(script).args([&name, route, &pause_ms.to_string()]);
+        command.args(ports.iter().map(u16::to_string)).stdout(File::create(&path)?);
+        Ok(Application {
+            name,
+            _process: Server::launch(command, free_port())?,
+            output: File::open(path)?,
+            unread: String::new(),
+            last_job: 0,
+            last_message: None,
+            seen: BTreeMap::new(),
+        })
+    }
+
+    /// Waits until all jobs have caught up after an event, and checks what they have reported since the last one.
+    pub fn audit(&mut self, site: &Site, impact: &Impact) -> Result<()> {
+        let mut client = site.connect()?;
+        let lines = self.catch_up(&mut client)?;
+        let mut counts = Vec::new();
+        for line in lines.lines() {
+            match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
+                ["count", key, field, result] => counts.push([key, field, result]),
+                ["pop", number] => self.check_job(number.parse()?, impact)?,
+                ["subscribe", number] => self.check_message(number.parse()?, impact)?,
+                ["cache", _] => {}
+                ["error", ..] => self.note(line, 1, impact),
+                _ => bail!("it printed: {line}"),
+            }
+        }
+        self.check_counts(&mut client, &counts, impact)
+    }
+
+    pub fn report(&self) {
+        println!("{}\n  planned  crashes", self.name);
+        for (what, [planned, crashes]) in &self.seen {
+            println!("{planned:>9}{crashes:>9}  {what}");
+        }
+    }
+
+    /// Returns the new lines. A cached value that stays stale fails here.
+    fn catch_up(&mut self, client: &mut Client) -> Result<String> {
+        let newest = client.try_ask(format!("GET {}", self.name))?;
+        let newest: u64 = if newest.is_nil() { 0 } else { newest.number() };
+        self.output.read_to_string(&mut self.unread)?;
+        let start = self.unread.len();
+        eventually(|| {
+            self.output.read_to_string(&mut self.unread)?;
+            let lines = || self.unread[start..].lines();
+            for job in ["pop ", "subscribe ", "cache "] {
+                let last = lines().rev().find_map(|line| line.strip_prefix(job)?.parse().ok());
+                ensure!(last > Some(newest), "{job}stays at {last:?}, behind {newest}");
+            }
+            ensure!(
+                lines().filter(|line| line.ends_with(" ok")).count() > ROUND,
+                "it does not count"
+            );
+            Ok(())
+        })?;
+        let end = self.unread.rfind('\n').map_or(0, |at| at + 1);
+        Ok(self.unread.drain(..end).collect())
+    }
+
+    fn check_counts(
+        &mut self,
+        client: &mut Client,
+        counts: &[[&str; 3]],
+        impact: &Impact,
+    ) -> Result<()> {
+        let values = client
+            .try_pipeline(counts.iter().map(|[key, field, _]| format!("HGET {key} {field}")))?;
+        let (connection, mut doubtful) = (format!("{}:count", self.name), 0);
+        for ([key, field, result], value) in counts.iter().zip(values) {
+            let runs: u64 = if value.is_nil() { 0 } else { value.number() };
+            let is_acknowledged = *result == "ok";
+            if runs != u64::from(is_acknowledged) {
+                doubtful += 1;
+                let is_excused =
+                    runs > 0 && doubtful <= ROUND && impact.leaves_doubt(&connection, key);
+                ensure!(
+                    is_excused,
+                    "increment {field} of {key} ran {runs} times, and got: {result}"
+                );
+                self.note(
+                    if runs > 1 { "increments doubled" } else { "failed increments that ran" },
+                    1,
+                    impact,
+                );
+            }
+            match is_acknowledged {
+                true => self.note("increments", 1, impact),
+                false => self.note(&format!("error count {result}"), 1, impact),
+            }
+        }
+        Ok(())
+    }
+
+    fn check_job(&mut self, number: u64, impact: &Impact) -> Result<()> {
+        let last = std::mem::replace(&mut self.last_job, number);
+        let excused = u64::from(impact.leaves_doubt(&format!("{}:pop", self.name), &self.name));
+        ensure!((last + 1..=last + 1 + excused).contains(&number), "job {number} follows {last}");
+        self.note("jobs", 1, impact);
+        self.note("jobs lost", number - last - 1, impact);
+        Ok(())
+    }
+
+    /// As with any server, a subscriber misses the messages that are published while it connects again.
+    fn check_message(&mut self, number: u64, impact: &Impact) -> Result<()> {
+        let last = self.last_message.replace(number).unwrap_or(number - 1);
+        let connection = format!("{}:subscribe", self.name);
+        let is_excused =
+            impact.clients.contains(&connection) || impact.leaves_doubt(&connection, &self.name);
+        ensure!(
+            number == last + 1 || is_excused && number > last,
+            "message {number} follows {last}"
+        );
+        self.note("messages", 1, impact);
+        self.note("messages missed", number - last - 1, impact);
+        Ok(())
+    }
+
+    fn note(&mut self, what: &str, count: u64, impact: &Impact) {
+        // Without their digits, errors that differ only in a port count together.
+        let what = what.chars().filter(|it| !it.is_ascii_digit()).take(90).collect();
+        self.seen.entry(what).or_default()[usize::from(impact.crashed_slots.is_some())] += count;
+    }
+}
