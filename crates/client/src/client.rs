@@ -16,7 +16,7 @@ use crate::command::Command;
 use crate::config::{Config, ReadFrom};
 use crate::connection::Reply;
 use crate::discovery::HostNames;
-use crate::error::{Error, Result, ServerError};
+use crate::error::{Error, Result, ServerError, UNCERTAIN};
 use crate::node::{Node, Purpose};
 use crate::routing::Manners;
 use crate::stats::{Counters, Stats};
@@ -400,6 +400,7 @@ impl Inner {
     ) -> Verdict {
         let again = match refusal.code() {
             "MOVED" | "ASK" => return self.redirect(command, refusal, aim, cause),
+            UNCERTAIN => return self.judge_failure(command, Error::of_reply(refusal), cause),
             // The server ran nothing, and will soon.
             "TRYAGAIN" | "BUSY" => true,
             "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "READONLY" => {

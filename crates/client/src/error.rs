@@ -4,6 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The code with which the forwarding port answers a write that may have run.
+pub(crate) const UNCERTAIN: &str = "UNCERTAIN";
+
 /// The result of everything that talks to a server.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -32,7 +35,8 @@ pub enum Error {
         cause: Arc<str>,
     },
     /// The connection ended while the command was on its way. `sent` tells whether the server may
-    /// have run it. This is also how a primary in no-loss mode reports a write that it could not confirm.
+    /// have run it. This is also how a primary in no-loss mode reports a write that it could not confirm,
+    /// and how the forwarding port's `UNCERTAIN` is reported: that node has lost its own connection to the key's owner.
     #[error("lost the connection to {address}: {cause}{}", if *sent { "; the outcome is unknown" } else { "" })]
     Disconnected {
         /// The server, as `host:port`.
@@ -101,6 +105,16 @@ impl Error {
             | Self::Overloaded { .. }
             | Self::Server(_)
             | Self::Usage(_) => true,
+        }
+    }
+
+    /// The error for an error reply. All but one of them are refusals.
+    pub(crate) fn of_reply(error: ServerError) -> Self {
+        match error.code() {
+            UNCERTAIN => {
+                Self::Disconnected { address: "the key's owner".into(), cause: error.0, sent: true }
+            }
+            _ => Self::Server(error),
         }
     }
 

@@ -62,7 +62,7 @@ impl Value {
 
     fn mismatch(&self, expected: &'static str) -> Error {
         if let Self::Error(error) = self {
-            return Error::Server(error.clone());
+            return Error::of_reply(error.clone());
         }
         let mut got = format!("{self:?}");
         if let Some((end, _)) = got.char_indices().nth(80) {
@@ -87,7 +87,7 @@ pub trait FromValue: Sized {
 impl FromValue for Value {
     fn from_value(value: Value) -> Result<Self> {
         match value {
-            Value::Error(error) => Err(Error::Server(error)),
+            Value::Error(error) => Err(Error::of_reply(error)),
             value => Ok(value),
         }
     }
@@ -290,5 +290,8 @@ mod tests {
         assert_eq!(map["a"], 1);
         let refused = Value::Error(ServerError::new(b"ERR no"));
         assert!(refused.into::<()>().unwrap_err().has_code("ERR"));
+        let uncertain = Value::Error(ServerError::new(b"UNCERTAIN It may have run"));
+        let error = uncertain.into::<i64>().unwrap_err();
+        assert!(matches!(error, Error::Disconnected { sent: true, .. }), "{error}");
     }
 }

@@ -163,6 +163,12 @@ impl RoutingTable {
         self.node_at(self.myself)
     }
 
+    /// Whether this node was removed from its cluster, and has neither joined nor begun another one.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.has_left && self.own_slots.is_empty()
+    }
+
     /// The primary that owns `slot`.
     #[inline]
     #[must_use]

@@ -303,6 +303,8 @@ config! {
     forward_tls_port: u16 = "forward-tls-port",
     /// Milliseconds that a forwarded request waits for an owner; 0 = twice the node timeout.
     forward_timeout: u64 = "forward-timeout",
+    /// A forwarded write with an unknown outcome always closes its client.
+    forward_close_on_unknown: bool = "forward-close-on-unknown",
     /// A forwarded MULTI without WATCH may be split by slot.
     forward_split_transactions: bool = "forward-split-transactions",
     /// A forwarded RENAME may cross slots.

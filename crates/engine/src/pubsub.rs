@@ -38,8 +38,18 @@ pub struct PubSub {
 /// One subscriber of a name.
 struct Listener {
     address: Address,
-    /// It is a link that relays messages to a client of another node. That node counts the client.
-    is_relay: bool,
+    kind: Subscriber,
+}
+
+/// How a subscriber takes part in forwarding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Subscriber {
+    /// Not at all.
+    Direct,
+    /// A client that gets the shard messages of other nodes from its relays there.
+    Forwarding,
+    /// A link that relays messages to a client of another node. That node counts the client.
+    Relay,
 }
 
 /// Which subscribers are counted.
@@ -55,7 +65,9 @@ impl Counted {
     fn among(self, listeners: &[Listener]) -> usize {
         match self {
             Counted::Connections => listeners.len(),
-            Counted::Clients => listeners.iter().filter(|listener| !listener.is_relay).count(),
+            Counted::Clients => {
+                listeners.iter().filter(|listener| listener.kind != Subscriber::Relay).count()
+            }
         }
     }
 }
@@ -171,15 +183,12 @@ impl Broadcast {
 impl PubSub {
     /// Adds a listener.
     pub fn subscribe(&mut self, space: Space, name: &[u8], who: Address) {
-        self.add(space, name, Listener { address: who, is_relay: false });
+        self.subscribe_as(Subscriber::Direct, space, name, who);
     }
 
-    /// Adds a link that relays the messages to a client of another node.
-    pub fn subscribe_relay(&mut self, space: Space, name: &[u8], who: Address) {
-        self.add(space, name, Listener { address: who, is_relay: true });
-    }
-
-    fn add(&mut self, space: Space, name: &[u8], listener: Listener) {
+    /// Adds a listener of any kind.
+    pub fn subscribe_as(&mut self, kind: Subscriber, space: Space, name: &[u8], who: Address) {
+        let listener = Listener { address: who, kind };
         if let Some(names) = self.spaces.get_mut(space as usize) {
             names.entry(name.to_vec()).or_default().push(listener);
         }
@@ -203,17 +212,21 @@ impl PubSub {
         listeners.filter(|one| one.address == old).for_each(|one| one.address = new);
     }
 
-    /// Takes out the shard channels that are `unwanted`, with those who listened.
+    /// Takes out the direct subscribers of the shard channels that are `unwanted`. The others listen wherever the slot is.
     pub fn take_shard_channels(
         &mut self,
         unwanted: impl Fn(&[u8]) -> bool,
     ) -> Vec<(Vec<u8>, Vec<Address>)> {
         let [_, _, shards] = &mut self.spaces;
-        let addresses = |all: Vec<Listener>| all.iter().map(|one| one.address).collect();
-        shards
-            .extract_if(|name, _| unwanted(name))
-            .map(|(name, all)| (name, addresses(all)))
-            .collect()
+        let mut taken = Vec::new();
+        shards.retain(|name, all| {
+            if unwanted(name) {
+                let direct = all.extract_if(.., |one| one.kind == Subscriber::Direct);
+                taken.push((name.clone(), direct.map(|one| one.address).collect()));
+            }
+            !all.is_empty()
+        });
+        taken
     }
 
     /// The names in a space, with their numbers of listeners.
@@ -259,11 +272,26 @@ impl Engine {
 
     /// Sends a message to the listeners of a shard channel.
     pub fn publish_shard(&self, channel: &[u8], payload: &[u8]) -> usize {
+        self.send_to_shard(channel, payload, |_| true)
+    }
+
+    /// The same for a message from another node of the shard, which has relayed it to forwarding clients itself.
+    pub fn deliver_to_shard(&self, channel: &[u8], payload: &[u8]) -> usize {
+        self.send_to_shard(channel, payload, |kind| kind == Subscriber::Direct)
+    }
+
+    fn send_to_shard(
+        &self,
+        channel: &[u8],
+        payload: &[u8],
+        hears: fn(Subscriber) -> bool,
+    ) -> usize {
         let pubsub = self.pubsub.read();
         let [_, _, shards] = &pubsub.spaces;
         let Some(listeners) = shards.get(channel) else { return 0 };
         let mut broadcast = Broadcast::new(Message::Shard(channel.to_vec(), payload.to_vec()));
-        listeners.iter().for_each(|one| broadcast.send(self, one.address));
+        let hearing = listeners.iter().filter(|one| hears(one.kind));
+        hearing.for_each(|one| broadcast.send(self, one.address));
         listeners.len()
     }
 }

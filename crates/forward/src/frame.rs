@@ -52,3 +52,11 @@ pub(crate) fn array(elements: &[impl AsRef<[u8]>]) -> Vec<u8> {
     elements.iter().for_each(|element| out.extend_from_slice(element.as_ref()));
     out
 }
+
+/// The error for a write that may have run. No client library knows its code, so none takes it for a reason to retry.
+pub(crate) const UNCERTAIN: &str = "UNCERTAIN The key's owner did not answer, so the request may or may not have run. Repeat it only if it is safe to run twice";
+
+/// Whether a reply is [`UNCERTAIN`].
+pub(crate) fn is_uncertain(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(UNCERTAIN.as_bytes()))
+}

@@ -9,7 +9,7 @@ use larder_protocol::Version;
 use smallvec::SmallVec;
 
 use crate::combine::{self, Combine};
-use crate::frame::{array, elements, error, integer, is_error, unexpected};
+use crate::frame::{array, elements, error, integer, is_error, is_uncertain, unexpected};
 use crate::gather::{self, Gather};
 use crate::part::{Kind, Needs, Part, Target};
 use crate::pops::{self, Pop};
@@ -223,7 +223,8 @@ pub(crate) fn null_array(version: Version) -> Vec<u8> {
 }
 
 fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {
-    let failed = replies.iter().find(|reply| is_error(reply));
+    // The refusal of one part must not hide that another one may have run.
+    let failed = replies.iter().filter(|reply| is_error(reply)).min_by_key(|it| !is_uncertain(it));
     let joined = match (merge, failed) {
         (Merge::OneSucceeded, _) => {
             // A node with an unkillable script has more to say than the idle ones.

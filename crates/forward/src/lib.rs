@@ -3,7 +3,7 @@
 //! [`request`] reads from a command's row where the command runs. [`plan`] turns a request into [`part`]s, one for each slot or
 //! node, and [`join`] makes one reply of their replies. A client's [`queue`] keeps the replies in order, and decides when a part
 //! is sent, repeated or given up. A [`link`] is the state of one session on another node. Between Larder nodes, links are
-//! the streams of a [`trunk`].
+//! the streams of a [`trunk`]. The node's [`line`](mod@line) orders the requests of all clients that wait for an owner.
 //!
 //! The crate knows no sockets, clock or keys. The server's workers feed it bytes and time.
 
@@ -13,6 +13,7 @@ pub mod frame;
 pub mod gather;
 pub mod info;
 pub mod join;
+pub mod line;
 pub mod link;
 pub mod part;
 pub mod plan;

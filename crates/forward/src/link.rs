@@ -14,8 +14,8 @@ use crate::part::{Kind, Needs, Part};
 use crate::queue::Ticket;
 use crate::refusal::Refusal;
 use crate::scan;
-use crate::subscriptions::Subscriptions;
-use crate::trunk::{BLOCKED_AS, FINAL, STREAM_KEPT_BYTES};
+use crate::subscriptions::{Subscriptions, Wanted};
+use crate::trunk::{BLOCKED_AS, FINAL, STANDS_BY, STREAM_KEPT_BYTES};
 
 /// A link with more unsent bytes takes no further parts.
 const UNSENT_BYTES_MAX: usize = 1 << 20;
@@ -124,7 +124,9 @@ pub struct Link {
     refusal: Option<Vec<u8>>,
     /// When the node last sent something, or was first expected to.
     active: Millis,
-    subscriptions: Subscriptions,
+    subscriptions: Wanted,
+    /// The node has accepted the trunk with [`STANDS_BY`].
+    stands_by: bool,
 }
 
 impl Link {
@@ -171,7 +173,8 @@ impl Link {
             flights: VecDeque::new(),
             refusal: None,
             active: now,
-            subscriptions: Subscriptions::default(),
+            subscriptions: Wanted::default(),
+            stands_by: false,
         }
     }
 
@@ -201,15 +204,17 @@ impl Link {
         }
     }
 
-    /// The trunk of a stream is ready.
-    pub fn attach(&mut self) {
+    /// The trunk of a stream is ready, and has learned whether its node can stand by.
+    pub fn attach(&mut self, stands_by: bool) {
+        self.stands_by = stands_by;
         assert!(matches!(self.handshake.pop_front(), Some(Step::Trunk)), "a stream has one trunk");
         self.begin_if_ready();
     }
 
     fn begin_if_ready(&mut self) {
         if self.is_ready() {
-            Subscriptions::default().change_to(&self.subscriptions, self.output.end());
+            let names = self.subscriptions.on(self.stands_by);
+            Subscriptions::default().change_to(names, self.output.end());
         }
     }
 
@@ -324,11 +329,28 @@ impl Link {
     }
 
     /// Changes the subscriptions of a RESP3 link, now or after its handshake. Returns whether they differed.
-    pub fn subscribe(&mut self, wanted: Subscriptions) -> bool {
+    pub fn subscribe(&mut self, wanted: Wanted) -> bool {
+        let before = std::mem::replace(&mut self.subscriptions, wanted);
+        let (old, new) = (before.on(self.stands_by), self.subscriptions.on(self.stands_by));
         if self.is_ready() {
-            self.subscriptions.change_to(&wanted, self.output.end());
+            old.change_to(new, self.output.end());
         }
-        std::mem::replace(&mut self.subscriptions, wanted) != self.subscriptions
+        old != new
+    }
+
+    /// Whether its node can [stand by](crate::subscriptions).
+    pub fn stands_by(&self) -> bool {
+        self.stands_by
+    }
+
+    /// Whether it is of use only if its node can stand by.
+    pub fn is_for_standby(&self) -> bool {
+        self.subscriptions.present.is_empty() && !self.subscriptions.all.is_empty()
+    }
+
+    /// Whether the node has yet to answer on the connection that carries the link.
+    pub fn is_connecting(&self) -> bool {
+        matches!(self.handshake.front(), Some(Step::Trunk | Step::Auth | Step::Hello))
     }
 
     /// The bytes that wait to be sent.
@@ -349,7 +371,7 @@ impl Link {
 
     /// For how many milliseconds the link has had nothing to do.
     pub fn idle_for(&self, now: Millis) -> i64 {
-        if self.flights.is_empty() && self.subscriptions.is_empty() {
+        if self.flights.is_empty() && self.subscriptions.all.is_empty() {
             now.since(self.active)
         } else {
             0
@@ -454,6 +476,7 @@ impl Link {
             Step::Trunk => return Err(LinkError::Protocol),
             _ if !is_error(reply) => {
                 self.forwards |= matches!(step, Step::Forwarding { .. });
+                self.stands_by |= matches!(step, Step::Streams) && text_of(reply) == STANDS_BY;
                 self.has_slot_cursors |= matches!(step, Step::Hello) && has_slot_cursors(reply);
                 return Ok(());
             }

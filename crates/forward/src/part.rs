@@ -2,6 +2,7 @@
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
+use larder_commands::rules::ScriptForm;
 use larder_protocol::encode_command;
 use smallvec::SmallVec;
 
@@ -10,6 +11,8 @@ use crate::waiting::Timeout;
 
 /// A larger request gets a private link. It would delay other clients, and its owner may close the connection because of it.
 const SHARED_BYTES_MAX: usize = 512 * 1024;
+/// Longer lists of keys are not compared, which would take quadratic time.
+const COMPARED_MAX: usize = 16;
 
 /// The number of a link in its worker. It is never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -108,6 +111,8 @@ pub struct Part {
     pub(crate) pause_ms: i64,
     /// Hashes of its keys.
     pub(crate) keys: SmallVec<[u32; 4]>,
+    /// The hash of the digest by which it calls a script.
+    pub(crate) script: Option<u32>,
 }
 
 impl Part {
@@ -125,6 +130,7 @@ impl Part {
             timeout: None,
             pause_ms: 0,
             keys: SmallVec::new(),
+            script: None,
         }
     }
 
@@ -145,7 +151,10 @@ impl Part {
     pub(crate) fn of_request(target: Target, request: &Request<'_>) -> Part {
         let mut part = Part::empty(target);
         part.add_request(request, request.args.all());
-        request.keys.iter().for_each(|(at, _)| part.add_key(request.args.at(*at)));
+        part.add_keys_of(request);
+        if matches!(request.row.rules.script, Some(ScriptForm::Digest)) {
+            part.script = Some(hash_of(request.args.at(1)));
+        }
         part
     }
 
@@ -167,9 +176,14 @@ impl Part {
     }
 
     pub(crate) fn add_key(&mut self, key: &[u8]) {
-        // FNV-1a. A collision only makes two requests wait for each other.
-        let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
-        self.keys.push(key.iter().fold(0x811c_9dc5, step));
+        let hash = hash_of(key);
+        if self.keys.last() != Some(&hash) {
+            self.keys.push(hash);
+        }
+    }
+
+    pub(crate) fn add_keys_of(&mut self, request: &Request<'_>) {
+        request.keys.iter().for_each(|(at, _)| self.add_key(request.args.at(*at)));
     }
 
     /// The slot that it is for.
@@ -182,15 +196,19 @@ impl Part {
 
     /// Whether the order of two parts for one slot can be observed.
     pub(crate) fn conflicts_with(&self, other: &Part) -> bool {
-        // Comparing long lists would take quadratic time.
-        const COMPARED_MAX: usize = 16;
         let are_many = self.keys.len().min(other.keys.len()) > COMPARED_MAX;
         (self.writes || other.writes)
             && (are_many || self.keys.iter().any(|key| other.keys.contains(key)))
     }
 
-    /// Whether a healthy node may refuse this part and run the next one for the same key: TRYAGAIN and NOSCRIPT do that.
-    pub(crate) fn is_refused_alone(&self) -> bool {
-        self.keys.len() > 1 || self.kind == Kind::Script
+    /// Whether it is known to name every key of another part.
+    pub(crate) fn has_keys_of(&self, other: &Part) -> bool {
+        other.keys.len() <= COMPARED_MAX && other.keys.iter().all(|key| self.keys.contains(key))
     }
+}
+
+/// FNV-1a. After a collision a request waits needlessly, or gets a refusal that it would have been spared.
+fn hash_of(bytes: &[u8]) -> u32 {
+    let step = |hash: u32, byte: &u8| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193);
+    bytes.iter().fold(0x811c_9dc5, step)
 }

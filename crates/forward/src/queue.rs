@@ -3,14 +3,18 @@
 //! - Replies leave in the order of their requests, whichever node answers first.
 //! - Parts for one slot are under way on only one link at a time, so they run in order.
 //! - A refused part did not run. It is repeated until its deadline, unless a later part for the same key has run meanwhile.
-//! - A write that was sent and not answered is never repeated. The client is closed instead.
+//! - A write that was sent and not answered is never repeated (`loss`).
+//! - Parts that wait for an owner keep their order with those of other clients (`order`).
 //!
 //! Commands and messages write into the client's output as they always do. [`Queue::hold_back`] moves what they wrote behind the
 //! last pending reply, so the owner of the queue must call it before it sends any output.
 
 mod blocking;
+mod loss;
+mod order;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use larder_base::Slot;
 use larder_base::time::Millis;
@@ -19,8 +23,12 @@ use larder_protocol::{Value, encode_command};
 use smallvec::SmallVec;
 
 use self::blocking::Interrupt;
+pub use self::loss::Lost;
+use self::loss::OVERTAKEN;
+use self::order::Standing;
 use crate::frame::{error, is_error};
 use crate::join::{Join, Joined, Plan};
+use crate::line::Member;
 use crate::part::{Kind, LinkId, Part, Target, Watched};
 use crate::plan::{Scripts, with_source};
 use crate::refusal::Refusal;
@@ -39,6 +47,7 @@ const PAUSE_MS_MAX: i64 = 100;
 const BLOCKED_MS_MIN: i64 = 500;
 
 const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
+const ABANDONED: &str = "CLUSTERDOWN The key's owner has failed, and the connection is ending";
 
 /// Names one part of one pending reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +61,13 @@ pub struct Ticket {
 pub enum Choice {
     /// Over this link, which is ready and leads to this node.
     Link(LinkId, NodeId),
-    /// Nowhere yet: the link is being opened, or is full.
+    /// Nowhere yet: the link is being set up, or is full.
     Later,
+    /// Nowhere yet: the node has not accepted a connection so far.
+    Connecting {
+        /// That takes so long that overdue requests do not wait for it.
+        is_slow: bool,
+    },
     /// Nowhere: there is no such node, or it cannot be reached.
     Unreachable,
     /// The node cannot run it. The text is the client's error.
@@ -138,6 +152,7 @@ struct Progress {
     asks: bool,
     /// The last refusal, which the client gets if the part is given up.
     refusal: Option<Box<[u8]>>,
+    standing: Standing,
 }
 
 /// One pending reply.
@@ -149,6 +164,8 @@ struct Place {
     is_alone: bool,
     /// Whether the client wants the reply (CLIENT REPLY).
     is_wanted: bool,
+    /// The client does not wait for the reply, so leaving does not mean that it has given the request up.
+    is_quiet: bool,
     /// The output that follows the reply.
     after: Vec<u8>,
     /// When the timeout of a blocking request is over.
@@ -176,6 +193,14 @@ pub struct Queue {
     largest: usize,
     /// See [`Queue::take_abandoned`].
     abandoned: Vec<LinkId>,
+    /// See [`Queue::share_line`].
+    member: Option<Arc<Member>>,
+    /// See [`Queue::note_ending`].
+    is_ending: bool,
+    /// A write of the client's current pipeline has run, or may have.
+    has_written: bool,
+    /// The scripts that have run over each link since the queue was last empty. An older proof may precede a SCRIPT FLUSH.
+    loaded: Vec<(LinkId, u32)>,
 }
 
 impl Queue {
@@ -187,9 +212,18 @@ impl Queue {
 
     /// Whether the client's next request must wait, whatever it is.
     pub fn is_full(&self) -> bool {
-        self.places.len() >= self.window()
+        self.places.len() >= self.window() && !self.may_exceed_window()
             || self.bytes >= BYTES_WANTED
             || self.places.front().is_some_and(|place| place.is_alone)
+    }
+
+    /// A request gets its position in the line only when it is taken in. So while the client waits there, the window counts
+    /// only the reads, whose replies may be large.
+    fn may_exceed_window(&self) -> bool {
+        let reads = |place: &&Place| place.open > 0 && place.parts.iter().any(|it| !it.part.writes);
+        self.is_in_line()
+            && self.places.len() < WINDOW_MAX
+            && self.places.iter().filter(reads).count() < self.window()
     }
 
     fn window(&self) -> usize {
@@ -214,7 +248,7 @@ impl Queue {
         let is_timed = |place: &Place| {
             place.interrupt.is_some() || place.parts.last().is_some_and(Progress::is_optional)
         };
-        self.unsent > 0 || self.places.front().is_some_and(is_timed)
+        self.unsent > 0 || self.is_in_line() || self.places.front().is_some_and(is_timed)
     }
 
     /// The bytes that the queue holds.
@@ -244,6 +278,19 @@ impl Queue {
         self.places.push_back(place);
     }
 
+    /// The client expects no reply to the request that was added last, unless it fails.
+    pub fn note_quiet(&mut self) {
+        if let Some(last) = self.places.back_mut() {
+            last.is_quiet = true;
+        }
+    }
+
+    /// The connection is ending. Requests whose owner has failed no longer wait for another one, unless they are quiet: the
+    /// application has given them up, and may since have written newer values through any node.
+    pub fn note_ending(&mut self) {
+        self.is_ending = true;
+    }
+
     /// Adds a pending reply to an empty queue, before the output from `start` on.
     pub fn push_before(&mut self, plan: Plan, start: usize, deadline: Millis) {
         assert!(self.is_empty(), "only the output of the last command can be delayed");
@@ -256,6 +303,7 @@ impl Queue {
         let Plan { parts, join, is_alone } = plan;
         self.unsent += parts.len();
         self.bytes += parts.iter().map(|part| part.bytes.len()).sum::<usize>();
+        let arrival = self.member.as_ref().map_or(0, |member| member.line.next_arrival());
         let begin = |part: Part| Progress {
             asks: matches!(part.target, Target::Watched(Watched { asks: true, .. })),
             is_delayed: part.pause_ms > 0,
@@ -269,6 +317,7 @@ impl Queue {
             node: None,
             is_redirected: false,
             refusal: None,
+            standing: Standing::new(arrival),
         };
         let open = parts.len();
         let parts = parts.into_iter().map(begin).collect();
@@ -278,6 +327,7 @@ impl Queue {
             join,
             is_alone,
             is_wanted,
+            is_quiet: !is_wanted,
             after: Vec::new(),
             until: None,
             interrupt: None,
@@ -292,6 +342,7 @@ impl Queue {
             self.bytes += out.len().saturating_sub(self.ordered);
         }
         out.truncate(self.ordered);
+        self.pass_pushes(out);
     }
 
     /// The output has been sent or dropped, apart from `left` bytes. Nothing was written since [`Queue::hold_back`].
@@ -326,14 +377,15 @@ impl Queue {
         network: &mut dyn Network,
         now: Millis,
     ) -> Option<Vec<u8>> {
+        self.progress_mut(ticket)?.standing.review(now);
+        let is_abandoned = self.is_ending && !self.places.get(self.position(ticket)?)?.is_quiet;
         let progress = self.progress(ticket)?;
         match progress.state {
             State::Unsent(_) if progress.is_overdue(network, now) => {
                 return Some(progress.failure());
             }
-            // One of the dropped parts may have overtaken it.
-            State::Unsent(_) if self.is_cut_off && progress.failures > 0 => {
-                return Some(progress.failure());
+            State::Unsent(_) if is_abandoned && progress.standing.has_lost_owner => {
+                return Some(error(ABANDONED));
             }
             State::Unsent(_) if progress.part.pause_ms > 0 => {
                 let progress = self.progress_mut(ticket)?;
@@ -352,8 +404,12 @@ impl Queue {
         }
         let progress = self.progress(ticket)?;
         let redirect = progress.node.filter(|_| progress.is_redirected);
-        match network.choose(&progress.part, redirect) {
-            Choice::Link(link, node) if self.is_in_turn(ticket, progress, link) => {
+        let choice = network.choose(&progress.part, redirect);
+        let has_turn =
+            matches!(choice, Choice::Link(..) | Choice::Later) && self.has_turn(ticket, now);
+        let progress = self.progress(ticket)?;
+        match choice {
+            Choice::Link(link, node) if has_turn && self.is_in_turn(ticket, progress, link) => {
                 let Progress { part, asks, deadline, .. } = progress;
                 let sending = Sending { ticket, part, asks: *asks, deadline: *deadline };
                 let is_on_stream = network.send(link, sending);
@@ -361,34 +417,27 @@ impl Queue {
                 let progress = self.progress_mut(ticket)?;
                 (progress.state, progress.node) = (State::Sent(link, now), Some(node));
                 progress.is_on_stream = is_on_stream;
+                progress.standing.note_sent(&progress.part);
             }
             Choice::Link(..) | Choice::Later => self.progress_mut(ticket)?.is_queued = true,
             Choice::Refused(text) => return Some(error(&text)),
             Choice::Unreachable if progress.part.slot().is_none() => {
                 return Some(progress.failure());
             }
-            Choice::Unreachable => {
+            Choice::Connecting { is_slow: false } => {
+                self.await_owner(ticket, now);
+                self.progress_mut(ticket)?.is_queued = true;
+            }
+            Choice::Unreachable | Choice::Connecting { is_slow: true } => {
+                self.await_owner(ticket, now);
                 let progress = self.progress_mut(ticket)?;
+                progress.standing.has_lost_owner |= choice == Choice::Unreachable;
                 (progress.is_redirected, progress.asks) = (false, false);
                 (progress.is_delayed, progress.is_queued) = (true, false);
                 return progress.is_overdue(network, now).then(|| progress.failure());
             }
         }
         None
-    }
-
-    /// Whether a part can go over `link` without changing the order of its slot's requests.
-    fn is_in_turn(&self, ticket: Ticket, own: &Progress, link: LinkId) -> bool {
-        let Some(slot) = own.part.slot().filter(|_| self.places.len() > 1) else { return true };
-        let at = self.position(ticket).unwrap_or(0);
-        let is_ahead = |earlier: &Progress| {
-            matches!(earlier.state, State::Sent(other, _) if other == link)
-                && !(earlier.part.is_refused_alone() && earlier.part.conflicts_with(&own.part))
-        };
-        // A later part that is still under way may yet run on the node that refused this one.
-        let later = self.places.range(at + 1..).take_while(|_| own.failures > 0);
-        self.places.range(..at).filter_map(|place| place.unfinished(slot)).all(is_ahead)
-            && later.filter_map(|place| place.unfinished(slot)).all(Progress::is_unsent)
     }
 
     /// The next reply to this part is its result, even if it reads like a refusal.
@@ -415,6 +464,11 @@ impl Queue {
             self.finish(ticket, b"");
             return Answered::Done;
         }
+        let lacks_owner = refusal.is_some_and(|refusal| refusal.concerns_slot(reply));
+        // The script's source follows at once, so that request keeps its turn.
+        if !lacks_owner && refusal != Some(Refusal::NoScript) {
+            progress.standing.succeed();
+        }
         if refusal.is_some_and(|refusal| progress.follow(refusal, directory)) {
             if let Some(failure) = progress.lost_position(since, now) {
                 self.finish(ticket, &failure);
@@ -425,6 +479,9 @@ impl Queue {
             let grown = progress.part.bytes.len();
             self.bytes = self.bytes + grown - request_len;
             self.unsent += 1;
+            if lacks_owner {
+                self.await_owner(ticket, now);
+            }
             return Answered::Repeats;
         }
         let answered = match progress.part.kind {
@@ -432,6 +489,11 @@ impl Queue {
             _ if asks && progress.part.caching == Some(true) => Answered::Untracked,
             _ => Answered::Done,
         };
+        let (writes, script) = (progress.part.writes, progress.part.script);
+        self.has_written |= writes;
+        if let Some(script) = script.filter(|_| !is_error(reply)) {
+            self.note_loaded(link, script);
+        }
         if self.unsent > 0 {
             self.give_up_overtaken(ticket);
         }
@@ -442,7 +504,7 @@ impl Queue {
         answered
     }
 
-    /// A part has run. Earlier ones for its keys that wait to be repeated would now run out of order, so they fail instead.
+    /// A part may have run. Earlier ones for its keys that wait to be repeated would now run out of order, so they fail instead.
     fn give_up_overtaken(&mut self, ticket: Ticket) {
         let Some((own, at)) = self.progress(ticket).zip(self.position(ticket)) else { return };
         let mut overtaken = Vec::new();
@@ -453,41 +515,12 @@ impl Queue {
             let conflicts =
                 |earlier: &&Progress| earlier.is_unsent() && earlier.part.conflicts_with(&own.part);
             if let Some(earlier) = place.parts.get(part).filter(conflicts) {
-                overtaken.push((Ticket { place: number, part }, earlier.failure()));
+                overtaken.push((Ticket { place: number, part }, earlier.refusal_or(OVERTAKEN)));
             }
         }
         for (ticket, reply) in overtaken {
             self.finish(ticket, &reply);
         }
-    }
-
-    /// The link of a sent part is lost. Returns true if the part may have written: the client then gets only the replies before it,
-    /// and must be closed.
-    pub fn lose(
-        &mut self,
-        ticket: Ticket,
-        out: &mut Vec<u8>,
-        (now, patience_ms): (Millis, i64),
-    ) -> bool {
-        let Some(progress) = self.progress_mut(ticket) else { return false };
-        let State::Sent(_, since) = progress.state else { return false };
-        if let Some(failure) = progress.lost_position(since, now) {
-            self.finish(ticket, &failure);
-            return false;
-        }
-        if !progress.part.writes {
-            (progress.is_redirected, progress.asks) = (false, false);
-            progress.repeat(since, now, patience_ms);
-            self.unsent += 1;
-            return false;
-        }
-        self.hold_back(out);
-        self.is_cut_off = true;
-        for place in self.places.drain(self.position(ticket).unwrap_or(0)..) {
-            self.unsent -= place.parts.iter().filter(|progress| progress.is_unsent()).count();
-            self.bytes -= place.bytes();
-        }
-        true
     }
 
     /// The client can no longer read. Unless one of its pending requests writes, none needs to run, and their streams are closed.
@@ -557,6 +590,7 @@ impl Queue {
         self.ordered = out.len();
         if self.is_empty() {
             self.places.shrink_to(WINDOW_FIRST);
+            self.loaded.clear();
         }
         false
     }
@@ -574,6 +608,7 @@ impl Queue {
         progress.part.bytes.clear();
         progress.part.bytes.extend_from_slice(reply);
         progress.state = State::Done;
+        progress.standing = Standing::default();
         *open -= 1;
         if self.places.front().is_some_and(Place::is_race) {
             self.end_race();
@@ -636,13 +671,22 @@ impl Progress {
 
     /// The reply of a part that is given up. It did not run, or it only reads.
     fn failure(&self) -> Vec<u8> {
+        self.refusal_or(TIMED_OUT)
+    }
+
+    fn refusal_or(&self, text: &str) -> Vec<u8> {
         match &self.refusal {
             _ if self.is_optional() => Vec::new(),
             // The client would not understand a redirect.
-            Some(refusal) if matches!(Refusal::of(refusal, false), Some(Refusal::Later)) => {
+            Some(refusal)
+                if matches!(
+                    Refusal::of(refusal, false),
+                    Some(Refusal::Later | Refusal::NoScript)
+                ) =>
+            {
                 refusal.to_vec()
             }
-            Some(_) | None => error(TIMED_OUT),
+            Some(_) | None => error(text),
         }
     }
 

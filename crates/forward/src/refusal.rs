@@ -21,8 +21,10 @@ pub(crate) enum Refusal<'r> {
 /// What stands before the reason in the reply to an EXEC that was refused.
 const ABORTED: &[u8] = b"EXECABORT Transaction discarded because of: ";
 
+const SPLIT_KEYS: &[u8] = b"TRYAGAIN Multiple keys request during rehashing of slot";
+
 const LATER: &[&[u8]] = &[
-    b"TRYAGAIN Multiple keys request during rehashing of slot",
+    SPLIT_KEYS,
     b"CLUSTERDOWN Hash slot not served",
     b"CLUSTERDOWN The cluster is down",
     b"CLUSTERDOWN The cluster is down and only accepts read commands",
@@ -33,6 +35,15 @@ const LATER: &[&[u8]] = &[
 ];
 
 impl Refusal<'_> {
+    /// Whether this refusal, which was found in `reply`, would meet every request for the slot, and not only some keys or scripts.
+    pub(crate) fn concerns_slot(self, reply: &[u8]) -> bool {
+        match self {
+            Refusal::Redirect { asks, .. } => !asks,
+            Refusal::Later => !reply.trim_ascii_end().ends_with(SPLIT_KEYS),
+            Refusal::NoScript | Refusal::CrossSlot => false,
+        }
+    }
+
     /// The refusal in a whole reply, if it is one. `runs_script`: the reply may come from a script.
     pub(crate) fn of(reply: &[u8], runs_script: bool) -> Option<Refusal<'_>> {
         let text = reply.strip_prefix(b"-")?.strip_suffix(b"\r\n")?;

@@ -2,8 +2,12 @@
 //!
 //! The cluster bus carries ordinary messages to every node. Keyspace events stay on the node where they happen, and the messages
 //! of a shard channel stay in its shard. Only these two kinds are relayed.
+//!
+//! A new owner may publish before the entry node has heard of it. A client therefore subscribes in advance on every node that
+//! can *stand by*: such a node accepts any shard channel, and relays only what originates there, so each message comes once.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use larder_protocol::{Value, encode_command};
 
@@ -41,6 +45,21 @@ impl Subscriptions {
             new.difference(old).for_each(|name| encode_command(out, &[add.as_bytes(), name]));
             old.difference(new).for_each(|name| encode_command(out, &[remove.as_bytes(), name]));
         }
+    }
+}
+
+/// The subscriptions that a client wants on one node.
+#[derive(Clone, Debug, Default)]
+pub struct Wanted {
+    /// Those for the node's present slots.
+    pub present: Subscriptions,
+    /// All of them, if the node can stand by.
+    pub all: Arc<Subscriptions>,
+}
+
+impl Wanted {
+    pub(crate) fn on(&self, stands_by: bool) -> &Subscriptions {
+        if stands_by { &self.all } else { &self.present }
     }
 }
 

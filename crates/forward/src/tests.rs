@@ -7,6 +7,7 @@
 )]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use larder_base::Slot;
 use larder_base::rng::Rng;
@@ -18,10 +19,11 @@ use proptest::prelude::*;
 
 use crate::frame::{array, error};
 use crate::join::{Join, Joined, Plan};
+use crate::line::{Caller, Line};
 use crate::link::{Event, Link, LinkError, Login, Profile};
 use crate::part::{LinkId, Part};
 use crate::plan::{Options, Planner, Scripts};
-use crate::queue::{Choice, Directory, Network, Queue, Sending};
+use crate::queue::{Choice, Directory, Lost, Network, Queue, Sending};
 use crate::request::Request;
 use crate::topology::Topology;
 use crate::trunk::Unblock;
@@ -93,6 +95,9 @@ struct World {
     /// The values that each key was given, in order.
     history: BTreeMap<Vec<u8>, Vec<usize>>,
     is_faulty: bool,
+    always_closes: bool,
+    /// The keys of the requests that got TRYAGAIN on each link. They stay apart for as long as that link is busy.
+    split: BTreeMap<LinkId, Vec<BTreeSet<Vec<u8>>>>,
     now: Millis,
 }
 
@@ -103,12 +108,16 @@ impl Network for World {
         match self.rng.below(20) {
             0 => Choice::Later,
             1 => Choice::Unreachable,
+            2 => Choice::Connecting { is_slow: false },
             _ => Choice::Link(wire.id, target),
         }
     }
 
     fn send(&mut self, link: LinkId, Sending { ticket, part, asks, .. }: Sending<'_>) -> bool {
         let wire = self.wires.iter_mut().find(|wire| wire.id == link).unwrap();
+        if !wire.link.is_busy() {
+            self.split.remove(&link);
+        }
         wire.link.send((0, ticket), part, asks, self.now);
         false
     }
@@ -129,7 +138,17 @@ impl World {
         let owners: BTreeMap<_, _> =
             KEYS.iter().map(|key| (Slot::of_key(key.as_bytes()), 0)).collect();
         let (rng, wires, believed) = (Rng::new(seed), (0..3).map(wire).collect(), owners.clone());
-        World { rng, wires, owners, believed, history: BTreeMap::new(), is_faulty, now: Millis(0) }
+        World {
+            rng,
+            wires,
+            owners,
+            believed,
+            history: BTreeMap::new(),
+            is_faulty,
+            always_closes: seed.is_multiple_of(3),
+            split: BTreeMap::new(),
+            now: Millis(0),
+        }
     }
 
     /// A node runs or refuses its next request.
@@ -140,12 +159,17 @@ impl World {
         self.wires[at].link.note_sent(len);
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes().unwrap()).collect();
         let (slot, writes) = (Slot::of_key(words[1]), words[0] == b"mset");
-        let has_several = words.len() > 2 + usize::from(writes);
+        let keys: BTreeSet<_> =
+            words[1..].iter().step_by(1 + usize::from(writes)).map(|key| key.to_vec()).collect();
+        let split = self.split.entry(self.wires[at].id).or_default();
         let reply = match self.rng.below(8) {
             _ if self.owners[&slot] != at => {
                 error(&format!("MOVED {} :{}", slot.get(), self.owners[&slot]))
             }
-            0 if has_several => error("TRYAGAIN Multiple keys request during rehashing of slot"),
+            draw if draw == 0 && keys.len() > 1 || split.iter().any(|it| it.is_subset(&keys)) => {
+                split.push(keys);
+                error("TRYAGAIN Multiple keys request during rehashing of slot")
+            }
             1 if self.is_faulty => error("CLUSTERDOWN The cluster is down"),
             _ if writes => {
                 for pair in words[1..].chunks(2) {
@@ -182,7 +206,9 @@ impl World {
                 let id = LinkId(self.wires[at].id.0 + 3);
                 let fresh = Wire { id, link: ready_link(at), replies: VecDeque::new() };
                 let lost = std::mem::replace(&mut self.wires[at], fresh).link.into_unanswered();
-                return lost.filter(|(_, ticket)| queue.lose(*ticket, out, clock)).count() > 0;
+                let lost =
+                    lost.map(|(_, ticket)| queue.lose(ticket, out, clock, self.always_closes));
+                return lost.filter(|lost| *lost == Lost::CutOff).count() > 0;
             }
             4..25 => _ = queue.advance(self, clock.0),
             25..65 => self.serve(at),
@@ -210,6 +236,8 @@ type Wanted = (bool, BTreeSet<usize>);
 fn play(world: &mut World, requests: &[Wanted]) -> (Vec<Value>, bool) {
     let (mut queue, mut out, mut sent) = (Queue::default(), Vec::new(), Vec::new());
     let (topology, deadline) = (Topology::default(), Millis(PATIENCE_MS));
+    let line = Arc::new(Line::default());
+    queue.share_line(&line, Caller { worker: 0, token: 0, reads_pass: false });
     let (mut next, mut is_closed) = (0, false);
     while !queue.is_empty() || next < requests.len() && !is_closed {
         if let Some((writes, keys)) = requests.get(next).filter(|_| !is_closed && !queue.is_full())
@@ -232,6 +260,7 @@ fn play(world: &mut World, requests: &[Wanted]) -> (Vec<Value>, bool) {
         assert!(world.now < deadline, "the queue is stuck");
     }
     assert_eq!(queue.backlog(), 0);
+    assert!(line.is_empty());
     sent.append(&mut out);
     let mut replies = Vec::new();
     while let Some((reply, len)) = parse(&sent).unwrap() {
@@ -261,7 +290,8 @@ proptest! {
             let seen = |key: &usize| history(key).into_iter().rfind(|other| *other < number).unwrap_or(0);
             match reply {
                 _ if keys.is_empty() => prop_assert_eq!(reply, &Value::Integer(number.try_into().unwrap())),
-                Value::Error(_) => prop_assert!(!keys.iter().all(has_run)),
+                Value::Error(text) if text.starts_with(b"UNCERTAIN") => prop_assert!(*writes && !world.always_closes),
+                Value::Error(text) => prop_assert!(!keys.iter().all(has_run) && !text.ends_with(b"forward-timeout")),
                 _ if *writes => prop_assert!(keys.iter().all(has_run)),
                 _ => {
                     let values = keys.iter().map(|key| Value::Bulk(seen(key).to_string().into()));

@@ -27,6 +27,13 @@ pub(crate) fn aborted_by(error: &[u8]) -> Vec<u8> {
     [b"-EXECABORT Transaction discarded because of: ", cause].concat()
 }
 
+/// The slot of a transaction without WATCH that may be under way together with other requests of its client.
+pub fn pipelined_slot(requests: &[Request<'_>]) -> Option<Slot> {
+    let mut slots = requests.iter().flat_map(Request::slots);
+    let slot = slots.next()?;
+    (requests.iter().all(Request::is_pipelined) && slots.all(|other| other == slot)).then_some(slot)
+}
+
 impl Planner<'_> {
     /// The plan for a transaction; `None` if it is aborted because its watch is lost.
     ///
@@ -58,7 +65,8 @@ impl Planner<'_> {
         let mut part = Part::of_words(target, &[b"MULTI"]);
         requests.iter().for_each(|request| self.add(&mut part, request));
         part.add_words(&[b"EXEC"]);
-        Ok(Some(self.finish(Plan::alone([part], join))))
+        let is_alone = !watch.slots.is_empty() || pipelined_slot(requests).is_none();
+        Ok(Some(self.finish(Plan { is_alone, ..Plan::alone([part], join) })))
     }
 
     /// Refuses a command that would change the link instead of the client's connection, or would miss the other shards.
@@ -89,6 +97,7 @@ impl Planner<'_> {
 
     /// NOSCRIPT within a transaction cannot be repaired afterwards, so a known script is sent with its source.
     fn add(&self, part: &mut Part, request: &Request<'_>) {
+        part.add_keys_of(request);
         let args = request.args;
         match with_source(args.at(0))
             .and_then(|name| Some((name, self.scripts.source(args.at(1))?)))

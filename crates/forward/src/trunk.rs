@@ -25,6 +25,8 @@ pub(crate) const STREAM_KEPT_BYTES: usize = 2 << 10;
 
 const HEADER_BYTES: usize = 13;
 
+/// The status with which a node accepts a trunk if it can [stand by](crate::subscriptions). Larder 0.2 answers `OK`.
+pub const STANDS_BY: &str = "OK STANDBY";
 /// The owner sends this push before an error that is a request's result, and no refusal, whatever its text says.
 pub const FINAL: &[u8] = b">1\r\n+final\r\n";
 /// The owner sends a push of these bytes and an encoded request when a request blocks and is to be repeated in that form.

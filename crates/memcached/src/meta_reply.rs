@@ -5,6 +5,11 @@ use crate::number::{self, RELATIVE_SECONDS_MAX, parse_exptime};
 use crate::outcome::{Facts, Outcome, Status};
 use crate::words::{NOT_NUMERIC, words};
 
+/// Whether a request with these words behind its command has the flag `q`.
+pub fn is_quiet(arguments: &[u8]) -> bool {
+    words(arguments).skip(1).any(|flag| flag.first() == Some(&b'q'))
+}
+
 /// Writes the reply. `arguments` are the words of the request behind its command.
 pub fn write(kind: u8, arguments: &[u8], outcome: &Outcome<'_>, out: &mut Vec<u8>) {
     let mut rest = words(arguments);

@@ -85,6 +85,11 @@ pub struct Echo {
 }
 
 impl Echo {
+    /// Whether the request gets no response on success.
+    pub fn is_quiet(self) -> bool {
+        command_of(self.opcode).is_some_and(|(_, is_quiet)| is_quiet)
+    }
+
     /// Writes the response to an operation on the item with this key.
     #[inline]
     pub fn write_outcome(self, key: &[u8], outcome: &Outcome<'_>, out: &mut Vec<u8>) {
@@ -126,7 +131,7 @@ impl Echo {
 
     /// Writes a response with only a value. A quiet command gets none for success.
     pub fn write_verdict(self, status: u16, text: &[u8], out: &mut Vec<u8>) {
-        if status != 0 || !command_of(self.opcode).is_some_and(|(_, is_quiet)| is_quiet) {
+        if status != 0 || !self.is_quiet() {
             self.write(status, 0, [b"", b"", text], out);
         }
     }

@@ -93,6 +93,16 @@ impl<'a> Form<'a> {
         self.echo.len()
     }
 
+    /// Whether the client expects no reply to a successful write, and so may leave without waiting.
+    pub fn is_quiet(&self) -> bool {
+        match self.style {
+            Style::Line { noreply, .. } => noreply,
+            Style::Meta(_) => meta_reply::is_quiet(&self.echo),
+            Style::Binary(echo, _) => echo.is_quiet(),
+            Style::Value { .. } | Style::Nodes { .. } | Style::Version => false,
+        }
+    }
+
     /// Whether more keys of the same `get` follow.
     pub fn is_continued(&self) -> bool {
         self.style == Style::Value { is_last: false }

@@ -253,6 +253,15 @@ impl Stream {
         let _ = rustix::net::shutdown(&self.fd, rustix::net::Shutdown::Both);
     }
 
+    /// Tells the peer that nothing follows the bytes written so far. Unlike closing, it causes no reset when more input arrives.
+    pub fn end_output(&self) {
+        if let Some(tls) = &self.tls {
+            tls.lock().close(&self.fd);
+        }
+        // A broken connection has ended already.
+        let _ = rustix::net::shutdown(&self.fd, rustix::net::Shutdown::Write);
+    }
+
     /// Whether small packets are sent at once (the usual way) or gathered.
     pub fn set_nodelay(&self, on: bool) {
         if let PeerAddr::Tcp(_) = &self.peer {

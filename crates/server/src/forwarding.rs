@@ -23,7 +23,7 @@ use larder_base::time::Millis;
 use larder_engine::Engine;
 use larder_forward::link::Event as LinkEvent;
 use larder_forward::part::{Lane, LinkId};
-use larder_forward::queue::Answered;
+use larder_forward::queue::{Answered, Lost};
 use larder_forward::subscriptions::Push;
 use larder_net::{Event, Reactor};
 
@@ -34,6 +34,7 @@ pub use self::requests::{Taken, must_wait};
 use self::view::{Known, View};
 use crate::client::connection::{Client, Connection};
 use crate::node::client_slots::{self, WorkerState};
+use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Message;
 use crate::server::Server;
 
@@ -55,6 +56,8 @@ pub struct Turn<'w> {
 
 /// The forwarding state of one worker.
 pub struct Forwarder {
+    /// The number of its worker.
+    worker: usize,
     view: View,
     links: Links,
     /// Clients whose pending replies or output have changed in this turn, in the order in which that happened.
@@ -71,8 +74,9 @@ pub struct Forwarder {
 
 impl Forwarder {
     /// A forwarder without links.
-    pub fn new(server: &Server, reactor: &Reactor) -> Forwarder {
+    pub fn new(server: &Server, worker: usize, reactor: &Reactor) -> Forwarder {
         Forwarder {
+            worker,
             view: View::of(server, crate::system::clock::now()),
             links: Links::new(reactor),
             touched: Vec::new(),
@@ -149,6 +153,10 @@ impl Forwarder {
             }
         });
         for id in nudged {
+            if let Some(channel) = links.get(id).filter(|it| it.has_gap && it.link.is_ready()) {
+                channel.has_gap = false;
+                pushes.push((id, Push::Invalidate(None)));
+            }
             match links.get(id).and_then(|channel| channel.key.client) {
                 Some(token) => touch(touched, token),
                 None => touched.extend(std::mem::take(waiting)),
@@ -161,12 +169,15 @@ impl Forwarder {
                 mirroring::note_watch(client, channel, place);
             }
         }
+        if !pushes.is_empty() {
+            self.refresh(turn);
+        }
         for (id, push) in pushes {
-            if let Some(token) = links
-                .get(id)
-                .and_then(|channel| relay(&turn.server.node.engine, state, channel, push))
+            if !matches!(&push, Push::Shard(name, _) if self.may_be_doubled(id, name))
+                && let Some(channel) = self.links.get(id)
+                && let Some(token) = relay(&turn.server.node.engine, state, channel, push)
             {
-                touch(touched, token);
+                self.touch(token);
             }
         }
     }
@@ -223,6 +234,8 @@ impl Forwarder {
         }
         if connection.replies.waits() {
             self.waiting.insert(token);
+        } else if connection.replies.is_empty() && !connection.is_held() {
+            connection.replies.end_pipeline();
         }
         connection.forwarding.held.shrink(connection.replies.memory());
         if !connection.forwarding.owed.is_empty() {
@@ -263,6 +276,9 @@ impl Forwarder {
         if self.close_broken(turn, state) {
             self.touched.extend(std::mem::take(&mut self.waiting));
         }
+        for caller in turn.server.cluster.line.take_due() {
+            turn.server.node.post(caller.worker, WorkerMessage::Interrupted(caller.token));
+        }
     }
 
     /// Closes the links of a client that has left this worker. Its blocked command must not take another client's element.
@@ -277,7 +293,8 @@ impl Forwarder {
     pub fn refresh(&mut self, turn: Turn<'_>) {
         if self.view.refresh(turn.server, turn.now) {
             self.links.check_nodes(&self.view);
-            self.are_listeners_stale = true;
+            // Listeners must reach a new node before it gets its first slots.
+            (self.are_listeners_stale, self.kept_up) = (true, Millis(0));
             self.touched.extend(std::mem::take(&mut self.waiting));
         }
     }
@@ -285,6 +302,9 @@ impl Forwarder {
     /// Returns whether there were any.
     fn close_broken(&mut self, turn: Turn<'_>, state: &mut WorkerState) -> bool {
         let has_closed = self.links.has_broken();
+        // No-loss mode promises that every error reply is a refusal.
+        let always_closes = has_closed
+            && (self.view.config.forward_close_on_unknown || turn.server.cluster.is_no_loss());
         while let Some(channel) = self.links.take_broken(turn, &self.view) {
             let has_ended = channel.has_ended();
             self.are_listeners_stale |= channel.key.lane != Lane::Shared;
@@ -296,12 +316,13 @@ impl Forwarder {
                     continue;
                 };
                 touch(&mut self.touched, token);
-                if connection.replies.lose(
-                    ticket,
-                    &mut session.out,
-                    (turn.now, self.view.patience_ms),
-                ) {
+                let (clock, closes) =
+                    ((turn.now, self.view.patience_ms), always_closes || has_ended);
+                let lost = connection.replies.lose(ticket, &mut session.out, clock, closes);
+                if lost == Lost::CutOff {
                     session.close();
+                }
+                if lost != Lost::Harmless {
                     state.stats.forward_unknown_outcomes += u64::from(!has_ended);
                 } else if !session.is_closing() && !has_ended {
                     state.stats.forward_retries += 1;

@@ -7,6 +7,7 @@
 
 mod batch;
 pub mod certificate;
+mod draining;
 mod execution;
 mod forwarding;
 mod gating;
@@ -141,6 +142,8 @@ struct Queues {
     is_last_behind_replies: bool,
     /// Which share of the connections was looked at last for idle ones.
     idle_share: usize,
+    /// Since when forwarding clients are being closed.
+    draining_since: Option<Millis>,
 }
 
 /// What the first worker needs to accept connections.
@@ -189,7 +192,7 @@ impl Worker {
     pub fn new(server: Arc<Server>, number: usize, reactor: Reactor, seed: u64) -> Worker {
         clock::calibrate();
         Worker {
-            forwarder: Forwarder::new(&server, &reactor),
+            forwarder: Forwarder::new(&server, number, &reactor),
             server,
             number,
             controls: table::controls(),
@@ -283,6 +286,9 @@ impl Worker {
                 self.serve_links(&mut state);
             }
             self.flush(&mut state);
+            if server.shutdown.drain.is_on() || self.queues.draining_since.is_some() {
+                self.drain_clients(&mut state);
+            }
             self.give_back();
             state.note_turn(Ticks::now().nanos_since(begun), commands);
             handle.note_turn(None);

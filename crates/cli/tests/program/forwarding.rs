@@ -5,21 +5,29 @@ mod blocking;
 mod commands;
 mod faults;
 mod json;
+mod leaving;
 mod listening;
 mod neighbours;
+mod outages;
 mod searching;
 mod users;
 
 use std::fs;
 use std::ops::Index;
+use std::time::Instant;
 
-use larder_testing::{Client, ClusterSetup, Folder, Reply, Server, free_port, free_ports, until};
+use larder_testing::{
+    Client, ClusterSetup, Folder, Reply, Server, free_port, free_ports, settled, until,
+};
 
 use crate::harness::nodes::{ask, ask_any};
 use crate::harness::{PROGRAM, larder};
 
 /// The slot of the key `a`.
 const SLOT_OF_A: u16 = 15495;
+
+/// Options with which a busy machine causes no failover.
+const PATIENT: &[&str] = &["--cluster-node-timeout", "60000"];
 
 /// Nodes with a forwarding port each.
 struct Cluster {
@@ -57,6 +65,35 @@ impl Cluster {
     /// Connects to a node's forwarding port.
     fn connect(&self, at: u16) -> Plain {
         Plain::to(self.first + self.count + at)
+    }
+
+    /// Opens a further port of a node.
+    fn open(&self, at: u16, option: &str) -> u16 {
+        let port = free_port();
+        self[at].ask(format!("CONFIG SET {option} {port}"));
+        port
+    }
+
+    /// Makes a replica the primary, in a planned failover.
+    fn promote(&self, at: u16) {
+        settled(&self.nodes);
+        let mut asked: Option<Instant> = None;
+        until("it takes over", || {
+            // An attempt is given up after five seconds.
+            if asked.is_none_or(|at| at.elapsed().as_secs() > 5)
+                && self[at].ask_any("CLUSTER FAILOVER") == "OK"
+            {
+                asked = Some(Instant::now());
+            }
+            self[at].ask("ROLE").starts_with("master")
+        });
+    }
+
+    /// Waits until a node has taken in so many requests that `send` sends.
+    fn forward(&self, at: u16, count: u64, send: impl FnOnce()) {
+        let before = self[at].figure("forwarded_requests");
+        send();
+        until("they are forwarded", || self[at].figure("forwarded_requests") >= before + count);
     }
 
     /// Moves a slot as a whole.

@@ -31,6 +31,11 @@ const CALLS_MAX: usize = 64;
 const CALL_MS: i64 = 5000;
 /// The time between two warnings, because failed handshakes are repeated.
 const WARN_MS: i64 = 60_000;
+/// The searches after which a new node takes it that no cluster exists: if all handshakes have ended, and in any case.
+const SEARCHES_MIN: u32 = 2;
+const SEARCHES_MAX: u32 = 7;
+/// The time that an invitation takes once the former identity of a new node counts as failed.
+const INVITATION_MS: i64 = 2000;
 
 impl Core {
     pub(super) fn has_seeds(&self) -> bool {
@@ -45,6 +50,35 @@ impl Core {
             && me.slots.is_empty()
             && self.data.slots_with_keys.is_empty()
             && !self.upkeep.removals.has_left
+    }
+
+    /// Whether this empty node may be about to replace a lost one. It cannot know that it had data before, so it counts as a
+    /// spare only after the primaries have had time to notice a failure and to invite it.
+    #[must_use]
+    pub fn awaits_shard(&self) -> bool {
+        let seeds = &self.upkeep.seeds;
+        let wait_ms = self.timeout().saturating_mul(2).saturating_add(INVITATION_MS);
+        self.seeks_shard()
+            && match seeds.joined {
+                Some(at) => self.since(at) < wait_ms,
+                None => self.members.len() == 1 && !seeds.were_asked,
+            }
+    }
+
+    /// Notes before each search how far the wait for a shard has come.
+    fn review_wait_for_shard(&mut self) {
+        let cannot_invite = |node: &Node| {
+            node.owns_slots()
+                && (!self.is_reached(node) || node.upkeep.is_some_and(|notice| notice.busy))
+        };
+        let is_prolonged = self.awaits_shard()
+            && (self.members.voters() == 0 || self.members.others().any(cannot_invite));
+        let seeds = &mut self.upkeep.seeds;
+        if is_prolonged && seeds.joined.is_some() {
+            seeds.joined = Some(self.now);
+        }
+        let enough = if seeds.calls.is_empty() { SEARCHES_MIN } else { SEARCHES_MAX };
+        seeds.were_asked |= seeds.searches >= enough;
     }
 
     fn may_join(&self) -> bool {
@@ -68,6 +102,7 @@ impl Core {
         if self.upkeep.seeds.searched.replace(self.now).is_none() {
             self.explain_staying_alone();
         }
+        self.review_wait_for_shard();
         let is_missed = |node: &Node| !node.handshake && !self.is_reached(node);
         if !self.may_join() && !self.members.others().any(is_missed) {
             self.upkeep.seeds.searches = 0;
@@ -243,6 +278,7 @@ impl Core {
                 let (id, host, port) = (seed.id, seed.host.as_str(), seed.port);
                 let line = format!("Joining the cluster of the seed {id} ({host}:{port}).");
                 self.log(LogLevel::Notice, line);
+                self.upkeep.seeds.joined = Some(self.now);
                 self.add_handshake(seed.host, seed.port, seed.bus_port, true);
             }
             None => {}

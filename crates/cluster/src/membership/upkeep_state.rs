@@ -38,6 +38,10 @@ pub(super) struct Seeds {
     pub searched: Option<Millis>,
     /// Searches since this node last reached all members.
     pub searches: u32,
+    /// The seeds have had time to answer since the start.
+    pub were_asked: bool,
+    /// After joining through a seed: the last moment at which some primary could not have invited this node.
+    pub joined: Option<Millis>,
     /// When a failed handshake was last logged.
     pub warned: Option<Millis>,
     /// Random bits that no message reveals.

@@ -22,6 +22,12 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds that a forwarded request waits for a working owner; 0 = twice cluster-node-timeout, and at least 5 seconds.",
     ),
     Row::new(
+        "forward-close-on-unknown",
+        Kind::Bool,
+        "no",
+        "Always closes a client whose forwarded write has an unknown outcome, instead of answering UNCERTAIN.",
+    ),
+    Row::new(
         "forward-split-transactions",
         Kind::Bool,
         "no",

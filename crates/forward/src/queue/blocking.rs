@@ -2,6 +2,7 @@
 //! connection. As on a lone server, only the client's first request counts as blocked.
 
 use larder_base::time::Millis;
+use larder_protocol::token::Framer;
 use larder_protocol::{Value, Version, encode_command};
 
 use super::{Network, Place, Progress, Queue, State, Ticket};
@@ -33,10 +34,43 @@ pub(super) struct Interrupt {
 impl Queue {
     /// Whether the client waits in a blocking command.
     pub fn blocks(&self) -> bool {
-        self.places.front().is_some_and(|place| {
-            let is_blocking = |progress: &Progress| progress.part.kind == Kind::Blocking;
-            matches!(place.join, Join::Pop(_)) || place.parts.first().is_some_and(is_blocking)
-        })
+        self.places.front().is_some_and(Place::blocks)
+    }
+
+    /// Moves the pushes that wait behind blocked requests to the output. They pass no other pending reply, and none that has
+    /// arrived: a client would cache a value that came after its invalidation.
+    pub(super) fn pass_pushes(&mut self, out: &mut Vec<u8>) {
+        for place in self.places.iter_mut().take_while(|place| place.open > 0 && place.blocks()) {
+            let mut len = 0;
+            while let Some(rest @ [b'>', ..]) = place.after.get(len..)
+                && let Ok(Some(push)) = Framer::default().next(rest)
+            {
+                len += push;
+            }
+            out.extend(place.after.drain(..len));
+            self.bytes -= len;
+            if !place.after.is_empty() {
+                break;
+            }
+        }
+        self.ordered = out.len();
+    }
+
+    /// Whether a blocked request is all that the client waits for.
+    pub fn only_blocks(&self) -> bool {
+        let is_bare = |place: &Place| place.blocks() && place.open > 0 && place.after.is_empty();
+        self.places.len() == 1 && self.places.front().is_some_and(is_bare)
+    }
+
+    /// Drops that request, because its client is being closed. Returns false if an owner may have taken an element for it,
+    /// and will say so when its stream ends.
+    pub fn cancel_wait(&mut self) -> bool {
+        let may_take = |one: &Progress| one.part.writes && one.link().is_some() && one.is_on_stream;
+        let is_safe = !self.places.iter().flat_map(|place| &place.parts).any(may_take);
+        if is_safe {
+            self.cut_off(0);
+        }
+        is_safe
     }
 
     /// Asks for the blocked request to end. Returns false if there is none, or if that was asked before. The owner decides: if
@@ -145,6 +179,11 @@ impl Queue {
 }
 
 impl Place {
+    fn blocks(&self) -> bool {
+        let is_blocking = |progress: &Progress| progress.part.kind == Kind::Blocking;
+        matches!(self.join, Join::Pop(_)) || self.parts.first().is_some_and(is_blocking)
+    }
+
     /// Whether its parts wait for several keys, and take nothing.
     pub(super) fn is_race(&self) -> bool {
         matches!(&self.join, Join::Pop(pop) if pop.waits())

@@ -119,6 +119,16 @@ pub enum Service {
     Memcached,
 }
 
+impl Service {
+    /// Whether its requests are forwarded in a cluster.
+    pub fn forwards(self) -> bool {
+        match self {
+            Service::Resp => false,
+            Service::Forwarding | Service::Memcached => true,
+        }
+    }
+}
+
 /// A connection that may stay.
 #[derive(Clone, Copy, Debug)]
 pub struct Admitted {

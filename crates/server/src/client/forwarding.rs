@@ -33,6 +33,19 @@ pub struct Forwarding {
     pub is_unread: bool,
     /// The peer has closed its side, though that may not have been read yet.
     pub peer_has_ended: bool,
+    /// A shutdown waits for the clients that hold a copy of this pointer.
+    pub presence: Option<Arc<()>>,
+    /// How far the node has come in closing it, because the node is leaving.
+    pub parting: Option<Parting>,
+}
+
+/// The steps in which a node that leaves closes a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Parting {
+    /// No further request runs, and the pending ones are answered.
+    Finishing,
+    /// The output has ended. Input is ignored until this moment, because a reset could destroy the last replies.
+    Lingering(Millis),
 }
 
 /// Keys that are watched over a private link.

@@ -418,7 +418,7 @@ impl Bus {
             }
             Action::Deliver { channel, message, sharded } => {
                 match sharded {
-                    true => server.engine().publish_shard(&channel, &message),
+                    true => server.engine().deliver_to_shard(&channel, &message),
                     false => server.engine().publish(&channel, &message),
                 };
             }

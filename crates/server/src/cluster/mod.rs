@@ -61,6 +61,7 @@ use larder_cluster::membership::{
 use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::{SlotImport, fence};
 use larder_config::Config;
+use larder_forward::line::Line;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
 
@@ -115,6 +116,8 @@ pub struct Cluster {
     pub slot_jobs: SlotJobs,
     /// The connections of running `larder cluster` commands.
     pub operators: Operators,
+    /// The forwarded requests that wait for an owner.
+    pub line: Arc<Line>,
     /// Bytes that wait to be sent, by link, where there are any.
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
@@ -145,6 +148,7 @@ impl Cluster {
             in_flight: InFlight::default(),
             slot_jobs: SlotJobs::default(),
             operators: Operators::default(),
+            line: Arc::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
             awaits_replicas: AtomicBool::new(false),
@@ -376,6 +380,18 @@ impl Cluster {
     /// Whether this node has just started and a replica may have more data, which a sync would delete.
     pub fn is_recovering(&self) -> bool {
         self.on && self.core.lock().as_ref().is_none_or(Core::is_recovering)
+    }
+
+    /// Whether this node is about to become a replica, or is new and may have to.
+    pub fn awaits_copy(&self) -> bool {
+        let is_primary = self.table().role == Role::Primary;
+        let awaits = |core: &Core| core.awaits_shard() || core.routing().role != Role::Primary;
+        is_primary && self.core.lock().as_ref().is_some_and(awaits)
+    }
+
+    /// Whether published messages wait to be sent to other nodes.
+    pub fn has_unsent_messages(&self) -> bool {
+        self.outbox.bytes() > 0
     }
 
     /// Takes a new routing table over. Only in the exclusive section: no request is between its judgement and its end then.

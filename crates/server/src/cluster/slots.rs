@@ -25,7 +25,7 @@ use crate::client::session::Via;
 use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
-use crate::pubsub::{Address, Space};
+use crate::pubsub::Address;
 use crate::system::clock::now;
 use crate::system::log::warning;
 
@@ -161,6 +161,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         all.filter(|slot| before.is_own(*slot) != table.is_own(*slot))
             .for_each(|slot| server.node().key_stats.slots.forget(slot));
     }
+    flush_forwarded_caches(server, states, &table);
     server.cluster().install(table);
     for state in states.iter_mut() {
         for client in
@@ -173,6 +174,33 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         }
     }
     end_shard_subscriptions(server, states);
+}
+
+/// A slot's new owner does not know what clients have cached, and a forwarding client sees no redirect from which it could
+/// learn of the move. Deleting the moved keys is not enough, because clients also cache that a key is missing.
+///
+/// The former owner tells its links, and the entry node tells its clients, since the former owner may be of another version.
+fn flush_forwarded_caches(server: &dyn ClusterHost, states: &Others<'_>, table: &RoutingTable) {
+    if server.engine().tracking.is_idle() {
+        return;
+    }
+    let before = server.cluster().table();
+    // While a slot migrates key by key, new keys are created on the target.
+    let gives_away = !before.own_slots.difference(&table.own_slots).is_empty()
+        || table.migrating.keys().any(|slot| !before.migrating.contains_key(slot));
+    let owner = |table: &RoutingTable, slot| table.owner(slot).map(|node| node.id);
+    let has_moved =
+        (0..).map_while(Slot::new).any(|slot| owner(&before, slot) != owner(table, slot));
+    for (_, Client { session, .. }) in states.iter().flat_map(|state| state.with_tokens()) {
+        let is_concerned = match session.via {
+            Via::Direct => false,
+            Via::Link => gives_away,
+            Via::Forwarding => gives_away || has_moved,
+        };
+        if let Some(tracker) = session.tracker.as_ref().filter(|_| is_concerned) {
+            tracker.invalidate(server.engine(), None);
+        }
+    }
 }
 
 /// A client that waits for keys of a slot which this node does not serve any more would wait for ever.
@@ -234,15 +262,6 @@ fn end_shard_subscriptions(server: &dyn ClusterHost, states: &mut Others<'_>) {
         for Address { worker, token } in listeners {
             let client = states.get_mut(worker).and_then(|state| state.client(token));
             let Some(client) = client else { continue };
-            if client.session.via == Via::Forwarding {
-                // It stays subscribed, and its worker opens a link to the new owner.
-                server.engine().pubsub.write().subscribe(
-                    Space::Shard,
-                    &channel,
-                    Address { worker, token },
-                );
-                continue;
-            }
             let [_, _, shards] = &mut client.session.subscriptions;
             shards.remove(&channel);
             let left = shards.len();

@@ -2,6 +2,7 @@
 
 use larder_commands::rules::Rules;
 use larder_commands::{Args, Command, CommandError, Flags, Group};
+use larder_forward::trunk::STANDS_BY;
 
 use crate::client::connection::Departure;
 use crate::client::session::Via;
@@ -48,6 +49,6 @@ pub fn begin(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandE
     call.session.via = Via::Link;
     // Closing a link would fail the requests of all clients that share it.
     call.session.modes.no_evict = true;
-    call.reply().ok();
+    call.reply().simple(if is_trunk { STANDS_BY } else { "OK" });
     Ok(())
 }

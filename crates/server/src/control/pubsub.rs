@@ -16,7 +16,7 @@ use crate::dispatch::gates;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
-use crate::pubsub::{Address, Counted, Space};
+use crate::pubsub::{Address, Counted, Space, Subscriber};
 
 const BASE: Draft = Command {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
@@ -245,11 +245,12 @@ fn subscribe(
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
         if fresh {
-            let mut registry = call.runner.server.node.engine.pubsub.write();
-            match call.session.via {
-                Via::Link => registry.subscribe_relay(space, name, who),
-                Via::Direct | Via::Forwarding => registry.subscribe(space, name, who),
-            }
+            let kind = match call.session.via {
+                Via::Direct => Subscriber::Direct,
+                Via::Forwarding => Subscriber::Forwarding,
+                Via::Link => Subscriber::Relay,
+            };
+            call.runner.server.node.engine.pubsub.write().subscribe_as(kind, space, name, who);
         }
         let count = told_count(call, space);
         let mut reply = call.reply();

@@ -15,7 +15,7 @@ use super::gates::{self, OUT_OF_MEMORY};
 use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
-use super::{limits, rights};
+use super::{forwarding, limits, rights};
 use crate::client::session::{ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
@@ -199,7 +199,9 @@ impl Gate {
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
             // ASKING holds for one request, and only the usual path ends it.
-            Gate::Cluster => Opening::unless(session.modes.asking),
+            Gate::Cluster => {
+                Opening::unless(session.modes.asking || forwarding::may_overtake(server, session))
+            }
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
             Gate::Memory => Opening::unless(server.node.is_out_of_memory()),
             Gate::State => {

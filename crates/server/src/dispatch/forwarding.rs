@@ -1,5 +1,7 @@
 //! The gate of a session that forwards: whether a request runs on this node. `forwarding` sends the others on.
 
+use std::cell::OnceCell;
+
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::Role;
@@ -13,7 +15,7 @@ use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
 use super::queue;
-use crate::client::session::{Multi, Session};
+use crate::client::session::{Multi, Session, Via};
 use crate::server::Server;
 
 /// Where a request runs.
@@ -22,6 +24,15 @@ pub(super) enum Site {
     Elsewhere,
     /// It belongs to a transaction, whose EXEC decides.
     Undecided,
+}
+
+/// Whether a request that runs here at once could overtake others, which have waited for this node to become their owner.
+/// A session that watches keys here has passed them already, and forwarding its transaction would abort it.
+#[inline]
+pub(super) fn may_overtake(server: &Server, session: &Session) -> bool {
+    session.via == Via::Forwarding
+        && !server.cluster.line.is_empty()
+        && session.watches.keys.is_empty()
 }
 
 /// Decides where a request runs. A slot that is migrating counts as another node's: its requests follow the redirects over links.
@@ -37,7 +48,11 @@ pub(super) fn of_request(
     {
         return Site::Here;
     }
-    let here = Here { server, is_serving: server.cluster.is_before_deadline(now) };
+    let here = Here {
+        server,
+        is_serving: server.cluster.is_before_deadline(now),
+        may_overtake: may_overtake(server, session),
+    };
     let is_here = match &session.multi {
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
@@ -51,11 +66,14 @@ pub(super) fn of_request(
 struct Here<'s> {
     server: &'s Server,
     is_serving: bool,
+    may_overtake: bool,
 }
 
 impl Here<'_> {
     fn has_slot(&self, slot: Slot) -> bool {
-        self.is_serving && self.server.cluster.is_open(slot.get())
+        self.is_serving
+            && self.server.cluster.is_open(slot.get())
+            && !(self.may_overtake && self.server.cluster.line.holds(slot))
     }
 
     fn has_all_slots(&self) -> bool {
@@ -65,7 +83,10 @@ impl Here<'_> {
     /// Keys that merely happen to share this node do not count: the next slot move would break the program that relies on it.
     fn has_together(&self, mut slots: impl Iterator<Item = Slot>) -> bool {
         let Some(first) = slots.next() else { return true };
-        self.has_slot(first) && (slots.all(|slot| slot == first) || self.has_all_slots())
+        let has_all = OnceCell::new();
+        let goes_with_first =
+            |slot| *has_all.get_or_init(|| self.has_all_slots()) && self.has_slot(slot);
+        self.has_slot(first) && slots.all(|slot| slot == first || goes_with_first(slot))
     }
 
     fn runs(&self, request: &Request<'_>) -> bool {
@@ -97,7 +118,7 @@ impl Here<'_> {
         if session.watches.is_remote {
             return false;
         }
-        if self.has_all_slots() && !multi.asks_all_nodes {
+        if self.has_all_slots() && !multi.asks_all_nodes && !self.may_overtake {
             return true;
         }
         let words = queue::words_of(multi);

@@ -61,6 +61,7 @@ pub fn of_request(
         && server.cluster.is_open(first.at.slot)
         && request.keys.iter().all(|key| key.at.slot == first.at.slot)
         && server.cluster.is_before_deadline(now)
+        && !forwarding::may_overtake(server, session)
     {
         Verdict::Served
     } else {
@@ -204,6 +205,13 @@ fn look_closer(
     {
         let site = forwarding::of_request(server, session, (request.entry, request.args), now);
         return Ok(site.into());
+    }
+    // A relay subscribes before this node gets the channel's slot, so that it misses no message.
+    let touches = request.entry.command.rules.touches;
+    if session.via == Via::Link
+        && matches!(touches, Touches::ShardChannels | Touches::FormerShardChannels)
+    {
+        return Ok(Verdict::Served);
     }
     if takes_any_keys(server, session) && server.cluster.is_before_deadline(now) {
         return Ok(Verdict::Served);

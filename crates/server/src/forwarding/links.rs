@@ -59,6 +59,8 @@ pub struct Channel {
     pub link: Link,
     /// The tracker that hears the link's invalidations.
     pub tracker: Option<Arc<Tracker>>,
+    /// Changes go unreported until the link is ready, so the tracker's cache must be dropped then.
+    pub has_gap: bool,
     /// The flag that aborts the transaction whose keys the link watches.
     pub watch: Weak<AtomicBool>,
     /// When the attempt to reach its node began.
@@ -180,6 +182,21 @@ impl Links {
 
     pub fn of_client(&self, token: u64) -> Vec<LinkId> {
         self.by_client.get(&token).cloned().unwrap_or_default()
+    }
+
+    /// Whether a node is known to accept no trunk for this user.
+    pub fn is_plain(&self, node: NodeId, user: &[u8]) -> bool {
+        self.plain.keys().any(|key| key.node == node && key.profile.user.as_deref() == Some(user))
+    }
+
+    /// Whether a client's subscriptions on a node are known to depend on that node's slots.
+    pub fn lacks_standby(&self, token: u64, node: NodeId) -> bool {
+        let ids = self.by_client.get(&token).into_iter().flatten();
+        ids.filter_map(|id| self.channels.get(id)).any(|Channel { key, link, .. }| {
+            (key.lane, key.node) == (Lane::Subscriptions, node)
+                && link.is_ready()
+                && !link.stands_by()
+        })
     }
 
     /// Finds the link with this key, or begins to open it.
@@ -474,6 +491,15 @@ impl Links {
 
 impl Channel {
     fn new(key: Key, link: Link, endpoint: Endpoint, carrier: Carrier, opened: Millis) -> Channel {
-        Channel { key, link, tracker: None, watch: Weak::new(), opened, endpoint, carrier }
+        Channel {
+            key,
+            link,
+            tracker: None,
+            has_gap: false,
+            watch: Weak::new(),
+            opened,
+            endpoint,
+            carrier,
+        }
     }
 }

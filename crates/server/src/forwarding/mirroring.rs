@@ -13,9 +13,9 @@ use larder_commands::{Args, Flags, Group};
 use larder_engine::registry::Entry;
 use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
-use larder_forward::part::{Lane, Part, Target, Watched};
+use larder_forward::part::{Lane, LinkId, Part, Target, Watched};
 use larder_forward::request::Merge;
-use larder_forward::subscriptions::{Subscriptions, is_event_channel, may_match_events};
+use larder_forward::subscriptions::{Subscriptions, Wanted, is_event_channel, may_match_events};
 use larder_forward::{frame, info};
 use larder_protocol::Version;
 
@@ -30,6 +30,15 @@ use crate::tracking::{Mode, Tracker};
 /// How long the reply to INFO or SUBSCRIBE waits for a node that does not answer.
 const GLANCE_MS: i64 = 3000;
 const EVENTS_OPTION: &str = "notify-keyspace-events";
+
+/// What has changed about the links on which a client listens.
+#[derive(Default)]
+struct Changes {
+    /// A PING for each link whose change the client waits for.
+    pings: Vec<Part>,
+    /// The links for broadcast tracking that are not ready.
+    opening: Vec<LinkId>,
+}
 
 impl Forwarder {
     /// Follows up a control command that ran on this node, and whose reply begins at `start`. The reply waits until the other nodes
@@ -64,7 +73,7 @@ impl Forwarder {
                 (self.spread_events(&mut client.session, args, start), self.view.deadline(turn.now))
             }
             _ if self.listening.contains(&token) || may_listen(&client.session, entry, args) => {
-                let pings = self.listen(turn, client, token);
+                let pings = self.listen(turn, client, token).pings;
                 ((!pings.is_empty()).then(|| Plan::alone(pings, Join::Nothing)), glance)
             }
             _ => return,
@@ -128,15 +137,21 @@ impl Forwarder {
     pub(super) fn refresh_listeners(&mut self, turn: Turn<'_>, state: &mut WorkerState) {
         for token in self.listening.clone() {
             match state.client(token) {
-                Some(client) => drop(self.listen(turn, client, token)),
+                Some(client) => {
+                    for id in self.listen(turn, client, token).opening {
+                        if let Some(channel) = self.links.get(id) {
+                            channel.has_gap = true;
+                        }
+                    }
+                }
                 // It runs a slow script.
                 None => self.are_listeners_stale = true,
             }
         }
     }
 
-    /// Opens, changes and closes the links on which a client listens. Returns a PING for each link that has changed.
-    fn listen(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> Vec<Part> {
+    /// Opens, changes and closes the links on which a client listens.
+    fn listen(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> Changes {
         let Client { connection, session } = client;
         let (listens, wanted) = self.subscriptions_of(session);
         for id in self.links.of_client(token) {
@@ -162,41 +177,61 @@ impl Forwarder {
         }
         let (view, links, tracker) = (&self.view, &mut self.links, session.tracker.as_ref());
         let mut network = ClientNetwork { turn, view, links, token, state, tracker };
-        let mut pings = Vec::new();
+        let mut changes = Changes::default();
         for (node, lane, names) in needed {
             let id = network.open(lane, node).ok();
             let Some(link) = id.and_then(|id| network.links.for_sending(id)) else {
                 self.are_listeners_stale = true;
                 continue;
             };
-            if names.is_some_and(|names| link.subscribe(names)) || !link.is_ready() {
-                pings.push(Part::of_words(Target::Node(node), &[b"PING"]).on(lane));
+            let has_changed = names.is_some_and(|names| link.subscribe(names)) || !link.is_ready();
+            // The client does not wait for a node that only stands by, since that may hang.
+            if has_changed && !link.is_for_standby() {
+                changes.pings.push(Part::of_words(Target::Node(node), &[b"PING"]).on(lane));
             }
+            changes.opening.extend(id.filter(|_| lane == Lane::Private && !link.is_ready()));
         }
-        pings
+        changes
     }
 
     /// Whether a session has subscriptions that can need other nodes, and those that it needs on each of them now.
-    fn subscriptions_of(&self, session: &Session) -> (bool, BTreeMap<NodeId, Subscriptions>) {
+    fn subscriptions_of(&self, session: &Session) -> (bool, BTreeMap<NodeId, Wanted>) {
         let [channels, patterns, shard_channels] = &session.subscriptions;
         let events = Subscriptions([
             channels.iter().filter(|name| is_event_channel(name)).cloned().collect(),
             patterns.iter().filter(|pattern| may_match_events(pattern)).cloned().collect(),
             Default::default(),
         ]);
-        let primaries = self.other_primaries().filter(|_| !events.is_empty());
-        let mut wanted: BTreeMap<_, _> = primaries.map(|node| (node, events.clone())).collect();
-        let table = &self.view.table;
+        if events.is_empty() && shard_channels.is_empty() {
+            return (false, BTreeMap::new());
+        }
+        let mut present: BTreeMap<_, _> =
+            self.other_primaries().map(|node| (node, events.clone())).collect();
+        let (table, mut all) = (&self.view.table, events);
         for name in shard_channels.iter() {
-            let slot = Slot::of_key(name);
-            if let Some(owner) =
-                table.owner(slot).filter(|_| !table.is_own(slot) && !table.is_copied(slot))
-            {
-                let Subscriptions([.., names]) = wanted.entry(owner.id).or_default();
+            let on_owner = table.owner(Slot::of_key(name)).and_then(|it| present.get_mut(&it.id));
+            for Subscriptions([.., names]) in on_owner.into_iter().chain([&mut all]) {
                 names.insert(name.clone());
             }
         }
-        (!events.is_empty() || !shard_channels.is_empty(), wanted)
+        let all = Arc::new(all);
+        let others = table.nodes.iter().filter(|it| !it.is_failed && !self.view.is_myself(it.id));
+        let wanted = others.filter_map(|node| {
+            let present = present.remove(&node.id).unwrap_or_default();
+            (!present.is_empty() || !self.links.is_plain(node.id, session.username()))
+                .then(|| (node.id, Wanted { present, all: Arc::clone(&all) }))
+        });
+        (true, wanted.collect())
+    }
+
+    /// Whether a shard message from this link may also come over another one. A node that cannot stand by relays the messages
+    /// of its whole shard, so where one is involved, only the owner's link counts.
+    pub(super) fn may_be_doubled(&mut self, id: LinkId, channel: &[u8]) -> bool {
+        let owner = self.view.table.owner(Slot::of_key(channel)).map(|node| node.id);
+        let Some(Channel { key, link, .. }) = self.links.get(id) else { return false };
+        let (node, client, stands_by) = (key.node, key.client, link.stands_by());
+        let is_old = |(token, owner)| self.links.lacks_standby(token, owner);
+        owner != Some(node) && (!stands_by || client.zip(owner).is_some_and(is_old))
     }
 
     fn other_primaries(&self) -> impl Iterator<Item = NodeId> {

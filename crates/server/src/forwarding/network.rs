@@ -95,12 +95,12 @@ impl Network for ClientNetwork<'_> {
         };
         match self.links.get(id) {
             None => Choice::Unreachable,
-            Some(channel)
-                if !channel.link.is_ready()
-                    && matches!(part.target, Target::Slot(_))
-                    && self.turn.now.since(channel.opened) > OPENING_MS_MAX =>
-            {
-                Choice::Unreachable
+            Some(channel) if !channel.link.is_ready() && matches!(part.target, Target::Slot(_)) => {
+                let is_slow = self.turn.now.since(channel.opened) > OPENING_MS_MAX;
+                match is_slow || channel.link.is_connecting() {
+                    true => Choice::Connecting { is_slow },
+                    false => Choice::Later,
+                }
             }
             Some(channel) if !channel.link.has_room() => Choice::Later,
             Some(channel) => match channel.link.check(part.needs) {

@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
-use larder_commands::rules::{Forwarding, ScriptForm};
+use larder_commands::rules::{Forwarding, Replay, ScriptForm, Special};
 use larder_commands::{Args, CommandError, Flags};
 use larder_engine::registry::Entry;
 use larder_forward::join::Plan;
+use larder_forward::line::Caller;
 use larder_forward::plan::Planner;
-use larder_forward::queue::Queue;
 use larder_forward::request::Request;
-use larder_forward::transaction::Watch;
+use larder_forward::transaction::{Watch, pipelined_slot};
 use larder_protocol::Reply;
 use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
@@ -29,18 +29,34 @@ use crate::telemetry::stats::Stats;
 /// Whether a request must wait for its client's pending replies. `at` is where its only key lies, if that is known.
 pub fn must_wait(
     server: &Server,
-    pending: &Queue,
+    Client { connection, session }: &Client,
     (entry, at): (Option<Entry>, Option<Located>),
     args: Args<'_>,
 ) -> bool {
+    let pending = &connection.replies;
     if pending.is_full() {
         return true;
     }
     let Some(entry) = entry else { return false };
     // During a slow script a stand-in serves the links, and cannot reach the script's client.
-    let overtakes = |slot: Slot| {
-        server.cluster.is_open(slot.get()) && (entry.runs_scripts || pending.is_busy_with(slot))
+    let is_early = |slot: Slot, runs_script: bool| {
+        server.cluster.is_open(slot.get()) && (runs_script || pending.is_busy_with(slot))
     };
+    let overtakes = |slot: Slot| is_early(slot, entry.runs_scripts);
+    let (row, watches) = (entry.command, session.watches.changed.is_some());
+    let is_queued = !row.rules.has(Special::NotQueued);
+    match &session.multi {
+        Some(multi) if entry.is_exec && !watches => {
+            let words = words_of(multi);
+            let requests = requests_of(&server.node.engine, &words);
+            let runs_script = requests.iter().any(Request::runs_script);
+            return pipelined_slot(&requests).is_none_or(|slot| is_early(slot, runs_script));
+        }
+        Some(_) => return !is_queued,
+        // MULTI changes nothing but the session.
+        None if matches!(row.rules.replay, Replay::Begin) => return false,
+        None => {}
+    }
     match at.and_then(|at| Slot::new(at.slot)) {
         Some(slot) if entry.one_key && !entry.command.flags.has(Flags::BLOCKING) => overtakes(slot),
         _ => {
@@ -95,6 +111,7 @@ impl Forwarder {
         let Client { connection, session } = client;
         let taken = match planned {
             Ok(Some(plan)) if plan.is_alone && !connection.replies.is_empty() => {
+                assert!(!entry.is_exec, "such a transaction has waited before it was ended");
                 return Taken::NotYet;
             }
             Ok(Some(plan)) => {
@@ -102,7 +119,13 @@ impl Forwarder {
                 if connection.codec.is_memcached() {
                     deadline = *connection.forwarding.get_deadline.get_or_insert(deadline);
                 }
+                let reads_pass = self.view.config.cluster_allow_reads_when_down;
+                let caller = Caller { worker: self.worker, token, reads_pass };
+                connection.replies.share_line(&turn.server.cluster.line, caller);
                 connection.replies.push(plan, is_wanted, &mut session.out, deadline);
+                if session.delivery.wrote {
+                    connection.replies.note_write();
+                }
                 stats.forwarded += 1;
                 self.touch(token);
                 if entry.is_exec {

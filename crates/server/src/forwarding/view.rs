@@ -23,6 +23,8 @@ const PATIENCE_MS_MIN: u64 = 5000;
 /// The cluster and the configuration at one moment.
 pub struct View {
     pub table: Arc<RoutingTable>,
+    /// The node's own table. It differs from `table` after a removal.
+    installed: Arc<RoutingTable>,
     pub topology: Topology,
     pub config: Arc<Config>,
     revision: u64,
@@ -50,8 +52,14 @@ pub struct Endpoint {
 
 impl View {
     pub fn of(server: &Server, now: Millis) -> View {
+        View::after(None, server, now)
+    }
+
+    /// A removed node keeps its `former` table, so that the requests under way get their replies before it closes its clients.
+    fn after(former: Option<&Arc<RoutingTable>>, server: &Server, now: Millis) -> View {
         let revision = server.node.revision.load(Ordering::Acquire);
-        let (table, config) = (server.cluster.table(), server.node.config());
+        let (installed, config) = (server.cluster.table(), server.node.config());
+        let table = Arc::clone(former.filter(|_| installed.is_removed()).unwrap_or(&installed));
         let patience_ms = match config.forward_timeout {
             0 => config.cluster_node_timeout.saturating_mul(2).max(PATIENCE_MS_MIN),
             given => given,
@@ -64,15 +72,16 @@ impl View {
             .chain(topology.has_unassigned_slots().then_some(Outage::Unassigned))
             .chain((table.state != ClusterState::Ok).then_some(Outage::Down));
         let outages = outages.map(|outage| (outage, now)).collect();
-        View { topology, table, config, revision, patience_ms, outages }
+        View { topology, table, installed, config, revision, patience_ms, outages }
     }
 
     /// Returns whether anything had changed.
     pub fn refresh(&mut self, server: &Server, now: Millis) -> bool {
         let is_stale = self.revision != server.node.revision.load(Ordering::Acquire)
-            || !Arc::ptr_eq(&self.table, &server.cluster.table());
+            || !Arc::ptr_eq(&self.installed, &server.cluster.table());
         if is_stale {
-            let earlier = std::mem::replace(self, View::of(server, now)).outages;
+            let fresh = View::after(Some(&self.table), server, now);
+            let earlier = std::mem::replace(self, fresh).outages;
             for (outage, since) in &mut self.outages {
                 *since = earlier.get(outage).copied().unwrap_or(now);
             }

@@ -10,7 +10,7 @@ use crate::server::Server;
 
 /// Whether the node is ready, or why not.
 pub fn of(server: &Server) -> Result<(), &'static str> {
-    if server.node.is_stopping() || server.shutdown.is_underway() {
+    if server.node.is_stopping() || server.shutdown.is_wanted() {
         return Err("The server is shutting down.");
     }
     if server.node.engine.restrictions.has(Restriction::Loading) {
@@ -18,6 +18,9 @@ pub fn of(server: &Server) -> Result<(), &'static str> {
     }
     if server.node.engine.restrictions.has(Restriction::Comparing) {
         return Err("This node may lack the newest users and options of its cluster or primary.");
+    }
+    if server.cluster.awaits_copy() {
+        return Err("This node is looking for its shard, and has no copy of the data yet.");
     }
     let table = server.cluster.table();
     let link = {
@@ -33,7 +36,7 @@ pub fn of(server: &Server) -> Result<(), &'static str> {
     if server.cluster.roster_status().is_some_and(|it| !it.members.is_empty() && !it.is_member) {
         return Err("This node is not a member of its shard yet: it may lack acknowledged writes.");
     }
-    if table.has_left && is_uncreated(&table) {
+    if table.is_removed() {
         return Err("This node was removed from its cluster.");
     }
     match table.state {

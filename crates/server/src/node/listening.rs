@@ -134,6 +134,29 @@ impl BoundListeners {
         result
     }
 
+    /// Closes the TCP ports whose requests are forwarded.
+    pub fn close_forwarding(&self) {
+        self.inner
+            .lock()
+            .0
+            .retain(|bound| !(bound.service.forwards() && bound.kind.follows_bind()));
+    }
+
+    /// Opens them again. The caller tells the first worker to watch them.
+    pub fn open_forwarding(&self, config: &Config, tls: Option<&TlsConfig>) {
+        self.close_forwarding();
+        let mut inner = self.inner.lock();
+        for (port, service, is_tls) in ports(config) {
+            if service.forwards()
+                && (!is_tls || tls.is_some())
+                && let Err(reason) =
+                    open_port(&mut inner, config, (port, service), tls.filter(|_| is_tls))
+            {
+                warning(&reason);
+            }
+        }
+    }
+
     /// Shows these certificates to those who connect from now on.
     pub fn set_tls(&self, tls: &TlsConfig) {
         let mut inner = self.inner.lock();

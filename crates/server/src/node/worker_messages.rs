@@ -29,7 +29,7 @@ pub enum WorkerMessage {
     Served(u64, Vec<u8>, Option<Arc<Waiter>>),
     /// The slot that this forwarding connection is blocked on is no longer served here.
     Rerouted(u64),
-    /// CLIENT UNBLOCK has named this connection, which is blocked on another node.
+    /// A forwarded request of this connection can go on: CLIENT UNBLOCK has named it, or its turn in the line has come.
     Interrupted(u64),
     /// The reads from the storage tier that this connection waits for have ended.
     Fetched(u64),

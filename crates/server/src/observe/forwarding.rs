@@ -25,7 +25,7 @@ pub const FORWARDING: &[Metric] = &[
     Metric::counter(
         "forward_unknown_outcomes",
         Number,
-        "Clients that were closed because a forwarded write got no reply.",
+        "Forwarded writes without a reply that were answered with UNCERTAIN or closed their client.",
         |s| in_cluster(s, s.stats.forward_unknown_outcomes),
     ),
     Metric::counter(

@@ -129,6 +129,7 @@ impl Server {
         });
         if service != Service::Resp && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
+            client.connection.forwarding.presence = Some(self.shutdown.drain.presence());
         }
         if service == Service::Memcached {
             client.connection.codec =

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 
-use super::shutdown_state::{Handover, Run, ShutdownOptions};
+use super::shutdown_state::{Handover, Phase, Run, ShutdownOptions, drain_ms_max};
 use crate::blocking::Waiter;
 use crate::cluster::handover;
 use crate::durability::save;
@@ -55,11 +55,38 @@ pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), 
     }
     if handover::begin(server, options.failover || !options.now) {
         let (offset, until) = (server.node.engine.journal.end(), now().saturating_add(HANDOVER_MS));
-        let handover = Some(Handover { until, done: None });
-        *ending.run.lock() = Some(Run { options, until, offset, handover, waiters: Vec::new() });
+        let phase = Phase::Handover(Handover { until, done: None });
+        *ending.run.lock() = Some(Run { options, until, offset, phase, waiters: Vec::new() });
         return Ok(());
     }
-    wait_for_replicas(server, options, Vec::new(), dirty)
+    wait_for_clients(server, options, Vec::new(), dirty)
+}
+
+/// Other nodes may have run the requests of forwarding clients, so these clients get their replies first.
+fn wait_for_clients(
+    server: &Server,
+    options: ShutdownOptions,
+    waiters: Vec<Arc<Waiter>>,
+    dirty: u64,
+) -> Result<(), Refused> {
+    let wait_ms = drain_ms_max(&server.node.config());
+    if options.now
+        || wait_ms == 0
+        || is_unsafe(server, options)
+        || !server.shutdown.drain.has_clients()
+    {
+        return wait_for_replicas(server, options, waiters, dirty);
+    }
+    notice("Closing the forwarding clients before shutting down.");
+    let (offset, until) = (server.node.engine.journal.end(), now().saturating_add(wait_ms));
+    *server.shutdown.run.lock() =
+        Some(Run { options, until, offset, phase: Phase::Clients, waiters });
+    Ok(())
+}
+
+/// Whether SAFE forbids the shutdown.
+fn is_unsafe(server: &Server, options: ShutdownOptions) -> bool {
+    options.safe && !options.force && !server.cluster.table().own_slots.is_empty()
 }
 
 /// The end comes once the replicas have everything.
@@ -75,14 +102,14 @@ fn wait_for_replicas(
     if options.now || timeout_s == 0 || !server.replication.replicas.some_lag(offset) {
         if !waiters.is_empty() {
             // They are told if nothing comes of it.
-            let run = Run { options, until: now(), offset, handover: None, waiters };
+            let run = Run { options, until: now(), offset, phase: Phase::Replicas, waiters };
             *ending.run.lock() = Some(run);
         }
         return come(server, options, dirty);
     }
     notice("Waiting for replicas before shutting down.");
     let until = now().saturating_add(i64::from(timeout_s) * 1000);
-    *ending.run.lock() = Some(Run { options, until, offset, handover: None, waiters });
+    *ending.run.lock() = Some(Run { options, until, offset, phase: Phase::Replicas, waiters });
     ending.underway.store(true, Ordering::Release);
     server.refresh_pause();
     server.replication.waits.ask(server, offset);
@@ -117,12 +144,15 @@ pub fn ask_by_signal(server: &Server, signal: i32) {
 
 /// Lets an end come that has waited for replicas long enough.
 pub fn tick(server: &Server) {
-    if !hand_over(server) {
+    let has_handed_over = hand_over(server);
+    review_drain(server);
+    if !has_handed_over || !close_clients(server) {
         return;
     }
     let is_due = || {
         let run = server.shutdown.run.lock();
-        let waited = run.as_ref().map(|run| (run.until, run.offset, run.options));
+        let run = run.as_ref().filter(|run| matches!(run.phase, Phase::Replicas));
+        let waited = run.map(|run| (run.until, run.offset, run.options));
         waited.filter(|(until, offset, _)| {
             *until <= now() || !server.replication.replicas.some_lag(*offset)
         })
@@ -148,7 +178,7 @@ fn hand_over(server: &Server) -> bool {
     let is_hopeless = !handover::is_running(server) && !handover::has_succeeded(server);
     let ended = {
         let mut run = server.shutdown.run.lock();
-        let Some(handover) = run.as_mut().and_then(|run| run.handover.as_mut()) else {
+        let Some(Run { phase: Phase::Handover(handover), .. }) = &mut *run else {
             return true;
         };
         if handover.done.is_none() && server.replication.is_replica() {
@@ -158,15 +188,61 @@ fn hand_over(server: &Server) -> bool {
         handover.done.map_or(gives_up, |done| moment.since(done) >= REDIRECT_MS)
     };
     if ended {
-        server.node.exclusively(|states| {
-            // It may have been called off meanwhile.
-            let Some(run) = server.shutdown.run.lock().take() else { return };
-            let dirty = states.iter().map(|state| state.stats.dirty).sum();
-            let _ = wait_for_replicas(server, run.options, run.waiters, dirty);
-        });
-        server.node.wake_all();
+        go_on(server, wait_for_clients);
     }
     false
+}
+
+/// Looks whether the forwarding clients are closed, and their messages have left; false while that goes on.
+fn close_clients(server: &Server) -> bool {
+    let Some(Run { phase: Phase::Clients, until, .. }) = *server.shutdown.run.lock() else {
+        return true;
+    };
+    if until <= now()
+        || !(server.shutdown.drain.has_clients() || server.cluster.has_unsent_messages())
+    {
+        go_on(server, wait_for_replicas);
+    }
+    false
+}
+
+/// Begins the next phase. The run stays in place meanwhile, so that the node never looks ready in between.
+fn go_on(
+    server: &Server,
+    next: impl FnOnce(&Server, ShutdownOptions, Vec<Arc<Waiter>>, u64) -> Result<(), Refused>,
+) {
+    server.node.exclusively(|states| {
+        let offset = server.node.engine.journal.end();
+        let taken = server.shutdown.run.lock().as_mut().map(|run| {
+            run.offset = offset;
+            (run.options, std::mem::take(&mut run.waiters))
+        });
+        // It may have been called off meanwhile.
+        if let Some((options, waiters)) = taken {
+            let _ = next(server, options, waiters, states.iter().map(|it| it.stats.dirty).sum());
+        }
+    });
+    server.node.wake_all();
+}
+
+/// Begins or ends the drain. Its ports are closed, because a load balancer tries another node after a refused connection.
+fn review_drain(server: &Server) {
+    let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
+    let is_on = server.cluster.is_on()
+        && (matches!(phase, Some(Phase::Clients | Phase::Replicas))
+            || server.cluster.table().is_removed());
+    if is_on {
+        server.listeners.close_forwarding();
+    }
+    if server.shutdown.drain.is_on.swap(is_on, Ordering::Relaxed) && !is_on {
+        // CONFIG SET changes the listeners in the exclusive section too.
+        server.node.exclusively(|_| {
+            let tls = server.node.certificates.current();
+            server.listeners.open_forwarding(&server.node.config(), tls.as_ref());
+        });
+        server.node.post(0, WorkerMessage::BoundListeners);
+        server.node.wake_all();
+    }
 }
 
 /// Calls the end off that is underway; false if none is. Only in the exclusive section.
@@ -187,9 +263,7 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     let saves = wanted && !server.node.engine.restrictions.has(Restriction::Loading);
     let prepared = match options.force {
         true => Ok(()),
-        false if options.safe && !server.cluster.table().own_slots.is_empty() => {
-            Err(Refused::OwnsSlots)
-        }
+        false if is_unsafe(server, options) => Err(Refused::OwnsSlots),
         false => prepare(server, options, saves, dirty),
     };
     if let Err(reason) = prepared {

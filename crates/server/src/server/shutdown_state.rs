@@ -8,6 +8,12 @@ use larder_cluster::replication::Offset;
 use parking_lot::Mutex;
 
 use crate::blocking::Waiter;
+use crate::config::Config;
+
+/// The longest wait for the replies that forwarding clients are owed: half of `shutdown-timeout`.
+pub fn drain_ms_max(config: &Config) -> i64 {
+    i64::from(config.shutdown_timeout) * 500
+}
 
 /// What was said about the end.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +56,32 @@ impl ShutdownOptions {
 pub struct Shutdown {
     pub(super) run: Mutex<Option<Run>>,
     pub(super) underway: AtomicBool,
+    /// The closing of forwarding clients.
+    pub drain: Drain,
+}
+
+/// A node that shuts down or was removed closes its forwarding clients (`worker::draining`), and takes no new ones.
+#[derive(Default)]
+pub struct Drain {
+    pub(super) is_on: AtomicBool,
+    clients: Arc<()>,
+}
+
+impl Drain {
+    /// Whether the clients are to be closed.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Counts a client for as long as it keeps the pointer.
+    pub fn presence(&self) -> Arc<()> {
+        Arc::clone(&self.clients)
+    }
+
+    pub(super) fn has_clients(&self) -> bool {
+        Arc::strong_count(&self.clients) > 1
+    }
 }
 
 pub(super) struct Run {
@@ -58,10 +90,21 @@ pub(super) struct Run {
     pub(super) until: Millis,
     /// What replicas are to have.
     pub(super) offset: Offset,
-    /// A replica is asked to take this node's slots first.
-    pub(super) handover: Option<Handover>,
+    /// What it waits for.
+    pub(super) phase: Phase,
     /// Clients that are told if nothing comes of it.
     pub(super) waiters: Vec<Arc<Waiter>>,
+}
+
+/// The waits of a shutdown, in their order.
+#[derive(Clone, Copy)]
+pub(super) enum Phase {
+    /// A replica is asked to take this node's slots.
+    Handover(Handover),
+    /// Forwarding clients get their last replies.
+    Clients,
+    /// Replicas get the last writes.
+    Replicas,
 }
 
 /// A replica is to lead before this node ends.

@@ -57,7 +57,7 @@ counters! {
     forwarded: "Requests that were forwarded.",
     forward_retries: "Times that a part of one was sent again.",
     forward_failures: "Parts that were given up.",
-    forward_unknown_outcomes: "Connections closed because a forwarded write got no reply.",
+    forward_unknown_outcomes: "Forwarded writes without a reply that were answered with UNCERTAIN or closed their connection.",
     forward_link_errors: "Forwarding links that failed.",
     turns: "Turns of the event loop.",
     turn_nanos: "Nanoseconds of them, without sleep.",

@@ -278,7 +278,7 @@ impl Worker {
         args: Args<'_>,
     ) -> Option<(Box<Client>, Ran)> {
         let pending = &client.connection.replies;
-        if !pending.is_empty() && must_wait(&self.server, pending, (parsed.entry, parsed.at), args)
+        if !pending.is_empty() && must_wait(&self.server, &client, (parsed.entry, parsed.at), args)
         {
             return Some((client, self.hold_for_replies()));
         }

@@ -72,6 +72,12 @@ impl Worker {
         (entry, args): (Entry, Args<'_>),
         start: usize,
     ) {
+        let Client { connection, session } = &mut *client;
+        // A message to a shard channel counts too.
+        let is_sent = entry.command.flags.has(Flags::MAY_REPLICATE) && session.multi.is_none();
+        if !connection.replies.is_empty() && (session.delivery.wrote || is_sent) {
+            connection.replies.note_write();
+        }
         match client.session.via {
             _ if entry.one_key => {}
             Via::Forwarding if entry.control.is_some() => {
@@ -146,6 +152,9 @@ impl Worker {
             if is_gone || has_left && !connection.replies.may_outlive_input() {
                 self.close(state, token);
                 continue;
+            }
+            if has_left {
+                client.connection.replies.note_ending();
             }
             stats.forward_failures += self.forwarder.serve(turn!(self), client, token);
             if has_left {
@@ -247,12 +256,18 @@ fn annotate(session: &mut Session, entry: Entry, args: Args<'_>, start: usize) {
     }
 }
 
-/// Whether a message is a replica's own keyspace event. A forwarding client gets the primary's over a link instead.
+/// Whether a forwarding client gets a message in another way: a replica's keyspace event from the primary, and an ordinary
+/// message that matches a relay's pattern from the cluster bus.
 #[inline]
 pub(super) fn is_relayed(server: &Server, session: &Session, message: &Message) -> bool {
-    session.via == Via::Forwarding
-        && matches!(message, Message::Channel(name, _) | Message::Pattern(_, name, _) if is_event_channel(name))
-        && server.replication.is_replica()
+    match message {
+        _ if session.via == Via::Direct => false,
+        Message::Channel(name, _) | Message::Pattern(_, name, _) if is_event_channel(name) => {
+            server.replication.is_replica()
+        }
+        Message::Pattern(..) => session.via == Via::Link,
+        _ => false,
+    }
 }
 
 /// Ends a link's SCAN before the first slot that this node does not serve.

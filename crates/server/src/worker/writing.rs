@@ -147,6 +147,7 @@ impl Worker {
             && client.session.out.is_empty()
             && client.connection.replies.is_empty()
             && !self.server.node.is_stopping()
+            && client.connection.forwarding.parting.is_none()
         {
             self.close(state, token);
         }

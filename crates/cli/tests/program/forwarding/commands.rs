@@ -189,3 +189,23 @@ fn a_blocked_command_follows_its_slot_and_ends_with_its_client() {
         assert_eq!([client.next(), client.next()], ["[a x]", "PONG"]);
     }
 }
+
+#[test]
+fn scripts_on_a_hot_key_and_transactions_are_pipelined() {
+    let cluster = Cluster::of_two(0, super::PATIENT);
+    let (mut client, mut owner) = (cluster.connect(0), cluster[1].connect());
+    // The owner lacks the script at first.
+    let digest = cluster[0].ask("SCRIPT LOAD \"return redis.call('INCR', KEYS[1])\"").text();
+    for (request, reply) in [
+        (format!("EVALSHA {digest} 1 a; GET a"), "#; #"),
+        (format!("EVALSHA {digest} 2 a {{a}}2"), "#"),
+        ("MULTI; INCR a; INCR {a}2; EXEC".to_owned(), "OK; QUEUED; QUEUED; [# #]"),
+    ] {
+        client.ask("DEL a {a}2");
+        let before = owner.figure("total_reads_processed");
+        let replies: Vec<_> = (1..=200).map(|n| reply.replace('#', &n.to_string())).collect();
+        client.expect(&vec![request.as_str(); 200].join("; "), &replies.join("; "));
+        let trips = owner.figure("total_reads_processed") - before;
+        assert!(trips < 100, "{request} took {trips} trips");
+    }
+}

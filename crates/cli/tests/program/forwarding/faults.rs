@@ -14,7 +14,7 @@ fn rounds() -> u16 {
 }
 
 /// Ends the load when the test leaves its scope, also by a panic.
-struct Stop<'a>(&'a AtomicBool);
+pub(super) struct Stop<'a>(pub &'a AtomicBool);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
@@ -57,7 +57,7 @@ fn counters_stay_exact_and_in_order_through_slot_moves() {
     });
 }
 
-fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
+pub(super) fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
     let set = |at: u16, state: &str, node: u16| {
         let line = format!("CLUSTER SETSLOT {SLOT_OF_A} {state} {}", cluster[node].id());
         until(&line, || cluster[at].ask_any(&line) == "OK");
@@ -90,7 +90,8 @@ fn a_crash_of_the_owner_doubles_no_write() {
             let (mut client, mut unanswered) = (cluster.connect(0), 0);
             while !ends.load(Ordering::Relaxed) {
                 for _ in 0..client.send("INCR a; INCR a; INCR a") {
-                    let Some(reply) = client.0.read_unless_closed() else {
+                    let reply = client.0.read_unless_closed();
+                    let Some(reply) = reply.filter(|reply| !reply.is_error("UNCERTAIN")) else {
                         unanswered += 1;
                         continue;
                     };

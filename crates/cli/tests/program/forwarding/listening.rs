@@ -1,6 +1,11 @@
 //! Messages, keyspace events and invalidations from other nodes.
 
-use super::{Cluster, SLOT_OF_A, until};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use super::faults::{Stop, move_key_by_key};
+use super::{Cluster, PATIENT, SLOT_OF_A, until};
 
 #[test]
 fn events_and_messages_arrive_once_from_every_shard() {
@@ -58,4 +63,46 @@ fn invalidations_are_relayed() {
     cluster[1].ask("SET d 3");
     assert_eq!(target.next(), "[message __redis__:invalidate [d]]");
     old.expect("GET d", "3");
+}
+
+#[test]
+fn planned_changes_lose_and_double_no_shard_message() {
+    let (cluster, ends) = (Cluster::of_two(1, PATIENT), AtomicBool::new(false));
+    let mut listeners = [0, 1, 2].map(|entry| cluster.connect(entry));
+    listeners.iter_mut().for_each(|it| it.expect("SSUBSCRIBE a", "[ssubscribe a 1]"));
+    cluster.until_all("PUBSUB SHARDNUMSUB a", |count| count == "a 3");
+    thread::scope(|scope| {
+        let _stop = Stop(&ends);
+        scope.spawn(|| {
+            let mut publisher = cluster.connect(0);
+            for number in (0..).take_while(|_| !ends.load(Ordering::Relaxed)) {
+                publisher.ask(format!("SPUBLISH a {number}"));
+                for listener in &mut listeners {
+                    assert_eq!(listener.next(), format!("[smessage a {number}]"));
+                }
+                thread::sleep(Duration::from_millis(2));
+            }
+        });
+        cluster.move_slot(SLOT_OF_A, 1, 0);
+        move_key_by_key(&cluster, 0, 1);
+        cluster.promote(2);
+    });
+}
+
+#[test]
+fn a_cached_miss_ends_when_its_slot_moves_and_pushes_pass_a_blocked_command() {
+    let cluster = Cluster::of_two(1, PATIENT);
+    let mut clients = [0, 1, 2].map(|entry| cluster.connect(entry));
+    for client in &mut clients {
+        client.ask("HELLO 3; CLIENT TRACKING ON; GET a; GET b; SUBSCRIBE news");
+        client.send("BLPOP d 0");
+    }
+    cluster.until_blocked(1, 3);
+    let mut expect = |push| clients.iter_mut().for_each(|client| assert_eq!(client.next(), push));
+    cluster[0].ask("PUBLISH news 1");
+    expect("[message news 1]");
+    cluster[0].ask("SET b 1");
+    expect("[invalidate [b]]");
+    cluster.move_slot(SLOT_OF_A, 1, 0);
+    expect("[invalidate nil]");
 }

@@ -33,6 +33,8 @@ pub(super) struct Trunk {
     active: Millis,
     /// It is in [`Links::dirty_trunks`].
     is_dirty: bool,
+    /// See [`Link::stands_by`].
+    stands_by: bool,
 }
 
 /// A link's place on a trunk. The link's number is that of its stream.
@@ -128,7 +130,7 @@ impl Links {
         {
             trunk.streams += 1;
             trunk.put(trunk_id, id, Frame::Open, &mut self.dirty_trunks);
-            channel.link.attach();
+            channel.link.attach(trunk.stands_by);
             if !channel.link.unsent().is_empty() {
                 self.dirty.push(id);
             }
@@ -142,7 +144,7 @@ impl Links {
 
     /// The handshake of a trunk is complete.
     pub(super) fn establish(&mut self, id: LinkId, now: Millis) {
-        let Some(Channel { key, endpoint, carrier: Carrier::Open(socket), .. }) =
+        let Some(Channel { key, link, endpoint, carrier: Carrier::Open(socket), .. }) =
             self.channels.remove(&id)
         else {
             unreachable!("the handshake took place on an open socket")
@@ -158,6 +160,7 @@ impl Links {
             stalled,
             active: now,
             is_dirty: false,
+            stands_by: link.stands_by(),
         };
         self.trunks.insert(id, trunk);
         for stream in self.streams_of(id) {
@@ -171,7 +174,9 @@ impl Links {
         self.unreachable.remove(&key.node);
         self.plain.insert(key, turn.now);
         for id in self.streams_of(trunk) {
-            match self.channels.get_mut(&id).filter(|channel| channel.key.lane != Lane::Shared) {
+            let is_private =
+                |it: &&mut Channel| it.key.lane != Lane::Shared && !it.link.is_for_standby();
+            match self.channels.get_mut(&id).filter(is_private) {
                 Some(Channel { key, link, carrier, .. }) => {
                     link.replace_by(Link::new(key.node, &view.login(), &key.profile, turn.now));
                     *carrier = Carrier::Resolving;

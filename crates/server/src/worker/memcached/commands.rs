@@ -212,6 +212,9 @@ impl Worker {
             Ran::Held => return Some((client, Progress::Held)),
             Ran::Forwarded => {
                 client.connection.codec.memcached().await_forwarded(form, expected);
+                if form.is_quiet() {
+                    client.connection.replies.note_quiet();
+                }
                 return Some((client, Progress::Done));
             }
         }

@@ -167,6 +167,7 @@ impl<'s> App<'s> {
                     node = target;
                     asking = if code == "ASK" { &["ASKING"] } else { &[] };
                 }
+                ("UNCERTAIN", _) if self.port == Port::Forwarding => return Outcome::Unknown,
                 _ if self.excuses.iter().any(|excuse| error.contains(excuse)) => {
                     return Outcome::Refused;
                 }

@@ -66,12 +66,17 @@ impl Sweep<'_> {
     pub fn play(&self, role: &Role) -> Result<Report> {
         let stage = Stage::build(self.launcher, role)?;
         let mut run = Run { sweep: self, role, stage, report: Report::default(), breakdowns: 0 };
-        let (disrupting, others): (Vec<&Reference>, Vec<&Reference>) =
+        let (mut disrupting, others): (Vec<&Reference>, Vec<&Reference>) =
             self.references.iter().partition(|reference| reference.case.check == Check::Disrupts);
         let (plain, special): (Vec<&Reference>, Vec<&Reference>) =
             others.into_iter().partition(|reference| reference.case.batch == Batch::Plain);
+        // A node that is reset closes the ports that forward, so that request comes last, and on the usual port last.
+        let resets = |reference: &&Reference| reference.case.command == "cluster|reset";
+        disrupting.sort_by_key(resets);
         for references in [&special[..], &plain].into_iter().chain(disrupting.chunks(1)) {
-            for port in Port::ALL {
+            let mut ports = Port::ALL;
+            ports.sort_by_key(|port| *port == Port::Usual && references.iter().any(resets));
+            for port in ports {
                 let fitting = references.iter().filter(|Reference { case, .. }| {
                     case.fits(port)
                         && !(port == Port::Forwarding && (role.is_never_forwarded)(case))

@@ -1,0 +1,136 @@
+//! When a part may be sent: after its own client's earlier parts for the slot, and after those of other clients that wait in the
+//! node's line.
+
+use std::sync::Arc;
+
+use larder_base::time::Millis;
+
+use super::{Progress, Queue, State, Ticket};
+use crate::line::{Caller, Line, Member, Spot};
+use crate::part::{Kind, Lane, LinkId, Part};
+
+/// A part holds up other clients for at most this long once its turn has come. Its client may not be reading its replies.
+const TURN_MS_MAX: i64 = 1000;
+/// An owner that has refused requests or ignored connections for this long counts as failed. A planned change is quicker.
+const FAILING_MS_MIN: i64 = 1000;
+/// The most scripts that a queue remembers as loaded.
+const LOADED_MAX: usize = 16;
+
+/// A part's relation to the line.
+#[derive(Default)]
+pub(super) struct Standing {
+    arrival: u64,
+    spot: Option<Spot>,
+    /// When its turn came. It does not join the line again unless an attempt fails.
+    turn: Option<Millis>,
+    /// Its owner has failed since it arrived.
+    pub has_lost_owner: bool,
+}
+
+impl Standing {
+    pub(super) fn new(arrival: u64) -> Standing {
+        Standing { arrival, ..Standing::default() }
+    }
+
+    /// The part has reached its owner.
+    pub(super) fn succeed(&mut self) {
+        if let Some(spot) = self.spot.take() {
+            spot.succeed();
+        }
+    }
+
+    /// Takes note of the time that has passed.
+    pub(super) fn review(&mut self, now: Millis) {
+        let Some(spot) = &self.spot else { return };
+        if self.turn.is_some_and(|turn| now.since(turn).abs() >= TURN_MS_MAX) {
+            self.succeed();
+        } else if !self.has_lost_owner {
+            self.has_lost_owner = spot.failing_for(now) >= FAILING_MS_MIN;
+        }
+    }
+
+    /// The part was sent. The reply to one that blocks may depend on the requests behind it.
+    pub(super) fn note_sent(&mut self, part: &Part) {
+        self.spot.take_if(|spot| part.kind == Kind::Blocking || !spot.is_strict());
+    }
+}
+
+impl Queue {
+    /// Orders the client's further requests with those of the other clients of this line.
+    pub fn share_line(&mut self, line: &Arc<Line>, caller: Caller) {
+        if self.is_empty() && self.member.as_ref().is_none_or(|member| member.caller != caller) {
+            self.member = Some(Arc::new(Member { line: Arc::clone(line), caller }));
+        }
+    }
+
+    /// Whether some part stands in the line.
+    pub(super) fn is_in_line(&self) -> bool {
+        self.member.as_ref().is_some_and(|member| Arc::strong_count(member) > 1)
+    }
+
+    /// A part has found no owner, and waits in the line.
+    pub(super) fn await_owner(&mut self, ticket: Ticket, now: Millis) {
+        self.join_line(ticket, true);
+        if let Some(Progress { standing, .. }) = self.progress_mut(ticket) {
+            standing.turn = None;
+            standing.spot.iter().for_each(|spot| spot.note_failure(now));
+        }
+    }
+
+    /// Whether no request of another client must go before a part whose owner can be reached.
+    pub(super) fn has_turn(&mut self, ticket: Ticket, now: Millis) -> bool {
+        if self.member.as_ref().is_none_or(|member| member.line.is_empty()) {
+            return true;
+        }
+        self.join_line(ticket, false);
+        let Some(Progress { standing, .. }) = self.progress_mut(ticket) else { return true };
+        let Some(spot) = &standing.spot else { return true };
+        standing.turn = spot.ask_turn().then(|| standing.turn.unwrap_or(now));
+        standing.turn.is_some()
+    }
+
+    /// Only a part that `has_failed` begins a line.
+    fn join_line(&mut self, ticket: Ticket, has_failed: bool) -> Option<()> {
+        let (member, Progress { part, standing, .. }) =
+            (self.member.as_ref()?, self.progress(ticket)?);
+        let slot = part.slot().filter(|_| standing.spot.is_none() && part.lane != Lane::Urgent)?;
+        let is_ordered = part.writes || !part.keys.is_empty() && !member.caller.reads_pass;
+        if is_ordered && (has_failed || standing.turn.is_none() && member.line.holds(slot)) {
+            let spot = Spot::take(member, slot, standing.arrival, part.writes);
+            self.progress_mut(ticket)?.standing.spot = spot;
+        }
+        Some(())
+    }
+
+    /// Whether a part can go over `link` without changing the order of its client's requests for the slot.
+    pub(super) fn is_in_turn(&self, ticket: Ticket, own: &Progress, link: LinkId) -> bool {
+        let Some(slot) = own.part.slot().filter(|_| self.places.len() > 1) else { return true };
+        let at = self.position(ticket).unwrap_or(0);
+        let is_ahead = |earlier: &Progress| {
+            matches!(earlier.state, State::Sent(other, _) if other == link)
+                && !(self.may_be_refused_alone(earlier, &own.part, link)
+                    && earlier.part.conflicts_with(&own.part))
+        };
+        // A later part that is still under way may yet run on the node that refused this one.
+        let later = self.places.range(at + 1..).take_while(|_| own.failures > 0);
+        self.places.range(..at).filter_map(|place| place.unfinished(slot)).all(is_ahead)
+            && later.filter_map(|place| place.unfinished(slot)).all(Progress::is_unsent)
+    }
+
+    /// Whether a healthy node may refuse `earlier`, with NOSCRIPT or TRYAGAIN, and then run `later`.
+    fn may_be_refused_alone(&self, earlier: &Progress, later: &Part, link: LinkId) -> bool {
+        // Keys only leave the source of a migration. Once it lacks one, it refuses every later request that names that key.
+        earlier.part.keys.len() > 1 && (earlier.asks || !later.has_keys_of(&earlier.part))
+            || earlier.part.script.is_some_and(|script| !self.loaded.contains(&(link, script)))
+    }
+
+    /// The node of a link has run a script, so further calls of it can be pipelined.
+    pub(super) fn note_loaded(&mut self, link: LinkId, script: u32) {
+        if !self.loaded.contains(&(link, script)) {
+            if self.loaded.len() == LOADED_MAX {
+                self.loaded.remove(0);
+            }
+            self.loaded.push((link, script));
+        }
+    }
+}

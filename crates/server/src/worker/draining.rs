@@ -1,0 +1,96 @@
+//! Closes the forwarding clients of a node that shuts down or was removed, so that they connect to another node. Every request
+//! that has run is answered first, so a client can safely repeat the others.
+
+use larder_base::time::Millis;
+use larder_commands::rules::Special;
+use parking_lot::MutexGuard;
+
+use super::Worker;
+use crate::client::connection::Client;
+use crate::client::forwarding::Parting;
+use crate::node::client_slots::WorkerState;
+use crate::server::shutdown_state::drain_ms_max;
+
+/// For this long a client is closed only between two pipelines, because some clients would repeat the whole pipeline.
+const GRACE_MS: i64 = 1000;
+/// A client has this long to read its last replies before its further requests cause a reset.
+const LINGER_MS: i64 = 250;
+
+impl Worker {
+    /// Takes the next step for each forwarding client. The replies of this turn have been written.
+    #[cold]
+    pub(super) fn drain_clients(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        // If a shutdown is called off, the clients that are half closed must still end.
+        let is_on = self.server.shutdown.drain.is_on();
+        let leaving = state.with_tokens().filter(|(_, client)| {
+            let forwarding = &client.connection.forwarding;
+            is_on && forwarding.presence.is_some() || forwarding.parting.is_some()
+        });
+        let tokens: Vec<u64> = leaving.map(|(token, _)| token).collect();
+        let since = self.queues.draining_since.unwrap_or(self.now);
+        self.queues.draining_since = (!tokens.is_empty()).then_some(since);
+        for token in tokens {
+            if state.client(token).is_some_and(|client| self.part_from(client, token, since)) {
+                self.close(state, token);
+            }
+        }
+    }
+
+    /// Returns whether the client is to be closed now.
+    fn part_from(&mut self, client: &mut Client, token: u64, since: Millis) -> bool {
+        let elapsed = self.now.since(since);
+        if let Some(Parting::Lingering(until)) = client.connection.forwarding.parting {
+            return self.now >= until;
+        }
+        if client
+            .session
+            .waiting
+            .as_ref()
+            .is_some_and(|it| it.entry.command.rules.has(Special::ShutsDown))
+        {
+            // It hears of the shutdown by the end of the process, or gets the error.
+            client.connection.forwarding.presence = None;
+            return false;
+        }
+        let was_blocked = self.cancel_wait(client, token);
+        let Client { connection, session } = client;
+        let is_answered =
+            connection.replies.is_empty() && session.waiting.is_none() && session.unsent() == 0;
+        let has_more = !connection.input.is_empty()
+            || connection.forwarding.is_unread
+            || connection.codec.is_mid_request()
+            || session.multi.is_some();
+        if connection.forwarding.parting.is_none()
+            && (was_blocked || is_answered && !has_more || elapsed >= GRACE_MS)
+        {
+            connection.forwarding.parting = Some(Parting::Finishing);
+            connection.replies.note_ending();
+            session.close();
+        }
+        if is_answered && connection.forwarding.parting.is_some() {
+            self.forwarder.forget(token);
+            connection.stream.end_output();
+            let until = session.active.saturating_add(LINGER_MS);
+            connection.forwarding.parting = Some(Parting::Lingering(until));
+            return self.now >= until;
+        }
+        elapsed >= GRACE_MS && elapsed >= drain_ms_max(&self.server.node.config())
+    }
+
+    /// Ends a blocked request without a reply, unless it has just been served. Returns whether there was one.
+    fn cancel_wait(&mut self, client: &mut Client, token: u64) -> bool {
+        if let Some(waiter) = client.session.waiting.take_if(|it| !it.keys.is_empty() && it.end()) {
+            self.server.node.engine.blocked.remove(&waiter);
+            self.timers.cancel(&waiter, token);
+            return true;
+        }
+        if !client.connection.replies.only_blocks() {
+            return false;
+        }
+        match client.connection.replies.cancel_wait() {
+            true => self.forwarder.forget(token),
+            false => self.forwarder.end_input(client),
+        }
+        true
+    }
+}
