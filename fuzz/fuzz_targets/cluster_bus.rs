@@ -58,6 +58,7 @@ fn messages() -> Vec<Vec<u8>> {
             hostname: "one.example".to_owned(),
             forgotten: vec![(id(third), 60)],
             shard_id: Some(id(PEER)),
+            services: Some(bus::ServiceNotice { serves_copy: true, ..Default::default() }),
             upkeep: Some(bus::UpkeepNotice { seeks_shard: true, ..Default::default() }),
             removed: vec![id(third)],
             ..Extensions::default()

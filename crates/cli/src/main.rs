@@ -55,7 +55,9 @@ fn main() -> ExitCode {
     }
     container::skip_to_memcached(&mut args);
     if is_called("sentinel") || args.iter().any(|arg| arg == "--sentinel") {
-        complain(&"Larder is no Sentinel: the redis-sentinel of Redis or Valkey watches it");
+        complain(
+            &"Larder is no Sentinel for other servers. A cluster serves Sentinel clients itself: set sentinel-port",
+        );
         return ExitCode::from(1);
     }
     if let Some(code) = commands::run(&args) {

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use larder_cluster::roster::Mode;
 use larder_server::config::TlsAuthClients;
 use larder_server::system::supervisor::Supervisor;
 
@@ -72,8 +73,10 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
         options.check_no_loss()?;
         match &stored {
             Some(stored) => stored.require_no_loss()?,
-            None => layout.plan_no_loss()?,
+            None => layout.plan_keepers(Mode::NoLoss)?,
         }
+    } else if stored.is_none() && layout.needs_keepers() {
+        layout.plan_keepers(Mode::Keepers)?;
     }
     let note = if stored.is_some() { ", with the data that is there" } else { "" };
     match stored {

@@ -11,6 +11,7 @@
 //! - [`layout`]: a description of a whole cluster, and the losses that it would not survive.
 
 pub mod bus;
+pub mod directory;
 pub mod fence;
 pub mod layout;
 pub mod membership;

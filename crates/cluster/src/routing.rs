@@ -83,10 +83,31 @@ pub struct RoutingNode {
     pub is_failed: bool,
     /// Availability zone, or empty.
     pub zone: String,
+    /// Announced host name, or empty.
+    pub hostname: String,
+    /// The node that it replicates.
+    pub primary: Option<NodeId>,
+    /// Whether it is a keeper.
+    pub is_keeper: bool,
+    /// Its further ports; `None` until it has been heard, and for Redis, Valkey and Larder before 0.3.
+    pub services: Option<ServicePorts>,
+    /// It is a replica with a reader port, and neither lags nor syncs.
+    pub serves_copy: bool,
+}
+
+/// The ports of a node for clients that know no cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServicePorts {
+    /// The forwarding port.
+    pub forward: Ports,
+    /// The reader port.
+    pub reader: Ports,
+    /// The Sentinel port.
+    pub sentinel: Ports,
 }
 
 /// The two client ports of a node; 0 where there is none.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
     /// Without TLS.
     pub plain: u16,
@@ -194,6 +215,17 @@ impl RoutingTable {
             (Role::Replica { primary, .. }, Some(owner)) => owner.id == *primary,
             _ => false,
         }
+    }
+
+    /// Whether the reader port may use this replica's copy of `slot`. Only primaries know where the keys of a moving slot are.
+    #[must_use]
+    pub fn is_copy_readable(&self, slot: Slot) -> bool {
+        self.myself().is_some_and(|myself| myself.serves_copy)
+            && self.is_copied(slot)
+            && self.migrating_to(slot).is_none()
+            && self.importing_from(slot).is_none()
+            && !self.departed.contains(slot)
+            && !self.imports.iter().any(|import| import.slots.contains(slot))
     }
 
     /// The node that `slot` is being handed over to.

@@ -525,6 +525,8 @@ pub enum Special {
     Logged,
     /// Shows data or secrets although a stale replica serves it, so it needs the cluster's settings. Read from the subcommand's row.
     Reveals,
+    /// The Sentinel port offers it. Read from the subcommand's row.
+    OnSentinelPort,
     /// The subcommand that lists the others.
     Help,
 }

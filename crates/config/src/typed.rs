@@ -301,6 +301,30 @@ config! {
     forward_port: u16 = "forward-port",
     /// The same with TLS.
     forward_tls_port: u16 = "forward-tls-port",
+    /// Forwarding port that refuses writes, and reads from the nearest copy, which may be stale; 0 = none.
+    reader_port: u16 = "reader-port",
+    /// Reader port with TLS; 0 = none.
+    reader_tls_port: u16 = "reader-tls-port",
+    /// TCP port on which a cluster node answers like a Sentinel; 0 = none.
+    sentinel_port: u16 = "sentinel-port",
+    /// Sentinel port with TLS; 0 = none.
+    sentinel_tls_port: u16 = "sentinel-tls-port",
+    /// What Sentinel clients are told instead of forward-port; 0 = that port.
+    forward_announce_port: u16 = "forward-announce-port",
+    /// What Sentinel clients are told instead of forward-tls-port; 0 = that port.
+    forward_announce_tls_port: u16 = "forward-announce-tls-port",
+    /// What Sentinel clients are told instead of reader-port; 0 = that port.
+    reader_announce_port: u16 = "reader-announce-port",
+    /// What Sentinel clients are told instead of reader-tls-port; 0 = that port.
+    reader_announce_tls_port: u16 = "reader-announce-tls-port",
+    /// What Sentinel clients are told instead of sentinel-port; 0 = that port.
+    sentinel_announce_port: u16 = "sentinel-announce-port",
+    /// What Sentinel clients are told instead of sentinel-tls-port; 0 = that port.
+    sentinel_announce_tls_port: u16 = "sentinel-announce-tls-port",
+    /// The names of the cluster on the Sentinel port, separated by spaces.
+    sentinel_names: String = "sentinel-names",
+    /// Look-ups on the Sentinel port need no login.
+    sentinel_anonymous: bool = "sentinel-anonymous",
     /// Milliseconds that a forwarded request waits for an owner; 0 = twice the node timeout.
     forward_timeout: u64 = "forward-timeout",
     /// A forwarded MULTI without WATCH may be split by slot.

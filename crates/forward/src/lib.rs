@@ -9,6 +9,7 @@
 
 pub mod buffer;
 mod combine;
+pub mod copies;
 pub mod frame;
 pub mod gather;
 pub mod info;

@@ -33,6 +33,8 @@ pub struct Profile {
     pub is_resp3: bool,
     /// CLIENT NO-TOUCH.
     pub no_touch: bool,
+    /// The client uses the reader port.
+    pub is_reader: bool,
     /// The options of CLIENT TRACKING ON, if the client tracks keys.
     pub tracking: Option<Vec<Vec<u8>>>,
 }
@@ -190,6 +192,9 @@ impl Link {
     fn set_up(&mut self, profile: &Profile) {
         if profile.db != 0 {
             self.add_step(Step::Other, &[b"SELECT", profile.db.to_string().as_bytes()]);
+        }
+        if profile.is_reader {
+            self.add_step(Step::Other, &[b"READONLY"]);
         }
         if profile.no_touch {
             self.add_step(Step::Other, &[b"CLIENT", b"NO-TOUCH", b"ON"]);

@@ -10,6 +10,7 @@ pub mod health;
 pub mod limits;
 mod lookups;
 pub mod outcome;
+mod ports;
 pub mod queue;
 pub mod recorder;
 pub mod rights;

@@ -55,8 +55,16 @@ impl Server {
     /// Runs `larder up`, whose first node listens on `port`, and returns at once. Dropping it stops the nodes as
     /// Ctrl-C does. Its further ports are off unless the command names them, because their defaults may belong to other tests.
     pub fn launch_cluster(mut command: Command, port: u16) -> io::Result<Server> {
-        const FURTHER_PORTS: &[&str] =
-            &["--forward-port", "--forward-tls-port", "--http-port", "--memcached-port"];
+        const FURTHER_PORTS: &[&str] = &[
+            "--forward-port",
+            "--forward-tls-port",
+            "--http-port",
+            "--memcached-port",
+            "--reader-port",
+            "--reader-tls-port",
+            "--sentinel-port",
+            "--sentinel-tls-port",
+        ];
         for option in FURTHER_PORTS {
             if command.get_args().all(|given| given != *option) {
                 command.args([option, "0"]);

@@ -28,6 +28,7 @@ const EXCEPTIONS: &[(&str, &[&str], &str)] = &[
     ("server/src/control/command.rs", &["info"], OWN_WORDS),
     ("server/src/control/config.rs", &["get", "set"], OWN_WORDS),
     ("server/src/control/debug.rs", &["set"], OWN_WORDS),
+    ("server/src/control/sentinel.rs", &["failover"], OWN_WORDS),
     ("server/src/control/functions.rs", &["dump", "restore"], OWN_WORDS),
     ("server/src/control/settings.rs", &["dump", "restore"], OWN_WORDS),
     (

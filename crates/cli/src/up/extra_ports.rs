@@ -47,6 +47,30 @@ pub const EXTRA_PORTS: &[ExtraPort] = &[
         announce: |address| format!("For clients without cluster support: rediss://{address}"),
     },
     ExtraPort {
+        option: "reader-port",
+        value: |config| config.reader_port,
+        default: 5379,
+        announce: |address| format!("For reads that may be stale: redis://{address}"),
+    },
+    ExtraPort {
+        option: "reader-tls-port",
+        value: |config| config.reader_tls_port,
+        default: 5379,
+        announce: |address| format!("For reads that may be stale: rediss://{address}"),
+    },
+    ExtraPort {
+        option: "sentinel-port",
+        value: |config| config.sentinel_port,
+        default: 26379,
+        announce: |address| format!("For Sentinel clients: {address}"),
+    },
+    ExtraPort {
+        option: "sentinel-tls-port",
+        value: |config| config.sentinel_tls_port,
+        default: 26379,
+        announce: |address| format!("For Sentinel clients, with TLS: {address}"),
+    },
+    ExtraPort {
         option: "http-port",
         value: |config| config.http_port,
         default: 8000,

@@ -5,7 +5,7 @@ use std::fmt;
 use larder_base::{Rng, Slot};
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::{ExtraFields, NodeLine, NodesConf};
-use larder_cluster::roster::{Candidate, Entry, KEEPERS_MIN, Saved, place_keepers};
+use larder_cluster::roster::{Candidate, Entry, KEEPERS_MIN, Mode, Saved, place_keepers};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::network::{Network, Ports};
@@ -75,7 +75,7 @@ pub struct Layout {
     /// All nodes: the primaries first, then their first replicas, and so on.
     pub nodes: Vec<Node>,
     shards: usize,
-    /// The first roster, in no-loss mode.
+    /// The first roster, if the cluster begins with keepers.
     roster: Option<Saved>,
     rng: Rng,
 }
@@ -110,8 +110,13 @@ impl Layout {
         Ok(Layout { nodes, shards: usize::from(shards), roster: None, rng })
     }
 
-    /// Lets a new cluster begin in no-loss mode.
-    pub fn plan_no_loss(&mut self) -> Result<(), String> {
+    /// Whether only keepers let this cluster fail over: of one or two primaries, the survivors are no majority.
+    pub fn needs_keepers(&self) -> bool {
+        self.shards < 3 && self.nodes.len() >= KEEPERS_MIN
+    }
+
+    /// Lets a new cluster begin with keepers.
+    pub fn plan_keepers(&mut self, mode: Mode) -> Result<(), String> {
         let candidates = self.nodes.iter().map(|node| Candidate {
             id: node.id,
             domain: &node.zone,
@@ -125,7 +130,7 @@ impl Layout {
             Entry::new(node.id, node.id, node.shard as u64 + 1, self.slots_of(node.shard))
         });
         let entries = entries.collect();
-        self.roster = Some(Saved::for_new_cluster(self.rng.next_u64(), keepers, entries));
+        self.roster = Some(Saved::for_new_cluster(self.rng.next_u64(), mode, keepers, entries));
         Ok(())
     }
 

@@ -36,7 +36,7 @@ pub struct Network {
     /// The addresses of `bind` that this machine has.
     bind: Vec<String>,
     /// Each option that sets a port, with its value for the first node.
-    first: [(&'static str, u16); 9],
+    first: [(&'static str, u16); 15],
     extra: Vec<Extra>,
 }
 
@@ -84,6 +84,12 @@ impl Network {
             ("cluster-announce-client-port", config.cluster_announce_client_port),
             ("cluster-announce-client-tls-port", config.cluster_announce_client_tls_port),
             ("replica-announce-port", config.replica_announce_port),
+            ("forward-announce-port", config.forward_announce_port),
+            ("forward-announce-tls-port", config.forward_announce_tls_port),
+            ("reader-announce-port", config.reader_announce_port),
+            ("reader-announce-tls-port", config.reader_announce_tls_port),
+            ("sentinel-announce-port", config.sentinel_announce_port),
+            ("sentinel-announce-tls-port", config.sentinel_announce_tls_port),
         ];
         let extra = |kind: &'static ExtraPort| Extra {
             kind,

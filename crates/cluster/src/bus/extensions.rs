@@ -3,6 +3,7 @@
 //!
 //! Type 4 is a client address in Valkey and a cluster secret in Redis 8. The payload tells them apart; the secret is ignored.
 
+use super::services::ServiceNotice;
 use super::upkeep::UpkeepNotice;
 use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, is_name};
 use crate::node_id::NodeId;
@@ -19,6 +20,7 @@ const ZONE: u16 = 8;
 /// Larder's own types begin here, far from those of Redis and Valkey.
 const UPKEEP: u16 = 0x4C00;
 const REMOVED: u16 = 0x4C01;
+const SERVICES: u16 = 0x4C02;
 
 /// Length of an extension without its payload.
 const HEAD_BYTES: usize = 8;
@@ -48,6 +50,8 @@ pub struct Extensions {
     pub upkeep: Option<UpkeepNotice>,
     /// The forgotten nodes that an operator has removed.
     pub removed: Vec<NodeId>,
+    /// The sender's further ports, and the state of its copy.
+    pub services: Option<ServiceNotice>,
 }
 
 /// Which extensions a peer understands. Every version ignores others, but some log a warning for each.
@@ -94,6 +98,9 @@ impl Extensions {
         if let Some(notice) = self.upkeep {
             add(ExtensionSet::Larder, UPKEEP, &notice.encode());
         }
+        if let Some(notice) = self.services {
+            add(ExtensionSet::Larder, SERVICES, &notice.encode());
+        }
         for id in &self.removed {
             add(ExtensionSet::Larder, REMOVED, id.as_bytes());
         }
@@ -129,6 +136,7 @@ impl Extensions {
             FORGOTTEN => self.forgotten.extend(forgotten(payload)),
             SHARD_ID => self.shard_id = payload.get(..NodeId::LEN).and_then(NodeId::parse),
             UPKEEP => self.upkeep = UpkeepNotice::decode(payload),
+            SERVICES => self.services = ServiceNotice::decode(payload),
             REMOVED => self.removed.extend(payload.get(..NodeId::LEN).and_then(NodeId::parse)),
             _ => {}
         }

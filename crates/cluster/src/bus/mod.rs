@@ -12,6 +12,7 @@ mod encode;
 mod extensions;
 mod introduction;
 mod reader;
+mod services;
 mod upkeep;
 
 pub use decode::{Malformed, decode};
@@ -19,6 +20,7 @@ pub use encode::{encode, encode_light_publish};
 pub use extensions::{ExtensionSet, Extensions};
 pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
 pub use reader::{BadStream, FrameReader, SenderState};
+pub use services::ServiceNotice;
 pub use upkeep::UpkeepNotice;
 
 use std::fmt;

@@ -50,6 +50,7 @@ fn heartbeat() -> Body {
         zone: "zone-a".to_owned(),
         forgotten: vec![(id(8), 60)],
         shard_id: Some(id(9)),
+        services: Some(ServiceNotice { serves_copy: true, ..ServiceNotice::default() }),
         upkeep: Some(UpkeepNotice {
             balances: true,
             busy: false,

@@ -11,7 +11,7 @@ use super::departed::Departed;
 use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event};
 use super::faults::Faults;
-use super::following::Following;
+use super::following::{Following, Lag};
 use super::keeping::Keeping;
 use super::links::Links;
 use super::manual_failover::{Handover, ManualFailover};
@@ -84,6 +84,7 @@ pub struct Core {
     pub(super) ending: bool,
     pub(super) handover: Option<Handover>,
     pub(super) following: Following,
+    pub(super) lag: Lag,
     pub(super) availability: Availability,
     pub(super) stats: Stats,
     pub(super) faults: Faults,
@@ -134,6 +135,7 @@ impl Core {
             ending: false,
             handover: None,
             following: Following::default(),
+            lag: Lag::default(),
             availability: Availability::new(now),
             stats: Stats::default(),
             faults: Faults::default(),

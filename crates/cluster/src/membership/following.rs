@@ -68,6 +68,14 @@ pub(super) struct Following {
     pub doubted: Option<Millis>,
 }
 
+/// How far a replica is behind its primary.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lag {
+    /// An offset of the primary that the replica has yet to reach, and since when it knows that offset.
+    pub target: Option<(u64, Millis)>,
+    pub is_too_long: bool,
+}
+
 impl Core {
     /// This node has a new primary, or none. `common` is the offset up to which both are known to have the same data.
     pub(super) fn begin_following(&mut self, common: Option<u64>) {
@@ -114,6 +122,11 @@ impl Core {
             return self.recovery_offset().unwrap_or(self.data.offset);
         }
         self.data.offset.min(self.following.offset_max.unwrap_or(u64::MAX))
+    }
+
+    /// Whether this process has been in sync with its present primary.
+    pub(super) const fn has_synced(&self) -> bool {
+        self.following.offset_max.is_none()
     }
 
     fn has_data_to_keep(&self) -> bool {

@@ -4,18 +4,61 @@
 //! A replica of this version is asked to start a manual failover. Other kinds know no such request: the primary pauses writes,
 //! waits until the replica has all of them, and then reports its own failure.
 
+use larder_base::time::Millis;
+
 use super::action::LogLevel;
 use super::core::Core;
-use super::event::{FailoverKind, ShutdownStep};
+use super::event::{Event, FailoverKind, ShutdownStep};
 use super::manual_failover::Handover;
 use super::node::{Node, NodeKey};
 use crate::bus::{Body, Kind, status};
+use crate::node_id::NodeId;
+
+/// Why a planned failover does not begin. The text is the error reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SwitchRefusal {
+    /// One is under way.
+    #[error("INPROG Failover already in progress")]
+    InProgress,
+    /// No replica is in sync and may be promoted.
+    #[error("NOGOODSLAVE No suitable replica to promote")]
+    NoReplica,
+    /// This node cannot start it.
+    #[error("ERR This node cannot take over. Send SENTINEL FAILOVER to the node of the primary")]
+    WrongNode,
+}
 
 impl Core {
     /// Whether a handover is in progress. It ends when a replica has taken over, or when none can.
     #[must_use]
     pub const fn is_handing_over(&self) -> bool {
         self.handover.is_some()
+    }
+
+    /// Begins a planned failover of `primary`, which is this node or the one that it replicates.
+    ///
+    /// # Errors
+    /// Why nothing has begun.
+    pub fn switch_over(&mut self, now: Millis, primary: NodeId) -> Result<(), SwitchRefusal> {
+        self.handle(now, Event::Tick);
+        if self.manual.is_running() || self.election.is_some() {
+            return Err(SwitchRefusal::InProgress);
+        }
+        if primary == self.my_id() {
+            let successor =
+                self.choose_successor(None).filter(|it| it.reports(status::REPLICATING));
+            let key = successor.ok_or(SwitchRefusal::NoReplica)?.key;
+            self.send_to(key, Body::ManualFailover);
+        } else {
+            let is_fit = self.followed_node().is_some_and(|node| node.id == primary)
+                && self.data.primary_link_up
+                && self.abstention().is_none();
+            if !is_fit || self.start_manual_failover(FailoverKind::Coordinated).is_err() {
+                return Err(SwitchRefusal::WrongNode);
+            }
+        }
+        self.settle();
+        Ok(())
     }
 
     pub(super) fn shutdown_step(&mut self, step: ShutdownStep) {
@@ -80,15 +123,15 @@ impl Core {
         )
     }
 
-    /// The primary of this replica shuts down and asks it to take over.
+    /// The primary of this replica asks it to take over.
     pub(super) fn handover_requested(&mut self) {
         if self.settings.replica_no_failover || self.ending || self.manual.is_running() {
             return;
         }
         let line = match self.start_manual_failover(FailoverKind::Coordinated) {
-            Ok(()) => "The primary is shutting down. This replica takes over.".to_owned(),
+            Ok(()) => "The primary asks to be replaced. This replica takes over.".to_owned(),
             Err(error) => {
-                format!("The primary is shutting down. This replica cannot take over: {error}")
+                format!("The primary asks to be replaced. This replica cannot take over: {error}")
             }
         };
         self.log(LogLevel::Notice, line);

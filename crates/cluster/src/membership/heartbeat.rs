@@ -104,6 +104,7 @@ impl Core {
         let left = |until: &Millis| u64::try_from(until.since(now) / 1000).unwrap_or(0);
         let forgotten = self.forgotten.iter().map(|(id, until)| (*id, left(until)));
         extensions.forgotten = forgotten.filter(|(_, secs)| *secs > 0).collect();
+        extensions.services = self.members.me.services;
         self.announce_upkeep(&mut extensions);
         Body::Heartbeat { kind, gossip, extensions }
     }

@@ -186,14 +186,19 @@ impl Members {
 
     /// The members as clients are told of them, ascending by id, each with its [place](Members::place).
     pub fn show(&mut self, settings: &Settings) -> Vec<(usize, Arc<RoutingNode>)> {
-        let show = |node: &Node| (!node.handshake).then(|| Arc::new(node.for_clients(settings)));
-        for (shown, node) in self.shown.iter_mut().zip(&self.others) {
+        let mut all = std::mem::take(&mut self.shown);
+        let show = |node: &Node| {
+            let primary = node.primary().and_then(|key| self.get(key)).map(|primary| primary.id);
+            (!node.handshake).then(|| Arc::new(node.for_clients(settings, primary)))
+        };
+        for (shown, node) in all.iter_mut().zip(&self.others) {
             if shown.is_none() {
                 *shown = show(node);
             }
         }
         // This node itself is changed anywhere.
         let me = show(&self.me);
+        self.shown = all;
         let places = self.by_id.iter().filter_map(|key| self.place(*key));
         places.filter_map(|at| Some((at, self.shown.get(at).unwrap_or(&me).clone()?))).collect()
     }

@@ -62,6 +62,7 @@ mod replica_migration;
 mod restore;
 mod seeds;
 mod send_queue;
+mod services;
 mod settings;
 mod slot_exports;
 mod slot_imports;
@@ -78,11 +79,13 @@ pub use event::{
     Command, DataReport, Event, FailoverKind, Fault, LinkId, ShutdownStep, SlotChange,
 };
 pub use following::SyncRefusal;
+pub use handover::SwitchRefusal;
 pub use held_settings::SettingsPeer;
 pub use keeping::RosterStatus;
 pub use query::{Asker, Query, Value};
 pub use recovery::NotReady;
 pub use send_queue::{CONTROL_BYTES_MAX, QueueFull, SendQueue};
+pub use services::{Contact, Voters};
 pub use settings::{EndpointType, NoLossSettings, Seed, Settings, UpkeepSettings};
 
 /// Longest time between two ticks, in milliseconds.

@@ -7,7 +7,9 @@ use larder_base::time::Millis;
 use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
 use crate::SlotSet;
-use crate::bus::{Address, ExtensionSet, Extensions, SettingsSummary, UpkeepNotice, flags, status};
+use crate::bus::{
+    Address, ExtensionSet, Extensions, ServiceNotice, SettingsSummary, UpkeepNotice, flags, status,
+};
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
 use crate::routing::{Ports, RoutingNode};
@@ -112,6 +114,8 @@ pub(super) struct Node {
     pub one_way_since: Option<Millis>,
     /// What its last heartbeat announced for balancing and for the replacement of lost nodes.
     pub upkeep: Option<UpkeepNotice>,
+    /// What it announced about its further ports and its copy.
+    pub services: Option<ServiceNotice>,
     /// The address that it had before another node answered there.
     pub former_host: Address,
     /// Whether it is a keeper; `None` while keepers are off.
@@ -162,6 +166,7 @@ impl Node {
             inbound: None,
             one_way_since: None,
             upkeep: None,
+            services: None,
             former_host: Address::default(),
             keeper: None,
             stamp: Stamp::default(),
@@ -270,7 +275,7 @@ impl Node {
     }
 
     /// All that clients are told of it.
-    pub fn for_clients(&self, settings: &Settings) -> RoutingNode {
+    pub fn for_clients(&self, settings: &Settings, primary: Option<NodeId>) -> RoutingNode {
         RoutingNode {
             id: self.id,
             endpoint: self.endpoint(settings, false).map(str::to_owned),
@@ -283,6 +288,11 @@ impl Node {
             is_replica: self.is_replica(),
             is_failed: self.is_failed(),
             zone: self.about.zone.clone(),
+            hostname: self.about.hostname.clone(),
+            primary,
+            is_keeper: self.keeper == Some(true),
+            services: self.services.map(|notice| notice.ports),
+            serves_copy: self.services.is_some_and(|notice| notice.serves_copy),
         }
     }
 

@@ -46,7 +46,7 @@ pub(super) struct Output {
     /// The routing table may have changed.
     pub table_changed: bool,
     /// What it says of the nodes besides may have changed.
-    nodes_changed: bool,
+    pub nodes_changed: bool,
     /// Slots that are none of this shard's have another owner.
     owners_changed: bool,
     /// When it was last derived.
@@ -142,6 +142,7 @@ impl Core {
         self.review_imports();
         self.review_departed();
         self.update_state();
+        self.review_services();
         self.persist();
         self.publish_orders(true);
         let changed = self.replication_source() != self.followed();

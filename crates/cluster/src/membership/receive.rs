@@ -433,6 +433,7 @@ impl Core {
         for (id, secs) in std::mem::take(&mut about.forgotten) {
             self.forget_on_request(id, secs);
         }
+        self.learn_services(key, &mut about);
         self.learn_upkeep(key, &mut about);
         if self.members.me.primary() == Some(key) && self.members.me.about.shard_id.is_none() {
             self.members.me.about.shard_id = about.shard_id;

@@ -1,6 +1,7 @@
 //! The options of a cluster node, as the core needs them. Names and defaults are those of redis.conf.
 
 use crate::bus::ClusterSecret;
+use crate::routing::ServicePorts;
 
 /// What clients are told as the address of a node (`cluster-preferred-endpoint-type`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub struct Settings {
     pub announce_client_tls_port: u16,
     /// `availability-zone`, or empty.
     pub zone: String,
+    /// The forwarding, reader and Sentinel ports, as announced.
+    pub services: ServicePorts,
     /// `cluster-preferred-endpoint-type`.
     pub endpoint_type: EndpointType,
     /// `cluster-require-full-coverage`.
@@ -128,6 +131,7 @@ impl Default for Settings {
             announce_client_port: 0,
             announce_client_tls_port: 0,
             zone: String::new(),
+            services: ServicePorts::default(),
             endpoint_type: EndpointType::Ip,
             require_full_coverage: true,
             allow_replica_migration: true,

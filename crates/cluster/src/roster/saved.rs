@@ -100,13 +100,18 @@ impl Life {
 }
 
 impl Saved {
-    /// The state of every node of a cluster that has never run, and is to begin in no-loss mode. `founding` is random.
+    /// The state of every node of a cluster that has never run, and is to begin with keepers. `founding` is random.
     #[must_use]
-    pub fn for_new_cluster(founding: u64, keepers: Vec<NodeId>, mut entries: Vec<Entry>) -> Saved {
+    pub fn for_new_cluster(
+        founding: u64,
+        mode: Mode,
+        keepers: Vec<NodeId>,
+        mut entries: Vec<Entry>,
+    ) -> Saved {
         let number = entries.iter().map(|entry| entry.term).max().unwrap_or(0).saturating_add(1);
         entries.iter_mut().for_each(|entry| entry.version = number);
         let founding = founding.max(1);
-        let roster = Roster { founding, number, mode: Mode::NoLoss, keepers, entries };
+        let roster = Roster { founding, number, mode, keepers, entries };
         Saved { roster: Some(Arc::new(roster)), ..Saved::default() }
     }
 

@@ -45,11 +45,8 @@ const OF_ROLE: [&str; 5] = ["masterauth", "masteruser", "save", "appendonly", "a
 
 /// Whether each node needs its own value of this option.
 pub fn is_per_node(name: &str) -> bool {
-    find(name).is_some_and(|(_, row, _)| {
-        PER_NODE.contains(&row.name)
-            || row.name.starts_with("cluster-announce-")
-            || row.name.starts_with("replica-announce-")
-    })
+    find(name)
+        .is_some_and(|(_, row, _)| PER_NODE.contains(&row.name) || row.name.contains("-announce-"))
 }
 
 /// Whether nodes that work together should have the same value of this option. Ports, paths and options without an

@@ -115,6 +115,10 @@ pub enum Service {
     Resp,
     /// RESP. In a cluster, such a request is forwarded.
     Forwarding,
+    /// Like `Forwarding`, but only reads, from the nearest copy.
+    Reader,
+    /// The commands of a Sentinel.
+    Sentinel,
     /// memcached's protocols. In a cluster, requests are forwarded.
     Memcached,
 }

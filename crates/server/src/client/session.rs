@@ -43,6 +43,8 @@ pub struct Session {
     pub remote: Remote,
     /// How the session takes part in forwarding.
     pub via: Via,
+    /// Which requests its port takes.
+    pub port: PortRole,
     /// The user, and how far the client has authenticated.
     pub login: Login,
     /// Selected database.
@@ -105,6 +107,17 @@ pub enum Via {
     Link,
 }
 
+/// Which requests a session's port takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortRole {
+    /// All but those for a Sentinel.
+    General,
+    /// No writes. Reads may use a replica's copy. The links that carry such a client's requests have this role too.
+    Reader,
+    /// Only those for a Sentinel.
+    Sentinel,
+}
+
 /// The identity of a session.
 pub struct Login {
     /// The user that the client is logged in as; `None` = the server itself, which may do everything.
@@ -117,8 +130,11 @@ pub struct Login {
     pub wrong_passwords: u8,
     /// Since when the client may have to show the password.
     pub unknown_since: Millis,
-    /// The client has authenticated, and no limit concerns its requests. It caches the verdict of `dispatch::limits`.
-    pub is_cleared: bool,
+    /// The role of the client's port, once the client has authenticated and no limit concerns its requests. It caches the verdict
+    /// of `dispatch::limits`, so that one comparison serves three gates.
+    pub cleared: Option<PortRole>,
+    /// The client came to the Sentinel port while `sentinel-anonymous` was on.
+    pub is_optional: bool,
     /// How the session counts against its user's limits.
     pub standing: Standing,
     /// Its place in the reserve, if it came when `maxclients` was reached.
@@ -306,13 +322,15 @@ impl Session {
             id,
             remote,
             via: Via::Direct,
+            port: PortRole::General,
             login: Login {
                 user: None,
                 is_limited: false,
                 authenticated,
                 wrong_passwords: 0,
                 unknown_since: now,
-                is_cleared: authenticated,
+                cleared: authenticated.then_some(PortRole::General),
+                is_optional: false,
                 standing: Standing::Exempt,
                 guest: None,
             },
@@ -395,15 +413,20 @@ impl Session {
         if !keeps_standing {
             self.set_standing(Standing::Unknown);
         }
-        self.login.is_cleared = false;
+        self.login.cleared = None;
         self.login.is_limited = !user.is_unlimited();
         self.login.user = Some(user);
+    }
+
+    /// Changes which requests the session may send.
+    pub fn set_port(&mut self, port: PortRole) {
+        (self.port, self.login.cleared) = (port, None);
     }
 
     /// Changes how the session counts against its user's limits. The requests so far stay with the former user.
     pub fn set_standing(&mut self, standing: Standing) {
         self.report_requests();
-        (self.login.standing, self.login.is_cleared) = (standing, false);
+        (self.login.standing, self.login.cleared) = (standing, None);
     }
 
     /// The session's share in its user's limits and figures, if it counts.
@@ -434,7 +457,7 @@ impl Session {
 
     /// Has the next request pass the gate of the limits again, if the user has been given a rate.
     pub fn review_limits(&mut self) {
-        self.login.is_cleared &= !self.has_rate();
+        self.login.cleared = self.login.cleared.filter(|_| !self.has_rate());
     }
 
     /// The name of the client's user.

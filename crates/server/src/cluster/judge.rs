@@ -8,7 +8,7 @@ use larder_engine::reporting::Ready;
 use super::host::ClusterHost;
 use crate::blocking::Waiter;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
-use crate::client::session::Session;
+use crate::client::session::{PortRole, Session};
 
 pub(crate) const TRY_AGAIN: Rejection = Rejection::Elsewhere(Redirect::Split);
 pub(crate) const DOWN: Rejection = Rejection::Unserved(Unserved::Down);
@@ -35,6 +35,10 @@ pub fn of_waiting(
         return Err(DOWN);
     }
     if table.is_own(slot) || (session.modes.reads_here && !writes && table.is_copied(slot)) {
+        return Ok(());
+    }
+    let is_readable = |key: &Vec<u8>| table.is_copy_readable(Slot::of_key(key));
+    if session.port == PortRole::Reader && waiter.keys.iter().all(is_readable) {
         return Ok(());
     }
     // A slot that is taken over is served to those who were sent here.

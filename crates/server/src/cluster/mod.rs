@@ -16,6 +16,7 @@
 //! - [`operators`]: balancing waits while an operator's command is connected;
 //! - `held_settings`: the members, as the settings' state machine needs them;
 //! - [`no_loss`]: keepers and no-loss mode;
+//! - [`sentinel`]: the events and figures of the Sentinel port;
 //! - [`conf_file`]: nodes.conf on disk.
 
 pub mod bus;
@@ -37,6 +38,7 @@ pub mod peer;
 mod region_moves;
 pub mod reporting;
 pub mod resolver;
+pub mod sentinel;
 pub mod settings;
 pub mod shard_functions;
 pub mod slot_export;
@@ -71,6 +73,7 @@ use self::operators::Operators;
 use self::outbox::{Outbox, Published};
 use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
+use crate::client::session::PortRole;
 use crate::system::clock::{now, uptime};
 
 /// What workers ask of the bus thread.
@@ -92,6 +95,10 @@ pub struct Cluster {
     on: bool,
     /// The slots whose requests are served without a closer look: all of them outside of a cluster.
     open: AtomicSlotSet,
+    /// The slots that the reader port reads from this replica's copy.
+    copied: AtomicSlotSet,
+    /// The table that the subscribers of the Sentinel port know.
+    announced: Mutex<Option<Arc<RoutingTable>>>,
     table: RwLock<Arc<RoutingTable>>,
     /// The core's latest table. It becomes `table` once nodes.conf is written.
     newest: RwLock<Arc<RoutingTable>>,
@@ -132,6 +139,8 @@ impl Cluster {
         Cluster {
             on,
             open: AtomicSlotSet::new(&open),
+            copied: AtomicSlotSet::new(&SlotSet::new()),
+            announced: Mutex::default(),
             table: RwLock::new(Arc::new(RoutingTable::empty())),
             newest: RwLock::new(Arc::new(RoutingTable::empty())),
             core: Mutex::default(),
@@ -167,6 +176,23 @@ impl Cluster {
     /// Whether that holds for all slots.
     pub fn are_all_open(&self) -> bool {
         self.open.is_full()
+    }
+
+    /// Whether a port reads a slot from this replica's copy without a closer look.
+    #[inline]
+    pub fn is_copy_open(&self, port: PortRole, slot: u16) -> bool {
+        port == PortRole::Reader && self.copied.contains(slot)
+    }
+
+    /// Whether a port serves a slot from this node's data, as a primary or as a replica.
+    #[inline]
+    pub fn is_open_to(&self, port: PortRole, slot: u16) -> bool {
+        self.is_open(slot) || self.is_copy_open(port, slot)
+    }
+
+    /// Whether that holds for all slots.
+    pub fn are_all_open_to(&self, port: PortRole) -> bool {
+        self.are_all_open() || port == PortRole::Reader && self.copied.is_full()
     }
 
     /// Whether reads and writes may be answered at this moment of the system's clock. After a process pause or a partition
@@ -392,6 +418,10 @@ impl Cluster {
             }
         }
         self.open.store(&open);
+        let has_copy =
+            table.state == ClusterState::Ok && table.myself().is_some_and(|it| it.serves_copy);
+        let slots = (0..).map_while(Slot::new).take_while(|_| has_copy);
+        self.copied.store(&slots.filter(|slot| table.is_copy_readable(*slot)).collect());
         *self.table.write() = table;
     }
 }

@@ -2,6 +2,7 @@
 
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::membership::{NoLossSettings, Seed, Settings, UpkeepSettings};
+use larder_cluster::routing::{Ports, ServicePorts};
 
 use crate::config::{self, Config, EndpointType};
 
@@ -24,6 +25,7 @@ pub fn settings(config: &Config) -> Settings {
         announce_client_port: config.cluster_announce_client_port,
         announce_client_tls_port: config.cluster_announce_client_tls_port,
         zone: config.availability_zone.clone(),
+        services: services(config),
         endpoint_type: match config.cluster_preferred_endpoint_type {
             EndpointType::Ip => larder_cluster::membership::EndpointType::Ip,
             EndpointType::Hostname => larder_cluster::membership::EndpointType::Hostname,
@@ -43,6 +45,24 @@ pub fn settings(config: &Config) -> Settings {
         },
         log_details: matches!(config.loglevel, config::LogLevel::Debug | config::LogLevel::Verbose),
         upkeep: upkeep(config),
+    }
+}
+
+fn services(config: &Config) -> ServicePorts {
+    let port = |own: u16, announced: u16| if own == 0 || announced == 0 { own } else { announced };
+    ServicePorts {
+        forward: Ports {
+            plain: port(config.forward_port, config.forward_announce_port),
+            tls: port(config.forward_tls_port, config.forward_announce_tls_port),
+        },
+        reader: Ports {
+            plain: port(config.reader_port, config.reader_announce_port),
+            tls: port(config.reader_tls_port, config.reader_announce_tls_port),
+        },
+        sentinel: Ports {
+            plain: port(config.sentinel_port, config.sentinel_announce_port),
+            tls: port(config.sentinel_tls_port, config.sentinel_announce_tls_port),
+        },
     }
 }
 

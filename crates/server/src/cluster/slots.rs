@@ -162,6 +162,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
             .for_each(|slot| server.node().key_stats.slots.forget(slot));
     }
     server.cluster().install(table);
+    super::sentinel::publish_events(server, states);
     for state in states.iter_mut() {
         for client in
             state.clients.iter_mut().filter_map(|client_slot| client_slot.client.as_deref_mut())

@@ -95,7 +95,7 @@ const CLIENT: &[Command] = &[
         arity: 2,
         since: "2.6.9",
         summary: "Name of this connection.",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     Command {
         name: "getredir",
@@ -109,7 +109,7 @@ const CLIENT: &[Command] = &[
         arity: 2,
         since: "5.0.0",
         summary: "Number of this connection.",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     import_guard::ROW,
     Command {
@@ -186,7 +186,7 @@ const CLIENT: &[Command] = &[
         since: "7.2.0",
         summary: "Tells the server which library talks to it.",
         usage: "<LIB-NAME libname | LIB-VER libver>",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     Command {
         name: "setname",
@@ -195,7 +195,7 @@ const CLIENT: &[Command] = &[
         since: "2.6.9",
         summary: "Names this connection.",
         usage: "connection-name",
-        ..SUB.with(Rules::LOCAL)
+        ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     Command {
         name: "tracking",

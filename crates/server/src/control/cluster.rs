@@ -14,7 +14,7 @@ use larder_commands::rules::{Replay, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_protocol::reply::Reply;
 
-use crate::client::session::Session;
+use crate::client::session::{PortRole, Session, Via};
 use crate::cluster::Request;
 use crate::cluster::slot_words::{PATIENCE, set_slot_of, slot, text};
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -59,7 +59,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "readonly",
             summary: "Lets a client that follows redirections read from a replica.",
-            ..ALWAYS.with(Rules::LOCAL)
+            ..ALWAYS.with(Rules::LOCAL.and(Special::Auxiliary))
         },
         |call, _| reads_here(call, true),
     ),
@@ -73,7 +73,11 @@ fn reads_here(call: &mut Call<'_, '_, '_>, on: bool) -> Result<(), CommandError>
     if !call.session.modes.redirects && !call.sees_cluster() {
         return Err(DISABLED);
     }
-    call.session.modes.reads_here = on;
+    match call.session.via {
+        // The link carries the requests of a client of the reader port.
+        Via::Link if on => call.session.set_port(PortRole::Reader),
+        Via::Link | Via::Direct | Via::Forwarding => call.session.modes.reads_here = on,
+    }
     call.reply().ok();
     Ok(())
 }

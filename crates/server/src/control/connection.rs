@@ -7,7 +7,7 @@ use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
 
 use super::operator;
-use crate::client::session::{ReplyMode, Standing, Via};
+use crate::client::session::{PortRole, ReplyMode, Standing, Via};
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::{limits, rights};
 use crate::pubsub::{Address, Space};
@@ -35,6 +35,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: "[message]",
             ..BASE.with(
                 Rules::LOCAL
+                    .and(Special::OnSentinelPort)
                     .replay(Replay::Heartbeat)
                     .and(Special::WhileSubscribed)
                     .and(Special::SelfContained)
@@ -61,7 +62,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             complexity: "O(N) where N is the number of passwords of the user",
             summary: "Authenticates the connection.",
             usage: "[username] password",
-            ..BASE.with(Rules::LOCAL.secrets(Secrets::From(1)).and(Special::BesideScript))
+            ..BASE.with(
+                Rules::LOCAL
+                    .and(Special::OnSentinelPort)
+                    .secrets(Secrets::From(1))
+                    .and(Special::BesideScript),
+            )
         },
         auth,
     ),
@@ -72,7 +78,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "6.0.0",
             summary: "Chooses the protocol version, and may authenticate and name the connection.",
             usage: "[protover [AUTH username password] [SETNAME clientname]]",
-            ..BASE.with(Rules::LOCAL.secrets(Secrets::Login).and(Special::BesideScript))
+            ..BASE.with(
+                Rules::LOCAL
+                    .and(Special::OnSentinelPort)
+                    .secrets(Secrets::Login)
+                    .and(Special::BesideScript),
+            )
         },
         hello,
     ),
@@ -94,6 +105,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             summary: "Closes the connection.",
             ..BASE.with(
                 Rules::LOCAL
+                    .and(Special::OnSentinelPort)
                     .and(Special::NotQueued)
                     .and(Special::WhileSubscribed)
                     .and(Special::BesideScript),
@@ -238,7 +250,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     if let Some((user, password)) = login {
         authenticate(call, args.at(0), user, password)?;
     }
-    if !call.session.login.authenticated {
+    if !call.session.login.authenticated && !call.session.login.is_optional {
         return Err(CommandError::text(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \
              <proto> AUTH <user> <pass> option can be used to authenticate the client and select the \
@@ -250,14 +262,15 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         operator::review(call.runner.server, call.session);
     }
     call.session.version = version;
+    let is_sentinel = call.session.port == PortRole::Sentinel;
     let id = call.session.id;
     let mode = if call.sees_cluster() { "cluster" } else { "standalone" };
-    let follows =
-        call.runner.server.replication.is_replica() && call.session.via != Via::Forwarding;
+    let follows = call.session.port == PortRole::Reader
+        || call.runner.server.replication.is_replica() && call.session.via != Via::Forwarding;
     let config = call.runner.server.node.config();
-    let zone = &config.availability_zone;
+    let zone = if is_sentinel { "" } else { config.availability_zone.as_str() };
     let mut reply = call.reply();
-    reply.map(if zone.is_empty() { 7 } else { 8 });
+    reply.map(6 + usize::from(!is_sentinel) + usize::from(!zone.is_empty()));
     let text = |reply: &mut Reply<'_>, name: &str, value: &str| {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
@@ -268,6 +281,12 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     reply.integer(if version == Version::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");
     reply.integer(i64::try_from(id).unwrap_or(i64::MAX));
+    if is_sentinel {
+        text(&mut reply, "mode", "sentinel");
+        reply.bulk(b"modules");
+        reply.array(0);
+        return Ok(());
+    }
     text(&mut reply, "mode", mode);
     text(&mut reply, "role", if follows { "replica" } else { "master" });
     reply.bulk(b"modules");

@@ -10,7 +10,7 @@ use larder_protocol::encode::encode_command;
 
 use super::bad_subcommand;
 use crate::client::names::Names;
-use crate::client::session::Via;
+use crate::client::session::{PortRole, Via};
 use crate::cluster::outbox::Published;
 use crate::dispatch::gates;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -46,8 +46,12 @@ const SHARD_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, "not_key")];
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
-        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]")
-            .with(Rules::LOCAL.touches(Touches::Channels).and(Special::WhileSubscribed)),
+        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]").with(
+            Rules::LOCAL
+                .and(Special::OnSentinelPort)
+                .touches(Touches::Channels)
+                .and(Special::WhileSubscribed),
+        ),
         |call, args| subscribe(call, args, Space::Channel, "subscribe"),
     ),
     ControlCommand::new(
@@ -58,7 +62,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Listens to patterns of channels.",
             "pattern [pattern ...]",
         )
-        .with(Rules::LOCAL.touches(Touches::ChannelPatterns).and(Special::WhileSubscribed)),
+        .with(
+            Rules::LOCAL
+                .and(Special::OnSentinelPort)
+                .touches(Touches::ChannelPatterns)
+                .and(Special::WhileSubscribed),
+        ),
         |call, args| subscribe(call, args, Space::Pattern, "psubscribe"),
     ),
     ControlCommand::new(
@@ -83,7 +92,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Stops listening to channels.",
             "[channel [channel ...]]",
         )
-        .with(Rules::LOCAL.and(Special::WhileSubscribed)),
+        .with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::WhileSubscribed)),
         |call, args| unsubscribe(call, args, Space::Channel, "unsubscribe"),
     ),
     ControlCommand::new(
@@ -94,7 +103,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Stops listening to patterns.",
             "[pattern [pattern ...]]",
         )
-        .with(Rules::LOCAL.and(Special::WhileSubscribed)),
+        .with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::WhileSubscribed)),
         |call, args| unsubscribe(call, args, Space::Pattern, "punsubscribe"),
     ),
     ControlCommand::new(
@@ -244,7 +253,8 @@ fn subscribe(
             .subscriptions
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
-        if fresh {
+        // The Sentinel port has channels of its own, see `cluster::sentinel`.
+        if fresh && call.session.port != PortRole::Sentinel {
             let mut registry = call.runner.server.node.engine.pubsub.write();
             match call.session.via {
                 Via::Link => registry.subscribe_relay(space, name, who),

@@ -6,7 +6,7 @@ use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::rules::{Merge, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
-use crate::client::session::{Role, Via};
+use crate::client::session::{PortRole, Role, Via};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::replication::failover_state::Wanted;
@@ -49,12 +49,16 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             categories: &["@admin", "@dangerous"],
             summary: "The part that this server plays in replication.",
-            ..BASE.with(Rules::LOCAL)
+            ..BASE.with(Rules::LOCAL.and(Special::OnSentinelPort))
         },
         |call, _| {
             let server = call.runner.server;
             let as_primary = call.session.via == Via::Forwarding;
-            show::role(server, &mut call.reply(), as_primary);
+            match call.session.port {
+                PortRole::General => show::role(server, &mut call.reply(), as_primary),
+                PortRole::Reader => super::reader::role(call),
+                PortRole::Sentinel => super::sentinel::role(call),
+            }
             Ok(())
         },
     ),

@@ -24,6 +24,7 @@ use larder_script::{
 
 use super::named;
 use crate::client::codec;
+use crate::client::session::PortRole;
 use crate::dispatch::gates::OUT_OF_MEMORY;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::routing;
@@ -290,6 +291,12 @@ fn run(
     let is_read_only = entry.is_some_and(|entry| entry.command.flags.has(Flags::READONLY));
     let flags = code.flags();
     let (keys, values) = args.from(3).split_at(keys);
+    let declares_writes = !flags.has(ScriptFlags::COMPATIBLE) && !flags.has(ScriptFlags::NO_WRITES);
+    if declares_writes && call.session.port == PortRole::Reader {
+        // An entry node must pass this error on, and not try another node.
+        call.session.running.has_run_script = true;
+        return Err(crate::replication::READ_ONLY_FAULT);
+    }
     check(call, flags, is_read_only, keys).inspect_err(|_| show_to_monitors(call, args))?;
     let explores = !is_alone && extent == Extent::Named;
     let only = explores.then(|| server.node.engine.keyspace.explore(Some(slot_wait::patience())));

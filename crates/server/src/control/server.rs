@@ -8,7 +8,7 @@ use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_store::DbIndex;
 
 use super::config::config;
-use crate::client::session::Via;
+use crate::client::session::{PortRole, Via};
 use crate::config::REDIS_VERSION;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save_state::SaveError;
@@ -132,7 +132,8 @@ pub const COMMANDS: &[ControlCommand] = &[
             categories: &["@dangerous"],
             summary: "Facts and figures of the server, in sections.",
             usage: "[section [section ...]]",
-            ..BASE.with(Rules::LOCAL.forwarding(Forwarding::SumKeyspace))
+            ..BASE
+                .with(Rules::LOCAL.and(Special::OnSentinelPort).forwarding(Forwarding::SumKeyspace))
         },
         info,
         |_| true,
@@ -300,9 +301,16 @@ fn shutdown(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
 }
 
 fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    if call.session.port == PortRole::Sentinel {
+        super::sentinel::info(call, args);
+        return Ok(());
+    }
     let mut text = info::text(&observe::snapshot(call), args);
     if call.session.via == Via::Forwarding {
         text = larder_forward::info::as_lone_server(&text);
+    }
+    if call.session.port == PortRole::Reader {
+        text = super::reader::as_replica(call, &text);
     }
     call.reply().verbatim(text.as_bytes());
     Ok(())

@@ -11,7 +11,7 @@ use larder_engine::registry::Registry;
 use super::{
     acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
     migrate, modules, observe, persistence, pubsub, regions, replication, scripting, search,
-    server, settings, transactions,
+    sentinel, server, settings, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;
@@ -39,6 +39,7 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
         replication::COMMANDS,
         scripting::COMMANDS,
         search::COMMANDS,
+        sentinel::COMMANDS,
         settings::COMMANDS,
         transactions::COMMANDS,
     ]

@@ -15,8 +15,8 @@ use super::gates::{self, OUT_OF_MEMORY};
 use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
-use super::{limits, rights};
-use crate::client::session::{ReplyMode, Session};
+use super::{limits, ports, rights};
+use crate::client::session::{PortRole, ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
 use crate::server::Server;
@@ -51,7 +51,7 @@ impl CommandRunner<'_> {
             if attempt == Attempt::Resumed && !gate.can_close_meanwhile() {
                 continue;
             }
-            if gate == Gate::Limits && !session.login.is_cleared {
+            if gate == Gate::Limits && session.login.cleared.is_none() {
                 limits::claim(self.server, session, Some(request))?;
             }
             if gate == Gate::Memory {
@@ -89,6 +89,8 @@ pub(super) enum Gate {
     Pause,
     /// The user's ACL rules.
     Rights,
+    /// The reader and Sentinel ports take only some commands.
+    Port,
     /// Slot ownership and the state of the cluster.
     Cluster,
     /// A subscribed RESP2 connection may send only a few commands.
@@ -122,11 +124,12 @@ impl Opening {
 
 impl Gate {
     /// The order decides which error a request gets if several gates are closed.
-    pub(super) const ALL: [Gate; 11] = [
+    pub(super) const ALL: [Gate; 12] = [
         Gate::Limits,
         Gate::Login,
         Gate::Pause,
         Gate::Rights,
+        Gate::Port,
         Gate::Cluster,
         Gate::Subscription,
         Gate::Memory,
@@ -165,7 +168,9 @@ impl Gate {
                     return Err(if is_routine { Stop::Barred } else { Stop::Paused });
                 }
             }
+            Gate::Rights if session.login.is_limited && gates::is_public(session, entry, args) => {}
             Gate::Rights => rights::check_request(server, client, request, now)?,
+            Gate::Port => ports::check(session, entry, args)?,
             Gate::Cluster => {
                 let is_alone = attempt == Attempt::Resumed;
                 return Ok(Some(routing::of_request(server, session, request, now, is_alone)?));
@@ -191,10 +196,21 @@ impl Gate {
     /// Which of a session's requests pass this gate at present. An answer that depends on the request or on the moment
     /// belongs into [`Pass::admits`].
     #[inline(always)]
-    fn opening(self, server: &Server, session: &Session, restrictions: RestrictionSet) -> Opening {
+    fn opening(
+        self,
+        server: &Server,
+        session: &Session,
+        port: PortRole,
+        restrictions: RestrictionSet,
+    ) -> Opening {
         match self {
             // Only a session that has authenticated is cleared, so one test serves both gates.
-            Gate::Limits | Gate::Login => Opening::unless(!session.login.is_cleared),
+            Gate::Limits | Gate::Login => Opening::unless(session.login.cleared != Some(port)),
+            Gate::Port => match port {
+                PortRole::General => Opening::ReadsAndWrites,
+                PortRole::Reader => Opening::Reads,
+                PortRole::Sentinel => Opening::Closed,
+            },
             Gate::Pause => Opening::unless(restrictions.has_any(HOLDING)),
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
@@ -228,6 +244,7 @@ impl Gate {
             Gate::Pause | Gate::Rights | Gate::Cluster | Gate::State => true,
             Gate::Limits
             | Gate::Login
+            | Gate::Port
             | Gate::Subscription
             | Gate::Memory
             | Gate::Monitor
@@ -258,9 +275,15 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// Asks every gate.
+    /// Asks every gate. The pass is closed on the reader and Sentinel ports, so the other ports pay nothing for those.
     #[inline]
     pub fn issue(server: &Server, session: &Session) -> Pass {
+        Pass::on_port(server, session, PortRole::General)
+    }
+
+    /// Asks every gate. The pass is closed unless the session's port has this role.
+    #[inline(always)]
+    pub fn on_port(server: &Server, session: &Session, port: PortRole) -> Pass {
         let restrictions = server.node.engine.restrictions.current();
         // The compiler does not unroll a loop over the gates, which then costs 1 % of a pipelined GET. A new gate fails to
         // compile here until it is asked too.
@@ -269,6 +292,7 @@ impl Pass {
             login,
             pause,
             rights,
+            role,
             cluster,
             subscription,
             memory,
@@ -278,17 +302,18 @@ impl Pass {
             storage,
         ] = Gate::ALL;
         let opening = Opening::unless(needs_usual_path(server, session, restrictions))
-            .min(limits.opening(server, session, restrictions))
-            .min(login.opening(server, session, restrictions))
-            .min(pause.opening(server, session, restrictions))
-            .min(rights.opening(server, session, restrictions))
-            .min(cluster.opening(server, session, restrictions))
-            .min(subscription.opening(server, session, restrictions))
-            .min(memory.opening(server, session, restrictions))
-            .min(state.opening(server, session, restrictions))
-            .min(monitor.opening(server, session, restrictions))
-            .min(transaction.opening(server, session, restrictions))
-            .min(storage.opening(server, session, restrictions));
+            .min(limits.opening(server, session, port, restrictions))
+            .min(login.opening(server, session, port, restrictions))
+            .min(pause.opening(server, session, port, restrictions))
+            .min(rights.opening(server, session, port, restrictions))
+            .min(role.opening(server, session, port, restrictions))
+            .min(cluster.opening(server, session, port, restrictions))
+            .min(subscription.opening(server, session, port, restrictions))
+            .min(memory.opening(server, session, port, restrictions))
+            .min(state.opening(server, session, port, restrictions))
+            .min(monitor.opening(server, session, port, restrictions))
+            .min(transaction.opening(server, session, port, restrictions))
+            .min(storage.opening(server, session, port, restrictions));
         Pass { opening, restrictions }
     }
 
@@ -318,7 +343,7 @@ impl Pass {
         let is_admitted = self.opening
             >= if writes { Opening::ReadsAndWrites } else { Opening::Reads }
             && server.node.engine.restrictions.current() == self.restrictions
-            && server.cluster.is_open(at.slot)
+            && (server.cluster.is_open(at.slot) || reads_copy(server, session, at))
             && server.cluster.is_before_deadline(now)
             && !(writes && server.node.is_out_of_memory())
             && (!session.login.is_limited
@@ -328,6 +353,13 @@ impl Pass {
         }
         is_admitted
     }
+}
+
+/// Whether a client of the reader port may use this replica's copy of a key.
+#[cold]
+#[inline(never)]
+fn reads_copy(server: &Server, session: &Session, at: Located) -> bool {
+    server.cluster.is_copy_open(session.port, at.slot)
 }
 
 /// Apart from the loops of the short paths, which most users run without it.

@@ -53,7 +53,12 @@ impl Audit<'_> {
         for _ in 0..TRIES {
             closed = Gate::ALL.into_iter().find(is_closed);
             if closed.is_none()
-                || !Pass::issue(server, session).admits(server, session, self.request, now)
+                || !Pass::on_port(server, session, session.port).admits(
+                    server,
+                    session,
+                    self.request,
+                    now,
+                )
             {
                 return;
             }

@@ -7,13 +7,14 @@ use larder_commands::Args;
 use larder_commands::rules::Forwarding;
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
+use larder_engine::restrictions::Restriction;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
 use super::queue;
-use crate::client::session::{Multi, Session};
+use crate::client::session::{Multi, PortRole, Session};
 use crate::server::Server;
 
 /// Where a request runs.
@@ -37,7 +38,11 @@ pub(super) fn of_request(
     {
         return Site::Here;
     }
-    let here = Here { server, is_serving: server.cluster.is_before_deadline(now) };
+    // The routing table learns a moment later that a sync has begun.
+    let lacks_copy =
+        server.node.engine.restrictions.has_any([Restriction::Loading, Restriction::Stale]);
+    let port = if lacks_copy { PortRole::General } else { session.port };
+    let here = Here { server, port, is_serving: server.cluster.is_before_deadline(now) };
     let is_here = match &session.multi {
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
@@ -50,16 +55,17 @@ pub(super) fn of_request(
 /// This node, at one moment.
 struct Here<'s> {
     server: &'s Server,
+    port: PortRole,
     is_serving: bool,
 }
 
 impl Here<'_> {
     fn has_slot(&self, slot: Slot) -> bool {
-        self.is_serving && self.server.cluster.is_open(slot.get())
+        self.is_serving && self.server.cluster.is_open_to(self.port, slot.get())
     }
 
     fn has_all_slots(&self) -> bool {
-        self.is_serving && self.server.cluster.are_all_open()
+        self.is_serving && self.server.cluster.are_all_open_to(self.port)
     }
 
     /// Keys that merely happen to share this node do not count: the next slot move would break the program that relies on it.
@@ -80,6 +86,8 @@ impl Here<'_> {
             Route::Primary => {
                 let table = self.server.cluster.table();
                 table.role == Role::Primary && !table.own_slots.is_empty()
+                    || self.port == PortRole::Reader
+                        && table.myself().is_some_and(|it| it.serves_copy)
             }
         }
     }

@@ -16,7 +16,7 @@ use super::runner::CommandRunner;
 use super::{queue, rights, routing};
 use crate::client::codec;
 use crate::client::rejection::{Redirect, Rejection};
-use crate::client::session::{Multi, Session, Via};
+use crate::client::session::{Multi, PortRole, Session, Via};
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
 use crate::server::held_settings::needs_settings;
@@ -54,9 +54,21 @@ pub(super) fn flags_of(entry: Entry, args: Args<'_>) -> Flags {
 /// A client that has not authenticated may send only the commands that need no login.
 #[inline]
 pub fn check_login(session: &Session, entry: Entry, args: Args<'_>) -> Result<(), CommandError> {
-    match session.login.authenticated || flags_of(entry, args).has(Flags::NO_AUTH) {
+    match session.login.authenticated
+        || flags_of(entry, args).has(Flags::NO_AUTH)
+        || is_public(session, entry, args)
+    {
         true => Ok(()),
         false => Err(NO_AUTH),
+    }
+}
+
+/// Whether `sentinel-anonymous` allows a request without a login, and therefore to every user.
+#[inline]
+pub(super) fn is_public(session: &Session, entry: Entry, args: Args<'_>) -> bool {
+    session.login.is_optional && {
+        let row = entry.command.row(args);
+        row.rules.has(Special::OnSentinelPort) && !row.flags.has(Flags::ADMIN)
     }
 }
 
@@ -120,7 +132,8 @@ pub fn check_state(
     let restrictions = server.node.engine.restrictions.current();
     let is_restricted =
         restrictions.has_any(REFUSING_READS) || restrictions.has_any(REFUSING_WRITES);
-    if !session.modes.redirects && !is_restricted {
+    // A Sentinel has no data, so it answers PING whatever the state of this node's is.
+    if !session.modes.redirects && !is_restricted || session.port == PortRole::Sentinel {
         return Ok(());
     }
     let ended = ended(session, entry);
@@ -322,7 +335,8 @@ pub(super) fn is_web_request(args: Args<'_>) -> bool {
     args.is(0, "POST") || args.is(0, "Host:")
 }
 
-fn unknown_command(args: Args<'_>) -> CommandError {
+/// The reply to a command that does not exist on the client's port.
+pub fn unknown_command(args: Args<'_>) -> CommandError {
     let name = cut(args.at(0), limits::ERROR_ECHO_BYTES_MAX);
     // Clients that probe for a module look for the words "unknown command".
     let is_of_search = name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"ft."));

@@ -1,6 +1,6 @@
 //! The gate for the limits of a user, and for the connections in the reserve beyond `maxclients`.
 //!
-//! A session that has its place and no rate to keep is *cleared* (`Login::is_cleared`), and does not come here again until its
+//! A session that has its place and no rate to keep is *cleared* (`Login::cleared`), and does not come here again until its
 //! user or the limits change. So users without limits pay nothing for them.
 //!
 //! Applications, operators and other nodes often share the user `default`. The limits are meant for the applications, so they
@@ -104,7 +104,7 @@ pub(super) fn claim(
         session.set_standing(Standing::Metered(meter));
     }
     let is_settled = charge(server, session, purpose)?;
-    session.login.is_cleared = is_settled && session.login.guest.is_none();
+    session.login.cleared = (is_settled && session.login.guest.is_none()).then_some(session.port);
     Ok(())
 }
 

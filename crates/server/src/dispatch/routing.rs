@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::forwarding::{self, Site};
 use super::queue;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
-use crate::client::session::{Session, Via};
+use crate::client::session::{PortRole, Session, Via};
 use crate::cluster::judge::{DOWN, TRY_AGAIN, UNSERVED};
 use crate::request::Request;
 use crate::server::Server;
@@ -96,7 +96,7 @@ pub fn of_writing_script(server: &Server, key: &[u8]) -> Result<(), Rejection> {
 
 /// Whether a session may use keys of several slots together here: it sees one server, and this node serves all slots.
 pub fn takes_any_keys(server: &Server, session: &Session) -> bool {
-    session.via != Via::Direct && server.cluster.are_all_open()
+    session.via != Via::Direct && server.cluster.are_all_open_to(session.port)
 }
 
 /// What a request, or a transaction as a whole, wants.
@@ -254,7 +254,8 @@ fn look_closer(
             Some(_) | None => Ok(Verdict::Served),
         };
     }
-    if own {
+    let is_readable = |(slot, ..): &(Slot, DbIndex, &[u8])| table.is_copy_readable(*slot);
+    if own || session.port == PortRole::Reader && wanted.slots.iter().all(is_readable) {
         return Ok(Verdict::Served);
     }
     // Messages to a shard reach all its nodes.

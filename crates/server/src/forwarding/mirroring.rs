@@ -23,7 +23,7 @@ use super::links::Channel;
 use super::network::ClientNetwork;
 use super::{Forwarder, Turn};
 use crate::client::connection::Client;
-use crate::client::session::{Session, Via};
+use crate::client::session::{PortRole, Session, Via};
 use crate::node::client_slots::WorkerState;
 use crate::tracking::{Mode, Tracker};
 
@@ -270,6 +270,7 @@ fn profile_of(session: &Session) -> Profile {
         db: session.db.0,
         is_resp3,
         no_touch,
+        is_reader: session.port == PortRole::Reader,
         tracking: session.tracker.as_deref().map(tracking_options),
     }
 }

@@ -1,5 +1,7 @@
 //! Chooses the link for each part of one client's requests.
 
+mod reader;
+
 use std::sync::Arc;
 
 use larder_base::Slot;
@@ -84,10 +86,8 @@ impl ClientNetwork<'_> {
         }
         Ok(id)
     }
-}
 
-impl Network for ClientNetwork<'_> {
-    fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
+    fn choose_link(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
         let id = match self.find(part, redirect) {
             Ok(id) => id,
             Err(Unavailable::Unreachable) => return Choice::Unreachable,
@@ -107,6 +107,15 @@ impl Network for ClientNetwork<'_> {
                 Ok(()) => Choice::Link(id, channel.key.node),
                 Err(text) => Choice::Refused(text),
             },
+        }
+    }
+}
+
+impl Network for ClientNetwork<'_> {
+    fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
+        match self.state.profile.as_ref().is_some_and(|profile| profile.is_reader) {
+            true => self.choose_for_reader(part, redirect),
+            false => self.choose_link(part, redirect),
         }
     }
 

@@ -19,6 +19,7 @@ use super::view::Known;
 use super::{Forwarder, Turn, search};
 use crate::client::codec;
 use crate::client::connection::Client;
+use crate::client::session::PortRole;
 use crate::control::scripting::{Code, may_need_several_nodes};
 use crate::dispatch::forwarding::requests_of;
 use crate::dispatch::queue::{self, words_of};
@@ -29,6 +30,7 @@ use crate::telemetry::stats::Stats;
 /// Whether a request must wait for its client's pending replies. `at` is where its only key lies, if that is known.
 pub fn must_wait(
     server: &Server,
+    port: PortRole,
     pending: &Queue,
     (entry, at): (Option<Entry>, Option<Located>),
     args: Args<'_>,
@@ -39,7 +41,8 @@ pub fn must_wait(
     let Some(entry) = entry else { return false };
     // During a slow script a stand-in serves the links, and cannot reach the script's client.
     let overtakes = |slot: Slot| {
-        server.cluster.is_open(slot.get()) && (entry.runs_scripts || pending.is_busy_with(slot))
+        server.cluster.is_open_to(port, slot.get())
+            && (entry.runs_scripts || pending.is_busy_with(slot))
     };
     match at.and_then(|at| Slot::new(at.slot)) {
         Some(slot) if entry.one_key && !entry.command.flags.has(Flags::BLOCKING) => overtakes(slot),
@@ -104,6 +107,7 @@ impl Forwarder {
                 }
                 connection.replies.push(plan, is_wanted, &mut session.out, deadline);
                 stats.forwarded += 1;
+                stats.reader_remote += u64::from(session.port == PortRole::Reader);
                 self.touch(token);
                 if entry.is_exec {
                     // EXEC ends the watch on the other node.

@@ -8,6 +8,7 @@ use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_cluster::routing::{ClusterState, RoutingNode, RoutingTable};
+use larder_forward::copies::Copies;
 use larder_forward::link::Login;
 use larder_forward::plan::{Options, Scripts};
 use larder_forward::queue::Directory;
@@ -24,6 +25,7 @@ const PATIENCE_MS_MIN: u64 = 5000;
 pub struct View {
     pub table: Arc<RoutingTable>,
     pub topology: Topology,
+    pub copies: Copies,
     pub config: Arc<Config>,
     revision: u64,
     /// How long a request waits for an owner, and a link for a reply.
@@ -64,7 +66,7 @@ impl View {
             .chain(topology.has_unassigned_slots().then_some(Outage::Unassigned))
             .chain((table.state != ClusterState::Ok).then_some(Outage::Down));
         let outages = outages.map(|outage| (outage, now)).collect();
-        View { topology, table, config, revision, patience_ms, outages }
+        View { topology, copies: Copies::of(&table), table, config, revision, patience_ms, outages }
     }
 
     /// Returns whether anything had changed.

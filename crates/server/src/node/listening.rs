@@ -18,6 +18,10 @@ pub const OPTIONS: &[&str] = &[
     "tls-port",
     "forward-port",
     "forward-tls-port",
+    "reader-port",
+    "reader-tls-port",
+    "sentinel-port",
+    "sentinel-tls-port",
     "memcached-port",
     "memcached-tls-port",
 ];
@@ -186,6 +190,10 @@ fn ports(config: &Config) -> impl Iterator<Item = (u16, Service, bool)> {
         (config.tls_port, Service::Resp, true),
         (config.forward_port, Service::Forwarding, false),
         (config.forward_tls_port, Service::Forwarding, true),
+        (config.reader_port, Service::Reader, false),
+        (config.reader_tls_port, Service::Reader, true),
+        (config.sentinel_port, Service::Sentinel, false),
+        (config.sentinel_tls_port, Service::Sentinel, true),
         (config.memcached_port, Service::Memcached, false),
         (config.memcached_tls_port, Service::Memcached, true),
     ];
@@ -202,6 +210,15 @@ fn open_tcp(
     config: &Config,
     tls: Option<&TlsConfig>,
 ) -> Result<(), String> {
+    let has = |wanted| ports(config).any(|(_, service, _)| service == wanted);
+    if !config.cluster_enabled && (has(Service::Reader) || has(Service::Sentinel)) {
+        return Err("reader-port, sentinel-port and their TLS forms need cluster-enabled yes. One shard is enough".to_owned());
+    }
+    if has(Service::Sentinel) && !has(Service::Forwarding) {
+        warning(
+            "WARNING: Sentinel clients cannot use this node as their primary. Set forward-port.",
+        );
+    }
     for (port, service, is_tls) in ports(config) {
         if !is_tls || tls.is_some() {
             open_port(inner, config, (port, service), tls.filter(|_| is_tls))?;

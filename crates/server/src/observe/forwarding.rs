@@ -7,6 +7,18 @@ use crate::observe::snapshot::Snapshot;
 
 /// The rows, which are part of the section Stats.
 pub const FORWARDING: &[Metric] = &[
+    Metric::counter(
+        "reader_local_reads",
+        Number,
+        "Reads on the reader port that this node answered from its own data.",
+        |s| in_cluster(s, s.stats.reader_local),
+    ),
+    Metric::counter(
+        "reader_remote_reads",
+        Number,
+        "Reads on the reader port that this node forwarded.",
+        |s| in_cluster(s, s.stats.reader_remote),
+    ),
     Metric::counter("forwarded_requests", Number, "Requests that this node forwarded.", |s| {
         in_cluster(s, s.stats.forwarded)
     }),

@@ -44,6 +44,10 @@ use crate::config::Config;
 use crate::durability::point::Point;
 use crate::system::clock::now;
 
+/// The reply to a write on a replica or on the reader port.
+pub const READ_ONLY_FAULT: CommandError =
+    CommandError::text("READONLY You can't write against a read only replica.");
+
 /// What may change; see [`Replication::state`].
 pub struct State {
     /// The history that the journal holds.
@@ -260,8 +264,6 @@ impl Replication {
     /// # Errors
     /// The reply to the request.
     pub fn check_role(&self, fresh: bool, writes: bool) -> Result<(), CommandError> {
-        const READ_ONLY_FAULT: CommandError =
-            CommandError::text("READONLY You can't write against a read only replica.");
         const STALE_FAULT: CommandError = CommandError::text(
             "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
         );

@@ -15,7 +15,7 @@ use super::held_settings::needs_settings;
 use crate::client::codec::Codec;
 use crate::client::connection::{Admitted, Client, Connection, Service};
 use crate::client::memcached::MemcachedCodec;
-use crate::client::session::{Session, Via};
+use crate::client::session::{PortRole, Session, Via};
 use crate::client::trunk::{Multiplexed, TrunkStream};
 use crate::node::functions::FunctionRegistry;
 use crate::node::script_flags::declares_writes;
@@ -92,7 +92,9 @@ impl Server {
             let line = match service {
                 Service::Memcached if is_denied => format!("SERVER_ERROR {text}\r\n"),
                 Service::Memcached => "ERROR Too many open connections\r\n".to_owned(),
-                Service::Resp | Service::Forwarding => format!("-{text}\r\n"),
+                Service::Resp | Service::Forwarding | Service::Reader | Service::Sentinel => {
+                    format!("-{text}\r\n")
+                }
             };
             // Best effort: the connection is closed anyway.
             let _ = stream.write(line.as_bytes());
@@ -127,7 +129,15 @@ impl Server {
         client.session.login.guest = refusal.map(|refusal| {
             self.node.connected.reserve.enter(id, &client.connection.stream, refusal, now)
         });
-        if service != Service::Resp && self.cluster.is_on() {
+        match service {
+            Service::Reader => client.session.set_port(PortRole::Reader),
+            Service::Sentinel => {
+                client.session.set_port(PortRole::Sentinel);
+                client.session.login.is_optional = self.node.config().sentinel_anonymous;
+            }
+            Service::Resp | Service::Forwarding | Service::Memcached => {}
+        }
+        if !matches!(service, Service::Resp | Service::Sentinel) && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
         }
         if service == Service::Memcached {

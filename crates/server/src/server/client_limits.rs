@@ -174,6 +174,7 @@ impl Limits {
     /// Whether a connection has been idle, or an unauthenticated client, for too long.
     pub fn overstays(&self, client: &Client, now: Millis) -> bool {
         if !client.session.login.authenticated
+            && !client.session.login.is_optional
             && now.since(client.session.login.unknown_since) > UNAUTHENTICATED_MS_MAX
         {
             return true;

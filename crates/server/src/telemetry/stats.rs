@@ -59,6 +59,8 @@ counters! {
     forward_failures: "Parts that were given up.",
     forward_unknown_outcomes: "Connections closed because a forwarded write got no reply.",
     forward_link_errors: "Forwarding links that failed.",
+    reader_local: "Reads on the reader port that this node answered.",
+    reader_remote: "Requests on the reader port that were forwarded.",
     turns: "Turns of the event loop.",
     turn_nanos: "Nanoseconds of them, without sleep.",
     command_nanos: "Of these, spent on running commands.",

@@ -387,7 +387,7 @@ impl Batch {
             ..RequestLimits::default()
         };
         let (limit, bytes) = match &client.session {
-            session if session.login.is_cleared => (REQUESTS_MAX, BYTES_MIN),
+            session if session.login.cleared.is_some() => (REQUESTS_MAX, BYTES_MIN),
             // The next request of an unauthenticated client is judged by what this one makes of it.
             session if !session.login.authenticated => (1, 0),
             // What the rate does not allow yet would be parsed again and again.

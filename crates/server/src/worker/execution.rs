@@ -11,10 +11,11 @@ use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
 use super::batch::{Batch, Parsed};
+use super::forwarding::is_local_read;
 use super::{HEAVY_MAX, Worker};
 use crate::client::codec;
 use crate::client::connection::{Client, Hold};
-use crate::client::session::{Session, Via};
+use crate::client::session::{PortRole, Session, Via};
 use crate::control::scripting::attendant::answer_beside_script;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
@@ -147,7 +148,10 @@ impl Worker {
         while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
             self.keep_time();
             batch.look_ahead(&self.server, done);
-            let next = self.run_short_paths(state, &mut client, batch, number, done, &mut pass);
+            let mut next = self.run_short_paths(state, &mut client, batch, number, done, &mut pass);
+            if next <= done && client.session.port == PortRole::Reader {
+                next = self.run_short_reads(state, &mut client, batch, number, done);
+            }
             if next > done {
                 done = next;
                 self.note_weight(0);
@@ -278,7 +282,14 @@ impl Worker {
         args: Args<'_>,
     ) -> Option<(Box<Client>, Ran)> {
         let pending = &client.connection.replies;
-        if !pending.is_empty() && must_wait(&self.server, pending, (parsed.entry, parsed.at), args)
+        if !pending.is_empty()
+            && must_wait(
+                &self.server,
+                client.session.port,
+                pending,
+                (parsed.entry, parsed.at),
+                args,
+            )
         {
             return Some((client, self.hold_for_replies()));
         }
@@ -322,6 +333,8 @@ impl Worker {
         if client.session.via != Via::Direct
             && let Some(entry) = parsed.entry
         {
+            state.stats.reader_local +=
+                u64::from(!is_refused && is_local_read(&client.session, entry));
             self.follow_up((&mut client, token), (entry, args), start);
         }
         if !is_refused {

@@ -16,7 +16,7 @@ use larder_store::{DbIndex, FastReads, INLINE_TEXT_MAX, Text};
 use super::batch::{Batch, Ordinary};
 use super::{TIME_AGE_MAX_NANOS, Worker, gating, writing};
 use crate::client::connection::Client;
-use crate::client::session::Session;
+use crate::client::session::{PortRole, Session, Via};
 use crate::dispatch::admission::{OneKey, Pass};
 use crate::dispatch::audit::Audit;
 use crate::dispatch::recorder::{CommandRecorder, CompletedCommand};
@@ -96,8 +96,27 @@ impl Streak<'_> {
 }
 
 impl Worker {
+    /// [`Worker::run_short_paths`] for a client of the reader port, which has a pass of its own and counts its reads.
+    #[inline(never)]
+    pub(super) fn run_short_reads(
+        &mut self,
+        state: &mut WorkerState,
+        client: &mut Client,
+        batch: &Batch,
+        piece: usize,
+        first: usize,
+    ) -> usize {
+        let pass = Pass::on_port(&self.server, &client.session, PortRole::Reader);
+        let next = self.run_short_paths(state, client, batch, piece, first, &mut Some(pass));
+        if client.session.via == Via::Forwarding {
+            state.stats.reader_local += (next - first) as u64;
+        }
+        next
+    }
+
     /// Runs the requests of a piece from `first` on for as long as they stay on one short path, and returns the number of the
     /// first that did not run. `pass` caches the verdict of the gates.
+    #[inline(always)]
     pub(super) fn run_short_paths(
         &mut self,
         state: &mut WorkerState,

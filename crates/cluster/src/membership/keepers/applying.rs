@@ -107,6 +107,7 @@ impl Core {
         for (key, keeper) in changed.map(|node| (node.key, wanted(node))).collect::<Vec<_>>() {
             if let Some(node) = self.members.get_mut(key) {
                 node.keeper = keeper;
+                self.output.nodes_changed = true;
             }
         }
     }

@@ -20,7 +20,7 @@ use super::attendant::Attendant;
 use super::memory::MemoryBudget;
 use crate::client::codec;
 use crate::client::rejection::{Rejection, Unserved};
-use crate::client::session::Via;
+use crate::client::session::{PortRole, Via};
 use crate::client::view::ClientView;
 use crate::control::transactions;
 use crate::dispatch::gates::{self, OUT_OF_MEMORY};
@@ -267,6 +267,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             return Err(OUT_OF_MEMORY);
         }
         let at_hard_times = sub.map_or(command.flags, |sub| sub.flags);
+        if self.call.session.port == PortRole::Reader && at_hard_times.has(Flags::WRITE) {
+            return Err(crate::replication::READ_ONLY_FAULT);
+        }
         let admitted = match goes_on {
             true => Ok(()),
             false => {

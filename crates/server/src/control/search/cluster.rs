@@ -19,7 +19,9 @@ pub(super) fn has_all_keys(
     args: Args<'_>,
 ) -> Result<bool, CommandError> {
     let cluster = &call.runner.server.cluster;
-    if !cluster.is_on() || cluster.are_all_open() && cluster.is_before_deadline(call.runner.now) {
+    if !cluster.is_on()
+        || cluster.are_all_open_to(call.session.port) && cluster.is_before_deadline(call.runner.now)
+    {
         return Ok(true);
     }
     if call.in_exec || call.session.via == Via::Link {

@@ -81,7 +81,10 @@ fn forwarding(
     );
     let has_indexes =
         map.iter().any(|(key, entry)| key.kind == Kind::INDEX && entry.value.is_some());
-    let is_used = has_indexes || after.config.forward_port != 0 || after.config.memcached_port != 0;
+    let is_used = has_indexes
+        || after.config.forward_port != 0
+        || after.config.reader_port != 0
+        || after.config.memcached_port != 0;
     if is_used { Err(text) } else { Ok(Some(text)) }
 }
 

@@ -1,0 +1,125 @@
+//! What the reader and Sentinel ports need from the bus: each node's further ports, and which replicas are fit to be read.
+//!
+//! A replica judges its own lag, by the time that it takes to reach the offsets in its primary's heartbeats. Those do not wait
+//! behind the replication stream.
+
+use super::core::Core;
+use super::node::{Health, Node, NodeKey};
+use crate::bus::{Extensions, Kind, ServiceNotice, status};
+use crate::node_id::NodeId;
+use crate::routing::Ports;
+
+/// A replica that is further behind serves no reader port. It also asks for its primary's offset this often.
+const LAG_MS_MAX: i64 = 1000;
+
+/// The figures of a node that change too often for the routing table.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Contact {
+    /// The age of the oldest unanswered ping, or 0.
+    pub ping_ms: i64,
+    /// The time since its last message.
+    pub silent_ms: i64,
+    /// The time since this process learned of it.
+    pub known_ms: i64,
+    /// Its replication offset.
+    pub offset: u64,
+    /// The epoch of its slots.
+    pub config_epoch: u64,
+}
+
+/// The nodes that decide a failover: the keepers, or else the primaries with slots.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Voters {
+    /// Their number.
+    pub all: usize,
+    /// How many of them answer.
+    pub reachable: usize,
+    /// How many make a majority.
+    pub quorum: usize,
+}
+
+impl Core {
+    /// The present figures of a member.
+    #[must_use]
+    pub fn contact(&self, id: NodeId) -> Option<Contact> {
+        let node = self.members.get(self.members.key_of(id)?)?;
+        Some(Contact {
+            ping_ms: node.ping_sent.map_or(0, |at| self.since(at)),
+            silent_ms: node.data_received.map_or(0, |at| self.since(at)),
+            known_ms: self.since(node.created),
+            offset: if id == self.my_id() { self.data.offset } else { node.offset.unwrap_or(0) },
+            config_epoch: node.config_epoch,
+        })
+    }
+
+    /// Counts the voters.
+    #[must_use]
+    pub fn voters(&self) -> Voters {
+        let own = usize::from(self.members.me.is_voter());
+        let reachable = self.members.overview().reachable_voters + own;
+        Voters { all: self.members.voters(), reachable, quorum: self.members.quorum() }
+    }
+
+    /// Tells all nodes at once if this node's notice has changed. Part of every event.
+    pub(super) fn review_services(&mut self) {
+        let primary = self.followed_node();
+        let notice = ServiceNotice {
+            ports: self.settings.services,
+            serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
+        };
+        let before = self.members.me.services.replace(notice);
+        if before != Some(notice) {
+            self.output.table_changed = true;
+            if before.is_some() {
+                self.broadcast_pong();
+            }
+        }
+    }
+
+    /// Takes the notice in a member's heartbeat.
+    pub(super) fn learn_services(&mut self, key: NodeKey, about: &mut Extensions) {
+        let Some(node) = self.members.get(key) else { return };
+        // A node that has just restarted sends none of Larder's extensions before it has heard this node.
+        let is_withheld = node.reports(status::PRESENT) && about.upkeep.is_none();
+        let ports = node.services.filter(|_| is_withheld).map(|known| known.ports);
+        let kept = ports.map(|ports| ServiceNotice { ports, ..ServiceNotice::default() });
+        let notice = about.services.take().or(kept);
+        if node.services != notice
+            && let Some(node) = self.members.get_mut(key)
+        {
+            node.services = notice;
+            self.output.nodes_changed = true;
+        }
+    }
+
+    fn has_reader_port(&self) -> bool {
+        self.settings.services.reader != Ports::default()
+    }
+
+    /// A copy stays in use while its primary is gone, since there is no newer one. It does not if only this node misses the primary.
+    fn is_current(&self, primary: &Node) -> bool {
+        let is_last_state = !self.is_linked(primary) && self.data.offset > 0;
+        self.has_synced()
+            && !self.lag.is_too_long
+            && primary.health != Health::Suspected
+            && (self.data.primary_link_up || is_last_state)
+    }
+
+    pub(super) fn measure_lag(&mut self) {
+        let Some(primary) = self.followed_node() else { return };
+        let (key, announced) = (primary.key, primary.offset.unwrap_or(0));
+        let is_old = primary.data_received.is_some_and(|at| self.since(at) >= LAG_MS_MAX);
+        if is_old && primary.ping_sent.is_none() && self.has_reader_port() {
+            self.send_ping(key, Kind::Ping);
+        }
+        let (target, since) = *self.lag.target.get_or_insert((announced, self.now));
+        let is_late = self.since(since) > LAG_MS_MAX;
+        // Another primary, or a restarted one, may have a lower offset.
+        if self.data.offset >= target.min(announced) {
+            self.lag.target = None;
+            self.lag.is_too_long &= is_late;
+        } else {
+            self.lag.is_too_long |= is_late;
+        }
+    }
+}
