@@ -19,6 +19,7 @@ use super::view::Known;
 use super::{Forwarder, Turn, search};
 use crate::client::codec;
 use crate::client::connection::Client;
+use crate::client::session::PortRole;
 use crate::control::scripting::{Code, may_need_several_nodes};
 use crate::dispatch::forwarding::requests_of;
 use crate::dispatch::queue::{self, words_of};
@@ -40,7 +41,8 @@ pub fn must_wait(
     let Some(entry) = entry else { return false };
     // During a slow script a stand-in serves the links, and cannot reach the script's client.
     let is_early = |slot: Slot, runs_script: bool| {
-        server.cluster.is_open(slot.get()) && (runs_script || pending.is_busy_with(slot))
+        server.cluster.is_open_to(session.port, slot.get())
+            && (runs_script || pending.is_busy_with(slot))
     };
     let overtakes = |slot: Slot| is_early(slot, entry.runs_scripts);
     let (row, watches) = (entry.command, session.watches.changed.is_some());
@@ -119,14 +121,18 @@ impl Forwarder {
                 if connection.codec.is_memcached() {
                     deadline = *connection.forwarding.get_deadline.get_or_insert(deadline);
                 }
-                let reads_pass = self.view.config.cluster_allow_reads_when_down;
-                let caller = Caller { worker: self.worker, token, reads_pass };
-                connection.replies.share_line(&turn.server.cluster.line, caller);
+                // The reader port may be stale, so it does not wait for writes that have no owner.
+                if session.port != PortRole::Reader {
+                    let reads_pass = self.view.config.cluster_allow_reads_when_down;
+                    let caller = Caller { worker: self.worker, token, reads_pass };
+                    connection.replies.share_line(&turn.server.cluster.line, caller);
+                }
                 connection.replies.push(plan, is_wanted, &mut session.out, deadline);
                 if session.delivery.wrote {
                     connection.replies.note_write();
                 }
                 stats.forwarded += 1;
+                stats.reader_remote += u64::from(session.port == PortRole::Reader);
                 self.touch(token);
                 if entry.is_exec {
                     // EXEC ends the watch on the other node.

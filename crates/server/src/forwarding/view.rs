@@ -8,6 +8,7 @@ use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_cluster::routing::{ClusterState, RoutingNode, RoutingTable};
+use larder_forward::copies::Copies;
 use larder_forward::link::Login;
 use larder_forward::plan::{Options, Scripts};
 use larder_forward::queue::Directory;
@@ -26,6 +27,7 @@ pub struct View {
     /// The node's own table. It differs from `table` after a removal.
     installed: Arc<RoutingTable>,
     pub topology: Topology,
+    pub copies: Copies,
     pub config: Arc<Config>,
     revision: u64,
     /// How long a request waits for an owner, and a link for a reply.
@@ -72,7 +74,8 @@ impl View {
             .chain(topology.has_unassigned_slots().then_some(Outage::Unassigned))
             .chain((table.state != ClusterState::Ok).then_some(Outage::Down));
         let outages = outages.map(|outage| (outage, now)).collect();
-        View { topology, table, installed, config, revision, patience_ms, outages }
+        let copies = Copies::of(&table);
+        View { topology, copies, table, installed, config, revision, patience_ms, outages }
     }
 
     /// Returns whether anything had changed.
