@@ -275,16 +275,20 @@ impl Engine {
         self.send_to_shard(channel, payload, |_| true)
     }
 
-    /// The same for a message from another node of the shard, which has relayed it to forwarding clients itself.
-    pub fn deliver_to_shard(&self, channel: &[u8], payload: &[u8]) -> usize {
-        self.send_to_shard(channel, payload, |kind| kind == Subscriber::Direct)
+    /// The same for a message from another node of the shard. `is_relayed`: that node sends it to forwarding clients itself.
+    pub fn deliver_to_shard(&self, channel: &[u8], payload: &[u8], is_relayed: bool) -> usize {
+        self.send_to_shard(channel, payload, |kind| match kind {
+            Subscriber::Direct => true,
+            Subscriber::Forwarding => !is_relayed,
+            Subscriber::Relay => false,
+        })
     }
 
     fn send_to_shard(
         &self,
         channel: &[u8],
         payload: &[u8],
-        hears: fn(Subscriber) -> bool,
+        hears: impl Fn(Subscriber) -> bool,
     ) -> usize {
         let pubsub = self.pubsub.read();
         let [_, _, shards] = &pubsub.spaces;

@@ -141,7 +141,8 @@ impl Core {
         match (body, header) {
             (Body::Fail(failed), _) => self.fail_received(key, failed),
             (Body::Publish { channel, message, sharded }, _) => {
-                self.push(Action::Deliver { channel, message, sharded });
+                let is_relayed = self.members.get(key).is_some_and(|node| node.services.is_some());
+                self.push(Action::Deliver { is_relayed, channel, message, sharded });
             }
             (Body::VoteRequest, Some(header)) => {
                 // It may have become a replica after its last heartbeat: it says so here, too.

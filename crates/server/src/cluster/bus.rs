@@ -416,9 +416,9 @@ impl Bus {
             Action::AwaitOffset(offset) => {
                 server.cluster().awaited_offset.store(offset, Ordering::SeqCst);
             }
-            Action::Deliver { channel, message, sharded } => {
+            Action::Deliver { is_relayed, channel, message, sharded } => {
                 match sharded {
-                    true => server.engine().deliver_to_shard(&channel, &message),
+                    true => server.engine().deliver_to_shard(&channel, &message, is_relayed),
                     false => server.engine().publish(&channel, &message),
                 };
             }

@@ -189,16 +189,6 @@ impl Links {
         self.plain.keys().any(|key| key.node == node && key.profile.user.as_deref() == Some(user))
     }
 
-    /// Whether a client's subscriptions on a node are known to depend on that node's slots.
-    pub fn lacks_standby(&self, token: u64, node: NodeId) -> bool {
-        let ids = self.by_client.get(&token).into_iter().flatten();
-        ids.filter_map(|id| self.channels.get(id)).any(|Channel { key, link, .. }| {
-            (key.lane, key.node) == (Lane::Subscriptions, node)
-                && link.is_ready()
-                && !link.stands_by()
-        })
-    }
-
     /// Finds the link with this key, or begins to open it.
     pub fn open(&mut self, turn: Turn<'_>, view: &View, key: Key) -> Result<LinkId, Unavailable> {
         if let Some(id) = self.by_key.get(&key) {

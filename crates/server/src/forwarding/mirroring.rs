@@ -209,7 +209,11 @@ impl Forwarder {
             self.other_primaries().map(|node| (node, events.clone())).collect();
         let (table, mut all) = (&self.view.table, events);
         for name in shard_channels.iter() {
-            let on_owner = table.owner(Slot::of_key(name)).and_then(|it| present.get_mut(&it.id));
+            let slot = Slot::of_key(name);
+            // The bus brings the messages of an older node of this shard.
+            let owner =
+                table.owner(slot).filter(|it| it.services.is_some() || !table.is_copied(slot));
+            let on_owner = owner.and_then(|it| present.get_mut(&it.id));
             for Subscriptions([.., names]) in on_owner.into_iter().chain([&mut all]) {
                 names.insert(name.clone());
             }
@@ -227,11 +231,10 @@ impl Forwarder {
     /// Whether a shard message from this link may also come over another one. A node that cannot stand by relays the messages
     /// of its whole shard, so where one is involved, only the owner's link counts.
     pub(super) fn may_be_doubled(&mut self, id: LinkId, channel: &[u8]) -> bool {
-        let owner = self.view.table.owner(Slot::of_key(channel)).map(|node| node.id);
-        let Some(Channel { key, link, .. }) = self.links.get(id) else { return false };
-        let (node, client, stands_by) = (key.node, key.client, link.stands_by());
-        let is_old = |(token, owner)| self.links.lacks_standby(token, owner);
-        owner != Some(node) && (!stands_by || client.zip(owner).is_some_and(is_old))
+        let (table, slot) = (&self.view.table, Slot::of_key(channel));
+        let Some((link, owner)) = self.links.get(id).zip(table.owner(slot)) else { return false };
+        let owner_relays_shard = owner.services.is_none() && !table.is_copied(slot);
+        link.key.node != owner.id && (!link.link.stands_by() || owner_relays_shard)
     }
 
     fn other_primaries(&self) -> impl Iterator<Item = NodeId> {
