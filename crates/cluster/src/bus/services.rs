@@ -1,4 +1,5 @@
-//! The heartbeat extension in which a Larder node announces its further ports, and the state of its copy.
+//! The heartbeat extension in which a Larder node announces its further ports, the state of its copy, and its part in a
+//! quick failover.
 //!
 //! | Bytes | Content |
 //! |---|---|
@@ -10,6 +11,8 @@
 use crate::routing::{Ports, ServicePorts};
 
 const SERVES_COPY: u16 = 1;
+const SHORT_LEASE: u16 = 2;
+const PRIMARY_CRASHED: u16 = 4;
 
 /// What a node announces about its services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,11 +21,19 @@ pub struct ServiceNotice {
     pub ports: ServicePorts,
     /// It is a replica with a reader port, and neither lags nor syncs.
     pub serves_copy: bool,
+    /// As a primary, it stops serving soon after its links have closed.
+    pub has_short_lease: bool,
+    /// It is a replica that was in sync until its primary's links closed and its port began to refuse connections.
+    pub saw_crash: bool,
 }
 
 impl ServiceNotice {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let bits = [(SERVES_COPY, self.serves_copy)];
+        let bits = [
+            (SERVES_COPY, self.serves_copy),
+            (SHORT_LEASE, self.has_short_lease),
+            (PRIMARY_CRASHED, self.saw_crash),
+        ];
         let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
         let ServicePorts { forward, reader, sentinel } = self.ports;
         let ports = [forward, reader, sentinel].into_iter().flat_map(|it| [it.plain, it.tls]);
@@ -36,6 +47,8 @@ impl ServiceNotice {
         Some(ServiceNotice {
             ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()? },
             serves_copy: flags & SERVES_COPY != 0,
+            has_short_lease: flags & SHORT_LEASE != 0,
+            saw_crash: flags & PRIMARY_CRASHED != 0,
         })
     }
 }

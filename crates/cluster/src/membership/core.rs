@@ -193,6 +193,7 @@ impl Core {
             Event::Connected(link) => self.link_connected(link),
             Event::Refused(link) => self.link_refused(link),
             Event::Closed(link) => self.link_closed(link),
+            Event::Ended(link) => self.link_ended(link),
             Event::Overflowed(link) => {
                 self.stats.links_over_limit += 1;
                 self.link_closed(link);

@@ -22,6 +22,8 @@ use crate::node_id::NodeId;
 /// The unit of all delays is the node timeout divided by this, at most [`DELAY_MS_MAX`].
 const DELAY_SHARE: i64 = 30;
 const DELAY_MS_MAX: i64 = 500;
+/// The unit after a crash, when the replicas know each other's offsets already.
+const CRASH_DELAY_MS_MAX: i64 = 100;
 /// Redis and older Valkey replicas wait this long before they ask, so a replica with less data waits longer for them.
 const SLOW_PEER_DELAY_MS: i64 = 1100;
 /// An election without a majority begins anew after a node timeout, and at least this time.
@@ -149,12 +151,21 @@ impl Core {
         better.fold((0, 0), |(rank, ms), node| {
             let slow = node.peer_flags & flags::LIGHT_MODULE == 0;
             let more_data = node.offset.is_some_and(|offset| offset > self.shard_offset());
-            let wait = if slow && more_data { SLOW_PEER_DELAY_MS } else { 2 * self.delay_unit() };
+            let wait = match (more_data, slow) {
+                (true, true) => SLOW_PEER_DELAY_MS,
+                (true, false) => 2 * self.full_delay_unit(),
+                (false, _) => 2 * self.delay_unit(),
+            };
             (rank + 1, ms + wait)
         })
     }
 
     fn delay_unit(&self) -> i64 {
+        let full = self.full_delay_unit();
+        if self.are_offsets_final() { full.min(CRASH_DELAY_MS_MAX) } else { full }
+    }
+
+    fn full_delay_unit(&self) -> i64 {
         (self.timeout() / DELAY_SHARE).clamp(1, DELAY_MS_MAX)
     }
 

@@ -34,9 +34,11 @@ pub enum Event {
     Connected(LinkId),
     /// An outbound link was refused: the peer's machine answers, and nobody listens on the port there.
     Refused(LinkId),
-    /// A link is gone: it could not be established, the peer closed it, or it failed. Not sent for links that the core closed
+    /// A link is gone: it could not be established, or it failed. Not sent for links that the core closed
     /// itself.
     Closed(LinkId),
+    /// The peer has closed a link in order: reading reached the end of the stream. A reset is [`Event::Closed`].
+    Ended(LinkId),
     /// The runtime closed a link because its [`SendQueue`](super::SendQueue) was full.
     Overflowed(LinkId),
     /// A peer connected to the bus port.

@@ -2,7 +2,7 @@
 //! failed, and everybody is told.
 //!
 //! A refused connection means that the process has ended, so such a node is suspected after a third of the node timeout. A
-//! silent node gets the full timeout.
+//! silent node gets the full timeout. `crash` has the conditions for a still earlier suspicion.
 //!
 //! A node that suspects another accepts any member's gossip that it has failed. A FAIL message can be missed, and heartbeats
 //! mention a failed node only by chance, so in a large cluster the reports would never add up to a majority again.
@@ -51,7 +51,7 @@ impl Core {
         // Failing a primary early that nobody can replace would only take the other shards down.
         let refused = node.refused.filter(|_| node.replaceable);
         let ended = refused.map(|at| self.ended_from(at));
-        Some(ended.map_or(silent, |ended| ended.min(silent)))
+        Some(ended.into_iter().chain(self.crashed_from(node)).fold(silent, Millis::min))
     }
 
     /// After which moment a process counts as ended whose port has refused connections since `refused`.

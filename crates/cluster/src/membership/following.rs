@@ -55,6 +55,8 @@ pub(super) struct Following {
     pub history: Option<ReplicationId>,
     /// When the replication stream last brought something.
     pub last_in_sync: Option<Millis>,
+    /// When the stream from the present primary ended, while there is no new one.
+    pub stream_lost: Option<Millis>,
     /// Until the next sync, only so much of the offset is known to be part of the primary's history.
     offset_max: Option<u64>,
     /// A failover or an operator has chosen the present primary, and this replica has not synced with it yet.
@@ -263,6 +265,7 @@ impl Core {
             let (history, last_in_sync) = (self.data.history, self.following.last_in_sync);
             self.following = Following { history, last_in_sync, ..Following::default() };
         } else if before.primary_link_up {
+            self.following.stream_lost = self.has_synced().then_some(self.now);
             self.doubt_primary(primary);
         }
         if is_up != before.primary_link_up {

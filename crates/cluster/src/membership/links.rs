@@ -181,6 +181,9 @@ impl Core {
         self.links.unknown.remove(&id);
         let now = self.now;
         if let Some(node) = link.node.and_then(|key| self.members.get_linked_mut(key)) {
+            if link.established {
+                node.links_lost = Some((node.links_lost.map_or(now, |(first, _)| first), now));
+            }
             if node.outbound == Some(id) {
                 node.outbound = None;
                 // What was asked on this link is never answered: the time until the node counts as failing runs from now on.

@@ -224,7 +224,7 @@ impl Members {
         let Some(index) = self.index_of(key) else { return };
         let Some(node) = self.others.get_mut(index) else { return };
         node.data_received = Some(now);
-        node.refused = None;
+        (node.refused, node.hung_up) = (None, None);
         if node.attempts > 0 {
             (node.attempts, node.connect_from) = (0, now);
             self.set_turn(key, AT_ONCE);

@@ -30,6 +30,7 @@ mod balance_plan;
 mod candidacy;
 mod commands;
 mod core;
+mod crash;
 mod departed;
 mod election;
 mod event;

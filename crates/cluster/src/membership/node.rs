@@ -106,6 +106,10 @@ pub(super) struct Node {
     pub created: Millis,
     /// Since when it refuses connections.
     pub refused: Option<Millis>,
+    /// When it closed a link in order, if nothing has come from it since.
+    pub hung_up: Option<Millis>,
+    /// The first and the last loss of a link with it since the last ping that it has answered.
+    pub links_lost: Option<(Millis, Millis)>,
     /// Outbound links that were opened since its last sign of life.
     pub attempts: u32,
     /// When the next one may be opened.
@@ -160,6 +164,8 @@ impl Node {
             pong_received: None,
             data_received: None,
             refused: None,
+            hung_up: None,
+            links_lost: None,
             outbound: None,
             attempts: 0,
             connect_from: now,

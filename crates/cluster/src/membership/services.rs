@@ -66,10 +66,13 @@ impl Core {
         let notice = ServiceNotice {
             ports: self.settings.services,
             serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
+            has_short_lease: self.offers_short_lease(),
+            saw_crash: primary.is_some_and(|it| self.sees_crash(it)),
         };
         let before = self.members.me.services.replace(notice);
         if before != Some(notice) {
             self.output.table_changed = true;
+            self.review_primary_of(self.members.me.key);
             if before.is_some() {
                 self.broadcast_pong();
             }
@@ -89,6 +92,14 @@ impl Core {
         {
             node.services = notice;
             self.output.nodes_changed = true;
+            self.review_primary_of(key);
+        }
+    }
+
+    /// A replica's notice can bring the suspicion of its primary forward.
+    fn review_primary_of(&mut self, replica: NodeKey) {
+        if let Some(primary) = self.members.get(replica).and_then(Node::primary) {
+            self.members.set_turn(primary, self.now);
         }
     }
 

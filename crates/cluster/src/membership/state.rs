@@ -83,13 +83,18 @@ impl Core {
         }
         let standstill = self.now.saturating_add(self.timeout() / 2);
         let voters = self.members.all().filter(|node| node.is_voter() && node.is_ok());
-        let mut leases: Vec<Millis> = voters.map(|node| self.lease_from(node)).collect();
+        let is_short = self.is_on_short_lease();
+        let lease = |voter: &Node| {
+            let full = self.lease_from(voter).saturating_add(-self.timeout() / LEASE_MARGIN);
+            if is_short { full.min(Core::short_lease_from(voter)) } else { full }
+        };
+        let mut leases: Vec<Millis> = voters.map(lease).collect();
         let last = self.members.quorum() - 1;
         if last >= leases.len() {
             return standstill;
         }
         let (_, majority, _) = leases.select_nth_unstable_by(last, |one, other| other.cmp(one));
-        standstill.min(majority.saturating_add(-self.timeout() / LEASE_MARGIN))
+        standstill.min(*majority)
     }
 
     /// Until when a voter cannot suspect this node. Only its answers count: behind a one-way cut its other messages still arrive.
@@ -119,6 +124,8 @@ impl Core {
         let Some(node) = self.members.get_linked_mut(key) else { return };
         let answered = node.answered.map_or(asked, |before| before.max(asked));
         node.answered = Some(answered);
+        let unanswered = node.links_lost.filter(|(_, last)| asked < *last);
+        node.links_lost = unanswered.map(|(first, last)| (first.max(asked), last));
         // A late answer gives a lease that would run out before the next regular ping.
         if self.pings_everybody() && self.since(answered) > self.timeout() / 2 {
             self.send_ping(key, Kind::Ping);

@@ -30,6 +30,7 @@ impl Core {
         self.renew_unanswered_links();
         self.greet_again(&due);
         self.ping_nodes(&due);
+        self.ping_after_lost_links(&due);
         let silent: Vec<NodeKey> = self
             .members_of(&due)
             .filter(|node| node.health == Health::Ok && !node.handshake && self.is_silent(node))

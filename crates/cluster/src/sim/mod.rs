@@ -7,6 +7,7 @@
 
 mod account;
 mod checks;
+mod crashes;
 mod data;
 mod faults;
 mod fencing;
@@ -20,6 +21,7 @@ mod node;
 mod replication;
 mod restarts;
 mod scenarios;
+mod services;
 mod stories;
 mod succession;
 mod upkeep;

@@ -43,6 +43,9 @@ pub struct SimNode {
     pub table: Arc<RoutingTable>,
     /// While the process is down: its machine runs and refuses connections.
     pub refuses: bool,
+    /// Like release 0.2, it neither sends nor reads service notices.
+    pub is_old: bool,
+    pub has_aof: bool,
     pub data: Data,
     /// The position of the data when the process started.
     pub loaded: Option<Position>,
@@ -53,6 +56,8 @@ pub struct SimNode {
     /// A number that all nodes share that have the same slots, those that are down or not yet back in their place, too.
     pub shard: usize,
     pub link_up: bool,
+    /// The link stays up, but nothing is applied.
+    pub lags: bool,
     /// Which process of its primary the replication link leads to.
     pub source_life: u64,
     /// When that link may be opened again.
@@ -86,12 +91,15 @@ impl SimNode {
             stalled: None,
             table: Arc::new(RoutingTable::empty()),
             refuses: false,
+            is_old: false,
+            has_aof: false,
             data: Data::empty(rng),
             loaded: None,
             written: false,
             follows: None,
             shard: index,
             link_up: false,
+            lags: false,
             source_life: 0,
             connect_from: 0,
             last_heard: None,
@@ -146,7 +154,7 @@ impl SimNode {
             writes_paused: self.paused_until.is_some_and(|until| now < until),
             operator_present: self.operator_present,
             syncs: false,
-            has_aof: false,
+            has_aof: self.has_aof,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::routing::Role;
 impl World {
     /// The replication link of one replica goes on.
     pub fn replicate(&mut self, node: usize) {
-        if !self.nodes[node].is_up(self.now) {
+        if !self.nodes[node].is_up(self.now) || self.nodes[node].lags {
             return;
         }
         let source = self.nodes[node].follows.as_deref().and_then(|host| self.node_at(host));

@@ -7,6 +7,7 @@ use larder_base::Rng;
 
 use super::data::{Account, Answered, Data};
 use super::node::{End, SimNode};
+use crate::bus::{self, Body, Decoded, ExtensionSet};
 use crate::fence::{self, Access, WhenDown};
 use crate::membership::{Action, Command, Event, LinkId, LogLevel, Settings};
 
@@ -35,8 +36,8 @@ enum Happening {
     },
     Close {
         to: End,
-        /// It is an attempt to connect, and nobody listens.
-        refused: bool,
+        /// How the link ends.
+        event: fn(LinkId) -> Event,
     },
     Replicate,
     Write,
@@ -65,6 +66,8 @@ pub struct Weather {
     pub reordering: u64,
     /// Pairs of nodes where nothing passes from the first to the second.
     pub cuts: BTreeSet<(usize, usize)>,
+    /// Pairs of nodes where new connections from the first to the second are refused.
+    pub rejections: BTreeSet<(usize, usize)>,
     /// Nothing passes between nodes that differ here. All are together where it is empty.
     pub sides: Vec<bool>,
 }
@@ -168,8 +171,17 @@ impl World {
         self.nodes[node].follows = None;
         let links: BTreeMap<_, _> = self.nodes[node].peers.drain().collect();
         for to in links.into_values().filter(|_| !silently) {
-            self.at(1, Happening::Close { to, refused: false });
+            self.at(1, Happening::Close { to, event: Event::Ended });
         }
+    }
+
+    /// Ends the links between two nodes at the side of `node` alone.
+    pub fn break_links(&mut self, node: usize, peer: usize, event: fn(LinkId) -> Event) {
+        let this = &self.nodes[node];
+        let links = this.peers.iter().filter(|(_, end)| end.node == peer);
+        let ends: BTreeSet<End> =
+            links.map(|(link, _)| End { node, life: this.life, link: *link }).collect();
+        ends.into_iter().for_each(|to| self.at(1, Happening::Close { to, event }));
     }
 
     pub fn command(&mut self, node: usize, command: Command) {
@@ -240,10 +252,9 @@ impl World {
                     self.handle(to.node, Event::Received { link: to.link, bytes: bytes.to_vec() });
                 }
             }
-            Happening::Close { to, refused } => {
+            Happening::Close { to, event } => {
                 if self.is_open(to) {
                     self.nodes[to.node].peers.remove(&to.link);
-                    let event = if refused { Event::Refused } else { Event::Closed };
                     self.handle(to.node, event(to.link));
                 }
             }
@@ -287,12 +298,14 @@ impl World {
             return;
         }
         let passes = self.passes(from.node, to) && self.passes(to, from.node);
-        if !passes || self.nodes[to].core.is_none() {
+        let is_rejected = self.weather.rejections.contains(&(from.node, to));
+        if !passes || is_rejected || self.nodes[to].core.is_none() {
             // A cut connection attempt hangs, a refused one fails at once.
-            let delay = if passes { 1 } else { 1000 };
+            let delay = if passes || is_rejected { 1 } else { 1000 };
             self.nodes[from.node].peers.insert(from.link, from);
-            let refused = passes && self.nodes[to].refuses;
-            self.at(delay, Happening::Close { to: from, refused });
+            let refused = is_rejected || passes && self.nodes[to].refuses;
+            let event = if refused { Event::Refused } else { Event::Closed };
+            self.at(delay, Happening::Close { to: from, event });
             return;
         }
         let accepted = &mut self.nodes[to];
@@ -353,7 +366,7 @@ impl World {
             Action::Resolve(name) => self.resolve(node, name),
             Action::Close(link) => {
                 if let Some(to) = self.nodes[node].peers.remove(&link) {
-                    self.at(1, Happening::Close { to, refused: false });
+                    self.at(1, Happening::Close { to, event: Event::Ended });
                 }
             }
             Action::Send { link, frame } => self.send(node, link, &frame.bytes),
@@ -416,7 +429,7 @@ impl World {
         let Some(to) = self.node_at(host) else {
             // Nothing answers there, so the attempt hangs.
             self.nodes[node].peers.insert(link, from);
-            return self.at(5000, Happening::Close { to: from, refused: false });
+            return self.at(5000, Happening::Close { to: from, event: Event::Closed });
         };
         let delay = 1 + self.rng.below(self.weather.delay_ms_max).cast_signed();
         self.at(delay, Happening::Connect { from, to });
@@ -446,6 +459,8 @@ impl World {
         self.frames += 1;
         self.bytes += bytes.len() as u64;
         let Some(to) = self.nodes[node].peers.get(&link).copied() else { return };
+        let is_plain = self.nodes[node].is_old || self.nodes[to.node].is_old;
+        let bytes = &if is_plain { without_services(bytes) } else { Arc::clone(bytes) };
         let hit = |rng: &mut Rng, rate: u64| rate > 0 && rng.below(1000) < rate;
         if !self.passes(node, to.node) || hit(&mut self.rng, self.weather.loss) {
             return;
@@ -498,4 +513,13 @@ impl World {
         let expired = this.clock(self.now) >= deadline;
         table.is_own(slot) && fence::check(table, access, expired, WhenDown::default()).is_ok()
     }
+}
+
+/// A frame as release 0.2 writes or understands it.
+fn without_services(frame: &Arc<[u8]>) -> Arc<[u8]> {
+    let Ok(Decoded::Full(mut message)) = bus::decode(frame) else { return Arc::clone(frame) };
+    if let Body::Heartbeat { extensions, .. } = &mut message.body {
+        extensions.services = None;
+    }
+    bus::encode(&message, ExtensionSet::Larder).into()
 }

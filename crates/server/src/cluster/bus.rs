@@ -600,7 +600,12 @@ impl Bus {
                     self.tell(Event::Received { link, bytes });
                 }
                 ReadOutcome::WouldBlock => return,
-                ReadOutcome::Closed | ReadOutcome::Failed(_) => return self.fail(token),
+                ReadOutcome::Closed => {
+                    let id = link.id;
+                    self.close(id);
+                    return self.events.push(Event::Ended(id));
+                }
+                ReadOutcome::Failed(_) => return self.fail(token),
             }
         }
         if self.links.get(&token).is_some_and(|link| link.stream.holds_input()) {
