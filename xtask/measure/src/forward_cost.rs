@@ -1,5 +1,5 @@
 //! `cargo xtask measure forward-cost`: what a forwarded GET costs beside nutcracker with a Redis behind it, and what a local key costs on
-//! the forwarding port beside the usual port. The sides take turns, so that both meet the same machine.
+//! the forwarding and reader ports beside the usual port. The sides take turns, so that both meet the same machine.
 //! `--peer PROGRAM` compares with another build of Larder in place of nutcracker.
 
 use std::process::{Command, Stdio};
@@ -77,7 +77,20 @@ pub fn run(args: &Args) -> Result<()> {
     for (name, depth) in [("get", 1), ("get", 16), ("set", 1), ("set", 16)] {
         compare(&local, [name; 2], (50, depth), time)?;
     }
-    Ok(())
+    compare_reader(&args.subject.measured()?, time)
+}
+
+fn compare_reader(program: &str, time: Duration) -> Result<()> {
+    println!(
+        "A local key: the reader port of a replica, the usual port of its primary, and their ratio."
+    );
+    let port = free_port();
+    let setup = servers::forwarding_setup(program).cluster(1, 1);
+    let nodes = setup.node(1, |node| node.option("reader-port", port)).try_start()?;
+    fill(&nodes[0])?;
+    nodes.try_settled()?;
+    let sides = [(port, vec![nodes[1].child.id()]), (nodes[0].port, vec![nodes[0].child.id()])];
+    [1, 16].into_iter().try_for_each(|depth| compare(&sides, ["get"; 2], (50, depth), time))
 }
 
 fn fill(server: &Server) -> Result<()> {

@@ -54,6 +54,7 @@ mod other_servers;
 mod outputs;
 mod persistence;
 mod pipelines;
+mod ports;
 mod primary_crash;
 mod promises;
 mod redis_8_writes;

@@ -15,6 +15,7 @@ use crate::foreign::{self, Environment, HIREDIS, JOBS, REDIS_PY, root};
 mod cluster;
 mod forwarding;
 mod search;
+mod sentinel;
 mod tls;
 
 type Check = fn(&Server) -> Result<String>;

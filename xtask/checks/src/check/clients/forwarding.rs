@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use larder_checks::servers;
 use larder_testing::{PATIENCE, Patience, Server};
 
-use super::{Check, last_line, node, python, redis_benchmark};
+use super::{Check, last_line, node, python, redis_benchmark, sentinel};
 use crate::foreign::{self, DJANGO, JOBS};
 
 /// Runs a check against a cluster of the program under test.
@@ -19,6 +19,8 @@ pub const CHECKS: &[(&str, Setting, Check)] = &[
     ("forwarded-django", with_changes, |server| python(server, DJANGO, "django_forwarded.py")),
     ("forwarded-ioredis", with_changes, ioredis),
     ("forwarded-benchmark", with_changes, redis_benchmark),
+    ("sentinel-redis-py", sentinel::with_failovers, sentinel::redis_py),
+    ("sentinel-ioredis", sentinel::with_failovers, sentinel::ioredis),
     ("forwarded-bullmq", with_one_shard, |server| node(server, "bullmq.mjs")),
     ("forwarded-celery", with_one_shard, |server| python(server, JOBS, "celery_jobs.py")),
     ("forwarded-rq", with_one_shard, |server| python(server, JOBS, "rq_jobs.py")),

@@ -80,7 +80,12 @@ impl<'s> App<'s> {
 
     /// Connects to this client's port of a node, and logs in.
     pub fn connect(&self, node: u16) -> Result<Client> {
-        let mut wire = self.stage.open(node, self.port)?;
+        self.connect_to(node, self.port)
+    }
+
+    /// Connects to any port of a node, and logs in.
+    pub fn connect_to(&self, node: u16, port: Port) -> Result<Client> {
+        let mut wire = self.stage.open(node, port)?;
         if self.stage.has_users {
             let password = self.stage.state().app_password.clone();
             wire.try_ask(format!("AUTH app {password}"))?;
@@ -200,7 +205,7 @@ impl<'s> App<'s> {
 }
 
 /// A refusal at EXEC follows the words "Transaction discarded because of:".
-fn is_refusal(error: &str) -> bool {
+pub fn is_refusal(error: &str) -> bool {
     let cause = error.strip_prefix("EXECABORT").and_then(|rest| rest.split_once(": "));
     let cause = cause.map_or(error, |(_, cause)| cause);
     REFUSALS.contains(&cause.split(' ').next().unwrap_or_default())

@@ -5,6 +5,7 @@ mod counters;
 mod expiring;
 pub mod memcached;
 mod module_types;
+mod ports;
 mod probes;
 mod queues;
 mod search;
@@ -13,7 +14,7 @@ mod values;
 use anyhow::Result;
 
 use super::app::App;
-use super::features::{REGIONS, Row};
+use super::features::{CLUSTER, REGIONS, Row};
 use super::ledger::Promise;
 
 pub use careless::Filler;
@@ -72,6 +73,11 @@ pub const CLIENTS: &[ClientRow] = &[
         vec![Box::<careless::Deaf>::default(), Box::<careless::SlowScripts>::default()]
     }),
     client("readiness-probes", one::<probes::Readiness>),
+    ClientRow { row: Row { name: "reader-port", needs: &[CLUSTER] }, make: one::<ports::Reader> },
+    ClientRow {
+        row: Row { name: "sentinel-port", needs: &[CLUSTER] },
+        make: one::<ports::Sentinel>,
+    },
     ClientRow {
         row: Row { name: "invalidations", needs: &[&[REGIONS]] },
         make: one::<expiring::Invalidations>,

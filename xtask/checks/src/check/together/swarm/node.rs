@@ -43,7 +43,7 @@ impl Node {
         is_cluster: bool,
         app_password: &str,
     ) -> Result<Node> {
-        let port = free_ports(4);
+        let port = free_ports(6);
         let node = Node {
             port,
             folder: recipe.folder.join(port.to_string()),
@@ -59,6 +59,8 @@ impl Node {
         ];
         lines.extend(features.0.iter().map(|feature| feature.options.to_owned()));
         if is_cluster {
+            lines.push(format!("reader-{tls}port {}", Port::Reader.of(port)));
+            lines.push(format!("sentinel-{tls}port {}", Port::Sentinel.of(port)));
             lines.push(format!(
                 "cluster-enabled yes\ncluster-node-timeout {}",
                 NODE_TIMEOUT.as_millis()

@@ -30,6 +30,8 @@ pub enum Port {
     Forwarding,
     Memcached,
     Http,
+    Reader,
+    Sentinel,
 }
 
 /// How fast the clients send.

@@ -9,16 +9,21 @@ pub enum Port {
     Usual,
     Forwarding,
     Memcached,
+    Reader,
+    Sentinel,
 }
 
 impl Port {
-    pub const ALL: [Port; 3] = [Port::Usual, Port::Forwarding, Port::Memcached];
+    pub const ALL: [Port; 5] =
+        [Port::Usual, Port::Forwarding, Port::Memcached, Port::Reader, Port::Sentinel];
 
     pub fn name(self) -> &'static str {
         match self {
             Port::Usual => "usual",
             Port::Forwarding => "forwarding",
             Port::Memcached => "memcached",
+            Port::Reader => "reader",
+            Port::Sentinel => "sentinel",
         }
     }
 }

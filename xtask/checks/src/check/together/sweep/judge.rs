@@ -71,7 +71,7 @@ impl Sweep<'_> {
         let (plain, special): (Vec<&Reference>, Vec<&Reference>) =
             others.into_iter().partition(|reference| reference.case.batch == Batch::Plain);
         for references in [&special[..], &plain].into_iter().chain(disrupting.chunks(1)) {
-            for port in Port::ALL {
+            for port in role.ports.iter().copied() {
                 let fitting = references.iter().filter(|Reference { case, .. }| {
                     case.fits(port)
                         && !(port == Port::Forwarding && (role.is_never_forwarded)(case))
@@ -191,7 +191,10 @@ fn judge(
 ) -> Result<Verdict> {
     let Reference { case, has_fixed_effect, .. } = reference;
     ensure!(seen.held.as_ref().is_none_or(|held| *held == seen.before), "it wrote during a pause");
+    let may_write = !matches!(caller.port, Port::Reader | Port::Sentinel);
+    ensure!(may_write || seen.after == seen.before, "it changed a key");
     let refusal = seen.answer.error.as_ref();
+    ensure!(caller.port != Port::Sentinel || case.keys == 0 || refusal.is_some(), "it used a key");
     let is_refused = refusal.is_some_and(|error| role.may_refuse(case, caller.port, error));
     if matches!(case.check, Check::InCluster | Check::Answered | Check::Disrupts) {
         return Ok(if refusal.is_some() { Verdict::Refused } else { Verdict::Served });

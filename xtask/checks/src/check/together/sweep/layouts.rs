@@ -15,7 +15,7 @@ pub const SLOT: &str = "3300";
 /// A tier that takes every value, however small, and gives none back.
 const STORAGE: &str = "--storage-provider flash tier --maxstorage 64mb --storage-spill-all yes";
 
-/// A server with its three ports, which lie in a row.
+/// A server with its ports, which lie in a row.
 pub struct Node {
     server: Server,
 }
@@ -33,6 +33,8 @@ impl Node {
             Port::Usual => self.server.port,
             Port::Forwarding => self.server.port + 1,
             Port::Memcached => self.server.port + 2,
+            Port::Reader => self.server.port + 3,
+            Port::Sentinel => self.server.port + 4,
         }
     }
 
@@ -162,7 +164,13 @@ impl Launcher {
     fn cluster(&self, shards: usize, extend: fn(ClusterSetup) -> ClusterSetup) -> Result<Layout> {
         let cluster =
             extend(setup(&self.program).option("cluster-databases", 16).cluster(shards, 0));
-        let servers = cluster.each(|_, setup| with_ports(setup)).try_start()?.nodes;
+        let with_all_ports = |_, setup| {
+            let port = free_ports(5);
+            with_ports(setup, port)
+                .option("reader-port", port + 3)
+                .option("sentinel-port", port + 4)
+        };
+        let servers = cluster.each(with_all_ports).try_start()?.nodes;
         Ok(Layout {
             nodes: servers.into_iter().map(Node::new).collect::<Result<_>>()?,
             is_replicated: false,
@@ -238,14 +246,13 @@ impl Launcher {
 
 fn start(program: &str, options: &str) -> Result<Node> {
     let options: Vec<&str> = options.split_whitespace().collect();
-    Node::new(with_ports(setup(program)).args(&options).try_start()?)
+    Node::new(with_ports(setup(program), free_ports(3)).args(&options).try_start()?)
 }
 
 fn setup(program: &str) -> Setup {
     servers::setup(program).password(PASSWORD).option("workers", 1)
 }
 
-fn with_ports(setup: Setup) -> Setup {
-    let port = free_ports(3);
+fn with_ports(setup: Setup, port: u16) -> Setup {
     setup.port(port).option("forward-port", port + 1).option("memcached-port", port + 2)
 }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::case::Port::{Forwarding, Memcached, Usual};
+use super::case::Port::{Forwarding, Memcached, Reader, Sentinel, Usual};
 use super::case::{Batch, Case, Port};
 use super::layouts::{Launcher, Layout};
 
@@ -12,6 +12,8 @@ pub struct Role {
     pub layout: fn(&Launcher) -> Result<Layout>,
     /// The node of the layout that gets the requests.
     pub node: usize,
+    /// The ports that get them.
+    pub ports: &'static [Port],
     /// The prefix of a request's first key, and that of its other keys. All prefixes have the same length.
     pub prefixes: [&'static str; 2],
     /// Whether those keys are in several slots of a cluster with several shards.
@@ -42,7 +44,7 @@ pub struct Refusal {
 impl Role {
     /// Whether the role may give this error.
     pub fn may_refuse(&self, case: &Case, port: Port, error: &str) -> bool {
-        self.refusals.iter().copied().flatten().any(|refusal| {
+        self.refusals.iter().copied().flatten().chain(OF_PORTS).any(|refusal| {
             error.contains(refusal.text) && refusal.ports.contains(&port) && (refusal.applies)(case)
         })
     }
@@ -53,6 +55,7 @@ pub const LONE: Role = Role {
     name: "lone",
     layout: Launcher::lone,
     node: 0,
+    ports: &[Usual, Forwarding, Memcached],
     prefixes: ["l:{b}"; 2],
     spans_slots: false,
     has_data: true,
@@ -98,6 +101,14 @@ pub const ROLES: &[Role] = &[
         name: "migrating", layout: Launcher::migrating, is_never_forwarded: crosses_databases,
         refusals: &[IN_CLUSTER, SHARDED, MIGRATING], ..LONE
     },
+    Role {
+        name: "reader-on-replica", layout: Launcher::no_loss, node: 2, ports: &[Reader, Sentinel], refusals: &[IN_CLUSTER], ..LONE
+    },
+    Role {
+        name: "reader-on-other-shard", layout: Launcher::two_shards_and_replica, node: 1, ports: &[Reader],
+        prefixes: ["l:{b}", "l:{c}"], refusals: &[IN_CLUSTER, SHARDED, CROSS_SLOT], ..LONE
+    },
+    Role { name: "reader-on-primary", layout: Launcher::one_shard, ports: &[Reader], refusals: &[IN_CLUSTER], ..LONE },
     Role { name: "region-local", ..REGION },
     Role { name: "region-invalidate", prefixes: ["i:{b}"; 2], ..REGION },
     Role { name: "region-shared", prefixes: ["s:{b}"; 2], ..SHARED },
@@ -125,7 +136,7 @@ const fn refusal(
 }
 
 const ALL: &[Port] = &Port::ALL;
-const RESP: &[Port] = &[Usual, Forwarding];
+const RESP: &[Port] = &[Usual, Forwarding, Reader];
 
 fn any(_: &Case) -> bool {
     true
@@ -143,12 +154,19 @@ fn writes(case: &Case) -> bool {
     case.writes
 }
 
+/// What these ports refuse in every role.
+const OF_PORTS: &[Refusal] = &[
+    refusal("READONLY ", &[Reader], writes),
+    Refusal { ports: &[Reader], ..NO_WAIT },
+    refusal("unknown command", &[Sentinel], any),
+];
 const IN_CLUSTER: &[Refusal] = &[
     refusal("not allowed in cluster mode", RESP, |case| case.command == "swapdb"),
     refusal("denied in Cluster mode", &[Usual], |case| case.command.starts_with("sort")),
 ];
-const SHARDED: &[Refusal] =
-    &[refusal("denied in Cluster mode", &[Forwarding], |case| case.command.starts_with("sort"))];
+const SHARDED: &[Refusal] = &[refusal("denied in Cluster mode", &[Forwarding, Reader], |case| {
+    case.command.starts_with("sort")
+})];
 const ELSEWHERE: &[Refusal] = &[refusal("MOVED ", &[Usual], has_keys)];
 const CROSS_SLOT: &[Refusal] = &[refusal("CROSSSLOT ", RESP, |case| case.keys > 1)];
 const IN_CLUSTER_REPLICA: &[Refusal] =
