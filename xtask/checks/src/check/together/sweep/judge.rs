@@ -74,7 +74,7 @@ impl Sweep<'_> {
         let resets = |reference: &&Reference| reference.case.command == "cluster|reset";
         disrupting.sort_by_key(resets);
         for references in [&special[..], &plain].into_iter().chain(disrupting.chunks(1)) {
-            let mut ports = Port::ALL;
+            let mut ports = role.ports.to_vec();
             ports.sort_by_key(|port| *port == Port::Usual && references.iter().any(resets));
             for port in ports {
                 let fitting = references.iter().filter(|Reference { case, .. }| {
@@ -196,7 +196,10 @@ fn judge(
 ) -> Result<Verdict> {
     let Reference { case, has_fixed_effect, .. } = reference;
     ensure!(seen.held.as_ref().is_none_or(|held| *held == seen.before), "it wrote during a pause");
+    let may_write = !matches!(caller.port, Port::Reader | Port::Sentinel);
+    ensure!(may_write || seen.after == seen.before, "it changed a key");
     let refusal = seen.answer.error.as_ref();
+    ensure!(caller.port != Port::Sentinel || case.keys == 0 || refusal.is_some(), "it used a key");
     let is_refused = refusal.is_some_and(|error| role.may_refuse(case, caller.port, error));
     if matches!(case.check, Check::InCluster | Check::Answered | Check::Disrupts) {
         return Ok(if refusal.is_some() { Verdict::Refused } else { Verdict::Served });
