@@ -176,5 +176,5 @@ pub fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
     let sections = sections.filter(|(name, _)| wants_all || is_named(name));
     let sections: Vec<String> =
         sections.map(|(name, text)| format!("# {name}\r\n{text}")).collect();
-    call.reply().verbatim(sections.join("\r\n").as_bytes());
+    call.reply().bulk(sections.join("\r\n").as_bytes());
 }
