@@ -21,6 +21,9 @@ const FEED: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('RPUSH', KE
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
+    /// How many nodes are restarted in turn.
+    #[arg(long, default_value_t = FIRST_NODES)]
+    restarts: usize,
     /// How often a primary is killed.
     #[arg(long, default_value_t = 20)]
     crashes: usize,
@@ -45,7 +48,7 @@ pub fn run(args: &Args) -> Result<()> {
     let (port, ends) = (site.proxy.port, AtomicBool::new(false));
     let played = std::thread::scope(|scope| {
         scope.spawn(|| feed(port, &names, Duration::from_millis(args.pause_ms), &ends));
-        let played = play(&mut site, &mut applications, args.crashes);
+        let played = play(&mut site, &mut applications, args);
         ends.store(true, Ordering::Release);
         played
     });
@@ -53,7 +56,7 @@ pub fn run(args: &Args) -> Result<()> {
     played
 }
 
-fn play(site: &mut Site, applications: &mut [Application], crashes: usize) -> Result<()> {
+fn play(site: &mut Site, applications: &mut [Application], args: &Args) -> Result<()> {
     let mut audit = |site: &Site, event: &str, impact: Impact| -> Result<()> {
         site.settle().with_context(|| format!("after {event}"))?;
         for application in &mut *applications {
@@ -64,7 +67,7 @@ fn play(site: &mut Site, applications: &mut [Application], crashes: usize) -> Re
         Ok(())
     };
     audit(site, "the start", Impact::default())?;
-    for at in 0..FIRST_NODES {
+    for at in (0..FIRST_NODES).cycle().take(args.restarts) {
         let impact = Impact { clients: site.clients_of(&[at])?, crashed_slots: None };
         site.restart(at)?;
         audit(site, &format!("the restart of node {at}"), impact)?;
@@ -76,7 +79,7 @@ fn play(site: &mut Site, applications: &mut [Application], crashes: usize) -> Re
     let impact = Impact { clients: site.clients_of(&leaving)?, crashed_slots: None };
     site.shrink(&leaving)?;
     audit(site, "shrinking", impact)?;
-    for (number, slot) in (1..=crashes).zip([0, 8000, 16000].into_iter().cycle()) {
+    for (number, slot) in (1..=args.crashes).zip([0, 8000, 16000].into_iter().cycle()) {
         let at = site.shard_of(slot)?[0];
         let impact =
             Impact { clients: site.clients_of(&[at])?, crashed_slots: Some(site.slots_of(at)?) };

@@ -101,16 +101,13 @@ impl Site {
         for setup in self.spares.drain(..) {
             self.nodes.push(setup.try_start()?);
         }
-        self.operate(&["add", "--allow-risk"], [0].into_iter().chain(FIRST_NODES..self.nodes.len()))
+        self.operate(&["add"], [0].into_iter().chain(FIRST_NODES..self.nodes.len()))
     }
 
     /// The removed nodes keep running until they have closed their clients.
     pub fn shrink(&mut self, leaving: &[usize]) -> Result<()> {
         let stays = (0..self.nodes.len()).find(|at| !leaving.contains(at));
-        self.operate(
-            &["remove", "--allow-risk"],
-            stays.into_iter().chain(leaving.iter().copied()),
-        )?;
+        self.operate(&["remove"], stays.into_iter().chain(leaving.iter().copied()))?;
         eventually(|| {
             let clients = self.clients_of(leaving)?;
             ensure!(clients.is_empty(), "removed nodes keep {clients:?}");
