@@ -7,6 +7,7 @@
 
 mod batch;
 pub mod certificate;
+mod draining;
 mod execution;
 mod forwarding;
 mod gating;
@@ -147,6 +148,8 @@ struct Queues {
     memory: memory::MemoryQueue,
     /// Which share of the connections was looked at last for idle ones.
     idle_share: usize,
+    /// Since when forwarding clients are being closed.
+    draining_since: Option<Millis>,
 }
 
 /// What the first worker needs to accept connections.
@@ -195,7 +198,7 @@ impl Worker {
     pub fn new(server: Arc<Server>, number: usize, reactor: Reactor, seed: u64) -> Worker {
         clock::calibrate();
         Worker {
-            forwarder: Forwarder::new(&server, &reactor),
+            forwarder: Forwarder::new(&server, number, &reactor),
             server,
             number,
             controls: table::controls(),
@@ -297,6 +300,9 @@ impl Worker {
                 self.grant_memory(&mut state);
             }
             self.flush(&mut state);
+            if server.shutdown.drain.is_on() || self.queues.draining_since.is_some() {
+                self.drain_clients(&mut state);
+            }
             self.give_back();
             if is_limited {
                 self.end_limited_turn(&mut state);

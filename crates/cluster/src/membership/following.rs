@@ -55,6 +55,8 @@ pub(super) struct Following {
     pub history: Option<ReplicationId>,
     /// When the replication stream last brought something.
     pub last_in_sync: Option<Millis>,
+    /// When the stream from the present primary ended, while there is no new one.
+    pub stream_lost: Option<Millis>,
     /// Until the next sync, only so much of the offset is known to be part of the primary's history.
     offset_max: Option<u64>,
     /// A failover or an operator has chosen the present primary, and this replica has not synced with it yet.
@@ -66,6 +68,14 @@ pub(super) struct Following {
     doubt: Option<(LinkId, u64)>,
     /// Since when the primary has to show that it has its data.
     pub doubted: Option<Millis>,
+}
+
+/// How far a replica is behind its primary.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lag {
+    /// An offset of the primary that the replica has yet to reach, and since when it knows that offset.
+    pub target: Option<(u64, Millis)>,
+    pub is_too_long: bool,
 }
 
 impl Core {
@@ -114,6 +124,11 @@ impl Core {
             return self.recovery_offset().unwrap_or(self.data.offset);
         }
         self.data.offset.min(self.following.offset_max.unwrap_or(u64::MAX))
+    }
+
+    /// Whether this process has been in sync with its present primary.
+    pub(super) const fn has_synced(&self) -> bool {
+        self.following.offset_max.is_none()
     }
 
     fn has_data_to_keep(&self) -> bool {
@@ -250,6 +265,7 @@ impl Core {
             let (history, last_in_sync) = (self.data.history, self.following.last_in_sync);
             self.following = Following { history, last_in_sync, ..Following::default() };
         } else if before.primary_link_up {
+            self.following.stream_lost = self.has_synced().then_some(self.now);
             self.doubt_primary(primary);
         }
         if is_up != before.primary_link_up {

@@ -141,7 +141,8 @@ impl Core {
         match (body, header) {
             (Body::Fail(failed), _) => self.fail_received(key, failed),
             (Body::Publish { channel, message, sharded }, _) => {
-                self.push(Action::Deliver { channel, message, sharded });
+                let is_relayed = self.members.get(key).is_some_and(|node| node.services.is_some());
+                self.push(Action::Deliver { is_relayed, channel, message, sharded });
             }
             (Body::VoteRequest, Some(header)) => {
                 // It may have become a replica after its last heartbeat: it says so here, too.
@@ -433,6 +434,7 @@ impl Core {
         for (id, secs) in std::mem::take(&mut about.forgotten) {
             self.forget_on_request(id, secs);
         }
+        self.learn_services(key, &mut about);
         self.learn_upkeep(key, &mut about);
         if self.members.me.primary() == Some(key) && self.members.me.about.shard_id.is_none() {
             self.members.me.about.shard_id = about.shard_id;

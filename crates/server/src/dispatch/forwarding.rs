@@ -1,5 +1,7 @@
 //! The gate of a session that forwards: whether a request runs on this node. `forwarding` sends the others on.
 
+use std::cell::OnceCell;
+
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::routing::Role;
@@ -7,13 +9,14 @@ use larder_commands::Args;
 use larder_commands::rules::Forwarding;
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
+use larder_engine::restrictions::Restriction;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
 use super::queue;
-use crate::client::session::{Multi, Session};
+use crate::client::session::{Multi, PortRole, Session, Via};
 use crate::server::Server;
 
 /// Where a request runs.
@@ -22,6 +25,16 @@ pub(super) enum Site {
     Elsewhere,
     /// It belongs to a transaction, whose EXEC decides.
     Undecided,
+}
+
+/// Whether a request that runs here at once could overtake others, which have waited for this node to become their owner.
+/// A session that watches keys here has passed them already, and forwarding its transaction would abort it.
+#[inline]
+pub(super) fn may_overtake(server: &Server, session: &Session) -> bool {
+    session.via == Via::Forwarding
+        && !server.cluster.line.is_empty()
+        && session.port != PortRole::Reader
+        && session.watches.keys.is_empty()
 }
 
 /// Decides where a request runs. A slot that is migrating counts as another node's: its requests follow the redirects over links.
@@ -37,7 +50,16 @@ pub(super) fn of_request(
     {
         return Site::Here;
     }
-    let here = Here { server, is_serving: server.cluster.is_before_deadline(now) };
+    // The routing table learns a moment later that a sync has begun.
+    let lacks_copy =
+        server.node.engine.restrictions.has_any([Restriction::Loading, Restriction::Stale]);
+    let port = if lacks_copy { PortRole::General } else { session.port };
+    let here = Here {
+        server,
+        port,
+        is_serving: server.cluster.is_before_deadline(now),
+        may_overtake: may_overtake(server, session),
+    };
     let is_here = match &session.multi {
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
@@ -50,22 +72,29 @@ pub(super) fn of_request(
 /// This node, at one moment.
 struct Here<'s> {
     server: &'s Server,
+    port: PortRole,
     is_serving: bool,
+    may_overtake: bool,
 }
 
 impl Here<'_> {
     fn has_slot(&self, slot: Slot) -> bool {
-        self.is_serving && self.server.cluster.is_open(slot.get())
+        self.is_serving
+            && self.server.cluster.is_open_to(self.port, slot.get())
+            && !(self.may_overtake && self.server.cluster.line.holds(slot))
     }
 
     fn has_all_slots(&self) -> bool {
-        self.is_serving && self.server.cluster.are_all_open()
+        self.is_serving && self.server.cluster.are_all_open_to(self.port)
     }
 
     /// Keys that merely happen to share this node do not count: the next slot move would break the program that relies on it.
     fn has_together(&self, mut slots: impl Iterator<Item = Slot>) -> bool {
         let Some(first) = slots.next() else { return true };
-        self.has_slot(first) && (slots.all(|slot| slot == first) || self.has_all_slots())
+        let has_all = OnceCell::new();
+        let goes_with_first =
+            |slot| *has_all.get_or_init(|| self.has_all_slots()) && self.has_slot(slot);
+        self.has_slot(first) && slots.all(|slot| slot == first || goes_with_first(slot))
     }
 
     fn runs(&self, request: &Request<'_>) -> bool {
@@ -80,6 +109,8 @@ impl Here<'_> {
             Route::Primary => {
                 let table = self.server.cluster.table();
                 table.role == Role::Primary && !table.own_slots.is_empty()
+                    || self.port == PortRole::Reader
+                        && table.myself().is_some_and(|it| it.serves_copy)
             }
         }
     }
@@ -97,7 +128,7 @@ impl Here<'_> {
         if session.watches.is_remote {
             return false;
         }
-        if self.has_all_slots() && !multi.asks_all_nodes {
+        if self.has_all_slots() && !multi.asks_all_nodes && !self.may_overtake {
             return true;
         }
         let words = queue::words_of(multi);

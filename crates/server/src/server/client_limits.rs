@@ -185,6 +185,7 @@ impl Limits {
         let login_ms_max = if is_crowded { RESERVE_LOGIN_MS_MAX } else { UNAUTHENTICATED_MS_MAX };
         if !client.session.login.authenticated
             && now.since(client.session.login.unknown_since) > login_ms_max
+            && !client.session.login.is_optional
         {
             return true;
         }

@@ -169,6 +169,7 @@ impl Worker {
             && client.session.unsent() == 0
             && client.connection.replies.is_empty()
             && !self.server.node.is_stopping()
+            && client.connection.forwarding.parting.is_none()
         {
             self.close(state, token);
         }

@@ -1,0 +1,72 @@
+//! The heartbeat extension in which a Larder node announces its further ports, the state of its copy, and its part in a
+//! quick failover.
+//!
+//! | Bytes | Content |
+//! |---|---|
+//! | 0..2 | Flags |
+//! | 2..14 | The forwarding, reader and Sentinel ports, each without and with TLS |
+//!
+//! Later versions may append fields.
+
+use crate::routing::{Ports, ServicePorts};
+
+const SERVES_COPY: u16 = 1;
+const SHORT_LEASE: u16 = 2;
+const PRIMARY_CRASHED: u16 = 4;
+
+/// What a node announces about its services.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ServiceNotice {
+    /// Its further ports, as clients reach them.
+    pub ports: ServicePorts,
+    /// It is a replica with a reader port, and neither lags nor syncs.
+    pub serves_copy: bool,
+    /// As a primary, it stops serving soon after its links have closed.
+    pub has_short_lease: bool,
+    /// It is a replica that was in sync until its primary's links closed and its port began to refuse connections.
+    pub saw_crash: bool,
+}
+
+impl ServiceNotice {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let bits = [
+            (SERVES_COPY, self.serves_copy),
+            (SHORT_LEASE, self.has_short_lease),
+            (PRIMARY_CRASHED, self.saw_crash),
+        ];
+        let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
+        let ServicePorts { forward, reader, sentinel } = self.ports;
+        let ports = [forward, reader, sentinel].into_iter().flat_map(|it| [it.plain, it.tls]);
+        std::iter::once(flags).chain(ports).flat_map(u16::to_be_bytes).collect()
+    }
+
+    pub(super) fn decode(payload: &[u8]) -> Option<ServiceNotice> {
+        let mut words = payload.as_chunks().0.iter().copied().map(u16::from_be_bytes);
+        let flags = words.next()?;
+        let mut pair = || Some(Ports { plain: words.next()?, tls: words.next()? });
+        Some(ServiceNotice {
+            ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()? },
+            serves_copy: flags & SERVES_COPY != 0,
+            has_short_lease: flags & SHORT_LEASE != 0,
+            saw_crash: flags & PRIMARY_CRASHED != 0,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_notice_is_read_back_and_a_short_one_is_refused(
+            payload in proptest::collection::vec(any::<u8>(), 0..32),
+        ) {
+            let notice = ServiceNotice::decode(&payload);
+            prop_assert_eq!(notice.is_some(), payload.len() >= 14);
+            prop_assert_eq!(notice.and_then(|it| ServiceNotice::decode(&it.encode())), notice);
+        }
+    }
+}
