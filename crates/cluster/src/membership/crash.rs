@@ -44,7 +44,8 @@ impl Core {
     /// Whether the short lease is in force: a replica may be reporting the crash of this node.
     pub(super) fn is_on_short_lease(&self) -> bool {
         self.offers_short_lease()
-            && self.members.replicas_of(self.members.me.key).any(|node| node.links_lost.is_some())
+            && self.members.me.owns_slots()
+            && self.members.others().any(|node| node.lost_as_replica)
     }
 
     /// When the short lease from a voter ends.

@@ -179,10 +179,11 @@ impl Core {
     fn drop_link(&mut self, id: LinkId) -> bool {
         let Some(link) = self.links.all.remove(&id) else { return false };
         self.links.unknown.remove(&id);
-        let now = self.now;
+        let (now, me) = (self.now, self.members.me.key);
         if let Some(node) = link.node.and_then(|key| self.members.get_linked_mut(key)) {
             if link.established {
                 node.links_lost = Some((node.links_lost.map_or(now, |(first, _)| first), now));
+                node.lost_as_replica |= node.primary() == Some(me);
             }
             if node.outbound == Some(id) {
                 node.outbound = None;

@@ -110,6 +110,8 @@ pub(super) struct Node {
     pub hung_up: Option<Millis>,
     /// The first and the last loss of a link with it since the last ping that it has answered.
     pub links_lost: Option<(Millis, Millis)>,
+    /// It replicated this node at one of those losses. It may have been promoted since.
+    pub lost_as_replica: bool,
     /// Outbound links that were opened since its last sign of life.
     pub attempts: u32,
     /// When the next one may be opened.
@@ -166,6 +168,7 @@ impl Node {
             refused: None,
             hung_up: None,
             links_lost: None,
+            lost_as_replica: false,
             outbound: None,
             attempts: 0,
             connect_from: now,

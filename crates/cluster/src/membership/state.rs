@@ -126,6 +126,7 @@ impl Core {
         node.answered = Some(answered);
         let unanswered = node.links_lost.filter(|(_, last)| asked < *last);
         node.links_lost = unanswered.map(|(first, last)| (first.max(asked), last));
+        node.lost_as_replica &= unanswered.is_some();
         // A late answer gives a lease that would run out before the next regular ping.
         if self.pings_everybody() && self.since(answered) > self.timeout() / 2 {
             self.send_ping(key, Kind::Ping);
