@@ -45,7 +45,7 @@ fn reads_stay_in_their_zone_while_it_has_a_copy() {
     ] {
         // A link that takes long to open is passed over, so the first attempt may leave the zone on a busy machine.
         until(lines, || readers(&nodes, &mut east, lines, expected) == [0, 1]);
-        assert_eq!(readers(&nodes, &mut west, lines, expected), [2, 3], "{lines}");
+        until(lines, || readers(&nodes, &mut west, lines, expected) == [2, 3]);
     }
     nodes[2].ask("CONFIG RESETSTAT");
     assert_eq!(replies(&mut west, "GET b; STRLEN b; EXISTS b b; PING; GET a"), "2; 1; 2; PONG; 1");
