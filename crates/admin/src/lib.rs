@@ -4,11 +4,13 @@
 //! - [`Survey`]: the state of a whole cluster, found from any one address by [`Pool::survey`].
 //! - [`plan`]: the steps that lead from one layout to another, without I/O.
 //! - [`operation`]: the commands that confirm and take such steps.
+//! - [`apply`]: the command that brings a cluster to a declared state.
 //! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and a folder or a bucket.
 //! - [`indexes`]: the search indexes of a server, for backups and imports.
 //! - [`keys`]: what fills a cache, by key prefix.
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
+pub mod apply;
 pub mod backup;
 mod definitions;
 mod discovery;

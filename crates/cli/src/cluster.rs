@@ -1,6 +1,7 @@
 //! `larder cluster`: the arguments of the commands that build and operate a cluster. The crate `admin` does the work. It must
 //! never decide what happens to a cluster.
 
+mod apply;
 mod backup;
 pub mod console;
 mod exec;
@@ -33,6 +34,8 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 enum Action {
+    /// Bring nodes to a declared shape: create, grow, shrink, change roles and replace
+    Apply(apply::Arguments),
     /// Form a cluster of empty nodes, placed by zone and machine
     Create(Create),
     /// Show shards, zones, lag, memory and risks; exit with 0 if healthy, 1 if at risk, 2 if down
@@ -204,6 +207,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let access = arguments.login.access();
     finish(match &arguments.action {
         Action::Status(status) => return status::run(status, access),
+        Action::Apply(apply) => access.and_then(|access| apply.run(&access)),
         Action::Create(create) => access.and_then(|access| create.run(access)),
         Action::Add(add) => access.and_then(|access| add.run(access)),
         Action::Remove(remove) => access.and_then(|access| remove.run(access)),

@@ -25,6 +25,7 @@ pub use download::Download;
 use environment::Settings;
 pub use error::Error;
 use request::{Client, Request};
+pub use transport::direct_agent;
 pub use upload::Upload;
 
 /// A listing has about a thousand entries on a page. This ends one that is too large for memory, or goes round in circles.

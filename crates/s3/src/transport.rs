@@ -4,6 +4,7 @@
 use std::fmt;
 use std::io::{Read, Write};
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Duration;
 
 use larder_net::{TlsConfig, Trust};
@@ -39,6 +40,19 @@ pub(crate) fn agent(url: &Uri, bundle: Option<String>, timeout: Duration) -> Res
             .map_err(|reason| format!("Can't use AWS_CA_BUNDLE: {reason}")),
         None => TlsConfig::for_tool(&Trust::System, None, None),
     });
+    Ok(agent_with(tls.transpose()?, is_local(url), timeout))
+}
+
+/// An HTTPS client for another service than the store. It uses no proxy, and trusts only the CAs in the file `authorities`.
+///
+/// # Errors
+/// The file cannot be used.
+pub fn direct_agent(authorities: &Path, timeout: Duration) -> Result<Agent, String> {
+    let tls = TlsConfig::for_tool(&Trust::NamedBy(authorities.into()), None, None)?;
+    Ok(agent_with(Some(tls), true, timeout))
+}
+
+fn agent_with(tls: Option<TlsConfig>, is_direct: bool, timeout: Duration) -> Agent {
     let timeout = timeout.max(Duration::from_secs(1));
     let config = Agent::config_builder()
         .http_status_as_error(false)
@@ -51,12 +65,12 @@ pub(crate) fn agent(url: &Uri, bundle: Option<String>, timeout: Duration) -> Res
         .timeout_per_read(Some(timeout))
         .timeout_per_write(Some(timeout));
     // Otherwise HTTPS_PROXY and NO_PROXY apply.
-    let config = if is_local(url) { config.proxy(None) } else { config }.build();
+    let config = if is_direct { config.proxy(None) } else { config }.build();
     let connector =
         ().chain(ConnectProxyConnector::default())
             .chain(TcpConnector::default())
-            .chain(Encryption(tls.transpose()?));
-    Ok(Agent::with_parts(config, connector, DefaultResolver::default()))
+            .chain(Encryption(tls));
+    Agent::with_parts(config, connector, DefaultResolver::default())
 }
 
 /// The last step of connecting. It has no rules if the endpoint is plain HTTP.

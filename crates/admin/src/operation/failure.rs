@@ -116,6 +116,10 @@ impl From<Refusal> for Failure {
             }
             Refusal::NothingLeft => "Keep at least one primary or replica of a shard.",
             Refusal::TooManyShards(_) => "Lower --shards, or leave it out.",
+            Refusal::ShardCount(_) => "Correct the number of shards.",
+            Refusal::NodeCount { .. } => {
+                "Name one node for each primary and each replica, or change the numbers of shards and replicas."
+            }
         })
     }
 }

@@ -108,7 +108,7 @@ fn task<'a>(text: &str, command: &'a str, field: &'a str, on: bool) -> Task<'a> 
     })
 }
 
-fn all_are_members(survey: &Survey) -> Option<String> {
+pub(super) fn all_are_members(survey: &Survey) -> Option<String> {
     let mut nodes = survey.layout.nodes.iter().filter(|node| survey.info(node.id).is_some());
     let owns_slots = |id| survey.layout.node(id).is_some_and(Node::owns_slots);
     let late =

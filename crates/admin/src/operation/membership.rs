@@ -8,7 +8,7 @@ use larder_cluster::{NodeId, SlotSet};
 use larder_regions::Settings;
 
 use super::failure::Failure;
-use super::session::{Outcome, Session, Task};
+use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::secret;
 use super::{conditions, keepers, steps};
@@ -52,24 +52,7 @@ pub fn create(
 ) -> Result<Outcome, Failure> {
     let nodes = inspect(session, addresses)?;
     let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
-    let mut owned = SlotSet::new();
-    for (node, state) in &nodes {
-        require_no_strangers(node, state, |id| ids.contains(&id))?;
-        if node.slots.intersects(&owned) {
-            return Err(not_empty(node, "it owns slots that another of the nodes owns too"));
-        }
-        owned = owned.union(&node.slots);
-    }
-    for (node, state) in &nodes {
-        // Clients may have begun to write before an interrupted creation is continued.
-        if owned != SlotSet::all() || (node.is_primary() && node.slots.is_empty()) {
-            require_no_keys(node, state)?;
-        }
-    }
-    // A cluster that has been created may have become a region since.
-    let owners = nodes.iter().filter(|(node, _)| owned == SlotSet::all() && node.owns_slots());
-    let region = region_of(session, owners.map(|(node, _)| &node.address))?;
-    nodes.iter().try_for_each(|(node, _)| require_region(session, node, region))?;
+    require_founders(session, &nodes)?;
     addresses.iter().zip(&ids).for_each(|(address, id)| session.invite(*id, address));
     session.refresh()?;
     session.lock()?;
@@ -105,14 +88,39 @@ pub fn create(
     steps::execute_and_settle(session, &plan)
 }
 
-fn assume_up(node: &mut Node) {
+/// Refuses nodes that are neither empty nor left by an interrupted creation.
+pub(super) fn require_founders(
+    session: &mut Session,
+    nodes: &[(Node, NodeState)],
+) -> Result<(), Failure> {
+    let mut owned = SlotSet::new();
+    for (node, state) in nodes {
+        require_no_strangers(node, state, |id| nodes.iter().any(|(other, _)| other.id == id))?;
+        if node.slots.intersects(&owned) {
+            return Err(not_empty(node, "it owns slots that another of the nodes owns too"));
+        }
+        owned = owned.union(&node.slots);
+    }
+    for (node, state) in nodes {
+        // Clients may have begun to write before an interrupted creation is continued.
+        if owned != SlotSet::all() || (node.is_primary() && node.slots.is_empty()) {
+            require_no_keys(node, state)?;
+        }
+    }
+    // A cluster that has been created may have become a region since.
+    let owners = nodes.iter().filter(|(node, _)| owned == SlotSet::all() && node.owns_slots());
+    let region = region_of(session, owners.map(|(node, _)| &node.address))?;
+    nodes.iter().try_for_each(|(node, _)| require_region(session, node, region))
+}
+
+pub(super) fn assume_up(node: &mut Node) {
     if node.health == Health::Unready {
         (node.health, node.is_member) = (Health::Up, true);
     }
 }
 
 /// Refuses a cluster that would survive the loss of any node, but not that of a zone.
-fn require_enough_zones(draft: &Draft) -> Result<(), Failure> {
+pub(super) fn require_enough_zones(draft: &Draft) -> Result<(), Failure> {
     let mut layout = draft.layout.clone();
     layout.nodes.iter_mut().for_each(assume_up);
     let losses = layout.losses();
@@ -148,20 +156,7 @@ pub fn add(
     }
     let nodes = inspect(session, addresses)?;
     let new: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
-    for (node, state) in nodes.iter().filter(|(node, _)| session.layout().node(node.id).is_none()) {
-        require_no_strangers(node, state, |id| {
-            new.contains(&id) || session.layout().node(id).is_some()
-        })?;
-        require_no_keys(node, state)?;
-        if !node.slots.is_empty() {
-            return Err(not_empty(node, "it owns slots"));
-        }
-    }
-    let survey = session.survey();
-    let owners = survey.layout.owners().filter(|node| survey.info(node.id).is_some());
-    let owners: Vec<Address> = owners.map(|node| node.address.clone()).collect();
-    let region = region_of(session, owners.iter())?;
-    nodes.iter().try_for_each(|(node, _)| require_region(session, node, region))?;
+    require_newcomers(session, &nodes)?;
     addresses.iter().zip(&new).for_each(|(address, id)| session.invite(*id, address));
     session.refresh()?;
     let mut draft = steps::begin(session)?;
@@ -195,7 +190,28 @@ pub fn add(
     steps::execute_and_settle(session, &plan)
 }
 
-fn inspect(
+/// Refuses nodes that are neither members nor empty.
+pub(super) fn require_newcomers(
+    session: &mut Session,
+    nodes: &[(Node, NodeState)],
+) -> Result<(), Failure> {
+    for (node, state) in nodes.iter().filter(|(node, _)| session.layout().node(node.id).is_none()) {
+        require_no_strangers(node, state, |id| {
+            nodes.iter().any(|(other, _)| other.id == id) || session.layout().node(id).is_some()
+        })?;
+        require_no_keys(node, state)?;
+        if !node.slots.is_empty() {
+            return Err(not_empty(node, "it owns slots"));
+        }
+    }
+    let survey = session.survey();
+    let owners = survey.layout.owners().filter(|node| survey.info(node.id).is_some());
+    let owners: Vec<Address> = owners.map(|node| node.address.clone()).collect();
+    let region = region_of(session, owners.iter())?;
+    nodes.iter().try_for_each(|(node, _)| require_region(session, node, region))
+}
+
+pub(super) fn inspect(
     session: &mut Session,
     addresses: &[Address],
 ) -> Result<Vec<(Node, NodeState)>, Failure> {
@@ -307,6 +323,12 @@ pub fn remove(
     plan.warnings.extend(evictions);
 
     old.compact_sort_by_key(|node| node.id == first_seed);
+    plan_resets(session, &mut plan, old);
+    steps::execute_and_settle(session, &plan)
+}
+
+/// Adds the step that resets forgotten nodes, and a warning for each one that does not answer.
+pub(super) fn plan_resets(session: &Session, plan: &mut Plan<'_>, old: Vec<Node>) {
     let (running, silent): (Vec<Node>, Vec<Node>) = old.into_iter().partition(|node| {
         session.layout().node(node.id).is_none()
             || conditions::silence(session.survey(), node.id).is_none()
@@ -320,7 +342,6 @@ pub fn remove(
         let text = format!("Reset {}, which deletes their copies of the data", list.join(", "));
         plan.tasks.push(Task::new(text, move |session| reset(session, &running)));
     }
-    steps::execute_and_settle(session, &plan)
 }
 
 /// The nodes to remove: members, and nodes that an interrupted run has made the cluster forget but has not reset.

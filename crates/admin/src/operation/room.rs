@@ -27,14 +27,19 @@ fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
     Ok(Room::of(&info, session.pool.connection(&address)?)?)
 }
 
-/// Refuses slots that cannot fit into their target. Returns a warning if the target evicts keys for them.
+/// Refuses slots that cannot fit into their target. Returns a warning if the target evicts keys for them. With `is_emptied`, the
+/// target drops its present keys first.
 pub(super) fn check_move(
     session: &mut Session,
     to: NodeId,
     slots: &SlotSet,
     allows_key_by_key: bool,
+    is_emptied: bool,
 ) -> Result<Option<String>, Failure> {
-    let Some(room) = room_of(session, to)? else { return Ok(None) };
+    let Some(mut room) = room_of(session, to)? else { return Ok(None) };
+    if is_emptied {
+        room.held = Amount::default();
+    }
     let (survey, sizes) = (session.survey().clone(), measure::bytes(session, slots)?);
     let mut incoming = Amount::default();
     for owner in survey.layout.owners().filter(|owner| owner.slots.intersects(slots)) {

@@ -207,6 +207,13 @@ impl Session {
         self.guests.push((id, address.clone()));
     }
 
+    /// Waits only briefly for the nodes that did not answer the latest survey.
+    pub(super) fn expect_silence(&mut self) {
+        let silent = self.layout().nodes.iter().filter(|node| self.survey.info(node.id).is_none());
+        let silent = silent.map(|node| node.address.clone()).collect();
+        self.pool.expect_silence(silent);
+    }
+
     /// Surveys the members alone from now on.
     pub fn dismiss_guests(&mut self) {
         self.guests.clear();

@@ -152,7 +152,8 @@ pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>,
     incoming
         .iter()
         .filter_map(|(to, slots)| {
-            room::check_move(session, *to, slots, allows_key_by_key).transpose()
+            let is_emptied = draft.steps.contains(&Step::Detach(*to));
+            room::check_move(session, *to, slots, allows_key_by_key, is_emptied).transpose()
         })
         .chain(missing_right.map(Ok))
         .collect()
@@ -181,6 +182,7 @@ fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {
         Step::Assign { node, slots } => assign(session, *node, slots),
         Step::Join(_) => join(session),
         Step::Replicate { node, primary } => replicate(session, *node, *primary),
+        Step::Detach(node) => detach(session, *node),
         Step::Move { to, slots, .. } => slot_moves::move_slots(session, *to, slots),
         Step::Complete { from, to, slots } => {
             slot_moves::copy_functions(session, *from, *to)?;
@@ -276,24 +278,46 @@ fn require_same_addresses(session: &Session, before: &Layout) -> Result<(), Fail
     Ok(())
 }
 
-fn replicate(session: &mut Session, id: NodeId, primary: NodeId) -> Result<(), Failure> {
+/// A shard gives up a replica only when its other replicas are ready.
+fn await_siblings(session: &mut Session, id: NodeId) -> Result<(), Failure> {
     let leaving = session.leaving.clone();
-    // A shard gives up a replica only when its other replicas are ready.
     session.wait_until(|survey| {
         let present = survey.layout.node(id)?.primary()?;
-        conditions::in_sync(survey, &leaving, |node| {
-            node.id != id && node.primary() == Some(present)
+        // The replica of a primary that has just failed may hold the last copy.
+        let has_slots = survey.layout.node(present).is_some_and(|node| node.owns_slots());
+        conditions::silence(survey, present).filter(|_| has_slots).or_else(|| {
+            conditions::in_sync(survey, &leaving, |node| {
+                node.id != id && node.primary() == Some(present)
+            })
         })
-    })?;
+    })
+}
+
+fn detach(session: &mut Session, id: NodeId) -> Result<(), Failure> {
+    await_siblings(session, id)?;
+    let node = session.node(id)?.clone();
+    if node.owns_slots() {
+        return Err(promoted_meanwhile(&node.address));
+    }
+    if !node.is_primary() {
+        session.call(id, &["CLUSTER", "REPLICATE", "NO", "ONE"])?;
+    }
+    let leaving = session.leaving.clone();
+    session.wait_until(|survey| conditions::agreed(survey, &leaving))
+}
+
+fn promoted_meanwhile(node: &Address) -> Failure {
+    Failure::passing(format!("Node {node} has become a primary meanwhile."))
+}
+
+fn replicate(session: &mut Session, id: NodeId, primary: NodeId) -> Result<(), Failure> {
+    await_siblings(session, id)?;
     let (node, primary) = (session.node(id)?.clone(), session.primary_of(primary)?);
     if node.primary() == Some(primary) || node.id == primary {
         return Ok(());
     }
     if node.owns_slots() {
-        return Err(Failure::passing(format!(
-            "Node {} has become a primary meanwhile.",
-            node.address
-        )));
+        return Err(promoted_meanwhile(&node.address));
     }
     // The node may not have heard of the primary's role yet, or may still be deleting the keys of its former slots.
     session.insist(&node.address, &["CLUSTER", "REPLICATE", primary.as_str()], |refusal| {

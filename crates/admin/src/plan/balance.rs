@@ -8,7 +8,7 @@ use larder_base::sort::CompactSort;
 use larder_cluster::{NodeId, SlotSet};
 
 use super::draft::{Draft, Step};
-use super::placement::{place_replicas, spread_primaries};
+use super::placement::{Sizes, place_replicas, spread_primaries};
 
 /// Every slot weighs so many bytes more than it holds, so that an empty cluster is balanced by numbers of slots.
 const EMPTY_SLOT_BYTES: u64 = 64;
@@ -67,7 +67,7 @@ pub fn rebalance(draft: &mut Draft, weights: &Weights) {
         })
         .collect();
     let ids: Vec<NodeId> = shards.iter().map(|shard| shard.id).collect();
-    place_replicas(draft, &ids, &[], &[]);
+    place_replicas(draft, &ids, &[], &[], Sizes::Similar);
 
     let mean = shards.iter().map(|shard| shard.weight).sum::<u64>() / shards.len().max(1) as u64;
     while even_out(&mut shards, mean) {}

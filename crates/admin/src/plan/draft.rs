@@ -1,6 +1,6 @@
 //! The steps that change a cluster's layout, and a plan under construction. It must never do I/O.
 
-use larder_cluster::layout::{Health, Layout, ranges_text};
+use larder_cluster::layout::{Health, Layout, Role, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
 /// One change of the layout. Taking a step twice does no harm.
@@ -22,6 +22,8 @@ pub enum Step {
         /// Its new primary.
         primary: NodeId,
     },
+    /// Makes a replica an empty primary, so that it can begin a new shard.
+    Detach(NodeId),
     /// Moves slots with their keys to another shard.
     Move {
         /// The source.
@@ -116,6 +118,11 @@ impl Step {
                     node.health = Health::Up;
                 }
             }
+            Step::Detach(node) => {
+                if let Some(node) = layout.node_mut(*node) {
+                    (node.role, node.health, node.is_full) = (Role::Primary, Health::Up, false);
+                }
+            }
             Step::FailOver(replica, _) => layout.fail_over(*replica),
             Step::Forget(ids) => layout.nodes.retain(|node| !ids.contains(&node.id)),
         }
@@ -138,6 +145,7 @@ impl Step {
             Step::Replicate { node, primary } => {
                 format!("Make {} a replica of {}", name(node), name(primary))
             }
+            Step::Detach(node) => format!("Make the replica {} an empty primary", name(node)),
             Step::Move { from, to, slots } => {
                 format!("Move {} from {} to {}", count(slots), name(from), name(to))
             }

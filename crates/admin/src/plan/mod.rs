@@ -3,9 +3,11 @@
 
 mod balance;
 mod draft;
+mod goal;
 mod placement;
 mod repair;
 mod resize;
+mod shape;
 #[cfg(test)]
 mod tests;
 
@@ -14,3 +16,4 @@ pub use draft::{Draft, FailoverMode, Step};
 pub use placement::{best_heir, spread_primaries};
 pub use repair::{assign_unowned, close_open_slots};
 pub use resize::{Refusal, add, add_replicas, create, remove};
+pub use shape::{Shape, reshape};

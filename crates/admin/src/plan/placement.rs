@@ -16,11 +16,23 @@ const IN_ONE_ZONE: usize = 10_000;
 const MOVED_REPLICA: usize = 100;
 /// Multiplied by the square of the number of replicas, which favours equal numbers.
 const SIZE: usize = 30;
+/// Takes the place of `SIZE` where the numbers must be equal. It outweighs the zones and machines of two shards.
+const EQUAL_SIZE: usize = 100_000;
 const PAIR_ON_A_MACHINE: usize = 6;
 const PAIR_IN_A_ZONE: usize = 4;
 
 /// Pairs of failovers are tried only among so many replicas.
 const PAIR_SEARCH_MAX: usize = 64;
+
+/// How alike the shards have to be.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Sizes {
+    /// A small difference is not worth a full sync.
+    #[default]
+    Similar,
+    /// All have the same number of replicas.
+    Equal,
+}
 
 fn same_zone(a: &Node, b: &Node) -> bool {
     a.zone.is_some() && a.zone == b.zone
@@ -72,11 +84,13 @@ pub(super) fn place_replicas(
     primaries: &[NodeId],
     spares: &[NodeId],
     ignored: &[NodeId],
+    sizes: Sizes,
 ) {
     let layout = draft.layout.clone();
     let is_counted = |node: &&Node| !node.health.is_down() && !ignored.contains(&node.id);
     let shard_of = |primary| Shard {
         primary,
+        size_cost: if sizes == Sizes::Equal { EQUAL_SIZE } else { SIZE },
         replicas: layout.replicas_of(primary.id).filter(is_counted).collect(),
     };
     let mut shards: Vec<Shard<'_>> =
@@ -110,6 +124,7 @@ pub(super) fn place_replicas(
 
 struct Shard<'a> {
     primary: &'a Node,
+    size_cost: usize,
     replicas: Vec<&'a Node>,
 }
 
@@ -131,7 +146,7 @@ impl<'a> Shard<'a> {
         usize::from(zone == replicas.len()) * IN_ONE_ZONE
             + usize::from(machine == replicas.len()) * ON_ONE_MACHINE
             + moved.filter(|primary| *primary != self.primary.id).count() * MOVED_REPLICA
-            + replicas.len().pow(2) * SIZE
+            + replicas.len().pow(2) * self.size_cost
             + pairs / 2
     }
 

@@ -1,15 +1,13 @@
-//! The plans that create, grow and shrink a cluster. Slots are shared out by number here; `balance` weighs them. It must
-//! never do I/O.
-
-use std::cmp::Reverse;
+//! The goals of `create`, `add` and `remove`, which derive the number of shards from the nodes. It must never do I/O.
 
 use larder_base::Slot;
 use larder_base::sort::CompactSort;
 use larder_cluster::layout::{Layout, Node, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
 
-use super::draft::{Draft, FailoverMode, Step};
-use super::placement::{best_heir, choose_primaries, place_replicas, spread_primaries};
+use super::draft::{Draft, Step};
+use super::goal::{Goal, reach, stays};
+use super::placement::{choose_primaries, spread_primaries};
 
 /// With fewer shards, no majority is left when one primary fails.
 const SHARDS_FOR_FAILOVER: usize = 3;
@@ -43,6 +41,17 @@ pub enum Refusal {
     /// The wanted number of shards cannot be reached by removing nodes.
     #[error("At most {0} shards can remain without these nodes.")]
     TooManyShards(usize),
+    /// A declared shape has no shard, or more shards than there are slots.
+    #[error("A cluster has 1 to 16384 shards, not {0}.")]
+    ShardCount(usize),
+    /// A declared shape does not have a place for each node, or a node for each place.
+    #[error("This shape needs {needed} nodes, not {nodes}.")]
+    NodeCount {
+        /// The places in the shape.
+        needed: usize,
+        /// The nodes that were given.
+        nodes: usize,
+    },
 }
 
 /// Makes a cluster of all nodes of the layout. Without `replicas`, each shard gets one if that leaves three shards.
@@ -56,6 +65,18 @@ pub fn create(draft: &mut Draft, replicas: Option<usize>) -> Result<(), Refusal>
     if shards == 0 {
         return Err(Refusal::TooFewNodes { nodes, replicas });
     }
+    assign_shares(draft, shards, replicas)?;
+    let spares = idle(draft);
+    reach(draft, &Goal { spares: &spares, ..Goal::default() });
+    Ok(())
+}
+
+/// Gives each shard of a new cluster its range of slots. A refusal adds no step.
+pub(super) fn assign_shares(
+    draft: &mut Draft,
+    shards: usize,
+    replicas: usize,
+) -> Result<(), Refusal> {
     let edge = |shard: usize| u16::try_from(Slot::COUNT * shard / shards).unwrap_or(u16::MAX);
     let mut open: Vec<SlotSet> =
         (0..shards).map(|shard| SlotSet::of_range(edge(shard)..=edge(shard + 1) - 1)).collect();
@@ -78,8 +99,6 @@ pub fn create(draft: &mut Draft, replicas: Option<usize>) -> Result<(), Refusal>
     for (node, slots) in chosen.into_iter().zip(open) {
         draft.push(Step::Assign { node, slots });
     }
-    let (owners, spares) = (draft.owners(), idle(draft));
-    place_replicas(draft, &owners, &spares, &[]);
     Ok(())
 }
 
@@ -111,11 +130,9 @@ pub fn add(draft: &mut Draft, new: &[NodeId], replicas: Option<usize>) {
     shards.extend(begun.iter().filter(|id| draft.slots(**id).is_empty()));
     let chosen = choose_primaries(layout, &shards, &spares, wanted.saturating_sub(begun.len()));
     spares.retain(|id| !chosen.contains(id));
-    shards.extend(&chosen);
     begun.extend(chosen);
 
-    place_replicas(draft, &shards, &spares, &[]);
-    fill(draft, &shards, &begun);
+    reach(draft, &Goal { opening: &begun, spares: &spares, ..Goal::default() });
     spread_primaries(draft);
 }
 
@@ -128,59 +145,6 @@ pub fn add_replicas(draft: &mut Draft, new: &[NodeId], primary: NodeId) {
     }
 }
 
-/// Brings each receiver up to an equal share of the slots, at the expense of the largest shards.
-fn fill(draft: &mut Draft, shards: &[NodeId], receivers: &[NodeId]) {
-    let share = Slot::COUNT / shards.len().max(1);
-    let needs = receivers.iter().map(|id| (*id, share.saturating_sub(draft.slots(*id).len())));
-    let needs: Vec<(NodeId, usize)> = needs.collect();
-    let mut gifts: Vec<_> = shards.iter().map(|id| (*id, draft.slots(*id).len(), 0)).collect();
-    for _ in 0..needs.iter().map(|(_, count)| count).sum::<usize>() {
-        if let Some((_, _, given)) =
-            gifts.iter_mut().min_by_key(|(_, held, given)| Reverse(held - given))
-        {
-            *given += 1;
-        }
-    }
-    transfer(draft, gifts.into_iter().map(|(id, _, given)| (id, given)), needs);
-}
-
-/// Gives all slots of the `closing` shards to the smallest of the others.
-fn drain(draft: &mut Draft, closing: &[NodeId]) {
-    let gifts: Vec<_> = closing.iter().map(|id| (*id, draft.slots(*id).len())).collect();
-    let kept = draft.layout.owners().filter(|node| !closing.contains(&node.id));
-    let mut needs: Vec<_> = kept.map(|node| (node.id, node.slots.len(), 0)).collect();
-    for _ in 0..gifts.iter().map(|(_, count)| count).sum::<usize>() {
-        if let Some((_, _, taken)) = needs.iter_mut().min_by_key(|(_, held, taken)| held + taken) {
-            *taken += 1;
-        }
-    }
-    transfer(
-        draft,
-        gifts.into_iter(),
-        needs.into_iter().map(|(id, _, taken)| (id, taken)).collect(),
-    );
-}
-
-/// Matches numbers of slots to give with numbers to take. Each shard gives its highest slots, which keeps ranges whole.
-fn transfer(
-    draft: &mut Draft,
-    gifts: impl Iterator<Item = (NodeId, usize)>,
-    mut needs: Vec<(NodeId, usize)>,
-) {
-    for (from, mut left) in gifts {
-        for (to, need) in &mut needs {
-            let count = left.min(*need);
-            if count > 0 {
-                let held = draft.slots(from);
-                let first = held.iter().nth(held.len() - count).map_or(0, Slot::get);
-                let slots = held.intersection(&SlotSet::of_range(first..=u16::MAX));
-                draft.push(Step::Move { from, to: *to, slots });
-                (left, *need) = (left - count, *need - count);
-            }
-        }
-    }
-}
-
 /// Takes the `old` nodes out of the cluster. A shard that loses all its nodes gives its slots away. Without `shards`, further
 /// shards do so only if a cluster with a replica in each shard would otherwise lack two or more.
 ///
@@ -188,32 +152,9 @@ fn transfer(
 /// No shard would be left, or fewer than `shards`.
 pub fn remove(draft: &mut Draft, old: &[NodeId], shards: Option<usize>) -> Result<(), Refusal> {
     let closing = shards_to_close(&draft.layout, old, shards)?;
-    for primary in draft.owners() {
-        if old.contains(&primary)
-            && !closing.contains(&primary)
-            && let Some(heir) = best_heir(&draft.layout, primary, old)
-        {
-            draft.push(Step::FailOver(heir, FailoverMode::Coordinated));
-        }
-    }
-    drain(draft, &closing);
-
-    let (layout, owners) = (&draft.layout, draft.owners());
-    let is_spare = |node: &&Node| {
-        let shard = node.primary().unwrap_or(node.id);
-        stays(node, old) && (closing.contains(&shard) || old.contains(&shard))
-    };
-    let spares: Vec<NodeId> = layout.nodes.iter().filter(is_spare).map(|node| node.id).collect();
-    place_replicas(draft, &owners, &spares, old);
-    if !old.is_empty() {
-        draft.push(Step::Forget(old.to_vec()));
-    }
+    reach(draft, &Goal { closing: &closing, leaving: old, ..Goal::default() });
     spread_primaries(draft);
     Ok(())
-}
-
-fn stays(node: &Node, old: &[NodeId]) -> bool {
-    !old.contains(&node.id) && !node.health.is_down()
 }
 
 fn shards_to_close(
@@ -221,14 +162,8 @@ fn shards_to_close(
     old: &[NodeId],
     wanted: Option<usize>,
 ) -> Result<Vec<NodeId>, Refusal> {
-    let staying = |owner: &Node| {
-        layout.replicas_of(owner.id).chain([owner]).filter(|node| stays(node, old)).count()
-    };
-    let mut owners: Vec<&Node> = layout.owners().collect();
-    // An interrupted run has left the shard that it was draining with the fewest slots.
-    owners
-        .compact_sort_by_key(|owner| (staying(owner), !old.contains(&owner.id), owner.slots.len()));
-    let possible = owners.iter().filter(|owner| staying(owner) > 0).count();
+    let owners = closing_order(layout, old);
+    let possible = owners.iter().filter(|owner| staying(layout, owner.id, old) > 0).count();
     let has_replica =
         |owner: &&Node| layout.replicas_of(owner.id).any(|node| !node.health.is_down());
     let kept = match wanted {
@@ -244,4 +179,19 @@ fn shards_to_close(
         return Err(Refusal::NothingLeft);
     }
     Ok(owners.iter().take(owners.len() - kept).map(|owner| owner.id).collect())
+}
+
+/// How many nodes of a primary's shard stay.
+pub(super) fn staying(layout: &Layout, primary: NodeId, old: &[NodeId]) -> usize {
+    layout.replicas_of(primary).chain(layout.node(primary)).filter(|node| stays(node, old)).count()
+}
+
+/// The primaries, beginning with the one whose shard is best closed.
+pub(super) fn closing_order<'a>(layout: &'a Layout, old: &[NodeId]) -> Vec<&'a Node> {
+    let mut owners: Vec<&Node> = layout.owners().collect();
+    // An interrupted run has left the shard that it was draining with the fewest slots.
+    owners.compact_sort_by_key(|owner| {
+        (staying(layout, owner.id, old), !old.contains(&owner.id), owner.slots.len())
+    });
+    owners
 }

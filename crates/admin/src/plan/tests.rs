@@ -1,5 +1,7 @@
 //! Properties of the plans: they reach their goal, keep the data safe on the way, and continue after any step.
 
+mod shapes;
+
 use larder_base::Slot;
 use larder_cluster::layout::{Address, Layout, Node, Verdict};
 use larder_cluster::nodes_conf::NodesConf;
@@ -49,7 +51,7 @@ fn take(layout: &mut Layout, step: &Step) {
         Step::Replicate { node: replica, primary } => {
             assert!(node(replica).slots.is_empty() && node(primary).is_primary());
         }
-        Step::FailOver(replica, _) => assert!(!node(replica).is_primary()),
+        Step::FailOver(replica, _) | Step::Detach(replica) => assert!(!node(replica).is_primary()),
         Step::Forget(ids) => {
             let is_gone = |node: &Node| ids.contains(&node.id);
             assert!(layout.owners().all(|owner| !is_gone(owner)));

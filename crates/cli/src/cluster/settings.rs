@@ -228,7 +228,7 @@ impl NewPassword {
 }
 
 /// The password in a file. A trailing space is invisible, and would make later logins fail.
-fn password_in(text: &str) -> Result<&str, &'static str> {
+pub(super) fn password_in(text: &str) -> Result<&str, &'static str> {
     let mut lines = text
         .trim_start_matches('\u{feff}')
         .split(['\r', '\n'])

@@ -10,6 +10,7 @@
 
 mod address_forms;
 mod addresses;
+mod apply;
 mod backup;
 mod backup_series;
 mod beside;

@@ -5,6 +5,7 @@
 mod by_node;
 mod change;
 mod copies;
+pub(crate) mod declared;
 mod held;
 pub(super) mod joining;
 mod listing;
@@ -80,10 +81,7 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
 
 /// A node that is silent does not stop a change, so it should not slow down every survey either.
 fn lock(session: &mut Session) -> Result<(), Failure> {
-    let survey = session.survey();
-    let silent = survey.layout.nodes.iter().filter(|node| survey.info(node.id).is_none());
-    let silent = silent.map(|node| node.address.clone()).collect();
-    session.pool.expect_silence(silent);
+    session.expect_silence();
     session.lock()
 }
 

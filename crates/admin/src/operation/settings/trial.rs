@@ -169,23 +169,10 @@ fn rights(
         }
     }
     let Some(rules) = rules else { return Ok(Rights::default()) };
-    let set = ["ACL", "SETUSER", COPY].into_iter().chain(rules.iter().map(String::as_str));
-    let mut requests = vec![vec!["MULTI"], set.collect(), vec!["ACL", "GETUSER", COPY]];
+    let mut questions = vec![vec!["ACL", "GETUSER", COPY]];
     let tried = ADMINISTRATION.iter().chain(&REPLICATION);
-    requests.extend(tried.map(|command| [&["ACL", "DRYRUN", COPY], *command].concat()));
-    requests.extend([vec!["ACL", "DELUSER", COPY], vec!["EXEC"]]);
-    let address = session.node(id)?.address.clone();
-    let connection = session.pool.connection(&address)?;
-    let mut results = Value::Array(Vec::new());
-    for reply in connection.pipeline(&requests)? {
-        results = connection.checked(reply)?;
-    }
-    let [set, user, tried @ .., _] = replies::items(&results) else {
-        return Err(Failure::new(format!("Node {address} did not run the trial of the rules.")));
-    };
-    connection
-        .checked(set.clone())
-        .map_err(|it| Failure::from(it).or_advise("Correct the rule."))?;
+    questions.extend(tried.map(|command| [&["ACL", "DRYRUN", COPY], *command].concat()));
+    let (user, tried) = &ask_about_copy(session, id, &rules, questions)?;
     let list = |name| replies::field(user, name).map_or(&[][..], replies::items).iter().map(lossy);
     // A command that is renamed away gives an error, and says nothing about the user.
     let allows =
@@ -198,4 +185,43 @@ fn rights(
         may_administer: allows(administration),
         may_replicate: allows(replication),
     })
+}
+
+/// The rules as ACL LIST would show them on a node.
+pub(super) fn normal_form(
+    session: &mut Session,
+    id: NodeId,
+    rules: &[String],
+) -> Result<String, Failure> {
+    let rules = change::acl_rules(rules).unwrap_or_default();
+    let (list, _) = ask_about_copy(session, id, &rules, vec![vec!["ACL", "LIST"]])?;
+    definitions::users(&list).remove(COPY).ok_or_else(|| {
+        Failure::new(format!("Node {} does not list its users.", session.layout().name(id)))
+    })
+}
+
+/// Asks questions while the copy has these rules. Returns the first answer and the others.
+fn ask_about_copy<'a>(
+    session: &mut Session,
+    id: NodeId,
+    rules: &'a [String],
+    questions: Vec<Vec<&'a str>>,
+) -> Result<(Value, Vec<Value>), Failure> {
+    let set = ["ACL", "SETUSER", COPY].into_iter().chain(rules.iter().map(String::as_str));
+    let mut requests = vec![vec!["MULTI"], set.collect()];
+    requests.extend(questions);
+    requests.extend([vec!["ACL", "DELUSER", COPY], vec!["EXEC"]]);
+    let address = session.node(id)?.address.clone();
+    let connection = session.pool.connection(&address)?;
+    let mut results = Value::Array(Vec::new());
+    for reply in connection.pipeline(&requests)? {
+        results = connection.checked(reply)?;
+    }
+    let [set, first, others @ .., _] = replies::items(&results) else {
+        return Err(Failure::new(format!("Node {address} did not run the trial of the rules.")));
+    };
+    connection
+        .checked(set.clone())
+        .map_err(|it| Failure::from(it).or_advise("Correct the rule."))?;
+    Ok((first.clone(), others.to_vec()))
 }

@@ -1,0 +1,211 @@
+//! `apply`: brings a cluster from any state to a [`Declaration`]. [`locate`] finds the cluster, and [`Applier::run`] plans until
+//! nothing is left to do. It must never rely on what an earlier run has done.
+
+mod declaration;
+mod stateful_set;
+
+use std::collections::BTreeSet;
+
+use larder_base::Slot;
+use larder_cluster::layout::Address;
+
+pub use self::declaration::Declaration;
+use self::stateful_set::Scale;
+use crate::backup::Place;
+use crate::operation::declared::{self, NormalForms};
+use crate::operation::{Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape};
+use crate::pool::Pool;
+use crate::restore::{Existing, Wanted, restore};
+use crate::survey::NodeState;
+
+/// A repair, the shape, a mode, a restore and the users may each take a pass, and a failover one more.
+const PASSES_MAX: usize = 10;
+
+/// Where a run begins.
+pub struct Start {
+    /// The node to open the session on.
+    pub seed: Address,
+    /// The nodes that answer and are not declared.
+    others: Vec<Address>,
+    /// The StatefulSet, if it has more pods than are declared.
+    oversized: Option<Scale>,
+}
+
+/// Runs `apply` once or many times.
+pub struct Applier {
+    is_watching: bool,
+    forms: NormalForms,
+}
+
+/// Starts the pods that are missing, and finds the cluster among the nodes. `member` is a node of it that need not be declared.
+/// Returns `None` for a dry run that cannot plan without those pods.
+///
+/// # Errors
+/// Kubernetes refuses, `member` or all nodes do not answer, or the nodes belong to two clusters.
+pub fn locate(
+    pool: &mut Pool,
+    declaration: &Declaration,
+    member: Option<&Address>,
+    options: Options,
+    operator: &mut dyn Operator,
+) -> Result<Option<Start>, Failure> {
+    let (mut addresses, mut oversized) = (declaration.nodes.clone(), None);
+    if let Some((name, pattern)) = &declaration.stateful_set {
+        let scale = Scale::of(name)?;
+        let (pods, wanted) = (scale.get()?, addresses.len());
+        if pods < wanted {
+            operator.show_plan(&[&scale.describe(wanted)], &[]);
+            if options.dry_run {
+                return Ok(None);
+            }
+            if !operator.confirm("Go ahead?") {
+                return Err(
+                    Failure::new("The plan was not confirmed.").advise("Answer yes, or add --yes.")
+                );
+            }
+            scale.set(wanted)?;
+        }
+        addresses.extend(declaration::numbered(pattern, wanted..pods).map_err(Failure::new)?);
+        oversized = (pods > wanted).then_some(scale);
+    }
+    if let Some(member) = member.filter(|it| !addresses.contains(it)) {
+        pool.inspect_alone(member)?;
+        addresses.push(member.clone());
+    }
+    // Connecting in parallel first spares a timeout for each silent node.
+    let connected = pool.each(&addresses, |_| Ok(()));
+    let (mut nodes, mut first_error) = (Vec::new(), None);
+    for (address, result) in addresses.into_iter().zip(connected) {
+        match result.and_then(|()| pool.inspect_alone(&address)) {
+            Ok((_, state)) => nodes.push((address, state)),
+            Err(error) => first_error = first_error.or(Some(error)),
+        }
+    }
+    let Some(seed) = choose_seed(&nodes)? else {
+        return Err(first_error.map_or_else(|| Failure::new("No node is declared."), Failure::from));
+    };
+    let others =
+        nodes.into_iter().map(|(address, _)| address).filter(|it| !declaration.nodes.contains(it));
+    Ok(Some(Start { seed, others: others.collect(), oversized }))
+}
+
+/// The node that is most surely a member. A removed node still knows the members, but they do not know it.
+fn choose_seed(nodes: &[(Address, NodeState)]) -> Result<Option<Address>, Failure> {
+    let slots = |state: &NodeState| state.view.iter().map(|line| line.slots.len()).sum::<usize>();
+    let rank = |(_, state): &&(Address, NodeState)| {
+        let knows_it =
+            |other: &NodeState| state.myself().is_some_and(|me| other.line(me.id).is_some());
+        (slots(state), nodes.iter().filter(|(_, other)| knows_it(other)).count())
+    };
+    let Some((seed, state)) = nodes.iter().rev().max_by_key(rank) else { return Ok(None) };
+    let members: BTreeSet<_> = state.view.iter().map(|line| line.id).collect();
+    let is_foreign = |other: &NodeState| {
+        slots(other) == Slot::COUNT && other.view.iter().all(|line| !members.contains(&line.id))
+    };
+    match nodes.iter().find(|(_, other)| is_foreign(other)) {
+        Some((other, _)) => Err(Failure::new(format!("The nodes {seed} and {other} belong to two different clusters."))
+            .advise("Name only the nodes of one cluster, and empty ones. `larder import` copies the keys of another cluster.")),
+        None => Ok(Some(seed.clone())),
+    }
+}
+
+impl Applier {
+    /// With `is_watching`, a run reports an outage at once, and still changes users and options during it.
+    #[must_use]
+    pub fn new(is_watching: bool) -> Applier {
+        Applier { is_watching, forms: NormalForms::default() }
+    }
+
+    /// Brings the cluster to the declaration. The session must have been opened on the seed of `start`.
+    ///
+    /// # Errors
+    /// A declared node does not answer or is unfit, the shape does not fit the zones or the memory, or a step fails.
+    pub fn run(
+        &mut self,
+        session: &mut Session,
+        declaration: &Declaration,
+        start: &Start,
+    ) -> Result<Outcome, Failure> {
+        session.require_cluster()?;
+        // The users are stored after the restore, so they mark it as complete.
+        let mut backup = match &declaration.restore_from {
+            Some(path) if !declared::holds_users(session)? => {
+                Some(Place::parse(path, session.options.timeout).map_err(Failure::new)?)
+            }
+            _ => None,
+        };
+        for pass in 0..PASSES_MAX {
+            match self.pass(session, declaration, start, backup.is_none())? {
+                Outcome::Done => {}
+                Outcome::DryRun => {
+                    if let Some(place) = &backup {
+                        session
+                            .operator
+                            .note(&format!("Then {place} is restored, and the users are set."));
+                    }
+                    return Ok(Outcome::DryRun);
+                }
+                Outcome::NothingToDo => {
+                    let Some(place) = backup.take() else {
+                        let outcome = stop_surplus_pods(session, start, declaration.nodes.len())?;
+                        return Ok(if pass > 0 && !session.options.dry_run {
+                            Outcome::Done
+                        } else {
+                            outcome
+                        });
+                    };
+                    let wanted =
+                        Wanted { data: Some(Existing::Refuse), users: false, options: false };
+                    restore(session, &[place], wanted)?;
+                }
+            }
+        }
+        Err(Failure::new(format!("The cluster still differs from the declaration after {PASSES_MAX} plans."))
+            .advise("Stop the other program that changes it, or look for repeated failovers in the nodes' logs."))
+    }
+
+    fn pass(
+        &mut self,
+        session: &mut Session,
+        declaration: &Declaration,
+        start: &Start,
+        sets_users: bool,
+    ) -> Result<Outcome, Failure> {
+        let mut changes = Vec::new();
+        if let Some(options) = &declaration.options {
+            changes.extend(declared::option_changes(session, options)?);
+        }
+        if let Some(users) = &declaration.users {
+            // This also finds a wrong rule before a restore begins.
+            let of_users = declared::user_changes(session, users, &mut self.forms)?;
+            changes.extend(of_users.into_iter().filter(|_| sets_users));
+        }
+        let wish = Wish {
+            nodes: &declaration.nodes,
+            others: &start.others,
+            shape: declaration.shape,
+            no_loss: declaration.no_loss,
+            allows_risk: declaration.allows_risk,
+            accepts_loss: declaration.accepts_loss,
+            changes: &changes,
+            // After its first step, a run waits for its own changes to settle.
+            is_watching: self.is_watching && !session.has_begun(),
+        };
+        reshape(session, &wish)
+    }
+}
+
+/// Lowers the number of pods, once only the declared nodes are members.
+fn stop_surplus_pods(
+    session: &mut Session,
+    start: &Start,
+    wanted: usize,
+) -> Result<Outcome, Failure> {
+    let Some(scale) = &start.oversized else { return Ok(Outcome::NothingToDo) };
+    session.lock()?;
+    if session.layout().nodes.len() != wanted {
+        return Err(Failure::passing("A node has joined the cluster meanwhile."));
+    }
+    let task = Task::new(scale.describe(wanted), |_| scale.set(wanted));
+    session.execute(&Plan { tasks: vec![task], warnings: Vec::new() })
+}

@@ -1,0 +1,292 @@
+//! One pass of `apply`: checks the declared nodes, and runs one plan towards the declared shape, mode and settings. It must
+//! never take a node that does not answer for an empty one, or hold the lock while there is nothing to do.
+
+use larder_cluster::NodeId;
+use larder_cluster::layout::{Address, Layout, Node};
+use larder_cluster::roster::KEEPERS_MIN;
+
+use super::failure::{Failure, Remedy};
+use super::session::{Outcome, Plan, Session, Task};
+use super::settings::joining::{self, NodeLogin};
+use super::settings::{Change, change_settings, declared};
+use super::{conditions, keepers, lost_shards, membership, room, steps};
+use crate::info::Info;
+use crate::plan::{self, Draft, Shape, Step};
+use crate::survey::{NodeState, Survey};
+
+/// What a pass aims at.
+pub struct Wish<'a> {
+    pub nodes: &'a [Address],
+    /// Nodes that are not declared, but may be or have been members.
+    pub others: &'a [Address],
+    pub shape: Shape,
+    /// `None` leaves the mode as it is.
+    pub no_loss: Option<bool>,
+    pub allows_risk: bool,
+    pub accepts_loss: bool,
+    pub changes: &'a [Change],
+    /// Another pass will follow, so this one reports what it would otherwise wait for.
+    pub is_watching: bool,
+}
+
+/// Runs one plan. The wish is fulfilled once a pass has nothing to do.
+pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failure> {
+    session.leaving.clear();
+    session.inherited.clear();
+    session.dismiss_guests();
+    session.expect_silence();
+    let nodes = match inspect(session, wish.nodes) {
+        Ok(nodes) => nodes,
+        Err(failure) => return postpone(session, wish, failure),
+    };
+    session.refresh()?;
+    let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
+    let is_new = is_uncreated(session.survey());
+    if is_new {
+        let mut founders = nodes.clone();
+        let others = wish.others.iter().filter_map(|it| session.pool.inspect_alone(it).ok());
+        founders.extend(others.filter(|(node, _)| !ids.contains(&node.id)));
+        membership::require_founders(session, &founders)?;
+    } else {
+        let forgotten = forgotten(session, &nodes, wish.others);
+        if !forgotten.is_empty() {
+            session.lock()?;
+            let mut plan = Plan::default();
+            membership::plan_resets(session, &mut plan, forgotten);
+            return session.execute(&plan);
+        }
+        membership::require_newcomers(session, &nodes)?;
+    }
+    let new: Vec<NodeId> = ids.iter().copied().filter(|id| session.node(*id).is_err()).collect();
+    if !new.is_empty() {
+        wish.nodes.iter().zip(&ids).for_each(|(address, id)| session.invite(*id, address));
+        session.refresh()?;
+    }
+    if !is_new && !lost_shards::find(session.survey(), &ids).is_empty() {
+        return lost_shards::rebuild(session, &ids, &new, wish.accepts_loss);
+    }
+    if !is_new
+        && wish.is_watching
+        && let Some(problem) = conditions::serving(session.survey())
+    {
+        return postpone(session, wish, Failure::passing(problem));
+    }
+    if has_shape(session.survey(), wish, &ids) {
+        return match wish.changes {
+            [] => await_calm(session, wish),
+            changes => change_settings(session, changes),
+        };
+    }
+
+    session.leaving = undeclared(session.layout(), &ids);
+    let draft = if is_new {
+        session.lock()?;
+        Draft::new(session.layout().clone())
+    } else {
+        steps::begin(session)?
+    };
+    let plan = plan_all(session, wish, draft, &ids, &new)?;
+    steps::execute_and_settle(session, &plan)
+}
+
+fn inspect(session: &mut Session, nodes: &[Address]) -> Result<Vec<(Node, NodeState)>, Failure> {
+    match membership::inspect(session, nodes) {
+        // A new node may still have the password of the members' files.
+        Err(Failure { remedy: Remedy::Advice(_), .. }) => {
+            joining::log_in(session, nodes, &NodeLogin::default())?;
+            membership::inspect(session, nodes)
+        }
+        result => result,
+    }
+}
+
+/// The shape has to wait for a node. A watch still changes the settings, so that an outage does not keep a password valid.
+fn postpone(session: &mut Session, wish: &Wish<'_>, cause: Failure) -> Result<Outcome, Failure> {
+    let is_outage = matches!(cause.remedy, Remedy::Reach(_) | Remedy::Repeat);
+    if wish.is_watching && is_outage && !wish.changes.is_empty() && !is_uncreated(session.survey())
+    {
+        session.dismiss_guests();
+        change_settings(session, wish.changes)?;
+    }
+    Err(cause)
+}
+
+/// A cluster that has keys and lacks the owner of a slot is damaged, not new.
+fn is_uncreated(survey: &Survey) -> bool {
+    let is_empty = |node: &Node| survey.info(node.id).map(Info::keys) == Some(0);
+    !survey.layout.unassigned().is_empty() && survey.layout.owners().all(is_empty)
+}
+
+fn undeclared(layout: &Layout, ids: &[NodeId]) -> Vec<NodeId> {
+    layout.nodes.iter().map(|node| node.id).filter(|id| !ids.contains(id)).collect()
+}
+
+/// The nodes that were removed but not reset, because they were down or a run was interrupted. Their keys are only outdated
+/// copies as long as the cluster serves all slots.
+fn forgotten(
+    session: &mut Session,
+    declared: &[(Node, NodeState)],
+    others: &[Address],
+) -> Vec<Node> {
+    let others: Vec<_> =
+        others.iter().filter_map(|it| session.pool.inspect_alone(it).ok()).collect();
+    let survey = session.survey();
+    // A declared primary that knows a member may be joining through its seeds at this moment.
+    let candidates = declared.iter().filter(|(node, _)| !node.is_primary()).chain(&others);
+    let forgotten = candidates.filter(|(node, state)| {
+        node.slots.is_empty()
+            && survey.states.values().all(|member| member.line(node.id).is_none())
+            && state.view.iter().any(|line| survey.layout.node(line.id).is_some())
+            && conditions::serving(survey).is_none()
+    });
+    forgotten.map(|(node, _)| node.clone()).collect()
+}
+
+/// Whether keepers and no-loss mode are to be on.
+fn modes(layout: &Layout, wish: &Wish<'_>) -> (bool, bool) {
+    (wish.nodes.len() >= KEEPERS_MIN, wish.no_loss.unwrap_or(layout.is_no_loss))
+}
+
+fn has_shape(survey: &Survey, wish: &Wish<'_>, ids: &[NodeId]) -> bool {
+    let (layout, mut draft) = (&survey.layout, Draft::new(survey.layout.clone()));
+    plan::reshape(&mut draft, wish.shape, &undeclared(layout, ids)).is_ok()
+        && draft.steps.is_empty()
+        && layout.moves.is_empty()
+        && steps::strangers(survey).is_empty()
+        && modes(layout, wish) == (layout.has_keepers(), layout.is_no_loss)
+}
+
+fn await_calm(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failure> {
+    let missing = |survey: &Survey| {
+        conditions::all_answer(survey)
+            .or_else(|| conditions::calm(survey, &[]))
+            .or_else(|| keepers::all_are_members(survey))
+    };
+    match missing(session.survey()) {
+        Some(problem) if wish.is_watching => return Err(Failure::passing(problem)),
+        Some(_) if !session.options.dry_run => session.wait_until(missing)?,
+        _ => {}
+    }
+    Ok(Outcome::NothingToDo)
+}
+
+/// Completes the draft, makes all checks, and puts the other steps between those of the layout. `new` are the declared nodes
+/// that are no members yet.
+fn plan_all(
+    session: &mut Session,
+    wish: &Wish<'_>,
+    mut draft: Draft,
+    ids: &[NodeId],
+    new: &[NodeId],
+) -> Result<Plan<'static>, Failure> {
+    let before = session.layout().clone();
+    if let Some(problem) = ids.iter().find_map(|id| conditions::silence(session.survey(), *id)) {
+        return Err(Failure::passing(problem));
+    }
+    let leaving = undeclared(&before, ids);
+    session.leaving.clone_from(&leaving);
+    plan::reshape(&mut draft, wish.shape, &leaving)?;
+    draft.layout.nodes.iter_mut().for_each(membership::assume_up);
+    let (has_keepers, no_loss) = modes(&before, wish);
+    keepers::assume(&mut draft.layout, has_keepers, no_loss);
+    let (switches_off, switches_on) = plan_modes(session, wish)?;
+    check_zones(session, wish, &draft)?;
+    let joining = joining::prepare(session, new)?;
+    let settings = declared::plan(session, wish.changes)?;
+
+    let mut plan = steps::plan_of(&before, &draft);
+    plan.warnings.extend(joining.warnings.into_iter().chain(settings.warnings));
+    plan.warnings.extend(steps::check(session, &draft)?);
+    plan.warnings.extend(check_smaller_replicas(session, &draft)?);
+
+    let assigned = draft.steps.iter().take_while(|it| matches!(it, Step::Assign { .. })).count();
+    let mut rest = plan.tasks.split_off(assigned);
+    let removal = rest.pop_if(|_| !leaving.is_empty());
+    plan.tasks.splice(0..0, joining.before);
+    if !steps::strangers(session.survey()).is_empty() {
+        let joined = if new.is_empty() { ids } else { new };
+        plan.tasks.push(steps::task(&before, Step::Join(joined.to_vec())));
+    }
+    plan.tasks.extend(joining.after);
+    // Moves may need a new memory limit, but a new cluster can store settings only once it serves.
+    let (early, late) =
+        if assigned == 0 { (settings.tasks, Vec::new()) } else { (Vec::new(), settings.tasks) };
+    plan.tasks.extend(early.into_iter().chain(rest).chain(switches_off));
+    if let Some((removal, &member)) = removal.zip(ids.first()) {
+        plan.tasks.push(Task::new(
+            Step::Forget(leaving.clone()).describe(&before),
+            move |session| {
+                // The surveys may have started from a node that leaves.
+                session.reseed(member)?;
+                removal.run(session)
+            },
+        ));
+        let old = before.nodes.iter().filter(|node| leaving.contains(&node.id));
+        membership::plan_resets(session, &mut plan, old.cloned().collect());
+    }
+    plan.tasks.extend(switches_on.into_iter().chain(late));
+    Ok(plan)
+}
+
+/// The steps that switch modes off, which come before nodes leave, and those that switch modes on, which come afterwards.
+fn plan_modes(
+    session: &mut Session,
+    wish: &Wish<'_>,
+) -> Result<(Vec<Task<'static>>, Vec<Task<'static>>), Failure> {
+    let (mut layout, mut off, mut on) =
+        (session.layout().clone(), Plan::default(), Plan::default());
+    let (has_keepers, no_loss) = modes(&layout, wish);
+    if no_loss {
+        let advice = "No-loss mode needs them. Declare more nodes, or switch that mode off.";
+        keepers::require_enough_nodes(wish.nodes.len(), advice)?;
+    } else {
+        keepers::extend(&mut off, &layout, layout.has_keepers(), false);
+        layout.is_no_loss = false;
+    }
+    if !has_keepers {
+        keepers::extend(&mut off, &layout, false, false);
+    } else if conditions::all_answer(session.survey()).is_none() {
+        // Otherwise the next pass switches, when the silent nodes have been removed.
+        keepers::extend(&mut on, &layout, true, no_loss);
+    }
+    if !on.tasks.is_empty() {
+        keepers::require_fit(session, no_loss)?;
+    }
+    Ok((off.tasks, on.tasks))
+}
+
+/// Only a new size is refused. Replacing a dead node helps even where the zones are too few.
+fn check_zones(session: &Session, wish: &Wish<'_>, draft: &Draft) -> Result<(), Failure> {
+    let resizes = |step: &Step| match step {
+        Step::Assign { .. } | Step::Move { .. } => true,
+        Step::Forget(ids) => ids.iter().any(|id| session.survey().info(*id).is_some()),
+        _ => false,
+    };
+    if wish.allows_risk || !draft.steps.iter().any(resizes) {
+        return Ok(());
+    }
+    membership::require_enough_zones(draft).map_err(|failure| {
+        failure.advise(
+            "Spread the nodes evenly over three or more zones (availability-zone). To go on as they are, add --allow-risk, or \
+             allowRisk in the file.",
+        )
+    })
+}
+
+/// A replica with a lower memory limit than its primary has to hold the shard's data once it takes over.
+fn check_smaller_replicas(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    for step in &draft.steps {
+        let Step::Replicate { node, primary } = *step else { continue };
+        let limit = |id| {
+            let limit = session.survey().info(id).and_then(Info::memory_limit);
+            limit.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+        };
+        if limit(node) < limit(primary) {
+            let slots =
+                draft.slots(draft.layout.node(node).and_then(Node::primary).unwrap_or(node));
+            warnings.extend(room::check_move(session, node, &slots, false, true)?);
+        }
+    }
+    Ok(warnings)
+}

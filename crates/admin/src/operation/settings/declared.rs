@@ -1,0 +1,129 @@
+//! Compares declared users and options with the cluster's settings, and plans the changes between them. It must never put a
+//! secret into a plan or a message.
+
+use std::collections::BTreeMap;
+
+use larder_base::number::parse_memory;
+use larder_config::user_limits::UserLimits;
+
+use super::change::{self, Change};
+use super::held::Held;
+use super::{DEFAULT_USER, answering, by_node, describe, require_cluster_wide, stored, trial};
+use crate::definitions::{comparable_rules, is_secret_option};
+use crate::operation::failure::Failure;
+use crate::operation::room;
+use crate::operation::session::{Plan, Session};
+
+/// How the nodes write each user's declared rules. Asking them leaves lines in their logs, so a watch asks only once.
+#[derive(Default)]
+pub struct NormalForms(BTreeMap<String, (Vec<String>, String)>);
+
+/// Whether the cluster's settings hold any user.
+pub fn holds_users(session: &mut Session) -> Result<bool, Failure> {
+    Ok(!Held::read(session)?.users.is_empty())
+}
+
+/// The changes after which the settings hold exactly these options, apart from the nodes' logins.
+pub fn option_changes(
+    session: &mut Session,
+    wanted: &BTreeMap<String, String>,
+) -> Result<Vec<Change>, Failure> {
+    let (held, mut changes) = (Held::read(session)?.options, Vec::new());
+    for (name, value) in wanted {
+        if !held.get(name).is_some_and(|held| has_value(name, held, value)) {
+            changes.push(Change::SetOption { name: name.clone(), value: value.clone() });
+        }
+    }
+    let is_kept =
+        |name: &str| wanted.contains_key(name) || is_secret_option(name) || name == "masteruser";
+    changes.extend(
+        held.into_keys().filter(|it| !is_kept(it)).map(|name| Change::UnsetOption { name }),
+    );
+    Ok(changes)
+}
+
+/// The settings hold a value as it was given, except that they complete the output limits for all classes of clients.
+fn has_value(name: &str, held: &str, wanted: &str) -> bool {
+    if name != "client-output-buffer-limit" {
+        return held == wanted;
+    }
+    let words = |text: &str| -> Vec<String> {
+        let plain = |word: &str| match parse_memory(word.as_bytes()) {
+            Some(bytes) => bytes.to_string(),
+            None => word.to_ascii_lowercase().replace("slave", "replica"),
+        };
+        text.split_whitespace().map(plain).collect()
+    };
+    let held = words(held);
+    words(wanted).chunks(4).all(|class| held.chunks(4).any(|it| it == class))
+}
+
+/// The changes after which the settings hold exactly these users. The caller and the default user stay if they are not named,
+/// because the nodes' files may give them an older password or none.
+pub fn user_changes(
+    session: &mut Session,
+    wanted: &BTreeMap<String, Vec<String>>,
+    forms: &mut NormalForms,
+) -> Result<Vec<Change>, Failure> {
+    let (held, seed, mut changes) = (Held::read(session)?.users, session.survey().seed, Vec::new());
+    let limits = by_node::limits_of(session, seed)?.unwrap_or_default();
+    let caller = session.pool.access().user.clone().unwrap_or_else(|| DEFAULT_USER.to_owned());
+    forms.0.retain(|name, (rules, _)| wanted.get(name) == Some(&*rules));
+    for (name, declared) in wanted {
+        if *name == caller {
+            require_own_password(session, name, declared)?;
+        }
+        let has_limits =
+            limits.get(name.as_bytes()) == change::with_limits(UserLimits::default(), declared)?;
+        let start = if has_limits { "reset" } else { "reset max-connections=0 max-rate=0" };
+        let rules: Vec<String> =
+            start.split(' ').map(str::to_owned).chain(declared.iter().cloned()).collect();
+        let set = [Change::SetUser { name: name.clone(), rules: rules.clone() }];
+        if !forms.0.contains_key(name) {
+            let form = trial::normal_form(session, seed, &rules)
+                .map_err(|it| change::without_secrets(it, &set))?;
+            forms.0.insert(name.clone(), (declared.clone(), comparable_rules(&form, false)));
+        }
+        let present = held.get(name).and_then(Option::as_ref).map(|it| comparable_rules(it, false));
+        if !has_limits || present.as_ref() != forms.0.get(name).map(|(_, form)| form) {
+            changes.extend(set);
+        }
+    }
+    for (name, rules) in held {
+        if rules.is_some() && !wanted.contains_key(&name) && name != caller && name != DEFAULT_USER
+        {
+            changes.push(Change::DeleteUser { name });
+        }
+    }
+    Ok(changes)
+}
+
+fn require_own_password(session: &Session, name: &str, rules: &[String]) -> Result<(), Failure> {
+    let own = session.pool.access().password.as_ref().map(|password| format!(">{password}"));
+    if rules.iter().any(|rule| rule == "nopass" || Some(rule) == own.as_ref()) {
+        return Ok(());
+    }
+    Err(Failure::new(format!(
+        "The declared user {name} lacks the password with which this command logs in."
+    ))
+    .advise("Log in as another user, or keep that password in previousPasswordFile."))
+}
+
+/// Has all nodes check the changes, and returns the step that stores them. It is for a longer plan, whose earlier steps form
+/// the cluster and hand out its secret. From here on the session answers for the options as they will be.
+pub fn plan(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
+    let mut plan = Plan::default();
+    if changes.is_empty() {
+        return Ok(plan);
+    }
+    changes.iter().try_for_each(require_cluster_wide)?;
+    let (text, options) = (describe(session, changes)?, change::options(changes));
+    plan.warnings =
+        stored::check(session, changes).map_err(|it| change::without_secrets(it, changes))?;
+    for id in answering(session) {
+        plan.warnings.extend(room::check_options(session, id, &options)?);
+        session.inherited.entry(id).or_default().extend(options.iter().cloned());
+    }
+    plan.tasks.push(stored::task_for_all(text, changes.to_vec()));
+    Ok(plan)
+}

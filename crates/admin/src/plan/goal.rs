@@ -1,0 +1,113 @@
+//! The planner behind `create`, `add`, `remove` and `apply`. Each of them states a [`Goal`], and this module finds the steps and
+//! their order. Slots are shared out by number here; `balance` weighs them. It must never do I/O.
+
+use std::cmp::Reverse;
+
+use larder_base::Slot;
+use larder_cluster::layout::Node;
+use larder_cluster::{NodeId, SlotSet};
+
+use super::draft::{Draft, FailoverMode, Step};
+use super::placement::{Sizes, best_heir, place_replicas};
+
+/// What is to become of the nodes of a cluster whose slots all have owners.
+#[derive(Default)]
+pub(super) struct Goal<'a> {
+    /// The primaries of new shards, which get a fair share of the slots.
+    pub opening: &'a [NodeId],
+    /// The primaries of the shards that give all their slots away.
+    pub closing: &'a [NodeId],
+    /// Nodes outside the shards that become replicas.
+    pub spares: &'a [NodeId],
+    /// Nodes that the cluster forgets.
+    pub leaving: &'a [NodeId],
+    /// With [`Sizes::Equal`], the old shards get a fair share of the slots too.
+    pub sizes: Sizes,
+}
+
+/// Adds the steps to the goal. Their order keeps the data copied: a closing shard keeps its replicas until it is empty, a new
+/// shard gets its replicas before its slots, and nodes leave last.
+pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
+    let Goal { opening, closing, spares, leaving, sizes } = *goal;
+    for primary in draft.owners() {
+        if leaving.contains(&primary)
+            && !closing.contains(&primary)
+            && let Some(heir) = best_heir(&draft.layout, primary, leaving)
+        {
+            draft.push(Step::FailOver(heir, FailoverMode::Coordinated));
+        }
+    }
+    drain(draft, closing);
+
+    let mut shards = draft.owners();
+    shards.extend(opening.iter().filter(|id| draft.slots(**id).is_empty()));
+    let is_freed = |node: &&Node| {
+        let shard = node.primary().unwrap_or(node.id);
+        let has_ended = closing.contains(&shard) || leaving.contains(&shard);
+        has_ended && stays(node, leaving) && !spares.contains(&node.id)
+    };
+    let freed = draft.layout.nodes.iter().filter(is_freed).map(|node| node.id);
+    let spares: Vec<NodeId> = spares.iter().copied().chain(freed).collect();
+    place_replicas(draft, &shards, &spares, leaving, sizes);
+    fill(draft, &shards, if sizes == Sizes::Equal { &shards } else { opening });
+    if !leaving.is_empty() {
+        draft.push(Step::Forget(leaving.to_vec()));
+    }
+}
+
+pub(super) fn stays(node: &Node, old: &[NodeId]) -> bool {
+    !old.contains(&node.id) && !node.health.is_down()
+}
+
+/// Brings each receiver up to an equal share of the slots, at the expense of the largest shards.
+fn fill(draft: &mut Draft, shards: &[NodeId], receivers: &[NodeId]) {
+    let share = Slot::COUNT / shards.len().max(1);
+    let needs = receivers.iter().map(|id| (*id, share.saturating_sub(draft.slots(*id).len())));
+    let needs: Vec<(NodeId, usize)> = needs.collect();
+    let mut gifts: Vec<_> = shards.iter().map(|id| (*id, draft.slots(*id).len(), 0)).collect();
+    for _ in 0..needs.iter().map(|(_, count)| count).sum::<usize>() {
+        if let Some((_, _, given)) =
+            gifts.iter_mut().min_by_key(|(_, held, given)| Reverse(held - given))
+        {
+            *given += 1;
+        }
+    }
+    transfer(draft, gifts.into_iter().map(|(id, _, given)| (id, given)), needs);
+}
+
+/// Gives all slots of the `closing` shards to the smallest of the others.
+fn drain(draft: &mut Draft, closing: &[NodeId]) {
+    let gifts: Vec<_> = closing.iter().map(|id| (*id, draft.slots(*id).len())).collect();
+    let kept = draft.layout.owners().filter(|node| !closing.contains(&node.id));
+    let mut needs: Vec<_> = kept.map(|node| (node.id, node.slots.len(), 0)).collect();
+    for _ in 0..gifts.iter().map(|(_, count)| count).sum::<usize>() {
+        if let Some((_, _, taken)) = needs.iter_mut().min_by_key(|(_, held, taken)| held + taken) {
+            *taken += 1;
+        }
+    }
+    transfer(
+        draft,
+        gifts.into_iter(),
+        needs.into_iter().map(|(id, _, taken)| (id, taken)).collect(),
+    );
+}
+
+/// Matches numbers of slots to give with numbers to take. Each shard gives its highest slots, which keeps ranges whole.
+fn transfer(
+    draft: &mut Draft,
+    gifts: impl Iterator<Item = (NodeId, usize)>,
+    mut needs: Vec<(NodeId, usize)>,
+) {
+    for (from, mut left) in gifts {
+        for (to, need) in &mut needs {
+            let count = left.min(*need);
+            if count > 0 {
+                let held = draft.slots(from);
+                let first = held.iter().nth(held.len() - count).map_or(0, Slot::get);
+                let slots = held.intersection(&SlotSet::of_range(first..=u16::MAX));
+                draft.push(Step::Move { from, to: *to, slots });
+                (left, *need) = (left - count, *need - count);
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! The arguments of `larder cluster apply`, its files, and the loop of `--watch`. It must never decide what happens to a cluster.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use larder_admin::apply::{Applier, Declaration, Start, locate};
+use larder_admin::operation::{Failure, Outcome, Remedy, Session};
+use larder_admin::plan::Shape;
+use larder_admin::{Access, Address, Pool};
+use signal_hook::consts::{SIGINT, SIGTERM};
+
+use super::console::{self, Conduct};
+use super::settings::password_in;
+
+const FILE_BYTES_MAX: u64 = 4 << 20;
+/// How often a watch reads its files.
+const FILE_PERIOD: Duration = Duration::from_millis(500);
+/// The pause between two rounds.
+const PAUSE: Duration = Duration::from_secs(5);
+/// A refused plan has held the lock and measured the slots, so the pause doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(80);
+
+#[derive(clap::Args)]
+pub struct Arguments {
+    /// All nodes that the cluster is to have, as HOST:PORT; other members are removed
+    #[arg(value_name = "NODE", required_unless_present = "file")]
+    addresses: Vec<Address>,
+    /// The number of shards
+    #[arg(long, value_name = "N", required_unless_present = "file")]
+    shards: Option<u16>,
+    /// Replicas per shard
+    #[arg(long, value_name = "N", required_unless_present = "file")]
+    replicas: Option<u16>,
+    /// A JSON file with the nodes and the shape, and optionally no-loss mode, options and users
+    #[arg(long, conflicts_with_all = ["addresses", "shards", "replicas"])]
+    file: Option<PathBuf>,
+    /// A member of the cluster, if all declared nodes are new
+    #[arg(long, value_name = "NODE", conflicts_with = "watch")]
+    from: Option<Address>,
+    /// Accept a shape that would not survive the loss of a zone
+    #[arg(long)]
+    allow_risk: bool,
+    /// Rebuild a shard whose nodes have all returned without their files
+    #[arg(long)]
+    accept_loss: bool,
+    /// Keep applying, and follow changes of the files
+    #[arg(long, requires = "yes", conflicts_with = "dry_run")]
+    watch: bool,
+    /// Accept TCP connections here while the cluster is as declared, for a readiness probe
+    #[arg(long, value_name = "HOST:PORT", requires = "watch")]
+    ready_at: Option<Address>,
+    #[command(flatten)]
+    conduct: Conduct,
+}
+
+impl Arguments {
+    pub fn run(&self, access: &Access) -> Result<(), String> {
+        if self.watch {
+            return self.keep_applying(access);
+        }
+        let explain = |failure| console::explain(&failure, "The cluster was not changed.");
+        let (declaration, mut pool) =
+            (self.declaration().map_err(explain)?, console::pool(access.clone()));
+        let Some(start) = self.start(&mut pool, &declaration).map_err(explain)? else {
+            console::say(
+                "This was a dry run: nothing was changed. The rest of the plan depends on the new pods.",
+            );
+            return Ok(());
+        };
+        self.conduct
+            .run_with(pool, &start.seed, |it| Applier::new(false).run(it, &declaration, &start))
+    }
+
+    fn declaration(&self) -> Result<Declaration, Failure> {
+        let mut declaration = match (&self.file, self.shards.zip(self.replicas)) {
+            (Some(path), _) => {
+                let text = read(path).map_err(|error| {
+                    Failure::new(format!("Can't read {}: {error}.", path.display()))
+                        .advise("Check the path and its permissions.")
+                })?;
+                let folder = path.parent().unwrap_or(path);
+                Declaration::parse(text.as_bytes(), &|name| read_password(&folder.join(name)))?
+            }
+            (None, Some((shards, replicas))) => {
+                let shape = Shape { shards: shards.into(), replicas: replicas.into() };
+                Declaration::new(self.addresses.clone(), shape)?
+            }
+            (None, None) => unreachable!("clap demands a file or a shape"),
+        };
+        declaration.allows_risk |= self.allow_risk;
+        declaration.accepts_loss |= self.accept_loss;
+        Ok(declaration)
+    }
+
+    fn start(&self, pool: &mut Pool, declaration: &Declaration) -> Result<Option<Start>, Failure> {
+        let (options, mut operator) = self.conduct.operator();
+        locate(pool, declaration, self.from.as_ref(), options, operator.as_mut())
+    }
+
+    fn keep_applying(&self, access: &Access) -> Result<(), String> {
+        if self.file.is_none() {
+            self.declaration()
+                .map_err(|it| console::explain(&it, "The cluster was not changed."))?;
+        }
+        // The first process of a container ignores signals without a handler. Every step is safe to interrupt.
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register_conditional_shutdown(
+                signal,
+                0,
+                Arc::new(AtomicBool::new(true)),
+            )
+            .map_err(|error| format!("Can't handle signals: {error}"))?;
+        }
+        let (mut applier, mut listener) = (Applier::new(true), None);
+        let (mut reported, mut pause) = (String::new(), PAUSE);
+        loop {
+            let declaration = self.declaration();
+            let result = declaration.clone().and_then(|it| self.round(access, &mut applier, &it));
+            listener = match (&result, &self.ready_at) {
+                (Ok(_), Some(address)) => Some(listener.map_or_else(|| listen(address), Ok)?),
+                _ => None,
+            };
+            let (report, is_refused) = match &result {
+                Ok((_, summary)) => (format!("As declared. {summary}"), false),
+                Err(Failure { problem, remedy: Remedy::Repeat | Remedy::Reach(_) }) => {
+                    (format!("Waiting. {problem}"), false)
+                }
+                Err(failure) => (console::explain(failure, "The command keeps trying."), true),
+            };
+            pause =
+                if is_refused && report == reported { (pause * 2).min(PAUSE_MAX) } else { PAUSE };
+            if report != reported || matches!(result, Ok((Outcome::Done, _))) {
+                console::say(&report);
+                reported = report;
+            }
+            let (since, applied) = (Instant::now(), declaration.ok());
+            while since.elapsed() < pause && self.declaration().ok() == applied {
+                // A probe needs no reply, but its connection must leave the backlog.
+                listener
+                    .iter()
+                    .flat_map(|it| it.incoming().map_while(Result::ok).take(128))
+                    .for_each(drop);
+                std::thread::sleep(FILE_PERIOD);
+            }
+        }
+    }
+
+    /// Returns the state of the cluster too. The connections end with the round, which releases the lock.
+    fn round(
+        &self,
+        access: &Access,
+        applier: &mut Applier,
+        declaration: &Declaration,
+    ) -> Result<(Outcome, String), Failure> {
+        let mut pool = console::pool(access.clone());
+        let Some(start) = self.start(&mut pool, declaration)? else {
+            unreachable!("a watch is no dry run")
+        };
+        let (options, operator) = self.conduct.operator();
+        let mut session = Session::open(pool, &start.seed, options, operator)?;
+        let outcome = applier.run(&mut session, declaration, &start)?;
+        Ok((outcome, console::summary(session.layout())))
+    }
+}
+
+fn listen(address: &Address) -> Result<TcpListener, String> {
+    TcpListener::bind((address.host.as_str(), address.port))
+        .and_then(|listener| listener.set_nonblocking(true).map(|()| listener))
+        .map_err(|error| format!("Can't listen on {address} for --ready-at: {error}"))
+}
+
+fn read(path: &Path) -> io::Result<String> {
+    let (mut file, mut text) = (File::open(path)?.take(FILE_BYTES_MAX), String::new());
+    file.read_to_string(&mut text)?;
+    if file.limit() == 0 { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(text) }
+}
+
+fn read_password(path: &Path) -> Result<Option<String>, String> {
+    let text = match read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        result => result.map_err(|error| format!("can't read {}: {error}", path.display()))?,
+    };
+    let password = password_in(&text)
+        .map_err(|fault| format!("{} {}", path.display(), fault.trim_end_matches('.')))?;
+    Ok((!password.is_empty()).then(|| password.to_owned()))
+}

@@ -1,0 +1,150 @@
+//! `larder cluster apply` on real nodes. `cargo xtask check helm` runs it on Kubernetes under a checking client.
+
+use std::fs::{self, File};
+use std::net::TcpStream;
+
+use larder_testing::{ClusterClient, Server, free_port, until};
+
+use crate::harness::operated::Operated;
+
+const KEYS: usize = 50;
+
+fn fill(node: &Server) {
+    let mut client = ClusterClient::to(node.port);
+    (0..KEYS).for_each(|number| assert_eq!(client.ask(format!("SET key:{number} {number}")), "OK"));
+}
+
+fn check(node: &Server) {
+    let mut client = ClusterClient::to(node.port);
+    (0..KEYS)
+        .for_each(|number| assert_eq!(client.ask(format!("GET key:{number}")), number.to_string()));
+}
+
+/// Writes a declaration with these fields, and returns the command that applies it.
+fn declare(cluster: &Operated, fields: &str) -> String {
+    let path = cluster.folder.file("cluster.json", &cluster.fill_in(&format!("{{{fields}}}")));
+    format!("apply --yes --file {path}")
+}
+
+#[test]
+fn it_creates_changes_roles_shrinks_and_replaces() {
+    let cluster = Operated::start("abca", "");
+    let create = "apply @0 @1 @2 --shards 1 --replicas 2";
+    cluster.expect(
+        &format!("{create} --dry-run"),
+        0,
+        &["Switch keepers on", "nothing was changed"],
+    );
+    cluster.expect(
+        &format!("{create} --yes"),
+        0,
+        &["Assign 16384", "3 nodes, 1 shard", "3 keepers"],
+    );
+    cluster.expect(create, 0, &["Nothing to do"]);
+    fill(&cluster[0]);
+    let split = "apply @0 @1 @2 --shards 3 --replicas 0";
+    cluster.expect(&format!("{split} --yes"), 0, &["an empty primary", "3 nodes, 3 shards"]);
+    cluster.expect(split, 0, &["Nothing to do"]);
+    check(&cluster[0]);
+    let replace = "apply @3 --shards 1 --replicas 0 --from @0";
+    cluster.expect(&format!("{replace} --yes"), 0, &["Switch keepers off", "1 node, 1 shard"]);
+    cluster.expect(replace, 0, &["Nothing to do"]);
+    check(&cluster[3]);
+}
+
+#[test]
+fn bad_input_changes_nothing() {
+    let mut cluster = Operated::start("aab", "");
+    let all = "apply @0 @1 @2 --yes --shards 1 --replicas";
+    cluster.expect(&format!("{all} 1"), 1, &["needs 2 nodes, not 3", "Name one node"]);
+    cluster.expect(&format!("{all} 2"), 1, &["too few zones", "--allow-risk"]);
+    cluster.expect("apply @0 @0 --yes --shards 2 --replicas 0", 1, &["named twice"]);
+    for (more, phrase) in [
+        (r#""users": {"#, "empty or incomplete"),
+        (r#""option": {}"#, "unknown field `option`"),
+        (r#""options": {"timeout": "soon"}"#, "timeout"),
+        (r#""users": {"app": {"rules": "+nothing"}}"#, "Correct the rule"),
+        (r#""users": {"default": {"rules": "off"}}"#, "Log in as another user"),
+    ] {
+        let fields = format!(r#""nodes": ["@0"], "shards": 1, "replicas": 0, {more}"#);
+        cluster.expect(&declare(&cluster, &fields), 1, &[phrase]);
+    }
+    let mut rival = cluster[0].connect();
+    assert_eq!(rival.ask("CLIENT SETNAME larder-cluster:0"), "OK");
+    let alone = |node: usize| format!("apply @{node} --yes --shards 1 --replicas 0");
+    cluster.expect(&alone(0), 1, &["command is running", "Wait until it ends"]);
+    assert_eq!(rival.ask("CLIENT SETNAME ended"), "OK");
+    cluster.nodes[2].kill().unwrap();
+    cluster.expect(
+        &format!("{all} 2 --allow-risk"),
+        1,
+        &["@2 is unreachable", "No cluster has been created"],
+    );
+
+    cluster.expect(&alone(0), 0, &["Assign 16384"]);
+    assert_eq!(cluster[0].ask("SETRANGE large 29999999 x"), 30_000_000);
+    assert_eq!(cluster[1].ask("CONFIG SET maxmemory 20mb"), "OK");
+    cluster.expect(
+        &format!("{} --from @0", alone(1)),
+        1,
+        &["@1 is too full", "Nothing was changed"],
+    );
+    cluster.expect(&alone(1), 0, &["Assign 16384"]);
+    cluster.expect("apply @0 @1 --yes --shards 2 --replicas 0", 1, &["two different clusters"]);
+}
+
+#[test]
+fn a_file_declares_settings_and_a_watch_follows_it() {
+    let cluster = Operated::start("a", "");
+    let shape = r#""nodes": ["@0"], "shards": 1, "replicas": 0"#;
+    let settings = r#""options": {"timeout": 900, "client-output-buffer-limit": "replica 1gb 1gb 60"},
+        "users": {"app": {"rules": "on allkeys +GET max-rate=5000", "passwordFile": "password"}}"#;
+    let apply = declare(&cluster, &format!("{shape}, {settings}"));
+    cluster.folder.file("password", "first-secret\n");
+    assert!(!cluster.expect(&apply, 0, &["set user app"]).contains("first-secret"));
+    cluster.expect(&apply, 0, &["Nothing to do"]);
+
+    let (port, log) = (free_port(), cluster.folder.path("watch.log"));
+    let mut command = cluster.command(&format!("{apply} --watch --ready-at 127.0.0.1:{port}"));
+    command.stdout(File::create(&log).unwrap());
+    let _watch = Server::launch(command, port).unwrap();
+    let is_ready = || TcpStream::connect(("127.0.0.1", port)).is_ok();
+    let admits = |password| cluster[0].ask_any(["AUTH", "app", password]).text() == "OK";
+    until("the watch is ready", is_ready);
+    cluster.folder.file("password", "second-secret\n");
+    until("the new password works", || admits("second-secret"));
+    assert!(!admits("first-secret"));
+
+    cluster.folder.file("cluster.json", "");
+    until("the empty file is reported", || {
+        fs::read_to_string(&log).unwrap().contains("empty or incomplete")
+    });
+    assert!(!is_ready() && admits("second-secret"));
+    declare(&cluster, &format!(r#"{shape}, "options": {{}}, "users": {{}}"#));
+    until("the watch is ready again", is_ready);
+    assert!(!admits("second-secret"));
+    assert_eq!(cluster[0].ask("CONFIG GET timeout"), "timeout 0");
+}
+
+#[test]
+fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
+    let mut cluster = Operated::start("abc", "");
+    let apply = "apply @0 @1 @2 --shards 3 --replicas 0 --yes";
+    let accepting = format!("{apply} --accept-loss");
+    cluster.expect(apply, 0, &[]);
+    fill(&cluster[0]);
+    let kept = cluster[0].ask("DBSIZE").text();
+    cluster.nodes[2].kill().unwrap();
+    cluster.expect(&accepting, 1, &["@2 is unreachable", "Nothing was changed"]);
+    for file in fs::read_dir(cluster.folder.path(&cluster[2].port.to_string())).unwrap() {
+        let file = file.unwrap();
+        if file.file_name().to_string_lossy().starts_with("nodes.conf") {
+            fs::remove_file(file.path()).unwrap();
+        }
+    }
+    cluster.nodes[2].start_again().unwrap();
+    cluster.expect(apply, 1, &["have lost their files", "--accept-loss", "Nothing was changed"]);
+    cluster.expect(&accepting, 0, &["lost for good", "3 nodes, 3 shards"]);
+    assert_eq!(cluster[0].ask("DBSIZE").text(), kept);
+    fill(&cluster[0]);
+}
