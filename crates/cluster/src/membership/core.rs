@@ -11,7 +11,7 @@ use super::departed::Departed;
 use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event};
 use super::faults::Faults;
-use super::following::Following;
+use super::following::{Following, Lag};
 use super::keeping::Keeping;
 use super::links::Links;
 use super::manual_failover::{Handover, ManualFailover};
@@ -84,6 +84,7 @@ pub struct Core {
     pub(super) ending: bool,
     pub(super) handover: Option<Handover>,
     pub(super) following: Following,
+    pub(super) lag: Lag,
     pub(super) availability: Availability,
     pub(super) stats: Stats,
     pub(super) faults: Faults,
@@ -134,6 +135,7 @@ impl Core {
             ending: false,
             handover: None,
             following: Following::default(),
+            lag: Lag::default(),
             availability: Availability::new(now),
             stats: Stats::default(),
             faults: Faults::default(),
@@ -191,6 +193,7 @@ impl Core {
             Event::Connected(link) => self.link_connected(link),
             Event::Refused(link) => self.link_refused(link),
             Event::Closed(link) => self.link_closed(link),
+            Event::Ended(link) => self.link_ended(link),
             Event::Overflowed(link) => {
                 self.stats.links_over_limit += 1;
                 self.link_closed(link);

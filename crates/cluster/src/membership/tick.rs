@@ -30,6 +30,7 @@ impl Core {
         self.renew_unanswered_links();
         self.greet_again(&due);
         self.ping_nodes(&due);
+        self.ping_after_lost_links(&due);
         let silent: Vec<NodeKey> = self
             .members_of(&due)
             .filter(|node| node.health == Health::Ok && !node.handshake && self.is_silent(node))
@@ -42,6 +43,7 @@ impl Core {
             }
         }
         self.ask_objectors_again();
+        self.measure_lag();
         self.tick_recovery();
         self.tick_manual_failover();
         self.pursue_handover();

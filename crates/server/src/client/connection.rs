@@ -115,8 +115,22 @@ pub enum Service {
     Resp,
     /// RESP. In a cluster, such a request is forwarded.
     Forwarding,
+    /// Like `Forwarding`, but only reads, from the nearest copy.
+    Reader,
+    /// The commands of a Sentinel.
+    Sentinel,
     /// memcached's protocols. In a cluster, requests are forwarded.
     Memcached,
+}
+
+impl Service {
+    /// Whether its requests are forwarded in a cluster.
+    pub fn forwards(self) -> bool {
+        match self {
+            Service::Resp | Service::Sentinel => false,
+            Service::Forwarding | Service::Reader | Service::Memcached => true,
+        }
+    }
 }
 
 /// A connection that may stay.

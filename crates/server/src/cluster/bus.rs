@@ -416,9 +416,9 @@ impl Bus {
             Action::AwaitOffset(offset) => {
                 server.cluster().awaited_offset.store(offset, Ordering::SeqCst);
             }
-            Action::Deliver { channel, message, sharded } => {
+            Action::Deliver { is_relayed, channel, message, sharded } => {
                 match sharded {
-                    true => server.engine().publish_shard(&channel, &message),
+                    true => server.engine().deliver_to_shard(&channel, &message, is_relayed),
                     false => server.engine().publish(&channel, &message),
                 };
             }
@@ -600,7 +600,12 @@ impl Bus {
                     self.tell(Event::Received { link, bytes });
                 }
                 ReadOutcome::WouldBlock => return,
-                ReadOutcome::Closed | ReadOutcome::Failed(_) => return self.fail(token),
+                ReadOutcome::Closed => {
+                    let id = link.id;
+                    self.close(id);
+                    return self.events.push(Event::Ended(id));
+                }
+                ReadOutcome::Failed(_) => return self.fail(token),
             }
         }
         if self.links.get(&token).is_some_and(|link| link.stream.holds_input()) {

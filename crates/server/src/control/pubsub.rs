@@ -10,13 +10,13 @@ use larder_protocol::encode::encode_command;
 
 use super::bad_subcommand;
 use crate::client::names::Names;
-use crate::client::session::Via;
+use crate::client::session::{PortRole, Via};
 use crate::cluster::outbox::Published;
 use crate::dispatch::gates;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
-use crate::pubsub::{Address, Counted, Space};
+use crate::pubsub::{Address, Counted, Space, Subscriber};
 
 const BASE: Draft = Command {
     flags: Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
@@ -46,8 +46,12 @@ const SHARD_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, "not_key")];
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
-        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]")
-            .with(Rules::LOCAL.touches(Touches::Channels).and(Special::WhileSubscribed)),
+        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]").with(
+            Rules::LOCAL
+                .and(Special::OnSentinelPort)
+                .touches(Touches::Channels)
+                .and(Special::WhileSubscribed),
+        ),
         |call, args| subscribe(call, args, Space::Channel, "subscribe"),
     ),
     ControlCommand::new(
@@ -58,7 +62,12 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Listens to patterns of channels.",
             "pattern [pattern ...]",
         )
-        .with(Rules::LOCAL.touches(Touches::ChannelPatterns).and(Special::WhileSubscribed)),
+        .with(
+            Rules::LOCAL
+                .and(Special::OnSentinelPort)
+                .touches(Touches::ChannelPatterns)
+                .and(Special::WhileSubscribed),
+        ),
         |call, args| subscribe(call, args, Space::Pattern, "psubscribe"),
     ),
     ControlCommand::new(
@@ -83,7 +92,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Stops listening to channels.",
             "[channel [channel ...]]",
         )
-        .with(Rules::LOCAL.and(Special::WhileSubscribed)),
+        .with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::WhileSubscribed)),
         |call, args| unsubscribe(call, args, Space::Channel, "unsubscribe"),
     ),
     ControlCommand::new(
@@ -94,7 +103,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "Stops listening to patterns.",
             "[pattern [pattern ...]]",
         )
-        .with(Rules::LOCAL.and(Special::WhileSubscribed)),
+        .with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::WhileSubscribed)),
         |call, args| unsubscribe(call, args, Space::Pattern, "punsubscribe"),
     ),
     ControlCommand::new(
@@ -244,12 +253,14 @@ fn subscribe(
             .subscriptions
             .get_mut(space as usize)
             .is_some_and(|names| names.insert(name));
-        if fresh {
-            let mut registry = call.runner.server.node.engine.pubsub.write();
-            match call.session.via {
-                Via::Link => registry.subscribe_relay(space, name, who),
-                Via::Direct | Via::Forwarding => registry.subscribe(space, name, who),
-            }
+        // The Sentinel port has channels of its own, see `cluster::sentinel`.
+        if fresh && call.session.port != PortRole::Sentinel {
+            let kind = match call.session.via {
+                Via::Direct => Subscriber::Direct,
+                Via::Forwarding => Subscriber::Forwarding,
+                Via::Link => Subscriber::Relay,
+            };
+            call.runner.server.node.engine.pubsub.write().subscribe_as(kind, space, name, who);
         }
         let count = told_count(call, space);
         let mut reply = call.reply();

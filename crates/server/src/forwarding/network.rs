@@ -1,5 +1,7 @@
 //! Chooses the link for each part of one client's requests.
 
+mod reader;
+
 use std::sync::Arc;
 
 use larder_base::Slot;
@@ -84,10 +86,8 @@ impl ClientNetwork<'_> {
         }
         Ok(id)
     }
-}
 
-impl Network for ClientNetwork<'_> {
-    fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
+    fn choose_link(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
         let id = match self.find(part, redirect) {
             Ok(id) => id,
             Err(Unavailable::Unreachable) => return Choice::Unreachable,
@@ -95,18 +95,27 @@ impl Network for ClientNetwork<'_> {
         };
         match self.links.get(id) {
             None => Choice::Unreachable,
-            Some(channel)
-                if !channel.link.is_ready()
-                    && matches!(part.target, Target::Slot(_))
-                    && self.turn.now.since(channel.opened) > OPENING_MS_MAX =>
-            {
-                Choice::Unreachable
+            Some(channel) if !channel.link.is_ready() && matches!(part.target, Target::Slot(_)) => {
+                let is_slow = self.turn.now.since(channel.opened) > OPENING_MS_MAX;
+                match is_slow || channel.link.is_connecting() {
+                    true => Choice::Connecting { is_slow },
+                    false => Choice::Later,
+                }
             }
             Some(channel) if !channel.link.has_room() => Choice::Later,
             Some(channel) => match channel.link.check(part.needs) {
                 Ok(()) => Choice::Link(id, channel.key.node),
                 Err(text) => Choice::Refused(text),
             },
+        }
+    }
+}
+
+impl Network for ClientNetwork<'_> {
+    fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
+        match self.state.profile.as_ref().is_some_and(|profile| profile.is_reader) {
+            true => self.choose_for_reader(part, redirect),
+            false => self.choose_link(part, redirect),
         }
     }
 

@@ -7,6 +7,18 @@ use crate::observe::snapshot::Snapshot;
 
 /// The rows, which are part of the section Stats.
 pub const FORWARDING: &[Metric] = &[
+    Metric::counter(
+        "reader_local_reads",
+        Number,
+        "Reads on the reader port that this node answered from its own data.",
+        |s| in_cluster(s, s.stats.reader_local),
+    ),
+    Metric::counter(
+        "reader_remote_reads",
+        Number,
+        "Reads on the reader port that this node forwarded.",
+        |s| in_cluster(s, s.stats.reader_remote),
+    ),
     Metric::counter("forwarded_requests", Number, "Requests that this node forwarded.", |s| {
         in_cluster(s, s.stats.forwarded)
     }),
@@ -25,7 +37,7 @@ pub const FORWARDING: &[Metric] = &[
     Metric::counter(
         "forward_unknown_outcomes",
         Number,
-        "Clients that were closed because a forwarded write got no reply.",
+        "Forwarded writes without a reply that were answered with UNCERTAIN or closed their client.",
         |s| in_cluster(s, s.stats.forward_unknown_outcomes),
     ),
     Metric::counter(
