@@ -63,8 +63,6 @@ enum Task {
     Memory(check::memory::Args),
     /// Random requests get the same replies as from memcached.
     MemcachedDifferential(check::memcached::differential::Args),
-    /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
-    Memory(check::memory::Args),
     /// JSON and Bloom filters beside $LARDER_REFERENCE.
     #[command(subcommand)]
     Modules(check::modules::Case),
@@ -126,7 +124,6 @@ fn main() -> Result<()> {
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),
         Task::Memory(args) => check::memory::run(&args),
         Task::MemcachedDifferential(args) => check::memcached::differential::run(&args),
-        Task::Memory(args) => check::memory::run(&args),
         Task::Modules(args) => check::modules::run(&args),
         Task::Monitoring(args) => check::monitoring::run(&args),
         Task::ObjectStore(args) => check::object_store::run(&args),
