@@ -183,6 +183,16 @@ async def broadcast(scene: Scene) -> None:
         expect((await subscriber.read())[2], PAGE * 2)
 
 
+async def woken_readers(scene: Scene) -> None:
+    writer, readers = await scene.connect(), [await scene.connect() for _ in range(200)]
+    for reader in readers:
+        await reader.send(wire("XREAD", "BLOCK", 0, "STREAMS", "events", 0))
+    await asyncio.sleep(PAUSE)
+    await writer.ask("XADD", "events", "*", "body", PAGE * 4)
+    for reader in readers:
+        expect((await reader.read())[0][1][0][1][1], PAGE * 4)
+
+
 async def stalled_subscribers(scene: Scene) -> None:
     """Twenty channels get 20 MB each. A subscriber that reads misses nothing."""
     for channel in range(20):
@@ -256,12 +266,12 @@ async def flush_and_refill(scene: Scene) -> None:
 
 
 async def endless_pipelines(scene: Scene) -> None:
-    """Clients that write for as long as they can, and never read."""
+    """Clients that never read, and write until the server holds them back."""
 
     async def act(client: Client, _: int) -> None:
         with contextlib.suppress(TimeoutError, *CLOSED):
             for _ in range(100):
-                await asyncio.wait_for(client.send(wire("ECHO", os.urandom(1000)) * 1000), 2 * PAUSE)
+                await asyncio.wait_for(client.send(wire("ECHO", os.urandom(1000)) * 1000), PAUSE)
 
     await crowd(scene, 20, act)
 
@@ -292,6 +302,7 @@ WORKLOADS = {
         Workload(transactions),
         Workload(large_transaction),
         Workload(broadcast),
+        Workload(woken_readers),
         Workload(stalled_subscribers),
         Workload(stalled_monitor),
         Workload(tracked_keys),

@@ -50,7 +50,7 @@ use self::handed_over::HandedOverList;
 use self::memory::MemoryProbe;
 use self::settings::settings_of;
 use self::slow_scripts::AllScripts;
-use self::worker_messages::{WorkerHandle, WorkerMessage};
+use self::worker_messages::{ServedReply, WorkerHandle, WorkerMessage};
 use crate::blocking::Waiter;
 use crate::client::reserve::Reserve;
 use crate::config::Config;
@@ -137,8 +137,12 @@ impl Node {
         [k0, k1]: [u64; 2],
     ) -> Node {
         let (workers, background) = (Arc::new(workers), Arc::new(Background::default()));
-        let host =
-            Surroundings { workers: Arc::clone(&workers), background: Arc::clone(&background) };
+        let ledger = Arc::default();
+        let host = Surroundings {
+            workers: Arc::clone(&workers),
+            background: Arc::clone(&background),
+            ledger: Arc::clone(&ledger),
+        };
         let engine = Engine::new(
             Keyspace::new(KeyHasher::new(k0, k1), config.databases_in_use()),
             settings_of(config, KeyHasher::new(k1, k0)),
@@ -158,7 +162,7 @@ impl Node {
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             budget: Budget::default(),
-            ledger: Arc::default(),
+            ledger,
             revision: AtomicU64::new(0),
             config: RwLock::new(Arc::new(Config::default())),
             oom_score: OomScore::default(),
@@ -193,7 +197,8 @@ impl Node {
     pub fn set_workers(&mut self, workers: Vec<WorkerHandle>) {
         self.workers = Arc::new(workers);
         let (workers, background) = (Arc::clone(&self.workers), Arc::clone(&self.background));
-        self.engine.host = Arc::new(Surroundings { workers, background });
+        self.engine.host =
+            Arc::new(Surroundings { workers, background, ledger: Arc::clone(&self.ledger) });
     }
 
     /// The configuration in force.
@@ -416,6 +421,7 @@ impl ConnectionCounts {
 struct Surroundings {
     workers: Arc<Vec<WorkerHandle>>,
     background: Arc<Background>,
+    ledger: Arc<Ledger>,
 }
 
 impl Host for Surroundings {
@@ -426,7 +432,11 @@ impl Host for Surroundings {
     fn answer(&self, waiter: &Arc<Waiter>, reply: Vec<u8>) {
         if let Some(worker) = self.workers.get(waiter.address.worker) {
             let token = waiter.address.token;
-            worker.post(WorkerMessage::Served(token, reply, Some(Arc::clone(waiter))));
+            worker.post(WorkerMessage::Served(
+                token,
+                ServedReply::shared(&self.ledger, reply),
+                Some(Arc::clone(waiter)),
+            ));
         }
     }
 

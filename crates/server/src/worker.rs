@@ -526,7 +526,8 @@ impl Worker {
                 self.start_over(state, token, &waiter);
             }
             WorkerMessage::Served(token, bytes, waiter) => {
-                self.on_served(state, token, &bytes, waiter)
+                self.on_served(state, token, &bytes.into_bytes(), waiter);
+                self.limit_output(state, token);
             }
             WorkerMessage::Rerouted(token) => self.reroute(state, token),
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),

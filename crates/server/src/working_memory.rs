@@ -115,6 +115,8 @@ pub struct Ledger {
     listeners: AtomicUsize,
     /// When a client was last seen waiting for memory.
     awaited_at: AtomicI64,
+    /// When a stalled client was last closed for the sake of waiting ones.
+    cleared_at: AtomicI64,
     reviewed_at: AtomicI64,
     shared: shared::Registry,
     /// Times that a client had to wait for memory.
@@ -136,6 +138,7 @@ impl Default for Ledger {
             overdraft: AtomicUsize::new(0),
             listeners: AtomicUsize::new(0),
             awaited_at: AtomicI64::new(0),
+            cleared_at: AtomicI64::new(0),
             reviewed_at: AtomicI64::new(0),
             shared: shared::Registry::default(),
             waits: AtomicU64::new(0),
@@ -287,7 +290,14 @@ impl Ledger {
     /// What is free for a request or reply of this size.
     fn free_for(&self, size: usize) -> usize {
         let eighths = if size <= MEDIUM_BYTES { 7 } else { 6 };
-        (self.room() / 8 * eighths).saturating_sub(self.used())
+        // An overdraft must not use up the room that was left for much smaller requests.
+        let used = match self.overdraft.load(Relaxed) {
+            overdraft if size <= overdraft / 2 => {
+                self.traffic.load(Relaxed).saturating_sub(overdraft)
+            }
+            _ => self.used(),
+        };
+        (self.room() / 8 * eighths).saturating_sub(used)
     }
 
     /// Whether a client may take `more` bytes, and hold `size` then. It must leave as much as it holds, so a crowd of large
@@ -309,8 +319,8 @@ impl Ledger {
         bytes <= own + all.saturating_sub(self.of(Account::Replies)).min(self.free_for(bytes))
     }
 
-    /// Whether a client that does not read its replies may add to so many bytes of waiting requests. This also bounds a client
-    /// that overdraws, because one that never reads would never stop.
+    /// Whether a client that does not read its replies may add to so many bytes of waiting requests. See also
+    /// [`charge::Charge::outgrow`].
     pub fn has_room_for_unrun(&self, bytes: usize, own_charge: usize) -> bool {
         match self.budget() {
             Some(budget) => bytes <= budget / 2,

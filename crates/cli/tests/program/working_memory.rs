@@ -79,6 +79,22 @@ fn readers_share_a_value_and_its_reply_also_after_it_is_deleted() {
 }
 
 #[test]
+fn blocked_readers_share_the_entry_that_wakes_them() {
+    let (server, body) = (limited().start(), pattern(2 * MIB));
+    let mut readers: Vec<Client> = (0..60).map(|_| server.connect()).collect();
+    readers.iter_mut().for_each(|reader| reader.send("XREAD BLOCK 0 STREAMS events $"));
+    until("all wait", || server.figure("blocked_clients") == 60);
+    let mut writer = server.connect();
+    writer.ask("MULTI");
+    writer.ask([b"XADD".as_slice(), b"events", b"*", b"body", &body]);
+    // This write comes before the replies have left.
+    writer.pipeline(["EXEC", "SET next 1"]);
+    for reader in &mut readers {
+        assert!(reader.read().leaves()[3].bytes() == body);
+    }
+}
+
+#[test]
 fn different_large_replies_wait_for_room_and_run_once() {
     let page = pattern(9 * MIB);
     let script =
@@ -148,10 +164,10 @@ fn stalled_subscribers_are_closed_before_keys_go_and_one_that_reads_stays() {
 }
 
 #[test]
-fn a_pipeline_that_is_written_before_it_is_read_is_served() {
+fn a_pipeline_above_the_budget_is_served_although_it_is_written_before_it_is_read() {
     let (cache, text) = (Cache::with(b""), "x".repeat(10_000));
     let mut client = cache.server.connect();
-    let count = client.send_all(vec![["ECHO", text.as_str()]; 2000]);
+    let count = client.send_all(vec![["ECHO", text.as_str()]; 6000]);
     cache.assert_keys_stay();
     assert!((0..count).all(|_| client.read().bytes() == text.as_bytes()));
     cache.await_empty_accounts();

@@ -483,7 +483,9 @@ impl Bus {
             Err(error) => reply.error(&error),
         }
         let address = waiter.address;
-        self.server.node().post(address.worker, WorkerMessage::Served(address.token, out, None));
+        self.server
+            .node()
+            .post(address.worker, WorkerMessage::Served(address.token, out.into(), None));
         self.server.node().wake_all();
     }
 

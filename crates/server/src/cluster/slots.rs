@@ -246,7 +246,7 @@ fn unblock(node: &Node, client: &Client, waiter: &Arc<Waiter>, rejection: Reject
         }
         let mut out = Vec::new();
         Reply::new(&mut out, client.session.version).error_bytes(fault.as_bytes());
-        node.post(address.worker, WorkerMessage::Served(address.token, out, None));
+        node.post(address.worker, WorkerMessage::Served(address.token, out.into(), None));
     }
     is_waiting
 }
@@ -272,7 +272,7 @@ fn end_shard_subscriptions(server: &dyn ClusterHost, states: &mut Others<'_>) {
             reply.bulk(b"sunsubscribe");
             reply.bulk(&channel);
             reply.count(left);
-            server.node().post(worker, WorkerMessage::Served(token, out, None));
+            server.node().post(worker, WorkerMessage::Served(token, out.into(), None));
         }
     }
 }

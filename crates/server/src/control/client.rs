@@ -701,7 +701,7 @@ pub fn end_wait(server: &Server, client: &Client, how: Unblock) -> bool {
         reply.null_array();
     }
     let Address { worker, token } = waiter.address;
-    server.node.post(worker, WorkerMessage::Served(token, out, None));
+    server.node.post(worker, WorkerMessage::Served(token, out.into(), None));
     true
 }
 

@@ -132,7 +132,7 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         if waiter.end() {
             shared.node.post(
                 waiter.address.worker,
-                WorkerMessage::Served(waiter.address.token, reply, None),
+                WorkerMessage::Served(waiter.address.token, reply.into(), None),
             );
         }
         shared.node.wake_all();

@@ -60,7 +60,9 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         let reply = migrate::run(&*shared, db, &wanted);
         if theirs.end() {
             let address = theirs.address;
-            shared.node.post(address.worker, WorkerMessage::Served(address.token, reply, None));
+            shared
+                .node
+                .post(address.worker, WorkerMessage::Served(address.token, reply.into(), None));
         }
         shared.node.wake_all();
         shared.node.engine.journal.wake();

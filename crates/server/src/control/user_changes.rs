@@ -131,5 +131,5 @@ fn end_wait(node: &Node, session: &Session, user: &User) {
     let mut out = Vec::new();
     Reply::new(&mut out, session.version).error_bytes(fault.as_bytes());
     let Address { worker, token } = waiter.address;
-    node.post(worker, WorkerMessage::Served(token, out, None));
+    node.post(worker, WorkerMessage::Served(token, out.into(), None));
 }

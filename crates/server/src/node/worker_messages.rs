@@ -16,6 +16,9 @@ use crate::blocking::Waiter;
 use crate::client::connection::{Admitted, Client};
 use crate::pubsub::Message;
 use crate::telemetry::reports::Lent;
+use crate::working_memory::backlog::Backlog;
+use crate::working_memory::shared::SHARED_BYTES_MIN;
+use crate::working_memory::{Account, Ledger};
 
 /// A message to a worker. However busy it is, few can wait for it: one of a connection that is accepted, served or
 /// closed, since each is marked when the message is written; messages by their bytes; and one about listeners.
@@ -26,7 +29,7 @@ pub enum WorkerMessage {
     /// had brought it before.
     Deliver(u64, Arc<Message>, bool),
     /// The reply of a command that had waited, and who waited if it was a key that ended the wait.
-    Served(u64, Vec<u8>, Option<Arc<Waiter>>),
+    Served(u64, ServedReply, Option<Arc<Waiter>>),
     /// The slot that this forwarding connection is blocked on is no longer served here.
     Rerouted(u64),
     /// A forwarded request of this connection can go on: CLIENT UNBLOCK has named it, or its turn in the line has come.
@@ -45,6 +48,41 @@ pub enum WorkerMessage {
     Overrun(u64),
     /// There are new listening sockets.
     BoundListeners,
+}
+
+/// The reply to a command that had waited.
+pub enum ServedReply {
+    /// Its bytes.
+    Own(Vec<u8>),
+    /// A large one. One write can wake many clients, whose equal replies then exist once.
+    Shared(Box<Backlog>),
+}
+
+impl ServedReply {
+    /// A reply that other clients may get too.
+    pub fn shared(ledger: &Arc<Ledger>, bytes: Vec<u8>) -> ServedReply {
+        if bytes.len() < SHARED_BYTES_MIN {
+            return bytes.into();
+        }
+        let mut backlog = Box::<Backlog>::default();
+        // No user has a name with a space.
+        backlog.push_output(ledger, Account::Replies, b"blocked clients", bytes, 0);
+        ServedReply::Shared(backlog)
+    }
+
+    /// The bytes.
+    pub fn into_bytes(self) -> Vec<u8> {
+        match self {
+            ServedReply::Own(bytes) => bytes,
+            ServedReply::Shared(backlog) => backlog.parts().collect::<Vec<_>>().concat(),
+        }
+    }
+}
+
+impl From<Vec<u8>> for ServedReply {
+    fn from(bytes: Vec<u8>) -> ServedReply {
+        ServedReply::Own(bytes)
+    }
 }
 
 impl WorkerMessage {

@@ -265,7 +265,10 @@ fn dismiss_waiting(node: &Node, others: &mut Others<'_>) {
             node.engine.blocked.remove(waiter);
             let address = waiter.address;
             client.session.close();
-            node.post(address.worker, WorkerMessage::Served(address.token, REASON.to_vec(), None));
+            node.post(
+                address.worker,
+                WorkerMessage::Served(address.token, REASON.to_vec().into(), None),
+            );
         }
     }
 }

@@ -59,7 +59,8 @@ impl Waits {
                 answer(&mut reply, pending.condition, got);
             }
             let address = pending.waiter.address;
-            let mail = WorkerMessage::Served(address.token, out, Some(Arc::clone(&pending.waiter)));
+            let mail =
+                WorkerMessage::Served(address.token, out.into(), Some(Arc::clone(&pending.waiter)));
             server.node().post(address.worker, mail);
             false
         });

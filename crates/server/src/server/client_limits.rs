@@ -1,5 +1,6 @@
 //! The limits on what a client may hold and how long it may idle, and the eviction of clients under `maxmemory-clients`.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::{
@@ -13,6 +14,7 @@ use super::Server;
 use super::leaving::{Reason, dismiss};
 use crate::client::connection::Client;
 use crate::client::session::Via;
+use crate::config::machine;
 use crate::config::values::{OutputLimit, OutputLimits};
 use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;
@@ -75,12 +77,21 @@ impl Limits {
     #[cold]
     pub fn may_ask_on(&self, server: &Server, client: &Client) -> bool {
         let waiting = client.connection.input.len();
-        !client.connection.has_ended()
-            && !self.input_exceeded(client, 2 * waiting)
-            && server
-                .node
-                .ledger
-                .has_room_for_unrun(waiting, client.connection.charge.held().requests)
+        let (ledger, charge) = (&server.node.ledger, &client.connection.charge);
+        let has_room = !self.input_exceeded(client, 2 * waiting)
+            && ledger.has_room_for_unrun(waiting, charge.held().requests);
+        !client.connection.has_ended() && (has_room || charge.outgrows())
+    }
+
+    /// Whether a pipeline that has outgrown the budget must end, before the kernel kills the server.
+    #[cold]
+    pub fn is_endless(&self, server: &Server, client: &Client) -> bool {
+        static MACHINE: LazyLock<Option<u64>> = LazyLock::new(machine::memory);
+        let is_above = |all: u64| {
+            client.connection.input.len() as u64
+                > all.saturating_sub(server.node.config().maxmemory) / 2
+        };
+        client.connection.charge.outgrows() && MACHINE.is_some_and(is_above)
     }
 
     /// Whether a connection has more output waiting than it may. Notes when it came above the soft limit.

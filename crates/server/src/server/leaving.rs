@@ -33,6 +33,8 @@ pub enum Reason {
     Stalled,
     /// Its subscriptions or watched keys exceed the budget.
     State,
+    /// It sends more requests before it reads than the machine has room for.
+    Pipeline,
 }
 
 impl Reason {
@@ -60,6 +62,10 @@ impl Reason {
             Reason::Stalled => (
                 &mut stats.closed_for_memory,
                 "it has stalled while memory is short (maxmemory-headroom)",
+            ),
+            Reason::Pipeline => (
+                &mut stats.closed_for_memory,
+                "its pipeline is too long to wait in memory until it reads",
             ),
             Reason::State => (
                 &mut stats.closed_for_memory,

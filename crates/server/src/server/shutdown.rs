@@ -335,7 +335,9 @@ fn call_off(server: &Server) {
         let mut out = Vec::new();
         Reply::new(&mut out, waiter.version).error_bytes(REFUSAL.as_bytes());
         let address = waiter.address;
-        server.node.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
+        server
+            .node
+            .post(address.worker, WorkerMessage::Served(address.token, out.into(), Some(waiter)));
     }
 }
 

@@ -22,6 +22,8 @@ use crate::working_memory::{Account, SMALL_BYTES};
 /// Between two ticks, the clients are judged again once their excess has grown by this much.
 const EXCESS_STEP: usize = 256 * KIB;
 
+/// A client that is not read, and that does not read for this long, is probably blocked in writing its pipeline.
+const DEADLOCK_MS: i64 = 2_000;
 /// About what a worker that serves takes for its statistics and its report.
 const STATISTICS_BYTES: usize = 48 * KIB;
 
@@ -116,11 +118,14 @@ impl Worker {
         let ledger = &self.server.node.ledger;
         client.charge(ledger);
         let charge = &mut client.connection.charge;
+        if client.connection.behind && self.now.since(client.session.active) >= DEADLOCK_MS {
+            charge.outgrow();
+        }
         if charge.is_waiting() && !std::mem::replace(&mut charge.is_listed, true) {
             ledger.waits.fetch_add(1, Relaxed);
             self.queues.memory.waiting.push(token);
         }
-        charge.held().state <= ledger.part(1) || client.session.modes.no_evict
+        !ledger.is_excessive_state(charge.held().state) || client.session.modes.no_evict
     }
 
     /// Grants waiting clients the room that has become free. Nothing announces that, so they ask once a millisecond.
@@ -129,6 +134,10 @@ impl Worker {
         let (ledger, queue) = (&self.server.node.ledger, &mut self.queues.memory);
         if queue.asked.replace(self.now) == Some(self.now) {
             return;
+        }
+        let is_newest_first = ledger.is_congested(self.now);
+        if is_newest_first {
+            queue.waiting.reverse();
         }
         queue.waiting.retain(|token| {
             let Some(Client { connection, session }) = state.client(*token) else { return false };
@@ -142,6 +151,9 @@ impl Worker {
             connection.charge.is_listed = connection.charge.is_waiting();
             connection.charge.is_listed
         });
+        if is_newest_first {
+            queue.waiting.reverse();
+        }
         if queue.is_awaited() {
             ledger.note_awaited(self.now);
         }
@@ -152,7 +164,7 @@ impl Worker {
     pub(super) fn stop_excess(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let ledger = &self.server.node.ledger;
         if ledger.is_short() && ledger.excess() > self.queues.memory.excess + EXCESS_STEP {
-            self.close_victims(state, false);
+            self.close_victims(state);
         }
     }
 
@@ -184,7 +196,7 @@ impl Worker {
         let is_awaited = ledger.is_awaited(self.now);
         self.queues.memory.excess = ledger.excess();
         if is_awaited || self.queues.memory.excess > 0 {
-            self.close_victims(state, is_awaited);
+            self.close_victims(state);
         }
     }
 
@@ -201,7 +213,7 @@ impl Worker {
     }
 
     #[cold]
-    fn close_victims(&mut self, state: &mut MutexGuard<'_, WorkerState>, is_awaited: bool) {
+    fn close_victims(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let ledger = &self.server.node.ledger;
         for client in state.clients.iter_mut().filter_map(|slot| slot.client.as_deref_mut()) {
             let charge = &mut client.connection.charge;
@@ -212,7 +224,7 @@ impl Worker {
             }
         }
         let holders = state.with_tokens().filter_map(|(token, it)| it.as_holder(token, self.now));
-        for (token, verdict) in ledger.victims(holders.collect(), is_awaited) {
+        for (token, verdict) in ledger.victims(holders.collect(), self.now) {
             let reason = match verdict {
                 Verdict::BehindMessages => Reason::BehindMessages,
                 Verdict::Stalled => Reason::Stalled,

@@ -84,6 +84,9 @@ impl Worker {
         }
         let takes_replies = client.takes_replies(&self.server.node.ledger);
         if !takes_replies {
+            if self.limits.is_endless(&self.server, client) {
+                return self.close_for(state, token, Reason::Pipeline);
+            }
             // What it sends only waits: it is weighed, and watched for what it may do then.
             self.queues.dirty.push(token);
         }

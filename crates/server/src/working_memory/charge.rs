@@ -54,6 +54,7 @@ pub struct Charge {
     /// Granted bytes that are not yet held. They count as traffic, so that the same room is not granted twice.
     reserved: usize,
     overdraws: bool,
+    outgrows: bool,
     /// The client may hold something else than was entered.
     pub is_stale: bool,
     /// Its worker has it in the list of those that wait.
@@ -89,7 +90,7 @@ impl Charge {
             let has_run = needed == 0 || needed < old.input_needed.min(REST_BYTES_MAX);
             let has_read = new.replies + new.largest_piece <= SMALL_BYTES;
             if (has_run && has_read) || (!ledger.is_short() && ledger.fits(needed, needed)) {
-                self.overdraws = false;
+                (self.overdraws, self.outgrows) = (false, false);
                 ledger.overdraft.store(0, Relaxed);
                 ledger.is_overdrawn.store(false, Release);
             }
@@ -160,6 +161,16 @@ impl Charge {
     /// Whether it is that client.
     pub fn overdraws(&self) -> bool {
         self.overdraws
+    }
+
+    /// Lets the waiting requests of that client exceed their usual bound. It and the server would otherwise wait for each other.
+    pub fn outgrow(&mut self) {
+        self.outgrows = self.overdraws;
+    }
+
+    /// Whether they may.
+    pub fn outgrows(&self) -> bool {
+        self.outgrows
     }
 
     /// Whether its next reply may have any size. A second refusal could repeat for ever.

@@ -9,6 +9,8 @@ use super::charge::{Charge, Holding, Need};
 use super::victims::{Holder, STALL_MS_MAX, STALL_MS_MAX_IN_EXCESS, Verdict};
 use super::*;
 
+const NOW: Millis = Millis(100_000);
+
 fn ledger() -> Arc<Ledger> {
     let ledger = Arc::new(Ledger::default());
     ledger.configure(Some(32 * MIB), MIB);
@@ -153,10 +155,13 @@ fn a_stalled_client_is_closed_only_if_its_memory_is_needed() {
         holder(3, 3 * MIB, 0),
         holder(4, KIB, STALL_MS_MAX),
     ];
-    assert_eq!(ledger.victims(holders.clone(), false), []);
-    assert_eq!(ledger.victims(holders.clone(), true), [(1, Verdict::Stalled)]);
+    assert_eq!(ledger.victims(holders.clone(), NOW), []);
+    ledger.note_awaited(NOW);
+    assert_eq!(ledger.victims(holders.clone(), NOW), [(1, Verdict::Stalled)]);
+    assert_eq!(ledger.victims(holders.clone(), NOW).len(), 2, "the next ones get less time");
+    ledger.note_awaited(Millis(0));
     ledger.change(Account::Replies, 0, 33 * MIB);
-    assert_eq!(ledger.victims(holders, false), [(2, Verdict::Stalled)]);
+    assert_eq!(ledger.victims(holders, NOW), [(2, Verdict::Stalled)]);
 }
 
 #[test]
@@ -165,6 +170,6 @@ fn a_subscriber_does_not_pay_for_one_on_another_worker() {
     let listener = |bytes| Holder { token: 1, bytes, unread_messages: bytes, ..Holder::default() };
     ledger.change(Account::Messages, 0, 33 * MIB);
     ledger.listeners.store(2, Relaxed);
-    assert_eq!(ledger.victims(vec![listener(MIB)], false), []);
-    assert_eq!(ledger.victims(vec![listener(32 * MIB)], false), [(1, Verdict::BehindMessages)]);
+    assert_eq!(ledger.victims(vec![listener(MIB)], NOW), []);
+    assert_eq!(ledger.victims(vec![listener(32 * MIB)], NOW), [(1, Verdict::BehindMessages)]);
 }

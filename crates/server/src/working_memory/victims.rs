@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::sync::atomic::Ordering::Relaxed;
 
 use larder_base::sort::CompactSort;
+use larder_base::time::Millis;
 
 use super::{Account, Ledger, SMALL_BYTES};
 
 /// A client that holds memory and makes no progress for this long is closed if others wait for memory.
 pub const STALL_MS_MAX: i64 = 5_000;
-/// The same while the clients exceed their room.
+/// The same while the clients exceed their room, or are [congested](Ledger::is_congested).
 pub const STALL_MS_MAX_IN_EXCESS: i64 = 500;
 
 /// The same while they exceed it by a quarter. Forwarded replies can arrive faster than any client is asked to wait.
@@ -45,8 +46,22 @@ impl Ledger {
         bytes > self.room() / 4
     }
 
-    /// The clients to close, the largest first. `is_awaited`: some client waits for memory.
-    pub fn victims(&self, mut holders: Vec<Holder>, is_awaited: bool) -> Vec<(u64, Verdict)> {
+    /// Whether a stalled client has just been closed for the sake of waiting ones. Those may belong to the same stalled
+    /// application, so they get less time, and the newest request goes first.
+    pub fn is_congested(&self, now: Millis) -> bool {
+        now.since(Millis(self.cleared_at.load(Relaxed))).abs() < 2 * STALL_MS_MAX_IN_EXCESS
+    }
+
+    /// Whether a client's subscriptions and watched keys, which nothing can slow down, are a cause of a full budget.
+    pub fn is_excessive_state(&self, bytes: usize) -> bool {
+        bytes > self.part(64) && self.of(Account::Connections) > self.part(1)
+    }
+
+    /// The clients to close, the largest first.
+    pub fn victims(&self, mut holders: Vec<Holder>, now: Millis) -> Vec<(u64, Verdict)> {
+        let is_awaited = self.is_awaited(now);
+        let stall_ms_max =
+            if self.is_congested(now) { STALL_MS_MAX_IN_EXCESS } else { STALL_MS_MAX };
         holders.compact_sort_by_key(|it| Reverse(it.bytes.max(it.unread_messages)));
         // Messages have a reserve, and a listener that is far below the average is not the cause, whichever worker has that one.
         let messages = self.of(Account::Messages);
@@ -64,11 +79,14 @@ impl Ledger {
                 (false, true) => STALL_MS_MAX_IN_DANGER,
             };
             let exceeds = excess > 0 && !overdraws && stalled_ms >= patience;
-            let obstructs = wanted > 0 && stalled_ms >= STALL_MS_MAX;
+            let obstructs = wanted > 0 && stalled_ms >= stall_ms_max;
             if excess > 0 && unread_messages >= behind_min {
                 victims.push((token, Verdict::BehindMessages));
             } else if (bytes > SMALL_BYTES || overdraws) && (exceeds || obstructs) {
                 victims.push((token, Verdict::Stalled));
+                if obstructs {
+                    self.cleared_at.store(now.get(), Relaxed);
+                }
             } else if overdraws || !self.is_huge(bytes) {
                 continue;
             } else {

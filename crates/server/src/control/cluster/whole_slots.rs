@@ -106,7 +106,9 @@ fn flush_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         if waiter.end() {
             let (mut out, address) = (Vec::new(), waiter.address);
             Reply::new(&mut out, waiter.version).ok();
-            shared.node.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            shared
+                .node
+                .post(address.worker, WorkerMessage::Served(address.token, out.into(), None));
         }
         shared.node.wake_all();
         shared.node.engine.journal.wake();
@@ -141,7 +143,9 @@ pub(super) fn move_slot(
                 Ok(()) => reply.ok(),
                 Err(reason) => reply.error(&format!("ERR {reason}")),
             }
-            shared.node.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            shared
+                .node
+                .post(address.worker, WorkerMessage::Served(address.token, out.into(), None));
             shared.node.wake_all();
         }
     });

@@ -282,7 +282,9 @@ impl Runtime {
             let mut out = Vec::new();
             write(&mut Reply::new(&mut out, waiter.version));
             let address = waiter.address;
-            self.server.node.post(address.worker, WorkerMessage::Served(address.token, out, None));
+            self.server
+                .node
+                .post(address.worker, WorkerMessage::Served(address.token, out.into(), None));
             self.server.node.wake_all();
         }
     }

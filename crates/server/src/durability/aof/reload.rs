@@ -120,5 +120,5 @@ fn answer(node: &Node, waiter: Arc<Waiter>, fine: bool) {
         reply.error("ERR Error trying to load the AOF files, check server logs.");
     }
     let address = waiter.address;
-    node.post(address.worker, WorkerMessage::Served(address.token, out, Some(waiter)));
+    node.post(address.worker, WorkerMessage::Served(address.token, out.into(), Some(waiter)));
 }
