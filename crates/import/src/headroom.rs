@@ -15,9 +15,9 @@ const BYTES_PER_COMMAND: usize = 64;
 /// Left free for the buffers of connections.
 const MARGIN_BYTES: u64 = 256 << 10;
 /// The node is asked again when one part in so many of its free memory is spent, because compressed values exceed the estimate.
-const TRUSTED_SHARE: u64 = 32;
-/// A compressed payload grows less than this.
-const EXPANSION_MAX: u64 = 128;
+const TRUSTED_SHARE: u64 = 256;
+/// A batch holds one part in so many of the free memory. A payload may grow 90 times, and a batch is filled before the last one shows.
+const BATCH_SHARE: u64 = 512;
 /// Other clients use memory too.
 const TRUSTED_TIME: Duration = Duration::from_millis(200);
 
@@ -43,7 +43,7 @@ pub fn too_small(reason: &str) -> Stop {
 impl Headroom {
     /// The size of a batch that fits even if all of it is compressed. `None` until the node has been asked.
     pub fn batch_bytes_max(&self) -> Option<usize> {
-        self.asked_at.map(|_| usize::try_from(self.free / EXPANSION_MAX).unwrap_or(usize::MAX))
+        self.asked_at.map(|_| usize::try_from(self.free / BATCH_SHARE).unwrap_or(usize::MAX))
     }
 
     /// Fails if the node would have to evict keys for so many more bytes. No reply may be pending on the connection.
