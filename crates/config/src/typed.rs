@@ -165,6 +165,8 @@ config! {
     active_defrag_cycle_us: u64 = "active-defrag-cycle-us",
     /// Most memory of all clients together.
     maxmemory_clients: MemoryLimit = "maxmemory-clients",
+    /// Most memory of the process above `maxmemory`.
+    maxmemory_headroom: MemoryLimit = "maxmemory-headroom",
     /// Most memory that snapshots may add.
     snapshot_memory_limit: MemoryLimit = "snapshot-memory-limit",
     /// Larger counts more slowly.
@@ -327,6 +329,8 @@ config! {
     sentinel_anonymous: bool = "sentinel-anonymous",
     /// Milliseconds that a forwarded request waits for an owner; 0 = twice the node timeout.
     forward_timeout: u64 = "forward-timeout",
+    /// A forwarded write with an unknown outcome always closes its client.
+    forward_close_on_unknown: bool = "forward-close-on-unknown",
     /// A forwarded MULTI without WATCH may be split by slot.
     forward_split_transactions: bool = "forward-split-transactions",
     /// A forwarded RENAME may cross slots.

@@ -169,6 +169,17 @@ impl Stream {
         self.tls.is_some()
     }
 
+    /// About how many bytes the state of TLS takes while the connection is idle.
+    pub fn state_bytes(&self) -> usize {
+        const TLS_STATE_BYTES: usize = 10 * 1024;
+        if self.is_tls() { TLS_STATE_BYTES } else { 0 }
+    }
+
+    /// Bytes that TLS keeps until the socket takes them.
+    pub fn buffered_output(&self) -> usize {
+        self.tls.as_ref().map_or(0, |tls| tls.lock().buffered_output())
+    }
+
     /// Whether it is encrypted and the two sides have not agreed on how yet.
     pub fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.lock().is_handshaking())
@@ -251,6 +262,15 @@ impl Stream {
     pub fn shutdown(&self) {
         // One that is broken already has ended, too.
         let _ = rustix::net::shutdown(&self.fd, rustix::net::Shutdown::Both);
+    }
+
+    /// Tells the peer that nothing follows the bytes written so far. Unlike closing, it causes no reset when more input arrives.
+    pub fn end_output(&self) {
+        if let Some(tls) = &self.tls {
+            tls.lock().close(&self.fd);
+        }
+        // A broken connection has ended already.
+        let _ = rustix::net::shutdown(&self.fd, rustix::net::Shutdown::Write);
     }
 
     /// Whether small packets are sent at once (the usual way) or gathered.

@@ -5,7 +5,8 @@ use std::process::{Child, Command, ExitStatus};
 use std::{fs, io};
 
 use crate::client::Client;
-use crate::folder::{Folder, print_end_on_failure};
+use crate::failure::{print_end_on_failure, remember_panics};
+use crate::folder::Folder;
 use crate::or_fail;
 use crate::reply::Reply;
 use crate::request::Request;
@@ -36,6 +37,7 @@ impl Server {
 
     /// Runs a command that listens on `port`, and returns at once.
     pub fn launch(mut command: Command, port: u16) -> io::Result<Server> {
+        remember_panics();
         let home = Folder(home_of(port));
         fs::create_dir_all(&home.0)?;
         if command.get_current_dir().is_none() {
@@ -77,15 +79,27 @@ impl Server {
 
     /// Waits until it has loaded its data and answers. Fails if the process exits first.
     pub fn wait_until_serving(&mut self) -> io::Result<()> {
-        let mut exit = Ok(None);
-        let settled = holds_in_time(|| {
-            // The process is looked at first: once it has exited, an answer on its port comes from another one.
-            exit = self.child.try_wait();
-            !matches!(exit, Ok(None)) || probe(self.port) == Probe::Serving
-        });
+        /// A load that takes seconds of CPU time may need more than the usual patience on a busy machine.
+        const WAITS_WHILE_LOADING: usize = 5;
+        let (mut exit, mut found) = (Ok(None), Probe::Silent);
+        for _ in 0..WAITS_WHILE_LOADING {
+            let is_over = holds_in_time(|| {
+                // The process is looked at first: once it has exited, an answer on its port comes from another one.
+                exit = self.child.try_wait();
+                if !matches!(exit, Ok(None)) {
+                    return true;
+                }
+                found = probe(self.port);
+                found == Probe::Serving
+            });
+            if is_over || found != Probe::Loading {
+                break;
+            }
+        }
         match exit? {
             Some(status) => Err(self.error(&format!("exited at its start: {status}"))),
-            None if settled => Ok(()),
+            None if found == Probe::Serving => Ok(()),
+            None if found == Probe::Loading => Err(self.error("is still loading")),
             None => Err(self.error("does not answer")),
         }
     }

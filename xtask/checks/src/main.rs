@@ -33,6 +33,8 @@ enum Task {
     Differential(check::differential::Args),
     /// Larder with stored users recovers from disasters as Valkey does.
     Disasters(check::disasters::Args),
+    /// Plain clients work through HAProxy and the Sentinel port during restarts, resizing and crashes.
+    Endpoint(check::endpoint::Args),
     /// Thousands of connections, endless pipelines and huge values.
     Endure(check::endure::Args),
     /// The disk of a real server fails under load; needs cc.
@@ -57,6 +59,8 @@ enum Task {
     Manifests(check::manifests::Args),
     /// The clients of memcached, or its own tests, drive Larder.
     MemcachedClients(check::memcached::clients::Args),
+    /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
+    Memory(check::memory::Args),
     /// Random requests get the same replies as from memcached.
     MemcachedDifferential(check::memcached::differential::Args),
     /// JSON and Bloom filters beside $LARDER_REFERENCE.
@@ -105,6 +109,7 @@ fn main() -> Result<()> {
         Task::CrashPoints(args) => check::crash_points::run(&args),
         Task::Differential(args) => check::differential::run(&args),
         Task::Disasters(args) => check::disasters::run(&args),
+        Task::Endpoint(args) => check::endpoint::run(&args),
         Task::Endure(args) => check::endure::run(&args),
         Task::Faults(args) => check::faults::run(&args),
         Task::FieldTtl(args) => check::field_ttl::run(&args),
@@ -117,6 +122,7 @@ fn main() -> Result<()> {
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
         Task::Manifests(args) => check::manifests::run(&args),
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),
+        Task::Memory(args) => check::memory::run(&args),
         Task::MemcachedDifferential(args) => check::memcached::differential::run(&args),
         Task::Modules(args) => check::modules::run(&args),
         Task::Monitoring(args) => check::monitoring::run(&args),

@@ -10,6 +10,7 @@
 
 mod address_forms;
 mod addresses;
+mod apply;
 mod backup;
 mod backup_series;
 mod beside;
@@ -27,6 +28,7 @@ mod evictions;
 mod failover;
 mod first_steps;
 mod forwarding;
+mod freed_memory;
 mod full_cache;
 mod harness;
 mod held_settings;
@@ -77,6 +79,7 @@ mod startup;
 mod status_page;
 mod storage;
 mod storage_faults;
+mod storage_pressure;
 mod storage_together;
 mod storage_tools;
 mod streams;
@@ -92,3 +95,4 @@ mod users;
 mod value_compression;
 mod waits;
 mod whole_slots;
+mod working_memory;

@@ -38,6 +38,15 @@ fn until_state(node: &Server, state: &str) {
     });
 }
 
+/// Until then a replica may be loading its full sync, and refuse any command for that reason.
+#[track_caller]
+fn until_linked(replica: &Server) {
+    until("the replica has synced", || {
+        let info = replica.try_connect().and_then(|mut client| client.try_info("replication"));
+        info.is_ok_and(|info| info.has("master_link_status", "up"))
+    });
+}
+
 fn pair() -> Operated {
     let primary = template().start();
     let replica = template().start_replica_of(&primary);
@@ -87,6 +96,7 @@ fn a_member_by_meet_fetches_the_secret_or_is_not_promoted() {
         node.ask(format!("CLUSTER MEET 127.0.0.1 {}", nodes[0].port));
         let replicate = format!("CLUSTER REPLICATE {}", nodes[0].id());
         until("it replicates", || node.try_ask(&replicate).is_ok());
+        until_linked(&node);
         nodes.nodes.push(node);
     }
     until_state(&nodes[1], "current");
@@ -95,7 +105,8 @@ fn a_member_by_meet_fetches_the_secret_or_is_not_promoted() {
     until("the primary knows that it cannot stand", || {
         nodes[0].ask("CLUSTER NODES").contains("nofailover")
     });
-    assert!(nodes[2].ask_error("CLUSTER FAILOVER TAKEOVER").starts_with("NOSECRET"));
+    let refusal = nodes[2].ask_error("CLUSTER FAILOVER TAKEOVER");
+    assert!(refusal.starts_with("NOSECRET"), "{refusal}");
     run(&nodes, "failover @2", 1, &["larder cluster add"]);
     run(&nodes, "fix @0", 0, &["secret"]);
     until_state(&nodes[2], "current");
@@ -147,11 +158,51 @@ fn a_primary_takes_its_lost_settings_back_after_a_rotation() {
 }
 
 #[test]
+fn a_limited_replica_returns_the_secret_only_to_a_primary_with_its_requirepass() {
+    let primary = template().config(LIMITED).start();
+    let replica = template().config(LIMITED).start_replica_of(&primary);
+    let mut pair = operated(vec![primary, replica]);
+    run(&pair, "user delete @0 leaver", 0, &[]);
+    pair.nodes[0].kill().unwrap();
+    fs::remove_file(pair[0].path("settings.larder")).unwrap();
+    let empty = template().option("requirepass", "other").port(pair[0].port).start();
+    until("the replica has tried", || {
+        let calls = empty.ask("INFO commandstats").text();
+        calls.lines().any(|it| it.contains("settings|exchange") && !it.contains("failed_calls=0"))
+    });
+    assert_eq!(empty.field("settings_secret"), "none");
+    empty.ask("CONFIG SET requirepass old");
+    until_state(&empty, "current");
+    assert!(!accepts(&empty, "leaver word"));
+    assert_eq!(empty.ask("SETTINGS SECRET").text(), pair[1].ask("SETTINGS SECRET").text());
+}
+
+#[test]
+fn a_former_primary_gets_the_rotation_that_it_has_missed() {
+    let mut pair = pair();
+    pair.nodes[0].kill().unwrap();
+    pair[1].ask("REPLICAOF NO ONE");
+    until("it misses its former primary", || pair[1].log().contains("The former primary"));
+    pair[1].ask("SETTINGS CHANGE DELUSER copier");
+    run(&pair, "rotate-password @1 --for-user default --new-pass new", 0, &[]);
+    pair.nodes[0].start_again().unwrap();
+    let digest = pair[1].field("settings_digest");
+    until("it has the new settings", || {
+        pair[0].try_ask("INFO settings").is_ok_and(|info| info.contains(&digest))
+    });
+    assert_eq!(
+        ["new", "old", "copier copy"].map(|login| accepts(&pair[0], login)),
+        [true, false, false]
+    );
+}
+
+#[test]
 fn settings_that_have_diverged_block_changes_until_one_side_is_kept() {
     let pair = pair();
     pair[1].ask("REPLICAOF NO ONE");
     pair[1].ask("SETTINGS CHANGE USER tester 2 on >test");
     pair[1].ask(format!("REPLICAOF 127.0.0.1 {}", pair[0].port));
+    until_linked(&pair[1]);
     until_state(&pair[0], "diverged");
     assert!(accepts(&pair[1], "tester test") && !accepts(&pair[0], "tester test"));
     run(&pair, "config set @1 hz 20", 1, &["settings keep"]);

@@ -320,7 +320,7 @@ impl Bus {
 
     /// A changed `cluster-link-sendbuf-limit` holds for all links.
     fn limit_queues(&mut self) {
-        let wanted = self.server.node().config().cluster_link_sendbuf_limit;
+        let wanted = self.server.node().bus_queue_max();
         if std::mem::replace(&mut self.queue_max, wanted) == wanted {
             return;
         }
@@ -416,9 +416,9 @@ impl Bus {
             Action::AwaitOffset(offset) => {
                 server.cluster().awaited_offset.store(offset, Ordering::SeqCst);
             }
-            Action::Deliver { channel, message, sharded } => {
+            Action::Deliver { is_relayed, channel, message, sharded } => {
                 match sharded {
-                    true => server.engine().publish_shard(&channel, &message),
+                    true => server.engine().deliver_to_shard(&channel, &message, is_relayed),
                     false => server.engine().publish(&channel, &message),
                 };
             }

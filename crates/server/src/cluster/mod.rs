@@ -63,6 +63,7 @@ use larder_cluster::membership::{
 use larder_cluster::routing::{ClusterState, Role, RoutingTable};
 use larder_cluster::{SlotImport, fence};
 use larder_config::Config;
+use larder_forward::line::Line;
 use larder_net::Mailbox;
 use parking_lot::{Mutex, RwLock};
 
@@ -122,6 +123,8 @@ pub struct Cluster {
     pub slot_jobs: SlotJobs,
     /// The connections of running `larder cluster` commands.
     pub operators: Operators,
+    /// The forwarded requests that wait for an owner.
+    pub line: Arc<Line>,
     /// Bytes that wait to be sent, by link, where there are any.
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
@@ -154,6 +157,7 @@ impl Cluster {
             in_flight: InFlight::default(),
             slot_jobs: SlotJobs::default(),
             operators: Operators::default(),
+            line: Arc::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
             awaits_replicas: AtomicBool::new(false),
@@ -240,6 +244,12 @@ impl Cluster {
     /// The owners of the slots.
     pub fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.table.read())
+    }
+
+    /// The table in which to look up a node that a client names. It has every node that CLUSTER NODES has shown, even while
+    /// nodes.conf is still being written.
+    fn newest_table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.newest.read())
     }
 
     /// Whether a failover by hand, or the last step of a move of slots, holds writes back.
@@ -379,6 +389,12 @@ impl Cluster {
         self.link_count() * LINK_BYTES + waiting + self.outbox.bytes()
     }
 
+    /// The memory of the published messages that wait for other nodes. The links share their copies.
+    pub fn queued_bytes(&self) -> usize {
+        let longest = self.backlogs.lock().values().copied().max();
+        longest.unwrap_or(0) + self.outbox.bytes()
+    }
+
     /// Hands a request to the bus thread.
     pub fn send(&self, request: Request) {
         let Some(inbox) = self.inbox.get() else { return };
@@ -406,6 +422,18 @@ impl Cluster {
     /// Whether this node has just started and a replica may have more data, which a sync would delete.
     pub fn is_recovering(&self) -> bool {
         self.on && self.core.lock().as_ref().is_none_or(Core::is_recovering)
+    }
+
+    /// Whether this node is about to become a replica, or is new and may have to.
+    pub fn awaits_copy(&self) -> bool {
+        let is_primary = self.table().role == Role::Primary;
+        let awaits = |core: &Core| core.awaits_shard() || core.routing().role != Role::Primary;
+        is_primary && self.core.lock().as_ref().is_some_and(awaits)
+    }
+
+    /// Whether published messages wait to be sent to other nodes.
+    pub fn has_unsent_messages(&self) -> bool {
+        self.outbox.bytes() > 0
     }
 
     /// Takes a new routing table over. Only in the exclusive section: no request is between its judgement and its end then.

@@ -15,7 +15,7 @@ use super::gates::{self, OUT_OF_MEMORY};
 use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
-use super::{limits, ports, rights};
+use super::{forwarding, limits, ports, rights};
 use crate::client::session::{PortRole, ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
@@ -158,8 +158,8 @@ impl Gate {
                 if server.node.engine.restrictions.has_any(HOLDING)
                     && server.holds(session, entry, args, now)
                 {
-                    // With the storage tier the throttle is routine, so such a write must run even if its client leaves.
-                    let is_routine = server.node.engine.restrictions.has(Restriction::Tiered)
+                    // The throttle is routine, so a write that it holds must run even if its client leaves.
+                    let is_routine = !server.cluster.slot_jobs.pauses_reads(now)
                         && !server
                             .node
                             .engine
@@ -215,7 +215,9 @@ impl Gate {
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
             // ASKING holds for one request, and only the usual path ends it.
-            Gate::Cluster => Opening::unless(session.modes.asking),
+            Gate::Cluster => {
+                Opening::unless(session.modes.asking || forwarding::may_overtake(server, session))
+            }
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
             Gate::Memory => Opening::unless(server.node.is_out_of_memory()),
             Gate::State => {

@@ -15,6 +15,7 @@ use super::held_settings::needs_settings;
 use crate::client::codec::Codec;
 use crate::client::connection::{Admitted, Client, Connection, Service};
 use crate::client::memcached::MemcachedCodec;
+use crate::client::queued::Queued;
 use crate::client::session::{PortRole, Session, Via};
 use crate::client::trunk::{Multiplexed, TrunkStream};
 use crate::node::functions::FunctionRegistry;
@@ -35,8 +36,8 @@ impl Server {
             return true;
         }
         let queued = || session.multi.iter().flat_map(|multi| &multi.queue);
-        let queued_writes = |words: &Vec<Vec<u8>>| {
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let queued_writes = |queued: &Queued| {
+            let words = queued.words();
             let args = Args::new(&words);
             self.node
                 .engine
@@ -67,12 +68,6 @@ impl Server {
         let is_denied = config.protected_mode && !unauthenticated && !stream.peer().is_local();
         let refusal = if !self.has_room_for_client() {
             Some("ERR max number of clients reached")
-        } else if unauthenticated
-            && self.node.connected.unauthenticated.load(Ordering::Relaxed)
-                >= (self.maxclients.load(Ordering::Relaxed) / 4).max(1)
-        {
-            // Clients that never authenticate must not keep out those that do.
-            Some("ERR max number of unauthenticated clients reached")
         } else if is_denied {
             Some(
                 "DENIED Larder is running in protected mode: no password is set, so only connections \
@@ -118,6 +113,14 @@ impl Server {
             < self.maxclients.load(Ordering::Relaxed)
     }
 
+    /// Whether the server is full, and over a quarter of its connections have not logged in. As long as there is room, any number
+    /// of clients may log in at once, as they do after a failover.
+    pub fn is_full_of_unauthenticated(&self) -> bool {
+        !self.has_room_for_client()
+            && self.node.connected.unauthenticated.load(Ordering::Relaxed)
+                > self.maxclients.load(Ordering::Relaxed) / 4
+    }
+
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
         let Admitted { id, unauthenticated, service, refusal } = admitted;
@@ -137,8 +140,9 @@ impl Server {
             }
             Service::Resp | Service::Forwarding | Service::Memcached => {}
         }
-        if !matches!(service, Service::Resp | Service::Sentinel) && self.cluster.is_on() {
+        if service.forwards() && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
+            client.connection.forwarding.presence = Some(self.shutdown.drain.presence());
         }
         if service == Service::Memcached {
             client.connection.codec =

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+use larder_base::hash::KeyHasher;
 use larder_store::cold::{Footprint, Presence, Source};
 use larder_store::{DbIndex, Keyspace, Unreadable};
 use larder_tier::{Address, Claim, Location, Read, ReadError, Waiter};
@@ -278,6 +279,10 @@ impl Source for Runtime {
             });
             results.collect()
         })
+    }
+
+    fn hasher(&self) -> KeyHasher {
+        self.hasher
     }
 
     fn has_room(&self) -> bool {

@@ -1,7 +1,6 @@
 //! Where a worker's event loop meets its forwarder: requests go in, and connections with due replies come out.
 
 use larder_base::Slot;
-use larder_base::limits::UNREAD_SHARE_OF_MEMORY;
 use larder_base::time::Millis;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
@@ -25,11 +24,12 @@ use crate::node::Node;
 use crate::node::client_slots::{self, WorkerState};
 use crate::pubsub::Message;
 use crate::server::Server;
+use crate::server::leaving::Reason;
 
 /// A client is closed if this much output waits for it that nothing can hold back: messages behind a pending reply, or replies
 /// over plain links, which must be read for the sake of their other clients.
 const BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// With `maxmemory`, a client of plain links may hold this much beyond the pool for unread replies.
+/// With `maxmemory`, a client of plain links may hold this much beyond a quarter of the budget for working memory.
 const BACKLOG_BYTES_MIN: usize = 8 << 20;
 
 /// What the worker lends to its forwarder. It borrows only these fields.
@@ -72,6 +72,12 @@ impl Worker {
         (entry, args): (Entry, Args<'_>),
         start: usize,
     ) {
+        let Client { connection, session } = &mut *client;
+        // A message to a shard channel counts too.
+        let is_sent = entry.command.flags.has(Flags::MAY_REPLICATE) && session.multi.is_none();
+        if !connection.replies.is_empty() && (session.delivery.wrote || is_sent) {
+            connection.replies.note_write();
+        }
         match client.session.via {
             _ if entry.one_key => {}
             Via::Forwarding if entry.control.is_some() => {
@@ -147,6 +153,9 @@ impl Worker {
                 self.close(state, token);
                 continue;
             }
+            if has_left {
+                client.connection.replies.note_ending();
+            }
             stats.forward_failures += self.forwarder.serve(turn!(self), client, token);
             if has_left {
                 if !client.connection.replies.may_outlive_input() {
@@ -174,7 +183,7 @@ impl Worker {
 
     /// Looks at a client whose next request waits for pending replies.
     fn review_hold(&mut self, client: &mut Client, token: u64) {
-        if !client.takes_replies(&self.server.buffers.unread) {
+        if !client.takes_replies(&self.server.node.ledger) {
             // No more replies come until it reads, and it may be sending a long pipeline before it does. So it is treated like
             // any client that does not read, whose requests are taken in without being run.
             let connection = &mut client.connection;
@@ -206,18 +215,15 @@ impl Worker {
         {
             return true;
         }
-        let id = session.id;
-        crate::system::log::warning(&format!("Client {id} is closed: it does not read its output"));
-        state.stats.dropped += 1;
-        self.close(state, token);
+        self.close_for(state, token, Reason::Output);
         false
     }
 }
 
 fn backlog_max(node: &Node, forwarding: &Forwarding) -> usize {
-    match usize::try_from(node.config().maxmemory) {
-        Ok(memory @ 1..) if forwarding.uses_plain_links => {
-            BACKLOG_BYTES_MAX.min(BACKLOG_BYTES_MIN + memory / UNREAD_SHARE_OF_MEMORY)
+    match node.ledger.budget() {
+        Some(budget) if forwarding.uses_plain_links => {
+            BACKLOG_BYTES_MAX.min(BACKLOG_BYTES_MIN + budget / 4)
         }
         _ => BACKLOG_BYTES_MAX,
     }
@@ -255,12 +261,18 @@ pub(super) fn is_local_read(session: &Session, entry: Entry) -> bool {
         && (entry.command.flags.has(Flags::READONLY) || entry.runs_scripts || entry.is_exec)
 }
 
-/// Whether a message is a replica's own keyspace event. A forwarding client gets the primary's over a link instead.
+/// Whether a forwarding client gets a message in another way: a replica's keyspace event from the primary, and an ordinary
+/// message that matches a relay's pattern from the cluster bus.
 #[inline]
 pub(super) fn is_relayed(server: &Server, session: &Session, message: &Message) -> bool {
-    session.via == Via::Forwarding
-        && matches!(message, Message::Channel(name, _) | Message::Pattern(_, name, _) if is_event_channel(name))
-        && server.replication.is_replica()
+    match message {
+        _ if session.via == Via::Direct => false,
+        Message::Channel(name, _) | Message::Pattern(_, name, _) if is_event_channel(name) => {
+            server.replication.is_replica()
+        }
+        Message::Pattern(..) => session.via == Via::Link,
+        _ => false,
+    }
 }
 
 /// Ends a link's SCAN before the first slot that this node does not serve.

@@ -55,6 +55,10 @@ impl Source for Tier {
         reads.map(|read| read.map_err(|_| Unreadable::Disk)).collect()
     }
 
+    fn hasher(&self) -> KeyHasher {
+        Settings::default().thresholds.hasher
+    }
+
     fn has_room(&self) -> bool {
         true
     }

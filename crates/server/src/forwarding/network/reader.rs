@@ -24,9 +24,12 @@ impl ClientNetwork<'_> {
         let Target::Slot(slot) = part.target else { return None };
         let owner = self.view.table.owner(slot).filter(|_| part.may_use_copy())?;
         let copies = self.view.copies.nearest(owner.id, self.token);
-        copies
-            .map(|node| self.choose_link(part, Some(node)))
-            .find(|choice| matches!(choice, Choice::Link(..) | Choice::Later))
+        copies.map(|node| self.choose_link(part, Some(node))).find(|choice| {
+            matches!(
+                choice,
+                Choice::Link(..) | Choice::Later | Choice::Connecting { is_slow: false }
+            )
+        })
     }
 
     /// Whether a node knows that a link belongs to the reader port. Any other primary would let a script write.
