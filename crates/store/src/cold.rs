@@ -11,6 +11,7 @@ mod tests;
 
 use std::sync::{Arc, OnceLock};
 
+use larder_base::hash::KeyHasher;
 use larder_tier::Address;
 
 pub use self::loading::BulkReader;
@@ -80,6 +81,9 @@ pub trait Source: Send + Sync {
 
     /// Reads the values of many entries, which are sorted by address, and returns a result for each.
     fn read_sorted(&self, entries: &[(&[u8], Address)]) -> Vec<Result<Vec<u8>, Unreadable>>;
+
+    /// The hasher with which a hash that is not packed is built again.
+    fn hasher(&self) -> KeyHasher;
 
     /// Whether a value that is read for the second time should stay in memory.
     fn has_room(&self) -> bool;

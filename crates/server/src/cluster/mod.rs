@@ -228,8 +228,12 @@ impl Cluster {
         let is_demoted = newest.role != Role::Primary && self.table.read().role == Role::Primary;
         // The system's clock is read first, so that a pause between the two readings makes the deadline earlier.
         let moment = now();
-        let left = if is_demoted { -1 } else { core.deadline().since(self.clock()).max(-1) };
-        self.deadline.store(moment.saturating_add(left).0, Ordering::Relaxed);
+        let left = core.deadline().since(self.clock());
+        // A worker compares with the time that it read before its request, which may be any time ago. So a deadline that
+        // has passed must lie before every such reading, and not merely before this one.
+        let deadline =
+            if is_demoted || left <= 0 { i64::MIN } else { moment.saturating_add(left).0 };
+        self.deadline.store(deadline, Ordering::Relaxed);
     }
 
     /// The table that decides about a slot.
@@ -240,6 +244,12 @@ impl Cluster {
     /// The owners of the slots.
     pub fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.table.read())
+    }
+
+    /// The table in which to look up a node that a client names. It has every node that CLUSTER NODES has shown, even while
+    /// nodes.conf is still being written.
+    fn newest_table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.newest.read())
     }
 
     /// Whether a failover by hand, or the last step of a move of slots, holds writes back.
@@ -379,6 +389,12 @@ impl Cluster {
         self.link_count() * LINK_BYTES + waiting + self.outbox.bytes()
     }
 
+    /// The memory of the published messages that wait for other nodes. The links share their copies.
+    pub fn queued_bytes(&self) -> usize {
+        let longest = self.backlogs.lock().values().copied().max();
+        longest.unwrap_or(0) + self.outbox.bytes()
+    }
+
     /// Hands a request to the bus thread.
     pub fn send(&self, request: Request) {
         let Some(inbox) = self.inbox.get() else { return };
@@ -439,5 +455,25 @@ impl Cluster {
         let slots = (0..).map_while(Slot::new).take_while(|_| has_copy);
         self.copied.store(&slots.filter(|slot| table.is_copy_readable(*slot)).collect());
         *self.table.write() = table;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_cluster::membership::{Settings, Start};
+
+    use super::*;
+
+    #[test]
+    fn a_passed_deadline_also_stops_a_worker_that_read_the_clock_before_the_bus() {
+        const HOUR_MS: i64 = 3_600_000;
+        let cluster = Cluster::new(true);
+        let settings = Settings { node_timeout_ms: 600_000, ..Settings::default() };
+        let last_run_at = |at| Core::new(settings.clone(), Start::default(), at).unwrap();
+        let read_by_worker = now().saturating_add(-10);
+        cluster.fence(&last_run_at(cluster.clock()));
+        assert!(cluster.is_before_deadline(read_by_worker));
+        cluster.fence(&last_run_at(cluster.clock().saturating_add(-HOUR_MS)));
+        assert!(!cluster.is_before_deadline(read_by_worker));
     }
 }

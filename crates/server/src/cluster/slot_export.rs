@@ -112,7 +112,7 @@ pub fn begin(
         if *target == me {
             return fail("Target node can not be this node.".to_owned());
         }
-        match table.node(*target) {
+        match server.cluster().newest_table().node(*target) {
             None => return fail(format!("Unknown node name: {target}")),
             Some(node) if node.is_replica => {
                 return fail("Target node is not a primary node.".to_owned());
@@ -216,7 +216,7 @@ struct Export<'s> {
 
 impl<'s> Export<'s> {
     fn connect(server: &'s Arc<dyn ClusterHost>, job: &'s SlotJob) -> Result<Export<'s>, End> {
-        let (config, table) = (server.node().config(), server.cluster().table());
+        let (config, table) = (server.node().config(), server.cluster().newest_table());
         let Some(node) = table.node(job.target) else {
             return End::failed("The target node is not known any more");
         };
@@ -300,6 +300,7 @@ impl<'s> Export<'s> {
             aof_base::write_slots(server.node(), &mut snapshot, &slots, &mut wire, progress);
         let end = wire.end.take();
         set_budgeted(false);
+        reader.iter().for_each(Reader::set_paced);
         server.engine().journal.trim();
         rdb_file::finish(server.engine(), snapshot);
         written.map_err(|error| end.unwrap_or_else(|| End::Failed(error.to_string())))?;
@@ -538,6 +539,11 @@ impl<'s> Export<'s> {
     /// The journal keeps what is yet to be sent: no more of it than for a replica.
     fn check_lag(&mut self, from: Offset) -> Result<(), End> {
         self.check_budget(Duration::ZERO)?;
+        if self.job.stage() != Stage::Snapshotting
+            && self.lag.exceeds_budget(self.server.node(), from)
+        {
+            return End::failed("The target node is too slow (maxmemory-headroom)");
+        }
         let behind = self.server.engine().journal.end().since(from);
         match self.lag.is_too_long(&self.server.node().config(), behind, now()) {
             true => End::failed("The target node is too slow (client-output-buffer-limit replica)"),

@@ -158,8 +158,8 @@ impl Gate {
                 if server.node.engine.restrictions.has_any(HOLDING)
                     && server.holds(session, entry, args, now)
                 {
-                    // With the storage tier the throttle is routine, so such a write must run even if its client leaves.
-                    let is_routine = server.node.engine.restrictions.has(Restriction::Tiered)
+                    // The throttle is routine, so a write that it holds must run even if its client leaves.
+                    let is_routine = !server.cluster.slot_jobs.pauses_reads(now)
                         && !server
                             .node
                             .engine

@@ -6,11 +6,14 @@
 //! instead if it keeps writes waiting for long, because that server can try again.
 //!
 //! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`), or
-//! than the storage tier can write (`tier`).
+//! than the storage tier can write (`tier`), or than freed memory returns to the system (`node::reclaiming`).
+//!
+//! All of this is working memory. Limits that have their default value are lowered to a share of its budget, and writes also wait
+//! while lagging replicas or undelivered messages fill their shares. A limit that the operator has changed is left alone.
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, LazyLock, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use larder_engine::restrictions::Restriction;
@@ -18,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::Node;
 use super::compression::FirstTraining;
+use super::reclaiming::Reclaiming;
 use crate::config::{Config, MemoryLimit};
 
 /// What a percentage of `maxmemory` gets in addition, so that small caches have room for buffers of a fixed size.
@@ -35,6 +39,14 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const RESERVED_AT_START: usize = 500;
 const RESERVED_AT_END: usize = 200;
 
+/// The part of the budget for working memory that undelivered messages may take, and the list of changed keys.
+const MAIL_PART: usize = 8;
+const CHANGED_KEYS_PART: usize = 8;
+/// The same for the published messages that wait for a node of the cluster. All links share their copies.
+const BUS_PART: usize = 4;
+
+static DEFAULTS: LazyLock<Config> = LazyLock::new(Config::default);
+
 /// The state of the throttle.
 #[derive(Default)]
 pub struct Budget {
@@ -48,12 +60,17 @@ pub struct Budget {
     pub dropped: AtomicU64,
     /// Whether compression needs a dictionary before more data arrives.
     pub first_training: FirstTraining,
+    /// Whether freed memory must return to the system before more data arrives.
+    pub reclaiming: Reclaiming,
     /// The storage tier, once it has started.
     pub spilling: OnceLock<Arc<dyn Spilling>>,
     transfers: Mutex<Vec<Weak<Transfer>>>,
     /// The number of running transfers, so that the list is locked only while there is one.
     running: Arc<AtomicUsize>,
     waits: Mutex<Waits>,
+    /// The budget for working memory bounds snapshots, and the lag of replicas.
+    bounds_snapshots: AtomicBool,
+    bounds_lag: AtomicBool,
 }
 
 /// What the throttle asks the storage tier, which is a higher layer.
@@ -123,19 +140,13 @@ impl Budget {
         self.waits.lock().before = Duration::ZERO;
     }
 
-    /// Where writes begin to wait. The rest of the bound is for the snapshots' buffers, for the free memory that
-    /// both allocators keep, and for writes that have already begun.
-    fn threshold(&self) -> usize {
-        self.limit.load(Relaxed) / 8 * 5
-    }
-
-    fn reserved_bytes(&self) -> usize {
+    fn reserved_bytes(&self, threshold: usize) -> usize {
         if self.running.load(Relaxed) == 0 {
             return 0;
         }
         let transfers = self.transfers.lock();
         let shares = transfers.iter().filter_map(Weak::upgrade).map(|it| it.reserved.load(Relaxed));
-        self.threshold() / 1000 * shares.max().unwrap_or(0)
+        threshold / 1000 * shares.max().unwrap_or(0)
     }
 }
 
@@ -144,8 +155,57 @@ impl Node {
     pub fn configure_budget(&self, config: &Config) {
         let limit = limit_of(config.snapshot_memory_limit, config.maxmemory);
         self.budget.limit.store(usize::try_from(limit).unwrap_or(usize::MAX), Relaxed);
+        let is_limited = self.ledger.budget().is_some();
+        let is_default = config.snapshot_memory_limit == DEFAULTS.snapshot_memory_limit;
+        self.budget.bounds_snapshots.store(is_limited && is_default, Relaxed);
+        let lag_max = config.client_output_buffer_limit.replica.hard;
+        let is_raised = lag_max == 0 || lag_max > DEFAULTS.client_output_buffer_limit.replica.hard;
+        self.budget.bounds_lag.store(is_limited && !is_raised, Relaxed);
         self.budget.first_training.configure(self.engine.settings.compression, config.maxmemory);
         self.review_budget();
+    }
+
+    /// How many changed keys are remembered for replicas.
+    pub fn changed_keys_max(&self, config: &Config) -> usize {
+        match config.repl_changed_keys {
+            count if count != DEFAULTS.repl_changed_keys => count,
+            count => count.min(self.ledger.part(CHANGED_KEYS_PART) / size_of::<u64>()),
+        }
+    }
+
+    /// The limit for the send queue of a link of the cluster bus; 0 for the queue's own.
+    pub fn bus_queue_max(&self) -> usize {
+        match (self.config().cluster_link_sendbuf_limit, self.ledger.budget()) {
+            (0, Some(budget)) => (budget / BUS_PART).min(256 << 20),
+            (limit, _) => limit,
+        }
+    }
+
+    /// How far beyond the backlog a replica can lag before writes wait; `None` if only its output limit bounds that.
+    pub fn lag_room(&self) -> Option<usize> {
+        self.budget.bounds_lag.load(Relaxed).then(|| {
+            let room = self.ledger.journal_room();
+            room.saturating_sub(self.snapshot_bytes()).max(room / 3)
+        })
+    }
+
+    /// Whether lagging replicas or undelivered messages have filled their shares.
+    #[inline]
+    fn waits_for_receivers(&self) -> bool {
+        let Some(budget) = self.ledger.budget() else { return false };
+        let lag = self.engine.journal.paced_bytes();
+        self.mail_bytes() > budget / MAIL_PART
+            || (lag > 0 && self.lag_room().is_some_and(|room| lag > room))
+    }
+
+    /// Where writes begin to wait for snapshots. The rest of the bound is for the snapshots' buffers, for the free memory that
+    /// both allocators keep, and for writes that have already begun.
+    fn snapshot_threshold(&self) -> usize {
+        let own = self.budget.limit.load(Relaxed) / 8 * 5;
+        match self.budget.bounds_snapshots.load(Relaxed) {
+            true => own.min(self.ledger.journal_room()),
+            false => own,
+        }
     }
 
     /// The bytes that count against the bound.
@@ -159,6 +219,7 @@ impl Node {
         if self.engine.journal.budgeted_bytes() > 0
             || self.engine.keyspace.has_snapshot()
             || self.engine.restrictions.has(Restriction::Throttled)
+            || self.waits_for_receivers()
             || self.budget.first_training.is_on()
             || self.waits_for_spilling()
         {
@@ -182,7 +243,7 @@ impl Node {
     /// `stalled`.
     pub fn drops_transfer(&self, stalled: Duration) -> bool {
         let Some(since) = self.budget.waits.lock().since else { return false };
-        let keeps_much = self.budgeted_journal() >= self.budget.threshold() / 4;
+        let keeps_much = self.budgeted_journal() >= self.snapshot_threshold() / 4;
         let drops = stalled >= STALL || (keeps_much && since.elapsed() >= PATIENCE);
         self.budget.dropped.fetch_add(u64::from(drops), Relaxed);
         drops
@@ -207,7 +268,7 @@ impl Node {
     }
 
     /// Starts or ends the throttle. Returns whether the bound is a reason for it.
-    fn review_budget(&self) -> bool {
+    pub(super) fn review_budget(&self) -> bool {
         let was_throttled = self.engine.restrictions.has(Restriction::Throttled);
         if was_throttled {
             // Only writes release what the journal's readers have taken.
@@ -215,6 +276,8 @@ impl Node {
         }
         let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
         if is_near_bound
+            || self.waits_for_receivers()
+            || self.budget.reclaiming.holds_writes()
             || self.budget.first_training.holds_writes(self)
             || self.waits_for_spilling()
         {
@@ -233,13 +296,13 @@ impl Node {
     /// Whether less than `wanted` bytes are left. The keyspace learns how much is left for old values, because a few
     /// short commands can preserve many large values within one loop turn.
     fn is_near_bound(&self, wanted: usize) -> bool {
-        let threshold = self.budget.threshold();
+        let threshold = self.snapshot_threshold();
         if threshold == 0 {
             self.engine.keyspace.limit_snapshot_bytes(usize::MAX);
             return false;
         }
         let (preserved, flushed) = (self.engine.keyspace.snapshot_bytes(), self.flushed_excess());
-        let (journal, reserved) = (self.budgeted_journal(), self.budget.reserved_bytes());
+        let (journal, reserved) = (self.budgeted_journal(), self.budget.reserved_bytes(threshold));
         if preserved + flushed + journal > self.budget.peak.load(Relaxed) {
             self.budget.peak.fetch_max(preserved + flushed + journal, Relaxed);
         }

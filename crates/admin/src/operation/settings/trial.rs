@@ -21,6 +21,8 @@ const NUMERIC: [&str; 3] = ["hz", "acllog-max-len", "slowlog-max-len"];
 /// What an administrator needs in order to undo a change.
 const ADMINISTRATION: [&[&str]; 2] = [&["ACL", "SETUSER", "name"], &["CONFIG", "SET", "hz", "10"]];
 const REPLICATION: [&[&str]; 2] = [&["PSYNC", "?", "-1"], &["REPLCONF", "ACK", "0"]];
+/// What tools send without being asked.
+const BASICS: [&[&str]; 4] = [&["INFO"], &["PING"], &["CLUSTER", "NODES"], &["CLUSTER", "SLOTS"]];
 
 /// What a user could do on one node. The default stands for a user that does not exist.
 #[derive(Default)]
@@ -30,6 +32,8 @@ struct Rights {
     hashes: Vec<String>,
     may_administer: bool,
     may_replicate: bool,
+    /// Those of [`BASICS`] that it may run.
+    basics: Vec<String>,
 }
 
 /// The `masteruser` and `masterauth` of a node.
@@ -81,11 +85,13 @@ pub(super) fn options(
 }
 
 /// Refuses rules that a node would refuse, and changes after which the caller or a replica could not log in to a node.
+/// Returns warnings.
 pub(super) fn users(
     session: &mut Session,
     nodes: &[NodeId],
     changes: &[Change],
-) -> Result<(), Failure> {
+) -> Result<BTreeSet<String>, Failure> {
+    let mut warnings = BTreeSet::new();
     let caller = session.pool.access().user.clone().unwrap_or_else(|| DEFAULT_USER.to_owned());
     let changed: BTreeSet<&String> = changes.iter().filter_map(user_of).collect();
     let mut logins = replication_logins(session, nodes, changes)?;
@@ -101,6 +107,14 @@ pub(super) fn users(
             if **name == caller && !after.lets_administer() {
                 return locks_out(format!("your own user {caller}"), session);
             }
+            let mut lost = rights(session, id, name, &[])?.basics;
+            lost.retain(|command| after.is_enabled && !after.basics.contains(command));
+            if !lost.is_empty() {
+                warnings.insert(format!(
+                    "The user '{name}' loses {}. `larder cluster`, monitoring and some client libraries may then fail as that user.",
+                    lost.join(", ")
+                ));
+            }
         }
         for [old, new] in &logins {
             if rights(session, id, &old.user, &[])?.lets_replicate(&old.password)
@@ -110,7 +124,7 @@ pub(super) fn users(
             }
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 fn user_of(change: &Change) -> Option<&String> {
@@ -169,10 +183,50 @@ fn rights(
         }
     }
     let Some(rules) = rules else { return Ok(Rights::default()) };
+    let mut questions = vec![vec!["ACL", "GETUSER", COPY]];
+    let tried = ADMINISTRATION.iter().chain(&REPLICATION).chain(&BASICS);
+    questions.extend(tried.map(|command| [&["ACL", "DRYRUN", COPY], *command].concat()));
+    let (user, tried) = &ask_about_copy(session, id, &rules, questions)?;
+    let list = |name| replies::field(user, name).map_or(&[][..], replies::items).iter().map(lossy);
+    // A command that is renamed away gives an error, and says nothing about the user.
+    let allows =
+        |replies: &[Value]| replies.iter().all(|it| it.is_error() || replies::text(it) == "OK");
+    let (administration, rest) = tried.split_at(ADMINISTRATION.len().min(tried.len()));
+    let (replication, basics) = rest.split_at(REPLICATION.len().min(rest.len()));
+    let basics = BASICS.iter().zip(basics).filter(|(_, reply)| replies::text(reply) == "OK");
+    Ok(Rights {
+        basics: basics.map(|(words, _)| words.join(" ")).collect(),
+        is_enabled: list("flags").any(|flag| flag == "on"),
+        needs_no_password: list("flags").any(|flag| flag == "nopass"),
+        hashes: list("passwords").collect(),
+        may_administer: allows(administration),
+        may_replicate: allows(replication),
+    })
+}
+
+/// The rules as ACL LIST would show them on a node.
+pub(super) fn normal_form(
+    session: &mut Session,
+    id: NodeId,
+    rules: &[String],
+) -> Result<String, Failure> {
+    let rules = change::acl_rules(rules).unwrap_or_default();
+    let (list, _) = ask_about_copy(session, id, &rules, vec![vec!["ACL", "LIST"]])?;
+    definitions::users(&list).remove(COPY).ok_or_else(|| {
+        Failure::new(format!("Node {} does not list its users.", session.layout().name(id)))
+    })
+}
+
+/// Asks questions while the copy has these rules. Returns the first answer and the others.
+fn ask_about_copy<'a>(
+    session: &mut Session,
+    id: NodeId,
+    rules: &'a [String],
+    questions: Vec<Vec<&'a str>>,
+) -> Result<(Value, Vec<Value>), Failure> {
     let set = ["ACL", "SETUSER", COPY].into_iter().chain(rules.iter().map(String::as_str));
-    let mut requests = vec![vec!["MULTI"], set.collect(), vec!["ACL", "GETUSER", COPY]];
-    let tried = ADMINISTRATION.iter().chain(&REPLICATION);
-    requests.extend(tried.map(|command| [&["ACL", "DRYRUN", COPY], *command].concat()));
+    let mut requests = vec![vec!["MULTI"], set.collect()];
+    requests.extend(questions);
     requests.extend([vec!["ACL", "DELUSER", COPY], vec!["EXEC"]]);
     let address = session.node(id)?.address.clone();
     let connection = session.pool.connection(&address)?;
@@ -180,22 +234,11 @@ fn rights(
     for reply in connection.pipeline(&requests)? {
         results = connection.checked(reply)?;
     }
-    let [set, user, tried @ .., _] = replies::items(&results) else {
+    let [set, first, others @ .., _] = replies::items(&results) else {
         return Err(Failure::new(format!("Node {address} did not run the trial of the rules.")));
     };
     connection
         .checked(set.clone())
         .map_err(|it| Failure::from(it).or_advise("Correct the rule."))?;
-    let list = |name| replies::field(user, name).map_or(&[][..], replies::items).iter().map(lossy);
-    // A command that is renamed away gives an error, and says nothing about the user.
-    let allows =
-        |replies: &[Value]| replies.iter().all(|it| it.is_error() || replies::text(it) == "OK");
-    let (administration, replication) = tried.split_at(ADMINISTRATION.len().min(tried.len()));
-    Ok(Rights {
-        is_enabled: list("flags").any(|flag| flag == "on"),
-        needs_no_password: list("flags").any(|flag| flag == "nopass"),
-        hashes: list("passwords").collect(),
-        may_administer: allows(administration),
-        may_replicate: allows(replication),
-    })
+    Ok((first.clone(), others.to_vec()))
 }
