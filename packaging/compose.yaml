@@ -23,6 +23,8 @@ x-node: &node
     - ${LARDER_PASSWORD}
     - --appendonly
     - "yes"
+    - --forward-port
+    - "6380"
     - --http-port
     - "8080"
   environment: *environment
@@ -59,20 +61,13 @@ services:
     <<: *node
     volumes: ["data-6:/data"]
 
-  # Run this once: docker compose run --rm create
-  create:
+  # Forms the cluster, and keeps it in this shape. It removes members that its command does not name.
+  apply:
     image: larder
-    profiles: [setup]
-    entrypoint: [/usr/bin/larder, cluster, create, --replicas, "1", --yes]
+    restart: unless-stopped
+    entrypoint: [/usr/bin/larder, cluster, apply, --shards, "3", --replicas, "1", --watch, --yes]
     command: ["larder-1:6379", "larder-2:6379", "larder-3:6379", "larder-4:6379", "larder-5:6379", "larder-6:6379"]
     environment: *environment
-    depends_on:
-      larder-1: { condition: service_healthy }
-      larder-2: { condition: service_healthy }
-      larder-3: { condition: service_healthy }
-      larder-4: { condition: service_healthy }
-      larder-5: { condition: service_healthy }
-      larder-6: { condition: service_healthy }
 
 volumes:
   data-1:

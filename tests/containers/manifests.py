@@ -246,7 +246,7 @@ def compose(sandbox):
     variables = {"LARDER_PASSWORD": PASSWORD, "LARDER_CLUSTER_SECRET": SECRET}
     text = (PACKAGING / "compose.yaml").read_text()
     services = yaml.safe_load(re.sub(r"\$\{(\w+)[^}]*\}", lambda name: variables[name[1]], text))["services"]
-    create, data = services.pop("create"), Data()
+    apply, data = services.pop("apply"), Data()
     nodes = [Container(sandbox, [name, *one["networks"]["default"]["aliases"]]) for name, one in services.items()]
 
     def start(node):
@@ -257,13 +257,15 @@ def compose(sandbox):
         kind, *words = services[node.names[0]]["healthcheck"]["test"]
         return kind == "CMD" and node.run(words).returncode == 0
 
+    # Compose starts the services in any order.
+    watch = Container(sandbox, ["apply"])
+    watch.start(sandbox.new_address(), apply["entrypoint"] + apply["command"], apply["environment"])
     for node in nodes:
         start(node)
     until("the health checks pass", lambda: all(map(is_healthy, nodes)))
-    job = Container(sandbox, ["create"])
-    job.start(sandbox.new_address(), create["entrypoint"] + create["command"], create["environment"])
-    assert job.process.wait(180) == 0, job.log.read_text()
+    until("the cluster is formed", lambda: "As declared" in watch.log.read_text())
     until("the cluster is whole", lambda: is_whole(nodes))
+    assert redis.Redis(nodes[0].address, 6380, password=PASSWORD).mset({"a": 1, "b": 2})
     data.write(nodes)
     restart_all(nodes, start, data)
     lose_primarys_files(nodes, start, data)
@@ -292,6 +294,12 @@ def loopback(sandbox):
     for _ in range(3):
         data.write(nodes)
         assert restart_all(nodes, start, data) < 10
+    addresses = [f"{node.address}:6379" for node in nodes]
+    adoption = nodes[0].run([LARDER, "cluster", "apply", *addresses, "--shards=3", "--replicas=1", "--yes"])
+    succeed(adoption)
+    assert "[1/1] Switch keepers on" in adoption.stdout, adoption.stdout
+    data.check(nodes)
+    print("  apply takes over a cluster of create, and moves nothing")
 
 
 def main(program, *names):
