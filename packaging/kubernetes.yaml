@@ -1,5 +1,7 @@
-# A Larder cluster of three shards with one replica each, spread over three zones. docs/containers.md explains how to use it.
-# It needs the image, and a Secret named larder with the keys password and cluster-secret.
+# A Larder cluster of three shards with one replica each, spread over three zones. For a new cluster, prefer the chart in helm/.
+# It needs the image, and a Secret named larder with the keys password and cluster-secret. Once the pods run, form the cluster:
+#
+#     kubectl exec larder-0 -- larder cluster create larder-{0..5}.larder-nodes:6379 --replicas 1 --yes
 
 # Clients connect here first, and are then redirected to the pods.
 apiVersion: v1

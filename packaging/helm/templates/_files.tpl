@@ -1,0 +1,77 @@
+{{/* The nodes' configuration. A change restarts them, so it must not depend on the shape, the users or `options`. */}}
+{{- define "larder.conf" -}}
+{{- $tls := ternary "" "tls-" (empty .Values.tls.secret) -}}
+dir /data
+bind * -::*
+{{- range $name, $port := include "larder.ports" . | fromYaml }}
+{{ if ne $name "cluster" }}{{ $name }}-{{ end }}{{ $tls }}port {{ $port }}
+{{- end }}
+http-port 8080
+{{- if $tls }}
+port 0
+tls-cluster yes
+tls-replication yes
+tls-auth-clients no
+tls-cert-file /tls/tls.crt
+tls-key-file /tls/tls.key
+tls-ca-cert-file /tls/ca.crt
+{{- end }}
+{{- if .Values.sentinel.enabled }}
+sentinel-names {{ .Values.sentinel.name }}
+sentinel-anonymous {{ ternary "yes" "no" .Values.sentinel.anonymous }}
+{{- end }}
+cluster-enabled yes
+cluster-port 17000
+cluster-databases 16
+cluster-node-timeout 5000
+cluster-seeds {{ include "larder.domain" . }}
+cluster-preferred-endpoint-type hostname
+# Otherwise one dead shard would make all pods unready, and empty the Service.
+cluster-require-full-coverage no
+# Applications can log in once the node has the cluster's settings.
+user default off
+masteruser larder
+appendonly yes
+# The rest is for snapshots, client buffers and the program.
+maxmemory 70%
+maxmemory-policy allkeys-lru
+{{- if .Values.tier.enabled }}
+storage-provider flash /tier
+{{- end }}
+{{ .Values.nodes.config }}
+{{- end }}
+
+{{/* The users whose Secrets have `password` and `previous`. */}}
+{{- define "larder.users" -}}
+{{- $default := dict "rules" .Values.auth.rules "existingSecret" (include "larder.authSecret" .) -}}
+{{ merge (dict "default" $default) .Values.users | toYaml }}
+{{- end }}
+
+{{/* The file of `larder cluster apply`, as YAML. */}}
+{{- define "larder.declaration" -}}
+nodes: "{{ .Release.Name }}-{n}.{{ include "larder.domain" . }}:7000"
+statefulSet: {{ .Release.Name | quote }}
+shards: {{ .Values.shards }}
+replicas: {{ .Values.replicas }}
+noLoss: {{ .Values.noLoss }}
+acceptLoss: {{ .Values.acceptLoss }}
+allowRisk: {{ not .Values.zones.required }}
+{{- with .Values.restoreFrom }}
+restoreFrom: {{ quote . }}
+{{- end }}
+options: {{ .Values.options | default dict | toJson }}
+users:
+  {{- range $name, $user := include "larder.users" . | fromYaml }}
+  {{ quote $name }}:
+    rules: {{ quote $user.rules }}
+    passwordFile: /users/{{ $name }}/password
+    previousPasswordFile: /users/{{ $name }}/previous
+  {{- end }}
+  {{- if .Values.monitoring.enabled }}
+  metrics:
+    rules: >-
+      on +info +latency|histogram +slowlog|get +slowlog|len +keystats
+      +cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations
+    passwordFile: /users/metrics/password
+  {{- end }}
+{{- end }}

@@ -1,0 +1,124 @@
+{{- $labels := include "larder.labels" (list . "node") }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-nodes
+data:
+  larder.conf: | {{- include "larder.conf" . | nindent 4 }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  # `larder cluster apply` sets `replicas`, because the slots must leave a pod before it stops.
+  serviceName: {{ .Release.Name }}-nodes
+  # After a full restart no pod is ready before most keepers run.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+      annotations: {{ merge (dict "checksum/config" (include "larder.conf" . | sha256sum)) .Values.nodes.annotations | toJson }}
+    spec:
+      {{- include "larder.pod" (list . .Values.nodes) | nindent 6 }}
+      automountServiceAccountToken: false
+      # A primary hands its slots to a replica on SIGTERM, and then saves.
+      terminationGracePeriodSeconds: 120
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.zones.required }}
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+      containers:
+        - name: larder
+          {{- include "larder.container" (list . .Values.nodes) | nindent 10 }}
+          # A pod that has lost its volume is recognised by its name.
+          args: [
+            --cluster-announce-human-nodename, $(POD_NAME),
+            --cluster-announce-hostname, $(POD_NAME).{{ include "larder.domain" . }},
+            --cluster-announce-ip, $(POD_IP),
+            --availability-zone, $(ZONE),
+            --cluster-secret, $(CLUSTER_SECRET),
+            --masterauth, $(LARDER_PASSWORD),
+            --user, larder, "on", ">$(LARDER_PASSWORD)", "~*", "&*", "+@all"]
+          env:
+            {{- include "larder.nodesPassword" . | nindent 12 }}
+            - name: CLUSTER_SECRET
+              valueFrom:
+                secretKeyRef: {name: {{ include "larder.nodesSecret" . }}, key: cluster-secret}
+            - name: POD_IP
+              valueFrom:
+                fieldRef: {fieldPath: status.podIP}
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            # Kubernetes 1.35 and later copy this label from the machine to the pod.
+            - name: ZONE
+              valueFrom:
+                fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+          ports:
+            {{- range $name, $port := include "larder.ports" . | fromYaml }}
+            - {name: {{ $name }}, containerPort: {{ $port }}}
+            {{- end }}
+            - {name: bus, containerPort: 17000}
+            - {name: http, containerPort: 8080}
+          # /healthz also answers while the data is loading, so no startup probe is needed.
+          livenessProbe:
+            httpGet: {path: /healthz, port: 8080}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: 8080}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 2
+          lifecycle:
+            # The Service has to drop the pod before its ports close.
+            preStop:
+              sleep: {seconds: 5}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: config, mountPath: /etc/larder, readOnly: true}
+            {{- include "larder.tlsMount" . | nindent 12 }}
+            {{- if .Values.tier.enabled }}
+            - {name: tier, mountPath: /tier}
+            {{- end }}
+      volumes:
+        - name: config
+          configMap: {name: {{ .Release.Name }}-nodes}
+        {{- with .Values.tls.secret }}
+        - name: tls
+          secret: {secretName: {{ . }}}
+        {{- end }}
+        {{- if .Values.tier.enabled }}
+        - name: tier
+          ephemeral:
+            volumeClaimTemplate:
+              spec: {{- include "larder.claim" .Values.tier | nindent 16 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec: {{- include "larder.claim" .Values.nodes.volume | nindent 8 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}

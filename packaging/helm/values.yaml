@@ -1,0 +1,116 @@
+# docs/containers.md explains the chart.
+
+# Changing the values from here to `options` restarts no node.
+
+# With more than one shard, an atomic command on keys of several slots gets CROSSSLOT.
+shards: 1
+# Replicas of each shard. Failover needs one, and three nodes in all.
+replicas: 2
+# Acknowledges a write only when every in-sync replica has it.
+noLoss: false
+# Rebuilds a shard without its keys if all its pods return with empty volumes.
+acceptLoss: false
+
+auth:
+  # A Secret with the default user's `password`, and optionally a `previous` one. Empty: the chart generates one.
+  existingSecret: ""
+  # With @admin, an application could read the nodes' own password.
+  rules: "on ~* &* +@all -@admin"
+
+# Further users, each with a Secret like the one above:
+#   shop: {rules: "on ~shop:* +@all -@dangerous max-rate=5000", existingSecret: shop-login}
+users: {}
+
+# Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy allkeys-lru`,
+# `appendonly yes` and `cluster-node-timeout 5000`.
+options: {}
+
+image:
+  # The name under which you have pushed the image.
+  repository: larder
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+nodes:
+  # A Secret with `password` for the user larder, as which nodes and tools log in, and `cluster-secret`. For `monitoring` it also
+  # needs `metrics-user` with the value "metrics", and `metrics-password`. Empty: the chart generates one. The first two keys
+  # must not change.
+  existingSecret: ""
+  # Further lines of larder.conf, for options that are read only at the start.
+  config: ""
+  resources:
+    requests: {cpu: "1", memory: 2Gi}
+    limits: {memory: 2Gi}
+  # Keepers need a volume even with `appendonly no`. Kubernetes allows no later change of these two values.
+  volume: {size: 8Gi, storageClass: ""}
+  annotations: {}
+  nodeSelector: {}
+  tolerations: []
+
+zones:
+  # true: pods wait for an even spread, and a size that would not survive the loss of a zone is refused.
+  # false: an even spread is preferred, and such a size gets a warning.
+  required: false
+
+reader:
+  enabled: true
+sentinel:
+  enabled: false
+  name: mymaster
+  # Answers look-ups without a login, for clients that have no Sentinel password.
+  anonymous: false
+memcached:
+  enabled: false
+
+# TLS on all ports and between the nodes. It cannot be switched on or off after the installation.
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt. The certificate must serve for servers and clients, and list
+  # RELEASE.NAMESPACE.svc and *.RELEASE-nodes.NAMESPACE.svc.
+  secret: ""
+  # Lets cert-manager fill that Secret, for example {kind: ClusterIssuer, name: internal-ca}.
+  issuerRef: {}
+
+# Moves cold values to a further volume, which lasts as long as its pod.
+tier:
+  enabled: false
+  size: 32Gi
+  storageClass: ""
+
+backup:
+  # s3://BUCKET/PATH, or a folder below /backups. Empty: no backups.
+  to: ""
+  # In UTC.
+  schedule: "0 3 * * *"
+  keep: 7
+  # The remaining values also serve `restoreFrom`.
+  # A Secret with the store's variables, such as AWS_REGION and AWS_ACCESS_KEY_ID.
+  envSecret: ""
+  # A ConfigMap with ca.crt. An HTTPS store needs it, because the image has no CA certificates.
+  caConfigMap: ""
+  # For a cloud identity of the service accounts RELEASE-backup and RELEASE-apply, such as eks.amazonaws.com/role-arn.
+  serviceAccountAnnotations: {}
+  # A PersistentVolumeClaim to mount at /backups.
+  claim: ""
+
+# A backup that fills a new cluster before applications can log in. An existing cluster is left as it is.
+restoreFrom: ""
+
+# A ServiceMonitor and the alert rules, for the Prometheus operator.
+monitoring:
+  enabled: false
+  labels: {}
+
+# Closes the cluster bus, which has no password, to other pods.
+networkPolicy:
+  enabled: true
+
+# The pods of `larder cluster apply`, backups and `helm test`.
+tools:
+  # Backups and restores hold a few copies of the largest key.
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 1Gi}
+  nodeSelector: {}
+  tolerations: []
