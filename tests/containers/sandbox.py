@@ -15,11 +15,16 @@ PACKAGING = Path(__file__).resolve().parents[2] / "packaging"
 USER = 999
 # The program under test may be linked dynamically, so the tree borrows the machine's libraries.
 ENTER = f"""
-root=$1 volume=$2; shift 2
+root=$1; shift
 for folder in usr/lib usr/lib64 proc sys dev; do
     [ -d /$folder ] && mount --rbind /$folder "$root/$folder"
 done
-mount --bind "$volume" "$root/data"
+while [ "$1" != -- ]; do
+    mkdir -p "$root$1"
+    mount --bind "$2" "$root$1"
+    shift 2
+done
+shift
 exec chroot --userspec={USER}:{USER} "$root" "$@"
 """
 
@@ -86,6 +91,7 @@ class Container:
         self.log = sandbox.folder / f"{names[0]}.log"
         self.process = self.address = self.namespace = None
         self.environment = {}
+        self.mounts = {"/data": self.volume}
         self.lose_files()
         sandbox.containers.append(self)
 
@@ -109,7 +115,8 @@ class Container:
     def enter(self, words):
         variables = [f"{name}={value}" for name, value in self.environment.items()]
         network = ["nsenter", f"--net=/run/netns/{self.namespace}"] if self.namespace else []
-        tree = ["unshare", "--mount", "sh", "-ec", ENTER, "sh", self.sandbox.root, self.volume]
+        mounts = [word for mount in self.mounts.items() for word in mount]
+        tree = ["unshare", "--mount", "sh", "-ec", ENTER, "sh", self.sandbox.root, *mounts, "--"]
         return ["env", *variables, *network, *tree, *words]
 
     def run(self, words):

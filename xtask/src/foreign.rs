@@ -146,6 +146,14 @@ pub fn seaweedfs() -> Result<PathBuf> {
         .context("SeaweedFS is missing: `cargo xtask long object-store` fetches it")
 }
 
+/// The folder with Helm, etcd and the control plane of Kubernetes, from `LARDER_KUBERNETES` or from the fetched tools.
+pub fn kubernetes() -> Result<PathBuf> {
+    let named = std::env::var_os("LARDER_KUBERNETES").map(PathBuf::from);
+    named
+        .or_else(|| Some(tool_folder("kubernetes").join("bin")).filter(|path| path.exists()))
+        .context("Helm and Kubernetes are missing: `cargo xtask long helm` fetches them")
+}
+
 /// The folder with the Node clients and their scripts.
 pub fn node_clients() -> Result<PathBuf> {
     node("clients/node", &root().join("tests/clients/node"))

@@ -16,7 +16,7 @@ pub fn run() -> Result<()> {
     for line in [
         "ruff check --quiet --no-cache examples tests",
         // The examples' packages are installed elsewhere.
-        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/search",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/search tests/containers/chart.py",
     ] {
         foreign::run(Command::new(&python).current_dir(root()).arg("-m").args(line.split(' ')))?;
     }

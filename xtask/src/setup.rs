@@ -48,6 +48,8 @@ pub enum Need {
     MemcachedClients,
     /// Network namespaces, and the Python packages that read the manifests.
     Namespaces,
+    /// Helm, etcd, and the API server and controller manager of Kubernetes.
+    Kubernetes,
     /// Node with the clients and eslint.
     Node,
     /// The Python clients and linters.
@@ -138,6 +140,12 @@ impl Need {
                 require(&[(&["iptables", "--version"], "iptables (Debian: iptables)")])?;
                 foreign::python(foreign::MANIFESTS).map(drop)
             }
+            Need::Kubernetes if foreign::kubernetes().is_ok() => Ok(()),
+            Need::Kubernetes => {
+                let packages = "kubernetes-helm=4.2.0 kubernetes-server=1.34.3 etcd";
+                conda(packages, &tool_folder("kubernetes"))
+                    .context("set LARDER_KUBERNETES to the folder of these programs")
+            }
             Need::Node => {
                 if !works(&["npm", "--version"]) {
                     conda("nodejs=22", &tool_folder("nodejs")).context("install Node with npm")?;
@@ -189,6 +197,7 @@ impl fmt::Display for Need {
             Need::Libfaketime => out.write_str("libfaketime"),
             Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Namespaces => out.write_str("network namespaces"),
+            Need::Kubernetes => out.write_str("Helm and Kubernetes"),
             Need::Strace => out.write_str("strace"),
             Need::MountNamespace => out.write_str("a mount namespace"),
             Need::Node => out.write_str("Node"),
@@ -233,16 +242,18 @@ fn provide_rabbitmq() -> Result<()> {
     conda("rabbitmq-server=4.2", &fetched).context("install RabbitMQ (Debian: rabbitmq-server)")
 }
 
-/// Installs a package of conda-forge into a folder of its own.
-fn conda(package: &str, folder: &Path) -> Result<()> {
+/// Installs packages of conda-forge, separated by spaces, into a folder of their own.
+fn conda(packages: &str, folder: &Path) -> Result<()> {
     let installer =
         ["micromamba", "mamba", "conda"].into_iter().find(|name| works(&[name, "--version"]));
     let installer =
         installer.context("or install micromamba, which fetches it from conda-forge")?;
-    println!("fetching {package} from conda-forge");
+    println!("fetching {packages} from conda-forge");
     let create = "create --yes --quiet --override-channels --channel conda-forge --prefix";
     let mut command = Command::new(installer);
-    foreign::fetch(command.args(create.split(' ')).arg(folder).arg(package).stdout(Stdio::null()))
+    foreign::fetch(
+        command.args(create.split(' ')).arg(folder).args(packages.split(' ')).stdout(Stdio::null()),
+    )
 }
 
 fn works(line: &[&str]) -> bool {

@@ -57,6 +57,8 @@ enum Task {
     KeyPrefixes(check::key_prefixes::Args),
     /// The compose file and the Kubernetes manifests in network namespaces; needs root.
     Manifests(check::manifests::Args),
+    /// The Helm chart on a real control plane, with pods in network namespaces; needs root.
+    Helm(larder_checks::Subject),
     /// The clients of memcached, or its own tests, drive Larder.
     MemcachedClients(check::memcached::clients::Args),
     /// Random requests get the same replies as from memcached.
@@ -118,6 +120,7 @@ fn main() -> Result<()> {
         Task::Installed => check::installed::run(),
         Task::JsonDifferential(args) => check::json_differential::run(&args),
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
+        Task::Helm(subject) => check::manifests::run_chart(&subject),
         Task::Manifests(args) => check::manifests::run(&args),
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),
         Task::MemcachedDifferential(args) => check::memcached::differential::run(&args),

@@ -204,6 +204,7 @@ pub const LONG: Tier = Tier {
         step("import-services", &[VALKEY_91], &[Check("import-services --rounds 8")]),
         step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
+        step("helm", &[Need::Namespaces, Need::Kubernetes], &[Check("helm")]),
         step("object-store", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),
         step("counting", &[], &[Check("counting --kills 10|20")]),
         step(

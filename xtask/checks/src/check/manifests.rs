@@ -1,5 +1,6 @@
 //! `cargo xtask check manifests`: the command lines and probes of the compose file and the Kubernetes manifests, run in network
-//! namespaces. The scenarios are in tests/containers.
+//! namespaces. `cargo xtask check helm` does the same for the chart, with a real control plane. The scenarios
+//! are in tests/containers.
 
 use std::process::Command;
 
@@ -21,11 +22,19 @@ pub struct Args {
 
 /// Runs the scenarios that `args` names, or all.
 pub fn run(args: &Args) -> Result<()> {
+    foreign::run(script("manifests.py", &args.subject)?.args(&args.scenarios))
+}
+
+/// Installs and operates the Helm chart.
+pub fn run_chart(subject: &Subject) -> Result<()> {
+    foreign::run(script("chart.py", subject)?.arg(foreign::kubernetes()?))
+}
+
+fn script(name: &str, subject: &Subject) -> Result<Command> {
     let python = foreign::python(foreign::MANIFESTS)?;
     let mut command = Command::new("unshare");
     // The script's network and mounts disappear with it.
     command.args(["--net", "--mount"]).arg(python).args(["-B", "-u"]);
-    command.arg(foreign::root().join("tests/containers/manifests.py"));
-    command.arg(args.subject.tested());
-    foreign::run(command.args(&args.scenarios))
+    command.arg(foreign::root().join("tests/containers").join(name)).arg(subject.tested());
+    Ok(command)
 }

@@ -1,0 +1,386 @@
+"""Installs packaging/helm with Helm on a real control plane, and operates it under a checking client.
+
+Usage: chart.py PROGRAM TOOLS, where TOOLS is the folder of helm, etcd, kube-apiserver and kube-controller-manager.
+"""
+
+import base64
+import json
+import random
+import re
+import signal
+import socket
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+from typing import Any
+
+import redis
+import yaml
+from control_plane import CORE, NAMESPACE, ControlPlane, Object
+from kubelet import Kubelet, Pod
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from sandbox import PACKAGING, Sandbox, until
+
+CHART = str(PACKAGING / "helm")
+MAIN_THREAD = threading.get_ident()
+MIB = 1 << 20
+MAXMEMORY, FILLER_BYTES = 24 * MIB, 16000
+MONITORING = "monitoring.coreos.com"
+VALUES: Object = {
+    # Only the filler has a TTL, so eviction excuses the loss of no checked key.
+    "options": {
+        "maxmemory": MAXMEMORY,
+        "maxmemory-policy": "volatile-lru",
+        "repl-backlog-size": "1mb",
+        "cluster-node-timeout": 15000,
+    },
+    "nodes": {"config": "workers 1"},
+    "zones": {"required": True},
+    "tls": {"secret": "certificate"},
+    "sentinel": {"enabled": True},
+    "memcached": {"enabled": True},
+    "monitoring": {"enabled": True},
+    "backup": {"to": "/backups/cache", "claim": "backups"},
+}
+
+
+class Release:
+    """One installation of the chart."""
+
+    def __init__(self, kubelet: Kubelet, name: str, values: Object) -> None:
+        self.kubelet, self.plane, self.name, self.values = kubelet, kubelet.plane, name, values
+        self.host = f"{name}.{NAMESPACE}.svc"
+        assert f"@{self.host}:6379" in self.upgrade()
+        self.password = self.plane.secret(f"{name}-auth")["password"]
+
+    def helm(self, values: Object, succeeds: bool) -> str:
+        file = self.plane.folder / "values.json"
+        file.write_text(json.dumps(values))
+        words = ["upgrade", "--install", self.name, CHART, f"--values={file}", "--wait", "--timeout=10m"]
+        return self.plane.helm(*words, succeeds=succeeds)
+
+    def upgrade(self, **values: Any) -> str:
+        self.values = self.values | values
+        return self.helm(self.values, succeeds=True)
+
+    def pods(self, component: str = "node") -> list[Pod]:
+        labels = {"app.kubernetes.io/instance": self.name, "app.kubernetes.io/name": f"larder-{component}"}
+        return [pod for pod in list(self.kubelet.pods.values()) if labels.items() <= pod.metadata["labels"].items()]
+
+    def plans(self) -> str:
+        """All that `apply` has printed, in any of its pods."""
+        pods = [one for one in self.kubelet.sandbox.containers if one.names[0].startswith(f"{self.name}-apply")]
+        return "".join(pod.log.read_text() for pod in pods if pod.log.exists())
+
+    def connect(self, port: int = 6379, pod: Pod | None = None, password: str = "") -> Any:
+        """A plain client of one pod, or of the Service."""
+        pods = [pod] if pod else self.kubelet.behind(self.host)
+        if not pods:
+            raise redis.ConnectionError("the Service has no ready pod")
+        options: Object = {"socket_timeout": 40, "socket_connect_timeout": 10, "retry": Retry(NoBackoff(), 0)}
+        if "tls" in self.values:
+            options |= {"ssl": True, "ssl_ca_certs": str(self.plane.ca), "ssl_check_hostname": False}
+        return redis.Redis(random.choice(pods).address, port, password=password or self.password, **options)
+
+    def primaries(self) -> list[Pod]:
+        return [pod for pod in self.pods() if self.connect(7000, pod).info("replication")["role"] == "master"]
+
+    def has_shape(self) -> bool:
+        shards, replicas = self.values.get("shards", 1), self.values.get("replicas", 2)
+        nodes = self.connect(7000).execute_command("CLUSTER NODES").values()
+        sizes = [sum(one["master_id"] == owner["node_id"] for one in nodes) for owner in nodes if owner["slots"]]
+        return sizes == [replicas] * shards and len(nodes) == len(self.pods()) == shards * (replicas + 1)
+
+    def await_whole(self) -> None:
+        def is_whole() -> bool:
+            return all(pod.is_ready for pod in self.pods() + self.pods("apply")) and self.has_shape()
+
+        until("the cluster is as declared", is_whole, seconds=400, pause=1)
+
+    def fill(self) -> None:
+        """Writes until every shard evicts."""
+        client, primaries = self.connect(), [self.connect(7000, pod) for pod in self.primaries()]
+        for primary, evicted in [(one, one.info("stats")["evicted_keys"]) for one in primaries]:
+            while primary.info("stats")["evicted_keys"] == evicted:
+                pipeline = client.pipeline(transaction=False)
+                for _ in range(20):
+                    pipeline.set(f"filler:{random.getrandbits(64)}", bytes(FILLER_BYTES), ex=86400)
+                pipeline.execute()
+
+    def filler_bytes(self) -> int:
+        return len(self.connect().keys("filler:*")) * FILLER_BYTES
+
+
+class Checker(threading.Thread):
+    """Increments each of many keys once, through the Service. An acknowledged key must hold 1 for good."""
+
+    def __init__(self, release: Release) -> None:
+        super().__init__(daemon=True)
+        self.release, self.ends = release, threading.Event()
+        self.acknowledged: list[str] = []
+        self.errors: list[redis.RedisError] = []
+
+    def run(self) -> None:
+        client, number = None, 0
+        while not self.ends.wait(0.05):
+            number += 1
+            try:
+                client = client if client and number % 100 else self.release.connect()
+                assert client.incr(f"checked:{number}") == 1
+                self.acknowledged.append(f"checked:{number}")
+            except redis.RedisError as error:
+                self.errors.append(error)
+                client = None
+
+    def await_writes(self) -> None:
+        goal = len(self.acknowledged) + 30
+        until("writes succeed", lambda: len(self.acknowledged) >= goal)
+
+    def audit(self, release: Release) -> None:
+        client, keys = release.connect(), list(self.acknowledged)
+        for start in range(0, len(keys), 200):
+            batch = keys[start : start + 200]
+            wrong = {key: value for key, value in zip(batch, client.mget(batch), strict=True) if value != b"1"}
+            assert not wrong, f"lost or doubled: {wrong}"
+
+    def passed(self, step: str, is_planned: bool = True) -> None:
+        self.await_writes()
+        self.audit(self.release)
+        errors, self.errors = self.errors, []
+        print(f"  {time.strftime('%X')} {step}: {len(self.acknowledged)} writes kept, {len(errors)} failed")
+        # A pod that stops closes its connections, but no request may be refused.
+        assert not is_planned or all(type(error) is redis.ConnectionError for error in errors), errors
+
+
+def prepare(plane: ControlPlane) -> None:
+    """Creates what the user brings. The Prometheus operator's kinds accept any fields here."""
+    certificate = plane.issue("cache", f"DNS:cache.{NAMESPACE}.svc,DNS:*.cache-nodes.{NAMESPACE}.svc")
+    plane.call("POST", f"{CORE}/secrets", {"metadata": {"name": "certificate"}, "stringData": certificate})
+    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    plane.call("POST", f"{CORE}/persistentvolumeclaims", {"metadata": {"name": "backups"}, "spec": claim})
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    for kind in ["ServiceMonitor", "PrometheusRule"]:
+        names = {"kind": kind, "plural": f"{kind.lower()}s"}
+        spec = {"group": MONITORING, "scope": "Namespaced", "names": names, "versions": versions}
+        definition = {"metadata": {"name": f"{names['plural']}.{MONITORING}"}, "spec": spec}
+        plane.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+        path = f"/apis/{MONITORING}/v1/{names['plural']}"
+        until(f"{kind} is served", lambda path=path: plane.request("GET", path, None)[0] == 200)
+
+
+def check_values(cache: Release) -> None:
+    wrong: list[tuple[Object, str]] = [
+        ({"shard": 3}, "shard"),
+        ({"shards": 0}, "shards"),
+        ({"noLoss": True, "replicas": 1}, "three nodes"),
+        ({"tls": {}}, "with and without TLS"),
+    ]
+    for values, phrase in wrong:
+        assert phrase in cache.helm(cache.values | values, succeeds=False)
+    # These need services that the sandbox lacks, so the API server only validates them.
+    store = "backup.to=s3://b/p,restoreFrom=s3://b/p,backup.envSecret=keys,backup.caConfigMap=ca"
+    text = cache.plane.helm("template", "other", CHART, f"--set={store},tls.secret=tls,tls.issuerRef.name=ca")
+    objects = {one["kind"]: one for one in yaml.safe_load_all(text) if one}
+    assert objects["Certificate"]["spec"]["secretName"] == "tls"
+    for kind in ["Deployment", "CronJob"]:
+        path = f"/apis/{objects[kind]['apiVersion']}/namespaces/{NAMESPACE}/{kind.lower()}s"
+        accepted = json.dumps(cache.plane.call("POST", f"{path}?dryRun=All&fieldValidation=Strict", objects[kind]))
+        assert "AWS_CA_BUNDLE" in accepted and "envFrom" in accepted
+
+
+def check_ports(cache: Release) -> None:
+    def exchange(port: int, request: str) -> str:
+        plain = socket.create_connection((cache.pods()[0].address, port), 60)
+        with cache.plane.tls.wrap_socket(plain, server_hostname=cache.host) as stream:
+            stream.sendall(request.encode())
+            return stream.makefile().read()
+
+    cache.plane.helm("test", cache.name)
+    assert cache.connect().msetnx({"greeting": "hello", "other": "slot"})
+    login = f"default {cache.password}"
+    assert "hello" in exchange(11211, f"set login 0 0 {len(login)}\r\n{login}\r\nget greeting\r\nquit\r\n")
+    until("the reader port has the key", lambda: cache.connect(6380).get("greeting") == b"hello")
+    primary = exchange(26379, f"AUTH {login}\r\nSENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
+    assert f"{cache.primaries()[0].name}.cache-nodes" in primary and "\n6379\n" in primary, primary
+
+    kinds = f"/apis/{MONITORING}/v1/namespaces/{NAMESPACE}"
+    (endpoint,) = cache.plane.call("GET", f"{kinds}/servicemonitors/cache")["spec"]["endpoints"]
+    sources = [endpoint["basicAuth"][part] for part in ["username", "password"]]
+    basic = base64.b64encode(":".join(cache.plane.secret(one["name"])[one["key"]] for one in sources).encode()).decode()
+    headers = f"Host: {cache.host}\r\nAuthorization: Basic {basic}\r\nConnection: close"
+    assert "redis_cluster_state 1" in exchange(8080, f"GET /metrics HTTP/1.1\r\n{headers}\r\n\r\n")
+    groups = cache.plane.call("GET", f"{kinds}/prometheusrules/cache")["spec"]["groups"]
+    job = endpoint["relabelings"][0]["replacement"]
+    assert all(job in rule["expr"] for group in groups for rule in group["rules"])
+
+
+def kill_apply_in_move(cache: Release) -> None:
+    client = cache.connect(7000)
+
+    def shares() -> list[int]:
+        nodes = client.execute_command("CLUSTER NODES").values()
+        return [sum(int(run[-1]) - int(run[0]) + 1 for run in node["slots"]) for node in nodes]
+
+    until("the first slots have moved", lambda: max(shares()) < 16384, seconds=600)
+    cache.pods("apply")[0].process.kill()
+    assert max(shares()) > 5462, "the moves had ended"
+
+
+def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: bool = False) -> None:
+    cache.fill()
+    held, logged, old_shards = cache.filler_bytes(), len(cache.plans()), len(cache.primaries())
+    processes = {pod.name: pod.process for pod in cache.pods()}
+    if kills:
+        threading.Thread(target=kill_apply_in_move, args=[cache], daemon=True).start()
+    cache.upgrade(shards=shards, replicas=replicas, noLoss=False)
+    assert cache.pods("apply")[0].starts == 1 + kills
+    nodes = cache.connect(7000).execute_command("CLUSTER NODES").values()
+    assert (len(nodes), sum(bool(one["slots"]) for one in nodes)) == (shards * (replicas + 1), shards), "Helm was early"
+    cache.await_whole()
+    assert all(processes.get(pod.name, pod.process) is pod.process for pod in cache.pods()), "a node has restarted"
+    evictions = re.findall(r"Node (\S+) will evict about ([\d.]+) MiB", cache.plans()[logged:])
+    # A plan that continues another repeats the rest of its evictions.
+    announced = sum(map(float, dict(reversed(evictions)).values())) * MIB
+    lost = held - cache.filler_bytes()
+    evicted = f"{lost / MIB:.1f} of {held / MIB:.1f} MiB evicted, {announced / MIB:.1f} announced"
+    checker.passed(f"{shards}x{replicas + 1}{', apply killed in mid-move' if kills else ''} ({evicted})")
+    # A full node also evicts for the checker's keys and for its buffers, which may take a tenth of its limit.
+    assert lost <= announced + min(shards, old_shards) * MAXMEMORY / 10
+
+
+def change_password(cache: Release, checker: Checker) -> None:
+    def admits(pod: Pod, password: str) -> bool:
+        try:
+            return cache.connect(pod=pod, password=password).ping()
+        except redis.AuthenticationError:
+            return False
+
+    path, old, new = f"{CORE}/secrets/cache-auth", cache.password, "second-5b1e07"
+    processes = [pod.process for pod in cache.pods()]
+    cache.plane.call("PATCH", path, {"stringData": {"password": new, "previous": old}})
+    until("the new password works", lambda: all(admits(pod, new) for pod in cache.pods()), pause=2)
+    assert all(admits(pod, old) for pod in cache.pods())
+    cache.password = new
+    cache.plane.call("PATCH", path, {"data": {"previous": None}})
+    until("the old password is refused", lambda: not any(admits(pod, old) for pod in cache.pods()), pause=2)
+    assert processes == [pod.process for pod in cache.pods()]
+    checker.passed("a new password")
+
+
+def lose_zone(cache: Release, checker: Checker) -> None:
+    zone = cache.primaries()[0].spec["nodeName"]
+    lost = [pod for pod in cache.pods() if pod.spec["nodeName"] == zone] + cache.pods("apply")
+    cache.kubelet.down = {zone, lost[-1].name}
+    until("the zone is down", lambda: not any(pod.process for pod in lost))
+
+    def has_failed_over() -> bool:
+        nodes = cache.connect(7000).execute_command("CLUSTER NODES")
+        return not any(nodes[f"{pod.address}:7000"]["slots"] for pod in lost[:-1])
+
+    until("the other zones own all slots", has_failed_over, pause=1)
+    checker.passed(f"{zone} lost while apply is down", is_planned=False)
+    cache.kubelet.down = set()
+    cache.await_whole()
+    checker.passed(f"{zone} back", is_planned=False)
+
+
+def lose_volume(cache: Release, checker: Checker) -> None:
+    pod = cache.primaries()[0]
+    cache.kubelet.down = {pod.name}
+    until("the pod is down", lambda: not pod.process)
+    cache.plane.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{pod.name}")
+    cache.plane.call("DELETE", f"{CORE}/pods/{pod.name}")
+    until("the pod is deleted", lambda: pod not in cache.pods())
+    cache.kubelet.down = set()
+    cache.await_whole()
+    checker.passed("a primary's volume lost", is_planned=False)
+
+
+def restore(cache: Release, checker: Checker) -> None:
+    """The copy has another shape, the tier, a further user, and no TLS."""
+    plane, batch = cache.plane, f"/apis/batch/v1/namespaces/{NAMESPACE}"
+    job = plane.call("GET", f"{batch}/cronjobs/cache-backup")["spec"]["jobTemplate"]["spec"]
+    plane.call("POST", f"{batch}/jobs", {"metadata": {"name": "backup"}, "spec": job})
+    until("the backup is taken", lambda: plane.call("GET", f"{batch}/jobs/backup")["status"].get("succeeded"), pause=1)
+    held = cache.filler_bytes()
+    plane.helm("uninstall", cache.name)
+    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}, "nodes": VALUES["nodes"]}
+    values |= {"restoreFrom": "/backups/cache", "backup": {"claim": "backups"}}
+    copy = Release(cache.kubelet, "copy", values)
+    copy.await_whole()
+    checker.audit(copy)
+    assert copy.filler_bytes() >= held and copy.connect(7000).info()["storage_limit_bytes"] > 0
+    assert copy.connect().delete("greeting") == 1
+    copy.upgrade(users={"shop": {"rules": "on ~* +get", "existingSecret": "cache-auth"}})
+    client = copy.connect()
+    assert client.auth(cache.password, "shop") and client.get("greeting") is None
+    print("  a backup restored into a new release, once")
+
+
+def operate(kubelet: Kubelet) -> None:
+    prepare(kubelet.plane)
+    cache = Release(kubelet, "cache", VALUES)
+    cache.await_whole()
+    secrets = [cache.password, *(one for one in cache.plane.secret("cache-nodes").values() if one != "metrics")]
+    check_ports(cache)
+    check_values(cache)
+    checker = Checker(cache)
+    checker.start()
+    checker.passed("installed as 1x3")
+    resize(cache, checker, 3, 1, kills=True)
+    resize(cache, checker, 3, 2)
+    resize(cache, checker, 3, 1)
+    change_password(cache, checker)
+    # Only this mode promises that a crash loses no write.
+    cache.upgrade(noLoss=True)
+    lose_zone(cache, checker)
+    lose_volume(cache, checker)
+    resize(cache, checker, 1, 2)
+    cache.upgrade(image={"tag": "next"})
+    assert all(pod.container["image"] == "larder:next" for pod in cache.pods())
+    cache.await_whole()
+    checker.passed("a new image")
+    # The pod returns with the volume that it had when it was removed.
+    resize(cache, checker, 1, 3)
+    checker.ends.set()
+    checker.join()
+    restore(cache, checker)
+    logs = "".join(one.log.read_text() for one in kubelet.sandbox.containers)
+    assert not any(secret in logs for secret in [*secrets, cache.password])
+
+
+def fail_with_thread(failure: threading.ExceptHookArgs) -> None:
+    threading.__excepthook__(failure)
+    signal.pthread_kill(MAIN_THREAD, signal.SIGTERM)
+
+
+def main(program: str, tools: str) -> None:
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("the check was stopped"))
+    threading.excepthook = fail_with_thread
+    with tempfile.TemporaryDirectory() as folder:
+        sandbox = Sandbox(program, Path(folder))
+        plane = ControlPlane(Path(tools), Path(folder) / "control-plane")
+        kubelet = Kubelet(sandbox, plane)
+        print("helm")
+        try:
+            plane.start()
+            kubelet.start()
+            operate(kubelet)
+        except BaseException:
+            for pod in list(kubelet.pods.values()):
+                print(f"--- {pod.name}", *pod.log.read_text().splitlines()[-30:], sep="\n")
+            raise
+        finally:
+            kubelet.ends.set()
+            if kubelet.is_alive():
+                kubelet.join()
+            plane.stop()
+            sandbox.kill_all()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
