@@ -57,6 +57,8 @@ enum Task {
     KeyPrefixes(check::key_prefixes::Args),
     /// The compose file and the Kubernetes manifests in network namespaces; needs root.
     Manifests(check::manifests::Args),
+    /// The Helm chart on a real control plane, with pods in network namespaces; needs root.
+    Helm(larder_checks::Subject),
     /// The clients of memcached, or its own tests, drive Larder.
     MemcachedClients(check::memcached::clients::Args),
     /// Heavy workloads neither empty a full cache nor pass a memory limit; beside Valkey.
@@ -120,6 +122,7 @@ fn main() -> Result<()> {
         Task::Installed => check::installed::run(),
         Task::JsonDifferential(args) => check::json_differential::run(&args),
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
+        Task::Helm(subject) => check::manifests::run_chart(&subject),
         Task::Manifests(args) => check::manifests::run(&args),
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),
         Task::Memory(args) => check::memory::run(&args),
