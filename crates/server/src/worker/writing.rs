@@ -147,8 +147,7 @@ impl Worker {
         }
         if let Some(claim) = &mut client.session.running.claim
             && !claim.is_in_use()
-            && client.session.out.is_empty()
-            && client.session.delivery.backlog.is_empty()
+            && (client.session.delivery.backlog.is_empty() || !self.server.node.ledger.is_short())
         {
             claim.end_turn();
         }
