@@ -111,6 +111,10 @@ class Scene:
     def maxmemory(self) -> int:
         return self.limit * 7 // 10
 
+    def spawn(self, words: list[str], folder: Path) -> subprocess.Popen[bytes]:
+        self.processes.append(subprocess.Popen(words, cwd=folder, stdout=subprocess.DEVNULL))
+        return self.processes[-1]
+
     async def start(self, name: str, *options: Word) -> Client:
         """Starts a server, whose port then has this name."""
         port = self.ports[name] = free_port()
@@ -118,8 +122,7 @@ class Scene:
         common: list[Word] = ["--bind", "127.0.0.1", "--port", port, "--save", "", "--logfile", "log"]
         limits: list[Word] = ["--maxmemory", self.maxmemory, "--maxmemory-policy", "allkeys-lru"]
         words = [str(word) for word in [*self.program, *common, *limits, *options]]
-        process = subprocess.Popen(words, cwd=self.folder / name, stdout=subprocess.DEVNULL)
-        self.processes.append(process)
+        process = self.spawn(words, self.folder / name)
         while process.poll() is None:
             with contextlib.suppress(ConnectionError, ReplyError):
                 client = await self.connect(name, is_remote=False)

@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
-use larder_commands::Args;
+use larder_commands::{Args, Flags};
+use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
 use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
 use super::batch::{Batch, Parsed};
-use super::forwarding::is_local_read;
 use super::{HEAVY_MAX, Worker};
 use crate::client::codec;
 use crate::client::connection::{Client, Hold};
@@ -504,6 +504,14 @@ impl Worker {
         };
         Some((client, ran))
     }
+}
+
+/// Whether a command that has just run on this node counts as a read of the reader port. A transaction counts once.
+fn is_local_read(session: &Session, entry: Entry) -> bool {
+    session.port == PortRole::Reader
+        && session.via == Via::Forwarding
+        && session.multi.is_none()
+        && (entry.command.flags.has(Flags::READONLY) || entry.runs_scripts || entry.is_exec)
 }
 
 /// Writes the answer to a request that dispatch did not run. Returns when to try again, if the request has not begun.

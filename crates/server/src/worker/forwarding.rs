@@ -18,7 +18,7 @@ use super::execution::Ran;
 use crate::blocking::Waiter;
 use crate::client::connection::{Client, Hold, PeerState};
 use crate::client::forwarding::Forwarding;
-use crate::client::session::{PortRole, ReplyMode, Session, Via};
+use crate::client::session::{ReplyMode, Session, Via};
 use crate::forwarding::{Taken, Turn};
 use crate::node::Node;
 use crate::node::client_slots::{self, WorkerState};
@@ -251,14 +251,6 @@ fn annotate(session: &mut Session, entry: Entry, args: Args<'_>, start: usize) {
         session.out.extend_from_slice(BLOCKED_AS);
         encode_command(&mut session.out, &waiter.args);
     }
-}
-
-/// Whether a command that has just run on this node counts as a read of the reader port. A transaction counts once.
-pub(super) fn is_local_read(session: &Session, entry: Entry) -> bool {
-    session.port == PortRole::Reader
-        && session.via == Via::Forwarding
-        && session.multi.is_none()
-        && (entry.command.flags.has(Flags::READONLY) || entry.runs_scripts || entry.is_exec)
 }
 
 /// Whether a forwarding client gets a message in another way: a replica's keyspace event from the primary, and an ordinary

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use larder_base::KeyHasher;
 use larder_base::limits::KIB;
 use larder_base::time::Millis;
 use larder_commands::{Args, Flags};
@@ -24,6 +25,8 @@ const EXCESS_STEP: usize = 256 * KIB;
 
 /// A client that is not read, and that does not read for this long, is probably blocked in writing its pipeline.
 const DEADLOCK_MS: i64 = 2_000;
+/// The most kinds of request whose large replies a worker remembers.
+const KINDS_MAX: usize = 64;
 /// About what a worker that serves takes for its statistics and its report.
 const STATISTICS_BYTES: usize = 48 * KIB;
 
@@ -36,9 +39,9 @@ pub(super) struct MemoryQueue {
     asked: Option<Millis>,
     /// The excess after the clients were last judged.
     excess: usize,
-    /// The commands that cannot run twice and whose last reply was large, by number, with the size of that reply. For EXEC it is
+    /// The commands that cannot run twice and whose last reply was large, by [`kind_of`], with the size of that reply. For EXEC it is
     /// the size per queued command.
-    large_replies: Vec<(usize, usize)>,
+    large_replies: Vec<(u64, usize)>,
     /// The worker's own bytes in the ledger.
     charged: usize,
     charged_at: Option<Millis>,
@@ -61,6 +64,13 @@ fn is_foreseen(entry: Entry) -> bool {
     returns_data && !can_run_twice(entry)
 }
 
+/// Requests of one kind are expected to have similar replies. Each script, pattern and search index is a kind of its own.
+fn kind_of(entry: Entry, args: Args<'_>) -> u64 {
+    let subject =
+        if entry.runs_scripts || entry.command.keys.is_empty() { args.at(1) } else { &[] };
+    KeyHasher::new(entry.number(args) as u64, 0).hash(subject)
+}
+
 impl Worker {
     /// Runs a request while memory is short. A read whose reply turns out too large is taken back, and waits for room. Any other
     /// command waits if its last reply would be too large.
@@ -74,12 +84,12 @@ impl Worker {
         args: Args<'_>,
     ) -> Option<(Box<Client>, Ran)> {
         let multi = client.session.multi.as_ref();
-        let entry = parsed.entry.filter(|it| is_foreseen(*it) && (multi.is_none() || it.is_exec));
-        let number = entry.map(|entry| entry.number(args));
+        let entry = parsed.entry.filter(|it| is_foreseen(it) && (multi.is_none() || it.is_exec));
+        let kind = entry.map(|entry| kind_of(entry, args));
         let commands = multi.map_or(1, |multi| multi.queue.len().max(1));
         if !client.connection.charge.has_reply_grant() && !client.connection.is_peer_gone() {
             let (ledger, known) = (&self.server.node.ledger, &self.queues.memory.large_replies);
-            if let Some((_, size)) = known.iter().find(|(other, _)| Some(*other) == number)
+            if let Some((_, size)) = known.iter().find(|(other, _)| Some(*other) == kind)
                 && !client.connection.charge.ask(ledger, Need::Reply, size.saturating_mul(commands))
             {
                 client.session.running.claim = None;
@@ -93,14 +103,15 @@ impl Worker {
         if ran != Ran::Held {
             client.connection.charge.end_reply_grant();
         }
-        if let Some(number) = number.filter(|_| ran == Ran::Here) {
+        if let Some(kind) = kind.filter(|_| ran == Ran::Here) {
             let (size, known) = (
                 client.session.out.len().saturating_sub(before),
                 &mut self.queues.memory.large_replies,
             );
             if size > SMALL_BYTES {
-                known.retain(|(other, _)| *other != number);
-                known.push((number, size / commands));
+                known.retain(|(other, _)| *other != kind);
+                known.truncate(KINDS_MAX - 1);
+                known.insert(0, (kind, size / commands));
             }
         }
         Some((client, ran))

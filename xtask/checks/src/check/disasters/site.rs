@@ -184,7 +184,7 @@ impl Site {
         for sentinel in &self.sentinels {
             try_until("the failover has ended", || {
                 let address = sentinel.try_ask("INFO sentinel")?;
-                require(address.contains(&format!(":{},", self.nodes[node].port)), "it goes on")
+                require(address.contains(format!(":{},", self.nodes[node].port)), "it goes on")
             })?;
         }
         self.operate(&format!("rotate-password 127.0.0.1:@{node} --new-pass {NEW_PASSWORD}"))?;
