@@ -282,9 +282,10 @@ impl Ledger {
         self.traffic.load(Relaxed).saturating_sub(excused)
     }
 
-    /// By how much the clients exceed their room.
+    /// By how much the clients exceed their room. Up to half of the budget is no excess, because the room may have shrunk after
+    /// it was granted.
     pub fn excess(&self) -> usize {
-        self.used().saturating_sub(self.room())
+        self.used().saturating_sub(self.room().max(self.part(2)))
     }
 
     /// What is free for a request or reply of this size.

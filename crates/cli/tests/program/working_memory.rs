@@ -95,6 +95,30 @@ fn blocked_readers_share_the_entry_that_wakes_them() {
 }
 
 #[test]
+fn a_client_that_has_closed_its_side_gets_its_whole_reply() {
+    let (server, page) = (limited().option("workers", 1).start(), pattern(8 * MIB));
+    server.ask([b"SET".as_slice(), b"page", &page]);
+    let mut client = server.connect();
+    client.send("GET page");
+    client.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    until("it has run", || server.figure("keyspace_hits") == 1);
+    // The end of its stream is read in a later turn.
+    server.ask("PING");
+    assert!(client.read().bytes() == page && client.is_closed());
+}
+
+#[test]
+fn clients_whose_watched_keys_fill_the_budget_together_are_closed() {
+    let (cache, filler) = (Cache::with(b""), "k".repeat(10_000));
+    let mut clients = cache.crowd(4);
+    let mut served = clients.iter_mut().enumerate().map(|(own, client)| {
+        (0..600).all(|key| client.try_ask(["WATCH", &format!("{filler}{own}:{key}")]).is_ok())
+    });
+    assert_eq!([(); 4].map(|()| served.next().unwrap()), [true, true, false, false]);
+    cache.assert_keys_stay();
+}
+
+#[test]
 fn different_large_replies_wait_for_room_and_run_once() {
     let page = pattern(9 * MIB);
     let script =

@@ -137,6 +137,7 @@ impl Client {
                 unread.saturating_sub(backlog.largest())
             },
             stalled_ms: if waits_for_server { 0 } else { now.since(session.active) },
+            has_backlog: !backlog.is_empty(),
             overdraws: charge.overdraws(),
         })
     }

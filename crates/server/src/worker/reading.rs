@@ -142,7 +142,12 @@ impl Worker {
     ) {
         let Some(client) = state.client(token) else { return };
         // A stream has no socket buffer that would deliver the rest of its replies after it is closed.
-        let has_rest = client.connection.is_stream() && client.session.unsent() > 0;
+        let has_rest = match client.connection.is_stream() {
+            true => client.session.unsent() > 0,
+            false => {
+                !client.session.delivery.backlog.is_empty() && client.session.waiting.is_none()
+            }
+        };
         let is_behind = !takes_replies || client.connection.behind || has_rest;
         if !is_behind && client.connection.replies.is_empty() {
             return self.close(state, token);

@@ -240,7 +240,10 @@ impl Worker {
             // What it sends during a pause is read afterwards: its socket would be ready all the time.
             (true, _) if client.connection.hold == Hold::Paused => Interest::End,
             (true, _) => Interest::Arrivals,
-            (false, true) if !client.connection.is_held() => Interest::Both,
+            // The end of a stream would be reported all the time.
+            (false, true) if !client.connection.is_held() && !client.connection.has_ended() => {
+                Interest::Both
+            }
             // It is read again once it has taken its replies, or others have left it room.
             (false, _) => Interest::Write,
         };

@@ -147,12 +147,18 @@ fn backlogs_give_back_exactly_their_bytes_however_similar_those_are() {
 #[test]
 fn a_stalled_client_is_closed_only_if_its_memory_is_needed() {
     let ledger = ledger();
-    let holder =
-        |token, bytes, stalled_ms| Holder { token, bytes, stalled_ms, ..Holder::default() };
+    let holder = |token, bytes, stalled_ms| Holder {
+        token,
+        bytes,
+        stalled_ms,
+        has_backlog: true,
+        ..Holder::default()
+    };
     let holders = vec![
         holder(1, MIB, STALL_MS_MAX),
         holder(2, 2 * MIB, STALL_MS_MAX_IN_EXCESS),
         holder(3, 3 * MIB, 0),
+        Holder { has_backlog: false, ..holder(5, 5 * MIB / 2, STALL_MS_MAX_IN_EXCESS) },
         holder(4, KIB, STALL_MS_MAX),
     ];
     assert_eq!(ledger.victims(holders.clone(), NOW), []);

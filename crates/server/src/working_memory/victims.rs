@@ -13,7 +13,7 @@ pub const STALL_MS_MAX: i64 = 5_000;
 /// The same while the clients exceed their room, or are [congested](Ledger::is_congested).
 pub const STALL_MS_MAX_IN_EXCESS: i64 = 500;
 
-/// The same while they exceed it by a quarter. Forwarded replies can arrive faster than any client is asked to wait.
+/// The same while they exceed the whole budget by an eighth. Forwarded replies can arrive faster than any client is asked to wait.
 const STALL_MS_MAX_IN_DANGER: i64 = 20;
 
 /// A client that could be closed.
@@ -27,6 +27,8 @@ pub struct Holder {
     pub unread_messages: usize,
     /// For how long it has neither sent nor read; 0 while it waits for the server.
     pub stalled_ms: i64,
+    /// It has output to read. Input needs a grant, so it never causes an excess.
+    pub has_backlog: bool,
     /// It may exceed the budget.
     pub overdraws: bool,
 }
@@ -71,14 +73,16 @@ impl Ledger {
         };
         let (mut excess, mut wanted) =
             (self.excess(), if is_awaited { self.room() / 8 } else { 0 });
+        let is_in_danger = self.used().saturating_sub(self.part(1)) > self.part(8);
         let mut victims = Vec::new();
-        for Holder { token, bytes, unread_messages, stalled_ms, overdraws } in holders {
-            let patience = match (self.is_huge(bytes), self.is_huge(excess)) {
+        for Holder { token, bytes, unread_messages, stalled_ms, has_backlog, overdraws } in holders
+        {
+            let patience = match (self.is_huge(bytes), is_in_danger) {
                 (true, _) => STALL_MS_MAX,
                 (false, false) => STALL_MS_MAX_IN_EXCESS,
                 (false, true) => STALL_MS_MAX_IN_DANGER,
             };
-            let exceeds = excess > 0 && !overdraws && stalled_ms >= patience;
+            let exceeds = excess > 0 && has_backlog && !overdraws && stalled_ms >= patience;
             let obstructs = wanted > 0 && stalled_ms >= stall_ms_max;
             if excess > 0 && unread_messages >= behind_min {
                 victims.push((token, Verdict::BehindMessages));
