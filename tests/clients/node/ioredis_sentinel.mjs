@@ -13,7 +13,8 @@ while (!(await primaries[0].exists("changed"))) {
   await sleep(5);
 }
 
-await primaries[0].wait(1, 0);
+// WAIT covers the writes of its own connection only.
+for (const primary of primaries) await primary.wait(1, 0);
 const replica = new Redis({ ...options, role: "slave" });
 assert.equal(await replica.scard("written"), count);
 await assert.rejects(replica.set("key", 1), /READONLY/);

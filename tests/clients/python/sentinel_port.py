@@ -24,8 +24,12 @@ for number in itertools.count():
     time.sleep(0.005)
 
 primary.wait(1, 0)
+deadline = time.monotonic() + 60
 for sentinel in sentinels:
-    assert len(sentinel.discover_slaves("mymaster")) == 1
+    # The cluster bus may tell of the replica later than its replication link stands.
+    while len(found := sentinel.discover_slaves("mymaster")) != 1:
+        assert time.monotonic() < deadline, found
+        time.sleep(0.05)
     replica = sentinel.slave_for("mymaster")
     assert replica.info("replication")["role"] == "slave"
     assert acknowledged <= set(replica.smembers("written"))
