@@ -318,6 +318,7 @@ impl Server {
         self.shutdown.is_underway()
             || self.replication.failover.is_running()
             || self.cluster.pauses_writes(now())
+            || self.cluster.holds_writes()
     }
 
     /// A pause, an end that waits, a hand-over or the load of a start has begun or is over. What is due stays while a log

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use larder_testing::{Client, ClusterClient, Folder, Peer, Setup, free_ports, signal, until};
 
+use crate::harness::larder;
 use crate::harness::nodes::process_of;
 use crate::up::Up;
 
@@ -181,4 +182,19 @@ fn a_flood_of_messages_reaches_another_node_in_order() {
     for number in 0..MESSAGES {
         assert_eq!(subscriber.read(), ["message", "news", &number.to_string()]);
     }
+}
+
+#[test]
+fn a_primary_that_has_lost_its_links_acknowledges_no_write() {
+    let setup =
+        larder().option("cluster-node-timeout", 15_000).option("enable-debug-command", "yes");
+    let cluster = setup.cluster(3, 0).replica_of(0).start();
+    let mut client = cluster.nodes[0].connect();
+    client.ask("DEBUG DISABLE-CLUSTER-RECONNECTION 1");
+    client.ask("DEBUG CLUSTERLINK KILL ALL ALL");
+    // The bus thread answers this, so it has acted on the loss by then.
+    client.ask("CLUSTER SAVECONFIG");
+    assert!(client.try_ask("SET b early").is_err());
+    cluster.nodes[0].ask("DEBUG DISABLE-CLUSTER-RECONNECTION 0");
+    until("writes resume", || cluster.nodes[0].try_ask("SET b late").is_ok());
 }

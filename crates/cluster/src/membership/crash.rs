@@ -6,6 +6,7 @@
 //!
 //! - It trusts a voter for at most [`LEASE_MS`] after a link to that voter was lost, and no longer once the voter refuses a
 //!   connection. That applies only while it has also lost a link to a replica. An answer to a later ping restores the full lease.
+//! - While its majority depends on such voters, it holds writes back, because no replica may be receiving them.
 //! - A voter suspects it [`SUSPECT_MS`] after the first refusal, if no replica has a stream, and one that was in sync reports the
 //!   same signs.
 //!
@@ -48,6 +49,17 @@ impl Core {
             && self.members.others().any(|node| node.lost_as_replica)
     }
 
+    /// Whether writes must wait, because a quick failover may be under way that would lose them. This ends when answers restore
+    /// the full lease, or when [`Core::deadline`] has passed and writes are refused. It is independent of a manual failover's pause.
+    #[must_use]
+    pub fn holds_writes(&self) -> bool {
+        let is_trusted =
+            |node: &&Node| node.is_voter() && node.is_ok() && node.links_lost.is_none();
+        self.is_on_short_lease()
+            && self.members.all().filter(is_trusted).count() < self.members.quorum()
+            && self.now < self.deadline()
+    }
+
     /// When the short lease from a voter ends.
     pub(super) fn short_lease_from(voter: &Node) -> Millis {
         let Some((first, _)) = voter.links_lost else { return Millis::MAX };
@@ -62,7 +74,7 @@ impl Core {
         if let Some(node) = self.members.get_linked_mut(key) {
             node.hung_up.get_or_insert(self.now);
         }
-        // Writes that a primary accepts before it meets the refusal may be lost. A peer that closes every link waits for a tick.
+        // Writes may be waiting for the answer or the refusal. A peer that closes every link waits for a tick.
         if self.offers_short_lease() && self.since(created) > SUSPECT_MS {
             self.connect(key);
         }

@@ -53,6 +53,10 @@ fn watch(world: &mut World, ms: i64) -> Result<(), String> {
 /// Kills the primary, and forgets the writes that it had not replicated.
 fn crash(world: &mut World) {
     world.stop(PRIMARY, false);
+    forget_unreplicated_writes(world);
+}
+
+fn forget_unreplicated_writes(world: &mut World) {
     let data = &world.nodes[replicas(world)[0]].data;
     world.account.pending.retain(|write| data.holds(write));
 }
@@ -136,11 +140,13 @@ fn a_living_primary_stops_before_it_is_replaced() {
             world.weather.rejections.extend((1..world.nodes.len()).map(|node| (PRIMARY, node)));
         }
         close_links_at_both_ends(&mut world);
+        // From the moment at which the primary sees the links close, every write counts.
+        world.run_until(world.now + 1);
+        forget_unreplicated_writes(&mut world);
         watch(&mut world, if is_refused_too { 25 } else { 410 })?;
         if world.answers(PRIMARY, 0, Access::Read) {
             return Err("the primary outlives its short lease".to_owned());
         }
-        world.account.pending.clear();
         let rest = world.rng.below(1200).cast_signed();
         watch(&mut world, rest)?;
         heal(&mut world);
@@ -150,16 +156,36 @@ fn a_living_primary_stops_before_it_is_replaced() {
 }
 
 #[test]
-fn a_primary_that_can_still_connect_serves_without_a_gap() {
+fn a_primary_that_can_still_connect_refuses_nothing() {
     for_each_seed(8, |seed, print| {
         let mut world = cluster(seed, print);
         if seed % 8 < 4 {
             world.weather.rejections.extend((1..world.nodes.len()).map(|node| (node, PRIMARY)));
         }
         close_links_at_both_ends(&mut world);
-        for _ in 0..300 {
+        for ms in (0..3000).step_by(10) {
             watch(&mut world, 10)?;
-            world.serves(PRIMARY, 0).then_some(()).ok_or("the primary has stopped")?;
+            let may_wait = ms < 300 && world.answers(PRIMARY, 0, Access::Write);
+            if !may_wait && !world.serves(PRIMARY, 0) {
+                return Err(format!("the primary takes no write after {ms} ms"));
+            }
+        }
+        check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn the_loss_of_a_replica_or_of_its_zone_holds_no_write() {
+    for_each_seed(8, |seed, print| {
+        let mut world = cluster(seed, print);
+        world.stop(replicas(&world)[0], false);
+        // Without keepers, the zone has one of the three voters too.
+        if seed % 2 == 0 {
+            world.stop(1, false);
+        }
+        for _ in 0..500 {
+            world.run_until(world.now + 1);
+            world.serves(PRIMARY, 0).then_some(()).ok_or("the primary takes no write")?;
         }
         Ok(())
     });

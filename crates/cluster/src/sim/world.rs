@@ -9,7 +9,7 @@ use super::data::{Account, Answered, Data};
 use super::node::{End, SimNode};
 use crate::bus::{self, Body, Decoded, ExtensionSet};
 use crate::fence::{self, Access, WhenDown};
-use crate::membership::{Action, Command, Event, LinkId, LogLevel, Settings};
+use crate::membership::{Action, Command, Core, Event, LinkId, LogLevel, Settings};
 
 /// Slots that are written: enough to meet every shard.
 pub const WRITTEN_SLOTS: u16 = 48;
@@ -495,7 +495,8 @@ impl World {
     /// Whether a node answers a write to this slot now.
     pub fn serves(&self, node: usize, slot: u16) -> bool {
         let this = &self.nodes[node];
-        let paused = this.paused_until.is_some_and(|until| self.now < until);
+        let paused = this.paused_until.is_some_and(|until| self.now < until)
+            || this.core.as_ref().is_some_and(Core::holds_writes);
         this.is_up(self.now) && !paused && self.answers(node, slot, Access::Write)
     }
 

@@ -346,6 +346,7 @@ impl Bus {
             let mut actions = Vec::new();
             let events = std::mem::take(&mut self.events);
             let nothing_new = events.is_empty();
+            let held_writes = cluster.holds_writes();
             {
                 let mut core = cluster.core.lock();
                 let Some(core) = &mut *core else { return };
@@ -354,6 +355,9 @@ impl Bus {
                 }
                 actions.extend(std::iter::from_fn(|| core.poll()));
                 cluster.fence(core);
+            }
+            if cluster.holds_writes() != held_writes {
+                server.refresh_pause();
             }
             if nothing_new && actions.is_empty() {
                 return;

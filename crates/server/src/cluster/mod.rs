@@ -113,6 +113,8 @@ pub struct Cluster {
     written: AtomicBool,
     /// Writes are paused for a failover up to this moment of the system's clock.
     paused_until: AtomicI64,
+    /// See [`Core::holds_writes`].
+    holds_writes: AtomicBool,
     /// The core wants to know when this offset is applied.
     awaited_offset: AtomicU64,
     /// Connections to the servers that keys were moved to, kept for the next MIGRATE.
@@ -152,6 +154,7 @@ impl Cluster {
             deadline: AtomicI64::new(if on { 0 } else { i64::MAX }),
             written: AtomicBool::new(false),
             paused_until: AtomicI64::new(0),
+            holds_writes: AtomicBool::new(false),
             awaited_offset: AtomicU64::new(u64::MAX),
             migrations: Connections::default(),
             in_flight: InFlight::default(),
@@ -234,6 +237,8 @@ impl Cluster {
         let deadline =
             if is_demoted || left <= 0 { i64::MIN } else { moment.saturating_add(left).0 };
         self.deadline.store(deadline, Ordering::Relaxed);
+        // After the deadline, which must refuse the writes that were held until it passed.
+        self.holds_writes.store(core.holds_writes(), Ordering::Release);
     }
 
     /// The table that decides about a slot.
@@ -255,6 +260,11 @@ impl Cluster {
     /// Whether a failover by hand, or the last step of a move of slots, holds writes back.
     pub fn pauses_writes(&self, now: Millis) -> bool {
         now.0 < self.paused_until.load(Ordering::Relaxed) || self.slot_jobs.pauses_writes(now)
+    }
+
+    /// Whether writes wait because this primary may be taken for crashed. Unlike a pause, this promises no final offset.
+    pub fn holds_writes(&self) -> bool {
+        self.holds_writes.load(Ordering::Acquire)
     }
 
     /// The core's clock, which never jumps.

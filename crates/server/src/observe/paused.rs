@@ -32,6 +32,7 @@ impl Paused {
                 Paused { reason: "slot_migration_in_progress", actions: "write", left_ms: 0 }
             }
             None if server.replication.failover.is_running()
+                || server.cluster.holds_writes()
                 || server.cluster.pauses_writes(now) =>
             {
                 Paused { reason: "failover_in_progress", actions: "write", left_ms: 0 }
