@@ -80,7 +80,7 @@ class Release:
         pods = [pod] if pod else self.kubelet.behind(self.host)
         if not pods:
             raise redis.ConnectionError("the Service has no ready pod")
-        options: Object = {"socket_timeout": 40, "socket_connect_timeout": 10, "retry": Retry(NoBackoff(), 0)}
+        options: Object = {"socket_timeout": 60, "socket_connect_timeout": 30, "retry": Retry(NoBackoff(), 0)}
         if "tls" in self.values:
             options |= {"ssl": True, "ssl_ca_certs": str(self.plane.ca), "ssl_check_hostname": False}
         return redis.Redis(random.choice(pods).address, port, password=password or self.password, **options)
