@@ -124,15 +124,25 @@ impl Application {
         let newest: u64 = if newest.is_nil() { 0 } else { newest.number() };
         self.output.read_to_string(&mut self.unread)?;
         let start = self.unread.len();
+        // Jobs pile up during an event. On a busy machine a client may need long for them, so only a standstill fails.
+        let mut popped = None;
+        while popped <= Some(newest) {
+            eventually(|| {
+                self.output.read_to_string(&mut self.unread)?;
+                let last = last_number(&self.unread[start..], "pop ");
+                ensure!(last > popped, "pop stays at {last:?}, behind {newest}");
+                popped = last;
+                Ok(())
+            })?;
+        }
         eventually(|| {
             self.output.read_to_string(&mut self.unread)?;
-            let lines = || self.unread[start..].lines();
-            for job in ["pop ", "subscribe ", "cache "] {
-                let last = lines().rev().find_map(|line| line.strip_prefix(job)?.parse().ok());
+            for job in ["subscribe ", "cache "] {
+                let last = last_number(&self.unread[start..], job);
                 ensure!(last > Some(newest), "{job}stays at {last:?}, behind {newest}");
             }
             ensure!(
-                lines().filter(|line| line.ends_with(" ok")).count() > ROUND,
+                self.unread[start..].lines().filter(|line| line.ends_with(" ok")).count() > ROUND,
                 "it does not count"
             );
             Ok(())
@@ -204,4 +214,9 @@ impl Application {
         let what = what.chars().filter(|it| !it.is_ascii_digit()).take(90).collect();
         self.seen.entry(what).or_default()[usize::from(impact.crashed_slots.is_some())] += count;
     }
+}
+
+/// The number that a job has reported last.
+fn last_number(output: &str, job: &str) -> Option<u64> {
+    output.lines().rev().find_map(|line| line.strip_prefix(job)?.parse().ok())
 }
