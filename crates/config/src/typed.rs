@@ -166,7 +166,7 @@ config! {
     /// Most memory of all clients together.
     maxmemory_clients: MemoryLimit = "maxmemory-clients",
     /// Most memory of the process above `maxmemory`.
-    maxmemory_headroom: MemoryLimit = "maxmemory-headroom",
+    memory_headroom: MemoryLimit = "memory-headroom",
     /// Most memory that snapshots may add.
     snapshot_memory_limit: MemoryLimit = "snapshot-memory-limit",
     /// Larger counts more slowly.

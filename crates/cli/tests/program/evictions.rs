@@ -17,7 +17,7 @@ fn no_key_goes_because_a_replica_does_not_read() {
     let primary = larder()
         .dir(&folders[0])
         .args(&["--maxmemory-policy", "allkeys-random", "--repl-backlog-size", "16kb"])
-        .option("maxmemory-headroom", "200mb")
+        .option("memory-headroom", "200mb")
         .start();
     for number in 0..100 {
         primary.ask(format!("SETRANGE key:{number} 10000 x"));

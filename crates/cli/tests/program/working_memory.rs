@@ -231,7 +231,7 @@ fn a_stalled_replica_is_dropped_at_its_share_and_catches_up_later() {
     until("it is online", || primary.ask("INFO replication").contains("state=online"));
     replica.signal("-STOP").unwrap();
     fill(&primary, 1600);
-    until("it is dropped", || primary.log().contains("maxmemory-headroom"));
+    until("it is dropped", || primary.log().contains("memory-headroom"));
     assert!(primary.figure("used_memory_peak") < primary.figure("maxmemory") + BUDGET);
     replica.signal("-CONT").unwrap();
     primary.ask("SET last 1");

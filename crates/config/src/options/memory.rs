@@ -38,7 +38,7 @@ pub(super) static ROWS: &[Row] = &[
         "Memory of all clients together above which clients are disconnected, in bytes or as a percentage of maxmemory; 0 = no limit.",
     ),
     Row::new(
-        "maxmemory-headroom",
+        "memory-headroom",
         Kind::MemoryOrPercent,
         "43%",
         "Memory that the process may use above maxmemory, in bytes or as a percentage of it. It bounds client buffers, snapshots and lagging replicas together. The default suits maxmemory 70%; 0 = no limit, and client buffers evict keys.",

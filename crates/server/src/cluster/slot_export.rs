@@ -542,7 +542,7 @@ impl<'s> Export<'s> {
         if self.job.stage() != Stage::Snapshotting
             && self.lag.exceeds_budget(self.server.node(), from)
         {
-            return End::failed("The target node is too slow (maxmemory-headroom)");
+            return End::failed("The target node is too slow (memory-headroom)");
         }
         let behind = self.server.engine().journal.end().since(from);
         match self.lag.is_too_long(&self.server.node().config(), behind, now()) {

@@ -83,7 +83,7 @@ impl Session {
         if server.node().lag_room().is_some_and(|room| behind > room.saturating_add(backlog) as u64)
         {
             return Err(LinkError::new(
-                "the link lags by more than 'maxmemory-headroom' has room for",
+                "the link lags by more than 'memory-headroom' has room for",
             ));
         }
         if self.lag.is_too_long(&server.node().config(), behind, uptime_ms()) {

@@ -54,7 +54,7 @@ enum End {
     Behind,
     #[error("its sync keeps writes waiting for memory (snapshot-memory-limit)")]
     OverBudget,
-    #[error("it does not keep up, and its lag has used up its working memory (maxmemory-headroom)")]
+    #[error("it does not keep up, and its lag has used up its working memory (memory-headroom)")]
     OutOfMemory,
     #[error("the history began anew")]
     OutOfReach,

@@ -55,13 +55,12 @@ impl Reason {
             Reason::Overrun => {
                 (&mut stats.dropped, "too many messages arrived while its worker was busy")
             }
-            Reason::BehindMessages => (
-                &mut stats.closed_for_memory,
-                "it reads its messages too slowly (maxmemory-headroom)",
-            ),
+            Reason::BehindMessages => {
+                (&mut stats.closed_for_memory, "it reads its messages too slowly (memory-headroom)")
+            }
             Reason::Stalled => (
                 &mut stats.closed_for_memory,
-                "it has stalled while memory is short (maxmemory-headroom)",
+                "it has stalled while memory is short (memory-headroom)",
             ),
             Reason::Pipeline => (
                 &mut stats.closed_for_memory,
@@ -69,7 +68,7 @@ impl Reason {
             ),
             Reason::State => (
                 &mut stats.closed_for_memory,
-                "it subscribes to or watches too much (maxmemory-headroom)",
+                "it subscribes to or watches too much (memory-headroom)",
             ),
         };
         *counter += 1;

@@ -23,8 +23,7 @@ impl Server {
     pub(super) fn configure_working_memory(&self, config: &Config) {
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let (ledger, maxmemory) = (&self.node.ledger, size(config.maxmemory));
-        let headroom =
-            config.maxmemory_headroom.resolve(config.maxmemory).filter(|_| maxmemory > 0);
+        let headroom = config.memory_headroom.resolve(config.maxmemory).filter(|_| maxmemory > 0);
         let budget = headroom.map(|headroom| budget_of(maxmemory, size(headroom)));
         let taken = match (budget, config.maxmemory_policy) {
             // Without a budget, only `maxmemory` bounds it.
