@@ -300,7 +300,7 @@ WORKLOADS = {
         Workload(uploads),
         Workload(abandoned_uploads),
         Workload(transactions),
-        Workload(large_transaction),
+        Workload(large_transaction, replaces_data=True),
         Workload(broadcast),
         Workload(woken_readers),
         Workload(stalled_subscribers),

@@ -218,6 +218,15 @@ impl Ledger {
         charged.saturating_sub(self.taken_from_data.load(Relaxed))
     }
 
+    /// The most of one transaction's writes that is working memory. The rest counts as the data that it will become, so that
+    /// evicted keys make room for it before EXEC. Under `noeviction` nothing is taken from data.
+    pub fn queued_writes_max(&self) -> usize {
+        match self.taken_from_data.load(Relaxed) {
+            0 => usize::MAX,
+            _ => self.part(4).saturating_mul(3),
+        }
+    }
+
     /// True for one caller in each millisecond, which then enters the figures of the single holders.
     pub fn is_review_due(&self, now: Millis) -> bool {
         self.reviewed_at.load(Relaxed) != now.get()

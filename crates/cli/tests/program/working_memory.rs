@@ -209,6 +209,17 @@ fn an_open_transaction_takes_nothing_from_data_under_noeviction() {
 }
 
 #[test]
+fn keys_make_room_for_a_transaction_above_the_budget_while_it_is_queued() {
+    let (cache, value) = (Cache::with(b""), "x".repeat(50_000));
+    let mut client = cache.server.connect();
+    client.ask("MULTI");
+    client.pipeline((0..800).map(|key| format!("SETEX new:{key} 10000 {value}")));
+    let limit = cache.server.figure("maxmemory") + BUDGET;
+    until("keys have made room", || cache.server.figure("used_memory") < limit);
+    assert_eq!(client.ask("EXEC").array().len(), 800);
+}
+
+#[test]
 fn the_tracking_table_sheds_entries_and_says_so() {
     let (cache, filler) = (Cache::with(b""), "k".repeat(10_000));
     let (mut client, mut invalidations) = (cache.server.connect(), 0);

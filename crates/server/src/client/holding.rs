@@ -38,7 +38,10 @@ impl Client {
             // A request is also in its link's buffer, and the buffer of a reply has room to grow.
             false => 2 * (connection.replies.memory() + connection.forwarding.partial_bytes),
         };
-        let queued = session.multi.as_ref().map_or(0, |multi| multi.bytes);
+        let queued = session.multi.as_ref().map_or(0, |multi| match multi.needs_memory {
+            true => multi.bytes.min(ledger.queued_writes_max()),
+            false => multi.bytes,
+        });
         let (requests, input_needed) = match connection.batched {
             // The batch has its input for the moment.
             true => (connection.charge.held().requests, connection.charge.held().input_needed),
