@@ -20,7 +20,7 @@ from pathlib import Path
 from scene import CLOSED, MIB, Client, ReplyError, Scene, Word, expect, free_port
 from workloads import PAIRS, WORKLOADS, Workload
 
-SECONDS_MAX = 300
+SECONDS_MAX = 120
 
 
 @dataclass

@@ -38,7 +38,9 @@ async def read_slowly(scene: Scene, count: int, request: bytes, reply: bytes, po
     async def act(client: Client, _: int) -> None:
         await client.send(request)
         await client.pause(PAUSE)
-        expect(await client.reader.readexactly(len(reply)), reply)
+        # The reply is short if the key was evicted.
+        for part in (reply[:3], reply[3:]):
+            expect(await client.reader.readexactly(len(part)), part)
 
     await crowd(scene, count, act, port)
 

@@ -99,6 +99,7 @@ impl Charge {
         self.is_stale = self.overdraws
             || self.reserved > 0
             || self.is_waiting()
+            || ledger.is_excessive_state(new.state)
             || new != Holding { state: new.state, ..Holding::default() };
     }
 
