@@ -33,15 +33,19 @@ use self::network::ClientNetwork;
 pub use self::requests::{Taken, must_wait};
 use self::view::{Known, View};
 use crate::client::connection::{Client, Connection};
+use crate::client::session::PortRole;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Message;
 use crate::server::Server;
+use crate::working_memory::Account;
 
 /// The time between two looks at requests that wait for a node.
 const RETRY_MS: i64 = 10;
 /// The time between two looks at silent and idle links.
 const UPKEEP_MS: i64 = 100;
+/// Replies are fetched from former owners until so many bytes are unread. That is below the backlog at which a client is closed.
+const RESCUED_BYTES_MAX: usize = 128 << 20;
 
 /// What a worker lends to its forwarder.
 #[derive(Clone, Copy)]
@@ -244,6 +248,7 @@ impl Forwarder {
         }
         if !connection.forwarding.owed.is_empty() {
             self.grant_credit(turn, client);
+            self.rescue_replies(turn, client);
         }
         given_up
     }
@@ -263,6 +268,28 @@ impl Forwarder {
         for id in forwarding.owed.extract_if(.., |id| has_room || replies.awaits(*id)) {
             self.links.grant(id, turn.now);
         }
+    }
+
+    /// A node that has lost its slots may be shutting down, and the outcome of writes would be lost with their replies. So it may
+    /// send them even to a client that has used its share of the pool, while memory is not short.
+    fn rescue_replies(&mut self, turn: Turn<'_>, client: &mut Client) {
+        let Connection { replies, forwarding, .. } = &mut client.connection;
+        let ledger = &turn.server.node.ledger;
+        let unread = client.session.unsent() + replies.memory() + forwarding.partial_bytes;
+        if client.session.port == PortRole::Reader
+            || ledger.is_short()
+            || unread.max(ledger.of(Account::Replies)) >= RESCUED_BYTES_MAX.min(ledger.part(2))
+        {
+            return;
+        }
+        let others = &self.view.topology.others;
+        forwarding.owed.retain(|id| {
+            let is_former = self.links.get(*id).is_some_and(|it| others.contains(&it.key.node));
+            if is_former {
+                self.links.grant(*id, turn.now);
+            }
+            !is_former
+        });
     }
 
     /// The client has ended its input, so the owners close its links instead of letting it block.
@@ -297,6 +324,7 @@ impl Forwarder {
     pub fn refresh(&mut self, turn: Turn<'_>) {
         if self.view.refresh(turn.server, turn.now) {
             self.links.check_nodes(&self.view);
+            self.touched.extend(self.links.held_back_clients());
             // Listeners must reach a new node before it gets its first slots.
             (self.are_listeners_stale, self.kept_up) = (true, Millis(0));
             self.touched.extend(std::mem::take(&mut self.waiting));

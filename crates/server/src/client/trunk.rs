@@ -116,6 +116,11 @@ impl Trunk {
         self.streams.lock().has_news()
     }
 
+    /// Whether output waits for room in the socket.
+    pub fn has_unsent(&self) -> bool {
+        !self.streams.lock().unsent().is_empty()
+    }
+
     /// See [`Streams::rotate`].
     pub fn rotate(&self) {
         if self.streams.lock().rotate() {

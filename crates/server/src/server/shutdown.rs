@@ -62,7 +62,8 @@ pub fn ask(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), 
     wait_for_clients(server, options, Vec::new(), dirty)
 }
 
-/// Other nodes may have run the requests of forwarding clients, so these clients get their replies first.
+/// Other nodes may have run the requests of forwarding clients, so these clients get their replies first. So do the
+/// clients of other nodes whose requests ran here.
 fn wait_for_clients(
     server: &Server,
     options: ShutdownOptions,

@@ -28,7 +28,10 @@ impl Worker {
         });
         let tokens: Vec<u64> = leaving.map(|(token, _)| token).collect();
         let since = self.queues.draining_since.unwrap_or(self.now);
-        self.queues.draining_since = (!tokens.is_empty()).then_some(since);
+        // The trunks need one more review after the drain has ended.
+        let goes_on = !tokens.is_empty() || is_on && !self.trunks.is_empty();
+        self.queues.draining_since = goes_on.then_some(since);
+        self.review_owed_replies(state, is_on);
         for token in tokens {
             if state.client(token).is_some_and(|client| self.part_from(client, token, since)) {
                 self.close(state, token);

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use larder_base::time::Millis;
 use larder_forward::trunk::served::Readiness;
 use larder_net::{Event, Interest, Token};
 use parking_lot::MutexGuard;
@@ -21,6 +22,8 @@ use crate::system::log::warning;
 /// The reactor's tokens of trunks start here, between those of listeners and of links.
 pub(super) const TOKENS: u64 = 5 << 61;
 const READ_BYTES: usize = 64 << 10;
+/// Delayed replies get this long to leave the socket, because the end of the process may reset the connection.
+const LINGER_MS: i64 = 250;
 
 /// A worker's trunks.
 #[derive(Default)]
@@ -32,6 +35,10 @@ pub(super) struct Trunks {
     buffer: Vec<u8>,
     /// How many trunks this worker has dealt out.
     dealt: usize,
+    /// Makes a shutdown wait until this worker has found that its streams owe no replies.
+    presence: Option<Arc<()>>,
+    /// When they last owed some during a drain.
+    owed_at: Option<Millis>,
 }
 
 struct Served {
@@ -100,6 +107,7 @@ impl Worker {
         let (token, interest) = (state.add_client(client), Interest::Read);
         let watched = self.reactor.register(&trunk.socket, Token(TOKENS + number), interest);
         self.trunks.by_number.insert(number, Served { trunk, token: Some(token), interest });
+        self.trunks.presence = Some(self.server.shutdown.drain.presence());
         self.trunks.buffer.resize(READ_BYTES, 0);
         if let Err(error) = watched {
             self.fail_trunk(state, number, &error);
@@ -171,6 +179,22 @@ impl Worker {
         );
     }
 
+    /// Holds a shutdown back while streams have replies to send, or requests behind those. Outside a drain, any trunk may.
+    pub(super) fn review_owed_replies(&mut self, state: &WorkerState, is_draining: bool) {
+        let owes = |Client { connection, session }: &Client| {
+            connection.is_stream() && (session.unsent() > 0 || connection.behind)
+        };
+        let trunks = &mut self.trunks;
+        if state.with_tokens().any(|(_, client)| owes(client))
+            || trunks.by_number.values().any(|served| served.trunk.has_unsent())
+        {
+            trunks.owed_at = Some(self.now);
+        }
+        let is_recent = trunks.owed_at.is_some_and(|at| self.now.since(at).abs() < LINGER_MS);
+        let is_awaited = !trunks.is_empty() && (is_recent || !is_draining);
+        trunks.presence = is_awaited.then(|| self.server.shutdown.drain.presence());
+    }
+
     /// Lets the streams of each trunk take turns with their long replies.
     pub(super) fn rotate_streams(&self) {
         self.trunks.by_number.values().for_each(|served| served.trunk.rotate());
@@ -203,6 +227,9 @@ impl Worker {
             trunk.put_on_agenda();
         } else if token.is_none() && Arc::strong_count(trunk) == 1 {
             self.trunks.by_number.remove(&number);
+            if self.trunks.is_empty() {
+                self.trunks.presence = None;
+            }
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Nodes that shut down, are removed, or return without their files.
 
-use super::{Client, Cluster, PATIENT, Plain, free_port, larder, until};
+use super::{Client, Cluster, PATIENT, Plain, free_port, larder, settled, until};
 use crate::harness::web::get;
 
 #[test]
@@ -49,4 +49,30 @@ fn a_node_without_its_files_is_ready_only_with_its_copy() {
     node.ask(format!("CLUSTER REPLICATE {}", primary.id()));
     until("it is ready", || get(http, "/readyz").0 == 200);
     assert_eq!(node.ask("DBSIZE"), 1);
+}
+
+#[test]
+fn a_former_primary_delivers_unread_replies_before_it_ends() {
+    let mut cluster = Cluster::start(&["0 16383"], 1, PATIENT);
+    let mut client = cluster.connect(1);
+    client.ask("SETRANGE a 999999 x");
+    // Small replies first, after which many requests may be under way.
+    client.ask(vec!["EXISTS d"; 300].join("; "));
+    client.send(&vec!["GET a; INCR d"; 80].join("; "));
+    until("some have run", || cluster[0].ask("EXISTS d") == 1);
+    cluster.promote(1);
+    settled(&cluster.nodes);
+    cluster[0].ask("CONFIG SET shutdown-timeout 600");
+    cluster[0].signal("-TERM").unwrap();
+    assert_eq!(cluster.nodes[0].ended(), Some(0));
+    let mut count = 0;
+    for _ in 0..80 {
+        let (value, sum) = (client.next(), client.next());
+        assert!(value.len() == 1_000_000 || value.starts_with("TRYAGAIN"), "{value}");
+        if !sum.starts_with("TRYAGAIN") {
+            count += 1;
+            assert_eq!(sum, count.to_string());
+        }
+    }
+    client.expect("GET d", &count.to_string());
 }

@@ -290,6 +290,11 @@ impl Links {
         }
     }
 
+    /// The clients whose streams wait for credit.
+    pub fn held_back_clients(&self) -> impl Iterator<Item = u64> {
+        self.channels.values().filter(|it| it.is_held_back()).filter_map(|it| it.key.client)
+    }
+
     /// Lets the owner send more over a stream that was reported as [`Arrival::Owed`].
     pub fn grant(&mut self, id: LinkId, now: Millis) {
         let Some(Channel { link, carrier: Carrier::Stream(stream), .. }) =
