@@ -173,7 +173,11 @@ impl Gate {
             Gate::Port => ports::check(session, entry, args)?,
             Gate::Cluster => {
                 let is_alone = attempt == Attempt::Resumed;
-                return Ok(Some(routing::of_request(server, session, request, now, is_alone)?));
+                let verdict = routing::of_request(server, session, request, now, is_alone)?;
+                if matches!(verdict, Verdict::Forwarded) {
+                    gates::check_cluster_known(server)?;
+                }
+                return Ok(Some(verdict));
             }
             Gate::Subscription => gates::check_subscription(session, entry, args)?,
             Gate::Memory => {

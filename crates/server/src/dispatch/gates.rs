@@ -175,6 +175,15 @@ pub(super) fn check_settings(
     }
 }
 
+/// A starting node learns of its cluster only after it has loaded its data, so it cannot forward until then.
+pub(super) fn check_cluster_known(server: &Server) -> Result<(), CommandError> {
+    match server.node.engine.restrictions.has(Restriction::Loading) && !server.cluster.is_started()
+    {
+        true => Err(LOADING),
+        false => Ok(()),
+    }
+}
+
 /// Checks that the data is loaded, if the command or the transaction that it ends needs that.
 fn check_loaded(engine: &Engine, ended: Option<&Multi>, flags: Flags) -> Result<(), CommandError> {
     if engine.restrictions.has(Restriction::Loading)

@@ -1,6 +1,6 @@
 //! Nodes that shut down, are removed, or return without their files.
 
-use super::{Client, Cluster, PATIENT, Plain, free_port, larder, settled, until};
+use super::{Client, Cluster, Folder, PATIENT, Plain, free_port, larder, settled, until};
 use crate::harness::web::get;
 
 #[test]
@@ -75,4 +75,20 @@ fn a_former_primary_delivers_unread_replies_before_it_ends() {
         }
     }
     client.expect("GET d", &count.to_string());
+}
+
+#[test]
+fn a_node_that_loads_its_files_says_so() {
+    let (folder, port) = (Folder::new("forward-loading"), free_port());
+    let mut first = larder().dir(&folder).start();
+    first.connect().pipeline(["SET a 1", "SAVE"]);
+    first.kill().unwrap();
+    // Ten minutes a key.
+    let slow = larder().dir(&folder).cluster_enabled().option("key-load-delay", 600_000_000);
+    let _node = slow.option("forward-port", port).try_launch().unwrap();
+    until("it listens", || Client::try_to(port).is_ok());
+    let mut client = Plain::to(port);
+    for line in ["PING", "GET a", "SET a 2", "DBSIZE", "EVAL_RO return 0", "SCRIPT LOAD return"] {
+        client.expect_in_last(line, "LOADING");
+    }
 }
