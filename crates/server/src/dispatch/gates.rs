@@ -136,6 +136,15 @@ pub fn check_state(
     if !session.modes.redirects && !is_restricted || session.port == PortRole::Sentinel {
         return Ok(());
     }
+    // A replica forwards requests while it lacks its copy, so these ports are healthy.
+    if session.via == Via::Forwarding
+        && entry.command.rules.has(Special::HealthCheck)
+        && restrictions.has_any([Restriction::Stale, Restriction::Loading])
+        && server.replication.is_replica()
+        && server.cluster.is_started()
+    {
+        return Ok(());
+    }
     let ended = ended(session, entry);
     check_loaded(&server.node.engine, ended, flags)?;
     // XGROUP has the flags of all its subcommands, but its HELP writes nothing.

@@ -92,3 +92,17 @@ fn a_node_that_loads_its_files_says_so() {
         client.expect_in_last(line, "LOADING");
     }
 }
+
+#[test]
+fn a_stale_replica_answers_ping_on_the_ports_that_forward() {
+    let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
+    settled(&cluster.nodes);
+    let reader = Plain::to(cluster.open(1, "reader-port"));
+    cluster[1].ask("CONFIG SET replica-serve-stale-data no");
+    cluster[0].ask("ACL SETUSER default -psync -sync");
+    cluster[0].ask("CLIENT KILL TYPE replica");
+    until("it is stale", || cluster[1].ask_any("PING").is_error("MASTERDOWN"));
+    for mut client in [cluster.connect(1), reader] {
+        client.expect("PING; GET a", "PONG; nil");
+    }
+}
