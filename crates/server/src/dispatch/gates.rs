@@ -136,6 +136,15 @@ pub fn check_state(
     if !session.modes.redirects && !is_restricted || session.port == PortRole::Sentinel {
         return Ok(());
     }
+    // A replica forwards requests while it lacks its copy, so these ports are healthy.
+    if session.via == Via::Forwarding
+        && entry.command.rules.has(Special::HealthCheck)
+        && restrictions.has_any([Restriction::Stale, Restriction::Loading])
+        && server.replication.is_replica()
+        && server.cluster.is_started()
+    {
+        return Ok(());
+    }
     let ended = ended(session, entry);
     check_loaded(&server.node.engine, ended, flags)?;
     // XGROUP has the flags of all its subcommands, but its HELP writes nothing.
@@ -171,6 +180,15 @@ pub(super) fn check_settings(
         && needs_settings(entry.command.row(args))
     {
         true => Err(server.held_settings().refusal()),
+        false => Ok(()),
+    }
+}
+
+/// A starting node learns of its cluster only after it has loaded its data, so it cannot forward until then.
+pub(super) fn check_cluster_known(server: &Server) -> Result<(), CommandError> {
+    match server.node.engine.restrictions.has(Restriction::Loading) && !server.cluster.is_started()
+    {
+        true => Err(LOADING),
         false => Ok(()),
     }
 }

@@ -1,6 +1,6 @@
 //! Nodes that shut down, are removed, or return without their files.
 
-use super::{Client, Cluster, PATIENT, Plain, free_port, larder, until};
+use super::{Client, Cluster, Folder, PATIENT, Plain, free_port, larder, settled, until};
 use crate::harness::web::get;
 
 #[test]
@@ -49,4 +49,60 @@ fn a_node_without_its_files_is_ready_only_with_its_copy() {
     node.ask(format!("CLUSTER REPLICATE {}", primary.id()));
     until("it is ready", || get(http, "/readyz").0 == 200);
     assert_eq!(node.ask("DBSIZE"), 1);
+}
+
+#[test]
+fn a_former_primary_delivers_unread_replies_before_it_ends() {
+    let mut cluster = Cluster::start(&["0 16383"], 1, PATIENT);
+    let mut client = cluster.connect(1);
+    client.ask("SETRANGE a 999999 x");
+    // Small replies first, after which many requests may be under way.
+    client.ask(vec!["EXISTS d"; 300].join("; "));
+    client.send(&vec!["GET a; INCR d"; 80].join("; "));
+    until("some have run", || cluster[0].ask("EXISTS d") == 1);
+    cluster.promote(1);
+    settled(&cluster.nodes);
+    cluster[0].ask("CONFIG SET shutdown-timeout 600");
+    cluster[0].signal("-TERM").unwrap();
+    assert_eq!(cluster.nodes[0].ended(), Some(0));
+    let mut count = 0;
+    for _ in 0..80 {
+        let (value, sum) = (client.next(), client.next());
+        assert!(value.len() == 1_000_000 || value.starts_with("TRYAGAIN"), "{value}");
+        if !sum.starts_with("TRYAGAIN") {
+            count += 1;
+            assert_eq!(sum, count.to_string());
+        }
+    }
+    client.expect("GET d", &count.to_string());
+}
+
+#[test]
+fn a_node_that_loads_its_files_says_so() {
+    let (folder, port) = (Folder::new("forward-loading"), free_port());
+    let mut first = larder().dir(&folder).start();
+    first.connect().pipeline(["SET a 1", "SAVE"]);
+    first.kill().unwrap();
+    // Ten minutes a key.
+    let slow = larder().dir(&folder).cluster_enabled().option("key-load-delay", 600_000_000);
+    let _node = slow.option("forward-port", port).try_launch().unwrap();
+    until("it listens", || Client::try_to(port).is_ok());
+    let mut client = Plain::to(port);
+    for line in ["PING", "GET a", "SET a 2", "DBSIZE", "EVAL_RO return 0", "SCRIPT LOAD return"] {
+        client.expect_in_last(line, "LOADING");
+    }
+}
+
+#[test]
+fn a_stale_replica_answers_ping_on_the_ports_that_forward() {
+    let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
+    settled(&cluster.nodes);
+    let reader = Plain::to(cluster.open(1, "reader-port"));
+    cluster[1].ask("CONFIG SET replica-serve-stale-data no");
+    cluster[0].ask("ACL SETUSER default -psync -sync");
+    cluster[0].ask("CLIENT KILL TYPE replica");
+    until("it is stale", || cluster[1].ask_any("PING").is_error("MASTERDOWN"));
+    for mut client in [cluster.connect(1), reader] {
+        client.expect("PING; GET a", "PONG; nil");
+    }
 }
