@@ -69,8 +69,9 @@ impl<'t> Directory<'t> {
             !primary.node.is_failed || replicas_of(primary.node.id).any(|node| !node.is_failed)
         };
         let primary = primaries.clone().find(is_alive).or_else(|| primaries.next())?;
-        let replicas =
-            replicas_of(primary.node.id).filter_map(|it| instance(it, |ports| ports.reader));
+        let replicas = replicas_of(primary.node.id)
+            .filter(|node| node.services.is_some_and(|it| !it.listing.is_hidden))
+            .filter_map(|it| instance(it, |ports| ports.reader));
         let others = |keepers| nodes().filter(move |it| it.id != myself && it.is_keeper == keepers);
         let sentinels = others(true).chain(others(false));
         let sentinels = sentinels.filter_map(|node| instance(node, |ports| ports.sentinel));

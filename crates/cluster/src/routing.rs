@@ -104,6 +104,17 @@ pub struct ServicePorts {
     pub reader: Ports,
     /// The Sentinel port.
     pub sentinel: Ports,
+    /// How Sentinel ports list the reader port.
+    pub listing: Listing,
+}
+
+/// How a node appears in SENTINEL REPLICAS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// It is left out, because of `replica-announced no`.
+    pub is_hidden: bool,
+    /// It has the priority 0, because its options forbid a promotion.
+    pub is_never_promoted: bool,
 }
 
 /// The two client ports of a node; 0 where there is none.

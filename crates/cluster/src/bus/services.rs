@@ -8,11 +8,13 @@
 //!
 //! Later versions may append fields.
 
-use crate::routing::{Ports, ServicePorts};
+use crate::routing::{Listing, Ports, ServicePorts};
 
 const SERVES_COPY: u16 = 1;
 const SHORT_LEASE: u16 = 2;
 const PRIMARY_CRASHED: u16 = 4;
+const HIDDEN: u16 = 8;
+const NEVER_PROMOTED: u16 = 16;
 
 /// What a node announces about its services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,13 +31,15 @@ pub struct ServiceNotice {
 
 impl ServiceNotice {
     pub(super) fn encode(&self) -> Vec<u8> {
+        let ServicePorts { forward, reader, sentinel, listing } = self.ports;
         let bits = [
             (SERVES_COPY, self.serves_copy),
             (SHORT_LEASE, self.has_short_lease),
             (PRIMARY_CRASHED, self.saw_crash),
+            (HIDDEN, listing.is_hidden),
+            (NEVER_PROMOTED, listing.is_never_promoted),
         ];
         let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
-        let ServicePorts { forward, reader, sentinel } = self.ports;
         let ports = [forward, reader, sentinel].into_iter().flat_map(|it| [it.plain, it.tls]);
         std::iter::once(flags).chain(ports).flat_map(u16::to_be_bytes).collect()
     }
@@ -44,8 +48,12 @@ impl ServiceNotice {
         let mut words = payload.as_chunks().0.iter().copied().map(u16::from_be_bytes);
         let flags = words.next()?;
         let mut pair = || Some(Ports { plain: words.next()?, tls: words.next()? });
+        let listing = Listing {
+            is_hidden: flags & HIDDEN != 0,
+            is_never_promoted: flags & NEVER_PROMOTED != 0,
+        };
         Some(ServiceNotice {
-            ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()? },
+            ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()?, listing },
             serves_copy: flags & SERVES_COPY != 0,
             has_short_lease: flags & SHORT_LEASE != 0,
             saw_crash: flags & PRIMARY_CRASHED != 0,

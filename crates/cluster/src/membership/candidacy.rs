@@ -59,8 +59,8 @@ impl Core {
         self.abstained = Some((reason, self.now));
         let why = match reason {
             Abstention::Forbidden => {
-                "cluster-replica-no-failover is set, or this replica could not run a write of its primary. CLUSTER FAILOVER \
-                 FORCE promotes this replica anyway"
+                "cluster-replica-no-failover is set, replica-priority is 0 on a node with a Sentinel port, or this replica \
+                 could not run a write of its primary. CLUSTER FAILOVER FORCE promotes this replica anyway"
             }
             Abstention::ShuttingDown => "this replica is shutting down",
             Abstention::OldData => {

@@ -13,8 +13,12 @@ fn cluster() -> World {
     let pair = |plain| Ports { plain, tls: plain + 1 };
     for node in 0..6 {
         let settings = &mut world.nodes[node].settings;
-        settings.services =
-            ServicePorts { forward: pair(10), reader: pair(20), sentinel: pair(30) };
+        settings.services = ServicePorts {
+            forward: pair(10),
+            reader: pair(20),
+            sentinel: pair(30),
+            ..ServicePorts::default()
+        };
         settings.announce_hostname = format!("node-{node}");
         world.handle(node, Event::Configure(Box::new(world.nodes[node].settings.clone())));
     }

@@ -117,6 +117,9 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
     let mut data = report(&**server);
     data.loaded.take_if(|_| no_loss::has_lost_its_aof(&**server, text.as_deref()));
     let start = Start { nodes_conf: text, data, ..random_start()? };
+    if let Some(text) = super::settings::priority_warning(&config) {
+        warning(&text);
+    }
     let mut settings = settings(&config);
     settings.replica_no_failover |= server
         .node()

@@ -2,7 +2,7 @@
 
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::membership::{NoLossSettings, Seed, Settings, UpkeepSettings};
-use larder_cluster::routing::{Ports, ServicePorts};
+use larder_cluster::routing::{Listing, Ports, ServicePorts};
 
 use crate::config::{self, Config, EndpointType};
 
@@ -34,7 +34,7 @@ pub fn settings(config: &Config) -> Settings {
         require_full_coverage: config.cluster_require_full_coverage,
         allow_replica_migration: config.cluster_allow_replica_migration,
         migration_barrier: config.cluster_migration_barrier,
-        replica_no_failover: config.cluster_replica_no_failover,
+        replica_no_failover: forbids_promotion(config),
         replica_validity_factor: config.cluster_replica_validity_factor,
         replication_ping_ms: u64::from(config.repl_ping_replica_period) * 1000,
         manual_failover_timeout_ms: config.cluster_manual_failover_timeout,
@@ -46,6 +46,27 @@ pub fn settings(config: &Config) -> Settings {
         log_details: matches!(config.loglevel, config::LogLevel::Debug | config::LogLevel::Verbose),
         upkeep: upkeep(config),
     }
+}
+
+fn has_sentinel_port(config: &Config) -> bool {
+    config.sentinel_port != 0 || config.sentinel_tls_port != 0
+}
+
+/// As in Redis, a cluster ignores `replica-priority`, unless it stands in for Sentinels.
+fn forbids_promotion(config: &Config) -> bool {
+    config.cluster_replica_no_failover
+        || (has_sentinel_port(config) && config.replica_priority == 0)
+}
+
+/// A warning if `replica-priority` has a value that only real Sentinels honour.
+pub fn priority_warning(config: &Config) -> Option<String> {
+    let priority = config.replica_priority;
+    (has_sentinel_port(config) && !matches!(priority, 0 | 100)).then(|| {
+        format!(
+            "replica-priority {priority} has no effect, because a cluster ranks its replicas by their data. Set it to 0 on \
+             nodes that must never be promoted."
+        )
+    })
 }
 
 fn services(config: &Config) -> ServicePorts {
@@ -62,6 +83,10 @@ fn services(config: &Config) -> ServicePorts {
         sentinel: Ports {
             plain: port(config.sentinel_port, config.sentinel_announce_port),
             tls: port(config.sentinel_tls_port, config.sentinel_announce_tls_port),
+        },
+        listing: Listing {
+            is_hidden: !config.replica_announced,
+            is_never_promoted: has_sentinel_port(config) && forbids_promotion(config),
         },
     }
 }

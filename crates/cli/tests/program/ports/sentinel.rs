@@ -108,6 +108,32 @@ fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary(
 }
 
 #[test]
+fn a_replica_can_refuse_promotion_and_be_unlisted() {
+    let nodes = start(larder().option("replica-priority", 10).cluster(1, 1));
+    until("the log warns", || nodes[1].log().contains("replica-priority 10 has no effect"));
+    let mut clients = [0, 1].map(|at| informed(nodes[at].port + SENTINEL, 1));
+    let mut await_priorities = |wanted: &[&str]| {
+        until("the list follows the options", || {
+            let replicas = clients[0].ask("SENTINEL REPLICAS mymaster");
+            replicas.array().iter().map(|it| it["slave-priority"].text()).collect::<Vec<_>>()
+                == wanted
+        });
+    };
+    await_priorities(&["100"]);
+    nodes[1].ask("CONFIG SET replica-priority 0");
+    await_priorities(&["0"]);
+    nodes[1].ask("CONFIG SET replica-announced no");
+    await_priorities(&[]);
+    until("the primary finds no successor", || {
+        clients[0].ask_any("SENTINEL FAILOVER mymaster").text().contains("NOGOODSLAVE")
+    });
+    assert!(clients[1].ask_error("SENTINEL FAILOVER mymaster").contains("cannot take over"));
+
+    nodes[1].ask("CONFIG SET sentinel-port 0");
+    until("the priority is ignored", || !nodes[1].ask("CLUSTER NODES").contains("nofailover"));
+}
+
+#[test]
 fn a_login_is_needed_unless_look_ups_are_anonymous() {
     let nodes = start(larder().password("secret").option("forward-announce-port", 7).cluster(1, 0));
     let connect = || Client::to(nodes[0].port + SENTINEL);

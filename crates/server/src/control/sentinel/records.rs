@@ -47,6 +47,7 @@ impl Service<'_> {
         let record = |replica: &Instance<'_>| {
             let flags = if replica.node.is_failed { "s_down,slave" } else { "slave" };
             let (mut record, contact) = self.begin(replica.address(), replica, flags);
+            let listing = replica.node.services.unwrap_or_default().listing;
             record.extend(role("slave", contact));
             record.extend([
                 ("master-link-down-time", "0".to_owned()),
@@ -56,8 +57,8 @@ impl Service<'_> {
                 ),
                 ("master-host", primary.host.to_owned()),
                 ("master-port", primary.port.to_string()),
-                // A cluster ranks its replicas by their offsets alone.
-                ("slave-priority", "100".to_owned()),
+                // A cluster ranks its candidates by their offsets alone.
+                ("slave-priority", if listing.is_never_promoted { "0" } else { "100" }.to_owned()),
                 ("slave-repl-offset", contact.offset.to_string()),
                 ("replica-announced", "1".to_owned()),
             ]);
