@@ -39,6 +39,7 @@ pub struct Directory<'t> {
     pub replicas: Vec<Instance<'t>>,
     /// The Sentinel ports of some other nodes.
     pub sentinels: Vec<Instance<'t>>,
+    table: &'t RoutingTable,
 }
 
 /// Whether a node may have missed a failover, because it is starting, cut off or removed.
@@ -60,16 +61,17 @@ impl<'t> Directory<'t> {
             (port != 0).then_some(Instance { node, host, port })
         };
         let nodes = || table.nodes.iter().map(|node| &**node);
-        let replicas_of = |id| nodes().filter(move |node| node.primary == Some(id));
+        let replicas_of =
+            |primary: &'t RoutingNode| nodes().filter(move |node| follows(table, node, primary));
         let next_run = |slot: &Slot| Slot::new(table.end_of_run(*slot).get() + 1);
         let mut primaries = std::iter::successors(Slot::new(0), next_run)
             .filter_map(|slot| instance(table.owner(slot)?, |ports| ports.forward));
         // Clients stay with a shard during its failover, or they would have to move twice.
-        let is_alive = |primary: &Instance<'_>| {
-            !primary.node.is_failed || replicas_of(primary.node.id).any(|node| !node.is_failed)
+        let is_alive = |primary: &Instance<'t>| {
+            !primary.node.is_failed || replicas_of(primary.node).any(|node| !node.is_failed)
         };
         let primary = primaries.clone().find(is_alive).or_else(|| primaries.next())?;
-        let replicas = replicas_of(primary.node.id)
+        let replicas = replicas_of(primary.node)
             .filter(|node| node.services.is_some_and(|it| !it.listing.is_hidden))
             .filter_map(|it| instance(it, |ports| ports.reader));
         let others = |keepers| nodes().filter(move |it| it.id != myself && it.is_keeper == keepers);
@@ -79,6 +81,7 @@ impl<'t> Directory<'t> {
             primary,
             replicas: replicas.collect(),
             sentinels: sentinels.take(OTHER_SENTINELS_MAX).collect(),
+            table,
         })
     }
 
@@ -102,13 +105,13 @@ impl<'t> Directory<'t> {
                 if new.node.is_failed { ["+sdown", "+odown"] } else { ["-sdown", "-odown"] };
             events.extend(channels.map(|channel| (channel, format!("master {primary}"))));
         }
-        for (channel, it) in changes(&before.replicas, &self.replicas, "+slave") {
+        for (channel, it) in changes(self.table, &before.replicas, &self.replicas, "+slave") {
             events.push((
                 channel,
                 format!("slave {} {} {} @ {primary}", it.address(), it.host, it.port),
             ));
         }
-        for (channel, it) in changes(&before.sentinels, &self.sentinels, "+sentinel") {
+        for (channel, it) in changes(self.table, &before.sentinels, &self.sentinels, "+sentinel") {
             events.push((
                 channel,
                 format!("sentinel {} {} {} @ {primary}", it.node.id, it.host, it.port),
@@ -131,8 +134,24 @@ impl Instance<'_> {
     }
 }
 
-/// The instances that are new, or whose health has changed. The protocol has no event for a removal, so that counts as a failure.
+/// Whether `node` replicates `primary`, or still its predecessor, as it does for a moment after a failover.
+fn follows(table: &RoutingTable, node: &RoutingNode, primary: &RoutingNode) -> bool {
+    node.primary.is_some_and(|followed| {
+        let shard = table.node(followed).and_then(|it| it.shard);
+        followed == primary.id || (shard.is_some() && shard == primary.shard)
+    })
+}
+
+/// Whether a node of an earlier table is still a working member, with the same ports.
+fn still_serves(table: &RoutingTable, old: &RoutingNode) -> bool {
+    let ports = |node: &RoutingNode| node.services.map(|it| (it.reader, it.sentinel));
+    table.node(old.id).is_some_and(|new| !new.is_failed && ports(new) == ports(old))
+}
+
+/// The instances that are new, or whose health has changed. The protocol has no event for a removal, so that counts as a failure,
+/// unless the node only has another role now.
 fn changes<'t>(
+    table: &RoutingTable,
     before: &[Instance<'t>],
     after: &[Instance<'t>],
     added: &'static str,
@@ -147,7 +166,8 @@ fn changes<'t>(
         }
     });
     let removed = before.iter().filter(|old| !after.iter().any(|new| new.has_address_of(old)));
-    changed.chain(removed.map(|old| ("+sdown", *old))).collect()
+    let gone = removed.filter(|old| !still_serves(table, old.node));
+    changed.chain(gone.map(|old| ("+sdown", *old))).collect()
 }
 
 /// A TLS client gets the host name, because certificates seldom name IP addresses.

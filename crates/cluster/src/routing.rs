@@ -87,6 +87,8 @@ pub struct RoutingNode {
     pub hostname: String,
     /// The node that it replicates.
     pub primary: Option<NodeId>,
+    /// The ID of its shard, which a former primary shares with its successor.
+    pub shard: Option<NodeId>,
     /// Whether it is a keeper.
     pub is_keeper: bool,
     /// Its further ports; `None` until it has been heard, and for Redis, Valkey and Larder before 0.3.

@@ -299,6 +299,7 @@ impl Node {
             zone: self.about.zone.clone(),
             hostname: self.about.hostname.clone(),
             primary,
+            shard: self.about.shard_id,
             is_keeper: self.keeper == Some(true),
             services: self.services.map(|notice| notice.ports),
             serves_copy: self.services.is_some_and(|notice| notice.serves_copy),

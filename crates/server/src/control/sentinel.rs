@@ -149,7 +149,7 @@ pub fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
         if approach.is_tls { config.sentinel_tls_port } else { config.sentinel_port },
     );
     let mut lines = Vec::new();
-    if let Some(Directory { primary, replicas, sentinels }) = Directory::of(&table, &approach) {
+    if let Some(Directory { primary, replicas, sentinels, .. }) = Directory::of(&table, &approach) {
         let status = match (primary.node.is_failed, doubts(call, &table)) {
             (true, _) => "odown",
             (false, true) => "sdown",

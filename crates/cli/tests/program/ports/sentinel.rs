@@ -74,6 +74,8 @@ fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
     assert!(clients[0].ask_error("SENTINEL CKQUORUM mymaster").contains("needs keepers"));
     let mut listener = Client::to(nodes[1].port + SENTINEL);
     listener.ask("PSUBSCRIBE +switch-*");
+    // No node fails, so nothing may arrive on this channel between the switches.
+    listener.ask("SUBSCRIBE +sdown");
     assert_eq!(nodes[1].ask("PUBLISH +switch-master forged"), 0);
     assert!(clients[1].ask_error("PUBLISH +switch-master forged").contains("unknown command"));
     // Node 0 is asked as the primary, and then as the replica.
@@ -100,6 +102,10 @@ fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary(
     assert_eq!(Client::to(nodes[new].port + FORWARD).ask("INCR count"), 2);
     let took = killed.elapsed();
     assert!(!checks_timing() || took < Duration::from_millis(1500), "{took:?}");
+
+    let replicas = Client::to(nodes[1].port + SENTINEL).ask("SENTINEL REPLICAS mymaster");
+    let sibling = (nodes[3 - new].port + READER).to_string();
+    assert!(replicas.array().iter().any(|it| it["port"] == sibling), "{replicas}");
 
     nodes[3 - new].kill().unwrap();
     let mut client = Client::to(nodes[new].port + SENTINEL);

@@ -20,7 +20,7 @@ pub struct Service<'a> {
 
 impl Service<'_> {
     pub fn primary(&self) -> Record {
-        let Directory { primary, replicas, sentinels } = self.directory;
+        let Directory { primary, replicas, sentinels, .. } = self.directory;
         let flags = match (primary.node.is_failed, self.is_in_doubt) {
             (true, _) => "s_down,o_down,master",
             (false, true) => "s_down,master",
