@@ -17,6 +17,10 @@ use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
 
+/// A forwarding port accepts keys of any slots in one request only while there is one shard.
+const FIRST_SPLIT: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT if \
+                           their keys are in several slots, also on the forwarding port. Give such keys a common hash tag first.";
+
 /// Time for what an interrupted run has set in motion, such as a failover, to come to its end.
 pub(super) const SETTLE: Duration = Duration::from_secs(10);
 /// A manual failover that has not succeeded by then has timed out.
@@ -96,10 +100,14 @@ pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
         Finding::RefusesWrites(_, code) => code == "MISCONF",
         _ => finding.verdict() != Verdict::Healthy,
     });
+    let is_first_split = before.owners().count() == 1
+        && draft.layout.owners().count() > 1
+        && draft.steps.iter().any(|step| matches!(step, Step::Move { .. }));
     Plan {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
         warnings: risks
             .map(|risk| format!("Afterwards: {}", risk.sentence(&draft.layout)))
+            .chain(is_first_split.then(|| FIRST_SPLIT.to_owned()))
             .collect(),
     }
 }

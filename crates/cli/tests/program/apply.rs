@@ -43,11 +43,17 @@ fn it_creates_changes_roles_shrinks_and_replaces() {
     cluster.expect(create, 0, &["Nothing to do"]);
     fill(&cluster[0]);
     let split = "apply @0 @1 @2 --shards 3 --replicas 0";
-    cluster.expect(&format!("{split} --yes"), 0, &["an empty primary", "3 nodes, 3 shards"]);
+    cluster.expect(
+        &format!("{split} --yes"),
+        0,
+        &["an empty primary", "get CROSSSLOT", "3 nodes, 3 shards"],
+    );
     cluster.expect(split, 0, &["Nothing to do"]);
     check(&cluster[0]);
     let replace = "apply @3 --shards 1 --replicas 0 --from @0";
-    cluster.expect(&format!("{replace} --yes"), 0, &["Switch keepers off", "1 node, 1 shard"]);
+    let said =
+        cluster.expect(&format!("{replace} --yes"), 0, &["Switch keepers off", "1 node, 1 shard"]);
+    assert!(!said.contains("CROSSSLOT"), "{said}");
     cluster.expect(replace, 0, &["Nothing to do"]);
     check(&cluster[3]);
 }
