@@ -87,6 +87,8 @@ pub struct RoutingNode {
     pub hostname: String,
     /// The node that it replicates.
     pub primary: Option<NodeId>,
+    /// The ID of its shard, which a former primary shares with its successor.
+    pub shard: Option<NodeId>,
     /// Whether it is a keeper.
     pub is_keeper: bool,
     /// Its further ports; `None` until it has been heard, and for Redis, Valkey and Larder before 0.3.
@@ -104,6 +106,17 @@ pub struct ServicePorts {
     pub reader: Ports,
     /// The Sentinel port.
     pub sentinel: Ports,
+    /// How Sentinel ports list the reader port.
+    pub listing: Listing,
+}
+
+/// How a node appears in SENTINEL REPLICAS.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// It is left out, because of `replica-announced no`.
+    pub is_hidden: bool,
+    /// It has the priority 0, because its options forbid a promotion.
+    pub is_never_promoted: bool,
 }
 
 /// The two client ports of a node; 0 where there is none.

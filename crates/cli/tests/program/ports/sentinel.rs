@@ -74,6 +74,8 @@ fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
     assert!(clients[0].ask_error("SENTINEL CKQUORUM mymaster").contains("needs keepers"));
     let mut listener = Client::to(nodes[1].port + SENTINEL);
     listener.ask("PSUBSCRIBE +switch-*");
+    // No node fails, so nothing may arrive on this channel between the switches.
+    listener.ask("SUBSCRIBE +sdown");
     assert_eq!(nodes[1].ask("PUBLISH +switch-master forged"), 0);
     assert!(clients[1].ask_error("PUBLISH +switch-master forged").contains("unknown command"));
     // Node 0 is asked as the primary, and then as the replica.
@@ -101,10 +103,40 @@ fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary(
     let took = killed.elapsed();
     assert!(!checks_timing() || took < Duration::from_millis(1500), "{took:?}");
 
+    let replicas = Client::to(nodes[1].port + SENTINEL).ask("SENTINEL REPLICAS mymaster");
+    let sibling = (nodes[3 - new].port + READER).to_string();
+    assert!(replicas.array().iter().any(|it| it["port"] == sibling), "{replicas}");
+
     nodes[3 - new].kill().unwrap();
     let mut client = Client::to(nodes[new].port + SENTINEL);
     until("it is in doubt", || client.ask(ADDRESS).is_nil());
     assert_eq!(client.ask("SENTINEL MASTER mymaster")["flags"], "s_down,master");
+}
+
+#[test]
+fn a_replica_can_refuse_promotion_and_be_unlisted() {
+    let nodes = start(larder().option("replica-priority", 10).cluster(1, 1));
+    until("the log warns", || nodes[1].log().contains("replica-priority 10 has no effect"));
+    let mut clients = [0, 1].map(|at| informed(nodes[at].port + SENTINEL, 1));
+    let mut await_priorities = |wanted: &[&str]| {
+        until("the list follows the options", || {
+            let replicas = clients[0].ask("SENTINEL REPLICAS mymaster");
+            replicas.array().iter().map(|it| it["slave-priority"].text()).collect::<Vec<_>>()
+                == wanted
+        });
+    };
+    await_priorities(&["100"]);
+    nodes[1].ask("CONFIG SET replica-priority 0");
+    await_priorities(&["0"]);
+    nodes[1].ask("CONFIG SET replica-announced no");
+    await_priorities(&[]);
+    until("the primary finds no successor", || {
+        clients[0].ask_any("SENTINEL FAILOVER mymaster").text().contains("NOGOODSLAVE")
+    });
+    assert!(clients[1].ask_error("SENTINEL FAILOVER mymaster").contains("cannot take over"));
+
+    nodes[1].ask("CONFIG SET sentinel-port 0");
+    until("the priority is ignored", || !nodes[1].ask("CLUSTER NODES").contains("nofailover"));
 }
 
 #[test]
