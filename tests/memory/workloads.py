@@ -192,7 +192,8 @@ async def woken_readers(scene: Scene) -> None:
     await asyncio.sleep(PAUSE)
     await writer.ask("XADD", "events", "*", "body", PAGE * 4)
     for reader in readers:
-        expect((await reader.read())[0][1][0][1][1], PAGE * 4)
+        # A reader waits for ever if the stream was evicted before it was served.
+        expect((await asyncio.wait_for(reader.read(), 20 * PAUSE))[0][1][0][1][1], PAGE * 4)
 
 
 async def stalled_subscribers(scene: Scene) -> None:
@@ -243,7 +244,7 @@ async def start_replica(scene: Scene) -> None:
 async def stalled_replica(scene: Scene) -> None:
     await start_replica(scene)
     primary = await scene.connect()
-    while "state=online" not in (await primary.info())["slave0"]:
+    while "state=online" not in (await primary.info()).get("slave0", ""):
         await asyncio.sleep(0.1)
     scene.processes[-1].send_signal(signal.SIGSTOP)
     await scene.write(300 * MIB)

@@ -96,6 +96,9 @@ fn a_promotion_beside_a_live_primary_keeps_what_has_arrived() {
     let pair = Pair::start();
     assert_eq!(pair.replica.ask("CLIENT PAUSE 600000 WRITE"), "OK");
     let last = pair.count(100);
+    // TCP sends only a few segments before they are acknowledged, so the last writes may still be in the primary's socket.
+    let sent = pair.primary.figure("master_repl_offset");
+    until("the writes have arrived", || pair.replica.figure("slave_read_repl_offset") >= sent);
     assert_eq!(pair.replica.ask("REPLICAOF NO ONE"), "OK");
     assert_eq!(pair.replica.ask("GET counter"), last);
     assert_eq!(pair.replica.ask("ROLE")[0], "master");
