@@ -87,9 +87,7 @@ fn a_primary_refuses_the_writes_of_a_reader_and_applies_its_rights() {
     assert_eq!(replies(&mut client, "AUTH app word; GET a"), "OK; nil");
     assert!(client.ask_error("GET b").starts_with("NOPERM"));
     client.pipeline(["RESET", "AUTH secret"]);
-    until("the other node's version is known", || {
-        client.ask_any(["EVAL", "return 1", "1", "a"]) == 1
-    });
+    assert_eq!(client.ask(["EVAL", "return 1", "1", "a"]), 1);
     for key in ["a", "b"] {
         let scripts = ["return redis.call('SET', KEYS[1], 1)", "#!lua\nreturn 1"];
         let scripts = scripts.map(|script| vec!["EVAL", script, "1", key]);

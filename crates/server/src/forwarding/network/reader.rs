@@ -11,7 +11,7 @@ impl ClientNetwork<'_> {
     pub(super) fn choose_for_reader(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice {
         let copy = if redirect.is_none() { self.choose_copy(part) } else { None };
         match copy.unwrap_or_else(|| self.choose_link(part, redirect)) {
-            Choice::Link(link, node) if part.has_script() && !self.refuses_writes(link, node) => {
+            Choice::Link(link, node) if part.has_script() && !self.refuses_writes(link) => {
                 Choice::Refused(format!(
                     "ERR Node {node} must run Larder 0.3 to run scripts of the reader port. Upgrade it, or use the forwarding port"
                 ))
@@ -33,8 +33,10 @@ impl ClientNetwork<'_> {
     }
 
     /// Whether a node knows that a link belongs to the reader port. Any other primary would let a script write.
-    fn refuses_writes(&mut self, link: LinkId, node: NodeId) -> bool {
-        self.view.table.node(node).is_some_and(|node| node.services.is_some())
-            && self.links.get(link).is_some_and(|channel| channel.link.is_stream())
+    /// The trunk's handshake shows its version, which gossip may bring only seconds later.
+    fn refuses_writes(&mut self, link: LinkId) -> bool {
+        self.links
+            .get(link)
+            .is_some_and(|channel| channel.link.is_stream() && channel.link.stands_by())
     }
 }
