@@ -155,9 +155,14 @@ fn keys_that_a_command_does_not_name_are_fetched_without_holding_the_worker() {
     let lines =
         "RPUSH l a b c;MSET w_a 3 w_b 2 w_c 1 n_a x n_b y;SELECT 1;RPUSH source s;RPUSH target t";
     server.connect().pipeline(lines.split(';'));
-    let listing = memcached.ask("lru_crawler metadump all");
+    // The last access is derived from an idle time in steps of 128 ms, so it can differ by a second between two listings.
+    let mut list = || {
+        let lines = memcached.ask("lru_crawler metadump all");
+        lines.split(' ').filter(|field| !field.starts_with("la=")).collect::<Vec<_>>().join(" ")
+    };
+    let listing = list();
     client.ask("DEBUG STORAGE SPILL");
-    assert_eq!(memcached.ask("lru_crawler metadump all"), listing);
+    assert_eq!(list(), listing);
     client.ask("CONFIG RESETSTAT");
     assert_eq!(client.ask("SORT l BY w_* LIMIT 0 2 GET n_*"), ["nil", "y"]);
     let counts = ["storage_reads", "keyspace_hits", "keyspace_misses"];
