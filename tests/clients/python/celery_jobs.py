@@ -19,6 +19,8 @@ app.conf.broker_transport_options = {
     "visibility_timeout": 3,
     "unacked_restore_interval": 0.5,
     "unacked_restore_throttle": 1,
+    # A worker may be killed while it holds the lock for restoring tasks, which by default expires after five minutes.
+    "unacked_mutex_expire": 3,
 }
 app.conf.broker_connection_retry_on_startup = True
 app.conf.worker_prefetch_multiplier = 1
