@@ -670,7 +670,7 @@ impl Keyspace {
     }
 
     #[inline]
-    fn slots(&self, db: DbIndex) -> Option<&[Brief<SlotData>]> {
+    pub(crate) fn slots(&self, db: DbIndex) -> Option<&[Brief<SlotData>]> {
         self.database(db)?.slots.get().map(|slots| &**slots)
     }
 

@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use parking_lot_core::{park, unpark_all, unpark_one};
 
-pub use self::raw::{Brief, BriefGuard, mark_as_step};
+pub use self::raw::{Brief, BriefGuard, hand_over, mark_as_long, mark_as_step, take_over};
 
 /// How often a waiter spins before it starts to yield.
 const SPINS: u32 = 40;
@@ -76,6 +76,19 @@ mod tests {
         assert!(shared.try_lock_for(Duration::ZERO).is_none());
         assert!(begun.elapsed() >= STEP_WAIT);
         MutexGuard::unlock_fair(held);
+        assert!(shared.try_lock().is_some());
+    }
+
+    #[test]
+    fn a_timed_wait_does_not_wait_for_long_work() {
+        let (shared, day) = (Brief::new(1), Duration::from_secs(86_400));
+        let held = shared.lock();
+        assert!(take_over(&shared).is_none());
+        mark_as_long(&held);
+        assert!(shared.try_lock_for(day).is_none());
+        hand_over(held);
+        assert!(shared.try_lock_for(day).is_none());
+        drop(take_over(&shared).unwrap());
         assert!(shared.try_lock().is_some());
     }
 

@@ -13,7 +13,9 @@ mod fast_get;
 mod hashes;
 mod items;
 mod json;
+mod listing;
 mod locking;
+mod long_work;
 mod payload;
 mod sweep;
 mod walk;
@@ -35,6 +37,7 @@ pub use self::fast_get::FastReads;
 pub use self::hashes::HashMut;
 pub use self::items::FastRead;
 use self::locking::locked;
+pub use self::long_work::{HeldSlots, Stored};
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
 pub use self::walk::SLOT_BITS;
 use crate::cold::Unreadable;
@@ -764,35 +767,4 @@ fn is_due(record: RecordRef<'_>, now: Millis) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use larder_base::hash::KeyHasher;
-
-    use super::*;
-    use crate::value::Set;
-
-    /// Beyond 64 locked slots, an exclusive view lets some go: not while it lends many records.
-    #[test]
-    fn many_records_are_lent_at_once() {
-        let keyspace = Keyspace::new(KeyHasher::new(1, 2), 16);
-        let settings = Settings::default();
-        let names: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
-        let keys: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
-        let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(1000));
-        for key in keys.iter().skip(1) {
-            view.write_or_create::<Set>(key).unwrap().insert(key, &settings.thresholds);
-        }
-        view.set_deadline(b"key:5", Some(Millis(2000)));
-        drop(view);
-        // What is due is hidden where it must not go, as on a replica.
-        for (expiry_mode, expired) in [(ExpiryMode::Hide, 0), (ExpiryMode::Delete, 1)] {
-            let mut view = keyspace.view_all(&settings, DbIndex(0), Millis(3000));
-            view.set_expiry_mode(expiry_mode);
-            let records = view.read_all(&keys).unwrap();
-            for (at, (key, record)) in keys.iter().zip(records).enumerate() {
-                assert_eq!(record.is_some(), at != 0 && at != 5, "{at}");
-                assert!(record.is_none_or(|value| Set::of(value).unwrap().contains(key)));
-            }
-            assert_eq!((view.tally.hits, view.tally.misses, view.tally.expired), (298, 2, expired));
-        }
-    }
-}
+mod tests;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use parking_lot_core::{ParkToken, UnparkResult, UnparkToken};
 
-use self::raw::{Brief, BriefGuard, mark_as_step};
+use self::raw::{Brief, BriefGuard, hand_over, mark_as_long, mark_as_step, take_over};
 
 /// Loom reports any two accesses to the cell that the lock has not ordered.
 type Counter = Brief<loom::cell::Cell<usize>>;
@@ -46,6 +46,13 @@ fn a_starving_waiter_that_times_out_ends_its_reservation() {
 fn a_step_keeps_the_lock_until_its_fair_unlock() {
     explore(&[step, lock_with_timeout]);
     explore(&[step, try_lock]);
+}
+
+#[test]
+fn a_lock_that_is_handed_over_has_one_new_holder() {
+    explore(&[pass_on, receive]);
+    explore(&[pass_on, lock]);
+    explore(&[pass_on, receive, lock_with_timeout]);
 }
 
 #[test]
@@ -112,6 +119,21 @@ fn step(counter: &Counter) -> bool {
     increment(&guard, 1);
     BriefGuard::unlock_fair(guard);
     true
+}
+
+/// Takes the lock back unless another thread has taken it over.
+fn pass_on(counter: &Counter) -> bool {
+    let guard = counter.lock();
+    mark_as_long(&guard);
+    increment(&guard, 0);
+    hand_over(guard);
+    loom::thread::yield_now();
+    drop(take_over(counter));
+    true
+}
+
+fn receive(counter: &Counter) -> bool {
+    take_over(counter).is_some_and(|guard| increment(&guard, 1))
 }
 
 /// Lets other threads run so many times between the read and the write.

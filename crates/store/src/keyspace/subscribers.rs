@@ -54,6 +54,13 @@ pub trait Subscriber: Send + Sync {
 }
 
 impl Keyspace {
+    /// Adds a subscriber that learns nothing of the present keys. It may miss changes of a command that holds its slots already.
+    pub(crate) fn subscribe_to_changes(&self, subscriber: Arc<dyn Subscriber>) {
+        let mut all = self.subscribers.write();
+        all.push(subscriber);
+        self.set_interest(Interest::SUBSCRIBED, true);
+    }
+
     /// Removes a subscriber. Without one, a write costs one branch again.
     pub fn unsubscribe(&self, subscriber: &Arc<dyn Subscriber>) {
         let mut all = self.subscribers.write();

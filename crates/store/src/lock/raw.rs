@@ -30,6 +30,10 @@ const FREE: u8 = 0;
 const HELD: u8 = 1;
 /// Held for one short step of a long walk; see [`mark_as_step`].
 const HELD_FOR_STEP: u8 = 2;
+/// Held by long work; see [`mark_as_long`].
+const HELD_LONG: u8 = 3;
+/// Held by long work that is on its way to another thread, without a guard; see [`hand_over`].
+const IN_TRANSIT: u8 = 4;
 
 /// Values of [`RawBrief::waits`].
 const NOBODY: u8 = 0;
@@ -51,6 +55,30 @@ pub fn mark_as_step<T>(guard: &BriefGuard<'_, T>) {
     // SAFETY: the guard proves that this thread holds the lock, and the lock stays held.
     let raw = unsafe { MutexGuard::mutex(guard).raw() };
     raw.state.store(HELD_FOR_STEP, Ordering::Relaxed);
+}
+
+/// Makes timed waits fail at once until the lock is released.
+pub fn mark_as_long<T>(guard: &BriefGuard<'_, T>) {
+    // SAFETY: the guard proves that this thread holds the lock, and the lock stays held.
+    let raw = unsafe { MutexGuard::mutex(guard).raw() };
+    raw.state.store(HELD_LONG, Ordering::Relaxed);
+}
+
+/// Gives up the guard but not the lock, which stays held until some thread calls [`take_over`].
+pub fn hand_over<T>(guard: BriefGuard<'_, T>) {
+    // SAFETY: the guard proves that this thread holds the lock, and it is forgotten before another can be made.
+    let raw = unsafe { MutexGuard::mutex(&guard).raw() };
+    std::mem::forget(guard);
+    raw.state.store(IN_TRANSIT, Ordering::Release);
+}
+
+/// Returns the guard of a lock that was handed over, [marked as long](mark_as_long). `None` if the lock is in any other state.
+pub fn take_over<T>(mutex: &Brief<T>) -> Option<BriefGuard<'_, T>> {
+    // SAFETY: the lock is not released through this reference.
+    let state = &unsafe { mutex.raw() }.state;
+    state.compare_exchange(IN_TRANSIT, HELD_LONG, Ordering::Acquire, Ordering::Relaxed).ok()?;
+    // SAFETY: a lock in transit is held and has no guard, and only one thread can end that state.
+    Some(unsafe { mutex.make_guard_unchecked() })
 }
 
 impl RawBrief {
@@ -79,7 +107,14 @@ impl RawBrief {
             if self.is_free() && self.take() {
                 return true;
             }
-            if !saw_step && self.state.load(Ordering::Relaxed) == HELD_FOR_STEP {
+            let state = self.state.load(Ordering::Relaxed);
+            if state >= HELD_LONG && until.is_some() {
+                if starves {
+                    self.waits.store(PARKED, Ordering::Relaxed);
+                }
+                return false;
+            }
+            if !saw_step && state == HELD_FOR_STEP {
                 saw_step = true;
                 until = until.map(|until| until.max(Instant::now() + STEP_WAIT));
             }
@@ -137,8 +172,8 @@ impl RawBrief {
     }
 }
 
-// SAFETY: only the thread that changed `state` from `FREE` holds the lock, and no other changes it back. The `Acquire`
-// in `take` synchronizes with the `Release` in `unlock`.
+// SAFETY: only the thread that changed `state` from `FREE` or `IN_TRANSIT` holds the lock, and no other changes it back.
+// The `Acquire` in `take` synchronizes with the `Release` in `unlock`.
 unsafe impl RawMutex for RawBrief {
     const INIT: Self = Self { state: AtomicU8::new(FREE), waits: AtomicU8::new(NOBODY) };
     type GuardMarker = GuardNoSend;

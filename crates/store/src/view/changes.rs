@@ -260,8 +260,7 @@ impl Keyspace {
     pub fn subscribe(&self, subscriber: Arc<dyn Subscriber>) {
         subscriber.bulk_changed(BulkChange::Filled(&|visit| self.visit_all(visit)));
         subscriber.bulk_changed(BulkChange::Hidden(&self.hidden_slots()));
-        self.subscribers.write().push(subscriber);
-        self.set_interest(Interest::SUBSCRIBED, true);
+        self.subscribe_to_changes(subscriber);
     }
 
     /// Visits every record, even one that is due or hidden.

@@ -64,8 +64,12 @@ impl<'k> View<'k> {
 
     /// Locks the slots of keys in several databases, in ascending order.
     pub fn lock_many(&mut self, keys: impl IntoIterator<Item = (DbIndex, Located)>) {
-        let mut slots: SmallVec<[(DbIndex, u16); 8]> =
-            keys.into_iter().map(|(db, at)| (db, at.slot)).collect();
+        self.lock_unordered(keys.into_iter().map(|(db, at)| (db, at.slot)));
+    }
+
+    /// The same for slots, which may come in any order and repeat.
+    pub fn lock_unordered(&mut self, slots: impl IntoIterator<Item = (DbIndex, u16)>) {
+        let mut slots: SmallVec<[(DbIndex, u16); 8]> = slots.into_iter().collect();
         slots.sort_unstable();
         slots.dedup();
         self.lock_ascending(slots.iter().copied());
@@ -251,8 +255,8 @@ impl<'k> View<'k> {
                 "changes are told while their slots are locked"
             );
             self.guards.clear();
-        } else if self.keyspace.is_explored() && self.events.is_nothing() {
-            // A thread that explores may need what lies behind.
+        } else if self.events.is_nothing() {
+            // Other threads may need what lies behind.
             self.guards.clear();
         }
         // A script may hold it for long: the command then comes again.

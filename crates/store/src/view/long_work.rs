@@ -1,0 +1,74 @@
+//! What a view offers to long commands: the sizes of values before a command runs, and moving its locked slots to another thread.
+
+use super::View;
+use crate::keyspace::{DbIndex, Keyspace, Located};
+use crate::lock;
+use crate::value::ValueRef;
+
+/// Slots that stay locked while their command moves to another thread.
+#[derive(Debug, Default)]
+#[must_use = "the slots stay locked until they are taken over or released"]
+pub struct HeldSlots(Vec<(DbIndex, u16)>);
+
+impl HeldSlots {
+    /// Unlocks the slots, because their command does not run after all.
+    pub fn release(self, keyspace: &Keyspace) {
+        self.guards(keyspace).for_each(drop);
+    }
+
+    fn guards(self, keyspace: &Keyspace) -> impl Iterator<Item = super::Locked<'_>> {
+        self.0.into_iter().map(|(db, slot)| {
+            let Some(guard) = keyspace.slot_for_command(db, slot).and_then(lock::take_over) else {
+                unreachable!("databases are not swapped while slots are held")
+            };
+            (db, slot, guard)
+        })
+    }
+}
+
+/// What a key holds, as far as the cost of a command depends on it.
+#[derive(Clone, Copy)]
+pub enum Stored<'a> {
+    /// About so many bytes of a string, a small document or a cold value. A missing key has none.
+    Bytes(usize),
+    /// A collection, or a value of a module type.
+    Value(ValueRef<'a>),
+}
+
+impl View<'_> {
+    /// Looks at a key of a locked slot without any effect: the key is neither counted, touched nor expired.
+    #[inline]
+    pub fn contents(&self, key: &[u8], at: Located) -> Stored<'_> {
+        let locked = self.held(self.db, at.slot).and_then(|index| self.guards.get(index));
+        let record =
+            locked.and_then(|(_, _, data)| Some(data.table.at(data.table.find(at.hash, key)?)));
+        let Some(record) = record else { return Stored::Bytes(0) };
+        match record.value() {
+            Some(ValueRef::Text(text)) => Stored::Bytes(text.len()),
+            Some(value) => Stored::Value(value),
+            None if record.is_cold() => Stored::Bytes(record.cold_bytes()),
+            None => Stored::Bytes(record.encoded().map_or(record.shallow_size(), |it| it.len)),
+        }
+    }
+
+    /// Tells other threads not to wait for the slots that are locked now.
+    pub fn mark_as_long(&self) {
+        self.guards.iter().for_each(|(_, _, guard)| lock::mark_as_long(guard));
+    }
+
+    /// Leaves the slots locked for another view. This one must not have changed anything.
+    pub fn hand_over(&mut self) -> HeldSlots {
+        assert!(self.events.is_nothing(), "changes are reported by the view that made them");
+        let slots = self.guards.drain(..).map(|(db, slot, guard)| {
+            lock::hand_over(guard);
+            (db, slot)
+        });
+        HeldSlots(slots.collect())
+    }
+
+    /// Continues on the slots that another view has handed over, instead of locking any.
+    pub fn take_over(&mut self, slots: HeldSlots) {
+        assert!(self.guards.is_empty(), "slots are locked in ascending order");
+        self.guards.extend(slots.guards(self.keyspace));
+    }
+}
