@@ -6,6 +6,7 @@ use crate::access::Access;
 use crate::args::Args;
 use crate::bitmap::{byte_of, expect_string, offset};
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::rules::{Rules, Touches};
 use crate::string::check_length;
@@ -29,6 +30,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access update variable_flags")],
         since: "3.2.0",
         complexity: "O(1) an operation",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Reads, writes and counts up integers of any width within a string.",
         usage: "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset \
                 value | INCRBY encoding offset increment>> [<GET encoding offset | [OVERFLOW <WRAP | \

@@ -5,6 +5,7 @@ use larder_store::{Deadline, EventClass, Impact, Kind, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::{self, Cost};
 use crate::error::CommandError;
 use crate::rules::Rules;
 use crate::string::{check_length, span};
@@ -24,6 +25,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ACCESS,
         since: "2.6.0",
         complexity: "O(N) where N is the number of bytes looked at",
+        cost: Some(Cost::RANGE),
         summary: "Counts the bits that are set in a string or a part of it.",
         usage: "key [start [end [BYTE | BIT]]]",
         ..Command::data(Group::Bitmap, bitcount, Rules::READ)
@@ -46,6 +48,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ACCESS,
         since: "2.8.7",
         complexity: "O(N) where N is the number of bytes looked at",
+        cost: Some(Cost::unknown(|args| args.from(2))),
         summary: "Finds the first bit that is set or not set.",
         usage: "key bit [start [end [BYTE | BIT]]]",
         ..Command::data(Group::Bitmap, bitpos, Rules::READ)
@@ -66,6 +69,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: &[KeySpec::one(1, "RW access update")],
         since: "2.2.0",
+        cost: Some(Cost::growth(|args| cost::magnitude(args, 2) / 8)),
         summary: "Sets or clears one bit of a string and answers what it was.",
         usage: "key offset value",
         ..Command::data(Group::Bitmap, setbit, Rules::REPLACE)

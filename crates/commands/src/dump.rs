@@ -13,6 +13,7 @@ use larder_store::{Deadline, EventClass, Hash, Note, Payload, Readable, Settings
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::effects::deletion;
 use crate::error::CommandError;
 use crate::rules::{Rules, Special};
@@ -45,6 +46,7 @@ const RESTORE: Command = Command {
     categories: &["@dangerous"],
     since: "2.6.0",
     complexity: "O(1) to create the new key and additional O(N*M) to reconstruct the value",
+    cost: Some(Cost::ARGUMENTS.parsing()),
     summary: "Creates a key from bytes that DUMP gave.",
     usage: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     ..Command::data(
@@ -61,6 +63,7 @@ const RESTORE_ASKING: Command = Command {
     group: Group::Server,
     categories: &["@keyspace", "@dangerous"],
     since: "3.0.0",
+    cost: Some(Cost::ARGUMENTS.parsing()),
     summary: "The same for a slot that is being taken over.",
     rules: Rules::write(Shared::Payload),
     ..RESTORE

@@ -9,8 +9,9 @@ use larder_store::{DbIndex, EventClass, RecordRef};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::{self, Cost};
 use crate::error::CommandError;
-use crate::rules::{Forwarding, Merge, Route, Rules, Touches};
+use crate::rules::{Forwarding, Merge, Route, Rules, Special, Touches};
 use crate::sharing::Shared;
 use crate::table::{Command, Flags, Group, KeySpec, Run};
 
@@ -33,6 +34,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO access"), KeySpec::one(2, "OW update")],
         since: "6.2.0",
         complexity: "O(N) where N is the number of elements of the value",
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Copies a key with its value and its time to expire.",
         usage: "source destination [DB destination-db] [REPLACE]",
         ..Command::data(
@@ -47,6 +49,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::WRITE,
         keys: REMOVE_ALL,
         complexity: "O(N) where N is the number of keys; big values are freed in the background",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Deletes keys and answers how many there were.",
         usage: "key [key ...]",
         tips: SUM,
@@ -77,10 +80,11 @@ pub const COMMANDS: &[Command] = &[
         flags: READ.or(Flags::WHOLE_KEYSPACE),
         categories: &["@dangerous"],
         complexity: "O(N) where N is the number of keys in the database",
+        cost: Some(Cost::steps(|_| usize::MAX)),
         summary: "Lists all keys whose names match a pattern.",
         usage: "pattern",
         tips: &["request_policy:all_shards", "nondeterministic_output_order"],
-        ..Command::data(Group::Generic, keys, Rules::on_shards(Merge::Elements))
+        ..Command::data(Group::Generic, keys, Rules::on_shards(Merge::Elements).and(Special::Walks))
     },
     Command {
         name: "move",
@@ -96,6 +100,7 @@ pub const COMMANDS: &[Command] = &[
         arity: -2,
         since: "2.2.3",
         complexity: "depends on the subcommand",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Container of commands that look into how keys are held.",
         usage: "",
         subcommands: OBJECT,
@@ -105,6 +110,7 @@ pub const COMMANDS: &[Command] = &[
         name: "randomkey",
         arity: 1,
         flags: READ.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
+        cost: Some(Cost::ARGUMENTS),
         summary: "Answers the name of a key picked at random.",
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         ..Command::data(Group::Generic, randomkey, Rules::on_shards(Merge::AnyValue))
@@ -114,6 +120,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: Flags::WRITE,
         keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "OW update")],
+        cost: Some(Cost::ARGUMENTS),
         summary: "Gives a key another name; a key that has that name goes.",
         usage: "key newkey",
         ..Command::data(
@@ -141,6 +148,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for all N keys",
+        cost: Some(Cost::steps(cost::count_option)),
         summary: "Lists the keys of the database in steps, led by a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
@@ -393,8 +401,8 @@ fn keys(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let mark = ctx.reply.defer();
     let mut count = 0usize;
     let (reply, reply_max) = (&mut ctx.reply, ctx.reply_max);
-    ctx.keys.for_each_key(|key, _| {
-        if reply.len() <= reply_max && (pattern == b"*" || glob::matches(pattern, key)) {
+    ctx.keys.list_keys(pattern, |key| {
+        if reply.len() <= reply_max {
             reply.bulk(key);
             count += 1;
         }

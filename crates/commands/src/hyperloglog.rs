@@ -7,6 +7,7 @@ use larder_store::{EventClass, Impact, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::rules::Rules;
 use crate::sharing::Rule;
@@ -51,6 +52,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -1, 1, "RW access")],
         since: "2.8.9",
         complexity: "O(1) for one key, O(N) for the union of N keys",
+        cost: Some(Cost::steps(|args| args.len() * 100).with_words(3)),
         summary: "Estimates how many different elements one or several HyperLogLogs have seen.",
         usage: "key [key ...]",
         ..Command::data(Group::HyperLogLog, pfcount, Rules::READ)
@@ -73,6 +75,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access insert"), KeySpec::range(2, -1, 1, "RO access")],
         since: "2.8.9",
         complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::steps(|args| args.len() * 100).with_words(3)),
         summary: "Merges HyperLogLogs into one that has seen what each of them has.",
         usage: "destkey [sourcekey [sourcekey ...]]",
         ..Command::data(Group::HyperLogLog, pfmerge, Rules::merge(Rule::Raise))
@@ -83,6 +86,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::ADMIN,
         since: "2.8.9",
         complexity: "O(1), though a large one",
+        cost: Some(Cost::steps(|_| usize::MAX)),
         summary: "Checks registers, encodings and estimates against each other.",
         ..Command::data(Group::HyperLogLog, pfselftest, Rules::LOCAL)
     },

@@ -4,6 +4,7 @@ use larder_store::{Kind, Text};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::rules::Rules;
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -16,6 +17,7 @@ pub const COMMANDS: &[Command] = &[Command {
     keys: &[KeySpec::range(1, 1, 1, "RO access")],
     since: "7.0.0",
     complexity: "O(N*M) where N and M are the lengths of the strings",
+    cost: Some(Cost::PRODUCT),
     summary: "Finds the longest text that can be had from both strings by leaving bytes out.",
     usage: "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
     ..Command::data(Group::String, lcs, Rules::READ)

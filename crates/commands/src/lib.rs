@@ -11,6 +11,7 @@ pub mod bloom;
 pub mod cache;
 mod cache_entry;
 pub mod context;
+pub mod cost;
 mod deadline;
 pub mod digest;
 mod draws;

@@ -521,6 +521,8 @@ pub enum Special {
     /// Reads values of keys that it does not declare, and fails before any change if one is not available. It can
     /// therefore run again once the storage tier has fetched them.
     FindsKeys,
+    /// Outside transactions and scripts it can do without the exclusive section, by a long walk over all slots.
+    Walks,
     /// Changes users, options or the topology, or removes all keys, so the log names its caller. Read from the subcommand's row.
     Logged,
     /// Shows data or secrets although a stale replica serves it, so it needs the cluster's settings. Read from the subcommand's row.

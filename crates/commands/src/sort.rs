@@ -9,6 +9,7 @@ use larder_store::{Deadline, End, EventClass, Hash, Kind, List, Set, SortedSet, 
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::rules::{Rules, Special, Touches};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
@@ -37,6 +38,7 @@ pub const COMMANDS: &[Command] = &[
             },
         ],
         complexity: COMPLEXITY,
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Answers or stores the elements of a list, set or sorted set in order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA] [STORE destination]",
@@ -54,6 +56,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO access"), KeySpec::unknown("RO access")],
         since: "7.0.0",
         complexity: COMPLEXITY,
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Answers the elements of a list, set or sorted set in order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA]",

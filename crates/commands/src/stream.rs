@@ -14,7 +14,9 @@ mod trimming;
 
 use larder_protocol::reply::Reply;
 use larder_store::EventClass;
+use larder_store::ValueRef;
 use larder_store::value::stream::{BLOCK_BYTES_MAX, Entry, Stream, StreamId};
+use larder_store::view::Stored;
 
 use self::idempotence::Message;
 use self::ids::Wanted;
@@ -22,6 +24,7 @@ pub use self::rows::COMMANDS;
 use self::trimming::Options;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::{self, COUNTED_MAX, Operand};
 use crate::error::CommandError;
 use crate::support::bulk;
 
@@ -185,6 +188,24 @@ fn range(ctx: &mut Context<'_>, args: Args<'_>, reverse: bool) -> Result<Outcome
         write_entries(reply, ctx.reply_max, stream.range(start, end).take(count));
     }
     Ok(Outcome::Done)
+}
+
+/// About how many entries lie between the IDs at two positions of a request.
+fn selected<const FIRST: usize, const LAST: usize>(args: Args<'_>, value: Operand<'_>) -> usize {
+    match (cost::count_option(args), ids::start(args.at(FIRST)), ids::end(args.at(LAST))) {
+        (count @ 1..COUNTED_MAX, ..) => count,
+        (_, Ok(start), Ok(end)) => count_between(value, start, end),
+        _ => 0,
+    }
+}
+
+fn count_between(value: Operand<'_>, start: StreamId, end: StreamId) -> usize {
+    let Stored::Value(ValueRef::Stream(stream)) = value.stored else { return 0 };
+    // Readers usually follow the end of a stream, which is found at once.
+    match stream.range_back(start, end).take(COUNTED_MAX).count() {
+        COUNTED_MAX => value.size(),
+        count => count,
+    }
 }
 
 fn xdel(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

@@ -5,6 +5,7 @@
 use crate::access::Access;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::rules::{Rules, Special, Touches};
 
@@ -428,6 +429,8 @@ pub struct Command<R = Rules> {
     pub since: &'static str,
     /// In the usual notation.
     pub complexity: &'static str,
+    /// How its time grows with its values, if that differs from [the default](Cost::of).
+    pub cost: Option<Cost>,
     /// One sentence, our own words.
     pub summary: &'static str,
     /// The arguments after the name in the usual notation: `key [NX | XX] [EX seconds]`.
@@ -457,6 +460,7 @@ impl Draft {
             keys: &[],
             since: "1.0.0",
             complexity: "O(1)",
+            cost: None,
             summary: "",
             usage: "",
             tips: &[],
@@ -477,6 +481,7 @@ impl Draft {
             keys: self.keys,
             since: self.since,
             complexity: self.complexity,
+            cost: self.cost,
             summary: self.summary,
             usage: self.usage,
             tips: self.tips,
@@ -503,6 +508,17 @@ impl Command {
             summary: "Explains the subcommands.",
             ..Command::control(group).with(Rules::LOCAL.and(Special::Help))
         }
+    }
+
+    /// Whether a request may use keys that it does not declare. Plain forms of SORT and COPY do not.
+    #[inline]
+    pub fn needs_whole_keyspace(&self, args: Args<'_>) -> bool {
+        self.flags.has(Flags::WHOLE_KEYSPACE)
+            && match self.rules.touches {
+                Touches::KeysByPatterns => args.from(2).iter().any(|word| word.contains(&b'*')),
+                Touches::OptionalDatabase => (3..args.len()).any(|at| args.is(at, "DB")),
+                _ => true,
+            }
     }
 
     /// The subcommand that a request names, and its position.

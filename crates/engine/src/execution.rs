@@ -151,6 +151,19 @@ impl<'e, 'a> Execution<'e, 'a> {
         unit.copies = copies;
     }
 
+    /// Says whether the following calls of a transaction come from one of its scripts.
+    pub fn set_in_script(&mut self, in_script: bool) {
+        self.context.in_script = in_script;
+    }
+
+    /// Adds an encoded message that a transaction has published to its effects.
+    pub fn add_message(&mut self, bytes: &[u8]) {
+        let Some(unit) = &mut self.unit else {
+            unreachable!("{:?} journals each command at once", self.origin)
+        };
+        unit.add_message(bytes);
+    }
+
     /// Runs one data command and records what it did. An error is also written as the reply. Keys that can serve blocked
     /// clients may be added to `ready`.
     ///

@@ -154,6 +154,16 @@ impl<'b> Unit<'b> {
         }
     }
 
+    /// Adds an encoded message for the replicas, in its place among the effects.
+    pub fn add_message(&mut self, bytes: &[u8]) {
+        if self.count == 0 {
+            self.log.journal.append_stream_only(bytes);
+        } else {
+            self.add_for_replicas(bytes, None);
+            self.count += 1;
+        }
+    }
+
     #[cold]
     fn add_for_replicas(&mut self, bytes: &[u8], for_aof: Option<&[u8]>) {
         let (start, len) = (Offset(self.bytes.len() as u64), bytes.len() as u64);

@@ -1,5 +1,6 @@
 //! All commands by name: the data commands' rows and those of the server around them, found in one look-up.
 
+use larder_commands::cost::Cost;
 use larder_commands::rules::{Commit, Route, Special};
 use larder_commands::sharing::Shared;
 use larder_commands::{Access, Args, Command, Flags, Group, KeySpec, Run};
@@ -35,6 +36,8 @@ pub struct RegisteredCommand {
     pub is_exec: bool,
     /// Its value is a collection, which lies apart from its record.
     pub collection: bool,
+    /// How its time grows.
+    pub cost: Cost,
     /// Position in per-command statistics; those of its subcommands follow.
     number: usize,
 }
@@ -122,6 +125,7 @@ impl Registry {
             has_fast_path: command.rules.has(Special::FastPath),
             is_exec: command.rules.commit == Commit::Transaction,
             collection,
+            cost: Cost::of(command.cost, command.flags.has(Flags::FAST) || control.is_some()),
             number,
         })));
         self.numbers += 1 + command.subcommands.len();
@@ -154,6 +158,7 @@ impl Registry {
             access: command.keys.first().map(KeySpec::access).unwrap_or_default(),
             has_fast_path: false,
             is_simple: false,
+            cost: Cost::ARGUMENTS,
             ..*public
         })));
         self.entries.pop();

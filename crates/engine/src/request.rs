@@ -1,9 +1,10 @@
 //! A request, resolved once: its command, its keys with what is done to them, and where they lie. Locks, the journal, client
 //! tracking and whatever judges a request use this one result, so what was checked and what is touched cannot differ.
 
+use larder_commands::cost::Estimate;
 use larder_commands::{Access, Args, Flags};
-use larder_store::Keyspace;
 use larder_store::keyspace::Located;
+use larder_store::{Keyspace, View};
 use smallvec::SmallVec;
 
 use crate::Engine;
@@ -54,6 +55,32 @@ impl<'b> Request<'b> {
     #[inline]
     pub fn uses_values(&self) -> bool {
         (self.entry.command.row(self.args).rules.uses_values)(self.args)
+    }
+
+    /// Whether its time depends on what its keys hold.
+    #[inline]
+    pub fn depends_on_values(&self) -> bool {
+        self.args.len() >= self.entry.cost.words_min
+    }
+
+    /// Its whole cost, on a view that holds its slots.
+    #[inline]
+    pub fn estimate(&self, view: &View<'_>) -> Estimate {
+        let of_arguments = self.entry.cost.of_arguments(self.args);
+        match self.depends_on_values() {
+            true => of_arguments.plus(self.estimate_values(view)),
+            false => of_arguments,
+        }
+    }
+
+    /// The part of that cost which [depends on values](Self::depends_on_values).
+    #[inline(never)]
+    pub fn estimate_values(&self, view: &View<'_>) -> Estimate {
+        if !self.keys.is_empty() && !self.uses_values() {
+            return Estimate::default();
+        }
+        let stored = self.keys.iter().map(|key| view.contents(key.name, key.at));
+        self.entry.cost.of_values(self.args, stored)
     }
 
     /// The keys whose values must be in memory while it runs.

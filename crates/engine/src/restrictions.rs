@@ -39,6 +39,8 @@ pub enum Restriction {
     Tiered,
     /// An import has armed a guard, which has to see every write.
     ImportGuard,
+    /// Every request counts as long, for tests of the scheduler.
+    AllLong,
 }
 
 impl Restriction {

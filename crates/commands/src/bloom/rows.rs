@@ -3,6 +3,7 @@
 use super::copying::{load, loadchunk, scandump};
 use super::reports::{card, debug, info};
 use super::{add, exists, insert, madd, mexists, reserve};
+use crate::cost::{self, Cost};
 use crate::rules::Rules;
 use crate::sharing::Shared;
 use crate::support::READ_ONE;
@@ -25,6 +26,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: UPDATE,
         complexity: ONE,
+        cost: Some(Cost::ARGUMENTS),
         summary: "Adds an item to a Bloom filter, which is created if it is missing.",
         usage: "key item",
         ..Command::data(Group::Bloom, add, CHANGE)
@@ -74,6 +76,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: UPDATE,
         complexity: MANY,
+        cost: Some(Cost::ARGUMENTS),
         summary: "Adds items to a Bloom filter, which is created with these options if it is missing.",
         usage: "key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] [SEED seed] [TIGHTENING ratio] \
           [VALIDATESCALETO capacity] ITEMS item [item ...]",
@@ -85,6 +88,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: UPDATE,
         complexity: BYTES,
+        cost: Some(Cost::ARGUMENTS),
         summary: "Creates a Bloom filter from the form that Valkey writes into its AOF.",
         usage: "key dump",
         ..Command::data(Group::Bloom, load, CHANGE)
@@ -95,6 +99,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: UPDATE,
         complexity: BYTES,
+        cost: Some(Cost::ARGUMENTS),
         summary: "Restores a part of a Bloom filter that BF.SCANDUMP returned.",
         usage: "key iterator data",
         ..Command::data(Group::Bloom, loadchunk, CHANGE)
@@ -105,6 +110,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: UPDATE,
         complexity: MANY,
+        cost: Some(Cost::ARGUMENTS),
         summary: "Adds items to a Bloom filter, which is created if it is missing.",
         usage: "key item [item ...]",
         ..Command::data(Group::Bloom, madd, CHANGE)
@@ -125,6 +131,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: UPDATE,
         complexity: BYTES,
+        cost: Some(Cost::steps(|args| cost::magnitude(args, 3) / 200)),
         summary: "Creates an empty Bloom filter.",
         usage: "key error_rate capacity [EXPANSION expansion] [NONSCALING]",
         ..Command::data(Group::Bloom, reserve, CHANGE)
@@ -135,6 +142,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: BYTES,
+        cost: Some(Cost::WHOLE),
         summary: "The next part of a Bloom filter, for BF.LOADCHUNK.",
         usage: "key iterator",
         ..Command::data(Group::Bloom, scandump, Rules::READ)

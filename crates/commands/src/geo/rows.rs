@@ -1,5 +1,7 @@
 //! The rows of the commands on places.
 
+use crate::args::Args;
+use crate::cost::Cost;
 use crate::rules::Rules;
 use crate::support::READ_ONE;
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -17,6 +19,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW update")],
         since: "3.2.0",
         complexity: "O(log(N)) for each member",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Adds places or moves them.",
         usage: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
         ..Command::data(Group::Geo, super::geoadd, Rules::scores::<3>())
@@ -27,6 +30,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         since: "3.2.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Returns the distance of two places.",
         usage: "key member1 member2 [M | KM | FT | MI]",
         ..Command::data(Group::Geo, super::geodist, Rules::READ)
@@ -38,6 +42,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "3.2.0",
         complexity: "O(1) for each member",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Returns places as geohash texts.",
         usage: "key [member [member ...]]",
         ..Command::data(Group::Geo, super::geohash, Rules::READ)
@@ -49,6 +54,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "3.2.0",
         complexity: "O(1) for each member",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Returns the coordinates of places.",
         usage: "key [member [member ...]]",
         ..Command::data(Group::Geo, super::geopos, Rules::READ)
@@ -64,6 +70,7 @@ pub const COMMANDS: &[Command] = &[
         ],
         since: "3.2.0",
         complexity: AROUND,
+        cost: Some(Cost::unknown(area).rebuilding()),
         summary: "Finds the places within a distance of a point.",
         usage: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         ..Command::data(Group::Geo, super::georadius, Rules::REPLACE)
@@ -75,6 +82,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "3.2.10",
         complexity: AROUND,
+        cost: Some(Cost::unknown(area).rebuilding()),
         summary: "Finds the places within a distance of a point.",
         usage: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         ..Command::data(Group::Geo, super::georadius_ro, Rules::READ)
@@ -90,6 +98,7 @@ pub const COMMANDS: &[Command] = &[
         ],
         since: "3.2.0",
         complexity: AROUND,
+        cost: Some(Cost::unknown(area).rebuilding()),
         summary: "Finds the places within a distance of another.",
         usage: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         ..Command::data(Group::Geo, super::georadiusbymember, Rules::REPLACE)
@@ -101,6 +110,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "3.2.10",
         complexity: AROUND,
+        cost: Some(Cost::unknown(area).rebuilding()),
         summary: "Finds the places within a distance of another.",
         usage: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         ..Command::data(Group::Geo, super::georadiusbymember_ro, Rules::READ)
@@ -112,6 +122,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "6.2.0",
         complexity: AROUND,
+        cost: Some(Cost::unknown(area).rebuilding()),
         summary: "Finds the places within a circle or box.",
         usage: "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         ..Command::data(Group::Geo, super::geosearch, Rules::READ)
@@ -123,8 +134,15 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "OW update"), KeySpec::one(2, "RO access")],
         since: "6.2.0",
         complexity: AROUND,
+        cost: Some(Cost::unknown(area).rebuilding()),
         summary: "Stores what GEOSEARCH finds.",
         usage: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         ..Command::data(Group::Geo, super::geosearchstore, Rules::REPLACE)
     },
 ];
+
+/// The radius or height of a search, with its unit.
+fn area<'b>(args: Args<'b>) -> &'b [&'b [u8]] {
+    let is_unit = |at: &usize| ["M", "KM", "MI", "FT"].iter().any(|unit| args.is(*at, unit));
+    (4..args.len()).find(is_unit).map_or(&[], |at| args.span(at - 1, 2))
+}

@@ -1,5 +1,6 @@
 //! The rows of the hashes' commands.
 
+use crate::cost::Cost;
 use crate::rules::Rules;
 use crate::sharing::{Kind, Role, Rule};
 use crate::support::{READ_ONE, UNORDERED, UNSTEADY};
@@ -244,6 +245,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "6.2.0",
         complexity: "O(N) with N = number of fields returned",
+        cost: Some(Cost::COUNT.rebuilding()),
         summary: "Returns fields drawn at random.",
         usage: "key [count [WITHVALUES]]",
         tips: UNSTEADY,
@@ -256,6 +258,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for the whole iteration",
+        cost: Some(Cost::COUNT_OPTION),
         summary: "Walks over fields and values step by step.",
         usage: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         tips: UNSTEADY,

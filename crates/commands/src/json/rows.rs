@@ -1,6 +1,7 @@
 //! The rows of the JSON commands. Their first versions are those of RedisJSON.
 
 use super::{reading, updating, writing};
+use crate::cost::Cost;
 use crate::rules::{Merge, Route, Rules};
 use crate::sharing::Shared;
 use crate::support::READ_ONE;
@@ -15,6 +16,7 @@ const CHANGE: &[KeySpec] = &[KeySpec::one(1, "RW access update")];
 const STORE: Rules = Rules::write(Shared::Document);
 /// Changes a document that exists.
 const EDIT: Rules = STORE.if_present();
+const BY_PATH: Cost = Cost::unknown(|args| args.span(2, 1)).parsing();
 const SIZE: &str = "O(N) with N = size of the document, or of the visited parts of a large one";
 
 /// The rows of this family.
@@ -25,6 +27,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Appends values to the arrays that match.",
         usage: "key path value [value ...]",
         ..Command::data(Group::Json, updating::arrappend, EDIT)
@@ -35,6 +38,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the first position of a value in each array that matches.",
         usage: "key path value [start [stop]]",
         ..Command::data(Group::Json, reading::arrindex, Rules::READ)
@@ -45,6 +49,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Inserts values into the arrays that match.",
         usage: "key path index value [value ...]",
         ..Command::data(Group::Json, updating::arrinsert, EDIT)
@@ -55,6 +60,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the length of each array that matches.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::arrlen, Rules::READ)
@@ -65,6 +71,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Removes and returns one element of each array that matches.",
         usage: "key [path [index]]",
         ..Command::data(Group::Json, updating::arrpop, EDIT)
@@ -75,6 +82,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Keeps only a range of each array that matches.",
         usage: "key path start stop",
         ..Command::data(Group::Json, updating::arrtrim, EDIT)
@@ -86,6 +94,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         since: "2.0.0",
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Empties the arrays and objects that match, and sets the numbers to 0.",
         usage: "key [path]",
         ..Command::data(Group::Json, writing::clear, EDIT)
@@ -96,6 +105,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: &[KeySpec::one(2, "RO access")],
         complexity: SIZE,
+        cost: Some(Cost::unknown(|args| args.from(args.len() - 1))),
         summary: "Returns the size of each value that matches.",
         usage: "MEMORY key [path]",
         ..Command::data(Group::Json, reading::debug, Rules::READ)
@@ -106,6 +116,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Deletes the values that match. Deleting the root deletes the key.",
         usage: "key [path]",
         ..Command::data(Group::Json, writing::del, EDIT)
@@ -116,6 +127,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Is another name of JSON.DEL.",
         usage: "key [path]",
         ..Command::data(Group::Json, writing::del, EDIT)
@@ -126,6 +138,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(Cost::unknown(|args| args.from(2))),
         summary: "Returns the values that match, as JSON text.",
         usage: "key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]",
         ..Command::data(Group::Json, reading::get, Rules::READ)
@@ -137,6 +150,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         since: "2.6.0",
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Applies a merge patch to the values that match.",
         usage: "key path value",
         ..Command::data(Group::Json, writing::merge, STORE)
@@ -147,6 +161,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: &[KeySpec::range(1, -2, 1, "RO access")],
         complexity: SIZE,
+        cost: Some(Cost::unknown(|args| args.from(args.len() - 1))),
         summary: "Returns the values that match in several documents.",
         usage: "key [key ...] path",
         ..Command::data(
@@ -162,6 +177,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -1, 3, "RW access update")],
         since: "2.6.0",
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Sets values in several documents at once.",
         usage: "key path value [key path value ...]",
         ..Command::data(Group::Json, writing::mset, STORE.route(Route::Split(Merge::AllSucceeded)))
@@ -172,6 +188,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Adds to the numbers that match.",
         usage: "key path value",
         ..Command::data(Group::Json, updating::numincrby, EDIT)
@@ -182,6 +199,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Multiplies the numbers that match.",
         usage: "key path value",
         ..Command::data(Group::Json, updating::nummultby, EDIT)
@@ -192,6 +210,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Raises the numbers that match to a power.",
         usage: "key path value",
         ..Command::data(Group::Json, updating::numpowby, EDIT)
@@ -202,6 +221,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the member names of each object that matches.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::objkeys, Rules::READ)
@@ -212,6 +232,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the number of members of each object that matches.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::objlen, Rules::READ)
@@ -222,6 +243,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the values that match, as nested replies.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::resp, Rules::READ)
@@ -232,6 +254,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Sets a document, replaces the values that match, or adds a member.",
         usage: "key path value [NX | XX]",
         ..Command::data(
@@ -246,6 +269,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: CHANGE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Appends to the strings that match.",
         usage: "key [path] value",
         ..Command::data(Group::Json, updating::strappend, EDIT)
@@ -256,6 +280,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the length in bytes of each string that matches.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::strlen, Rules::READ)
@@ -267,6 +292,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         since: "2.0.0",
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Inverts the booleans that match.",
         usage: "key path",
         ..Command::data(Group::Json, updating::toggle, EDIT)
@@ -277,6 +303,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: SIZE,
+        cost: Some(BY_PATH),
         summary: "Returns the type of each value that matches.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::kind, Rules::READ)

@@ -8,6 +8,7 @@ use larder_store::{Kind, Typed};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::Cost;
 use crate::error::CommandError;
 use crate::pops::take_first;
 use crate::rules::Rules;
@@ -35,10 +36,18 @@ const WAITING: Command = Command {
 
 /// The rows, each with the command that it stands for.
 pub const COMMANDS: &[(Command, &str)] = &[
-    (Command { name: "blpop.take", ..TAKING }, "blpop"),
-    (Command { name: "brpop.take", run: crate::Run::Data(take_last), ..TAKING }, "brpop"),
-    (Command { name: "blpop.wait", ..WAITING }, "blpop"),
-    (Command { name: "brpop.wait", ..WAITING }, "brpop"),
+    (Command { name: "blpop.take", cost: Some(Cost::ARGUMENTS), ..TAKING }, "blpop"),
+    (
+        Command {
+            name: "brpop.take",
+            run: crate::Run::Data(take_last),
+            cost: Some(Cost::ARGUMENTS),
+            ..TAKING
+        },
+        "brpop",
+    ),
+    (Command { name: "blpop.wait", cost: Some(Cost::ARGUMENTS), ..WAITING }, "blpop"),
+    (Command { name: "brpop.wait", cost: Some(Cost::ARGUMENTS), ..WAITING }, "brpop"),
 ];
 
 fn take_last(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

@@ -2,6 +2,7 @@
 
 use larder_store::value::List;
 
+use crate::cost::{self, Cost};
 use crate::pops;
 use crate::rules::{Forwarding, Rules, TimeoutForm, Undo};
 use crate::support::READ_ONE;
@@ -23,6 +24,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW.or(WAIT),
         keys: MOVE,
         since: "6.2.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Moves an element between the ends of two lists and returns it; waits if there is none.",
         usage: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         ..Command::data(Group::List, super::blmove, Rules::SEQUENCE.waits(TimeoutForm::Last))
@@ -34,6 +36,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::numkeys(2, "RW access delete")],
         since: "7.0.0",
         complexity: "O(N+M) with N = number of keys and M = number of elements returned",
+        cost: Some(Cost::COUNT_OPTION),
         summary: "Takes elements from the first list that has any; waits if none has.",
         usage: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         ..Command::data(
@@ -49,6 +52,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -2, 1, "RW access delete")],
         since: "2.0.0",
         complexity: "O(N) with N = number of keys",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Takes the first element of the first list that has any; waits if none has.",
         usage: "key [key ...] timeout",
         ..Command::data(
@@ -64,6 +68,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -2, 1, "RW access delete")],
         since: "2.0.0",
         complexity: "O(N) with N = number of keys",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Takes the last element of the first list that has any; waits if none has.",
         usage: "key [key ...] timeout",
         ..Command::data(
@@ -78,6 +83,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW.or(WAIT),
         keys: MOVE,
         since: "2.2.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Moves the last element of a list to the front of another; waits if there is none.",
         usage: "source destination timeout",
         ..Command::data(Group::List, super::brpoplpush, Rules::SEQUENCE.waits(TimeoutForm::Last))
@@ -88,6 +94,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: "O(N) with N = distance from the nearer end",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Returns the element at an index.",
         usage: "key index",
         ..Command::data(Group::List, super::lindex, Rules::READ)
@@ -99,6 +106,7 @@ pub const COMMANDS: &[Command] = &[
         keys: INSERT,
         since: "2.2.0",
         complexity: "O(N) with N = elements before the pivot",
+        cost: Some(Cost::part(|_, list| list.size() / 8)),
         summary: "Inserts an element beside another.",
         usage: "key <BEFORE | AFTER> pivot element",
         ..Command::data(Group::List, super::linsert, Rules::SEQUENCE)
@@ -118,6 +126,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: MOVE,
         since: "6.2.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Moves an element between the ends of two lists and returns it.",
         usage: "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         ..Command::data(Group::List, super::lmove, Rules::SEQUENCE)
@@ -129,6 +138,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::numkeys(1, "RW access delete")],
         since: "7.0.0",
         complexity: "O(N+M) with N = number of keys and M = number of elements returned",
+        cost: Some(Cost::COUNT_OPTION),
         summary: "Takes elements from the first list that has any.",
         usage: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         ..Command::data(Group::List, pops::pop_many::<List>, Rules::SEQUENCE)
@@ -139,6 +149,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE.or(Flags::FAST),
         keys: POP,
         complexity: "O(N) with N = elements returned",
+        cost: Some(Cost::COUNT),
         summary: "Takes elements from the front of a list.",
         usage: "key [count]",
         ..Command::data(Group::List, super::lpop, Rules::SEQUENCE)
@@ -150,6 +161,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "6.0.6",
         complexity: "O(N) with N = length of the list",
+        cost: Some(Cost::part(|_, list| list.size() / 8)),
         summary: "Finds the indexes of elements equal to one.",
         usage: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
         ..Command::data(Group::List, super::lpos, Rules::READ)
@@ -181,6 +193,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: "O(S+N) with S = distance from the nearer end and N = elements returned",
+        cost: Some(Cost::RANGE),
         summary: "Returns the elements between two indexes.",
         usage: "key start stop",
         ..Command::data(Group::List, super::lrange, Rules::READ)
@@ -191,6 +204,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: &[KeySpec::one(1, "RW delete")],
         complexity: "O(N+M) with N = length of the list and M = elements removed",
+        cost: Some(Cost::part(|_, list| list.size() / 8)),
         summary: "Removes elements equal to one.",
         usage: "key count element",
         ..Command::data(Group::List, super::lrem, Rules::SEQUENCE)
@@ -201,6 +215,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: &[KeySpec::one(1, "RW update")],
         complexity: "O(N) with N = distance from the nearer end",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Replaces the element at an index.",
         usage: "key index element",
         ..Command::data(Group::List, super::lset, Rules::SEQUENCE)
@@ -211,6 +226,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: &[KeySpec::one(1, "RW delete")],
         complexity: "O(N) with N = elements removed",
+        cost: Some(Cost::part(|args, list| (list.size() - cost::range(args, list)) / 64)),
         summary: "Removes the elements outside of two indexes.",
         usage: "key start stop",
         ..Command::data(Group::List, super::ltrim, Rules::SEQUENCE)
@@ -221,6 +237,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE.or(Flags::FAST),
         keys: POP,
         complexity: "O(N) with N = elements returned",
+        cost: Some(Cost::COUNT),
         summary: "Takes elements from the end of a list.",
         usage: "key [count]",
         ..Command::data(Group::List, super::rpop, Rules::SEQUENCE)
@@ -231,6 +248,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: MOVE,
         since: "1.2.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Moves the last element of a list to the front of another.",
         usage: "source destination",
         ..Command::data(Group::List, super::rpoplpush, Rules::SEQUENCE)

@@ -1,6 +1,7 @@
 //! The rows of the sets' commands.
 
 use super::combine;
+use crate::cost::Cost;
 use crate::rules::{Algebra, How, Operation, Rules};
 use crate::sharing::Kind;
 use crate::support::{READ_ONE, UNORDERED, UNSTEADY};
@@ -42,6 +43,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ALL,
         complexity: ALL,
+        cost: Some(Cost::DIFFERENCE),
         summary: "Returns the members of the first set that are in none of the others.",
         usage: "key [key ...]",
         tips: UNORDERED,
@@ -57,6 +59,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: STORE,
         complexity: ALL,
+        cost: Some(Cost::DIFFERENCE.storing()),
         summary: "Stores what SDIFF returns.",
         usage: "destination key [key ...]",
         ..Command::data(Group::Set, combine::sdiffstore, Rules::REPLACE)
@@ -67,6 +70,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ALL,
         complexity: MEET,
+        cost: Some(Cost::INTERSECTION),
         summary: "Returns the members that are in all of the sets.",
         usage: "key [key ...]",
         tips: UNORDERED,
@@ -83,6 +87,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::numkeys(1, "RO access")],
         since: "7.0.0",
         complexity: MEET,
+        cost: Some(Cost::INTERSECTION),
         summary: "Counts the members that are in all of the sets.",
         usage: "numkeys key [key ...] [LIMIT limit]",
         ..Command::data(
@@ -97,6 +102,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: STORE,
         complexity: MEET,
+        cost: Some(Cost::INTERSECTION.storing()),
         summary: "Stores what SINTER returns.",
         usage: "destination key [key ...]",
         ..Command::data(Group::Set, combine::sinterstore, Rules::REPLACE)
@@ -147,6 +153,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_WRITE,
         keys: &[KeySpec::one(1, "RW access delete")],
         complexity: "O(N) with N = members returned",
+        cost: Some(Cost::COUNT.rebuilding()),
         summary: "Takes random members out and returns them.",
         usage: "key [count]",
         tips: UNSTEADY,
@@ -158,6 +165,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: "O(N) with N = members returned",
+        cost: Some(Cost::COUNT.rebuilding()),
         summary: "Returns members drawn at random.",
         usage: "key [count]",
         tips: UNSTEADY,
@@ -180,6 +188,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for the whole iteration",
+        cost: Some(Cost::COUNT_OPTION),
         summary: "Walks over members step by step.",
         usage: "key cursor [MATCH pattern] [COUNT count]",
         tips: UNSTEADY,
@@ -191,6 +200,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ALL,
         complexity: ALL,
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Returns the members that are in any of the sets.",
         usage: "key [key ...]",
         tips: UNORDERED,
@@ -206,6 +216,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: STORE,
         complexity: ALL,
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Stores what SUNION returns.",
         usage: "destination key [key ...]",
         ..Command::data(Group::Set, combine::sunionstore, Rules::REPLACE)

@@ -4,11 +4,13 @@ use std::ops::{Bound, Range};
 
 use larder_base::number;
 use larder_store::value::{SortedSet, Text};
-use larder_store::{Deadline, EventClass, Value};
+use larder_store::view::Stored;
+use larder_store::{Deadline, EventClass, Value, ValueRef};
 
 use super::pair;
 use crate::args::Args;
 use crate::context::{Context, Outcome};
+use crate::cost::{COUNTED_MAX, Operand};
 use crate::error::CommandError;
 use crate::support::{bulk, rank_range};
 
@@ -184,6 +186,29 @@ const LIMIT_NEEDS_BY: &str = "ERR syntax error, LIMIT is only supported in combi
                               either BYSCORE or BYLEX";
 const NO_SCORES_BY_LEX: &str =
     "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
+
+/// At most how many members a request selects whose range begins at position `AT`.
+pub(super) fn selected<const AT: usize>(args: Args<'_>, value: Operand<'_>) -> usize {
+    count_selected(Query::parse(args, AT, None, false), value)
+}
+
+/// The same for the commands whose name says that the range is one of scores.
+pub(super) fn selected_by_score<const REVERSE: bool>(args: Args<'_>, value: Operand<'_>) -> usize {
+    count_selected(Query::parse(args, 2, Some((By::Score, REVERSE)), false), value)
+}
+
+/// The same for a range of members.
+pub(super) fn selected_by_lex<const REVERSE: bool>(args: Args<'_>, value: Operand<'_>) -> usize {
+    count_selected(Query::parse(args, 2, Some((By::Lex, REVERSE)), false), value)
+}
+
+fn count_selected(query: Result<Query<'_>, CommandError>, value: Operand<'_>) -> usize {
+    let (Ok(query), Stored::Value(ValueRef::SortedSet(sorted))) = (query, value.stored) else {
+        return 0;
+    };
+    let limit = query.limit.and_then(|(_, count)| usize::try_from(count).ok());
+    limit.filter(|count| *count < COUNTED_MAX).unwrap_or_else(|| query.ranks(sorted).len())
+}
 
 fn fixed(
     ctx: &mut Context<'_>,

@@ -3,6 +3,7 @@
 use larder_store::value::SortedSet;
 
 use super::{combine, ranges};
+use crate::cost::Cost;
 use crate::pops;
 use crate::rules::{Algebra, How, Operation, Rules, TimeoutForm, Undo};
 use crate::sharing::{Kind, Rule};
@@ -40,6 +41,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::numkeys(2, "RW access delete")],
         since: "7.0.0",
         complexity: MPOP,
+        cost: Some(Cost::COUNT_OPTION.rebuilding()),
         summary: "Takes members from an end of the first sorted set that has any; waits if none has.",
         usage: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
         ..Command::data(
@@ -117,6 +119,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_MANY,
         since: "6.2.0",
         complexity: DIFF,
+        cost: Some(Cost::DIFFERENCE),
         summary: "Returns the members of the first sorted set that are in none of the others.",
         usage: "numkeys key [key ...] [WITHSCORES]",
         ..Command::data(
@@ -132,6 +135,7 @@ pub const COMMANDS: &[Command] = &[
         keys: STORE_MANY,
         since: "6.2.0",
         complexity: DIFF,
+        cost: Some(Cost::DIFFERENCE.storing()),
         summary: "Stores what ZDIFF returns.",
         usage: "destination numkeys key [key ...]",
         ..Command::data(Group::SortedSet, combine::zdiffstore, Rules::REPLACE)
@@ -154,6 +158,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_MANY,
         since: "6.2.0",
         complexity: MEET,
+        cost: Some(Cost::INTERSECTION),
         summary: "Returns the members that are in all of the sorted sets.",
         usage: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         ..Command::data(
@@ -169,6 +174,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_MANY,
         since: "7.0.0",
         complexity: "O(N*K) with N = members of the smallest and K = number of sorted sets",
+        cost: Some(Cost::INTERSECTION),
         summary: "Counts the members that are in all of the sorted sets.",
         usage: "numkeys key [key ...] [LIMIT limit]",
         ..Command::data(
@@ -184,6 +190,7 @@ pub const COMMANDS: &[Command] = &[
         keys: STORE_MANY,
         since: "2.0.0",
         complexity: MEET,
+        cost: Some(Cost::INTERSECTION.storing()),
         summary: "Stores what ZINTER returns.",
         usage: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         ..Command::data(Group::SortedSet, combine::zinterstore, Rules::REPLACE)
@@ -206,6 +213,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::numkeys(1, "RW access delete")],
         since: "7.0.0",
         complexity: MPOP,
+        cost: Some(Cost::COUNT_OPTION.rebuilding()),
         summary: "Takes members from an end of the first sorted set that has any.",
         usage: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
         ..Command::data(Group::SortedSet, pops::pop_many::<SortedSet>, Rules::pop(Kind::SortedSet))
@@ -228,6 +236,7 @@ pub const COMMANDS: &[Command] = &[
         keys: POP,
         since: "5.0.0",
         complexity: "O(log(N)*M) with M = members returned",
+        cost: Some(Cost::COUNT.rebuilding()),
         summary: "Takes the members with the highest scores.",
         usage: "key [count]",
         ..Command::data(Group::SortedSet, super::zpopmax, Rules::pop(Kind::SortedSet))
@@ -239,6 +248,7 @@ pub const COMMANDS: &[Command] = &[
         keys: POP,
         since: "5.0.0",
         complexity: "O(log(N)*M) with M = members returned",
+        cost: Some(Cost::COUNT.rebuilding()),
         summary: "Takes the members with the lowest scores.",
         usage: "key [count]",
         ..Command::data(Group::SortedSet, super::zpopmin, Rules::pop(Kind::SortedSet))
@@ -250,6 +260,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "6.2.0",
         complexity: "O(N) with N = members returned",
+        cost: Some(Cost::COUNT.rebuilding()),
         summary: "Returns members drawn at random.",
         usage: "key [count [WITHSCORES]]",
         tips: UNSTEADY,
@@ -262,6 +273,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "1.2.0",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected::<2>)),
         summary: "Returns the members of a range of ranks, scores or texts.",
         usage: "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         ..Command::data(Group::SortedSet, ranges::zrange, Rules::READ)
@@ -273,6 +285,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.9",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected_by_lex::<false>)),
         summary: "Returns the members between two texts.",
         usage: "key min max [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangebylex, Rules::READ)
@@ -284,6 +297,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "1.0.5",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected_by_score::<false>)),
         summary: "Returns the members with scores between two.",
         usage: "key min max [WITHSCORES] [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangebyscore, Rules::READ)
@@ -295,6 +309,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "OW update"), KeySpec::one(2, "RO access")],
         since: "6.2.0",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected::<3>).rebuilding().storing()),
         summary: "Stores what ZRANGE returns.",
         usage: "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangestore, Rules::REPLACE)
@@ -328,6 +343,7 @@ pub const COMMANDS: &[Command] = &[
         keys: REMOVE,
         since: "2.8.9",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected_by_lex::<false>).rebuilding()),
         summary: "Removes the members between two texts.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zremrangebylex, Rules::pop(Kind::SortedSet))
@@ -339,6 +355,7 @@ pub const COMMANDS: &[Command] = &[
         keys: REMOVE,
         since: "2.0.0",
         complexity: RANGE,
+        cost: Some(Cost::RANGE.rebuilding()),
         summary: "Removes the members of a range of ranks.",
         usage: "key start stop",
         ..Command::data(Group::SortedSet, ranges::zremrangebyrank, Rules::pop(Kind::SortedSet))
@@ -350,6 +367,7 @@ pub const COMMANDS: &[Command] = &[
         keys: REMOVE,
         since: "1.2.0",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected_by_score::<false>).rebuilding()),
         summary: "Removes the members with scores between two.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zremrangebyscore, Rules::pop(Kind::SortedSet))
@@ -361,6 +379,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "1.2.0",
         complexity: RANGE,
+        cost: Some(Cost::RANGE),
         summary: "Returns the members of a range of ranks, counted from the highest score.",
         usage: "key start stop [WITHSCORES]",
         ..Command::data(Group::SortedSet, ranges::zrevrange, Rules::READ)
@@ -372,6 +391,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.9",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected_by_lex::<true>)),
         summary: "Returns the members between two texts, the greatest first.",
         usage: "key max min [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrevrangebylex, Rules::READ)
@@ -383,6 +403,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.2.0",
         complexity: RANGE,
+        cost: Some(Cost::part(ranges::selected_by_score::<true>)),
         summary: "Returns the members with scores between two, the highest first.",
         usage: "key max min [WITHSCORES] [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrevrangebyscore, Rules::READ)
@@ -405,6 +426,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for the whole iteration",
+        cost: Some(Cost::COUNT_OPTION),
         summary: "Walks over members and scores step by step.",
         usage: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         tips: UNSTEADY,
@@ -427,6 +449,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_MANY,
         since: "6.2.0",
         complexity: ALL,
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Returns the members that are in any of the sorted sets.",
         usage: "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>] [WITHSCORES]",
         ..Command::data(
@@ -442,6 +465,7 @@ pub const COMMANDS: &[Command] = &[
         keys: STORE_MANY,
         since: "2.0.0",
         complexity: ALL,
+        cost: Some(Cost::WHOLE.rebuilding()),
         summary: "Stores what ZUNION returns.",
         usage: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         ..Command::data(Group::SortedSet, combine::zunionstore, Rules::REPLACE)

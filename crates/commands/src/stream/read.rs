@@ -1,13 +1,15 @@
 //! XREAD and XREADGROUP: entries after an id, from several streams at once, with or without a consumer group.
 
 use larder_store::value::stream::{Pending, Stream, StreamId};
-use larder_store::{Kind, WrongType};
+use larder_store::view::Stored;
+use larder_store::{Kind, ValueRef, WrongType};
 use smallvec::SmallVec;
 
 use super::claims::Claim;
 use super::{CLASS, ids, write_entries, write_entry, write_id};
 use crate::args::Args;
 use crate::context::{Context, Outcome, Wait};
+use crate::cost::{COUNTED_MAX, Operand};
 use crate::error::CommandError;
 
 /// The options before the keys.
@@ -162,6 +164,23 @@ impl<'a> Reading<'a> {
             _ => stream.range(start, StreamId::MAX).nth(taken).is_some(),
         })
     }
+}
+
+/// About how many entries a request reads from one of its streams.
+pub(super) fn selected<const GROUPED: bool>(args: Args<'_>, value: Operand<'_>) -> usize {
+    let (Ok(reading), Stored::Value(ValueRef::Stream(stream))) =
+        (Reading::parse(args, GROUPED), value.stored)
+    else {
+        return 0;
+    };
+    if let Some(count @ ..COUNTED_MAX) = reading.count {
+        return count;
+    }
+    let start = match (args.at(reading.keys_at + reading.keys + value.index), reading.reader) {
+        (b">", Some((group, _))) => stream.group(group).map(|group| group.last_id),
+        (id, _) => ids::parse(id, 0).ok(),
+    };
+    start.map_or(0, |start| super::count_between(value, start, StreamId::MAX))
 }
 
 pub(super) fn xread(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

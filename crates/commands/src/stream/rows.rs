@@ -3,6 +3,7 @@
 use super::deletion::{xackdel, xdelex};
 use super::idempotence::{xcfgset, xidmprecord};
 use super::{claims, groups, info, read, xadd, xdel, xlen, xrange, xrevrange, xsetid, xtrim};
+use crate::cost::Cost;
 use crate::rules::{Rules, TimeoutForm};
 use crate::support::READ_ONE;
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
@@ -65,6 +66,7 @@ pub const COMMANDS: &[Command] = &[
         keys: DELETE,
         since: "6.2.0",
         complexity: "O(N) where N is the count",
+        cost: Some(Cost::COUNT_OPTION.rebuilding()),
         summary: "Takes over entries that have been pending for long, a part at a time.",
         usage: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         tips: UNSTEADY,
@@ -121,6 +123,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE.or(Flags::NESTED),
         since: "5.0.0",
         complexity: "depends on the subcommand",
+        cost: Some(Cost::unknown(|args| args.span(1, 1))),
         summary: "Container of commands that change groups of consumers.",
         subcommands: XGROUP,
         ..Command::data(STREAM, groups::xgroup, Rules::SEQUENCE)
@@ -141,6 +144,7 @@ pub const COMMANDS: &[Command] = &[
         arity: -2,
         since: "5.0.0",
         complexity: "depends on the subcommand",
+        cost: Some(Cost::unknown(|args| args.span(1, 1))),
         summary: "Container of commands that look into streams.",
         subcommands: XINFO,
         ..Command::data(STREAM, info::xinfo, Rules::LOCAL)
@@ -173,6 +177,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
+        cost: Some(Cost::unknown(|args| args.from(3))),
         summary: "Shows what was delivered to a group and not acknowledged.",
         usage: "key group [[IDLE min-idle-time] start end count [consumer]]",
         tips: UNSTEADY,
@@ -185,6 +190,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
+        cost: Some(Cost::part(super::selected::<2, 3>).rebuilding()),
         summary: "Answers the entries between two ids.",
         usage: "key start end [COUNT count]",
         ..Command::data(STREAM, xrange, Rules::READ)
@@ -196,6 +202,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[streams(1)],
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
+        cost: Some(Cost::part(super::read::selected::<false>).rebuilding()),
         summary: "Answers the entries behind an id of each stream, and may wait for them.",
         usage: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
         ..Command::data(STREAM, read::xread, Rules::READ.waits(TimeoutForm::Block))
@@ -207,6 +214,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[streams(4)],
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
+        cost: Some(Cost::part(super::read::selected::<true>).rebuilding()),
         summary: "Delivers entries to a consumer of a group, new ones or again those pending for it.",
         usage: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
         ..Command::data(STREAM, read::xreadgroup, Rules::SEQUENCE.waits(TimeoutForm::Block))
@@ -218,6 +226,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
+        cost: Some(Cost::part(super::selected::<3, 2>).rebuilding()),
         summary: "Answers the entries between two ids, the latest first.",
         usage: "key end start [COUNT count]",
         ..Command::data(STREAM, xrevrange, Rules::READ)
@@ -239,6 +248,7 @@ pub const COMMANDS: &[Command] = &[
         keys: DELETE,
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries that go",
+        cost: Some(Cost::unknown(|args| args.from(2))),
         summary: "Deletes the oldest entries.",
         usage: "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         tips: UNSTEADY,

@@ -4,6 +4,7 @@ use super::comparison::compares;
 use super::increx::increments_by_float;
 use crate::access::Access;
 use crate::args::Args;
+use crate::cost::{self, Cost};
 use crate::rules::{Merge, Route, Rules, Special, Touches};
 use crate::sharing::{Rule, Shared};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
@@ -86,6 +87,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW delete variable_flags")],
         since: "8.4.0",
         complexity: "O(N) where N is the length of the value",
+        cost: Some(Cost::WHOLE),
         summary: "Deletes a key, if wanted only when its string or that string's digest meets a condition.",
         usage: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         ..Command::data(
@@ -111,6 +113,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ACCESS,
         since: "8.4.0",
         complexity: "O(N) where N is the length of the value",
+        cost: Some(Cost::WHOLE),
         summary: "Returns the XXH3 hash of the string at a key, for use with IFDEQ and IFDNE.",
         usage: "key",
         ..Command::data(Group::String, super::comparison::digest, Rules::READ)
@@ -120,6 +123,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: READ_FAST,
         keys: ACCESS,
+        cost: Some(Cost::WHOLE),
         summary: "Answers the string at a key.",
         usage: "key",
         ..Command::data(Group::String, super::get, Rules::READ.and(Special::FastPath))
@@ -130,6 +134,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST,
         keys: &[KeySpec::one(1, "RW access delete")],
         since: "6.2.0",
+        cost: Some(Cost::WHOLE),
         summary: "Answers the string at a key and deletes the key.",
         usage: "key",
         ..Command::data(Group::String, super::getdel, Rules::DELETE)
@@ -140,6 +145,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST,
         keys: UPDATE,
         since: "6.2.0",
+        cost: Some(Cost::WHOLE),
         summary: "Answers the string at a key and changes when the key expires.",
         usage: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                 PXAT unix-time-milliseconds | PERSIST]",
@@ -152,6 +158,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ACCESS,
         since: "2.4.0",
         complexity: "O(N) where N is the length of the answer",
+        cost: Some(Cost::RANGE),
         summary: "Answers a part of the string at a key.",
         usage: "key start end",
         ..Command::data(Group::String, super::getrange, Rules::READ)
@@ -161,6 +168,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: GROW_FAST,
         keys: UPDATE,
+        cost: Some(Cost::WHOLE),
         summary: "Sets a key to a string and answers the one it held before.",
         usage: "key value",
         ..Command::data(Group::String, super::getset, Rules::REPLACE)
@@ -209,6 +217,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: &[KeySpec::range(1, -1, 1, "RO access")],
         complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::WHOLE),
         summary: "Answers the strings at several keys, null where there is none.",
         usage: "key [key ...]",
         tips: &["request_policy:multi_shard"],
@@ -225,6 +234,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -1, 2, "OW update")],
         since: "1.0.1",
         complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Sets several keys to strings, all at once.",
         usage: "key value [key value ...]",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
@@ -245,6 +255,7 @@ pub const COMMANDS: &[Command] = &[
         }],
         since: "9.1.0",
         complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Sets several keys at once, on a condition and with one time to expire.",
         usage: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
@@ -257,6 +268,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -1, 2, "OW insert")],
         since: "1.0.1",
         complexity: "O(N) where N is the number of keys",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Sets several keys to strings if none of them exists.",
         usage: "key value [key value ...]",
         ..Command::data(Group::String, super::msetnx, Rules::REPLACE.without_values())
@@ -267,6 +279,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: OVERWRITE,
         since: "2.6.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Sets a key to a string that expires after some milliseconds.",
         usage: "key milliseconds value",
         ..Command::data(Group::String, super::psetex, Rules::REPLACE.without_values())
@@ -276,6 +289,7 @@ pub const COMMANDS: &[Command] = &[
         arity: -3,
         flags: GROW,
         keys: &[KeySpec::one(1, "RW access update variable_flags")],
+        cost: Some(Cost::WHOLE.with_words(4)),
         summary: "Sets a key to a string, whatever it held, on conditions if wanted.",
         usage: "key value [NX | XX | IFEQ comparison-value | IFNE comparison-value | \
                 IFDEQ digest | IFDNE digest] [GET] [EX seconds | \
@@ -288,6 +302,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: OVERWRITE,
         since: "2.0.0",
+        cost: Some(Cost::ARGUMENTS),
         summary: "Sets a key to a string that expires after some seconds.",
         usage: "key seconds value",
         ..Command::data(Group::String, super::setex, Rules::REPLACE.without_values())
@@ -308,6 +323,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW update")],
         since: "2.2.0",
         complexity: "O(N) where N is the length of the value",
+        cost: Some(Cost::growth(|args| cost::magnitude(args, 2))),
         summary: "Overwrites a part of the string at a key, filling gaps with zero bytes.",
         usage: "key offset value",
         ..Command::data(Group::String, super::setrange, Rules::REPLACE)
@@ -328,6 +344,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: ACCESS,
         complexity: "O(N) where N is the length of the answer",
+        cost: Some(Cost::RANGE),
         summary: "The old name of GETRANGE.",
         usage: "key start end",
         ..Command::data(Group::String, super::getrange, Rules::READ)
