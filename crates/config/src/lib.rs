@@ -25,7 +25,7 @@ pub use options::{Change, Kind, OptionId, Row, Support};
 pub use typed::{Config, SetError};
 pub use values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, KeyspaceEvents,
-    LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, OomScoreAdj, OutputLimit,
-    OutputLimits, Permission, PubsubDefault, Secret, StoredSettings, Supervision, TlsAuthClients,
-    TlsUser, ValueCompression,
+    LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload, OomScoreAdj,
+    OutputLimit, OutputLimits, Permission, PubsubDefault, Secret, StoredSettings, Supervision,
+    TlsAuthClients, TlsUser, ValueCompression,
 };

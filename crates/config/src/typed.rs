@@ -11,9 +11,9 @@ use super::split::split_words;
 use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
-    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, OomScoreAdj,
-    OutputLimits, Permission, PubsubDefault, Reason, Secret, StoredSettings, Supervision,
-    TlsAuthClients, TlsUser, Value, ValueCompression, parse,
+    KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload,
+    OomScoreAdj, OutputLimits, Permission, PubsubDefault, Reason, Secret, StoredSettings,
+    Supervision, TlsAuthClients, TlsUser, Value, ValueCompression, parse,
 };
 
 macro_rules! config {
@@ -273,6 +273,8 @@ config! {
     extended_redis_compatibility: bool = "extended-redis-compatibility",
     /// Threads; 0 = one for each core.
     workers: usize = "workers",
+    /// Which requests run apart from the event loops.
+    offload_long_requests: Offload = "offload-long-requests",
     /// Whether connections are spread over the workers before one is fully busy.
     spread_connections: bool = "spread-connections",
     /// Whether the data lies in huge pages.

@@ -9,7 +9,7 @@ pub mod holding;
 pub mod input;
 pub mod memcached;
 pub mod names;
-mod output;
+pub mod output;
 pub mod queued;
 pub mod rejection;
 pub mod reserve;

@@ -396,5 +396,9 @@ fn relay(engine: &Engine, state: &mut WorkerState, channel: &Channel, push: Push
         }
     };
     let token = channel.key.client?;
+    if let Some(away) = state.away.iter_mut().find(|away| away.token == token) {
+        away.keep(message);
+        return None;
+    }
     state.client(token)?.session.push_message(&message).then_some(token)
 }

@@ -12,6 +12,7 @@ pub mod node;
 pub mod observe;
 pub mod regions;
 pub mod replication;
+pub mod scheduler;
 pub mod search;
 pub mod server;
 pub mod startup;

@@ -11,6 +11,7 @@ pub mod compression;
 pub mod defragmentation;
 pub mod disk_wait;
 pub mod evictions;
+mod exclusive;
 pub mod functions;
 pub mod handed_over;
 pub mod listening;
@@ -26,7 +27,6 @@ pub mod worker_messages;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
@@ -37,7 +37,7 @@ use larder_engine::registry::Registry;
 use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
 use larder_store::{Keyspace, Record};
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use self::background::Background;
 use self::budget::Budget;
@@ -53,8 +53,9 @@ use self::slow_scripts::AllScripts;
 use self::worker_messages::{ServedReply, WorkerHandle, WorkerMessage};
 use crate::blocking::Waiter;
 use crate::client::reserve::Reserve;
-use crate::config::Config;
+use crate::config::{Config, Offload};
 use crate::pubsub::{Address, Message};
+use crate::scheduler::Scheduler;
 use crate::system::clock::{Ticks, now};
 use crate::system::oom_score::OomScore;
 use crate::telemetry::KeyStats;
@@ -100,6 +101,8 @@ pub struct Node {
     pub applier_state: Mutex<WorkerState>,
     /// Held by the thread that runs in the exclusive section.
     pub exclusive: Mutex<()>,
+    /// The work that runs apart from the event loops.
+    pub scheduler: Arc<Scheduler>,
     /// Clients that sent MONITOR.
     pub monitors: Monitors,
     /// Latency events.
@@ -150,6 +153,7 @@ impl Node {
             Arc::new(host),
         );
         let (restrictions, alarmed) = (engine.restrictions.clone(), engine.restrictions.clone());
+        restrictions.set(Restriction::AllLong, config.offload_long_requests == Offload::All);
         let throttle = move || _ = alarmed.set(Restriction::Throttled, true);
         engine.keyspace.set_snapshot_alarm(Box::new(throttle));
         Node {
@@ -167,6 +171,7 @@ impl Node {
             config: RwLock::new(Arc::new(Config::default())),
             oom_score: OomScore::default(),
             certificates: Certificates::default(),
+            scheduler: Arc::new(Scheduler::new(config, workers.len())),
             workers,
             applier_state: Mutex::new(WorkerState::default()),
             exclusive: Mutex::new(()),
@@ -225,73 +230,6 @@ impl Node {
         // The keys of a waiter are pinned or fetched, unless it began to wait just before a SWAPDB.
         let _excused = disk_wait::allow();
         self.engine.serve_ready(ready, now().max(since), stats, rng);
-    }
-
-    /// Runs `work` while nobody changes anything: with all states locked, those of the workers ascending, then
-    /// the one apart. The caller must hold no state.
-    pub fn exclusively<R>(&self, work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R) -> R {
-        let _only = self.exclusive.lock();
-        work(&mut self.all_states())
-    }
-
-    /// The same, unless `stop` comes first: from somebody who is in the exclusive section and waits for the caller.
-    pub fn exclusively_unless<R>(
-        &self,
-        stop: &AtomicBool,
-        work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
-    ) -> Option<R> {
-        const LOOK: Duration = Duration::from_millis(10);
-        while !stop.load(Ordering::Acquire) {
-            if let Some(_only) = self.exclusive.try_lock_for(LOOK) {
-                return Some(work(&mut self.all_states()));
-            }
-        }
-        None
-    }
-
-    /// The same for a worker, whose connections wait meanwhile; `None` if another has no end of its turn soon, since it runs a script.
-    pub fn exclusively_if_soon<R>(
-        &self,
-        work: impl FnOnce(&mut [MutexGuard<'_, WorkerState>]) -> R,
-    ) -> Option<R> {
-        const PATIENCE: Duration = Duration::from_millis(5);
-        if self.scripts.some_run_long() {
-            return None;
-        }
-        let _only = self.exclusive.try_lock_for(PATIENCE)?;
-        let mut busy = 0;
-        let all = self.states_with(&mut busy, PATIENCE);
-        let mut all = all.or_else(|| self.states_with(&mut busy, PATIENCE))?;
-        Some(work(&mut all))
-    }
-
-    fn all_states(&self) -> Vec<MutexGuard<'_, WorkerState>> {
-        let (mut busy, mut patience) = (0, Duration::from_millis(5));
-        loop {
-            if let Some(all) = self.states_with(&mut busy, patience) {
-                return all;
-            }
-            // Several workers may have long turns.
-            patience *= 2;
-        }
-    }
-
-    /// All states, beginning with that of the worker which was busy last: while it is waited for the others go on.
-    fn states_with(
-        &self,
-        busy: &mut usize,
-        patience: Duration,
-    ) -> Option<Vec<MutexGuard<'_, WorkerState>>> {
-        let states = self.workers.iter().map(|worker| &worker.state);
-        let states = states.chain(std::iter::once(&self.applier_state));
-        let awaited = *busy;
-        let mut first = Some(states.clone().nth(awaited)?.try_lock_for(patience)?);
-        let mut all = Vec::with_capacity(self.workers.len() + 1);
-        for (at, state) in states.enumerate() {
-            *busy = at;
-            all.push(if at == awaited { first.take()? } else { state.try_lock_for(patience)? });
-        }
-        Some(all)
     }
 
     /// Puts a message into the mailbox of the client's worker. The sender calls `wake_all` later,

@@ -270,6 +270,8 @@ impl Workers {
         // Logins depend on the settings, also during a load.
         if !self.idle.is_empty() {
             settings::runtime::start(server)?;
+            let started = server.node.scheduler.start_threads();
+            started.map_err(|error| format!("No thread for long requests: {error}"))?;
         }
         for (number, reactor) in self.idle.drain(..).enumerate() {
             let worker = Worker::new(Arc::clone(server), number, reactor, random()?);

@@ -12,6 +12,7 @@ mod execution;
 mod forwarding;
 mod gating;
 pub mod limits;
+mod long_requests;
 mod memcached;
 mod memory;
 mod over_rate;
@@ -19,6 +20,7 @@ mod parking;
 pub mod placement;
 mod reading;
 mod reporting;
+mod shares;
 mod short_paths;
 mod stand_in;
 mod starting_over;
@@ -65,8 +67,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes of huge requests that are moved in one turn: the next such request waits for the next turn, so that others
 /// are served in between.
 const HEAVY_MAX: usize = 64 << 20;
-/// A worker reads the time of day again when its commands have run for this long.
-const TIME_AGE_MAX_NANOS: u64 = 1_000_000;
+/// A worker reads the time of day again when its commands have run for this long. A short path ends then, too.
+const TIME_AGE_MAX_NANOS: u64 = 250_000;
 /// Tokens of listeners start here.
 const LISTENERS: u64 = 1 << 63;
 
@@ -100,7 +102,7 @@ impl Load {
     }
 }
 
-/// Connections whose next request needs a slot that somebody holds for long, a script most likely.
+/// Connections whose next request needs a slot, a thread or the exclusive section that long work keeps from it.
 #[derive(Default)]
 struct Barred {
     tokens: Vec<u64>,
@@ -128,6 +130,10 @@ struct Queues {
     /// Connections whose sockets may hold more than was read, which no event reports again; whether their end is known to
     /// come.
     unfinished: Vec<(u64, bool)>,
+    /// Connections that have had their share of a turn.
+    shares: shares::Shares,
+    /// Connections whose requests run on other threads.
+    long: long_requests::LongRequests,
     /// Connections above a soft limit of output.
     above_soft: Vec<u64>,
     /// Connections that are not read for now, since they do not read.
@@ -255,6 +261,7 @@ impl Worker {
         while !server.node.is_stopping() {
             let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
             self.wait(&mut events, wake)?;
+            server.node.yield_to_exclusive();
             let begun = Ticks::now();
             self.begun = begun;
             let mut state = state.lock();
@@ -266,6 +273,7 @@ impl Worker {
             }
             let commands = state.stats.commands;
             self.heavy = 0;
+            self.queues.shares.begin_turn();
             self.refresh_limits(&mut state);
             self.pass_gate(&mut state);
             let first = std::mem::take(&mut self.queues.first);
@@ -280,7 +288,11 @@ impl Worker {
             }
             let again = std::mem::take(&mut self.queues.again);
             self.on_again(&mut state, again);
+            let left_over = self.queues.shares.left_over.len();
             self.execute(&mut state);
+            if left_over > 0 {
+                self.serve_left_over(&mut state, left_over);
+            }
             self.on_deadlines(&mut state);
             if Instant::now() >= next_tick {
                 let ticked = Ticks::now();
@@ -315,7 +327,6 @@ impl Worker {
             server.keep_pace();
             self.evict_clients();
             self.move_connections();
-            self.leave_gap();
             if is_over.load(Ordering::Acquire) {
                 break;
             }
@@ -359,6 +370,7 @@ impl Worker {
         const LOOKS: u32 = 8;
         let is_done = self.queues.again.is_empty()
             && self.queues.first.is_empty()
+            && self.queues.shares.left_over.is_empty()
             && self.queues.unfinished.is_empty()
             && !self.trunks.are_due();
         let is_moving = self.placement.is_moving() && !self.is_put_off();
@@ -506,7 +518,7 @@ impl Worker {
             own.mailbox.drain(&mut inbox);
         }
         for mail in inbox.drain(..) {
-            match self.long_scripts.mail_of(&mail) {
+            match self.queues.long.mail_of(&mail) {
                 Some(kept) => kept.push(mail),
                 None => self.on_message(state, mail),
             }
@@ -532,6 +544,7 @@ impl Worker {
             WorkerMessage::Rerouted(token) => self.reroute(state, token),
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),
             WorkerMessage::Fetched(token) => self.on_fetched(state, token),
+            WorkerMessage::LongRequestEnded => self.end_long_request(state),
             WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
@@ -624,7 +637,11 @@ impl Worker {
         }
     }
 
-    fn on_again(&mut self, state: &mut MutexGuard<'_, WorkerState>, tokens: Vec<u64>) {
+    fn on_again(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        tokens: impl IntoIterator<Item = u64>,
+    ) {
         for token in tokens {
             if self.batch.is_full() {
                 self.execute(state);

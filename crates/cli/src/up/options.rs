@@ -47,6 +47,7 @@ impl Options {
             ("cluster-enabled", "yes".to_owned()),
             // Many nodes share this machine, and a failover should be quick enough to watch.
             ("workers", "1".to_owned()),
+            ("offload-long-requests", "yes".to_owned()),
             ("cluster-node-timeout", "1000".to_owned()),
         ];
         let mut given = wanted.options.clone();

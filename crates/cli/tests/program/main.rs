@@ -37,6 +37,7 @@ mod import;
 mod json;
 mod key_prefixes;
 mod large_values;
+mod long_requests;
 mod manual;
 mod memcached;
 mod memcached_copies;

@@ -18,6 +18,13 @@ pub(super) static ROWS: &[Row] = &[
     .alias("server-threads")
     .immutable(),
     Row::new(
+        "offload-long-requests",
+        Kind::Choice(&["auto", "yes", "no", "all"]),
+        "auto",
+        "Runs long requests on other threads, so that short ones overtake them. auto = unless workers is 1; all treats every request as long, for tests.",
+    )
+    .immutable(),
+    Row::new(
         "spread-connections",
         Kind::Bool,
         "no",

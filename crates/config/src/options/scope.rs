@@ -24,6 +24,7 @@ const OF_MACHINE: &[&str] = &[
     "huge-pages",
     "io-threads",
     "logfile",
+    "offload-long-requests",
     "pidfile",
     "proc-title-template",
     "replica-announced",

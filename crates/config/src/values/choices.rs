@@ -58,6 +58,19 @@ choice! {
     }
 }
 choice! {
+    /// `offload-long-requests`.
+    Offload {
+        /// Yes, unless `workers` is 1.
+        Auto = "auto",
+        /// Long requests run apart from the event loops.
+        Yes = "yes",
+        /// Only searches do.
+        No = "no",
+        /// All commands on data do, for tests.
+        All = "all",
+    }
+}
+choice! {
     /// `repl-diskless-load`.
     DisklessLoad {
         /// Never: it is received into a file first.

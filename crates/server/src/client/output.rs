@@ -18,7 +18,8 @@ const PARTS_MAX: usize = 64;
 /// TLS keeps what it has encrypted until the socket takes it, so it gets only this much at a time while memory is short.
 const TLS_PORTION_BYTES: usize = 8 * KIB;
 /// After so many bytes other clients have their turn. A socket reports that it is still writable.
-const TURN_BYTES_MAX: usize = 4 * MIB;
+/// One system call is not offered more either: it would go on for as long as the peer keeps reading.
+pub const TURN_BYTES_MAX: usize = MIB + 64 * KIB;
 
 impl Client {
     /// Writes as much as the connection takes, and returns how much that was.
@@ -57,7 +58,7 @@ impl Client {
         while sent < TURN_BYTES_MAX || !is_socket {
             let rest = session.out.get(of_buffer..).filter(|rest| !rest.is_empty());
             let parts = session.delivery.backlog.parts().chain(rest).take(PARTS_MAX);
-            let parts: SmallVec<[IoSlice<'_>; 4]> = parts.map(IoSlice::new).collect();
+            let parts = limited(parts, if is_socket { TURN_BYTES_MAX - sent } else { usize::MAX });
             let Some(first) = parts.first() else { break };
             let first = first.get(..portion).unwrap_or(first);
             let gathers = is_socket && parts.len() > 1;
@@ -103,6 +104,19 @@ impl Client {
         (session.delivery.heard, connection.above_soft) = (0, None);
         connection.replies.note_output(0);
     }
+}
+
+/// The first `most` bytes of these parts.
+pub fn limited<'b>(
+    parts: impl IntoIterator<Item = &'b [u8]>,
+    mut most: usize,
+) -> SmallVec<[IoSlice<'b>; 4]> {
+    let take = |part: &'b [u8]| {
+        let taken = (most > 0).then(|| part.get(..most).unwrap_or(part))?;
+        most -= taken.len();
+        Some(IoSlice::new(taken))
+    };
+    parts.into_iter().map_while(take).collect()
 }
 
 #[inline]

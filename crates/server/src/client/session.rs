@@ -3,6 +3,7 @@
 
 use std::any::Any;
 use std::collections::HashMap;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -10,10 +11,12 @@ use larder_acl::User;
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState};
 use larder_commands::Flags;
+use larder_commands::cost::Estimate;
 use larder_commands::rules::{Rules, Special};
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
+use larder_store::view::HeldSlots;
 
 use super::depends::Depends;
 use super::names::Names;
@@ -244,6 +247,35 @@ pub struct Running {
     pub claim: Option<Box<larder_tier::Claim>>,
     /// The state of a long command between two of its turns. Only that command knows the type.
     pub unfinished: Option<Box<dyn Any + Send + Sync>>,
+    /// The time of those earlier turns.
+    pub earlier_nanos: u64,
+    /// The kind of thread that runs it.
+    pub place: Place,
+    /// What it takes along to a thread for long requests.
+    pub handover: Option<Box<Handover>>,
+    /// The kind under which the scheduler's history notes its time.
+    pub timed_as: Option<NonZeroU64>,
+}
+
+/// The kind of thread that runs a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Place {
+    /// One that it cannot leave.
+    #[default]
+    Fixed,
+    /// An event loop, which it leaves if it is long.
+    EventLoop,
+    /// A thread for long requests.
+    Pool,
+}
+
+/// A long request on its way to another thread.
+#[derive(Default)]
+pub struct Handover {
+    /// Its slots.
+    pub slots: HeldSlots,
+    /// The expected size of its result.
+    pub bytes: usize,
 }
 
 impl Running {
@@ -289,6 +321,25 @@ pub struct Multi {
     pub asks_all_nodes: bool,
     /// The database that the last queued SELECT chooses.
     pub selected: Option<DbIndex>,
+    /// How it will run.
+    pub plan: Plan,
+}
+
+/// What EXEC must know before it runs. It is gathered command by command, because a look at a whole large queue would itself be long.
+#[derive(Default)]
+pub struct Plan {
+    /// The slots of the keys, without direct repetitions.
+    pub slots: smallvec::SmallVec<[u16; 8]>,
+    /// The cost that is known without the values.
+    pub estimate: Estimate,
+    /// The cost of some command depends on its values.
+    pub depends_on_values: bool,
+    /// Some command is no data command.
+    pub has_control: bool,
+    /// Some command runs a script.
+    pub has_scripts: bool,
+    /// Some command needs more than the slots of its keys.
+    pub needs_exclusive: bool,
 }
 
 /// Which replies the client wants (CLIENT REPLY).

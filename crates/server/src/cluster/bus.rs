@@ -25,6 +25,7 @@ use super::conf_file::ConfFile;
 use super::host::ClusterHost;
 use super::link::Link;
 use super::moves::{self, Events, Moves};
+use super::next_table::NextTable;
 use super::outbox::Published;
 use super::reporting::report;
 use super::resolver::{Attempt, Resolver};
@@ -74,6 +75,8 @@ pub struct Bus {
     refused: Option<Instant>,
     /// The server ends without having written nodes.conf, so no further action may be executed.
     is_unsaved: bool,
+    /// A routing table that waits for long work to end.
+    next_table: NextTable,
 }
 
 /// The client or thread that waits for the answer to a command.
@@ -156,6 +159,7 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
         gathering: HashSet::new(),
         refused: None,
         is_unsaved: false,
+        next_table: NextTable::default(),
     };
     bus.obey();
     held_settings::observe(&**server);
@@ -180,6 +184,7 @@ impl Bus {
             let next = cluster.core.lock().as_ref().map_or(Millis(0), Core::next_tick);
             let wait = u64::try_from(next.since(cluster.clock())).unwrap_or(0);
             let wait = if self.left.is_empty() && cluster.outbox.bytes() == 0 { wait } else { 0 };
+            let wait = if self.next_table.try_install(&*server) { wait } else { wait.min(2) };
             if let Err(error) =
                 self.reactor.poll(Wait::AtMost(Duration::from_millis(wait)), &mut happened)
             {
@@ -376,6 +381,7 @@ impl Bus {
 
     fn execute(&mut self, action: Action) {
         let server = Arc::clone(&self.server);
+        self.next_table.install_before(&*server, &action);
         match action {
             Action::Persist { text, lasting } => self.persist(&text, lasting),
             Action::Connect { link, host, port } => {
@@ -440,7 +446,7 @@ impl Bus {
             Action::Route(table) => {
                 // First, so that a node which lacks the settings never serves by the new table.
                 held_settings::observe(&*server);
-                server.node().exclusively(|states| slots::reroute(&*server, states, table));
+                self.next_table.offer(&*server, table);
             }
             Action::Reply { ticket, result } => {
                 match self.waiters.remove(&ticket) {

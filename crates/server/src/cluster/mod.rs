@@ -31,6 +31,7 @@ pub mod judge;
 pub mod link;
 pub mod migrate;
 pub mod moves;
+mod next_table;
 pub mod no_loss;
 pub mod operators;
 pub mod outbox;

@@ -17,6 +17,7 @@ use larder_protocol::reply::Reply;
 use crate::client::session::{PortRole, Session, Via};
 use crate::cluster::Request;
 use crate::cluster::slot_words::{PATIENCE, set_slot_of, slot, text};
+use crate::dispatch::long;
 use crate::dispatch::runner::{Call, ControlCommand};
 
 const DISABLED: CommandError = CommandError::text("ERR This instance has cluster support disabled");
@@ -100,6 +101,9 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
         "countkeysinslot" => {
             let slot = u16::try_from(args.i64(2)?).ok().and_then(Slot::new);
             let slot = slot.ok_or(CommandError::text("ERR Invalid slot"))?;
+            if !call.finds_free(slot) {
+                return Ok(());
+            }
             let count = server.node.engine.keyspace.count_in_slot(call.session.db, slot);
             call.reply().count(count);
             return Ok(());
@@ -176,6 +180,12 @@ fn keys_in_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     let slot = u16::try_from(slot).ok().and_then(Slot::new).ok_or_else(bad)?;
     let count = usize::try_from(count).map_err(|_| bad())?;
     let server = call.runner.server;
+    let (keyspace, db) = (&server.node.engine.keyspace, call.session.db);
+    if !call.finds_free(slot)
+        || call.leaves_without_slots(keyspace.count_in_slot(db, slot).min(count) * long::KEY_NANOS)
+    {
+        return Ok(());
+    }
     // A tool must not send the hidden keys of a slot that has moved whole after them.
     let has_left = server.cluster.table().departed.contains(slot) && server.cluster.has_keepers();
     let keys = if has_left {

@@ -1,10 +1,9 @@
 //! FUNCTION and FCALL. The libraries are `crate::node::functions`; a function runs as a script does.
 
-use larder_base::number::parse_i64;
 use larder_commands::rules::{Merge, Replay, Route, Rules, ScriptForm, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
-use super::scripting::{Code, EVAL, EVAL_RO, forget_old_libraries, kill, run_found};
+use super::scripting::{EVAL, EVAL_RO, eval, forget_old_libraries, kill};
 use super::{bad_subcommand, named};
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::record;
@@ -24,7 +23,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: CALL,
             ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Function))
         },
-        call,
+        eval,
     ),
     ControlCommand::new(
         Command {
@@ -34,7 +33,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: CALL,
             ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Function))
         },
-        call,
+        eval,
     ),
     ControlCommand::sometimes_exclusive(
         Command {
@@ -129,21 +128,6 @@ const FUNCTION: &[Command] = &[
         ..SUB.with(Rules::PRIMARY.and(Special::BesideScript))
     },
 ];
-
-fn call(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let found = find(call, args);
-    run_found(call, args, found)
-}
-
-/// The function that a request names, and its number of keys.
-fn find(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<(Code, usize), CommandError> {
-    let found = call.runner.server.node.functions.find(args.at(1));
-    let (library, function) = found.ok_or(CommandError::text("ERR Function not found"))?;
-    let count =
-        parse_i64(args.at(2)).ok_or(CommandError::text("ERR Bad number of keys provided"))?;
-    let keys = super::scripting::check_count(count, args)?;
-    Ok((Code::Function(library, function), keys))
-}
 
 fn function(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;

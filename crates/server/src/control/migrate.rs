@@ -6,7 +6,7 @@ use std::time::Duration;
 use larder_commands::rules::{Route, Rules, Secrets, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 
-use super::transactions::{self, Part};
+use super::nested::{self, Part};
 use crate::cluster::migrate::{self, Wanted};
 use crate::cluster::peer::Auth;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -82,7 +82,7 @@ fn run_in_transaction(call: &mut Call<'_, '_, '_>, wanted: &Wanted) -> Result<()
         let words = [b"DEL", key];
         let request =
             Request::resolve(&server.node.engine.keyspace, entry, Args::new(&words), None);
-        transactions::run_alone(call, &request, Part::OfTransaction);
+        nested::run_alone(call, &request, Part::OfTransaction);
         call.session.out.truncate(start);
     });
     let moved = moved.map_err(|error| CommandError::new(error.to_string()))?;

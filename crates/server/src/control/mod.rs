@@ -17,6 +17,7 @@ pub mod memcached;
 pub mod memory;
 mod migrate;
 mod modules;
+mod nested;
 pub mod observe;
 mod operator;
 pub mod persistence;

@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use larder_base::limits::KIB;
 use larder_base::number::parse_i64;
 use larder_base::rng::Rng;
+use larder_commands::cost::Cost;
 use larder_commands::rules::{Forwarding, Merge, Route, Rules, ScriptForm, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
 use larder_protocol::Reply;
@@ -23,15 +24,18 @@ use larder_script::{
 };
 
 use super::named;
+use super::nested::Locked;
 use crate::client::codec;
 use crate::client::session::PortRole;
 use crate::dispatch::gates::OUT_OF_MEMORY;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::routing;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::execution::Origin;
 use crate::node::functions::fault;
 use crate::node::slot_wait;
-use host::{Locked, ScriptHost};
+use crate::server::Server;
+use host::ScriptHost;
 pub use interpreter::forget_old_libraries;
 use interpreter::interpret;
 use reach::extent_of;
@@ -100,7 +104,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: BY_DIGEST,
             ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
         },
-        eval_known,
+        eval,
     ),
     ControlCommand::new(
         Command {
@@ -109,7 +113,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             usage: BY_DIGEST,
             ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
         },
-        eval_known,
+        eval,
     ),
     ControlCommand::new(
         Command {
@@ -193,31 +197,113 @@ thread_local! {
     static SAID: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-fn eval(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let known = &call.runner.server.node.scripts.known;
-    let found = count_keys(args).and_then(|keys| {
-        Ok((Code::Script(known.eval(args.at(1)).map_err(|error| fault(&error))?), keys))
-    });
-    run_found(call, args, found)
+/// EVAL, FCALL and their related commands. The code runs under the locks of its keys' slots if it touches nothing but keys, or else in
+/// the exclusive section.
+pub fn eval(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let invocation = Invocation::find(server, args);
+    let extent = match &invocation {
+        Ok(invocation) if call.others.is_none() => invocation.extent(server),
+        _ => return run_within(call, args, invocation, None),
+    };
+    if extent == Extent::Everything {
+        call.retry = Some(Retry::Exclusive);
+        return Ok(());
+    }
+    let invocation = admit(call, args, invocation)?;
+    let Some(_explorer) = explore(call, extent) else { return Ok(()) };
+    let (mut said, mut rng);
+    let (db, keyspace) = (call.session.db, &server.node.engine.keyspace);
+    let places = args.span(3, invocation.keys).iter().map(|key| (db, keyspace.locate(key)));
+    let Some(mut view) = call.lock(places) else { return Ok(()) };
+    let estimate = call.estimate_by_history(invocation.kind());
+    if call.leaves(&mut view, |_| estimate.plus(Cost::ARGUMENTS.of_arguments(args))) {
+        return Ok(());
+    }
+    (said, rng) = (SAID.take(), Rng::new(call.runner.rng.next_u64()));
+    let mut locked = Locked::begin(call, Origin::Script, view, (&mut said, &mut rng));
+    let done = run(call, args, &invocation, Some(&mut locked));
+    locked.end(call);
+    drop(locked);
+    if said.capacity() <= SAID_BYTES_KEPT {
+        SAID.set(said);
+    }
+    done
 }
 
-fn eval_known(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
-    let known = &call.runner.server.node.scripts.known;
-    let found = ScriptDigest::parse(args.at(1)).ok_or(NO_SCRIPT).and_then(|digest| {
-        let keys = count_keys(args)?;
-        Ok((Code::Script(known.find(&digest).ok_or(NO_SCRIPT)?), keys))
-    });
-    run_found(call, args, found)
-}
-
-/// Runs the code that a request names, with its number of keys, or fails because it was not found.
-pub fn run_found(
+/// Runs a script on the slots that its transaction has locked, or without them in the exclusive section.
+pub(super) fn run_within(
     call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
-    found: Result<(Code, usize), CommandError>,
+    invocation: Result<Invocation, CommandError>,
+    locked: Option<&mut Locked<'_>>,
 ) -> Result<(), CommandError> {
-    let (code, keys) = found.inspect_err(|_| show_to_monitors(call, args))?;
-    run(call, args, &code, keys)
+    let invocation = admit(call, args, invocation)?;
+    run(call, args, &invocation, locked)
+}
+
+/// Takes the right to lock undeclared keys, if code of this extent needs it. `None` if the request has to wait for that right.
+pub(super) fn explore<'w>(
+    call: &mut Call<'_, 'w, '_>,
+    extent: Extent,
+) -> Option<Option<impl Drop + use<'w>>> {
+    if extent != Extent::Named {
+        return Some(None);
+    }
+    let server: &'w Server = call.runner.server;
+    let right = server.node.engine.keyspace.explore(Some(slot_wait::patience()));
+    if right.is_none() {
+        slot_wait::note_barred();
+        call.retry = Some(Retry::Barred);
+    }
+    right.map(Some)
+}
+
+/// The code that a request names.
+pub(super) struct Invocation {
+    code: Code,
+    /// How many of its arguments are keys.
+    keys: usize,
+    is_read_only: bool,
+}
+
+impl Invocation {
+    pub(super) fn find(server: &Server, args: Args<'_>) -> Result<Invocation, CommandError> {
+        let command = server.node.engine.registry.find(args.at(0)).map(|entry| entry.command);
+        let Some((command, form)) = command.and_then(|it| Some((it, it.rules.script?))) else {
+            unreachable!("the request runs a script")
+        };
+        let (known, name) = (&server.node.scripts.known, args.at(1));
+        let (keys, code) = match form {
+            ScriptForm::Source => {
+                let keys = count_keys(args, CommandError::NOT_INTEGER)?;
+                (keys, Code::Script(known.eval(name).map_err(|error| fault(&error))?))
+            }
+            ScriptForm::Digest => {
+                let digest = ScriptDigest::parse(name).ok_or(NO_SCRIPT)?;
+                let keys = count_keys(args, CommandError::NOT_INTEGER)?;
+                (keys, Code::Script(known.find(&digest).ok_or(NO_SCRIPT)?))
+            }
+            ScriptForm::Function => {
+                let found = server.node.functions.find(name);
+                let (library, function) =
+                    found.ok_or(CommandError::text("ERR Function not found"))?;
+                let keys = count_keys(args, CommandError::text("ERR Bad number of keys provided"))?;
+                (keys, Code::Function(library, function))
+            }
+        };
+        Ok(Invocation { code, keys, is_read_only: command.flags.has(Flags::READONLY) })
+    }
+
+    /// What the code can touch.
+    pub(super) fn extent(&self, server: &Server) -> Extent {
+        self.code.reach().extent(|call| extent_of(&server.node.engine.registry, call))
+    }
+
+    /// The code's number in the scheduler's history.
+    pub(super) fn kind(&self) -> u64 {
+        std::ptr::from_ref(self.code.reach()).addr() as u64
+    }
 }
 
 /// MONITOR shows a script before the commands that it runs, and also when it is refused. A request that has to be tried
@@ -231,12 +317,8 @@ fn show_to_monitors(call: &Call<'_, '_, '_>, args: Args<'_>) {
     }
 }
 
-fn count_keys(args: Args<'_>) -> Result<usize, CommandError> {
-    check_count(parse_i64(args.at(2)).ok_or(CommandError::NOT_INTEGER)?, args)
-}
-
-/// Whether so many keys can be among the arguments.
-pub fn check_count(count: i64, args: Args<'_>) -> Result<usize, CommandError> {
+fn count_keys(args: Args<'_>, not_integer: CommandError) -> Result<usize, CommandError> {
+    let count = parse_i64(args.at(2)).ok_or(not_integer)?;
     let given = args.len().saturating_sub(3);
     match usize::try_from(count) {
         Err(_) => Err(CommandError::text("ERR Number of keys can't be negative")),
@@ -272,47 +354,33 @@ impl Code {
     }
 }
 
-/// Runs code whose first `keys` arguments are keys: under the locks of their slots if it touches nothing but keys, or else in the
-/// exclusive section.
-fn run(
+/// Refuses code that was not found, or that may not run now.
+fn admit(
     call: &mut Call<'_, '_, '_>,
     args: Args<'_>,
-    code: &Code,
-    keys: usize,
-) -> Result<(), CommandError> {
-    let server = call.runner.server;
-    let is_alone = call.others.is_some();
-    let extent = code.reach().extent(|call| extent_of(&server.node.engine.registry, call));
-    if !is_alone && extent == Extent::Everything {
-        call.retry = Some(Retry::Exclusive);
-        return Ok(());
-    }
-    let entry = server.node.engine.registry.find(args.at(0));
-    let is_read_only = entry.is_some_and(|entry| entry.command.flags.has(Flags::READONLY));
-    let flags = code.flags();
-    let (keys, values) = args.from(3).split_at(keys);
+    invocation: Result<Invocation, CommandError>,
+) -> Result<Invocation, CommandError> {
+    let invocation = invocation.inspect_err(|_| show_to_monitors(call, args))?;
+    let flags = invocation.code.flags();
     let declares_writes = !flags.has(ScriptFlags::COMPATIBLE) && !flags.has(ScriptFlags::NO_WRITES);
     if declares_writes && call.session.port == PortRole::Reader {
         // An entry node must pass this error on, and not try another node.
         call.session.running.has_run_script = true;
         return Err(crate::replication::READ_ONLY_FAULT);
     }
-    check(call, flags, is_read_only, keys).inspect_err(|_| show_to_monitors(call, args))?;
-    let explores = !is_alone && extent == Extent::Named;
-    let only = explores.then(|| server.node.engine.keyspace.explore(Some(slot_wait::patience())));
-    if matches!(only, Some(None)) {
-        slot_wait::note_barred();
-        call.retry = Some(Retry::Barred);
-        return Ok(());
-    }
-    let (mut said, mut rng) = (SAID.take(), Rng::new(call.runner.rng.next_u64()));
-    let locked = match is_alone {
-        true => None,
-        false => match Locked::slots_of(call, keys, &mut said, &mut rng) {
-            Some(locked) => Some(locked),
-            None => return Ok(()),
-        },
-    };
+    check(call, flags, invocation.is_read_only, args.span(3, invocation.keys))
+        .inspect_err(|_| show_to_monitors(call, args))?;
+    Ok(invocation)
+}
+
+fn run(
+    call: &mut Call<'_, '_, '_>,
+    args: Args<'_>,
+    &Invocation { ref code, keys, is_read_only }: &Invocation,
+    locked: Option<&mut Locked<'_>>,
+) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let (keys, values) = args.from(3).split_at(keys);
     show_to_monitors(call, args);
     let (db, version) = (call.session.db, call.session.version);
     let was_in_exec = std::mem::replace(&mut call.in_exec, true);
@@ -326,9 +394,6 @@ fn run(
     // A script chooses databases for itself alone.
     call.session.db = db;
     call.session.out = out;
-    if said.capacity() <= SAID_BYTES_KEPT {
-        SAID.set(said);
-    }
     done.map_err(|error| {
         let is_counted = error.cause() == Cause::Command;
         call.session.running.error_is_counted.store(is_counted, Ordering::Relaxed);
@@ -372,7 +437,9 @@ fn check(
 /// SCRIPT KILL or FUNCTION KILL. As in Redis, it waits for a script that has not reached `busy-reply-threshold` yet.
 pub fn kill(call: &mut Call<'_, '_, '_>, functions: bool) -> Result<(), CommandError> {
     let scripts = &call.runner.server.node.scripts;
-    if scripts.some_run_long() && scripts.slow.busy().is_none() && !call.in_exec {
+    let scheduler = &call.runner.server.node.scheduler;
+    let is_running = scheduler.rules().running().iter().any(|it| it.work.is_script);
+    if is_running && scripts.slow.busy().is_none() && !call.in_exec {
         call.retry = Some(Retry::Barred);
         return Ok(());
     }

@@ -4,23 +4,30 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_base::Slot;
 use larder_base::rng::Rng;
+use larder_commands::cost::Estimate;
 use larder_commands::rules::{Commit, Forwarding, Replay, Route, Rules, Special};
-use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec, Run};
-use larder_engine::reporting;
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
+use larder_engine::{Engine, reporting};
 use larder_protocol::reply::Reply;
+use larder_script::Extent;
 use larder_store::{ExpiryMode, Interest, View};
 
 use crate::by_slot;
+use crate::client::queued::Queued;
 use crate::client::session::{Multi, Session};
+use crate::control::nested::{self, Locked, Part, run_alone};
 use crate::control::persistence;
+use crate::control::scripting::{self, Invocation};
+use crate::dispatch::outcome::Retry;
 use crate::dispatch::queue::{BROKEN, resolve_one};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::{Call, ControlCommand};
-use crate::dispatch::{rights, routing, running, subcommands};
+use crate::dispatch::{rights, running};
 use crate::durability::record::{Copies, Transaction};
 use crate::durability::save;
-use crate::execution::{self, Execution, Origin};
+use crate::execution::{Execution, Origin};
 use crate::node::Node;
 use crate::request::Request;
 use crate::server::Server;
@@ -210,18 +217,38 @@ fn exec(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Runs a queue of data commands with all its slots, and those of the watched keys, locked at once. Each command is freed once it
-/// has run. False if the transaction was not begun, since another thread holds one of the slots for long.
+/// Runs a queue with all its slots, and those of the watched keys, locked at once. Each command is freed once it has run. False if
+/// the transaction has not begun, and is to be dispatched again.
 fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&AtomicBool>) -> bool {
     let server = call.runner.server;
     let (engine, db) = (&server.node.engine, call.session.db);
-    let watched = call.session.watches.keys.keys();
-    let mut places: Vec<_> = watched.map(|(db, key)| (*db, engine.keyspace.locate(key))).collect();
-    for queued in &multi.queue {
-        places.extend(resolve_one(engine, &queued.words()).keys.iter().map(|key| (db, key.at)));
+    // Finding the scripts of a large queue is long work itself.
+    let is_large = call.can_leave() && server.node.scheduler.is_long(multi.plan.estimate);
+    let scripts =
+        if multi.plan.has_scripts && !is_large { find_scripts(server, multi) } else { Vec::new() };
+    let extent = scripts.iter().flatten().map(|script| script.extent(server)).max();
+    if extent == Some(Extent::Everything) {
+        multi.plan.needs_exclusive = true;
+        call.retry = Some(Retry::Exclusive);
+        return false;
     }
+    let Some(_explorer) = scripting::explore(call, extent.unwrap_or(Extent::Declared)) else {
+        return false;
+    };
+    let watched = call.session.watches.keys.keys();
+    let watched: Vec<_> = watched.map(|(db, key)| (*db, Slot::of_key(key).get())).collect();
+    let slots = multi.plan.slots.iter().map(|slot| (db, *slot)).chain(watched);
     let (mut out, mut rng);
-    let Some(mut view) = call.lock(places) else { return false };
+    let Some(mut view) = call.lock_slots(slots) else { return false };
+    let mut known = multi.plan.estimate;
+    if let Some(script) = scripts.iter().flatten().next() {
+        known = known
+            .plus(call.estimate_by_history(script.kind() + u64::from(scripts.len().ilog2()) + 1));
+    }
+    let queue = if multi.plan.depends_on_values && !is_large { &*multi.queue } else { &[] };
+    if call.leaves(&mut view, |view| known.plus(estimate_values(engine, queue, view))) {
+        return false;
+    }
     let changed = has_changed(call.session, &mut view, flag);
     view.select(db);
     if changed {
@@ -230,13 +257,93 @@ fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&Atom
         return true;
     }
     call.reply().array(multi.queue.len());
+    rng = Rng::new(call.runner.rng.next_u64());
+    if multi.plan.has_control {
+        out = Vec::new();
+        let locked = Locked::begin(call, Origin::Transaction, view, (&mut out, &mut rng));
+        run_mixed(call, multi, scripts, locked);
+    } else {
+        // With the output taken out, the session can be read while the execution writes replies.
+        out = std::mem::take(&mut call.session.out);
+        run_data(call, multi, view, (&mut out, &mut rng));
+        call.session.out = out;
+    }
+    true
+}
+
+/// The code of each queued script, in order. It is looked up once, so that what runs is what the locks were chosen for.
+fn find_scripts(server: &Server, multi: &Multi) -> Vec<Result<Invocation, CommandError>> {
+    let registry = &server.node.engine.registry;
+    let is_script =
+        |queued: &&Queued| registry.find(queued.name()).is_some_and(|it| it.runs_scripts);
+    let find = |queued: &Queued| Invocation::find(server, Args::new(&queued.words()));
+    multi.queue.iter().filter(is_script).map(find).collect()
+}
+
+/// The cost of the queued commands that depends on their values, as those are now.
+fn estimate_values(engine: &Engine, queue: &[Queued], view: &View<'_>) -> Estimate {
+    queue.iter().fold(Estimate::default(), |sum, queued| {
+        let words = queued.words();
+        let request = resolve_one(engine, &words);
+        if request.depends_on_values() { sum.plus(request.estimate_values(view)) } else { sum }
+    })
+}
+
+/// Runs a queue that has scripts, or commands such as PUBLISH which need no slot.
+fn run_mixed(
+    call: &mut Call<'_, '_, '_>,
+    multi: &mut Multi,
+    scripts: Vec<Result<Invocation, CommandError>>,
+    mut locked: Locked<'_>,
+) {
+    let engine = &call.runner.server.node.engine;
+    let mut scripts = scripts.into_iter();
+    call.in_exec = true;
+    for queued in multi.queue.drain(..) {
+        let words = queued.words();
+        let request = &resolve_one(engine, &words);
+        let script = if request.entry.runs_scripts { scripts.next() } else { None };
+        locked.execution.set_in_script(script.is_some());
+        run_queued(call, request, |call| match script {
+            Some(script) => {
+                let start = call.session.out.len();
+                let done = scripting::run_within(call, request.args, script, Some(&mut locked));
+                locked.execution.reply().set_version(call.session.version);
+                locked.execution.set_copies(Copies::All);
+                nested::write_failure(call, start, done)
+            }
+            None if request.entry.control.is_some() => {
+                run_alone(call, request, Part::OfTransaction)
+            }
+            None => {
+                let failed = locked.run(call, request);
+                call.reply().raw(locked.execution.reply().written_since(0));
+                failed
+            }
+        });
+        // Keyspace events and published messages keep their order, here and on the replicas.
+        reporting::report(engine, locked.execution.keys(), call.session.id, call.runner.ready);
+        for message in call.postponed.iter_mut().flat_map(|messages| messages.drain(..)) {
+            locked.execution.add_message(&message);
+        }
+    }
+    call.in_exec = false;
+    locked.end(call);
+}
+
+/// Runs a queue of data commands, which write their replies directly to the client.
+fn run_data<'v>(
+    call: &mut Call<'_, '_, '_>,
+    multi: &mut Multi,
+    mut view: View<'v>,
+    (out, rng): (&'v mut Vec<u8>, &'v mut Rng),
+) {
+    let server = call.runner.server;
+    let engine = &server.node.engine;
     view.no_touch = call.session.modes.no_touch;
-    // With the output taken out, the session can be read while the execution writes replies.
-    (out, rng) = (std::mem::take(&mut call.session.out), Rng::new(call.runner.rng.next_u64()));
     let (caller, reply) =
-        (running::caller(server, call.session), Reply::new(&mut out, call.session.version));
-    let mut execution =
-        Execution::begin(engine, Origin::Transaction, caller, reply, &mut rng, || view);
+        (running::caller(server, call.session), Reply::new(out, call.session.version));
+    let mut execution = Execution::begin(engine, Origin::Transaction, caller, reply, rng, || view);
     for queued in multi.queue.drain(..) {
         let words = queued.words();
         let request = resolve_one(engine, &words);
@@ -258,29 +365,6 @@ fn run_locked(call: &mut Call<'_, '_, '_>, multi: &mut Multi, flag: Option<&Atom
         call.runner.recorder().enter(call.session, &ran);
     }
     execution.commit(call.runner.stats, call.runner.ready);
-    drop(execution);
-    call.session.out = out;
-    true
-}
-
-/// Begins the data commands of a client's transaction or script, whose replies go to the client's output.
-fn begin<'e, 'a>(
-    server: &'e Server,
-    session: &'a mut Session,
-    origin: Origin<'a>,
-    mut keys: View<'a>,
-    rng: &'a mut Rng,
-) -> Execution<'e, 'a> {
-    keys.no_touch = session.modes.no_touch;
-    let caller = running::caller(server, session);
-    Execution::begin(
-        &server.node.engine,
-        origin,
-        caller,
-        Reply::new(&mut session.out, session.version),
-        rng,
-        || keys,
-    )
 }
 
 /// Whether a watched key changed since: one that was there then and is due by now counts as changed, even where what is
@@ -313,75 +397,36 @@ fn run_exclusive(call: &mut Call<'_, '_, '_>, multi: Multi, flag: Option<&Atomic
     for queued in multi.queue {
         let words = queued.words();
         let request = &resolve_one(&server.node.engine, &words);
-        let (entry, args) = (request.entry, request.args);
-        let (begun, start) = (Ticks::now(), call.session.out.len());
-        let failed = match rights::check_queued(server, call.client(), request, call.runner.now) {
-            Ok(()) => run_alone(call, request, part),
-            Err(fault) => {
-                call.reply().error_bytes(fault.as_bytes());
-                true
-            }
-        };
-        let nanos = Ticks::now().nanos_since(begun);
-        // After it ran, as outside transactions: SELECT is shown in the database that it chose.
-        if !server.node.monitors.is_idle() {
-            show(&server.node, call.session, request);
-        }
-        let reply = call.session.out.get(start..).unwrap_or(&[]);
-        call.runner
-            .recorder()
-            .enter(call.session, &CompletedCommand { entry, args, nanos, failed, reply });
+        run_queued(call, request, |call| run_alone(call, request, part));
     }
     if let Some(whole) = call.transaction.take() {
         whole.end();
     }
 }
 
-/// Where a command belongs that runs in the exclusive section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
-    /// To a script, whose writes go to these copies.
-    OfScript(Copies),
-    /// To a transaction with others.
-    OfTransaction,
-    /// It is all of a transaction.
-    Whole,
-}
-
-/// One command of a transaction or a script in the exclusive section, whatever its kind; true if it answered an error. Its effects
-/// go to the session's transaction.
-pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part) -> bool {
+/// Checks the rights for a queued command, runs it and records it. `run` writes to the client, and returns whether that was an error.
+fn run_queued(
+    call: &mut Call<'_, '_, '_>,
+    request: &Request<'_>,
+    run: impl FnOnce(&mut Call<'_, '_, '_>) -> bool,
+) {
     let server = call.runner.server;
-    let (entry, start) = (request.entry, call.session.out.len());
-    if let Run::Data(_) = entry.command.run {
-        let session = &mut *call.session;
-        let mut view =
-            execution::view_for(&server.node.engine, session.db, request, call.runner.now);
-        view.takes_any_keys = routing::takes_any_keys(server, session);
-        let (origin, copies) = match part {
-            Part::OfScript(copies) => (Origin::Script, copies),
-            Part::OfTransaction | Part::Whole => (Origin::Transaction, Copies::All),
-        };
-        let mut execution = begin(server, session, origin, view, call.runner.rng);
-        execution.set_copies(copies);
-        let failed = execution.call(request, call.runner.ready).is_err();
-        if let (Some(unit), Some(whole)) = (execution.take_unit(), &mut call.transaction) {
-            whole.add(unit, execution.keys().db());
+    let (entry, args) = (request.entry, request.args);
+    let (begun, start) = (Ticks::now(), call.session.out.len());
+    let failed = match rights::check_queued(server, call.client(), request, call.runner.now) {
+        Ok(()) => run(call),
+        Err(fault) => {
+            call.reply().error_bytes(fault.as_bytes());
+            true
         }
-        execution.commit(call.runner.stats, call.runner.ready);
-        return failed;
-    }
-    let db = call.session.db;
-    if let Some(whole) = &mut call.transaction {
-        whole.make_way(entry.command.flags, db, part == Part::Whole);
-    }
-    let Some(control) = call.runner.controls.of(entry) else {
-        unreachable!("every control command has a function");
     };
-    if let Err(fault) = subcommands::run(call, control, request.args) {
-        call.session.out.truncate(start);
-        call.reply().error_bytes(fault.as_bytes());
-        return true;
+    let nanos = Ticks::now().nanos_since(begun);
+    // After it ran, as outside transactions: SELECT is shown in the database that it chose.
+    if !server.node.monitors.is_idle() {
+        show(&server.node, call.session, request);
     }
-    false
+    let reply = call.session.out.get(start..).unwrap_or(&[]);
+    call.runner
+        .recorder()
+        .enter(call.session, &CompletedCommand { entry, args, nanos, failed, reply });
 }

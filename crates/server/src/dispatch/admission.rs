@@ -387,6 +387,6 @@ fn needs_usual_path(server: &Server, session: &Session, restrictions: Restrictio
     session.tracker.is_some()
         || session.modes.reply_mode != ReplyMode::On
         || session.modes.no_touch
-        || restrictions.has_any([Restriction::Monitored])
+        || restrictions.has_any([Restriction::Monitored, Restriction::AllLong])
         || server.reply_max(session) != usize::MAX
 }

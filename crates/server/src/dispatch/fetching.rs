@@ -333,6 +333,7 @@ pub(super) fn settle(session: &mut Session, outcome: &Outcome) {
                 | Retry::Barred
                 | Retry::Unfinished
                 | Retry::Exclusive
+                | Retry::Long
                 | Retry::Reports,
             ) => {}
             Outcome::Waits => claim.end_turn(),

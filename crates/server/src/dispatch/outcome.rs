@@ -51,6 +51,8 @@ impl From<CommandError> for Stop {
 pub enum Retry {
     /// In the exclusive section.
     Exclusive,
+    /// On a thread for long requests, with the slots in `Running::handover`.
+    Long,
     /// When the workers' reports are collected, because the command reads metrics.
     Reports,
     /// After other requests: another thread holds one of its slots for long, or has work to finish first.

@@ -1,14 +1,13 @@
 //! The queue of an open transaction. `control::transactions` has the commands that begin and run it.
 
-use larder_commands::rules::{Route, Touches};
-use larder_commands::{Args, CommandError, Flags, Run};
+use larder_commands::rules::{Route, Special, Touches};
+use larder_commands::{Args, CommandError, Flags};
 use larder_engine::Engine;
-use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
 use larder_store::DbIndex;
 
 use crate::client::queued::Queued;
-use crate::client::session::{Multi, Session};
+use crate::client::session::{Multi, Plan, Session};
 use crate::request::Request;
 use crate::server::Server;
 use crate::server::leaving::forget_watches;
@@ -18,7 +17,8 @@ pub const BROKEN: CommandError =
     CommandError::text("EXECABORT Transaction discarded because of previous errors.");
 
 /// Queues a request, which has these flags.
-pub fn queue(engine: &Engine, session: &mut Session, entry: Entry, args: Args<'_>, flags: Flags) {
+pub fn queue(engine: &Engine, session: &mut Session, request: &Request<'_>, flags: Flags) {
+    let (entry, args) = (request.entry, request.args);
     let Some(multi) = &mut session.multi else { unreachable!("only an open transaction queues") };
     multi.needs_memory |= flags.has(Flags::DENYOOM);
     multi.writes |= flags.has(Flags::WRITE);
@@ -31,10 +31,28 @@ pub fn queue(engine: &Engine, session: &mut Session, entry: Entry, args: Args<'_
         // One that fails leaves the database as it is.
         multi.selected = database_at(engine, args, 1).or(multi.selected);
     }
+    add_to_plan(&mut multi.plan, request);
     let queued = Queued::new(args);
     multi.bytes += queued.memory();
     multi.queue.push(queued);
     Reply::new(&mut session.out, session.version).simple("QUEUED");
+}
+
+fn add_to_plan(plan: &mut Plan, request: &Request<'_>) {
+    let (entry, args) = (request.entry, request.args);
+    for key in &request.keys {
+        if plan.slots.last() != Some(&key.at.slot) {
+            plan.slots.push(key.at.slot);
+        }
+    }
+    plan.estimate = plan.estimate.plus(entry.cost.of_arguments(args));
+    plan.depends_on_values |= request.depends_on_values();
+    plan.has_control |= entry.control.is_some();
+    plan.has_scripts |= entry.runs_scripts;
+    plan.needs_exclusive |= match entry.control {
+        Some(_) => !entry.runs_scripts && !entry.command.rules.has(Special::SelfContained),
+        None => entry.command.needs_whole_keyspace(args),
+    };
 }
 
 /// The database that an argument names, if there is such a database.
@@ -50,14 +68,6 @@ pub fn abort(server: &Server, session: &mut Session, fault: &CommandError) -> Co
     let text = fault.as_bytes();
     let reason = text.strip_prefix(b"ERR ").unwrap_or(text);
     CommandError::quoting([b"EXECABORT Transaction discarded because of: ", reason].concat())
-}
-
-/// Whether the transaction of this client has a command that must run in the exclusive section.
-pub fn needs_exclusive(engine: &Engine, session: &Session) -> bool {
-    let queue = session.multi.as_ref().map_or(&[][..], |multi| &multi.queue);
-    queue.iter().filter_map(|queued| engine.registry.find(queued.name())).any(|entry| {
-        entry.command.flags.has(Flags::WHOLE_KEYSPACE) || matches!(entry.command.run, Run::Control)
-    })
 }
 
 /// The queued requests as arguments.

@@ -64,6 +64,8 @@ pub fn of_request(
         && !forwarding::may_overtake(server, session)
     {
         Verdict::Served
+    } else if request.entry.is_exec && is_open_transaction(server, session, now) {
+        return Ok(Verdict::Served);
     } else {
         match look_closer(server, session, request, now, alone)? {
             verdict @ (Verdict::Forwarded | Verdict::Deferred) => return Ok(verdict),
@@ -77,6 +79,17 @@ pub fn of_request(
         server.cluster.note_write();
     }
     Ok(verdict)
+}
+
+/// Whether the session's transaction uses only keys of one slot that this node serves. A closer look at a large queue would be long.
+fn is_open_transaction(server: &Server, session: &Session, now: Millis) -> bool {
+    let Some(plan) = session.multi.as_ref().map(|multi| &multi.plan) else { return false };
+    matches!(*plan.slots, [only] if server.cluster.is_open(only))
+        && !(plan.has_control || plan.needs_exclusive)
+        && (session.via == Via::Direct
+            || !session.watches.is_remote && session.watches.keys.is_empty())
+        && server.cluster.is_before_deadline(now)
+        && !forwarding::may_overtake(server, session)
 }
 
 /// Judges a script that says it may write: a replica sends its client to where that is possible.

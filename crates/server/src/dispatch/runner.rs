@@ -96,6 +96,17 @@ impl<'w> Call<'_, 'w, '_> {
     where
         'w: 'v,
     {
+        self.lock_slots(keys.into_iter().map(|(db, at)| (db, at.slot)))
+    }
+
+    /// The same for slots.
+    pub fn lock_slots<'v>(
+        &mut self,
+        slots: impl IntoIterator<Item = (DbIndex, u16)>,
+    ) -> Option<View<'v>>
+    where
+        'w: 'v,
+    {
         let server: &'w Server = self.runner.server;
         let mut view = server.node.engine.keyspace.view_none(
             &server.node.engine.settings,
@@ -106,7 +117,10 @@ impl<'w> Call<'_, 'w, '_> {
         if self.others.is_none() && !self.in_exec {
             view.limit_wait(slot_wait::patience);
         }
-        view.lock_many(keys);
+        match self.session.running.handover.take() {
+            Some(handover) => view.take_over(handover.slots),
+            None => view.lock_unordered(slots),
+        }
         if view.has_given_up() {
             slot_wait::note_barred();
             self.retry = Some(Retry::Barred);

@@ -18,9 +18,9 @@ use super::admission::Attempt;
 use super::outcome::{Outcome, Retry, Stop};
 use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
-use super::{fetching, gates, limits, queue, routing, subcommands};
+use super::{fetching, gates, limits, long, queue, routing, subcommands};
 use crate::blocking::Waiter;
-use crate::client::session::{ReplyMode, Session};
+use crate::client::session::{ReplyMode, Running, Session};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
 use crate::node::disk_wait;
@@ -94,15 +94,16 @@ impl CommandRunner<'_> {
             {
                 flags = flags.or(Flags::WRITE);
             }
-            queue::queue(&self.server.node.engine, session, entry, args, flags);
+            queue::queue(&self.server.node.engine, session, &request, flags);
             if !wanted {
                 session.out.truncate(start);
             }
             return Outcome::Done;
         }
         if verdict == routing::Verdict::Alone
-            || needs_other_workers(self.controls, entry, args)
-            || (entry.is_exec && queue::needs_exclusive(&self.server.node.engine, session))
+            || (needs_other_workers(self.controls, entry, args)
+                && !(entry.command.rules.has(Special::Walks) && long::walks(self.server, session)))
+            || (entry.is_exec && session.multi.as_ref().is_some_and(|it| it.plan.needs_exclusive))
         {
             let reads =
                 self.controls.of(entry).is_some_and(|control| (control.reads_metrics)(args));
@@ -115,7 +116,7 @@ impl CommandRunner<'_> {
     #[cold]
     fn turn_away(&mut self, session: &mut Session, args: Args<'_>, stop: Stop) -> Outcome {
         // The next request must not go on where this one paused.
-        session.running.unfinished = None;
+        (session.running.unfinished, session.running.earlier_nanos) = (None, 0);
         match stop {
             Stop::Paused => Outcome::Retry(Retry::Paused),
             Stop::OverRate => Outcome::Retry(Retry::OverRate),
@@ -152,6 +153,22 @@ impl CommandRunner<'_> {
         // SAVE and DEBUG read keys that they do not declare, and a transaction cannot begin again.
         let _excused = disk_wait::allow();
         self.resume(session, token, args, Some(others))
+    }
+
+    /// Runs an admitted request on a thread for long requests. There has been no exclusive section since it was admitted.
+    pub fn run_long(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        entry: Entry,
+        args: Args<'_>,
+    ) -> Outcome {
+        let keyspace = &self.server.node.engine.keyspace;
+        let outcome =
+            self.execute(session, token, &Request::resolve(keyspace, entry, args, None), None);
+        long::release(keyspace, &mut session.running);
+        fetching::settle(session, &outcome);
+        outcome
     }
 
     /// Runs an admitted request after its worker has let go of its state for a while, and checks the gates again.
@@ -202,6 +219,7 @@ impl CommandRunner<'_> {
             Ok(failed) => failed,
             Err(retry) => {
                 session.modes.reply_mode = reply_mode;
+                self.note_unfinished(&mut session.running, retry);
                 return Outcome::Retry(retry);
             }
         };
@@ -270,18 +288,32 @@ impl CommandRunner<'_> {
         }
     }
 
+    /// Keeps the time of a command that goes on later from where it has stopped.
+    #[cold]
+    fn note_unfinished(&mut self, running: &mut Running, retry: Retry) {
+        running.timed_as.take_if(|_| retry != Retry::Long);
+        running.earlier_nanos = match running.unfinished.is_some() && retry != Retry::Forward {
+            true => running.earlier_nanos + Ticks::now().nanos_since(*self.clock),
+            false => 0,
+        };
+    }
+
     /// Counts, times and logs a command that ran; its reply begins at `start`.
     fn account(
         &mut self,
-        session: &Session,
+        session: &mut Session,
         entry: Entry,
         args: Args<'_>,
         failed: bool,
         start: usize,
     ) {
         let now = Ticks::now();
-        let nanos = now.nanos_since(*self.clock);
+        let nanos =
+            now.nanos_since(*self.clock) + std::mem::take(&mut session.running.earlier_nanos);
         *self.clock = now;
+        if let Some(kind) = session.running.timed_as.take() {
+            self.server.node.scheduler.history.note(kind.get(), nanos);
+        }
         if let Some(waiter) = &session.waiting {
             // It is not over: who ends its wait enters it.
             waiter.worked.fetch_add(nanos, Ordering::Relaxed);
@@ -321,10 +353,16 @@ impl CommandRunner<'_> {
             if !exclusive {
                 keys.limit_wait(patience);
             }
-            lock_keys(keys, request);
+            lock_keys(keys, request, &mut session.running);
             if keys.has_given_up() {
                 note_barred();
                 return Err(Retry::Barred);
+            }
+            let (scheduler, running) = (&server.node.scheduler, &mut session.running);
+            if !exclusive
+                && long::leaves(scheduler, running, keys, |it| long::estimate(request, it))
+            {
+                return Err(Retry::Long);
             }
         }
         self.now = keys.keep_time(now);
@@ -449,9 +487,13 @@ fn waiter(
 
 /// Locks the slots of all keys of a request; a command that names none may find some.
 #[inline]
-fn lock_keys(view: &mut View<'_>, request: &Request<'_>) {
+fn lock_keys(view: &mut View<'_>, request: &Request<'_>, running: &mut Running) {
     if request.entry.command.flags.has(Flags::LOCKS_INCREMENTALLY) {
         return view.roam();
+    }
+    if let Some(handover) = running.handover.take() {
+        view.take_over(handover.slots);
+        return view.begin_command(request.keys.iter().map(|key| (key.name, key.at)));
     }
     match request.keys.as_slice() {
         [only] => view.lock_key(only.name, only.at),
@@ -476,7 +518,7 @@ fn switches_replies_on(entry: Entry, args: Args<'_>, were_off: bool) -> bool {
 /// Whether a request needs the exclusive section or the reports of all workers.
 fn needs_other_workers(controls: &ControlTable, entry: Entry, args: Args<'_>) -> bool {
     let flags = entry.command.flags;
-    (flags.has(Flags::WHOLE_KEYSPACE) && !flags.has(Flags::LOCKS_INCREMENTALLY))
+    (entry.command.needs_whole_keyspace(args) && !flags.has(Flags::LOCKS_INCREMENTALLY))
         || controls
             .of(entry)
             .is_some_and(|control| (control.exclusive)(args) || (control.reads_metrics)(args))

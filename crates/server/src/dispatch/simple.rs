@@ -75,6 +75,9 @@ impl<'r> SimpleRun<'r> {
         if self.pass.is_tiered() && self.declines_cold(request) {
             return None;
         }
+        if args.len() >= entry.cost.words_min && self.declines_long(request) {
+            return None;
+        }
         let writes = entry.command.flags.has(Flags::WRITE);
         session.delivery.wrote |= writes && server.cluster.is_on();
         let request = Request::resolve(&server.node.engine.keyspace, entry, args, Some(at));
@@ -85,6 +88,18 @@ impl<'r> SimpleRun<'r> {
             session.replication.last_write_end = server.node.engine.journal.end();
         }
         Some(outcome.is_err())
+    }
+
+    /// Unlocks the slot if the request may be long.
+    #[inline(never)]
+    fn declines_long(&mut self, OneKey { entry, args, at }: OneKey<'_>) -> bool {
+        let (keys, scheduler) = (self.execution.keys(), &self.server.node.scheduler);
+        let estimate = entry.cost.of_values(args, [keys.contents(args.at(1), at)].into_iter());
+        let declines = estimate.uncertain.is_some() || scheduler.is_long(estimate);
+        if declines {
+            keys.release();
+        }
+        declines
     }
 
     /// Unlocks the slot if the request may have to wait for the storage tier, for its own value or behind other requests.

@@ -144,7 +144,7 @@ impl Forwarder {
                         }
                     }
                 }
-                // It runs a slow script.
+                // Another thread runs its long request.
                 None => self.are_listeners_stale = true,
             }
         }

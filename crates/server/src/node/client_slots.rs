@@ -2,7 +2,9 @@
 //! no socket events.
 
 use crate::client::connection::Client;
+use crate::pubsub::Message;
 use crate::telemetry::recent_rates::RecentRates;
+use crate::telemetry::reports::Clients;
 use crate::telemetry::stats::{CommandStats, Stats};
 
 /// The state that the exclusive section may see; everything else of a worker is its thread's own.
@@ -12,12 +14,46 @@ pub struct WorkerState {
     pub clients: Vec<ClientSlot>,
     /// Free positions.
     free: Vec<usize>,
+    /// The clients that other threads have for a long request. There are none in the exclusive section.
+    pub away: Vec<Away>,
     /// Counters.
     pub stats: Stats,
     /// Counters per command, by the registry's numbers.
     pub commands: Vec<CommandStats>,
     /// The recent past.
     pub recent_rates: RecentRates,
+}
+
+/// What stands for a client while another thread runs its request.
+#[derive(Default)]
+pub struct Away {
+    /// Its token, whose position stays empty meanwhile.
+    pub token: u64,
+    /// What it adds to the worker's report.
+    pub counted: Clients,
+    /// The messages that other nodes have sent for it meanwhile.
+    pub relayed: Vec<Message>,
+    relayed_bytes: usize,
+}
+
+impl Away {
+    /// An entry without messages.
+    pub fn new(token: u64, counted: Clients) -> Away {
+        Away { token, counted, ..Away::default() }
+    }
+
+    /// Keeps a message until the client returns.
+    pub fn keep(&mut self, message: Message) {
+        self.relayed_bytes += size_of::<Message>() + message.weight();
+        if !self.is_overrun() {
+            self.relayed.push(message);
+        }
+    }
+
+    /// Whether a message found no room, so that the client must be closed.
+    pub fn is_overrun(&self) -> bool {
+        self.relayed_bytes > 8 * larder_base::limits::MIB
+    }
 }
 
 /// One position of the connection table.
@@ -56,6 +92,11 @@ impl WorkerState {
         if let Some(stats) = self.commands.get_mut(number) {
             stats.note(nanos, failed, tracked);
         }
+    }
+
+    /// A state that has only counts.
+    pub fn of_counts(stats: Stats, commands: Vec<CommandStats>) -> WorkerState {
+        WorkerState { stats, commands, ..WorkerState::default() }
     }
 
     /// Adds the counts of a state that nobody sees.

@@ -1,6 +1,7 @@
 //! How long a thread waits for a slot that another thread holds, before it lets other requests go first.
 //!
-//! A command waits 2 ms. After that its worker only polls busy slots for a while, because a script may hold one for long. A
+//! A command does not wait for a slot that long work holds. For any other it waits 2 ms, since the holder may have lost its core.
+//! After a failure its worker only polls busy slots for a while. A
 //! background thread that locks a slot again and again marks each step (`lock::mark_as_step`), so that workers wait up to 2 ms
 //! more for it instead of polling in vain.
 

@@ -54,10 +54,6 @@ pub struct AllScripts {
     pub known: Scripts,
     /// Those that have run for long, and still do.
     pub slow: SlowScripts,
-    /// How many have left their worker to a stand-in.
-    pub stand_ins: AtomicUsize,
-    /// A request of another worker has waited for one.
-    pub is_awaited: AtomicBool,
     /// `script-memory-limit`.
     pub memory_limit: AtomicUsize,
     /// What the interpreters of all threads hold.
@@ -73,19 +69,14 @@ pub struct InterpreterBytes {
     pub functions: AtomicUsize,
 }
 
-impl AllScripts {
-    /// Whether one runs that has a stand-in.
-    pub fn some_run_long(&self) -> bool {
-        self.stand_ins.load(Ordering::Acquire) > 0
-    }
-}
-
-/// All slow ones: each worker and each stand-in may have one.
+/// All slow ones: each thread that runs scripts may have one.
 #[derive(Default)]
 pub struct SlowScripts {
     /// `busy-reply-threshold`, for every script; 0 = never.
     pub threshold_ms: AtomicU64,
     running: Mutex<Vec<Arc<SlowScript>>>,
+    /// The functions that run as long work, even before that threshold.
+    functions: Mutex<Vec<Arc<SlowScript>>>,
 }
 
 impl SlowScripts {
@@ -94,9 +85,16 @@ impl SlowScripts {
         self.running.lock().push(Arc::clone(script));
     }
 
+    /// A function has become long work, so FUNCTION STATS can be answered while it runs.
+    pub fn show_function(&self, function: &Arc<SlowScript>) {
+        self.functions.lock().push(Arc::clone(function));
+    }
+
     /// It is over.
     pub fn remove(&self, script: &Arc<SlowScript>) {
-        self.running.lock().retain(|other| !Arc::ptr_eq(other, script));
+        for list in [&self.running, &self.functions] {
+            list.lock().retain(|other| !Arc::ptr_eq(other, script));
+        }
     }
 
     /// What is answered to those who cannot be served meanwhile; `None` if there is none.
@@ -131,7 +129,7 @@ impl SlowScripts {
     /// If it is a script.
     pub fn write_running(&self) -> Result<impl FnOnce(&mut Reply<'_>) + use<>, CommandError> {
         let scripts = self.running.lock();
-        let function = scripts.iter().find(|script| script.function.is_some()).map(Arc::clone);
+        let function = self.functions.lock().first().cloned();
         if let Some(script) = scripts.first().filter(|_| function.is_none()) {
             return Err(script.busy());
         }

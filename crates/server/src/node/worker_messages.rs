@@ -46,6 +46,8 @@ pub enum WorkerMessage {
     Close(u64),
     /// The same, because what it was to be told found no room.
     Overrun(u64),
+    /// A long request of this worker has ended.
+    LongRequestEnded,
     /// There are new listening sockets.
     BoundListeners,
 }
@@ -97,7 +99,11 @@ impl WorkerMessage {
             | Self::Moved(token)
             | Self::Close(token)
             | Self::Overrun(token) => Some(*token),
-            Self::Accepted(..) | Self::Attended(_) | Self::Trunk(_) | Self::BoundListeners => None,
+            Self::Accepted(..)
+            | Self::Attended(_)
+            | Self::Trunk(_)
+            | Self::LongRequestEnded
+            | Self::BoundListeners => None,
         }
     }
 }

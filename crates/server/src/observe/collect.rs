@@ -46,6 +46,7 @@ fn clients_of(state: &WorkerState) -> Clients {
         clients.count(client.view());
         client.session.report_requests();
     }
+    state.away.iter().for_each(|away| clients.add(&away.counted));
     clients
 }
 
@@ -82,10 +83,13 @@ impl Server {
     pub fn try_collect(&self, asked: Instant) -> bool {
         let is_patient = asked.elapsed() < Duration::from_millis(PATIENCE_MS.into());
         let long_ago = now().saturating_add(-i64::from(PATIENCE_MS));
+        let applies_long =
+            self.node.scheduler.rules().running().iter().any(|it| it.work.client == 0);
         (0..=self.applier_number()).all(|number| {
             let is_busy =
                 self.node.workers.get(number).is_some_and(|one| one.is_busy_since(long_ago));
-            let waits = is_patient && !is_busy;
+            let waits =
+                is_patient && !is_busy && !(applies_long && number == self.applier_number());
             self.reports.is_complete_since(number, asked)
                 || self.try_report(number, if waits { ATTEMPT } else { Duration::ZERO })
                 || !waits

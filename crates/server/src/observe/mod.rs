@@ -11,6 +11,7 @@ pub mod info;
 mod key_sample;
 pub mod key_scan;
 pub mod lists;
+mod long_requests;
 pub mod memcached;
 pub mod memory;
 pub mod metric;

@@ -3,8 +3,8 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, forwarding, lists, memcached, memory, metrics, modules, no_loss,
-    persistence, regions, replication, search, settings, sizing, storage, turns, users,
+    caching, definitions, forwarding, lists, long_requests, memcached, memory, metrics, modules,
+    no_loss, persistence, regions, replication, search, settings, sizing, storage, turns, users,
     working_memory,
 };
 
@@ -47,7 +47,11 @@ const fn section(name: &'static str, shown: Shown, rows: &'static [&'static dyn 
 /// All sections, in the order of INFO.
 pub const SECTIONS: &[Section] = &[
     section("Server", Shown::Usually, &[&metrics::SERVER, &lists::LISTENERS]),
-    section("Clients", Shown::Usually, &[&metrics::CLIENTS]),
+    section(
+        "Clients",
+        Shown::Usually,
+        &[&metrics::CLIENTS, &long_requests::COUNTS, &long_requests::RUNNING],
+    ),
     section(
         "Memory",
         Shown::Usually,

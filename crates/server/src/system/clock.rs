@@ -141,6 +141,12 @@ fn counter() -> u64 {
     0
 }
 
+/// The CPU time of the calling thread in nanoseconds. This costs a system call.
+pub fn thread_cpu_nanos() -> u64 {
+    let ran = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    ran.tv_sec.unsigned_abs() * 1_000_000_000 + ran.tv_nsec.unsigned_abs()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

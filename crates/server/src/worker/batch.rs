@@ -5,6 +5,7 @@
 //! not a whole request moves to its connection when the turn is over, and next time the new bytes are
 //! put behind it there.
 
+mod detaching;
 mod memcached;
 mod prefetch;
 mod sizing;
@@ -258,10 +259,10 @@ impl Batch {
         let pieces = self.pieces.iter().skip_while(|piece| piece.token != token).skip(1);
         let pieces: Vec<Piece> = pieces.cloned().collect();
         if pieces.is_empty() {
-            return Batch::with_room();
+            return Batch::empty();
         }
         Batch {
-            arena: self.arena.clone(),
+            arena: self.arena.get(..self.filled).unwrap_or_default().to_vec(),
             filled: self.filled,
             ranges: self.ranges.clone(),
             requests: self.requests.clone(),

@@ -1,7 +1,6 @@
 //! Running a turn's requests in order, and what becomes of their connections. It knows no command.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
@@ -12,10 +11,11 @@ use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
 use super::batch::{Batch, Parsed};
+use super::gating::{self, Before};
 use super::{HEAVY_MAX, Worker};
 use crate::client::codec;
 use crate::client::connection::{Client, Hold};
-use crate::client::session::{PortRole, Session, Via};
+use crate::client::session::{Place, PortRole, Session, Via};
 use crate::control::scripting::attendant::answer_beside_script;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
@@ -34,6 +34,17 @@ pub(super) enum Ran {
     Forwarded,
     /// It has not begun, and must be tried again in a later turn.
     Held,
+    /// It is long, and has got a thread. Its client must follow at once, because its slots are locked.
+    Long,
+}
+
+/// The state before a request.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    before: Before,
+    pub begun: Ticks,
+    /// Where its reply begins in the session's output.
+    reply: usize,
 }
 
 impl Worker {
@@ -65,9 +76,7 @@ impl Worker {
         batch: &mut Batch,
         number: usize,
     ) {
-        let Some(piece) = batch.pieces.get(number) else { return };
-        let (token, requests) = (piece.token, piece.requests.clone());
-        let (mut used, failure, mut more) = (piece.used, piece.failure, piece.more);
+        let Some(token) = batch.pieces.get(number).map(|piece| piece.token) else { return };
         // It may have been closed by a command of another connection.
         let Some(mut client) = state.take(token) else { return };
         if client.session.out.capacity() == 0 {
@@ -77,10 +86,29 @@ impl Worker {
             return self.run_memcached(state, (batch, number), client, token);
         }
         // It is lent to each of its commands.
-        let Some((back, done, held)) = self.run_requests(state, batch, number, client) else {
+        let Some((mut client, done, last)) = self.run_requests(state, batch, number, client) else {
             return;
         };
-        client = back;
+        if last == Ran::Long {
+            let batch = batch.detach(number, done, &mut client);
+            return self.start_long_request(state, (client, token), batch);
+        }
+        self.finish_piece(state, (batch, number), client, done, last == Ran::Held);
+    }
+
+    /// Gives a connection its input back from the request `done` on, which may be `held`, and says when it goes on.
+    #[inline(always)]
+    pub(super) fn finish_piece(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        (batch, number): (&mut Batch, usize),
+        mut client: Box<Client>,
+        done: usize,
+        held: bool,
+    ) {
+        let Some(piece) = batch.pieces.get(number) else { unreachable!("the piece has just run") };
+        let (token, requests) = (piece.token, piece.requests.clone());
+        let (mut used, failure, mut more) = (piece.used, piece.failure, piece.more);
         // Bytes that are no request are answered when their turn comes, like one.
         let early =
             failure.is_some() && (client.session.is_closing() || client.session.waiting.is_some());
@@ -132,17 +160,17 @@ impl Worker {
     }
 
     /// Runs the requests of a connection in order, until something stops it. It comes back, with the number of the first that did not run,
-    /// and whether a pause holds that back; `None` if it was closed.
+    /// and whether that is held or long; `None` if it was closed.
     fn run_requests(
         &mut self,
         state: &mut MutexGuard<'_, WorkerState>,
         batch: &mut Batch,
         number: usize,
         mut client: Box<Client>,
-    ) -> Option<(Box<Client>, usize, bool)> {
+    ) -> Option<(Box<Client>, usize, Ran)> {
         let piece = batch.pieces.get(number)?;
         let (token, requests) = (piece.token, piece.requests.clone());
-        let (mut held, mut counted) = (false, requests.start);
+        let (mut last, mut counted, mut since) = (Ran::Here, requests.start, self.clock);
         // A request on the usual path may change the session, so it ends the pass.
         let mut pass = None;
         let mut done = requests.start + std::mem::take(&mut client.connection.answered);
@@ -151,6 +179,9 @@ impl Worker {
         let in_one_go = produced(&client.session) + UNREAD_OWN_BYTES_MAX as u64;
         // Another connection's command may have killed it since it was read.
         while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
+            if self.has_had_share(&mut since, || batch.requests.get(done.checked_sub(1)?)?.entry) {
+                break;
+            }
             self.keep_time();
             batch.look_ahead(&self.server, done);
             let mut next = self.run_short_paths(state, &mut client, batch, number, done, &mut pass);
@@ -171,16 +202,17 @@ impl Worker {
             // The request may log in, and those before it belong to the present user.
             client.session.totals.commands += (done - std::mem::replace(&mut counted, done)) as u64;
             client.session.running.offered = batch.long(number).cloned();
+            client.session.running.place = Place::EventLoop;
             let rest: &Batch = batch;
             let ran = rest.with_args(number, done, |parsed, args| {
                 self.run_one(state, client, token, (parsed, rest), args)
             });
             let (back, ran) = ran.flatten()?;
             client = back;
-            client.session.running.offered = None;
+            (client.session.running.offered, client.session.running.place) = (None, Place::Fixed);
             self.note_weight(batch.weight(number, done));
-            if ran == Ran::Held {
-                held = true;
+            if matches!(ran, Ran::Held | Ran::Long) {
+                last = ran;
                 break;
             }
             done += 1;
@@ -193,7 +225,7 @@ impl Worker {
             }
         }
         client.session.count_commands(done - counted);
-        Some((client, done, held))
+        Some((client, done, last))
     }
 
     /// Says when a connection is looked at again that has not run all that it sent; whether it ran anything.
@@ -246,9 +278,6 @@ impl Worker {
             self.queues.again.push(token);
         } else if held {
             client.connection.pending = true;
-            if waits && self.long_scripts.is_empty() {
-                self.server.node.scripts.is_awaited.store(true, Ordering::Relaxed);
-            }
             let held = if waits { &mut self.queues.barred.tokens } else { &mut self.queues.paused };
             held.push(token);
         } else if more
@@ -259,8 +288,10 @@ impl Worker {
             client.connection.behind = !client.takes_replies(&self.server.node.ledger);
             if !client.connection.behind {
                 client.connection.pending = true;
-                let queue = if ran { &mut self.queues.again } else { &mut self.queues.first };
-                queue.push(token);
+                match ran {
+                    true => self.leave_over(token),
+                    false => self.queues.first.push(token),
+                }
             }
         }
         if let Some(claim) = &mut client.session.running.claim {
@@ -314,9 +345,12 @@ impl Worker {
         {
             return Some((client, self.hold_for_replies()));
         }
-        let (before, begun, start) =
-            (super::gating::Before::now(&self.server), self.clock, client.session.out.len());
-        let outcome = if parsed.entry.is_some_and(|entry| entry.runs_scripts) {
+        let start = self.start_of(&client);
+        let runs_scripts = |entry: Entry| match &client.session.multi {
+            Some(multi) => entry.is_exec && multi.plan.has_scripts,
+            None => entry.runs_scripts,
+        };
+        let outcome = if parsed.entry.is_some_and(runs_scripts) {
             self.run_script(state, (&mut client, token), (parsed, batch), args)
         } else {
             let WorkerState { stats, commands, .. } = &mut **state;
@@ -339,6 +373,28 @@ impl Worker {
             self.now = self.now.max(runner.now);
             outcome
         };
+        self.conclude(state, (client, token), (parsed, batch), args, (outcome, start))
+    }
+
+    #[inline]
+    pub(super) fn start_of(&self, client: &Client) -> Start {
+        Start {
+            before: Before::now(&self.server),
+            begun: self.clock,
+            reply: client.session.out.len(),
+        }
+    }
+
+    /// Does what follows from the outcome of a request.
+    #[inline(always)]
+    pub(super) fn conclude(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        (mut client, token): (Box<Client>, u64),
+        (parsed, batch): (&Parsed, &Batch),
+        args: Args<'_>,
+        (outcome, Start { before, begun, reply: start }): (Outcome, Start),
+    ) -> Option<(Box<Client>, Ran)> {
         // A refusal shows no data, and must leave even while the commit gate is shut.
         let is_refused = matches!(outcome, Outcome::Refused(_) | Outcome::Elsewhere(_));
         if let Some(retry) = answer(&mut client.session, outcome) {
@@ -359,7 +415,7 @@ impl Worker {
             self.follow_up((&mut client, token), (entry, args), start);
         }
         if !is_refused {
-            super::gating::note(&self.server, &mut client, parsed, args, before);
+            gating::note(&self.server, &mut client, parsed, args, before);
         }
         Some((client, Ran::Here))
     }
@@ -374,6 +430,14 @@ impl Worker {
         retry: Retry,
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
+        let scheduler = &self.server.node.scheduler;
+        if retry == Retry::Barred {
+            scheduler.rules().note_parked(client.session.id, self.queues.long.len());
+        } else if retry == Retry::Long && self.ask_for_thread(&mut client, args) {
+            return Some((client, Ran::Long));
+        } else if retry == Retry::Long && !client.connection.replies.is_empty() {
+            return Some((client, self.hold_for_replies()));
+        }
         let may_be_busy = match retry {
             Retry::Paused
             | Retry::OverRate
@@ -383,7 +447,7 @@ impl Worker {
             | Retry::Memory
             | Retry::Unfinished => false,
             // At the first try any command of another worker may have had the slot.
-            Retry::Barred => client.connection.is_barred(),
+            Retry::Barred | Retry::Long => client.connection.is_barred(),
             Retry::Exclusive => true,
         };
         if may_be_busy
@@ -396,7 +460,7 @@ impl Worker {
                 args,
             )
         {
-            client.session.running.claim = None;
+            (client.session.running.claim, client.session.running.unfinished) = (None, None);
             return Some((client, Ran::Here));
         }
         match retry {
@@ -427,7 +491,7 @@ impl Worker {
                 let ran = self.forward(state, (&mut client, token), args);
                 Some((client, ran))
             }
-            Retry::Barred => {
+            Retry::Barred | Retry::Long => {
                 self.queues.barred.is_last = true;
                 self.clock = Ticks::now();
                 self.queues.barred.took += Duration::from_nanos(self.clock.nanos_since(begun));
@@ -437,7 +501,7 @@ impl Worker {
     }
 
     /// Lets everybody leave their batch, runs one command, and goes on. Until its turn comes others run theirs, and see this
-    /// connection and what this worker has counted. The request is held if a pause began meanwhile, or a script holds another worker up.
+    /// connection and what this worker has counted. The request is held if a pause began meanwhile, or long work runs.
     #[cold]
     fn run_exclusive(
         &mut self,
@@ -450,7 +514,7 @@ impl Worker {
         let mut retry = None;
         state.put_back(token, client);
         let begun = MutexGuard::unlocked(state, || {
-            server.node.exclusively_if_soon(|others| {
+            server.node.exclusively_or_next(|others| {
                 let Some(own) = others.get_mut(self.number) else {
                     unreachable!("the exclusive section has every worker's state")
                 };

@@ -40,7 +40,7 @@ impl Worker {
     pub(super) fn evict_clients(&mut self) {
         if self.limits.clients_exceed(&self.server) && !self.is_put_off() {
             let server = &self.server;
-            let done = server.node.exclusively_if_soon(|states| self.limits.evict(server, states));
+            let done = server.node.exclusively_or_next(|states| self.limits.evict(server, states));
             self.note_exclusive(done.is_some());
             self.server.node.wake_all();
         }

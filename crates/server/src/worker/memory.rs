@@ -99,22 +99,34 @@ impl Worker {
         }
         let before = client.session.out.len();
         let (mut client, ran) = self.dispatch_one(state, client, token, (parsed, batch), args)?;
+        if ran != Ran::Long {
+            let size = client.session.out.len().saturating_sub(before);
+            self.end_sparing(&mut client, ran, entry.map(|entry| (entry, args)), (size, commands));
+        }
+        Some((client, ran))
+    }
+
+    /// Ends what [`Worker::run_sparingly`] has begun, and remembers the size of a large reply to so many commands.
+    pub(super) fn end_sparing(
+        &mut self,
+        client: &mut Client,
+        ran: Ran,
+        request: Option<(Entry, Args<'_>)>,
+        (size, commands): (usize, usize),
+    ) {
         client.session.running.reply_room = None;
         if ran != Ran::Held {
             client.connection.charge.end_reply_grant();
         }
-        if let Some(kind) = kind.filter(|_| ran == Ran::Here) {
-            let (size, known) = (
-                client.session.out.len().saturating_sub(before),
-                &mut self.queues.memory.large_replies,
-            );
-            if size > SMALL_BYTES {
-                known.retain(|(other, _)| *other != kind);
-                known.truncate(KINDS_MAX - 1);
-                known.insert(0, (kind, size / commands));
-            }
+        if let Some((entry, args)) = request.filter(|(entry, _)| is_foreseen(entry))
+            && ran == Ran::Here
+            && size > SMALL_BYTES
+        {
+            let (kind, known) = (kind_of(entry, args), &mut self.queues.memory.large_replies);
+            known.retain(|(other, _)| *other != kind);
+            known.truncate(KINDS_MAX - 1);
+            known.insert(0, (kind, size / commands.max(1)));
         }
-        Some((client, ran))
     }
 
     /// The request that was just tried runs again when its client takes replies.

@@ -1,11 +1,6 @@
-//! A script that takes long keeps its thread, and another thread, the stand-in, turns the worker's event loop until it is over. The
-//! stand-in has the whole worker but the script's connection. The script's thread keeps the lock of the worker's state, so there is no
-//! exclusive section meanwhile.
-//!
-//! The stand-in starts after 10 ms, or 3 ms for a forwarded script. The whole event loop moves,
-//! because a running interpreter cannot change threads, and connections with batched requests, timers or unsent replies cannot
-//! change workers. A request that needs one of the script's slots, or the exclusive section, lets other connections go first
-//! (`Retry::Barred`).
+//! The scheduler's way out for a script that turns out long on an event loop. A running interpreter cannot change threads, so the
+//! script keeps its thread, and another thread, the stand-in, turns the worker's event loop until it is over. The stand-in has the
+//! whole worker but the script's connection. The scheduler's history sends the next runs of that script to the pool.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,27 +17,25 @@ use crate::client::connection::Client;
 use crate::client::view::ClientView;
 use crate::dispatch::outcome::Outcome;
 use crate::dispatch::runner::{CommandRunner, Neighbours};
-use crate::node::client_slots::{ClientSlot, WorkerState};
+use crate::node::client_slots::{Away, ClientSlot, WorkerState};
 use crate::node::worker_messages::{StandInState, WorkerMessage};
+use crate::scheduler::Ticket;
+use crate::scheduler::rules::Work;
 use crate::server::Server;
 use crate::system::clock::Ticks;
-use crate::telemetry::reports::Lent;
+use crate::telemetry::reports::{Clients, Lent};
 use crate::telemetry::stats::{CommandStats, Stats};
 
 /// A stand-in may come to a long script itself. The one after so many holds the worker's connections up.
 const STAND_INS_MAX: usize = 4;
-/// Time enough for other workers to try once more what waits for a script.
-const GAP: Duration = Duration::from_millis(2);
 
 /// What a worker knows of its long scripts.
 #[derive(Default)]
 pub(super) struct LongScripts {
-    /// Their connections, the oldest first, each with the messages that came for it meanwhile.
-    away: Vec<(u64, Vec<WorkerMessage>)>,
+    /// One for each, the oldest first.
+    tickets: Vec<Ticket>,
     /// The request that has just run was one: its stand-in has run the rest of the batch.
     pub is_back: bool,
-    /// One has ended in this turn.
-    has_ended: bool,
     /// For a script, which may borrow nothing of the worker. All workers would contend for the count of a new reference.
     server: Option<Arc<Server>>,
 }
@@ -50,13 +43,7 @@ pub(super) struct LongScripts {
 impl LongScripts {
     /// Whether the worker is run by its own thread.
     pub fn is_empty(&self) -> bool {
-        self.away.is_empty()
-    }
-
-    /// Where a message has to wait, if it is for the connection of one.
-    pub fn mail_of(&mut self, mail: &WorkerMessage) -> Option<&mut Vec<WorkerMessage>> {
-        let found = self.away.iter_mut().find(|(token, _)| mail.token() == Some(*token));
-        found.map(|(_, kept)| kept)
+        self.tickets.is_empty()
     }
 }
 
@@ -112,9 +99,11 @@ impl Neighbours for StandIn<'_, '_, '_> {
             unreachable!("a worker's clients have connections")
         };
         let post = self.post;
-        let (worker, _) = &mut *post.worker.lock();
-        // With one worker commands run one after the other, as in Redis.
-        if worker.server.node.workers.len() < 2 || worker.long_scripts.away.len() >= STAND_INS_MAX {
+        let mut lock = post.worker.lock();
+        let (worker, state) = &mut *lock;
+        if !worker.server.node.scheduler.reorders()
+            || worker.long_scripts.tickets.len() >= STAND_INS_MAX
+        {
             return;
         }
         let thread = thread::Builder::new().name(format!("stand-in-{}", worker.number));
@@ -122,9 +111,14 @@ impl Neighbours for StandIn<'_, '_, '_> {
         // Without a thread the connections wait, and are told so in time.
         let Ok(thread) = thread.spawn_scoped(self.scope, move || post.serve(lent)) else { return };
         self.thread = Some(thread);
-        connection.deregister(&worker.reactor);
-        worker.long_scripts.away.push((post.token, vec![WorkerMessage::Moved(post.token)]));
-        worker.server.node.scripts.stand_ins.fetch_add(1, Ordering::AcqRel);
+        // `lent` counts the client.
+        worker.note_away(state, connection, Away::new(post.token, Clients::default()));
+        let (client, command) = (client.session.id, client.session.last_command.0);
+        let work = Work { client, command, bytes: 0, is_script: true };
+        worker.long_scripts.tickets.push(worker.server.node.scheduler.enter(work));
+        drop(lock);
+        // The new thread may be waiting for this core.
+        thread::yield_now();
     }
 
     fn visit_held_up(&mut self, visit: &mut dyn FnMut(&mut [ClientSlot])) -> bool {
@@ -186,38 +180,32 @@ impl Worker {
         (self.ready, self.now, self.clock, self.begun) = (ready, self.now.max(now), clock, begun);
         self.long_scripts.server = Some(server);
         if let Some(ended) = ended {
-            self.take_back(ended.elapsed());
-            // The stand-in may have taken over new limits while this client was away.
-            client.session.review_limits();
+            self.take_back(state, (client, token), ended.elapsed());
         }
         outcome
     }
 
     /// The stand-in has ended its last turn, so long after the script.
     #[cold]
-    fn take_back(&mut self, waited: Duration) {
-        self.server.node.scripts.stand_ins.fetch_sub(1, Ordering::AcqRel);
-        let scripts = &mut self.long_scripts;
-        self.inbox.extend(scripts.away.pop().into_iter().flat_map(|(_, mail)| mail));
-        (scripts.is_back, scripts.has_ended) = (true, true);
-        if scripts.is_empty() {
+    fn take_back(
+        &mut self,
+        state: &mut WorkerState,
+        (client, token): (&mut Client, u64),
+        waited: Duration,
+    ) {
+        self.long_scripts.tickets.pop();
+        self.long_scripts.is_back = true;
+        let mail = self.note_back(state, client, token);
+        self.inbox.push(WorkerMessage::Moved(token));
+        self.inbox.extend(mail);
+        if self.long_scripts.is_empty() {
             self.placement.note_stand_in(waited);
         }
-        // Who has waited for this script comes before the next one.
+        // The requests that have waited for this script come before the next one.
         self.heavy = HEAVY_MAX;
         self.queues.first.append(&mut self.queues.again);
-        self.queues.first.append(&mut self.queues.barred.tokens);
-        self.placement.put_off = None;
+        self.queues.first.extend(self.queues.shares.left_over.drain(..));
+        self.queues.shares.begin_turn();
         self.clock = Ticks::now();
-    }
-
-    /// Between two turns: long scripts that follow each other would keep the requests of other workers waiting for ever.
-    pub(super) fn leave_gap(&mut self) {
-        if std::mem::take(&mut self.long_scripts.has_ended)
-            && self.long_scripts.is_empty()
-            && self.server.node.scripts.is_awaited.swap(false, Ordering::Relaxed)
-        {
-            thread::sleep(GAP);
-        }
     }
 }

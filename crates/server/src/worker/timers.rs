@@ -135,7 +135,7 @@ impl Worker {
         {
             let took = std::mem::take(&mut self.queues.barred.took).saturating_sub(PATIENCE);
             self.queues.barred.again = Some(Instant::now() + BARRED_REST.max(took * BARRED_SHARE));
-            self.queues.again.append(&mut self.queues.barred.tokens);
+            self.retry_barred();
         }
     }
 

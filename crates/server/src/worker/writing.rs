@@ -4,7 +4,6 @@
 //! Each connection's replies are sent with their own system call. One io_uring call for all connections saved no CPU time in a
 //! test server, because the kernel spends that time in TCP processing.
 
-use std::io::IoSlice;
 use std::sync::Arc;
 
 use larder_base::number;
@@ -13,6 +12,7 @@ use parking_lot::MutexGuard;
 
 use super::Worker;
 use crate::client::connection::{Client, Hold};
+use crate::client::output;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::Server;
 use crate::server::leaving::Reason;
@@ -54,7 +54,7 @@ pub(super) fn send_bulk(
     let mut sent = 0;
     if may_leave {
         server.replication.send_to_replicas(&server.node.engine.journal);
-        let parts = [session.out.as_slice(), value, END].map(IoSlice::new);
+        let parts = output::limited([session.out.as_slice(), value, END], output::TURN_BYTES_MAX);
         // The write at the end of the turn meets a failure again, and deals with it.
         if let Some(WriteOutcome::Bytes(count)) = connection.stream.write_parts(&parts) {
             sent = count;

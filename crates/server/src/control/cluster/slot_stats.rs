@@ -18,6 +18,10 @@ const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "networ
 /// What is wrong with it, in Valkey's words.
 pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
+    // It locks every slot in turn, and so may have to wait for long work.
+    if call.leaves_without_slots(usize::MAX) {
+        return Ok(());
+    }
     let table = server.cluster.table();
     let shown = if server.node.key_stats.slots.is_on() { METRICS.len() } else { 1 };
     let own = |slot: &Slot| table.is_own(*slot) || table.is_copied(*slot);

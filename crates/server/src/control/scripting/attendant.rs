@@ -2,6 +2,7 @@
 //! They are told that the server is busy, and may end the script. So is who asks for its slots, or for what needs the server to itself.
 //! Nothing here touches data, so no reply has to wait for a disk.
 
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::limits::KIB;
@@ -21,7 +22,7 @@ use crate::dispatch::runner::{Call, CommandRunner, ControlTable, ReadAhead};
 use crate::dispatch::{gates, queue, rights};
 use crate::durability::gate::Passage;
 use crate::node::client_slots::ClientSlot;
-use crate::node::slow_scripts::SlowScript;
+use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
 use crate::server::shutdown_state::ShutdownOptions;
@@ -135,9 +136,26 @@ pub fn answer_beside_script(
     token: u64,
     args: Args<'_>,
 ) -> bool {
-    let Some(busy) = server.node.scripts.slow.busy() else { return false };
+    let abandons = || abandons_long_work(server, &client.session, args).then_some(BUSY_WITH_SCRIPT);
+    let Some(busy) = server.node.scripts.slow.busy().or_else(abandons) else { return false };
     Counter { server, worker, busy, batch: None, controls }.answer(client, token, args);
     true
+}
+
+/// Whether a request is a SHUTDOWN NOSAVE that should not wait for long work. Work that ends at once leaves time for an orderly shutdown.
+fn abandons_long_work(server: &Server, session: &Session, args: Args<'_>) -> bool {
+    const GRACE: Duration = Duration::from_millis(100);
+    let shuts_down = |entry: Entry| {
+        entry.command.rules.has(Special::ShutsDown) && is_served(session, entry, args)
+    };
+    server.node.engine.registry.find(args.at(0)).is_some_and(shuts_down)
+        && server
+            .node
+            .scheduler
+            .rules()
+            .running()
+            .first()
+            .is_some_and(|it| it.since.elapsed() >= GRACE)
 }
 
 /// Where the connections of one worker are served meanwhile.
@@ -313,7 +331,8 @@ impl Counter<'_> {
         args: Args<'_>,
     ) -> Result<(), CommandError> {
         if entry.command.rules.has(Special::ShutsDown) {
-            crate::system::log::notice("User requested shutdown while a script runs...");
+            crate::system::log::notice("User requested shutdown while a long request runs...");
+            self.server.node.scheduler.is_abandoned.store(true, Ordering::Release);
             let wish = ShutdownOptions::of(|word| matches!(word, "nosave" | "now" | "force"));
             return shutdown::ask(self.server, wish, 0)
                 .map_err(|_| CommandError::text(shutdown::REFUSAL));

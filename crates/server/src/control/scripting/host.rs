@@ -6,10 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_acl::User;
-use larder_base::rng::Rng;
+use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
-use larder_engine::execution::{Execution, Origin};
 use larder_engine::request::{self, may_write};
 use larder_forward::topology::needs_several_nodes;
 use larder_protocol::Reply;
@@ -22,24 +21,20 @@ use crate::client::codec;
 use crate::client::rejection::{Rejection, Unserved};
 use crate::client::session::{PortRole, Via};
 use crate::client::view::ClientView;
-use crate::control::transactions;
+use crate::control::nested::{self, Locked, Part};
 use crate::dispatch::gates::{self, OUT_OF_MEMORY};
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::Call;
-use crate::dispatch::{rights, routing, running};
+use crate::dispatch::{rights, routing};
 use crate::durability::record::{Copies, Transaction};
-use crate::node::disk_wait;
 use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::request::Request;
-use crate::server::Server;
 use crate::system::clock::Ticks;
 use crate::telemetry::monitor;
 
-/// After so long a script leaves its worker to a stand-in, whose start costs a few hundredths of that.
-const LONG: Duration = Duration::from_millis(10);
-/// The same for another node's client. All of that node's streams share the script's worker, and cannot be moved to another.
-const LONG_ON_LINK: Duration = Duration::from_millis(3);
+/// After so long a script on an event loop leaves its worker to a stand-in, whose start costs about a tenth of that.
+const LONG: Duration = Duration::from_millis(1);
 /// How much longer a script may run that has written.
 const PATIENCE_WITH_WRITERS: u32 = 10;
 
@@ -80,67 +75,11 @@ fn partial_refusal(request: &Request<'_>) -> CommandError {
     ))
 }
 
-/// The slots of a script's declared keys, locked, and what it has done to them.
-pub(super) struct Locked<'c> {
-    execution: Execution<'c, 'c>,
-}
-
-impl<'c> Locked<'c> {
-    /// Locks the slots; `None` if somebody holds one of them for long. Replies of commands are written to `said`.
-    pub(super) fn slots_of<'w: 'c>(
-        call: &mut Call<'_, 'w, '_>,
-        keys: &[&[u8]],
-        said: &'c mut Vec<u8>,
-        rng: &'c mut Rng,
-    ) -> Option<Self> {
-        let server: &'w Server = call.runner.server;
-        let db = call.session.db;
-        let mut view =
-            call.lock(keys.iter().map(|key| (db, server.node.engine.keyspace.locate(key))))?;
-        call.postponed = Some(Vec::new());
-        view.no_touch = call.session.modes.no_touch;
-        let caller = running::caller(server, call.session);
-        let reply = Reply::new(said, call.session.version);
-        let execution =
-            Execution::begin(&server.node.engine, Origin::Script, caller, reply, rng, || view);
-        Some(Locked { execution })
-    }
-
-    /// Locks the slots of a command's keys that the script did not declare; false if one is not to be had yet.
-    fn explore(&mut self, request: &Request<'_>) -> bool {
-        const LOOK: Duration = Duration::from_millis(1);
-        request.keys.iter().all(|key| self.execution.keys().lock_further(key.at, LOOK))
-    }
-
-    /// Runs a data command; whether it answered an error.
-    fn run(&mut self, call: &mut Call<'_, '_, '_>, request: &Request<'_>) -> bool {
-        self.execution.reply().truncate(0);
-        self.execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
-        // A script cannot begin again, so it waits for the cold value of a key that it has not declared.
-        let _excused = disk_wait::allow();
-        self.execution.call(request, call.runner.ready).is_err()
-    }
-
-    /// What was done goes to the journal as one, and to all who are to hear of it.
-    fn end(self, call: &mut Call<'_, '_, '_>, is_cut_off: bool) {
-        let Locked { mut execution } = self;
-        let server = call.runner.server;
-        // Journaled here, since the messages that the script published must follow its writes.
-        if let Some(unit) = execution.take_unit().filter(|_| !is_cut_off) {
-            unit.record(execution.keys().db());
-        }
-        for message in call.postponed.take().into_iter().flatten() {
-            server.node.engine.journal.append_stream_only(&message);
-        }
-        execution.commit(call.runner.stats, call.runner.ready);
-    }
-}
-
 /// Runs the commands that one script calls.
 pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     call: &'h mut Call<'s, 'w, 'g>,
     /// Nothing in the exclusive section.
-    locked: Option<Locked<'c>>,
+    locked: Option<&'h mut Locked<'c>>,
     /// The transaction of which the script is a part gets what it does.
     is_own: bool,
     is_read_only: bool,
@@ -158,20 +97,17 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     threshold: Duration,
     /// When it is ended; looked up once it has run for long.
     limit: Option<Duration>,
-    slow: Option<Slow>,
-}
-
-/// What a script has that takes long.
-struct Slow {
-    script: Arc<SlowScript>,
-    attendant: Attendant,
+    /// What other clients see of it, once they can.
+    shown: Option<Arc<SlowScript>>,
+    /// Answers other clients once the threshold has passed.
+    attendant: Option<Attendant>,
 }
 
 impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// For code that runs for this request.
     pub(super) fn new(
         call: &'h mut Call<'s, 'w, 'g>,
-        locked: Option<Locked<'c>>,
+        locked: Option<&'h mut Locked<'c>>,
         what: (&'h Code, Args<'h>),
         is_read_only: bool,
     ) -> Self {
@@ -209,22 +145,25 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             began: Ticks::now(),
             threshold: unless_zero(threshold),
             limit: None,
-            slow: None,
+            shown: None,
+            attendant: None,
         }
     }
 
-    /// The script is over: what it did goes to the journal as one, and to all who are to hear of it.
+    /// The script is over. The caller ends what it has locked.
     pub(super) fn end(self) {
         let call = self.call;
         let server = call.runner.server;
         // The client that ended the server in the middle of a script wants nothing of it.
-        let is_cut_off = self.slow.is_some() && server.node.is_stopping();
-        if let Some(slow) = self.slow {
-            server.node.scripts.slow.remove(&slow.script);
-            slow.attendant.end(server, call.runner.worker);
+        let is_cut_off = self.attendant.is_some() && server.node.is_stopping();
+        if let Some(shown) = &self.shown {
+            server.node.scripts.slow.remove(shown);
+        }
+        if let Some(attendant) = self.attendant {
+            attendant.end(server, call.runner.worker);
         }
         if let Some(locked) = self.locked {
-            locked.end(call, is_cut_off);
+            locked.is_cut_off |= is_cut_off;
         }
         if self.is_own
             && let Some(transaction) = call.transaction.take()
@@ -326,49 +265,71 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         Ok(())
     }
 
-    /// The script takes long: lets others know, and serves those whom it holds up.
-    #[cold]
-    fn be_slow(&mut self) -> Option<Interruption> {
-        let server = self.call.runner.server;
-        let slow = self.slow.get_or_insert_with(|| {
-            let (code, args) = self.what;
+    /// What other clients see of the script.
+    fn shown(&mut self) -> Arc<SlowScript> {
+        let (code, args) = self.what;
+        Arc::clone(self.shown.get_or_insert_with(|| {
             let function = match code {
                 Code::Function(_, function) => Some(function.name.clone()),
                 Code::Script(_) => None,
             };
-            let began = Instant::now().checked_sub(self.threshold);
-            let script = Arc::new(SlowScript {
+            let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
+            Arc::new(SlowScript {
                 function,
                 request: request::owned(args),
-                began: began.unwrap_or_else(Instant::now),
+                began: Instant::now().checked_sub(took).unwrap_or_else(Instant::now),
                 has_written: false.into(),
                 is_killed: false.into(),
-            });
+            })
+        }))
+    }
+
+    /// The script has passed the threshold: lets others know, and serves those whom it holds up.
+    #[cold]
+    fn be_slow(&mut self) -> Option<Interruption> {
+        let (server, script) = (self.call.runner.server, self.shown());
+        script.has_written.store(self.has_written, Ordering::Release);
+        let attendant = self.attendant.get_or_insert_with(|| {
             server.node.scripts.slow.add(&script);
-            Slow { script, attendant: Attendant::new() }
+            Attendant::new()
         });
-        slow.script.has_written.store(self.has_written, Ordering::Release);
-        slow.attendant.look(self.call, &slow.script);
-        let is_killed = slow.script.is_killed.load(Ordering::Acquire);
+        attendant.look(self.call, &script);
+        let is_killed = script.is_killed.load(Ordering::Acquire);
         (is_killed || server.node.is_stopping()).then_some(Interruption::Killed)
+    }
+
+    /// Lets the event loop go on without the script. Returns the script's time limit.
+    #[cold]
+    fn become_long(&mut self) -> Duration {
+        if let Some(locked) = &mut self.locked {
+            locked.execution.keys().mark_as_long();
+        }
+        let Call { runner, session, .. } = &mut *self.call;
+        let server = runner.server;
+        if let Some(neighbours) = &mut runner.neighbours {
+            let client = ClientView { session, connection: runner.connection.as_deref() };
+            neighbours.call_stand_in(client, runner.stats, runner.commands);
+        }
+        if let Code::Function(..) = self.what.0 {
+            server.node.scripts.slow.show_function(&self.shown());
+        }
+        *self.limit.insert(unless_zero(server.node.config().script_time_limit))
     }
 
     /// The script has taken so long that others would notice.
     #[cold]
     fn be_long(&mut self, took: Duration) -> Option<Interruption> {
-        let Call { runner, session, .. } = &mut *self.call;
-        let limit = *self.limit.get_or_insert_with(|| {
-            if let Some(neighbours) = &mut runner.neighbours {
-                let client = ClientView { session, connection: runner.connection.as_deref() };
-                neighbours.call_stand_in(client, runner.stats, runner.commands);
-            }
-            unless_zero(runner.server.node.config().script_time_limit)
-        });
+        let limit = self.limit.unwrap_or_else(|| self.become_long());
         let patience = if self.has_written { PATIENCE_WITH_WRITERS } else { 1 };
         if took >= limit.saturating_mul(patience) {
             return Some(Interruption::TimeLimit);
         }
-        if took >= self.threshold { self.be_slow() } else { None }
+        let is_abandoned = &self.call.runner.server.node.scheduler.is_abandoned;
+        if took >= self.threshold || is_abandoned.load(Ordering::Acquire) {
+            self.be_slow()
+        } else {
+            None
+        }
     }
 }
 
@@ -417,6 +378,13 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
                 return reply.error_bytes(BUSY_WITH_SCRIPT.as_bytes());
             }
         }
+        if self.limit.is_none()
+            && request.depends_on_values()
+            && let Some(locked) = &mut self.locked
+            && request.estimate_values(locked.execution.keys()).nanos >= LONG_NANOS
+        {
+            self.become_long();
+        }
         let call = &mut *self.call;
         if let (Some(locked), Run::Data(_)) = (&mut self.locked, request.entry.command.run) {
             locked.execution.reply().set_version(reply.version());
@@ -430,8 +398,7 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         // Commands write to the client: what they say to a script is taken from there.
         let kept = std::mem::take(&mut call.session.out);
         let version = std::mem::replace(&mut call.session.version, reply.version());
-        let failed =
-            transactions::run_alone(call, &request, transactions::Part::OfScript(self.copies));
+        let failed = nested::run_alone(call, &request, Part::OfScript(self.copies));
         let said = std::mem::replace(&mut call.session.out, kept);
         call.session.version = version;
         enter(call, &request, begun, failed, &said);
@@ -469,8 +436,7 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
 
     fn interruption(&mut self) -> Option<Interruption> {
         let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
-        let long = if self.call.session.via == Via::Link { LONG_ON_LINK } else { LONG };
-        if took >= long.min(self.threshold) { self.be_long(took) } else { None }
+        if took >= LONG { self.be_long(took) } else { None }
     }
 
     fn memory_budget(&mut self) -> Option<usize> {

@@ -12,7 +12,7 @@ use larder_search::{Change, shown};
 use super::cluster;
 use super::queries::{TURN, await_memory};
 use crate::client::view::ClientView;
-use crate::control::transactions::{self, Part};
+use crate::control::nested::{self, Part};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::rights;
 use crate::dispatch::runner::Call;
@@ -184,7 +184,7 @@ fn unlink(call: &mut Call<'_, '_, '_>, keys: &[Vec<u8>]) -> Result<(), CommandEr
     let result = visible.try_for_each(|key| {
         with_unlink(call, key, |call, request| {
             check_rights(call, request)?;
-            transactions::run_alone(call, request, Part::OfTransaction);
+            nested::run_alone(call, request, Part::OfTransaction);
             Ok(())
         })
     });

@@ -1,7 +1,7 @@
 //! Runs FT.SEARCH, FT.AGGREGATE and FT.TAGVALS on this node's keys.
 //!
-//! A query holds the index's lock only for one step, and one slot at a time. After a turn of a millisecond it leaves its state
-//! in the session, and its worker serves other clients before the request is dispatched again.
+//! A query holds the index's lock only for one step, and one slot at a time. If its first turn is not enough, it leaves its
+//! state in the session and goes on as a long request. It pauses in the same way for a busy slot, a cold value or other work.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,6 +13,7 @@ use larder_base::limits::MIB;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
+use larder_commands::cost::Estimate;
 use larder_commands::{Args, CommandError};
 use larder_engine::request::{self, OwnedArgs};
 use larder_search::limits::RESULT_BYTES_MAX;
@@ -21,7 +22,7 @@ use larder_store::keyspace::{Ahead, Located};
 use larder_store::{ExpiryMode, Keyspace, RecordRef};
 use smallvec::SmallVec;
 
-use crate::client::session::Session;
+use crate::client::session::{Place, Session};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 use crate::node::disk_wait;
@@ -30,8 +31,10 @@ use crate::search::rights::acl_call;
 use crate::search::{INDEXED, LiveIndex, Progress, documents, fault};
 use crate::server::Server;
 
-/// How long a request works before other clients get their turn.
+/// How long a request works on the event loop, and between two checks of its timeout.
 pub(super) const TURN: Duration = Duration::from_millis(1);
+/// How long a query keeps its thread of the pool while other work waits.
+const POOL_TURN: Duration = Duration::from_millis(5);
 
 /// A query that has begun.
 struct Query {
@@ -45,6 +48,8 @@ struct Query {
     job: Option<(Job, Millis)>,
     /// The keys whose values were last asked of the storage tier.
     fetched: Vec<Vec<u8>>,
+    /// It has used up a whole turn.
+    is_long: bool,
 }
 
 /// A query between two turns, with what it was asked.
@@ -146,6 +151,7 @@ pub fn run_local(
                 began,
                 job: None,
                 fetched: Vec::new(),
+                is_long: server.node.scheduler.is_long(Estimate::default()),
             }
         }
     };
@@ -155,8 +161,16 @@ pub fn run_local(
             && !server.node.engine.keyspace.is_hidden(slot.get())
             && rights.allow(key)
     };
+    let resumed = Instant::now();
+    let should_yield = || {
+        resumed.elapsed() >= POOL_TURN && server.node.scheduler.rules().is_contended(Instant::now())
+    };
     loop {
-        let retry = match query.turn(call, &allows)? {
+        let stop = match query.is_long && call.can_leave() {
+            true => Stop::Pause(Retry::Long),
+            false => query.turn(call, &allows)?,
+        };
+        let retry = match stop {
             Stop::Done(partial) => {
                 if kind != Kind::TagValues {
                     touch(call, &partial);
@@ -166,7 +180,14 @@ pub fn run_local(
             Stop::Pause(retry) => retry,
         };
         query.check_timeout(server)?;
-        if may_pause(call) {
+        query.is_long |= retry == Retry::Unfinished;
+        let goes_on = retry == Retry::Unfinished
+            && match call.session.running.place {
+                Place::Fixed => false,
+                Place::EventLoop => true,
+                Place::Pool => !should_yield(),
+            };
+        if may_pause(call) && !goes_on {
             let words = kept_words.unwrap_or_else(|| request::owned(words));
             let paused = Paused { query, words, slots: slots.cloned() };
             call.session.running.unfinished = Some(Box::new(paused));

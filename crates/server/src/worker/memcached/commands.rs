@@ -209,6 +209,7 @@ impl Worker {
         let (mut client, ran) = self.dispatch(&mut lent, client, words, at)?;
         match ran {
             Ran::Here => {}
+            Ran::Long => unreachable!("only a RESP request is allowed to leave the event loop"),
             Ran::Held => return Some((client, Progress::Held)),
             Ran::Forwarded => {
                 client.connection.codec.memcached().await_forwarded(form, expected);

@@ -1,0 +1,209 @@
+//! Long requests delay only their own connection and the requests for their slots. The tests keep a request running with a script
+//! that waits for a signal, so that none of them depends on the speed of the machine.
+
+use std::time::Duration;
+
+use larder_testing::{Client, Server, until};
+
+use crate::harness::larder;
+
+const HOLDS: &str =
+    "redis.call('publish', 'begun', '') while redis.call('publish', 'over', '') == 0 do end";
+
+/// One worker, so that all connections share an event loop.
+fn server(offloads: &str) -> Server {
+    let options =
+        ["--workers", "1", "--offload-long-requests", offloads, "--busy-reply-threshold", "0"];
+    larder().args(&options).start()
+}
+
+/// Starts a script that holds the slot of a key until [`release`].
+fn hold(server: &Server, key: &str) -> Client {
+    let (mut running, mut listening) = (server.connect(), server.connect());
+    listening.ask("SUBSCRIBE begun");
+    running.send(["EVAL", HOLDS, "1", key]);
+    assert_eq!(listening.read(), "message begun ");
+    running
+}
+
+fn release(server: &Server, running: &mut [Client]) {
+    let mut releasing = server.connect();
+    releasing.ask("SUBSCRIBE over");
+    assert!(running.iter_mut().all(|client| client.read().is_nil()));
+}
+
+fn is_waiting(client: &mut Client) -> bool {
+    client.is_silent_for(Duration::from_millis(20))
+}
+
+/// Collections of 20,000 elements, and a string of 4 MB.
+fn fill(client: &mut Client) {
+    for start in (0..20_000).step_by(500) {
+        let numbers = start..start + 500;
+        let members: String = numbers.clone().map(|it| format!(" {it}")).collect();
+        let pairs: String = numbers.clone().map(|it| format!(" {it} {it}")).collect();
+        client.pipeline(["RPUSH list", "SADD set"].map(|head| format!("{head}{members}")));
+        client.pipeline(["HSET hash", "ZADD sorted", "MSET"].map(|head| format!("{head}{pairs}")));
+        client.pipeline(numbers.map(|it| format!("XADD stream {it}-1 field value")));
+    }
+    client.ask("SETRANGE text 4000000 x");
+}
+
+#[test]
+fn only_requests_that_use_much_of_a_large_value_leave_the_event_loop() {
+    let server = server("yes");
+    let mut client = server.connect();
+    fill(&mut client);
+    client.ask("SADD few 1 2");
+    for (long, short) in [
+        ("HGETALL hash", "HSCAN hash 0 COUNT 100"),
+        ("LRANGE list 0 -1", "LRANGE list -100 -1"),
+        ("SORT list", "SORT few"),
+        ("SUNION few set", "SINTER few set"),
+        ("SDIFF set few", "SDIFF few set"),
+        ("SRANDMEMBER few -20000", "SRANDMEMBER few 20000"),
+        ("ZRANGE sorted +inf 5 BYSCORE REV", "ZRANGEBYSCORE sorted -inf +inf LIMIT 5 10"),
+        ("ZRANGESTORE copy sorted 0 -1", "ZRANGESTORE copy sorted 0 5"),
+        ("ZREMRANGEBYSCORE sorted 0 9999", "ZREMRANGEBYSCORE sorted 0 10010"),
+        ("XRANGE stream - +", "XREVRANGE stream + - COUNT 10"),
+        ("XREAD STREAMS stream 0", "XREAD STREAMS stream 19990"),
+        ("BITCOUNT text", "GETRANGE text 5 500"),
+        ("SETBIT bits 40000000 1", "SETBIT bits 40000001 1"),
+        ("SET text x GET", "SET bits x EX 100"),
+        ("KEYS 1234*", "SCAN 0 COUNT 100"),
+        ("MULTI;SMEMBERS set;EXEC", "MULTI;SCARD set;PUBLISH channel x;EXEC"),
+    ] {
+        for (requests, expected) in [(long, 1), (short, 0)] {
+            let before = client.figure("long_requests_started");
+            client.pipeline(requests.split(';'));
+            assert_eq!(client.figure("long_requests_started") - before, expected, "{requests}");
+        }
+    }
+}
+
+#[test]
+fn an_explicit_single_worker_runs_everything_in_order() {
+    let server = server("auto");
+    let mut client = server.connect();
+    fill(&mut client);
+    client.pipeline(["HGETALL hash", "KEYS *", "EVAL \"for i = 1, 1e6 do end\" 0"]);
+    assert_eq!(client.figure("long_requests_started"), 0);
+}
+
+#[test]
+fn a_long_request_takes_its_slots_in_the_order_of_arrival() {
+    let server = server("yes");
+    let (mut first, mut second) = (server.connect(), server.connect());
+    fill(&mut first);
+    second.ask("PING");
+    for round in 0..10 {
+        first.send(format!("ZUNIONSTORE union{round} 2 sorted set"));
+        assert_eq!(second.ask(format!("ZCARD union{round}")), 20_000);
+        assert_eq!(first.read(), 20_000);
+    }
+}
+
+#[test]
+fn long_requests_in_a_pipeline_run_once_and_in_order() {
+    let server = server("all");
+    let (mut client, value) = (server.connect(), "x".repeat(100_000));
+    let mut requests = String::new();
+    for _ in 0..20 {
+        requests +=
+            "APPEND key y\r\nAPPEND key y\r\n*3\r\n$6\r\nAPPEND\r\n$3\r\nkey\r\n$1\r\nz\r\n";
+        requests += &format!("*3\r\n$6\r\nAPPEND\r\n$3\r\nkey\r\n$100000\r\n{value}\r\n");
+    }
+    client.send_bytes(requests + "*1\r\nbroken\r\n");
+    let mut length = 0;
+    for added in [1, 1, 1, 100_000].repeat(20) {
+        length += added;
+        assert_eq!(client.read().integer(), length);
+    }
+    assert!(client.read_error().starts_with("ERR Protocol error"));
+    assert!(server.ask("INFO commandstats").contains("cmdstat_append:calls=80,"));
+}
+
+#[test]
+fn common_requests_do_without_the_exclusive_section() {
+    let server = server("yes");
+    let mut client = server.connect();
+    // KEYS waits only for slots of its own database.
+    client.pipeline(["SELECT 1", "RPUSH list 2 1"]);
+    let running = hold(&server, "held");
+    for (requests, expected) in [
+        ("KEYS *", "list"),
+        ("SORT list STORE sorted", "2"),
+        ("COPY list copy", "1"),
+        ("MULTI;SETEX result 100 1;PUBLISH result 1;EXEC", "OK 0"),
+        ("MULTI;INCR n;EVAL \"return redis.call('incr', KEYS[1])\" 1 n;GET n;EXEC", "1 2 2"),
+        ("MULTI;EVAL \"return redis.call('incr', 'n')\" 0;EXEC", "3"),
+    ] {
+        assert_eq!(client.pipeline(requests.split(';')).pop().unwrap().text(), expected);
+    }
+    release(&server, &mut [running]);
+}
+
+#[test]
+fn long_requests_are_visible_and_queue_up() {
+    let server = server("all");
+    let mut running = ["a", "b", "c", "d"].map(|key| hold(&server, key));
+    let mut fifth = server.connect();
+    fifth.send("SET other 1");
+    until("it waits for a thread", || server.figure("long_requests_waiting") == 1);
+    assert_eq!(server.figure("long_requests_running"), 4);
+    assert!(server.field("long_request3").contains(",cmd=eval,age_ms="));
+    until("all clients are counted", || server.figure("connected_clients") == 6);
+    assert!(is_waiting(&mut fifth));
+    release(&server, &mut running);
+    assert_eq!(fifth.read(), "OK");
+    assert!(server.ask("SLOWLOG GET -1").contains(HOLDS));
+}
+
+#[test]
+fn the_exclusive_section_waits_for_long_work_while_short_requests_go_on() {
+    let server = server("all");
+    let running = hold(&server, "held");
+    let mut listing = server.connect();
+    listing.send("CLIENT LIST");
+    assert!(is_waiting(&mut listing));
+    assert_eq!(server.ask("PING"), "PONG");
+    let mut running = [running];
+    release(&server, &mut running);
+    assert!(listing.read().contains("cmd=eval"));
+}
+
+#[test]
+fn shutdown_nosave_does_not_wait_for_long_work() {
+    for offloads in ["yes", "all"] {
+        let mut server = server(offloads);
+        let _running = hold(&server, "held");
+        server.ask_closing("SHUTDOWN NOSAVE");
+        assert_eq!(server.ended(), Some(0));
+    }
+}
+
+#[test]
+fn function_stats_names_a_function_that_runs() {
+    let server = server("yes");
+    let library =
+        format!("#!lua name=library\nredis.register_function('holds', function() {HOLDS} end)");
+    server.ask(["FUNCTION", "LOAD", &library]);
+    let mut running = server.connect();
+    running.send("FCALL holds 0");
+    until("it is named", || server.ask("FUNCTION STATS").contains("name holds"));
+    release(&server, &mut [running]);
+    assert!(!server.ask("FUNCTION STATS").contains("holds"));
+}
+
+#[test]
+fn a_primary_with_long_work_still_votes_in_a_failover() {
+    let options =
+        ["--workers", "2", "--cluster-node-timeout", "5000", "--busy-reply-threshold", "0"];
+    let mut cluster = larder().args(&options).cluster(3, 0).replica_of(2).start();
+    let mut running = cluster[0].connect();
+    running.send(["EVAL", "while true do end", "0"]);
+    until("it runs", || cluster[0].figure("long_requests_running") == 1);
+    cluster[2].kill().unwrap();
+    until("the replica has both votes", || cluster[3].field("role") == "master");
+    assert!(is_waiting(&mut running));
+}

@@ -1,0 +1,122 @@
+//! How a request leaves the event loop. It locks its slots as every request does, and estimates its cost before its first change. If
+//! it is long, it leaves the slots locked and returns [`Retry::Long`]. A thread of the scheduler runs it again from there.
+
+use std::num::NonZeroU64;
+
+use larder_base::Slot;
+use larder_commands::cost::Estimate;
+use larder_commands::rules::Special;
+use larder_store::{Keyspace, View};
+
+use super::outcome::Retry;
+use super::runner::Call;
+use crate::client::session::{Handover, Place, Running, Session};
+use crate::request::Request;
+use crate::scheduler::Scheduler;
+use crate::server::Server;
+
+/// About the time that listing one key takes.
+pub const KEY_NANOS: usize = 250;
+
+/// Whether a request leaves the event loop, with the slots of this view.
+#[inline]
+pub(super) fn leaves(
+    scheduler: &Scheduler,
+    running: &mut Running,
+    view: &mut View<'_>,
+    estimate: impl FnOnce(&View<'_>) -> Estimate,
+) -> bool {
+    if running.place != Place::EventLoop || !scheduler.reorders() {
+        return false;
+    }
+    let estimate = estimate(view);
+    running.timed_as = running.timed_as.or(estimate.uncertain.and_then(NonZeroU64::new));
+    let is_long = scheduler.is_long(estimate);
+    if is_long {
+        running.handover =
+            Some(Box::new(Handover { slots: view.hand_over(), bytes: estimate.bytes }));
+    }
+    is_long
+}
+
+/// The cost of a data command.
+#[inline]
+pub(super) fn estimate(request: &Request<'_>, view: &View<'_>) -> Estimate {
+    /// A walk holds a key's name twice, and all names may match.
+    const KEY_BYTES: usize = 64;
+    let mut estimate = request.estimate(view);
+    if request.entry.command.rules.has(Special::Walks) {
+        estimate.bytes = view.keyspace().len(view.db()).saturating_mul(KEY_BYTES);
+    }
+    estimate
+}
+
+/// Unlocks the slots of a long request that has not used them.
+pub fn release(keyspace: &Keyspace, running: &mut Running) {
+    running.timed_as = None;
+    if let Some(handover) = running.handover.take() {
+        handover.slots.release(keyspace);
+    }
+}
+
+/// Whether KEYS walks the slots as a long request. With few keys and one serving worker, the exclusive section is quicker.
+pub(super) fn walks(server: &Server, session: &Session) -> bool {
+    let scheduler = &server.node.scheduler;
+    let nanos = server.node.engine.keyspace.len(session.db).saturating_mul(KEY_NANOS);
+    session.running.place == Place::EventLoop
+        && scheduler.reorders()
+        && (scheduler.is_long(Estimate { nanos, ..Estimate::default() })
+            || server.spread.width() > 1
+            || scheduler.has_long_work())
+}
+
+impl Call<'_, '_, '_> {
+    /// Whether the command leaves the event loop with the slots of this view. It must then return without a reply.
+    pub fn leaves(
+        &mut self,
+        view: &mut View<'_>,
+        estimate: impl FnOnce(&View<'_>) -> Estimate,
+    ) -> bool {
+        let scheduler = &self.runner.server.node.scheduler;
+        let leaves =
+            self.can_leave() && leaves(scheduler, &mut self.session.running, view, estimate);
+        if leaves {
+            self.retry = Some(Retry::Long);
+        }
+        leaves
+    }
+
+    /// The same for a command that holds no slot.
+    pub fn leaves_without_slots(&mut self, nanos: usize) -> bool {
+        let estimate = Estimate { nanos, ..Estimate::default() };
+        let leaves = self.can_leave() && self.runner.server.node.scheduler.is_long(estimate);
+        if leaves {
+            self.retry = Some(Retry::Long);
+        }
+        leaves
+    }
+
+    /// Whether a slot is free in all databases, for a command that is about to count or list its keys. If not, the command must return
+    /// without a reply, and parks.
+    pub fn finds_free(&mut self, slot: Slot) -> bool {
+        let keyspace = &self.runner.server.node.engine.keyspace;
+        let is_free = !self.can_leave()
+            || keyspace.stored_databases().all(|db| keyspace.is_free_soon(db, slot.get()));
+        if !is_free {
+            self.retry = Some(Retry::Barred);
+        }
+        is_free
+    }
+
+    /// Whether the command runs by itself on an event loop, and may return [`Retry::Long`].
+    pub fn can_leave(&self) -> bool {
+        self.session.running.place == Place::EventLoop && self.others.is_none() && !self.in_exec
+    }
+
+    /// The cost of a kind of script, which is taken for short until a run has shown otherwise. This run will count too.
+    pub fn estimate_by_history(&mut self, kind: u64) -> Estimate {
+        self.session.running.timed_as = NonZeroU64::new(kind);
+        let is_long = self.runner.server.node.scheduler.history.was_long(kind) == Some(true);
+        Estimate { nanos: if is_long { usize::MAX } else { 0 }, ..Estimate::default() }
+    }
+}

@@ -1,0 +1,59 @@
+//! The metrics of long requests.
+
+use std::time::Instant;
+
+use crate::observe::metric::Unit::{Milliseconds, Number};
+use crate::observe::metric::Value::{Count, Word};
+use crate::observe::metric::{Column, Layout, Metric, Table};
+use crate::scheduler::rules::Running;
+
+/// How many there are.
+pub const COUNTS: &[Metric] = &[
+    Metric::gauge(
+        "long_requests_running",
+        Number,
+        "Requests that run apart from the event loops.",
+        |s| Count(s.server.node.scheduler.rules().running().len() as u64),
+    ),
+    Metric::gauge(
+        "long_requests_waiting",
+        Number,
+        "Long requests that wait to start, counted up to 64.",
+        |s| Count(s.server.node.scheduler.rules().waiting(Instant::now()) as u64),
+    ),
+    Metric::counter(
+        "long_requests_started",
+        Number,
+        "Long requests since the server started.",
+        |s| Count(s.server.node.scheduler.rules().started()),
+    ),
+];
+
+/// Those that run, the oldest first.
+pub const RUNNING: Table<(usize, Running)> = Table {
+    items: |s| s.server.node.scheduler.rules().running().iter().copied().enumerate().collect(),
+    labels: |(number, _)| vec![("request", number.to_string())],
+    line: |(number, _)| format!("long_request{number}"),
+    layout: Layout::Fields,
+    columns: &[
+        (
+            "id",
+            Column::gauge(
+                "long_request_client",
+                Number,
+                "The ID of its client; 0 for the primary.",
+                |(_, it)| Count(it.work.client),
+            ),
+        ),
+        (
+            "cmd",
+            Column::text("long_request_command", "Its command.", |(_, it)| Word(it.work.command)),
+        ),
+        (
+            "age_ms",
+            Column::gauge("long_request_age", Milliseconds, "How long it has run.", |(_, it)| {
+                Count(u64::try_from(it.since.elapsed().as_millis()).unwrap_or(u64::MAX))
+            }),
+        ),
+    ],
+};

@@ -1,0 +1,237 @@
+//! When long work may start. The rules have no threads, and are given the time.
+//!
+//! 1. Requests get the pool's threads in the order in which they first asked. A request that is refused holds nothing, and asks again.
+//! 2. The expected results of all running requests fit into the room for them. One request may always run.
+//! 3. Nothing starts while the exclusive section is wanted.
+//! 4. While requests are parked, long work pauses now and then, so that those of other workers find their slots free.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+/// A request that has not asked again within this time has left, or waits for something else.
+const PLACE_KEPT: Duration = Duration::from_millis(10);
+/// The same for a thread that wants the exclusive section.
+const WISH_KEPT: Duration = Duration::from_millis(100);
+/// The most requests that have a place in the line. Further ones compete for the next free place.
+const LINE_MAX: usize = 64;
+/// The pause of rule 4, in which a parked request is tried at least once, and the least time between two pauses.
+const PAUSE: Duration = Duration::from_millis(2);
+const BETWEEN_PAUSES: Duration = Duration::from_millis(25);
+
+/// A long request.
+#[derive(Clone, Copy, Debug)]
+pub struct Work {
+    /// The ID of its client, or 0 for a command from the primary.
+    pub client: u64,
+    /// The name of its command.
+    pub command: &'static str,
+    /// The expected size of its result.
+    pub bytes: usize,
+    /// Whether it runs Lua code.
+    pub is_script: bool,
+}
+
+/// Long work that has started.
+#[derive(Clone, Copy, Debug)]
+pub struct Running {
+    /// What it is.
+    pub work: Work,
+    /// When it started.
+    pub since: Instant,
+    number: u64,
+    is_in_pool: bool,
+}
+
+/// The long work that runs or waits.
+#[derive(Default)]
+pub struct Rules {
+    threads: usize,
+    running: Vec<Running>,
+    /// The clients that wait for a thread, and when each asked last.
+    line: VecDeque<(u64, Instant)>,
+    exclusive_wanted: Option<Instant>,
+    /// A request may be waiting for the work of another worker.
+    is_awaited: bool,
+    paused: Option<Instant>,
+    started: u64,
+}
+
+fn is_within(moment: Option<Instant>, time: Duration, now: Instant) -> bool {
+    moment.is_some_and(|moment| now < moment + time)
+}
+
+impl Rules {
+    /// The rules for a pool of so many threads.
+    pub fn new(threads: usize) -> Rules {
+        Rules { threads, ..Rules::default() }
+    }
+
+    /// The size of the pool.
+    pub fn threads(&self) -> usize {
+        self.threads
+    }
+
+    /// Starts work on a thread of the pool and returns its number, or keeps its place in the line. `room` is the memory for the results of
+    /// all long work.
+    pub fn ask(&mut self, work: Work, room: usize, now: Instant) -> Option<u64> {
+        self.line.retain(|(client, asked)| *client == work.client || now < *asked + PLACE_KEPT);
+        let place = self.line.iter().position(|(client, _)| *client == work.client);
+        let place = place.unwrap_or(self.line.len());
+        let bytes = self.running.iter().fold(0, |sum: usize, it| sum.saturating_add(it.work.bytes));
+        // Small results must not overtake a large one that waits for room, or it would never get any.
+        let is_next = place == 0 || room == usize::MAX;
+        let fits =
+            bytes == 0 || work.bytes == 0 || (is_next && work.bytes <= room.saturating_sub(bytes));
+        if place < self.free_threads()
+            && fits
+            && !is_within(self.exclusive_wanted, WISH_KEPT, now)
+            && !is_within(self.paused, PAUSE, now)
+        {
+            self.line.remove(place);
+            return Some(self.start(work, true, now));
+        }
+        match self.line.get_mut(place) {
+            Some((_, asked)) => *asked = now,
+            None if place < LINE_MAX => self.line.push_back((work.client, now)),
+            None => {}
+        }
+        None
+    }
+
+    /// Enters work that runs on a thread of its own, and so cannot be refused. Returns its number.
+    pub fn enter(&mut self, work: Work, now: Instant) -> u64 {
+        self.start(work, false, now)
+    }
+
+    fn start(&mut self, work: Work, is_in_pool: bool, since: Instant) -> u64 {
+        self.started += 1;
+        self.running.push(Running { work, since, number: self.started, is_in_pool });
+        self.started
+    }
+
+    fn free_threads(&self) -> usize {
+        self.threads - self.running.iter().filter(|it| it.is_in_pool).count()
+    }
+
+    /// The work with this number is over.
+    pub fn end(&mut self, number: u64, now: Instant) {
+        self.running.retain(|it| it.number != number);
+        if std::mem::take(&mut self.is_awaited) && !is_within(self.paused, BETWEEN_PAUSES, now) {
+            self.paused = Some(now);
+        }
+    }
+
+    /// A client's request has parked for a slot, and needs no thread for now. `own` of the running requests come from its worker,
+    /// which lets it go first when they end.
+    pub fn note_parked(&mut self, client: u64, own: usize) {
+        self.line.retain(|(other, _)| *other != client);
+        self.is_awaited |= self.running.len() > own;
+    }
+
+    /// A thread waits for long work to end. It must repeat this until it has the exclusive section.
+    pub fn want_exclusive(&mut self, now: Instant) {
+        self.exclusive_wanted = Some(now);
+    }
+
+    /// A thread has the exclusive section.
+    pub fn note_exclusive(&mut self) {
+        self.exclusive_wanted = None;
+    }
+
+    /// Whether work that can pause, such as a search, should do so for the sake of other work.
+    pub fn is_contended(&self, now: Instant) -> bool {
+        is_within(self.exclusive_wanted, WISH_KEPT, now)
+            || (self.free_threads() == 0 && self.waiting(now) > 0)
+    }
+
+    /// The work that runs, the oldest first.
+    pub fn running(&self) -> &[Running] {
+        &self.running
+    }
+
+    /// How many requests have a place in the line.
+    pub fn waiting(&self, now: Instant) -> usize {
+        self.line.iter().filter(|(_, asked)| now < *asked + PLACE_KEPT).count()
+    }
+
+    /// How often long work has started.
+    pub fn started(&self) -> u64 {
+        self.started
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANY: usize = usize::MAX;
+
+    fn work(client: u64, bytes: usize) -> Work {
+        Work { client, command: "hgetall", bytes, is_script: false }
+    }
+
+    #[test]
+    fn threads_are_given_in_the_order_of_asking() {
+        let (mut rules, now) = (Rules::new(1), Instant::now());
+        let first = rules.ask(work(1, 0), ANY, now).unwrap();
+        assert!([2, 3].iter().all(|client| rules.ask(work(*client, 0), ANY, now).is_none()));
+        assert!(rules.is_contended(now));
+        rules.end(first, now);
+        assert!([1, 3].iter().all(|client| rules.ask(work(*client, 0), ANY, now).is_none()));
+        assert!(rules.ask(work(2, 0), ANY, now).is_some());
+        assert_eq!(rules.waiting(now), 2);
+    }
+
+    #[test]
+    fn the_line_is_bounded_and_forgets_clients_that_stop_asking() {
+        let (mut rules, now) = (Rules::new(1), Instant::now());
+        let first = rules.ask(work(1, 0), ANY, now).unwrap();
+        assert!((2..1000).all(|client| rules.ask(work(client, 0), ANY, now).is_none()));
+        assert_eq!(rules.waiting(now), LINE_MAX);
+        rules.end(first, now);
+        assert!(rules.ask(work(999, 0), ANY, now + PLACE_KEPT).is_some());
+    }
+
+    #[test]
+    fn results_share_their_room_and_one_of_any_size_may_run() {
+        let (mut rules, now) = (Rules::new(4), Instant::now());
+        let small = [1, 2].map(|client| rules.ask(work(client, 40), 100, now).unwrap());
+        assert_eq!(rules.ask(work(3, 5000), 100, now), None);
+        assert_eq!(rules.ask(work(4, 1), 100, now), None, "it would overtake the large one");
+        small.into_iter().for_each(|number| rules.end(number, now));
+        assert!(rules.ask(work(3, 5000), 100, now).is_some());
+        assert!(rules.ask(work(5, 0), 100, now).is_some(), "it needs no room");
+    }
+
+    #[test]
+    fn nothing_starts_while_the_exclusive_section_is_wanted() {
+        let (mut rules, now) = (Rules::new(4), Instant::now());
+        rules.want_exclusive(now);
+        assert_eq!(rules.ask(work(1, 0), ANY, now), None);
+        rules.note_exclusive();
+        assert!(rules.ask(work(1, 0), ANY, now).is_some());
+        rules.want_exclusive(now);
+        assert!(rules.ask(work(2, 0), ANY, now + WISH_KEPT).is_some(), "the waiter has left");
+    }
+
+    #[test]
+    fn work_on_its_own_thread_leaves_the_pool_free() {
+        let (mut rules, now) = (Rules::new(1), Instant::now());
+        rules.enter(work(0, 0), now);
+        assert!(rules.ask(work(1, 0), ANY, now).is_some());
+        assert_eq!(rules.running().len(), 2);
+    }
+
+    #[test]
+    fn long_work_pauses_for_parked_requests_but_not_after_every_request() {
+        let (mut rules, now) = (Rules::new(4), Instant::now());
+        let first = rules.ask(work(1, 0), ANY, now).unwrap();
+        rules.note_parked(2, 0);
+        rules.end(first, now);
+        assert_eq!(rules.ask(work(1, 0), ANY, now), None);
+        let second = rules.ask(work(1, 0), ANY, now + PAUSE).unwrap();
+        rules.note_parked(2, 0);
+        rules.end(second, now + PAUSE);
+        assert!(rules.ask(work(1, 0), ANY, now + PAUSE).is_some());
+    }
+}

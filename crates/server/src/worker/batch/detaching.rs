@@ -1,0 +1,35 @@
+//! Takes a long request out of a batch, so that another thread can run it. A large request is not copied.
+
+use larder_protocol::request::RequestParser;
+
+use super::{Batch, Piece, Source};
+use crate::client::connection::Client;
+use crate::client::input::Input;
+
+impl Batch {
+    /// Moves a piece into a batch of its own, which ends with this request. What follows the request is parsed again later.
+    pub fn detach(&mut self, piece: usize, request: usize, client: &mut Client) -> Batch {
+        let is_last = piece + 1 == self.pieces.len();
+        let Some(place) = self.pieces.get_mut(piece) else { unreachable!("the piece is running") };
+        let mut piece =
+            std::mem::replace(place, Piece::new(place.token, Source::Own, Input::default()));
+        // The request before it shows where it begins.
+        let first = request.saturating_sub(1).max(piece.requests.start);
+        let mut requests = self.requests.get(first..=request).unwrap_or_default().to_vec();
+        let Some(long) = requests.last_mut() else { unreachable!("the request is in the batch") };
+        let ranges = if is_last {
+            std::mem::take(&mut self.ranges)
+        } else {
+            let first = std::mem::take(&mut long.first);
+            self.ranges.get(first..first + long.count).unwrap_or_default().to_vec()
+        };
+        if let Source::Arena(_) = piece.source {
+            piece.own = piece.source.bytes(&[], &self.arena).to_vec().into();
+            piece.source = Source::Own;
+        }
+        (piece.used, piece.wanted, piece.failure, piece.more) = (long.end, 0, None, true);
+        piece.requests = 0..requests.len();
+        client.connection.codec.resp().parser = RequestParser::default();
+        Batch { ranges, requests, pieces: vec![piece], ..Batch::empty() }
+    }
+}
