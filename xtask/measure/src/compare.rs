@@ -5,6 +5,7 @@
 //! A run is many short slices of each server in turn, since the speed of a virtual machine swings
 //! within a second; figures are medians of the runs, ratios included.
 
+pub mod cores;
 pub mod cpu;
 pub mod instructions;
 pub mod load;

@@ -31,6 +31,8 @@ enum Task {
     BloomCost(bloom::Args),
     /// Throughput, latency and CPU time beside a peer.
     Compare(compare::Args),
+    /// What a second worker adds under each kind of load, and the rate by the number of workers.
+    Cores(compare::cores::Args),
     /// How long a cluster of six nodes takes no writes.
     Failover(failover::Args),
     /// A forwarded GET beside nutcracker, and a local key beside the usual port.
@@ -77,6 +79,7 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::BloomCost(args) => bloom::run(&args),
         Task::Compare(args) => compare::run(&args),
+        Task::Cores(args) => compare::cores::run(&args),
         Task::Failover(args) => failover::run(&args),
         Task::ForwardCost(args) => forward_cost::run(&args),
         Task::HitRatio(args) => hit_ratio::run(&args),

@@ -45,7 +45,8 @@ pub const WORKLOADS: &[Workload] = &[
 
 /// What the workload `script` runs: the three calls of a rate limiter.
 pub const SCRIPT: &str = "redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 600000) return redis.call('PTTL', KEYS[1])";
-const SCRIPT_DIGEST: &str = "60368f65b90f26ab70fd4cfa58a5bf72261da9b6";
+/// The name of that script for EVALSHA.
+pub const SCRIPT_DIGEST: &str = "60368f65b90f26ab70fd4cfa58a5bf72261da9b6";
 
 /// Stands for a digit in the words of a template; no word contains it otherwise.
 const HOLE: u8 = b'#';
