@@ -12,12 +12,16 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use larder_base::hash::KeyHasher;
 use larder_base::replication::Offset;
 use larder_base::slot::Slot;
+use larder_store::Brief;
+use larder_store::per_thread::{Padded, PerThread};
 use parking_lot::Mutex;
 
 /// Bits of a tag that are not the slot's.
 const HASH_BITS: u32 = 50;
 /// Tags that are forgotten together.
 const CHUNK: usize = 4096;
+/// Tags that a thread collects before it locks the log.
+const BATCH: usize = 256;
 
 /// The name of a key among servers: see the head of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -27,11 +31,16 @@ impl KeyFingerprint {
     /// The tag of a key.
     #[must_use]
     pub fn of(key: &[u8]) -> KeyFingerprint {
+        KeyFingerprint::in_slot(key, Slot::of_key(key).get())
+    }
+
+    /// The tag of a key whose slot is known.
+    #[must_use]
+    pub fn in_slot(key: &[u8], slot: u16) -> KeyFingerprint {
+        debug_assert_eq!(slot, Slot::of_key(key).get());
         // Not secret, and need not be: who makes tags collide has his own keys sent again.
         const COMMON: KeyHasher = KeyHasher::new(0, 0);
-        KeyFingerprint(
-            (Slot::of_key(key).index() as u64) << HASH_BITS | COMMON.hash(key) >> (64 - HASH_BITS),
-        )
+        KeyFingerprint(u64::from(slot) << HASH_BITS | COMMON.hash(key) >> (64 - HASH_BITS))
     }
 
     /// The slot of its key.
@@ -69,12 +78,21 @@ struct Log {
     most: usize,
 }
 
+/// The changes that a thread has not yet added to the log. Its lock comes before the log's.
+#[derive(Default)]
+struct Batch {
+    tags: Vec<KeyFingerprint>,
+    /// The end of the last change in it.
+    end: Offset,
+}
+
 /// See the head of this file.
 pub struct Changed {
     on: AtomicBool,
     /// What `log` takes: asked for by every command while memory is full.
     bytes: AtomicUsize,
-    log: Mutex<Log>,
+    batches: PerThread<Brief<Batch>>,
+    log: Padded<Mutex<Log>>,
 }
 
 impl Default for Changed {
@@ -88,7 +106,12 @@ impl Default for Changed {
             held: 0,
             most: 0,
         };
-        Changed { on: AtomicBool::new(false), bytes: AtomicUsize::new(0), log: Mutex::new(log) }
+        Changed {
+            on: AtomicBool::new(false),
+            bytes: AtomicUsize::new(0),
+            batches: PerThread::default(),
+            log: Padded(Mutex::new(log)),
+        }
     }
 }
 
@@ -102,6 +125,7 @@ impl Changed {
     /// Notes changes from now on, at most so many; 0 = none. Begun only in the exclusive section, where the journal
     /// is at `end`; how many are kept may change at any time.
     pub fn start(&self, most: usize, end: Offset) {
+        self.flush_all();
         let mut log = self.log.lock();
         log.most = most;
         if !self.on.swap(most > 0, Ordering::AcqRel) || most == 0 {
@@ -114,6 +138,7 @@ impl Changed {
     /// What came before can no longer be told by keys: databases were emptied or exchanged, or the history is
     /// another. Only in the exclusive section.
     pub fn forget(&self, end: Offset) {
+        self.flush_all();
         let mut log = self.log.lock();
         log.forget(end);
         self.count(&log);
@@ -128,16 +153,33 @@ impl Changed {
 
     /// These keys changed; the change ends at this offset. Call it while their slots are locked.
     pub fn note(&self, end: Offset, tags: impl IntoIterator<Item = KeyFingerprint>) {
-        let mut log = self.log.lock();
+        let mut batch = self.batches.own().lock();
         for tag in tags {
-            if log.open.len() == CHUNK {
-                log.seal();
+            batch.tags.push(tag);
+            batch.end = batch.end.max(end);
+            if batch.tags.len() == BATCH {
+                self.flush(&mut batch);
             }
-            log.open.push(tag);
-            // Slots are locked apart, so that changes may be noted in another order than they were recorded.
-            log.open_end = log.open_end.max(end);
         }
+    }
+
+    #[cold]
+    fn flush(&self, batch: &mut Batch) {
+        let mut log = self.log.lock();
+        if log.open.len() + batch.tags.len() > CHUNK {
+            log.seal();
+        }
+        let room = (log.open.len() + batch.tags.len()).next_power_of_two() - log.open.len();
+        log.open.reserve_exact(room);
+        log.open.append(&mut batch.tags);
+        // Batches arrive in another order than their changes were recorded.
+        log.open_end = log.open_end.max(std::mem::take(&mut batch.end));
         self.count(&log);
+    }
+
+    fn flush_all(&self) {
+        let batches = self.batches.used().map(Brief::lock);
+        batches.filter(|batch| !batch.tags.is_empty()).for_each(|mut batch| self.flush(&mut batch));
     }
 
     /// Most of the keys that changed after an offset, while everybody goes on; `None` if that is not known so far back.
@@ -158,6 +200,7 @@ impl Changed {
     /// All of them, and perhaps some more; `None` if that is no longer known. Only in the exclusive section.
     #[must_use]
     pub fn complete(&self, mut gathered: Gathered) -> Option<HashSet<KeyFingerprint>> {
+        self.flush_all();
         self.add_sealed(&mut gathered)?;
         let log = self.log.lock();
         if log.open_end > gathered.after {
@@ -192,6 +235,7 @@ impl Changed {
     /// Changes noted, and the bytes that they take.
     #[must_use]
     pub fn held(&self) -> (usize, usize) {
+        self.flush_all();
         let log = self.log.lock();
         (log.held + log.open.len(), log.bytes())
     }
@@ -261,6 +305,20 @@ mod tests {
         assert_eq!(after(&changed, Offset(130)).expect("known").len(), 0);
         changed.start(0, Offset(140));
         assert!(after(&changed, Offset(140)).is_none() && !changed.is_on());
+    }
+
+    #[test]
+    fn the_last_changes_of_other_threads_are_included() {
+        let changed = &Changed::default();
+        changed.start(10 * CHUNK, Offset(0));
+        std::thread::scope(|scope| {
+            for thread in 0..4u64 {
+                let note =
+                    move |at: u64| changed.note(Offset(at + 1), [KeyFingerprint(4 * at + thread)]);
+                scope.spawn(move || (0..3000).for_each(note));
+            }
+        });
+        assert_eq!(after(changed, Offset(0)), Some((0..12_000).map(KeyFingerprint).collect()));
     }
 
     proptest! {

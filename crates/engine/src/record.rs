@@ -150,7 +150,9 @@ impl<'b> Unit<'b> {
         self.scope.add_request(request);
         if self.noted {
             // A key that was only read among them costs its bytes in a copy, no more.
-            self.tags.extend(request.keys.iter().map(|key| KeyFingerprint::of(key.name)));
+            self.tags.extend(
+                request.keys.iter().map(|key| KeyFingerprint::in_slot(key.name, key.at.slot)),
+            );
         }
     }
 
@@ -321,7 +323,10 @@ fn repeats(command: &Command) -> bool {
 fn note_keys(log: EffectLog<'_>, end: Offset, request: &Request<'_>) {
     if log.changed.is_on() {
         // A key that was only read among them costs its bytes in a copy, no more.
-        log.changed.note(end, request.keys.iter().map(|key| KeyFingerprint::of(key.name)));
+        log.changed.note(
+            end,
+            request.keys.iter().map(|key| KeyFingerprint::in_slot(key.name, key.at.slot)),
+        );
     }
 }
 
