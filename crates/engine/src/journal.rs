@@ -2,9 +2,11 @@
 //! locks of its slots, so the order here is the order of the data. The offset of a byte in it *is* the
 //! replication offset; the AOF, replicas and the backlog are readers of the same bytes.
 //!
-//! It knows bytes and offsets: not what a command is, nor who reads. Its lock is a leaf: taken last, held
-//! for a copy of one request, and nothing is locked under it.
+//! It knows bytes and offsets: not what a command is, nor who reads. Its lock is taken last.
+//! A lone writer appends under that lock, and writers that meet there continue in `lanes`.
 
+mod appending;
+mod lanes;
 mod slot_ends;
 
 use std::collections::VecDeque;
@@ -14,9 +16,11 @@ use std::time::Duration;
 
 use larder_base::replication::{Offset, ReplicationId};
 use larder_protocol::encode::encode_command;
-use larder_store::DbIndex;
+use larder_store::per_thread::{Padded, SHARDS};
+use larder_store::{Brief, BriefGuard, DbIndex};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use lanes::{Lanes, OpenLanes};
 pub use slot_ends::Scope;
 use slot_ends::SlotEnds;
 
@@ -27,6 +31,10 @@ const BLOCK: usize = 64 * 1024;
 const FULL: usize = BLOCK - 512;
 /// From this length on a block takes the memory that it was written into.
 const OPEN_MAX: usize = 4 * BLOCK;
+/// A lane that is empty at more merges in a row is closed, so that idle threads cost nothing.
+const IDLE_MERGES_MAX: u32 = 32;
+/// The lanes stay closed for so many bytes after a unit that could not use them, because more such units are likely to follow.
+const CLOSED_BYTES: u64 = 16 * 1024;
 
 /// A part of the journal, shared or copied.
 #[derive(Clone, Debug)]
@@ -109,7 +117,7 @@ impl Reader {
         from: Offset,
         max: usize,
     ) -> Result<Vec<Part>, OutOfReach> {
-        let tail = journal.tail.lock();
+        let tail = journal.lock_merged();
         // The same numbers may stand for other bytes now.
         if tail.generation != self.generation {
             return Err(OutOfReach);
@@ -254,20 +262,30 @@ struct Tail {
     readers: Vec<Arc<Place>>,
     /// How often the journal began anew.
     generation: u64,
+    /// The lanes that may hold units beyond `open`.
+    lanes: OpenLanes,
+    /// No lane opens before this offset.
+    lanes_from: Offset,
+}
+
+impl Default for Lanes {
+    fn default() -> Lanes {
+        Lanes::new(SHARDS)
+    }
 }
 
 /// The ordered log of all effects, which replicas and the AOF read.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Journal {
     mode: AtomicU8,
-    end: AtomicU64,
+    lanes: Lanes,
     /// See [`Journal::surplus`].
     surplus: AtomicUsize,
     /// The part of the surplus that budgeted readers need.
     budgeted: AtomicUsize,
     /// The part that paced readers need.
     paced: AtomicUsize,
-    tail: Mutex<Tail>,
+    tail: Padded<Mutex<Tail>>,
     slot_ends: SlotEnds,
     /// Readers that sleep.
     sleepers: AtomicU32,
@@ -296,13 +314,13 @@ impl Journal {
     /// Changes the source of what is written from now on. `from`: at this offset, forgetting everything before; else it goes on. Only in the
     /// exclusive section, so that no write is half recorded.
     pub fn set_mode(&self, mode: Mode, from: Option<Offset>) {
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_alone();
         if let Some(start) = from {
             let backlog = tail.backlog;
             // Readers of what was before learn that it is out of reach.
             let generation = tail.generation + 1;
             *tail = Tail { open_start: start, backlog, generation, ..Tail::default() };
-            self.end.store(start.0, Ordering::Release);
+            self.lanes.set_end(&tail.lanes, start);
             self.slot_ends.reset(start);
             self.trim_held(&mut tail);
         }
@@ -320,7 +338,7 @@ impl Journal {
     /// # Errors
     /// `OutOfReach` if the bytes are gone, or the offset is beyond the end.
     pub fn join(&self, from: Offset) -> Result<Reader, OutOfReach> {
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_merged();
         if from < tail.first() || from > tail.end() {
             return Err(OutOfReach);
         }
@@ -406,13 +424,15 @@ impl Journal {
     #[inline]
     #[must_use]
     pub fn end(&self) -> Offset {
-        Offset(self.end.load(Ordering::Acquire))
+        self.lanes.end()
     }
 
     /// From now on the journal remembers where each slot was last changed.
     pub fn keep_slot_ends(&self) {
-        let tail = self.tail.lock();
-        self.slot_ends.start(tail.end());
+        if !self.slot_ends.are_kept() {
+            let tail = self.lock_alone();
+            self.slot_ends.start(tail.end());
+        }
     }
 
     /// How much of the journal the present data of a slot depends on.
@@ -439,89 +459,9 @@ impl Journal {
         self.tail.lock().first()
     }
 
-    /// Records effects on one database, which end up next to each other. Returns the end: what the reply to
-    /// their command depends on. Call it while the slots of the effects are locked.
-    pub fn append(&self, db: DbIndex, effects: &[u8]) -> Offset {
-        self.append_marked(db, effects, &[], || Scope::All)
-    }
-
-    /// The same with the slots that the effects change, and the ranges that are for replicas only. The ranges count from
-    /// the first byte of `effects`.
-    pub fn append_marked(
-        &self,
-        db: DbIndex,
-        effects: &[u8],
-        marks: &[StreamOnly],
-        scope: impl FnOnce() -> Scope,
-    ) -> Offset {
-        let mut tail = self.tail.lock();
-        tail.select(db);
-        tail.mark(marks, effects.len());
-        tail.push(effects);
-        self.slot_ends.note(tail.end(), scope);
-        self.finish(tail)
-    }
-
-    /// The same between MULTI and EXEC. A large transaction becomes a block without a second copy.
-    pub fn append_transaction(
-        &self,
-        db: DbIndex,
-        mut effects: Vec<u8>,
-        marks: &[StreamOnly],
-        scope: impl FnOnce() -> Scope,
-    ) -> Offset {
-        let mut tail = self.tail.lock();
-        tail.select(db);
-        encode_command(&mut tail.open, &[b"MULTI"]);
-        tail.mark(marks, effects.len());
-        if effects.len() < OPEN_MAX {
-            tail.push(&effects);
-        } else {
-            // A block holds whole units, so what is open goes in front.
-            effects.splice(..0, tail.open.drain(..));
-            tail.open = effects;
-        }
-        encode_command(&mut tail.open, &[b"EXEC"]);
-        self.slot_ends.note(tail.end(), scope);
-        self.finish(tail)
-    }
-
-    /// The same with one request, which is written where it is to lie.
-    #[inline]
-    pub fn append_request(
-        &self,
-        db: DbIndex,
-        request: &[&[u8]],
-        scope: impl FnOnce() -> Scope,
-    ) -> Offset {
-        let mut tail = self.tail.lock();
-        tail.select(db);
-        encode_command(&mut tail.open, request);
-        self.slot_ends.note(tail.end(), scope);
-        self.finish(tail)
-    }
-
-    /// Records bytes as they came from a primary; after them the stream is in this database.
-    pub fn append_raw(&self, db: DbIndex, bytes: &[u8]) -> Offset {
-        let mut tail = self.tail.lock();
-        tail.db = Some(db);
-        tail.push(bytes);
-        self.slot_ends.note(tail.end(), || Scope::All);
-        self.finish(tail)
-    }
-
-    /// Records bytes for replicas only.
-    pub fn append_stream_only(&self, bytes: &[u8]) -> Offset {
-        let mut tail = self.tail.lock();
-        let mark = StreamOnly { start: tail.end(), len: bytes.len() as u64, for_aof: None };
-        tail.hide(mark);
-        tail.push(bytes);
-        self.finish(tail)
-    }
-
     /// What is recorded from now on belongs to the history of this name.
     pub fn name(&self, id: ReplicationId) {
-        let mut tail = self.tail.lock();
+        let mut tail = self.lock_alone();
         let from = tail.end();
         if tail.names.back().is_some_and(|named| named.id == id) {
             return;
@@ -533,7 +473,7 @@ impl Journal {
 
     /// The next effect is preceded by a SELECT: a reader begins here that knows no database.
     pub fn forget_database(&self) {
-        self.tail.lock().db = None;
+        self.lock_alone().db = None;
     }
 
     /// The database that the stream is in at its end; `None`: the next effect selects one.
@@ -547,7 +487,7 @@ impl Journal {
     /// # Errors
     /// `OutOfReach` if the bytes are gone, or the offset is beyond the end.
     pub fn read(&self, from: Offset, max: usize) -> Result<Vec<Part>, OutOfReach> {
-        self.tail.lock().read(from, max)
+        self.lock_merged().read(from, max)
     }
 
     /// Lets go what no reader needs and what exceeds the backlog.
@@ -562,17 +502,23 @@ impl Journal {
 
     fn note_surplus(&self, tail: &Tail) {
         let copied = tail.readers.iter().map(|reader| reader.copied.load(Ordering::Relaxed));
-        let held = tail.held + tail.open.capacity() + copied.sum::<usize>();
+        let held = tail.memory() + copied.sum::<usize>();
         let surplus = held.saturating_sub(tail.backlog);
-        self.surplus.store(surplus, Ordering::Relaxed);
+        // Every write reads this cache line.
+        let publish = |figure: &AtomicUsize, bytes| {
+            if figure.load(Ordering::Relaxed) != bytes {
+                figure.store(bytes, Ordering::Relaxed);
+            }
+        };
+        publish(&self.surplus, surplus);
         let kept_for = |flag: fn(&Place) -> &AtomicBool| {
             let readers = tail.readers.iter().filter(|it| flag(it).load(Ordering::Relaxed));
             let slowest = readers.map(|reader| reader.at.load(Ordering::Acquire)).min();
             let behind = slowest.map_or(0, |at| tail.open_start.since(Offset(at)));
             usize::try_from(behind).unwrap_or(usize::MAX).min(surplus)
         };
-        self.budgeted.store(kept_for(|it| &it.is_budgeted), Ordering::Relaxed);
-        self.paced.store(kept_for(|it| &it.is_paced), Ordering::Relaxed);
+        publish(&self.budgeted, kept_for(|it| &it.is_budgeted));
+        publish(&self.paced, kept_for(|it| &it.is_paced));
     }
 
     /// Bytes held beyond the backlog for the replicas that are online. Up to date after [`Journal::trim`].
@@ -601,19 +547,38 @@ impl Journal {
     pub fn held(&self) -> usize {
         let mut tail = self.tail.lock();
         self.trim_held(&mut tail);
-        tail.held + tail.open.capacity()
+        tail.memory()
     }
 
-    #[inline]
-    fn finish(&self, mut tail: MutexGuard<'_, Tail>) -> Offset {
-        let end = tail.end();
-        debug_assert!(end >= self.end(), "the journal only grows");
-        if tail.open.len() >= FULL {
-            tail.seal();
+    /// Locks the tail, which then has everything that was recorded before this call.
+    fn lock_merged(&self) -> MutexGuard<'_, Tail> {
+        let mut tail = self.tail.lock();
+        if !tail.lanes.is_empty() && tail.end() < self.end() {
+            let mut lanes = std::mem::take(&mut tail.lanes);
+            self.lanes.merge(&mut lanes, |start, unit| tail.push_merged(start, unit));
+            tail.lanes = lanes;
             self.trim_held(&mut tail);
         }
-        self.end.store(end.0, Ordering::Release);
-        end
+        tail
+    }
+
+    /// Locks the tail, which then has everything. Nothing else is recorded until it is unlocked.
+    #[inline]
+    fn lock_alone(&self) -> MutexGuard<'_, Tail> {
+        let mut tail = self.tail.lock();
+        if !tail.lanes.is_empty() {
+            self.close_lanes(&mut tail);
+        }
+        tail
+    }
+
+    #[cold]
+    fn close_lanes(&self, tail: &mut Tail) {
+        let mut lanes = std::mem::take(&mut tail.lanes);
+        self.lanes.close(&mut lanes, |start, unit| tail.push_merged(start, unit));
+        assert!(tail.end() == self.end(), "the lanes held every reserved byte");
+        tail.lanes_from = tail.end().plus(CLOSED_BYTES);
+        self.trim_held(tail);
     }
 }
 
@@ -668,6 +633,19 @@ impl Tail {
 
     fn push(&mut self, bytes: &[u8]) {
         self.open.extend_from_slice(bytes);
+    }
+
+    #[inline]
+    fn push_merged(&mut self, start: Offset, unit: &[u8]) {
+        assert!(start == self.end(), "the lanes leave no gap");
+        self.push(unit);
+        if self.open.len() >= FULL {
+            self.seal();
+        }
+    }
+
+    fn memory(&self) -> usize {
+        self.held + self.open.capacity() + self.lanes.memory()
     }
 
     /// Hides ranges of the next `len` bytes from the AOF.

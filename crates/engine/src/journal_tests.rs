@@ -173,6 +173,69 @@ fn a_name_holds_from_where_it_was_given() {
     assert!(reader.marks(&journal, Offset(5)).is_err(), "of another journal");
 }
 
+/// Opens a lane that no thread writes to, so that writers use theirs even if they never meet.
+fn invite_to_lanes(journal: &Journal) {
+    let mut tail = journal.tail.lock();
+    if let Some(db) = tail.db {
+        tail.lanes_from = Offset(0);
+        drop(journal.lanes.open(&mut tail.lanes, SHARDS - 1, db));
+    }
+}
+
+/// Appends one of all kinds of units, most of them small and in the first database.
+fn append_numbered(journal: &Journal, number: usize) -> Offset {
+    let (text, db) = (format!("<{number}>"), DbIndex(u8::from(number.is_multiple_of(1009))));
+    match number % 2003 {
+        0 => journal.append_stream_only(text.as_bytes()),
+        1 => journal.append(db, text.repeat(5000).as_bytes()),
+        2..500 => journal.append_transaction(db, text.into_bytes(), &[], Scope::none),
+        _ => journal.append_request(db, &[b"DEL", text.as_bytes()], Scope::none),
+    }
+}
+
+#[test]
+fn many_writers_record_the_same_bytes_as_one_in_their_order() {
+    let [shared, lone] = &[(); 2].map(|()| Journal::default());
+    let _readers = [shared, lone].map(|journal| {
+        journal.set_mode(Mode::Own, Some(Offset(0)));
+        journal.join(Offset(0)).expect("the beginning")
+    });
+    let write = |number: usize| {
+        if number.is_multiple_of(101) {
+            invite_to_lanes(shared);
+        }
+        let end = append_numbered(shared, number);
+        if number.is_multiple_of(307) {
+            assert!(!shared.read(Offset(end.0 - 1), 1).expect("within reach").is_empty());
+        }
+        (end, number)
+    };
+    let mut ends: Vec<(Offset, usize)> = std::thread::scope(|scope| {
+        let share = move |first| (first..80_000).step_by(4).map(write).collect::<Vec<_>>();
+        let writers = [0, 1, 2, 3].map(|first| scope.spawn(move || share(first)));
+        writers.into_iter().flat_map(|writer| writer.join().expect("a writer")).collect()
+    });
+    ends.sort_unstable();
+    for (end, number) in ends {
+        assert_eq!(append_numbered(lone, number), end);
+    }
+    assert!(text(shared, Offset(0)) == text(lone, Offset(0)));
+    assert_eq!(shared.tail.lock().stream_only, lone.tail.lock().stream_only);
+}
+
+#[test]
+fn lanes_are_bounded_without_a_reader_and_close_for_a_lone_writer() {
+    let journal = Journal::default();
+    journal.set_mode(Mode::Own, Some(Offset(0)));
+    journal.append(DbIndex(0), b"first");
+    invite_to_lanes(&journal);
+    for _ in 0..2000 {
+        let end = journal.append(DbIndex(0), &[b'x'; 1000]);
+        assert!(end.since(journal.tail.lock().end()) < BLOCK as u64);
+    }
+    assert!(!journal.lanes.is_any_open());
+}
+
 proptest! {
     #[test]
     fn every_reader_sees_the_same_bytes(

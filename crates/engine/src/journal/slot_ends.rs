@@ -61,7 +61,7 @@ impl Scope {
     }
 }
 
-/// The offsets. They are written under the journal's lock, while the changed slots are still locked.
+/// The offsets. They are written while the changed slots are still locked, under the lock of the journal or of a lane.
 #[derive(Debug, Default)]
 pub(super) struct SlotEnds {
     /// 128 KiB, allocated when a reply first has to wait.
@@ -71,9 +71,13 @@ pub(super) struct SlotEnds {
 }
 
 impl SlotEnds {
+    pub(super) fn are_kept(&self) -> bool {
+        self.each.get().is_some()
+    }
+
     /// Starts to keep the offsets. Any slot may have changed up to `end`.
     pub(super) fn start(&self, end: Offset) {
-        if self.each.get().is_none() {
+        if !self.are_kept() {
             self.all.store(end.0, Ordering::Release);
             self.each.get_or_init(|| (0..Slot::COUNT).map(|_| AtomicU64::new(0)).collect());
         }
@@ -89,13 +93,11 @@ impl SlotEnds {
     #[inline]
     pub(super) fn note(&self, end: Offset, scope: impl FnOnce() -> Scope) {
         let Some(each) = self.each.get() else { return };
+        // Lanes note their offsets in any order.
+        let raise = |cell: &AtomicU64| _ = cell.fetch_max(end.0, Ordering::AcqRel);
         match scope() {
-            Scope::Slots(slots) => {
-                slots
-                    .iter()
-                    .for_each(|slot| self.cell(each, *slot).store(end.0, Ordering::Release));
-            }
-            Scope::All => self.all.store(end.0, Ordering::Release),
+            Scope::Slots(slots) => slots.iter().for_each(|slot| raise(self.cell(each, *slot))),
+            Scope::All => raise(&self.all),
         }
     }
 
