@@ -53,7 +53,7 @@ impl<'r> SimpleRun<'r> {
 
     /// Runs a [simple](larder_engine::registry::RegisteredCommand::is_simple) command with a valid number of arguments, and
     /// returns whether it answered an error. `None` if it declines. The caller serves the keys that became `ready` before it
-    /// runs another command.
+    /// runs another command, and notes the journal's end in the session after the last write.
     #[inline(always)]
     pub fn run(
         &mut self,
@@ -84,9 +84,6 @@ impl<'r> SimpleRun<'r> {
         let outcome = self.execution.call_in_memory(&request, ready);
         self.execution.commit(stats, ready);
         assert!(!matches!(outcome, Ok(Outcome::Wait(_))), "a simple command never blocks");
-        if writes && server.node.engine.journal.records_effects() {
-            session.replication.last_write_end = server.node.engine.journal.end();
-        }
         Some(outcome.is_err())
     }
 

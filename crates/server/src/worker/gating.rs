@@ -16,6 +16,7 @@ use super::batch::Parsed;
 use crate::client::connection::Client;
 use crate::client::depends::Depends;
 use crate::client::session::Session;
+use crate::dispatch::admission::OneKey;
 use crate::durability::gate::Passage;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::Server;
@@ -40,9 +41,59 @@ pub(super) struct Before {
 impl Before {
     #[inline]
     pub(super) fn now(server: &Server) -> Before {
-        Before {
-            end: server.node.engine.journal.end(),
-            failures: server.durability.gate.failures(),
+        let gate = &server.durability.gate;
+        // Other workers keep taking the cache line of the end. If the gate closes meanwhile, the command seems to have written.
+        let end = if gate.is_closing() { server.node.engine.journal.end() } else { Offset(0) };
+        Before { end, failures: gate.failures() }
+    }
+}
+
+/// What the replies of consecutive simple commands depend on. They leave together, so the journal's end is read once for all.
+pub(super) struct OfStreak {
+    before: Before,
+    may_have_written: bool,
+    /// A command depends on the whole journal, and not only on its slot.
+    sees_all: bool,
+}
+
+impl OfStreak {
+    #[inline(always)]
+    pub(super) fn begin(server: &Server) -> OfStreak {
+        OfStreak { before: Before::now(server), may_have_written: false, sees_all: false }
+    }
+
+    /// Adds a command that has just run.
+    #[inline(always)]
+    pub(super) fn add(&mut self, server: &Server, session: &mut Session, request: OneKey<'_>) {
+        let flags = request.entry.command.flags;
+        self.may_have_written |= flags.has(Flags::WRITE);
+        if !server.durability.gate.is_closing() {
+            return;
+        }
+        if flags.has(Flags::WRITE) && !flags.has(Flags::HIT_ONLY_READS) {
+            self.sees_all = true;
+        } else {
+            let seen = server.node.engine.journal.end_of_slot(request.at.slot);
+            session.delivery.depends.add(seen, self.before.failures);
+        }
+    }
+
+    /// Notes the journal's end for the commit gate and for WAIT.
+    #[inline(always)]
+    pub(super) fn end(self, server: &Server, session: &mut Session) {
+        if !self.may_have_written {
+            return;
+        }
+        let journal = &server.node.engine.journal;
+        let end = journal.end();
+        if journal.records_effects() {
+            session.replication.last_write_end = end;
+        }
+        if self.sees_all {
+            session.delivery.depends.add(end, self.before.failures);
+        }
+        if server.durability.gate.is_closing() && end != self.before.end {
+            session.delivery.depends.wrote = end;
         }
     }
 }

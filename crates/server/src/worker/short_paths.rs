@@ -277,20 +277,22 @@ fn run_simple(
 ) {
     let (server, batch, first) = (streak.recorder.server, streak.batch, streak.next);
     let (own, mut room) = (server.node.workers.get(worker), [&b""[..]; ARGS_MAX]);
+    let mut dependencies = gating::OfStreak::begin(server);
     while let Some(parsed) = batch.requests.get(streak.next)
         && let Some((entry, at)) = parsed.of_one_key().filter(|(entry, _)| entry.is_simple)
         && (!entry.has_fast_path || streak.next == first)
         && let Some(args) = streak.requests.args(parsed, &mut room)
     {
-        let (before, start) = (gating::Before::now(server), run.output().len());
+        let start = run.output().len();
         let (session, request) = (&mut client.session, OneKey { entry, args, at });
         let Some(failed) = run.run(session, request, streak.recorder.stats, ready) else { break };
         let output = run.output();
         let may_go_on =
             streak.finish(session, request, failed, output, output.written_since(start));
-        gating::note(server, client, parsed, args, before);
+        dependencies.add(server, session, request);
         if !may_go_on || !ready.is_empty() || own.is_some_and(WorkerHandle::has_much_to_tell) {
             break;
         }
     }
+    dependencies.end(server, &mut client.session);
 }
