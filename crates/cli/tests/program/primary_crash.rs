@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use larder_testing::{Client, Server, until};
+use larder_testing::{Client, Server, Setup, until};
 
 use crate::harness::larder;
 
@@ -13,7 +13,10 @@ struct Pair {
 
 impl Pair {
     fn start() -> Pair {
-        let primary = larder().start();
+        Pair::of(larder().start())
+    }
+
+    fn of(primary: Server) -> Pair {
         let replica = larder().start_replica_of(&primary);
         let mut client = primary.connect();
         assert_eq!(client.ask("SET ready 1"), "OK");
@@ -32,24 +35,35 @@ fn link_is(replica: &Server, status: &str) -> bool {
     replica.ask("INFO replication").contains(format!("master_link_status:{status}"))
 }
 
-/// Increments a key until the connection breaks, and keeps the last acknowledged value.
-fn count_until_crash(mut client: Client, key: usize, acknowledged: &AtomicU64) {
-    while let Ok(reply) = client.try_ask_any(format!("INCR counter:{key}")) {
-        acknowledged.store(reply.number(), Ordering::Relaxed);
+/// Increments a key in pipelines of this depth until the connection breaks, and keeps the last acknowledged value.
+fn count_until_crash(mut client: Client, key: usize, depth: usize, acknowledged: &AtomicU64) {
+    let request = format!("INCR counter:{key}");
+    while let Ok(replies) = client.try_pipeline_any(vec![request.as_str(); depth]) {
+        acknowledged.store(replies[depth - 1].number(), Ordering::Relaxed);
     }
 }
 
-/// `LARDER_CRASH_ROUNDS` sets the number of rounds.
 #[test]
 fn a_killed_primary_has_sent_every_acknowledged_write() {
+    crash_under_load(&larder(), [1; 4]);
+}
+
+#[test]
+fn a_killed_primary_with_four_busy_workers_has_sent_every_acknowledged_write() {
+    let setup = larder().option("workers", 4).option("spread-connections", "yes");
+    crash_under_load(&setup, [1, 1, 4, 4, 16, 16, 16, 16]);
+}
+
+/// Kills primaries while clients write with these pipeline depths. `LARDER_CRASH_ROUNDS` sets the number of rounds.
+fn crash_under_load<const CLIENTS: usize>(primary: &Setup, depths: [usize; CLIENTS]) {
     let rounds = std::env::var("LARDER_CRASH_ROUNDS").map_or(6, |text| text.parse().unwrap());
     for round in 0..rounds {
-        let mut pair = Pair::start();
-        let acknowledged = [0; 4].map(AtomicU64::new);
+        let mut pair = Pair::of(primary.start());
+        let acknowledged = depths.map(|_| AtomicU64::new(0));
         std::thread::scope(|scope| {
             for (key, last) in acknowledged.iter().enumerate() {
                 let client = pair.primary.connect();
-                scope.spawn(move || count_until_crash(client, key, last));
+                scope.spawn(move || count_until_crash(client, key, depths[key], last));
             }
             let least = 50 + round * 37 % 200;
             until("all clients count", || {

@@ -2,7 +2,8 @@
 //!
 //! While the replica keeps up, a worker writes the journal to its socket before it sends replies. The kernel then delivers
 //! every acknowledged write even if this process is killed. A worker never waits for the socket: when that is full, the
-//! replica's thread takes over until the replica has caught up. This module knows no commands and no timeouts.
+//! replica's thread takes over until the replica has caught up. Each send takes the writes of all workers, and a worker
+//! whose writes another one has sent goes on without the lock. This module knows no commands and no timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,6 +22,8 @@ use crate::system::log::warning;
 const PORTION_BYTES: usize = 1 << 20;
 /// One push stops after so many bytes, so that a huge value does not hold a worker up.
 const PUSH_BYTES_MAX: u64 = 4 << 20;
+/// How often a worker yields while another one sends, before it sleeps. A short send ends sooner than a sleeper wakes.
+const YIELDS: usize = 32;
 
 /// Why [`Outlet::push`] stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,8 +91,37 @@ impl Outlet {
 
     /// Writes as much of the journal as the socket takes without blocking, and adds the bytes to `counter`.
     pub fn push(&self, journal: &Journal, stream: &Stream, counter: &AtomicU64) -> Pushed {
-        let mut flow = self.flow.lock();
-        let Some(flow) = &mut *flow else { return Pushed::Broken };
+        self.push_locked(&mut self.flow.lock(), journal, stream, counter)
+    }
+
+    /// The same for a worker whose replies depend on the journal up to `goal`. `None` if another thread has sent that much, or
+    /// if the replica does not keep up.
+    pub fn push_up_to(
+        &self,
+        goal: Offset,
+        journal: &Journal,
+        stream: &Stream,
+        counter: &AtomicU64,
+    ) -> Option<Pushed> {
+        let is_due = || self.keeps_up() && self.sent() < goal;
+        for _ in 0..YIELDS {
+            if !is_due() || !self.flow.is_locked() {
+                break;
+            }
+            std::thread::yield_now();
+        }
+        let mut flow = is_due().then(|| self.flow.lock())?;
+        is_due().then(|| self.push_locked(&mut flow, journal, stream, counter))
+    }
+
+    fn push_locked(
+        &self,
+        flow: &mut Option<Flow>,
+        journal: &Journal,
+        stream: &Stream,
+        counter: &AtomicU64,
+    ) -> Pushed {
+        let Some(flow) = flow else { return Pushed::Broken };
         let before = flow.reader.position();
         let pushed = flow.push(journal, stream);
         let after = flow.reader.position();

@@ -1,5 +1,5 @@
 //! Those who follow this server: who they are and how far, for the threads that feed them and for everybody who
-//! asks. The lock of the list is a leaf.
+//! asks. Workers hold the list for reading while they send.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState, Stage};
 use larder_cluster::roster::Credentials;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::outlet::{Outlet, Pushed};
 use crate::client::connection::Client;
@@ -88,7 +88,7 @@ impl Replica {
 /// All of them. See the head of this file.
 #[derive(Default)]
 pub struct Replicas {
-    list: Mutex<Vec<Arc<Replica>>>,
+    list: RwLock<Vec<Arc<Replica>>>,
     count: AtomicUsize,
     /// The end of the journal at the last complete [`Replicas::push`].
     pushed: AtomicU64,
@@ -97,14 +97,14 @@ pub struct Replicas {
 impl Replicas {
     /// One more.
     pub fn add(&self, replica: Arc<Replica>) {
-        let mut list = self.list.lock();
+        let mut list = self.list.write();
         list.push(replica);
         self.count.store(list.len(), Ordering::Release);
     }
 
     /// One less; false if it was not there any more.
     pub fn remove(&self, replica: &Arc<Replica>) -> bool {
-        let mut list = self.list.lock();
+        let mut list = self.list.write();
         let before = list.len();
         list.retain(|other| !Arc::ptr_eq(other, replica));
         self.count.store(list.len(), Ordering::Release);
@@ -123,7 +123,7 @@ impl Replicas {
 
     /// All, in the order in which they came.
     pub fn all(&self) -> Vec<Arc<Replica>> {
-        self.list.lock().clone()
+        self.list.read().clone()
     }
 
     /// Writes the journal to the replicas that keep up, and adds the bytes to `counter`.
@@ -132,9 +132,13 @@ impl Replicas {
         if self.pushed.load(Ordering::Acquire) == end.0 {
             return;
         }
-        for replica in self.all().iter().filter(|replica| replica.outlet.keeps_up()) {
+        for replica in self.list.read().iter() {
             let stream = &replica.client.connection.stream;
-            if replica.outlet.push(journal, stream, counter) != Pushed::All {
+            if replica
+                .outlet
+                .push_up_to(end, journal, stream, counter)
+                .is_some_and(|it| it != Pushed::All)
+            {
                 // The replica's thread sends the rest, or ends the link.
                 journal.ring();
             }
