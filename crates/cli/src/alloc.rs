@@ -13,7 +13,7 @@ use tikv_jemalloc_sys as jemalloc;
 
 /// Counters, each with a cache line of its own. The first is everybody's; each other is written by one thread alone, which
 /// therefore needs no atomic addition: that would be a fiftieth of a pipelined SET.
-const COUNTERS: usize = 64;
+const COUNTERS: usize = 256;
 
 #[repr(align(128))]
 struct Counter {
@@ -31,18 +31,61 @@ static THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     static MINE: Cell<usize> = const { Cell::new(usize::MAX) };
+    /// The last sum of [`estimate`], and the thread's own part of it.
+    static LAST_SUM: Cell<(usize, isize)> = const { Cell::new((0, 0)) };
+    /// How many more estimates may use that sum.
+    static USES_LEFT: Cell<u32> = const { Cell::new(0) };
 }
+
+/// An estimate reads the other threads' counters again after so many calls,
+const ESTIMATE_USES: u32 = 128;
+/// or when the thread's own memory has changed by so many bytes.
+const ESTIMATE_DRIFT: usize = 16 << 10;
 
 /// Bytes allocated now, at size classes, and those of the heap of keys and values.
 pub fn used_memory() -> usize {
+    // The caller may be checking an estimate that has become wrong.
+    USES_LEFT.set(0);
     let threads = THREADS.load(Ordering::Relaxed).min(COUNTERS);
     let sum: isize =
         USED.iter().take(threads + 1).map(|counter| counter.bytes.load(Ordering::Relaxed)).sum();
     usize::try_from(sum).unwrap_or(0) + larder_heap::used()
 }
 
+/// About [`used_memory`] less [`in_progress`]. Within a piece of work it follows the caller's own allocations exactly, but those
+/// of other threads only now and then, because each of their counters is a cache miss.
+pub fn estimate() -> usize {
+    let Some(own) = USED.split_at(1).1.get(MINE.get()) else { return used_memory() };
+    let balance = own.bytes.load(Ordering::Relaxed).wrapping_add(larder_heap::own_balance());
+    let (sum, balance_then) = LAST_SUM.get();
+    let drift = balance.wrapping_sub(balance_then);
+    match USES_LEFT.get().checked_sub(1) {
+        Some(left) if drift.unsigned_abs() < ESTIMATE_DRIFT => {
+            USES_LEFT.set(left);
+            sum.saturating_add_signed(drift)
+        }
+        _ => renew_estimate(own, balance),
+    }
+}
+
+#[inline(never)]
+fn renew_estimate(own: &Counter, balance: isize) -> usize {
+    let settled = |counter: &Counter| {
+        counter.bytes.load(Ordering::Relaxed).min(counter.before_work.load(Ordering::Relaxed))
+    };
+    let all: isize = USED.iter().take(THREADS.load(Ordering::Relaxed) + 1).map(settled).sum();
+    let own_work = own.bytes.load(Ordering::Relaxed) - settled(own);
+    let sum = usize::try_from(all + own_work).unwrap_or(0) + larder_heap::used();
+    LAST_SUM.set((sum, balance));
+    // Outside a piece of work, any time may pass until the next call.
+    let is_working = own.before_work.load(Ordering::Relaxed) != IDLE;
+    USES_LEFT.set(if is_working { ESTIMATE_USES } else { 0 });
+    sum
+}
+
 /// The calling thread begins or ends a piece of work; see [`in_progress`].
 pub fn set_working(is_working: bool) {
+    USES_LEFT.set(0);
     if let Some(own) = USED.split_at(1).1.get(MINE.get()) {
         let before = if is_working { own.bytes.load(Ordering::Relaxed) } else { IDLE };
         own.before_work.store(before, Ordering::Relaxed);
@@ -440,6 +483,24 @@ mod tests {
         assert!(used_memory() - before >= 190_000_000);
         std::thread::spawn(move || drop(kept)).join().unwrap();
         assert!(used_memory() < before + 10_000_000);
+    }
+
+    #[test]
+    fn an_estimate_follows_the_own_thread_at_once_and_others_soon() {
+        const LARGE: usize = 200 << 20;
+        let _alone = alone();
+        let elsewhere = || std::thread::spawn(|| Vec::<u8>::with_capacity(LARGE)).join().unwrap();
+        set_working(true);
+        let before = estimate();
+        let large_ones = || (estimate() + LARGE / 2 - before) / LARGE;
+        let _own = std::hint::black_box(Vec::<u8>::with_capacity(LARGE));
+        assert_eq!(large_ones(), 1);
+        let _during_work = elsewhere();
+        assert!((0..=ESTIMATE_USES).any(|_| large_ones() == 2));
+        set_working(false);
+        assert_eq!(large_ones(), 2);
+        let _after_work = elsewhere();
+        assert_eq!(large_ones(), 3);
     }
 
     /// Our arithmetic is jemalloc's.

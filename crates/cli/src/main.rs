@@ -114,6 +114,7 @@ fn serve(base: Option<&Path>, args: Vec<OsString>, memcached: Option<AsMemcached
 fn memory_probe() -> MemoryProbe {
     MemoryProbe {
         used: alloc::used_memory,
+        estimate: alloc::estimate,
         set_working: alloc::set_working,
         in_progress: alloc::in_progress,
         allocator: "jemalloc-5.3.1",

@@ -50,6 +50,18 @@ static WAITS_FOR_ROOM: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
     static MINE: Cell<usize> = const { Cell::new(0) };
+    static BALANCE: Cell<isize> = const { Cell::new(0) };
+}
+
+/// Bytes that the calling thread has allocated, less those that it has freed. Only differences mean something.
+#[inline]
+pub fn own_balance() -> isize {
+    BALANCE.get()
+}
+
+#[inline]
+fn count_own(bytes: isize) {
+    BALANCE.set(BALANCE.get().wrapping_add(bytes));
 }
 
 fn in_use() -> &'static [Arena] {
@@ -82,6 +94,7 @@ pub fn wait_for_room() {
 impl Arena {
     #[inline]
     fn count(&self, chunk: Chunk, bytes: isize) {
+        count_own(bytes);
         chunk.header().count(bytes);
         self.used.store(self.used.load(Relaxed).wrapping_add_signed(bytes), Relaxed);
     }

@@ -250,7 +250,19 @@ impl Node {
     /// Whether memory is used up.
     #[inline]
     pub fn is_out_of_memory(&self) -> bool {
-        self.memory_excess() > 0
+        let limit = self.maxmemory.load(Ordering::Relaxed);
+        limit > 0 && self.seems_above(limit) && self.memory_above(limit) > 0
+    }
+
+    /// Whether memory exceeds a limit by the calling thread's estimate.
+    #[inline]
+    pub fn seems_above(&self, limit: usize) -> bool {
+        let excess = (self.memory.estimate)().saturating_sub(limit);
+        if excess == 0 {
+            return false;
+        }
+        self.background.press();
+        excess.saturating_sub(self.uncounted()) > self.background.waiting_bytes()
     }
 
     /// By how much memory exceeds `maxmemory`.

@@ -19,6 +19,8 @@ pub(crate) fn server() -> Server {
 pub(crate) fn server_with(config: Config) -> Server {
     let memory = MemoryProbe {
         used: || 0,
+        // With this estimate, `used` always decides.
+        estimate: || usize::MAX,
         set_working: |_| (),
         in_progress: || 0,
         allocator: "none",

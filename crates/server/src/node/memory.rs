@@ -7,6 +7,8 @@ use std::sync::atomic::AtomicUsize;
 pub struct MemoryProbe {
     /// Bytes allocated now, counted exactly.
     pub used: fn() -> usize,
+    /// About `used` less `in_progress`, and much cheaper. Within a loop turn it sees other threads' allocations a little late.
+    pub estimate: fn() -> usize,
     /// The calling worker begins or ends a loop turn.
     pub set_working: fn(bool),
     /// What other workers have allocated in their present turns. Until a turn ends, a script's variables or a half-written reply

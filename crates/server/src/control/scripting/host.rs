@@ -124,7 +124,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let is_short = call.session.running.lacks_memory && !flags.has(ScriptFlags::ALLOW_OOM);
         let declared = what.1.at(3);
         let has_keys = !what.1.is(2, "0");
-        let mut memory = MemoryBudget::of(&server.node);
+        let mut memory = MemoryBudget::of(&server.node, call.runner.now);
         // Each argument counts with the framing that a reply would have: an empty one takes memory, too.
         memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
         let keeps_to_slot =

@@ -1,10 +1,12 @@
 //! How much memory a running script may take. A script that is ended halfway cannot be undone, so the budget stops only scripts that
 //! run away: it grows with the data that the script is given, and again once the script has written.
 
+use std::cell::Cell;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::MIB;
+use larder_base::time::Millis;
 
 use crate::config::machine;
 use crate::node::Node;
@@ -33,10 +35,10 @@ pub(super) struct MemoryBudget {
 
 impl MemoryBudget {
     /// The budget of a script that begins now.
-    pub(super) fn of(node: &Node) -> MemoryBudget {
+    pub(super) fn of(node: &Node, now: Millis) -> MemoryBudget {
         static MACHINE: OnceLock<Option<usize>> = OnceLock::new();
         let machine = MACHINE.get_or_init(|| usize::try_from(machine::memory()?).ok());
-        let used = (node.memory.used)();
+        let used = used_memory(node, now);
         let free = machine.unwrap_or(usize::MAX).saturating_sub(used);
         MemoryBudget::new(node.scripts.memory_limit.load(Ordering::Relaxed), used, free)
     }
@@ -65,6 +67,17 @@ impl MemoryBudget {
         let data = self.received.min(self.held.saturating_add(self.largest));
         own.saturating_add(data.saturating_mul(DATA_FACTOR)).min(self.ceiling)
     }
+}
+
+/// The memory in use, which a thread sums up once per millisecond: the other workers keep writing their counters.
+fn used_memory(node: &Node, now: Millis) -> usize {
+    thread_local! {
+        static LAST: Cell<(Millis, usize)> = const { Cell::new((Millis(i64::MIN), 0)) };
+    }
+    if LAST.get().0 != now {
+        LAST.set((now, (node.memory.used)()));
+    }
+    LAST.get().1
 }
 
 #[cfg(test)]
