@@ -16,6 +16,7 @@ use crate::blocks::Blocks;
 use crate::chunk::{CHUNK, Chunk, Kind};
 use crate::footprint;
 use crate::slabs::{self, Slabs};
+use crate::stash::{self, Stash};
 
 const ARENAS: usize = 64;
 /// An arena with this much free space is tried before another one grows.
@@ -24,15 +25,18 @@ const SPARE_MIN: usize = 8 * CHUNK;
 struct FreeSpace {
     slabs: Slabs,
     blocks: Blocks,
+    stash: Stash,
 }
 
-// SAFETY: its lists point into the arena's chunks, which only the holder of the lock changes.
+// SAFETY: its lists point into the arena's chunks and to freed objects, which only the holder of the lock changes.
 unsafe impl Send for FreeSpace {}
 
 /// The counters are written under the lock, and read without it.
 #[repr(C, align(128))]
 struct Arena {
     used: AtomicUsize,
+    /// Bytes that were freed into its stash, and that their owners still count as used.
+    stashed: AtomicUsize,
     chunks: AtomicUsize,
     space: Mutex<FreeSpace>,
 }
@@ -40,8 +44,13 @@ struct Arena {
 static ALL: [Arena; ARENAS] = [const {
     Arena {
         used: AtomicUsize::new(0),
+        stashed: AtomicUsize::new(0),
         chunks: AtomicUsize::new(0),
-        space: Mutex::new(FreeSpace { slabs: Slabs::EMPTY, blocks: Blocks::EMPTY }),
+        space: Mutex::new(FreeSpace {
+            slabs: Slabs::EMPTY,
+            blocks: Blocks::EMPTY,
+            stash: Stash::EMPTY,
+        }),
     }
 }; ARENAS];
 /// The highest number of an arena that was ever used.
@@ -70,7 +79,9 @@ fn in_use() -> &'static [Arena] {
 
 #[inline]
 pub fn used() -> usize {
-    in_use().iter().map(|arena| arena.used.load(Relaxed)).sum()
+    let net = |arena: &Arena| arena.used.load(Relaxed).wrapping_sub(arena.stashed.load(Relaxed));
+    // While a stash is being returned, its objects are subtracted twice.
+    in_use().iter().map(net).fold(0, usize::wrapping_add).cast_signed().max(0).cast_unsigned()
 }
 
 /// Bytes of all chunks.
@@ -99,9 +110,32 @@ impl Arena {
         self.used.store(self.used.load(Relaxed).wrapping_add_signed(bytes), Relaxed);
     }
 
+    #[inline]
+    fn count_stashed(&self, bytes: isize) {
+        count_own(-bytes);
+        self.stashed.store(self.stashed.load(Relaxed).wrapping_add_signed(bytes), Relaxed);
+    }
+
+    /// Returns the stashed objects to their owners.
+    #[cold]
+    fn return_stash(&self, mut space: MutexGuard<'_, FreeSpace>) {
+        let stash = std::mem::replace(&mut space.stash, Stash::EMPTY);
+        let bytes = stash.bytes();
+        // SAFETY: the objects were freed with these sizes, and are in no other stash.
+        let free = |object, size| unsafe { free_in_owner(object, size) };
+        MutexGuard::unlocked(&mut space, || stash.drain(free));
+        self.count_stashed(-bytes.cast_signed());
+    }
+
     /// Allocates without growing.
     #[inline]
     fn allocate(&self, space: &mut FreeSpace, size: usize) -> Option<NonNull<u8>> {
+        if space.stash.bytes() > 0
+            && let Some(object) = space.stash.take(size)
+        {
+            self.count_stashed(-footprint(size).cast_signed());
+            return Some(object);
+        }
         let object = match size <= slabs::SIZE_MAX {
             true => space.slabs.allocate(size)?,
             false => space.blocks.allocate(size)?,
@@ -188,6 +222,49 @@ fn lock_owner(chunk: Chunk) -> (&'static Arena, MutexGuard<'static, FreeSpace>) 
 /// An arena allocated `object` with this size, and it is not used afterwards.
 #[inline]
 pub unsafe fn free(object: NonNull<u8>, size: usize) {
+    // SAFETY: by contract.
+    unsafe {
+        if Chunk::of(object).header().arena == MINE.get() || !try_to_stash(object, size) {
+            free_in_owner(object, size);
+        }
+    }
+}
+
+/// Frees an object into the stash of the thread's own arena, if that is possible at once.
+///
+/// # Safety
+/// As for [`free`].
+unsafe fn try_to_stash(object: NonNull<u8>, size: usize) -> bool {
+    let arena = &ALL[MINE.get() % ARENAS];
+    let is_useful = stash::SIZES.contains(&size);
+    let Some(mut space) = is_useful.then(|| arena.space.try_lock()).flatten() else { return false };
+    // SAFETY: by contract, and the size was checked.
+    unsafe {
+        // Using it again would keep a compaction from emptying its chunk.
+        if Chunk::of(object).header().is_closed() {
+            return false;
+        }
+        space.stash.put(object, size);
+    }
+    arena.count_stashed(footprint(size).cast_signed());
+    if space.stash.is_full() {
+        arena.return_stash(space);
+    }
+    true
+}
+
+/// Returns all stashed objects to their owners, so that their chunks can become empty.
+pub fn return_stashes() {
+    // Locking an arena in vain could drive its thread into another one.
+    for arena in in_use().iter().filter(|arena| arena.stashed.load(Relaxed) > 0) {
+        arena.return_stash(arena.space.lock());
+    }
+}
+
+/// # Safety
+/// As for [`free`].
+#[inline]
+unsafe fn free_in_owner(object: NonNull<u8>, size: usize) {
     // SAFETY: by contract, and its chunk names its arena.
     unsafe {
         let chunk = Chunk::of(object);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// Bytes of a chunk: one huge page.
 pub const CHUNK: usize = 2 << 20;
 /// Bytes at the start of a chunk that its header may take. What slabs and blocks keep there follows.
-pub const HEADER: usize = 64;
+pub const HEADER: usize = 128;
 
 /// Where chunks come from.
 #[derive(Clone, Copy)]
@@ -59,22 +59,26 @@ pub enum Kind {
 pub struct Header {
     pub arena: usize,
     pub kind: Kind,
-    used: AtomicUsize,
+    used: OwnLine,
     /// Its free space is in none of the arena's lists, so nothing is allocated in it.
     is_closed: AtomicBool,
 }
+
+/// Keeps the count that the owner writes away from the fields that every freeing thread reads.
+#[repr(align(64))]
+struct OwnLine(AtomicUsize);
 
 const _: () = assert!(size_of::<Header>() <= HEADER);
 
 impl Header {
     /// Bytes of the objects in the chunk.
     pub fn used(&self) -> usize {
-        self.used.load(Relaxed)
+        self.used.0.load(Relaxed)
     }
 
     #[inline]
     pub fn count(&self, bytes: isize) {
-        self.used.store(self.used.load(Relaxed).wrapping_add_signed(bytes), Relaxed);
+        self.used.0.store(self.used.0.load(Relaxed).wrapping_add_signed(bytes), Relaxed);
     }
 
     #[inline]
@@ -101,7 +105,7 @@ impl Chunk {
     /// A new chunk. The caller holds the arena's lock until it has laid the chunk out.
     pub fn take(arena: usize, kind: Kind) -> Option<Chunk> {
         let chunk = Chunk((source().take)()?);
-        let (used, is_closed) = (AtomicUsize::new(0), AtomicBool::new(false));
+        let (used, is_closed) = (OwnLine(AtomicUsize::new(0)), AtomicBool::new(false));
         // SAFETY: the memory is ours, and aligned.
         unsafe { chunk.0.cast().write(Header { arena, kind, used, is_closed }) };
         ALL.lock().push(chunk);

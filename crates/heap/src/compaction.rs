@@ -80,11 +80,13 @@ impl Compaction {
             }
             closed += count;
         }
+        arena::return_stashes();
         closed
     }
 
     /// Returns the empty chunks to the system, and tells how many bytes that was.
     pub fn release_empty(&mut self, mut pause: impl FnMut()) -> usize {
+        arena::return_stashes();
         let before = self.chunks.len();
         self.chunks.retain(|chunk| {
             // SAFETY: an empty chunk is known only to this list, from which it goes.

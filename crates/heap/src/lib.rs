@@ -18,6 +18,7 @@ mod chunk;
 mod compaction;
 mod list;
 mod slabs;
+mod stash;
 #[cfg(test)]
 mod tests;
 mod typed;

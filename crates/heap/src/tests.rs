@@ -169,3 +169,23 @@ fn waiting_for_room_reuses_what_another_thread_frees() {
     });
     assert!(peak <= before + 7 * CHUNK, "{peak} bytes are held, and {before} were before");
 }
+
+#[test]
+fn objects_of_another_arena_are_used_again_and_keep_no_chunk() {
+    let _alone = alone();
+    for size in [17, 54, 336, 1128] {
+        crate::arena::prefer(1);
+        let mut objects: Vec<Object> = (0..10_000).map(|_| Object::new(size, 1)).collect();
+        crate::arena::prefer(0);
+        let (at, balance) = (objects.pop().unwrap().at, crate::own_balance());
+        assert_eq!(used(), 9999 * footprint(size));
+        // This size shares the list of the freed object.
+        assert_ne!(Object::new(size + 8 * 257, 2).at, at);
+        assert_eq!(Object::new(size, 2).at, at);
+        drop(objects);
+        assert_eq!(used(), 0);
+        assert_eq!(balance - crate::own_balance(), (9999 * footprint(size)).cast_signed());
+        Compaction::begin().release_empty(|| {});
+        assert_eq!(usage().held, 0);
+    }
+}
