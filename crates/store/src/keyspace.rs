@@ -5,9 +5,10 @@
 //! Lock order: slots ascending by (database, slot). Whoever runs in the server's exclusive section may
 //! take them in any order, since nobody else takes any.
 
+mod counting;
 pub mod subscribers;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use crate::eviction::s3fifo::S3Fifo;
 use crate::eviction::sampling::Sampler;
 use crate::expiry::{Calendar, Tick};
 use crate::lock::{Brief, BriefGuard};
+use crate::per_thread::PerThread;
 use crate::record::RecordRef;
 use crate::snapshot::{Aside, Lanes, Snapshots};
 use crate::table::Table;
@@ -94,13 +96,10 @@ pub(crate) type SlotGuard<'k> = BriefGuard<'k, SlotData>;
 /// For how long a slot is waited for where another would do: commands hold one for microseconds, scripts for as long as they run.
 const BRIEFLY: Duration = Duration::from_micros(200);
 
-const COUNTERS: usize = 8;
-
-#[repr(align(64))]
 #[derive(Default)]
 struct Counter {
-    keys: AtomicI64,
-    volatile: AtomicI64,
+ keys: counting::Part,
+ volatile: counting::Part,
 }
 
 /// One database, its slots allocated at the first write.
@@ -109,7 +108,7 @@ struct Database {
     slots: OnceLock<Box<[Brief<SlotData>]>>,
     /// The slots that have keys.
     occupied: OnceLock<Box<AtomicSlotSet>>,
-    counters: [Counter; COUNTERS],
+    counters: OnceLock<PerThread<Counter>>,
     /// Number of hashes that have fields with a deadline.
     expiring_hashes: AtomicI64,
     /// A tick per slot: nothing in it is to be looked at before. Written under the slot's lock.
@@ -407,6 +406,7 @@ impl Keyspace {
         let slots = database.slots.get_or_init(|| {
             // All at once: whoever looks at the memory in use sees one step, not one more at the first deadline.
             let _ = database.due.get_or_init(never_due);
+ let _ = database.counters.get_or_init(PerThread::default);
             (0..Slot::COUNT).map(|_| Brief::new(SlotData::default())).collect()
         });
         slots.get(usize::from(slot))
@@ -500,14 +500,9 @@ impl Keyspace {
     #[inline]
     pub(crate) fn count(&self, db: DbIndex, slot: u16, keys: i64, volatile: i64, empty: bool) {
         let database = self.locked_database(db);
-        if let Some(counter) = database.counters.get(usize::from(slot) % COUNTERS) {
-            if keys != 0 {
-                counter.keys.fetch_add(keys, Ordering::Relaxed);
-            }
-            if volatile != 0 {
-                counter.volatile.fetch_add(volatile, Ordering::Relaxed);
-            }
-        }
+        let counter = database.counters.get_or_init(PerThread::default).own();
+ counter.keys.add(keys);
+ counter.volatile.add(volatile);
         let occupied = database.occupied.get_or_init(Box::default);
         if empty {
             occupied.remove(slot);
@@ -663,10 +658,9 @@ impl Keyspace {
         occupied.first_from(draw()?).or_else(|| occupied.first_from(0))
     }
 
-    fn sum(&self, db: DbIndex, field: impl Fn(&Counter) -> &AtomicI64) -> usize {
-        let Some(database) = self.database(db) else { return 0 };
-        let total: i64 = database.counters.iter().map(|c| field(c).load(Ordering::Relaxed)).sum();
-        usize::try_from(total).unwrap_or(0)
+    fn sum(&self, db: DbIndex, field: impl Fn(&Counter) -> &counting::Part) -> usize {
+        let Some(counters) = self.database(db).and_then(|it| it.counters.get()) else { return 0 };
+        usize::try_from(counting::total(|| counters.used().map(&field))).unwrap_or(usize::MAX)
     }
 
     #[inline]
