@@ -9,7 +9,8 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 
 use super::bits::{self, Moment, Times};
-use super::s3fifo::{Ghost, SMALL_SHARE, TICKS_A_ROUND, USES_MIN};
+use super::ghost::Ghost;
+use super::s3fifo::{SMALL_SHARE, TICKS_A_ROUND, USES_MIN};
 use super::sampling::Held;
 use super::{Eviction, POOL, Policy, score};
 use crate::settings::Settings;
@@ -188,7 +189,10 @@ impl Miniature {
                 continue;
             }
             if bits::uses(entry.bits) < USES_MIN {
-                self.ghost.add(hash, keys);
+                if let Some(resized) = self.ghost.resized(keys) {
+                    self.ghost = resized;
+                }
+                self.ghost.add(hash);
                 return Some(hash);
             }
             entry.bits = bits::promoted(tick);

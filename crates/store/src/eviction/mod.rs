@@ -7,6 +7,7 @@
 pub mod bits;
 mod draw;
 pub mod estimate;
+mod ghost;
 mod miniature;
 pub(crate) mod s3fifo;
 pub mod sampling;

@@ -3,26 +3,36 @@
 //! queue here: it is sampled (`super`), which loses little and needs no list.
 //!
 //! Both are bounded by the number of keys: about 2 bytes a key for the small queue, 2 to 4 for the ghost,
-//! and nothing at all before the policy is chosen. Locks here are leaves.
+//! and nothing at all before the policy is chosen.
 //!
 //! The queues are arrays of hashes instead of linked lists, so a record needs no pointers for them.
+//!
+//! A thread queues its new keys in batches. The locks come after those of slots, in this order: `ghost`, a batch, `small`.
 
 use std::collections::VecDeque;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
 use super::bits::{self, Moment, Times};
+use super::ghost::Ghost;
 use super::{Choice, Victim};
 use crate::keyspace::{Ahead, DbIndex, Located};
+use crate::lock::Brief;
+use crate::per_thread::{Padded, PerThread};
 
 /// The small queue aims at this share of the keys.
 pub(super) const SMALL_SHARE: usize = 10;
 /// Uses in the small queue that earn a place in the main one.
 pub(super) const USES_MIN: u32 = 1;
-const SHARDS: usize = 8;
+/// The most keys of one batch.
+const BATCH_MAX: usize = 64;
+/// The small queue grows by segments of so many keys, so that it is never copied.
+const SEGMENT: usize = 128;
+/// The keys of the cache are counted again after so many new ones.
+const COUNT_EVERY: usize = 256;
 /// Recent ticks whose beginning is known.
 const TIMES: usize = 4096;
 /// Ticks in the time in which as many keys are born as there are.
@@ -45,31 +55,58 @@ impl Newborn {
 }
 
 /// The small queue, the ghost and the logical time of one keyspace.
+#[derive(Default)]
 pub(crate) struct S3Fifo {
-    small: [Mutex<VecDeque<Newborn>>; SHARDS],
-    small_len: AtomicUsize,
-    next_shard: AtomicUsize,
-    ghost: Mutex<Ghost>,
-    /// Logical time: a turn of the cache is `ROUND`.
-    clock: AtomicU64,
+    batches: OnceLock<PerThread<Brief<Batch>>>,
+    small: Padded<Brief<Small>>,
+    /// Locked only to check or change the ghost's size.
+    ghost: Padded<Mutex<Arc<Ghost>>>,
+    /// The whole ticks of the logical time, which every access reads.
+    tick: AtomicU32,
     times: OnceLock<Box<[AtomicI64]>>,
-    /// Keys in scope, counted now and then.
-    keys: AtomicUsize,
-    born: AtomicUsize,
 }
 
-impl Default for S3Fifo {
-    fn default() -> S3Fifo {
-        S3Fifo {
-            small: std::array::from_fn(|_| Mutex::default()),
-            small_len: AtomicUsize::new(0),
-            next_shard: AtomicUsize::new(0),
-            ghost: Mutex::default(),
-            clock: AtomicU64::new(0),
-            times: OnceLock::new(),
-            keys: AtomicUsize::new(0),
-            born: AtomicUsize::new(0),
+/// The new keys of one thread that are not queued yet.
+#[derive(Default)]
+struct Batch {
+    newborns: Vec<Newborn>,
+    /// Includes the keys that the ghost remembered.
+    born: usize,
+    /// The batch is queued at this size, which is at most a tick's worth.
+    limit: usize,
+    /// The thread's own handle of the common ghost.
+    ghost: Option<Arc<Ghost>>,
+}
+
+#[derive(Default)]
+struct Small {
+    /// No segment is empty.
+    segments: VecDeque<VecDeque<Newborn>>,
+    len: usize,
+    /// Logical time: a turn of the cache is `ROUND`.
+    clock: u64,
+    /// Keys in scope, counted now and then.
+    keys: usize,
+    /// New keys until they are counted again.
+    count_in: usize,
+}
+
+impl Small {
+    fn push(&mut self, newborn: Newborn) {
+        if self.segments.back().is_none_or(|last| last.len() == SEGMENT) {
+            self.segments.push_back(VecDeque::with_capacity(SEGMENT));
         }
+        if let Some(last) = self.segments.back_mut() {
+            last.push_back(newborn);
+            self.len += 1;
+        }
+    }
+
+    fn pop(&mut self) -> Option<Newborn> {
+        let oldest = self.segments.front_mut()?.pop_front();
+        self.segments.pop_front_if(|first| first.is_empty());
+        self.len -= 1;
+        oldest
     }
 }
 
@@ -77,8 +114,7 @@ impl S3Fifo {
     /// The logical time.
     #[inline]
     pub fn tick(&self) -> u32 {
-        let tick = self.clock.load(Ordering::Relaxed) / (ROUND / TICKS_A_ROUND);
-        u32::try_from(tick & u64::from(u32::MAX)).unwrap_or(0)
+        self.tick.load(Ordering::Relaxed)
     }
 
     /// The present with this logical time.
@@ -97,40 +133,52 @@ impl S3Fifo {
         now: Millis,
         keys: impl FnOnce() -> usize,
     ) -> bool {
-        const COUNT_EVERY: usize = 256;
-        if self.born.fetch_add(1, Ordering::Relaxed).is_multiple_of(COUNT_EVERY) {
-            self.keys.store(keys(), Ordering::Relaxed);
+        let mut batch = self.batches().own().lock();
+        let is_remembered = batch.ghost.as_ref().is_some_and(|ghost| ghost.take(at.hash));
+        if !is_remembered {
+            batch.newborns.push(Newborn { hash: at.hash, slot: at.slot, db });
         }
-        self.advance(now);
-        if self.ghost.lock().take(at.hash) {
-            return true;
+        batch.born += 1;
+        if batch.born >= batch.limit {
+            self.queue(&mut batch, now, keys);
         }
-        let cap = (2 * self.keys.load(Ordering::Relaxed) / SMALL_SHARE).max(64);
-        let shard = usize::from(at.slot) % SHARDS;
-        if let Some(queue) = self.small.get(shard) {
-            let mut queue = queue.lock();
-            queue.push_back(Newborn { hash: at.hash, slot: at.slot, db });
-            // Without pressure nobody takes from it: then the oldest count as of the main queue.
-            if queue.len() > cap / SHARDS + 8 {
-                queue.pop_front();
-            } else {
-                self.small_len.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        false
+        is_remembered
     }
 
-    fn advance(&self, now: Millis) {
-        let keys = u64::try_from(self.keys.load(Ordering::Relaxed)).unwrap_or(1).max(64);
-        let step = (ROUND / keys).max(1);
-        let before = self.clock.fetch_add(step, Ordering::Relaxed);
-        let unit = ROUND / TICKS_A_ROUND;
-        if before / unit != (before + step) / unit || before == 0 {
+    fn batches(&self) -> &PerThread<Brief<Batch>> {
+        self.batches.get_or_init(PerThread::default)
+    }
+
+    fn queue(&self, batch: &mut Batch, now: Millis, keys: impl FnOnce() -> usize) {
+        let (mut small, born) = (self.small.lock(), std::mem::take(&mut batch.born));
+        match small.count_in.checked_sub(born) {
+            Some(left) => small.count_in = left,
+            None => (small.keys, small.count_in) = (keys(), COUNT_EVERY - 1),
+        }
+        self.advance(&mut small, born, now);
+        let cap = (2 * small.keys / SMALL_SHARE).max(64) + 64;
+        for newborn in batch.newborns.drain(..) {
+            small.push(newborn);
+            // Without pressure nobody takes from it: then the oldest count as of the main queue.
+            if small.len > cap {
+                small.pop();
+            }
+        }
+        let per_tick = usize::try_from(small.keys as u64 / TICKS_A_ROUND).unwrap_or(BATCH_MAX);
+        batch.limit = per_tick.min(BATCH_MAX);
+    }
+
+    fn advance(&self, small: &mut Small, born: usize, now: Millis) {
+        let (before, step) = (small.clock, (ROUND / small.keys.max(64) as u64).max(1));
+        small.clock = before.wrapping_add(step * born as u64);
+        let tick = small.clock / (ROUND / TICKS_A_ROUND);
+        let tick = u32::try_from(tick & u64::from(u32::MAX)).unwrap_or(0);
+        if tick != self.tick() || before == 0 {
             let times = self.times.get_or_init(|| (0..TIMES).map(|_| AtomicI64::new(0)).collect());
-            let at = usize::try_from((before + step) / unit % TIMES as u64).unwrap_or(0);
-            if let Some(time) = times.get(at) {
+            if let Some(time) = times.get(tick as usize % TIMES) {
                 time.store(now.0, Ordering::Relaxed);
             }
+            self.tick.store(tick, Ordering::Relaxed);
         }
     }
 
@@ -166,7 +214,9 @@ impl S3Fifo {
             let Some(db) = keyspace.logical(newborn.db) else { continue };
             let victim = choice.victim(db, newborn.place(), record);
             drop(data);
-            self.ghost.lock().add(newborn.hash, self.keys.load(Ordering::Relaxed));
+            if let Some(ghost) = &self.batches().own().lock().ghost {
+ ghost.add(newborn.hash);
+}
             return Some(victim);
         }
         None
@@ -176,9 +226,11 @@ impl S3Fifo {
     fn take_oldest(&self, choice: &Choice<'_>, taken: &mut Vec<Newborn>, wanted: usize) {
         let keyspace = choice.keyspace;
         let keys: usize = choice.databases().map(|(_, keys)| keys).sum();
-        self.keys.store(keys, Ordering::Relaxed);
-        let surplus = self.small_len.load(Ordering::Relaxed).saturating_sub(keys / SMALL_SHARE);
-        taken.extend(std::iter::from_fn(|| self.oldest()).take(surplus.min(wanted)));
+        let mut small = self.small.lock();
+        small.keys = keys;
+        let surplus = small.len.saturating_sub(keys / SMALL_SHARE);
+        taken.extend(std::iter::from_fn(|| small.pop()).take(surplus.min(wanted)));
+        drop(small);
         taken.reverse();
         // Nearly all are of one database.
         let Some(db) = taken.first().and_then(|first| keyspace.logical(first.db)) else { return };
@@ -186,25 +238,38 @@ impl S3Fifo {
         for fetch in [Ahead::slot, Ahead::bucket, Ahead::record] {
             taken.iter().for_each(|newborn| fetch(slots, newborn.place()));
         }
-        let mut ghost = self.ghost.lock();
-        for newborn in taken {
-            if let Some(set) = ghost.set(newborn.hash) {
-                crate::table::prefetch(set.as_ptr().cast());
-            }
+        self.fit_ghost(keys);
+        if let Some(ghost) = &self.batches().own().lock().ghost {
+            let sets = taken.iter().filter_map(|newborn| ghost.address_of(newborn.hash));
+            sets.for_each(crate::table::prefetch);
         }
+    }
+
+    /// Replaces the ghost with an empty one if the number of keys calls for another size.
+    fn fit_ghost(&self, keys: usize) {
+        // A thread that holds the lock is doing the same.
+        if let Some(mut ghost) = self.ghost.try_lock()
+            && let Some(resized) = ghost.resized(keys)
+        {
+            *ghost = Arc::new(resized);
+            self.batches().all().for_each(|batch| batch.lock().ghost = Some(Arc::clone(&ghost)));
+        }
+    }
+
+    /// Empties the batches of all threads.
+    fn take_unqueued(&self) -> Vec<Newborn> {
+        let batches = self.batches.get().into_iter().flat_map(PerThread::used);
+        batches.flat_map(|batch| std::mem::take(&mut batch.lock().newborns)).collect()
     }
 
     /// Goes on where another one stands; what it calls a database is this one here now. The ghost stays: it knows hashes.
     pub fn adopt(&self, other: &S3Fifo, place: impl Fn(DbIndex) -> DbIndex) {
-        for (ours, theirs) in self.small.iter().zip(&other.small) {
-            let mut newborns = std::mem::take(&mut *theirs.lock());
-            newborns.iter_mut().for_each(|newborn| newborn.db = place(newborn.db));
-            *ours.lock() = newborns;
-        }
-        for (ours, theirs) in [(&self.small_len, &other.small_len), (&self.keys, &other.keys)] {
-            ours.store(theirs.load(Ordering::Relaxed), Ordering::Relaxed);
-        }
-        self.clock.store(other.clock.load(Ordering::Relaxed), Ordering::Relaxed);
+        let mut small = std::mem::take(&mut *other.small.lock());
+        other.take_unqueued().into_iter().for_each(|newborn| small.push(newborn));
+        small.segments.iter_mut().flatten().for_each(|newborn| newborn.db = place(newborn.db));
+        self.take_unqueued();
+        *self.small.lock() = small;
+        self.tick.store(other.tick(), Ordering::Relaxed);
         if let Some(theirs) = other.times.get() {
             let ours = self.times.get_or_init(|| (0..TIMES).map(|_| AtomicI64::new(0)).collect());
             for (ours, theirs) in ours.iter().zip(theirs) {
@@ -213,67 +278,10 @@ impl S3Fifo {
         }
     }
 
-    fn oldest(&self) -> Option<Newborn> {
-        for _ in 0..SHARDS {
-            let shard = self.next_shard.fetch_add(1, Ordering::Relaxed) % SHARDS;
-            if let Some(newborn) = self.small.get(shard).and_then(|queue| queue.lock().pop_front())
-            {
-                self.small_len.fetch_sub(1, Ordering::Relaxed);
-                return Some(newborn);
-            }
-        }
-        None
-    }
-
     /// Bytes held.
     pub fn memory_usage(&self) -> usize {
-        let queues: usize = self.small.iter().map(|queue| queue.lock().capacity()).sum();
+        let queued = self.small.lock().segments.len() * SEGMENT;
         let times = self.times.get().map_or(0, |times| times.len() * size_of::<AtomicI64>());
-        queues * size_of::<Newborn>() + self.ghost.lock().sets.len() * size_of::<Set>() + times
+        queued * size_of::<Newborn>() + self.ghost.lock().memory_usage() + times
     }
-}
-
-type Set = [u16; 8];
-
-/// Fingerprints of about as many keys as there are, first in first out within a set of eight.
-#[derive(Default)]
-pub(super) struct Ghost {
-    sets: Vec<Set>,
-}
-
-impl Ghost {
-    /// Remembers a key that goes. Grows with the number of keys, forgetting all then.
-    pub(super) fn add(&mut self, hash: u64, keys: usize) {
-        let wanted = (keys / size_of::<Set>().div_euclid(2)).max(8).next_power_of_two();
-        if self.sets.len() < wanted || self.sets.len() > wanted.saturating_mul(4) {
-            self.sets = vec![Set::default(); wanted];
-        }
-        let fingerprint = fingerprint(hash);
-        if let Some(set) = self.set(hash) {
-            set.rotate_right(1);
-            if let Some(newest) = set.first_mut() {
-                *newest = fingerprint;
-            }
-        }
-    }
-
-    /// Whether a key is remembered; it is forgotten then.
-    pub(super) fn take(&mut self, hash: u64) -> bool {
-        let wanted = fingerprint(hash);
-        let Some(set) = self.set(hash) else { return false };
-        let Some(found) = set.iter_mut().find(|known| **known == wanted) else { return false };
-        *found = 0;
-        true
-    }
-
-    fn set(&mut self, hash: u64) -> Option<&mut Set> {
-        let mask = u64::try_from(self.sets.len()).ok()?.checked_sub(1)?;
-        let at = usize::try_from(hash & mask).ok()?;
-        self.sets.get_mut(at)
-    }
-}
-
-/// 16 bits that the set does not tell; 0 stands for nobody.
-fn fingerprint(hash: u64) -> u16 {
-    u16::try_from(hash >> 40 & 0xffff).unwrap_or(0).max(1)
 }
