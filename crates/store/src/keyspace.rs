@@ -98,8 +98,8 @@ const BRIEFLY: Duration = Duration::from_micros(200);
 
 #[derive(Default)]
 struct Counter {
- keys: counting::Part,
- volatile: counting::Part,
+    keys: counting::Part,
+    volatile: counting::Part,
 }
 
 /// One database, its slots allocated at the first write.
@@ -373,11 +373,6 @@ impl Keyspace {
         self.slots(db)?.get(usize::from(slot)).map(Brief::lock)
     }
 
-    /// Locks a slot unless somebody holds it for longer than commands do.
-    pub(crate) fn lock_soon(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
-        self.slots(db)?.get(usize::from(slot))?.try_lock_for(BRIEFLY)
-    }
-
     /// From now on the caller may lock slots in any order, keep them and wait for the next ([`View::lock_further`](crate::View::lock_further)),
     /// which only one can do at a time; `None` if another does so for longer than that.
     pub fn explore(&self, patience: Option<Duration>) -> Option<impl Drop + use<'_>> {
@@ -406,7 +401,7 @@ impl Keyspace {
         let slots = database.slots.get_or_init(|| {
             // All at once: whoever looks at the memory in use sees one step, not one more at the first deadline.
             let _ = database.due.get_or_init(never_due);
- let _ = database.counters.get_or_init(PerThread::default);
+            let _ = database.counters.get_or_init(PerThread::default);
             (0..Slot::COUNT).map(|_| Brief::new(SlotData::default())).collect()
         });
         slots.get(usize::from(slot))
@@ -480,7 +475,7 @@ impl Keyspace {
         slots.get(usize::from(slot)).map(Brief::lock)
     }
 
-    /// As [`Keyspace::lock_soon`], of a physical database.
+    /// Locks a slot of a physical database, unless it is held for longer than commands take.
     pub(crate) fn lock_physical_soon(&self, db: DbIndex, slot: u16) -> Option<SlotGuard<'_>> {
         let slots = self.databases.get(usize::from(db.0))?.slots.get()?;
         slots.get(usize::from(slot))?.try_lock_for(BRIEFLY)
@@ -501,8 +496,8 @@ impl Keyspace {
     pub(crate) fn count(&self, db: DbIndex, slot: u16, keys: i64, volatile: i64, empty: bool) {
         let database = self.locked_database(db);
         let counter = database.counters.get_or_init(PerThread::default).own();
- counter.keys.add(keys);
- counter.volatile.add(volatile);
+        counter.keys.add(keys);
+        counter.volatile.add(volatile);
         let occupied = database.occupied.get_or_init(Box::default);
         if empty {
             occupied.remove(slot);

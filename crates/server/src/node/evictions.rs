@@ -1,9 +1,10 @@
 //! The statistics of eviction: how many keys each policy evicted, and how long they had been idle.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use larder_store::eviction::{Eviction, Policy, Pool};
+use larder_store::per_thread::PerThread;
 use parking_lot::Mutex;
 
 use crate::config::EvictionPolicy;
@@ -17,11 +18,36 @@ const POLICIES: usize = 10;
 pub struct Evictions {
     /// The estimated hit ratios with other amounts of memory.
     pub hit_ratios: Mutex<Option<[f64; larder_store::eviction::estimate::SIZES.len()]>>,
-    pub(crate) pool: Mutex<Pool>,
-    /// A moving average of the bytes that a victim frees.
-    pub(crate) usual_bytes: AtomicUsize,
+    pub(crate) evictors: PerThread<Mutex<Option<Box<Evictor>>>>,
     pub(crate) by_policy: [Book; POLICIES],
     excess: Mutex<Excess>,
+}
+
+/// What a thread keeps from one eviction to the next.
+pub(crate) struct Evictor {
+    pub pool: Pool,
+    /// A moving average of the bytes that a victim frees.
+    pub usual_bytes: usize,
+}
+
+impl Default for Evictor {
+    fn default() -> Evictor {
+        Evictor { pool: Pool::default(), usual_bytes: 1024 }
+    }
+}
+
+/// The idle times of some victims, which are added to the shared statistics together.
+pub(crate) struct Ages([u64; AGES]);
+
+impl Ages {
+    pub const NONE: Ages = Ages([0; AGES]);
+
+    pub fn add(&mut self, idle_ms: u64) {
+        let width = usize::try_from(u64::BITS - idle_ms.leading_zeros()).unwrap_or(0);
+        if let Some(count) = self.0.get_mut(width.min(AGES - 1)) {
+            *count += 1;
+        }
+    }
 }
 
 /// For how long more memory was used than allowed, whatever went.
@@ -44,8 +70,7 @@ impl Default for Evictions {
         let by_policy = std::array::from_fn(|_| book());
         Evictions {
             hit_ratios: Mutex::default(),
-            pool: Mutex::default(),
-            usual_bytes: AtomicUsize::new(1024),
+            evictors: PerThread::default(),
             by_policy,
             excess: Mutex::default(),
         }
@@ -83,15 +108,14 @@ pub struct Evicted {
 }
 
 impl Evictions {
-    pub(crate) fn note(&self, eviction: Eviction, idle_ms: u64) {
+    pub(crate) fn note(&self, eviction: Eviction, ages: &Ages) {
         let at = NAMED.iter().position(|(_, policy, volatile)| {
             *policy == eviction.policy && *volatile == eviction.volatile_only
         });
         let Some(book) = at.and_then(|at| self.by_policy.get(at)) else { return };
-        book.count.fetch_add(1, Ordering::Relaxed);
-        let width = usize::try_from(u64::BITS - idle_ms.leading_zeros()).unwrap_or(0);
-        if let Some(age) = book.ages.get(width.min(AGES - 1)) {
-            age.fetch_add(1, Ordering::Relaxed);
+        for (sum, count) in book.ages.iter().zip(ages.0).filter(|(_, count)| *count > 0) {
+            book.count.fetch_add(count, Ordering::Relaxed);
+            sum.fetch_add(count, Ordering::Relaxed);
         }
     }
 
@@ -163,9 +187,9 @@ mod tests {
     fn ages_are_told_by_powers_of_two() {
         let evictions = Evictions::default();
         let eviction = eviction_of(EvictionPolicy::AllKeysLru, 5).expect("it evicts");
-        for idle in 0..100 {
-            evictions.note(eviction, idle * 10);
-        }
+        let mut ages = Ages::NONE;
+        (0..100).for_each(|idle| ages.add(idle * 10));
+        evictions.note(eviction, &ages);
         let told = evictions.by_policy();
         let [only] = told.as_slice() else { panic!("one policy") };
         assert_eq!((only.policy, only.count, only.ages_ms), ("allkeys-lru", 100, [511, 1023]));

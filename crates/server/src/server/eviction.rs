@@ -11,13 +11,16 @@ use larder_engine::counts::Counts;
 use larder_engine::reporting::{self, Ready};
 use larder_engine::restrictions::Restriction;
 use larder_store::RecordRef;
-use larder_store::eviction::{Choice, Pool};
+use larder_store::eviction::{Choice, SLOT_WAIT};
 
-use crate::node::slot_wait;
+use crate::node::evictions::{Ages, Evictor};
 use crate::search::documents;
 use crate::server::Server;
 use crate::telemetry::stats::Stats;
 use crate::tier::{ColdVictims, Runtime};
+
+/// While all victims are in locked slots, writes go on until memory exceeds `maxmemory` by this fraction of it.
+const LOCKED_EXCESS_SHARE: usize = 32;
 
 /// How long one command may be held up by eviction, as Redis reads `maxmemory-eviction-tenacity`.
 fn patience(tenacity: u32) -> Duration {
@@ -142,10 +145,9 @@ impl Server {
     ) -> bool {
         let (Choice { eviction, now, .. }, begun) = (*choice, Instant::now());
         let patience = patience(self.node.config().maxmemory_eviction_tenacity);
-        // Another worker that evicts now has the pool; fresh samples alone do nearly as well.
-        let mut own = Pool::default();
-        let mut shared = self.node.evictions.pool.try_lock();
-        let pool = shared.as_deref_mut().unwrap_or(&mut own);
+        // A thread that shares its shard may have the pool; fresh samples alone do nearly as well.
+        let (mut kept, mut fresh) = (self.node.evictions.evictors.own().try_lock(), None);
+        let Evictor { pool, usual_bytes } = &mut **kept.as_deref_mut().unwrap_or(&mut fresh).get_or_insert_default();
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
         let limit = self.node.maxmemory.load(Ordering::Relaxed);
         let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
@@ -154,29 +156,26 @@ impl Server {
             0 => 0,
             excess => excess + headroom,
         };
-        let (mut gone, mut usual_bytes) =
-            (0usize, self.node.evictions.usual_bytes.load(Ordering::Relaxed));
-        while gone < wanted && self.node.memory_above(goal) > 0 && !self.tier.makes_room(&self.node)
-        {
-            let expected = (wanted - gone).div_ceil(usual_bytes.max(1));
+        let (mut gone, mut ages) = (0usize, Ages::NONE);
+        while gone < wanted && self.node.seems_above(goal) && !self.tier.makes_room(&self.node) {
+            let expected = (wanted - gone).div_ceil((*usual_bytes).max(1));
             let Some(victim) = pool.victim(choice, expected, rng) else {
-                found = false;
+                found = pool.has_skipped()
+                    && choice.spares.is_none()
+                    && self.node.memory_excess() < limit / LOCKED_EXCESS_SHARE;
                 break;
             };
             let (keyspace, at) = (&self.node.engine.keyspace, victim.at);
             let mut view = keyspace.view_none(&self.node.engine.settings, victim.db, now);
-            view.limit_wait(slot_wait::patience);
-            view.lock_slots(&[at.slot]);
-            view.set_hint(&victim.key, at);
+            view.limit_wait(|| SLOT_WAIT);
+ view.lock_key(&victim.key, at);
             looked += 1;
             if view.has_given_up() {
-                // A script keeps it for now.
-                slot_wait::note_barred();
                 vain += 1;
             } else if let Some(bytes) = view.evict(&victim.key) {
                 gone = gone.saturating_add(bytes);
-                usual_bytes = usual_bytes - usual_bytes / 8 + bytes / 8;
-                self.node.evictions.note(eviction, victim.idle_ms);
+                *usual_bytes = *usual_bytes - *usual_bytes / 8 + bytes / 8;
+                ages.add(victim.idle_ms);
                 if self.node.key_stats.events.is_on() {
                     self.node.key_stats.events.count_eviction(victim.db, &victim.key);
                 }
@@ -193,7 +192,7 @@ impl Server {
                 break;
             }
         }
-        self.node.evictions.usual_bytes.store(usual_bytes, Ordering::Relaxed);
+        self.node.evictions.note(eviction, &ages);
         self.node.budget.reclaiming.note_freed(gone);
         let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         self.node.latency.note("eviction-cycle", took, now);

@@ -11,6 +11,7 @@ use larder_base::rng::Rng;
 use smallvec::SmallVec;
 
 use super::Choice;
+use super::patience::Patience;
 use crate::keyspace::{DbIndex, SlotData, SlotGuard};
 use crate::table::{Identity, Table};
 
@@ -181,14 +182,16 @@ impl<'a> Draw<'a> {
     }
 
     /// Looks through the slots in order until one has candidates, for when chance has found none.
-    pub fn search(&mut self) {
+    pub fn search(&mut self, patience: &mut Patience) {
         let (keyspace, before) = (self.choice.keyspace, self.found.len());
         let mut slots = keyspace.occupied_slots(self.db);
         let start = self.rng.below_usize(slots.len());
         slots.rotate_left(start);
         let mut allowed = self.choice.spares.map_or(usize::MAX, |_| SPARING_BUCKETS_MAX);
         for slot in slots.into_iter().filter(|slot| !keyspace.is_hidden(*slot)) {
-            let Some(mut data) = keyspace.lock_soon(self.db, slot) else { continue };
+            let (db, now) = (self.db, self.choice.now);
+            let mut lock = || patience.lock(keyspace.slot_for_command(db, slot)?, now);
+            let Some(mut data) = lock() else { continue };
             let mut left = data.table.buckets();
             let mut from = self.rng.below_usize(left);
             while left > 0 && self.in_scope(&data) > 0 && self.found.len() == before {
@@ -197,7 +200,10 @@ impl<'a> Draw<'a> {
                 allowed = rest;
                 self.score(&Visit { slot, buckets: from..from + step }, &data.table);
                 (from, left) = (from + step, left - step);
-                SlotGuard::bump(&mut data);
+                // The thread that gets its turn here may keep the slot.
+                SlotGuard::unlock_fair(data);
+                let Some(again) = lock() else { break };
+                data = again;
             }
             if self.found.len() > before {
                 return;

@@ -9,6 +9,7 @@ mod draw;
 pub mod estimate;
 mod ghost;
 mod miniature;
+mod patience;
 pub(crate) mod s3fifo;
 pub mod sampling;
 
@@ -18,6 +19,8 @@ use smallvec::SmallVec;
 
 use self::bits::Moment;
 use self::draw::{Candidate, Draw, Giants};
+use self::patience::Patience;
+pub use self::patience::SLOT_WAIT;
 use self::s3fifo::Newborn;
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::record::RecordRef;
@@ -85,6 +88,7 @@ pub struct Pool {
     /// Keys that have left the small queue of S3-FIFO and are yet to be judged. The oldest one is last.
     newborns: Vec<Newborn>,
     giants: Giants,
+    patience: Patience,
 }
 
 /// Candidates that are kept from one round to the next.
@@ -116,12 +120,17 @@ impl Pool {
         /// Other workers may use or delete all victims of a round first.
         const ROUNDS_MAX: usize = 8;
         let wanted = wanted.clamp(1, ROUND_VICTIMS_MAX);
+        self.patience.has_skipped = false;
         if self.scored_by.replace(choice.eviction) != Some(choice.eviction) {
             (self.candidates, self.chosen, self.newborns) = Default::default();
         }
         if choice.eviction.policy == Policy::S3Fifo
-            && let Some(victim) =
-                choice.keyspace.s3fifo().take_unused(choice, &mut self.newborns, wanted)
+            && let Some(victim) = choice.keyspace.s3fifo().take_unused(
+                choice,
+                &mut self.newborns,
+                wanted,
+                &mut self.patience,
+            )
         {
             return Some(victim);
         }
@@ -131,7 +140,9 @@ impl Pool {
             }
             while self.chosen > 0 {
                 self.chosen -= 1;
-                if let Some(victim) = self.candidates.pop().and_then(|best| choice.confirm(best)) {
+                if let Some(victim) =
+                    self.candidates.pop().and_then(|best| choice.confirm(best, &mut self.patience))
+                {
                     return Some(victim);
                 }
             }
@@ -141,9 +152,14 @@ impl Pool {
         None
     }
 
+    /// Whether the last search passed over a locked slot, which may have victims later.
+    pub fn has_skipped(&self) -> bool {
+        self.patience.has_skipped
+    }
+
     /// Runs one round. `None` if there is no candidate.
     fn choose(&mut self, choice: &Choice<'_>, wanted: usize, rng: &mut Rng) -> Option<()> {
-        let Pool { candidates: found, giants, .. } = self;
+        let Pool { candidates: found, giants, patience, .. } = self;
         let per_victim = match choice.eviction.policy {
             Policy::Random => 1,
             _ => choice.eviction.samples.max(1),
@@ -159,7 +175,7 @@ impl Pool {
         }
         for (db, _) in databases {
             if found.is_empty() {
-                Draw { choice, db, giants, rng, found }.search();
+                Draw { choice, db, giants, rng, found }.search(patience);
             }
         }
         // With fewer samples than it asked for, it takes fewer victims rather than worse ones.
@@ -198,9 +214,12 @@ impl Choice<'_> {
     }
 
     /// The victim, unless the record has been used, changed or hidden since it was scored.
-    fn confirm(&self, Candidate { score, db, slot, record }: Candidate) -> Option<Victim> {
-        let data =
-            self.keyspace.try_lock(db, slot).or_else(|| self.keyspace.lock_soon(db, slot))?;
+    fn confirm(
+        &self,
+        Candidate { score, db, slot, record }: Candidate,
+        patience: &mut Patience,
+    ) -> Option<Victim> {
+        let data = patience.lock(self.keyspace.slot_for_command(db, slot)?, self.now)?;
         let record = data.table.recognize(record)?;
         let moment = self.keyspace.moment(self.now);
         // Workers read the clock apart, so an unused record may seem a little younger than before.

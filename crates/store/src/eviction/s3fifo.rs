@@ -10,14 +10,15 @@
 //! A thread queues its new keys in batches. The locks come after those of slots, in this order: `ghost`, a batch, `small`.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
 use super::bits::{self, Moment, Times};
 use super::ghost::Ghost;
+use super::patience::Patience;
 use super::{Choice, Victim};
 use crate::keyspace::{Ahead, DbIndex, Located};
 use crate::lock::Brief;
@@ -189,6 +190,7 @@ impl S3Fifo {
         choice: &Choice<'_>,
         taken: &mut Vec<Newborn>,
         wanted: usize,
+        patience: &mut Patience,
     ) -> Option<Victim> {
         const LOOK_MAX: usize = 128;
         let keyspace = choice.keyspace;
@@ -197,8 +199,10 @@ impl S3Fifo {
                 self.take_oldest(choice, taken, wanted);
             }
             let newborn = taken.pop()?;
+            let Some(db) = keyspace.logical(newborn.db) else { continue };
             // Not the next one: a script may hold the slot, and many keys of it may follow.
-            let mut data = keyspace.lock_physical_soon(newborn.db, newborn.slot)?;
+            let mut data =
+                patience.lock(keyspace.slot_for_command(db, newborn.slot)?, choice.now)?;
             let hasher = keyspace.hasher();
             let Some(place) = data.table.find_by_hash(newborn.hash, hasher) else { continue };
             let record = data.table.at(place);
@@ -211,12 +215,11 @@ impl S3Fifo {
                 data.table.at_mut(place).set_eviction_bits(bits::promoted(self.tick()));
                 continue;
             }
-            let Some(db) = keyspace.logical(newborn.db) else { continue };
             let victim = choice.victim(db, newborn.place(), record);
             drop(data);
             if let Some(ghost) = &self.batches().own().lock().ghost {
- ghost.add(newborn.hash);
-}
+                ghost.add(newborn.hash);
+            }
             return Some(victim);
         }
         None

@@ -323,3 +323,18 @@ fn slots_of_different_sizes_lose_keys_in_proportion() {
     let small = evicted.iter().filter(|key| key.starts_with("{small")).count();
     assert!((1300..1900).contains(&small), "{small} of 8000, where a fifth is due");
 }
+
+#[test]
+fn a_locked_slot_is_passed_over_and_reported() {
+    for policy in [Policy::LeastRecent, Policy::S3Fifo] {
+        let mut cache = Cache::new(policy, false);
+        (0..100).for_each(|number| cache.set(&format!("{{held}}{number}"), None));
+        let Cache { keyspace, settings, pool, rng, now, .. } = &mut cache;
+        let eviction = settings.eviction.expect("a policy");
+        let choice = Choice { keyspace, settings, eviction, now: *now, spares: None };
+        let _held = keyspace.view_slots(settings, DbIndex(0), &[Slot::of_key(b"held").get()], *now);
+        assert!(pool.victim(&choice, 8, rng).is_none() && pool.has_skipped());
+        keyspace.view_all(settings, DbIndex(0), *now).set_string(b"free", b"v", Deadline::None);
+        assert_eq!(pool.victim(&choice, 8, rng).expect("a victim").key.as_slice(), b"free");
+    }
+}
