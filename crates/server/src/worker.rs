@@ -121,6 +121,8 @@ struct Barred {
 /// The connections that a worker has to come back to, by reason.
 #[derive(Default)]
 struct Queues {
+    /// When eviction continues, if its last step ran out of time.
+    evict_again: Option<Instant>,
     /// Connections to be written in this turn.
     dirty: Vec<u64>,
     /// Connections that have more requests, to be looked at again without an event.

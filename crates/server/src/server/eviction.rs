@@ -1,6 +1,8 @@
 //! Making room: at `maxmemory`, keys go before a command that needs memory runs, within a bounded time. Which
 //! keys, `store::eviction` decides.
 
+mod backlog;
+
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -13,6 +15,7 @@ use larder_engine::restrictions::Restriction;
 use larder_store::RecordRef;
 use larder_store::eviction::{Choice, SLOT_WAIT};
 
+use self::backlog::{BACKLOG, Backlog};
 use crate::node::evictions::{Ages, Evictor};
 use crate::search::documents;
 use crate::server::Server;
@@ -43,7 +46,7 @@ fn headroom(maxmemory: usize, empty_server: usize) -> usize {
 }
 
 impl Server {
-    /// Evicts until as much has gone as memory was above the limit, and the [`headroom`], or patience ends: then the next command goes on with
+    /// Evicts until as much has gone as memory was above the limit, and the [`headroom`], or patience ends: then a later call goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
     /// go. While writes are held back the data stands still, and commands that may run go on; so it is while data is loading, of
     /// which what goes would come back in part. The caller holds no slot.
@@ -84,11 +87,23 @@ impl Server {
         }
     }
 
+    /// When a worker that has just called [`Server::make_room`] should call it again, even if no request comes.
+    pub fn next_eviction_step() -> Option<Instant> {
+        let now = Instant::now();
+        BACKLOG.get()?.limit(now).map(|_| now + backlog::REST)
+    }
+
+    /// Lets the calling thread's next eviction begin at once. This is for threads that serve no clients.
+    pub(super) fn skip_eviction_rest() {
+        BACKLOG.set(None);
+    }
+
     /// Evicts for a thread that is no worker, and that holds no lock. Returns whether a key was evicted.
     pub fn make_room_in_background(&self) -> bool {
         let Some(mut state) = self.node.applier_state.try_lock() else { return false };
         let (now, before) = (crate::system::clock::now(), state.stats.evicted);
         let (mut rng, mut ready) = (Rng::new(now.0.unsigned_abs() ^ before), Vec::new());
+        Server::skip_eviction_rest();
         self.make_room(now, &mut rng, &mut state.stats, &mut ready);
         self.node.serve_ready(&mut ready, now, &mut state.stats, &mut rng);
         let has_evicted = state.stats.evicted > before;
@@ -147,13 +162,15 @@ impl Server {
         let patience = patience(self.node.config().maxmemory_eviction_tenacity);
         // A thread that shares its shard may have the pool; fresh samples alone do nearly as well.
         let (mut kept, mut fresh) = (self.node.evictions.evictors.own().try_lock(), None);
-        let Evictor { pool, usual_bytes } = &mut **kept.as_deref_mut().unwrap_or(&mut fresh).get_or_insert_default();
+        let Evictor { pool, usual_bytes } =
+            &mut **kept.as_deref_mut().unwrap_or(&mut fresh).get_or_insert_default();
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
-        let limit = self.node.maxmemory.load(Ordering::Relaxed);
+        let resting = BACKLOG.get().and_then(|backlog| backlog.limit(begun));
+        let limit = self.node.maxmemory.load(Ordering::Relaxed).max(resting.unwrap_or(0));
         let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
         let goal = limit - headroom;
         let wanted = match self.node.memory_above(limit) {
-            0 => 0,
+            0 => return true,
             excess => excess + headroom,
         };
         let (mut gone, mut ages) = (0usize, Ages::NONE);
@@ -168,7 +185,7 @@ impl Server {
             let (keyspace, at) = (&self.node.engine.keyspace, victim.at);
             let mut view = keyspace.view_none(&self.node.engine.settings, victim.db, now);
             view.limit_wait(|| SLOT_WAIT);
- view.lock_key(&victim.key, at);
+            view.lock_key(&victim.key, at);
             looked += 1;
             if view.has_given_up() {
                 vain += 1;
@@ -189,6 +206,8 @@ impl Server {
                 break;
             }
             if looked.is_multiple_of(16) && begun.elapsed() >= patience {
+                let used = limit + self.node.memory_above(limit);
+                BACKLOG.set(Some(Backlog::after_step(BACKLOG.get(), used, Instant::now())));
                 break;
             }
         }
@@ -196,7 +215,7 @@ impl Server {
         self.node.budget.reclaiming.note_freed(gone);
         let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         self.node.latency.note("eviction-cycle", took, now);
-        // Where nothing was wanted any more, another worker made room.
+        // Another worker may have made room meanwhile.
         found || !self.node.is_out_of_memory()
     }
 }

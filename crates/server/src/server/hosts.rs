@@ -212,6 +212,7 @@ impl ClusterHost for Server {
         stats: &mut Stats,
         ready: &mut Vec<Ready>,
     ) -> bool {
+        Server::skip_eviction_rest();
         Server::find_room(self, now, rng, stats, ready)
     }
 }

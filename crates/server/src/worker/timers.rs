@@ -16,6 +16,7 @@ use crate::dispatch::recorder::CommandRecorder;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::slot_wait::PATIENCE;
 use crate::observe::collect::Scope;
+use crate::server::Server;
 use crate::system::clock::uptime_nanos;
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::stats::Stats;
@@ -79,6 +80,9 @@ impl Worker {
         };
         let over_rate = &self.queues.over_rate;
         let barred = if over_rate.is_empty() { barred } else { barred.min(over_rate.rest()) };
+        let eviction =
+            self.queues.evict_again.map(|at| at.saturating_duration_since(Instant::now()));
+        let barred = eviction.map_or(barred, |rest| rest.min(barred));
         let Some(when) = next else { return barred };
         let left = when.since(crate::system::clock::now());
         Duration::from_millis(u64::try_from(left).unwrap_or(0)).min(barred)
@@ -127,6 +131,9 @@ impl Worker {
         {
             self.queues.again.append(&mut self.queues.paused);
         }
+        if self.queues.evict_again.is_some_and(|at| at <= Instant::now()) {
+            self.evict_unasked(state);
+        }
         if !self.queues.over_rate.is_empty() {
             self.resume_turns(state, uptime_nanos());
         }
@@ -157,12 +164,7 @@ impl Worker {
         // A pause may have been weakened: they look again, and wait on if it holds them still.
         self.queues.again.append(&mut self.queues.paused);
         self.sweep(state);
-        // The invalidations of keys that were evicted in this turn take memory until they are sent. Evicting for that memory
-        // would cause more of them.
-        if self.queues.dirty.is_empty() && self.server.node.is_out_of_memory() {
-            let WorkerState { stats, .. } = &mut **state;
-            self.server.make_room(self.now, &mut self.rng, stats, &mut self.ready);
-        }
+        self.evict_unasked(state);
         if self.beaten.elapsed() >= BEAT {
             self.beaten = Instant::now();
             self.beat(state);
@@ -171,6 +173,20 @@ impl Worker {
         if self.long_scripts.is_empty() && self.placement.is_older_than(BEAT) {
             self.place_connections(state);
         }
+    }
+
+    /// One step of eviction that no request has asked for.
+    fn evict_unasked(&mut self, state: &mut WorkerState) {
+        self.queues.evict_again = None;
+        if !self.server.node.is_out_of_memory() {
+            return;
+        }
+        // The invalidations of keys that were evicted in this turn take memory until they are sent. Evicting for that memory
+        // would cause more of them.
+        if self.queues.dirty.is_empty() {
+            self.server.make_room(self.now, &mut self.rng, &mut state.stats, &mut self.ready);
+        }
+        self.queues.evict_again = Server::next_eviction_step();
     }
 
     /// Keys that expired or were evicted may be waited for: consumers of a stream that went are told.
