@@ -2,11 +2,16 @@
 //!
 //! Scripts that SCRIPT LOAD brought stay until SCRIPT FLUSH; of those that only EVAL brought the last 500 used are kept, since
 //! applications that write values into the source would fill the memory.
+//!
+//! Each thread remembers the scripts that it has found until the cache changes, and finds them again without the lock. So only
+//! a thread's first use of a script between two changes counts for the order of eviction.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use sha1::{Digest, Sha1};
 
 use crate::error::{Cause, ScriptError};
@@ -18,13 +23,22 @@ use crate::shebang::{ScriptFlags, script_head};
 /// Scripts that EVAL brought and that are kept.
 pub const EVAL_SCRIPTS_MAX: usize = 500;
 
+/// How many scripts a thread remembers, and the bytes of their sources. An idle thread keeps them beyond a flush.
+const RECENT_MAX: usize = 32;
+const RECENT_BYTES_MAX: usize = 64 << 10;
+
+thread_local! {
+    /// A version of the cache, and scripts that it had.
+    static RECENT: RefCell<(u64, Vec<Arc<Script>>)> = const { RefCell::new((0, Vec::new())) };
+}
+
 /// A script that compiles.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Script {
     digest: ScriptDigest,
-    source: Box<[u8]>,
+    source: Arc<[u8]>,
     flags: ScriptFlags,
-    reach: Reach,
+    reach: Arc<Reach>,
     pub(crate) prototype: Arc<Prototype>,
 }
 
@@ -41,7 +55,7 @@ impl Script {
             digest: ScriptDigest::of(source),
             source: source.into(),
             flags,
-            reach: Reach::of_script(&tree),
+            reach: Arc::new(Reach::of_script(&tree)),
             prototype: Arc::new(prototype),
         })
     }
@@ -112,6 +126,8 @@ impl ScriptDigest {
 #[derive(Debug, Default)]
 pub struct Scripts {
     cache: Mutex<Cache>,
+    /// Changes under the lock whenever scripts may come or go. It is 0 only while the cache is empty.
+    version: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -148,8 +164,7 @@ impl Scripts {
         }
         // Other threads run on while this one compiles; if two compile the same, one result is dropped.
         let script = Arc::new(Script::new(source)?);
-        let mut cache = self.cache.lock();
-        cache.insert(Arc::clone(&script), false);
+        self.lock_for_change().insert(Arc::clone(&script), false);
         Ok(script)
     }
 
@@ -161,14 +176,37 @@ impl Scripts {
             Some(script) => script,
             None => Arc::new(Script::new(source)?),
         };
-        self.cache.lock().insert(Arc::clone(&script), true);
+        self.lock_for_change().insert(Arc::clone(&script), true);
         Ok(script)
     }
 
     /// The script of that digest, for EVALSHA; this counts as a use.
     #[must_use]
     pub fn find(&self, digest: &ScriptDigest) -> Option<Arc<Script>> {
-        self.cache.lock().find(digest)
+        RECENT.with_borrow_mut(|(seen, recent)| {
+            let version = self.version.load(Ordering::Acquire);
+            if std::mem::replace(seen, version) != version || version == 0 {
+                recent.clear();
+            }
+            if let Some(script) = recent.iter().find(|script| script.digest == *digest) {
+                return Some(Arc::clone(script));
+            }
+            let script = self.cache.lock().find(digest)?;
+            let bytes: usize = recent.iter().chain([&script]).map(|it| it.source.len()).sum();
+            if recent.len() < RECENT_MAX && bytes <= RECENT_BYTES_MAX {
+                // The copy has a reference count that no other thread writes.
+                recent.push(Arc::new(Script::clone(&script)));
+            }
+            Some(script)
+        })
+    }
+
+    fn lock_for_change(&self) -> MutexGuard<'_, Cache> {
+        /// A thread may use several caches, so their versions differ.
+        static NEXT_VERSION: AtomicU64 = AtomicU64::new(1);
+        let cache = self.cache.lock();
+        self.version.store(NEXT_VERSION.fetch_add(1, Ordering::Relaxed), Ordering::Release);
+        cache
     }
 
     /// Whether there is a script of that digest, for SCRIPT EXISTS.
@@ -179,7 +217,7 @@ impl Scripts {
 
     /// Forgets all scripts, for SCRIPT FLUSH. What is returned is to be dropped wherever it holds nobody up.
     pub fn flush(&self) -> Vec<Arc<Script>> {
-        let mut cache = self.cache.lock();
+        let mut cache = self.lock_for_change();
         let old = std::mem::take(&mut *cache);
         cache.evictable_bytes_max = old.evictable_bytes_max;
         drop(cache);
@@ -286,6 +324,20 @@ mod tests {
         assert_eq!(statistics.evicted, EVAL_SCRIPTS_MAX as u64 + 1);
         assert_eq!(scripts.flush().len(), EVAL_SCRIPTS_MAX + 2);
         assert_eq!(scripts.statistics(), ScriptStatistics::default());
+    }
+
+    #[test]
+    fn a_thread_forgets_what_another_has_flushed_or_evicted() {
+        let flush: fn(&Scripts) = |scripts| drop(scripts.flush());
+        for remove in [flush, |scripts| drop(scripts.eval(b"return 2"))] {
+            let scripts = Scripts::new();
+            scripts.limit_source_bytes(10);
+            let digest = *scripts.eval(b"return 1").expect("valid").digest();
+            assert!(scripts.find(&digest).is_some() && Scripts::new().find(&digest).is_none());
+            assert!(scripts.find(&digest).is_some());
+            std::thread::scope(|scope| drop(scope.spawn(|| remove(&scripts))));
+            assert!(scripts.find(&digest).is_none());
+        }
     }
 
     #[test]
