@@ -39,6 +39,7 @@ mod key_prefixes;
 mod large_values;
 mod long_requests;
 mod manual;
+mod many_cores;
 mod memcached;
 mod memcached_copies;
 mod memcached_deployed;

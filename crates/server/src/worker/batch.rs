@@ -13,7 +13,7 @@ mod sizing;
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use larder_commands::Args;
 use larder_engine::Engine;
@@ -226,6 +226,8 @@ pub struct Batch {
     spare: Vec<Vec<u8>>,
     /// The request before which more memory is prefetched. Only the worker uses it, through a shared reference.
     next_fetch: AtomicUsize,
+    /// The hash of a key that many of its requests name, or 0.
+    hot: AtomicU64,
 }
 
 /// Places of arguments for which room is kept: those of a full turn of requests with eight each.
@@ -251,6 +253,7 @@ impl Batch {
             scratch: Vec::new(),
             spare: Vec::new(),
             next_fetch: AtomicUsize::new(0),
+            hot: AtomicU64::new(0),
         }
     }
 
@@ -676,7 +679,7 @@ impl Batch {
         self.ranges.clear();
         self.requests.clear();
         self.pieces.clear();
-        *self.next_fetch.get_mut() = 0;
+        (*self.next_fetch.get_mut(), *self.hot.get_mut()) = (0, 0);
         // A request of very many arguments must not hold memory for ever.
         for ranges in [&mut self.ranges, &mut self.scratch] {
             if ranges.capacity() > RANGES_KEPT_MAX {

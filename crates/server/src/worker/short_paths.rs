@@ -2,6 +2,8 @@
 //! take the short path of `dispatch::simple`. Both ask only the client's pass (`dispatch::admission`), and no gate.
 //! A loop ends at the first request that needs more, which has not begun then.
 
+mod hot_key;
+
 use std::sync::Arc;
 
 use larder_base::time::Millis;
@@ -151,6 +153,7 @@ impl Worker {
         // With the output taken out, a reply can borrow it while the session is read and changed.
         let mut out = std::mem::take(&mut client.session.out);
         let large = match entry.has_fast_path {
+            true if batch.has_hot_key() => hot_key::run(&mut streak, &mut client.session, &mut out),
             true => run_gets(&mut streak, &mut client.session, &mut out),
             false => None,
         };

@@ -81,6 +81,28 @@ impl FastReads<'_> {
         touch(found, draws, now, keyspace, settings);
         Some(seen)
     }
+
+    /// Counts more uses of a key whose value the caller has repeated. They are lost if another thread holds the slot, which
+    /// mostly means that it uses the same key.
+    pub fn touch_again(&self, at: Located, key: &[u8], times: usize) {
+        let FastReads { keyspace, slots, settings, db, now } = *self;
+        let is_sampled = keyspace.sampler().has(at.hash);
+        let Some(mut data) = slots.try_lock(at) else { return };
+        let SlotData { table, draws, .. } = &mut *data;
+        for _ in 0..times {
+            let Some(found) = table.find_mut(at.hash, key) else { return };
+            let counts_uses = settings.eviction_bits != EvictionBits::LastAccess
+                || is_sampled
+                || found.as_ref().encoded().is_some();
+            if !counts_uses || found.as_ref().is_cold() {
+                return;
+            }
+            if is_sampled {
+                keyspace.sampler().note(db.0, at.hash, now, Access::Hit(found.as_ref()));
+            }
+            touch(found, draws, now, keyspace, settings);
+        }
+    }
 }
 
 /// Notes a use of a record for the eviction policy, and for compression. `draws` is that of its slot.

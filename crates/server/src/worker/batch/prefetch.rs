@@ -30,6 +30,12 @@ impl Batch {
         }
     }
 
+    /// Whether many of its requests seem to name the same key.
+    #[inline(always)]
+    pub fn has_hot_key(&self) -> bool {
+        self.hot.load(Relaxed) != 0
+    }
+
     #[inline(never)]
     fn fetch(&self, server: &Server, running: usize) {
         let due = self.next_fetch.load(Relaxed);
@@ -43,7 +49,12 @@ impl Batch {
         };
         // At the start of a batch, and after requests that were left out, each step catches up.
         let is_steady = running == due && running > 0;
+        if !is_steady {
+            self.hot.store(hot_hash(requests).unwrap_or(0), Relaxed);
+        }
+        let hot = self.hot.load(Relaxed);
         match requests.first_chunk::<{ SLOTS_AHEAD * GROUP }>() {
+            _ if hot != 0 => fetch_except(&server.node.engine, requests, is_steady, hot),
             // With constant bounds the loops are much shorter.
             Some(window) if is_steady => fetch_steps(steps(window, true), keys),
             _ => fetch_steps(steps(requests, is_steady), keys),
@@ -62,6 +73,22 @@ fn steps(requests: &[Parsed], is_steady: bool) -> [&[Parsed]; 4] {
         requests.get(from..requests.len().min(groups * GROUP)).unwrap_or_default()
     };
     [step(SLOTS_AHEAD), step(BUCKETS_AHEAD), step(RECORDS_AHEAD), step(VALUES_AHEAD)]
+}
+
+/// The hash of one of the first two keys, if a third of the first requests name it.
+#[inline(never)]
+fn hot_hash(requests: &[Parsed]) -> Option<u64> {
+    const SAMPLE: usize = 12;
+    let hashes =
+        requests.first_chunk::<SAMPLE>()?.iter().filter_map(|parsed| Some(parsed.at?.hash));
+    hashes.clone().take(2).find(|hash| hashes.clone().filter(|it| it == hash).count() >= SAMPLE / 3)
+}
+
+/// Leaves a hot key out. It is in the cache already, and each step would take its slot's lock from the other workers.
+#[inline(never)]
+fn fetch_except(engine: &Engine, requests: &[Parsed], is_steady: bool, hot: u64) {
+    let keys = |parsed: &Parsed| (parsed.at?.hash != hot).then(|| engine.keyspace.ahead(parsed.db));
+    fetch_steps(steps(requests, is_steady), keys);
 }
 
 #[cold]

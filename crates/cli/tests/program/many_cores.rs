@@ -1,0 +1,76 @@
+//! The paths that keep workers from sharing locks give the same results as the plain ones.
+
+use larder_testing::{Server, until};
+
+use crate::harness::larder;
+
+#[test]
+fn repeated_reads_of_a_hot_key_see_each_write_and_are_all_counted() {
+    let server = larder()
+        .option("maxmemory-policy", "allkeys-lfu")
+        .option("lfu-log-factor", 0)
+        .option("lfu-decay-time", 0)
+        .start();
+    let mut client = server.connect();
+    client.ask("MSET hot 0 other x");
+    let round =
+        [&["GET hot"; 9][..], &["GET other", "GET hot", "INCR hot"], &["GET absent"; 5]].concat();
+    for (number, replies) in client.pipeline(round.repeat(10)).chunks(round.len()).enumerate() {
+        assert!(replies[..9].iter().chain([&replies[10]]).all(|it| *it == number.to_string()));
+        assert_eq!(replies[9], "x");
+        assert!(replies[12..].iter().all(|it| *it == "nil"));
+    }
+    assert_eq!(["keyspace_hits", "keyspace_misses"].map(|name| client.figure(name)), [110, 50]);
+    assert!(client.ask("OBJECT FREQ hot").number::<u32>() > 100);
+}
+
+fn write_from_four_clients(server: &Server, commands: impl Fn(usize, usize) -> Vec<String> + Sync) {
+    std::thread::scope(|scope| {
+        for writer in 0..4 {
+            let (mut client, commands) = (server.connect(), &commands);
+            scope.spawn(move || {
+                for batch in 0..50 {
+                    client.pipeline((0..100).flat_map(|at| commands(writer, batch * 100 + at)));
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn a_replica_equals_a_full_primary_with_four_workers() {
+    for policy in ["allkeys-lru", "allkeys-s3fifo"] {
+        let setup =
+            larder().option("enable-debug-command", "yes").option("repl-backlog-size", "1mb");
+        let primary =
+            setup.clone().option("workers", 4).option("spread-connections", "yes").start();
+        let replica = setup.start_replica_of(&primary);
+        primary.ask(format!("CONFIG SET maxmemory 16mb maxmemory-policy {policy}"));
+        write_from_four_clients(&primary, |writer, number| {
+            vec![
+                format!("SELECT {}", u8::from(number % 500 == 0)),
+                format!("APPEND order:{} {writer}", number % 7),
+                format!("SET {writer}:{number} {} EX 9000", "x".repeat(1 + number % 2000)),
+                format!("DEL {writer}:{}", number / 9),
+            ]
+        });
+        assert!(primary.figure("evicted_keys") > 0);
+        primary.connect().pipeline(["CONFIG SET maxmemory 0", "SET last 1", "WAIT 1 0"]);
+        assert_eq!(primary.ask("DEBUG DIGEST"), replica.ask("DEBUG DIGEST"));
+    }
+}
+
+#[test]
+fn a_lowered_limit_is_reached_without_refusing_writes() {
+    let server = larder().option("maxmemory-policy", "allkeys-lru").start();
+    let fill = |round| {
+        write_from_four_clients(&server, |writer, number| {
+            vec![format!("SETRANGE {round}:{writer}:{number} 2000 x")]
+        })
+    };
+    fill(0);
+    server.ask("CONFIG SET maxmemory 12mb");
+    fill(1);
+    until("the excess is evicted", || server.figure("used_memory") < 14 << 20);
+    assert!(server.ask("DBSIZE").number::<u32>() > 1000);
+}
