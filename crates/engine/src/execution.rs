@@ -122,11 +122,14 @@ impl<'e, 'a> Execution<'e, 'a> {
         }
     }
 
-    /// Begins the same client's next command after a [`commit`](Self::commit), and locks the slot of its only key. This costs
+    /// Begins the next command of a client or a stream after a [`commit`](Self::commit), and locks the slot of its only key. This costs
     /// much less than a new execution. Returns false if another thread holds that slot.
     #[inline(always)]
     pub fn try_begin_again(&mut self, key: &[u8], at: Located) -> bool {
-        debug_assert_eq!(self.origin, Origin::Client, "the other origins commit once");
+        debug_assert!(
+            matches!(self.origin, Origin::Client | Origin::Replay),
+            "the other origins commit once"
+        );
         self.context.effects.clear();
         self.context.keys.try_begin_again(key, at)
     }

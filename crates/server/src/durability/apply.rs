@@ -5,9 +5,12 @@
 //! The one who repeats holds `Server::apart` for it, so that no cut falls between a change and its bytes in the
 //! journal.
 
+mod batch;
+
 use larder_base::rng::Rng;
 use larder_commands::rules::Replay;
 use larder_commands::{Args, CommandError, Flags, Run};
+use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::reporting::Ready;
 use larder_engine::request::{self, OwnedArgs};
@@ -19,10 +22,12 @@ use larder_tier::Claim;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
+pub use self::batch::Batch;
 use super::host::DurabilityHost;
 use super::{databases, region_state};
 use crate::durability::save;
 use crate::execution::{Caller, Execution, Origin};
+use crate::node::Node;
 use crate::node::client_slots::WorkerState;
 use crate::node::functions::FunctionRegistry;
 use crate::request::Request;
@@ -76,6 +81,23 @@ impl ApplyError {
 /// Whether a request has its place in the stream, and the next one may follow.
 fn goes_on(result: &Result<(), ApplyError>) -> bool {
     matches!(result, Ok(()) | Err(ApplyError::PassedOver { .. }))
+}
+
+/// The error for a data command that failed. `generation` is that of the link, or `None` for an AOF.
+#[cold]
+fn failure(node: &Node, generation: Option<u64>, entry: Entry, fault: &CommandError) -> ApplyError {
+    // The writer of an AOF would load the same: `redis.set_repl` can leave earlier writes out of the file. And the data of a
+    // writable replica may differ on purpose.
+    let may_pass_over = generation.is_none() || !node.config().replica_read_only;
+    ApplyError::of(entry.command.name, fault, may_pass_over)
+}
+
+/// The settings without the limit on strings, which another `proto-max-bulk-len` may have decided.
+fn replay_settings(engine: &Engine) -> Settings {
+    let mut settings = Settings::clone(&engine.settings);
+    settings.text_max =
+        settings.text_max.max(usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX));
+    settings
 }
 
 /// What a request was.
@@ -436,10 +458,7 @@ impl<'s> Applier<'s> {
     ) -> Result<(), ApplyError> {
         let records = self.records();
         let Applier { server, db: selected, generation, rng, out, ready, .. } = self;
-        // How long a text may be was decided elsewhere, too, perhaps by another `proto-max-bulk-len`.
-        let longest = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
-        let mut settings = Settings::clone(&server.engine().settings);
-        settings.text_max = settings.text_max.max(longest);
+        let settings = replay_settings(server.engine());
         let (keyspace, settings) = (&server.engine().keyspace, &settings);
         let db = requests.first().map_or(*selected, |(db, _)| *db);
         out.clear();
@@ -466,11 +485,7 @@ impl<'s> Applier<'s> {
             let outcome = execution.call(request, ready);
             let failed = outcome.is_err();
             if let Err(fault) = outcome {
-                // The writer of an AOF would load the same: `redis.set_repl` can leave earlier writes out of the file. And the
-                // data of a writable replica may differ on purpose.
-                let may_pass_over =
-                    generation.is_none() || !server.node().config().replica_read_only;
-                result = Err(ApplyError::of(request.entry.command.name, &fault, may_pass_over));
+                result = Err(failure(server.node(), *generation, request.entry, &fault));
             }
             // No client reads the answers.
             execution.reply().truncate(0);

@@ -1,8 +1,8 @@
 //! The replica's side of a link: one thread that connects to the primary, takes its data over, and repeats its stream.
 //! What is said, `cluster::replication::Link` knows; how requests are repeated, `durability::apply` knows.
 
+mod applying;
 mod copying;
-mod prefetch;
 
 use std::io;
 use std::net::ToSocketAddrs;
@@ -14,26 +14,20 @@ use larder_cluster::membership::SyncRefusal;
 use larder_cluster::replication::{
     ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase, Position,
 };
-use larder_commands::Args;
-use larder_commands::rules::Replay;
-use larder_engine::request::may_write;
 use larder_engine::restrictions::Restriction;
 use larder_net::{ReadOutcome, Stream, Until};
-use larder_persist::limits::TEXT_BYTES_MAX;
-use larder_protocol::request::{RequestLimits, RequestParser, Step};
+use larder_protocol::request::RequestParser;
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
-use smallvec::SmallVec;
 
 use super::host::ReplicationHost;
 use super::primary::{Intake, LinkState, Primary};
 use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
-use crate::durability::apply::{Applied, Applier, ApplyError};
+use crate::durability::apply::{Applier, ApplyError};
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
-use crate::telemetry::monitor;
 use copying::Copying;
 
 /// How long the thread sleeps before it looks around.
@@ -47,8 +41,6 @@ const AGAIN_MAX: Duration = Duration::from_secs(60);
 const AGAIN_SOON: Duration = Duration::from_millis(25);
 /// How often a replica looks whether its AOF is synced, when the primary's replies wait for that.
 const SYNC_LOOK: Duration = Duration::from_micros(200);
-/// Room that is kept for the next bytes of the stream.
-const INPUT_KEPT_BYTES: usize = 1 << 20;
 /// How many reads an acknowledgement waits for the socket to run empty. So many buffers hold what a kernel keeps unsent.
 const ACK_DEFERRED_READS_MAX: u8 = 16;
 
@@ -580,16 +572,6 @@ impl<'s, 'a> Call<'s, 'a> {
         self.server.replication().state().intake == Intake::Draining
     }
 
-    /// Whether a pause holds this request back. The primary goes on asking how far this server is, and hears it.
-    fn holds(&self, args: Args<'_>) -> bool {
-        let entry = self.server.engine().registry.find_recorded(args.at(0));
-        let writes = entry.is_some_and(|entry| {
-            may_write(entry.command.flags)
-                || matches!(entry.command.rules.replay, Replay::Begin | Replay::Commit)
-        });
-        self.is_paused() && self.server.is_paused(writes, now())
-    }
-
     /// Repeats the whole requests that have come, up to the first that a pause holds back.
     fn repeat(&mut self, wire: &mut Wire) -> Result<(), End> {
         let server = self.server;
@@ -611,100 +593,6 @@ impl<'s, 'a> Call<'s, 'a> {
         server.node().wake_all();
         server.engine().journal.wake();
         server.note_applied();
-        result
-    }
-
-    /// Lets MONITOR see what the primary sends.
-    #[cold]
-    fn show(&self, args: Args<'_>) {
-        let Some(entry) = self.server.engine().registry.find_recorded(args.at(0)) else { return };
-        if monitor::is_shown(entry.command, args) {
-            let from = format!("{}:{}", self.primary.host, self.primary.port);
-            let db = self.applier.database();
-            self.server.node().monitors.show_from(
-                self.server.engine(),
-                db,
-                &from,
-                entry.command,
-                args,
-            );
-        }
-    }
-
-    fn repeat_input(&mut self, asked: &mut bool) -> Result<(), End> {
-        let server = self.server;
-        // Whatever the primary takes, its replicas must take, as far as they can keep it.
-        let max_bulk = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
-        let limits =
-            RequestLimits { max_bulk, max_args: usize::MAX >> 2, ..RequestLimits::default() };
-        let (mut ranges, mut used, mut fetched) = (Vec::new(), 0, 0);
-        let mut _values;
-        let mut applier_state = server.node().applier_state.lock();
-        let mut result = Ok(());
-        self.held_back = false;
-        loop {
-            let text = self.input.get(used..).unwrap_or(&[]);
-            if used >= fetched {
-                let db = self.applier.database();
-                let group = prefetch::fetch(&server.engine().keyspace, db, text);
-                _values = prefetch::read_ahead(server, db, text.get(..group).unwrap_or_default());
-                fetched = used + group;
-            }
-            let step = self.parser.next(text, &limits, &mut ranges);
-            let (consumed, source) = match step {
-                Ok(Step::Request { consumed }) => (consumed, text),
-                Ok(Step::Inline { consumed }) => (consumed, self.parser.inline_text()),
-                Ok(Step::Incomplete { .. }) => break,
-                Err(error) => {
-                    let text = String::from_utf8_lossy(&error.reply_text()).into_owned();
-                    result = Err(End::Stream(text));
-                    break;
-                }
-            };
-            if server.replication().state().generation != self.generation {
-                result = Err(End::Changed);
-                break;
-            }
-            let words: SmallVec<[&[u8]; 8]> = ranges.iter().map(|range| range.of(source)).collect();
-            if server.engine().restrictions.has(Restriction::Paused)
-                && self.holds(Args::new(&words))
-            {
-                self.held_back = true;
-                break;
-            }
-            let raw = text.get(..consumed).unwrap_or(&[]);
-            let outcome = if words.is_empty() {
-                server.engine().journal.append_stream_only(raw);
-                Ok(Applied::Ping)
-            } else {
-                let applied = self.applier.apply(&mut applier_state, Args::new(&words), raw);
-                if !server.node().monitors.is_idle() {
-                    self.show(Args::new(&words));
-                }
-                applied
-            };
-            match outcome {
-                Ok(applied) => *asked |= applied == Applied::GetAck,
-                Err(error @ ApplyError::PassedOver { .. }) => {
-                    server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
-                    warning(&format!("The primary's stream could not be repeated: {error}"));
-                }
-                Err(ApplyError::Outdated) => {
-                    result = Err(End::Changed);
-                    break;
-                }
-                Err(error) => {
-                    server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
-                    result = Err(End::Differs(error));
-                    break;
-                }
-            }
-            used += consumed;
-        }
-        drop(applier_state);
-        self.input.drain(..used);
-        // One huge command must not hold memory for as long as the link lives.
-        self.input.shrink_to(INPUT_KEPT_BYTES);
         result
     }
 }
