@@ -216,6 +216,11 @@ pub const LONG: Tier = Tier {
             &[PythonPackages, Node, Need::Haproxy, Need::Ruby],
             &[Check("endpoint --crashes 6|20")],
         ),
+        step(
+            "histories",
+            &[],
+            &[Cargo("LARDER_HISTORY_ROUNDS=50|500 test --test program -- histories::")],
+        ),
         step("flips", &[], &[Check("flips --kilobytes 16|64")]),
         step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
         step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),

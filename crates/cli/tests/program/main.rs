@@ -32,6 +32,7 @@ mod freed_memory;
 mod full_cache;
 mod harness;
 mod held_settings;
+mod histories;
 mod http;
 mod import;
 mod json;
