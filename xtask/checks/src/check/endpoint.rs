@@ -7,7 +7,7 @@ mod site;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use larder_checks::Subject;
 use larder_testing::Client;
 
@@ -57,35 +57,39 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 fn play(site: &mut Site, applications: &mut [Application], args: &Args) -> Result<()> {
-    let mut audit = |site: &Site, event: &str, impact: Impact| -> Result<()> {
-        site.settle().with_context(|| format!("after {event}"))?;
-        for application in &mut *applications {
-            let audited = application.audit(site, &impact);
-            audited.with_context(|| format!("{} after {event}", application.name))?;
-        }
-        println!("passed: {event}");
-        Ok(())
-    };
-    audit(site, "the start", Impact::default())?;
+    audit(site, applications, "the start", Impact::default())?;
     for at in (0..FIRST_NODES).cycle().take(args.restarts) {
         let impact = Impact { clients: site.clients_of(&[at])?, crashed_slots: None };
         site.restart(at)?;
-        audit(site, &format!("the restart of node {at}"), impact)?;
+        audit(site, applications, &format!("the restart of node {at}"), impact)?;
     }
     site.grow()?;
-    audit(site, "growing", Impact::default())?;
+    audit(site, applications, "growing", Impact::default())?;
     // The Sentinel port sends its clients to the owner of slot 0.
     let leaving = site.shard_of(0)?;
     let impact = Impact { clients: site.clients_of(&leaving)?, crashed_slots: None };
     site.shrink(&leaving)?;
-    audit(site, "shrinking", impact)?;
+    audit(site, applications, "shrinking", impact)?;
     for (number, slot) in (1..=args.crashes).zip([0, 8000, 16000].into_iter().cycle()) {
-        let at = site.shard_of(slot)?[0];
+        let [at, heir, ..] = site.shard_of(slot)?[..] else { bail!("the shard has no replica") };
         let impact =
             Impact { clients: site.clients_of(&[at])?, crashed_slots: Some(site.slots_of(at)?) };
-        site.crash(at, slot)?;
-        audit(site, &format!("crash {number}"), impact)?;
+        applications.iter_mut().try_for_each(Application::note_kill_begins)?;
+        site.kill(at)?;
+        applications.iter_mut().try_for_each(Application::note_kill_ended)?;
+        site.revive(at, heir)?;
+        audit(site, applications, &format!("crash {number}"), impact)?;
     }
+    Ok(())
+}
+
+fn audit(site: &Site, applications: &mut [Application], event: &str, impact: Impact) -> Result<()> {
+    site.settle().with_context(|| format!("after {event}"))?;
+    for application in applications {
+        let audited = application.audit(site, &impact);
+        audited.with_context(|| format!("{} after {event}", application.name))?;
+    }
+    println!("passed: {event}");
     Ok(())
 }
 

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
@@ -56,10 +56,12 @@ impl Impact {
 
 pub struct Application {
     pub name: String,
-    _process: Server,
+    process: Server,
     output: File,
     /// The output that has not been audited.
     unread: String,
+    /// The part of `unread` that was printed while a node was being killed.
+    kill: Range<usize>,
     last_job: u64,
     last_message: Option<u64>,
     /// How often each thing was seen, in planned changes and in crashes.
@@ -84,31 +86,42 @@ impl Application {
         command.args(ports.iter().map(u16::to_string)).stdout(File::create(&path)?);
         Ok(Application {
             name,
-            _process: Server::launch(command, free_port())?,
+            process: Server::launch(command, free_port())?,
             output: File::open(path)?,
             unread: String::new(),
+            kill: 0..0,
             last_job: 0,
             last_message: None,
             seen: BTreeMap::new(),
         })
     }
 
+    pub fn note_kill_begins(&mut self) -> Result<()> {
+        self.read_output().map(|()| self.kill.start = self.unread.len())
+    }
+
+    pub fn note_kill_ended(&mut self) -> Result<()> {
+        self.read_output().map(|()| self.kill.end = self.unread.len())
+    }
+
     /// Waits until all jobs have caught up after an event, and checks what they have reported since the last one.
     pub fn audit(&mut self, site: &Site, impact: &Impact) -> Result<()> {
         let mut client = site.connect()?;
         let lines = self.catch_up(&mut client)?;
-        let mut counts = Vec::new();
+        let kill = std::mem::take(&mut self.kill);
+        let (mut jobs, mut counts) = (Vec::new(), Vec::new());
         for line in lines.lines() {
             match line.splitn(4, ' ').collect::<Vec<_>>()[..] {
                 ["count", key, field, result] => counts.push([key, field, result]),
-                ["pop", number] => self.check_job(number.parse()?, impact)?,
+                ["pop", number] => jobs.push(number.parse()?),
                 ["subscribe", number] => self.check_message(number.parse()?, impact)?,
                 ["cache", _] => {}
                 ["error", ..] => self.note(line, 1, impact),
                 _ => bail!("it printed: {line}"),
             }
         }
-        self.check_counts(&mut client, &counts, impact)
+        self.check_jobs(&jobs, under_way(&lines, &kill, "pop ", 1), impact)?;
+        self.check_counts(&mut client, &counts, under_way(&lines, &kill, "count ", ROUND), impact)
     }
 
     pub fn report(&self) {
@@ -118,17 +131,24 @@ impl Application {
         }
     }
 
+    fn read_output(&mut self) -> Result<()> {
+        if let Some(status) = self.process.child.try_wait()? {
+            bail!("{} has ended with {status}; its error is printed above", self.name);
+        }
+        Ok(self.output.read_to_string(&mut self.unread).map(drop)?)
+    }
+
     /// Returns the new lines. A cached value that stays stale fails here.
     fn catch_up(&mut self, client: &mut Client) -> Result<String> {
         let newest = client.try_ask(format!("GET {}", self.name))?;
         let newest: u64 = if newest.is_nil() { 0 } else { newest.number() };
-        self.output.read_to_string(&mut self.unread)?;
+        self.read_output()?;
         let start = self.unread.len();
         // Jobs pile up during an event. On a busy machine a client may need long for them, so only a standstill fails.
         let mut popped = None;
         while popped <= Some(newest) {
             eventually(|| {
-                self.output.read_to_string(&mut self.unread)?;
+                self.read_output()?;
                 let last = last_number(&self.unread[start..], "pop ");
                 ensure!(last > popped, "pop stays at {last:?}, behind {newest}");
                 popped = last;
@@ -136,7 +156,7 @@ impl Application {
             })?;
         }
         eventually(|| {
-            self.output.read_to_string(&mut self.unread)?;
+            self.read_output()?;
             for job in ["subscribe ", "cache "] {
                 let last = last_number(&self.unread[start..], job);
                 ensure!(last > Some(newest), "{job}stays at {last:?}, behind {newest}");
@@ -155,18 +175,21 @@ impl Application {
         &mut self,
         client: &mut Client,
         counts: &[[&str; 3]],
+        under_way: Range<usize>,
         impact: &Impact,
     ) -> Result<()> {
         let values = client
             .try_pipeline(counts.iter().map(|[key, field, _]| format!("HGET {key} {field}")))?;
         let (connection, mut doubtful) = (format!("{}:count", self.name), 0);
-        for ([key, field, result], value) in counts.iter().zip(values) {
+        for (at, ([key, field, result], value)) in counts.iter().zip(values).enumerate() {
             let runs: u64 = if value.is_nil() { 0 } else { value.number() };
             let is_acknowledged = *result == "ok";
             if runs != u64::from(is_acknowledged) {
                 doubtful += 1;
-                let is_excused =
-                    runs > 0 && doubtful <= ROUND && impact.leaves_doubt(&connection, key);
+                let is_excused = (1..=2).contains(&runs)
+                    && under_way.contains(&at)
+                    && doubtful <= ROUND
+                    && impact.leaves_doubt(&connection, key);
                 ensure!(
                     is_excused,
                     "increment {field} of {key} ran {runs} times, and got: {result}"
@@ -185,12 +208,18 @@ impl Application {
         Ok(())
     }
 
-    fn check_job(&mut self, number: u64, impact: &Impact) -> Result<()> {
-        let last = std::mem::replace(&mut self.last_job, number);
-        let excused = u64::from(impact.leaves_doubt(&format!("{}:pop", self.name), &self.name));
-        ensure!((last + 1..=last + 1 + excused).contains(&number), "job {number} follows {last}");
-        self.note("jobs", 1, impact);
-        self.note("jobs lost", number - last - 1, impact);
+    /// A crash may take one job: the one whose BLPOP was under way.
+    fn check_jobs(&mut self, jobs: &[u64], under_way: Range<usize>, impact: &Impact) -> Result<()> {
+        let mut may_lose = impact.leaves_doubt(&format!("{}:pop", self.name), &self.name);
+        for (at, &number) in jobs.iter().enumerate() {
+            let last = std::mem::replace(&mut self.last_job, number);
+            if number != last + 1 {
+                let is_excused = std::mem::take(&mut may_lose) && under_way.contains(&at);
+                ensure!(is_excused && number == last + 2, "job {number} follows {last}");
+            }
+            self.note("jobs", 1, impact);
+            self.note("jobs lost", number - last - 1, impact);
+        }
         Ok(())
     }
 
@@ -214,6 +243,13 @@ impl Application {
         let what = what.chars().filter(|it| !it.is_ascii_digit()).take(90).collect();
         self.seen.entry(what).or_default()[usize::from(impact.crashed_slots.is_some())] += count;
     }
+}
+
+/// Which of a job's reports may concern requests that were under way during the kill. A job sends up to `together` requests,
+/// and reports them before it sends more.
+fn under_way(output: &str, kill: &Range<usize>, job: &str, together: usize) -> Range<usize> {
+    let reports = |end: usize| output[..end].lines().filter(|line| line.starts_with(job)).count();
+    reports(kill.start)..reports(kill.end) + together
 }
 
 /// The number that a job has reported last.

@@ -86,10 +86,13 @@ impl Site {
         Ok(self.nodes[at].start_again()?)
     }
 
-    /// Kills the owner of a slot, and starts it again after the failover.
-    pub fn crash(&mut self, at: usize, slot: i64) -> Result<()> {
-        let heir = *self.shard_of(slot)?.get(1).context("the shard has no replica")?;
-        self.nodes[at].kill()?;
+    /// Returns when the process is gone.
+    pub fn kill(&mut self, at: usize) -> Result<()> {
+        Ok(self.nodes[at].kill()?)
+    }
+
+    /// Starts a killed primary again, after its replica `heir` has taken over.
+    pub fn revive(&mut self, at: usize, heir: usize) -> Result<()> {
         eventually(|| {
             ensure!(self.nodes[heir].try_ask("ROLE")?.starts_with("master"), "no failover");
             Ok(())
