@@ -21,7 +21,11 @@ fn sadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let key = args.at(1);
     let limits = &ctx.settings.thresholds;
     let set = ctx.keys.write_or_create::<Set>(key)?;
-    let added = set.count_changes(args.from(2), |set, member| set.insert(member, limits));
+    let members = args.from(2);
+    let added = set.count_changes(members.iter().enumerate(), |set, (at, member)| {
+        set.prefetch(members, at);
+        set.insert(member, limits)
+    });
     ctx.reply.count(added);
     if added > 0 {
         ctx.keys.signal_members(key, EventClass::Set, "sadd", added);

@@ -67,16 +67,23 @@ pub fn read<'k>(
         pager.read_state(wire)?;
     }
     // Most keys end with their first page, so those pages share their round trips.
-    turn_pages(wire, reading, &mut pagers)?;
+    pagers.iter().for_each(|pager| pager.queue_page(wire));
+    wire.send()?;
+    receive_pages(wire, reading, &mut pagers)?;
     let mut torn = Vec::new();
     for mut pager in pagers {
         let key = pager.key;
         sink.begin(key)?;
         let expiry = loop {
+            // The source prepares the next page while the sink works on this one.
+            if pager.expiry.is_none() {
+                pager.queue_page(wire);
+                wire.send()?;
+            }
             pager.pieces.drain(..).try_for_each(|piece| sink.piece(key, piece))?;
             match pager.expiry {
                 Some(expiry) => break expiry,
-                None => turn_pages(wire, reading, std::slice::from_mut(&mut pager))?,
+                None => receive_pages(wire, reading, std::slice::from_mut(&mut pager))?,
             }
         };
         if is_watched
@@ -93,10 +100,8 @@ pub fn read<'k>(
     Ok(torn)
 }
 
-/// Reads one page of each key, then the TTLs of its fields, and the key's own TTL after its last page.
-fn turn_pages(wire: &mut Wire, reading: Reading, pagers: &mut [Pager<'_>]) -> Result<()> {
-    pagers.iter().for_each(|pager| pager.queue_page(wire));
-    wire.send()?;
+/// Reads the requested page of each key, then the TTLs of its fields, and the key's own TTL after its last page.
+fn receive_pages(wire: &mut Wire, reading: Reading, pagers: &mut [Pager<'_>]) -> Result<()> {
     let mut is_last = Vec::new();
     for pager in pagers.iter_mut() {
         let reply = pager.typed_reply(wire)?;

@@ -11,6 +11,7 @@ use larder_base::address::Address;
 use larder_net::{ReadOutcome, Stream, TlsConfig, Until, WriteOutcome};
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::{self, Value};
+use larder_protocol::token::Framer;
 
 const READ_BYTES: usize = 16 * 1024;
 
@@ -282,8 +283,9 @@ impl Connection {
     /// # Errors
     /// The connection fails, or nothing arrives in time.
     pub fn receive(&mut self) -> Result<Value, Error> {
+        let mut framer = Framer::default();
         loop {
-            let cause = match self.take_reply() {
+            let cause = match self.take_reply(&mut framer) {
                 Ok(Some(value)) => return Ok(value),
                 Ok(None) => match self.wait_for_input(self.timeout) {
                     Ok(()) => continue,
@@ -306,9 +308,9 @@ impl Connection {
         at_most: Duration,
         bytes_max: usize,
     ) -> io::Result<Option<Value>> {
-        let begun = Instant::now();
+        let (begun, mut framer) = (Instant::now(), Framer::default());
         loop {
-            match self.take_reply() {
+            match self.take_reply(&mut framer) {
                 Ok(None) if self.unread().len() < bytes_max => {}
                 reply => return Ok(reply.ok().flatten()),
             }
@@ -316,7 +318,11 @@ impl Connection {
         }
     }
 
-    fn take_reply(&mut self) -> Result<Option<Value>, response::Error> {
+    /// The framer keeps its place between calls, so that a long reply is not built again for each part that arrives.
+    fn take_reply(&mut self, framer: &mut Framer) -> Result<Option<Value>, response::Error> {
+        if self.unread().len() >= READ_BYTES && framer.next(self.unread())?.is_none() {
+            return Ok(None);
+        }
         let Some((value, length)) = response::parse(self.unread())? else { return Ok(None) };
         self.consumed += length;
         Ok(Some(value))
@@ -394,7 +400,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads what has arrived, at most doubling the buffer: a long reply is parsed from its start after each call.
+    /// Reads what has arrived, at most doubling the buffer, so that a fast sender cannot fill the memory.
     fn read_available(&mut self) -> io::Result<usize> {
         self.received.drain(..std::mem::take(&mut self.consumed));
         let (before, mut part) = (self.received.len(), [0; READ_BYTES]);

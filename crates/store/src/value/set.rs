@@ -3,6 +3,7 @@
 //! It knows no key, no reply and no clock.
 
 mod build;
+mod prefetch;
 
 use larder_base::number;
 use larder_base::rng::Rng;
