@@ -430,9 +430,14 @@ impl Lane {
 
     fn forget_sent(&mut self) {
         self.sent.items.clear();
+        // With many lanes, the room for one full batch in each would add up. But a busy lane keeps its room, because growing it
+        // again for each batch leaves freed pages of every size behind.
+        let is_busy = self.queued.bytes.len() >= self.sent.bytes.capacity() / 4;
         self.sent.bytes.clear();
-        // With many lanes, the room for one full batch in each would add up.
-        self.sent.bytes.shrink_to(64 << 10);
+        if !is_busy {
+            self.sent.bytes.shrink_to(64 << 10);
+            self.queued.bytes.shrink_to(64 << 10);
+        }
     }
 }
 

@@ -20,6 +20,8 @@ use crate::lzf::{self, Expander};
 
 /// What an element takes in memory besides its bytes, roughly.
 const ELEMENT_OVERHEAD: u64 = 16;
+/// A part of short elements takes about this many times its weight while it is decoded and passed on.
+const DECODING_FACTOR: u64 = 4;
 const LENGTH_OF_32_BITS: u8 = 0x80;
 const LENGTH_OF_64_BITS: u8 = 0x81;
 
@@ -300,11 +302,16 @@ impl<R: BufRead> Splitter<R> {
         let total = self.reader.input.length()?;
         self.out.push(LENGTH_OF_32_BITS);
         let (count_at, mut left) = (self.out.len(), total);
+        // Only a collection that may still come out whole, and so without being decoded, gets the full size.
+        let mut weight_max = self.part_bytes as u64;
+        if total > weight_max.div_ceil(ELEMENT_OVERHEAD) {
+            weight_max = weight_max.div_ceil(DECODING_FACTOR);
+        }
         while left > 0 {
             self.out.truncate(count_at);
             self.out.extend_from_slice(&[0; 4]);
             let (mut count, mut weight) = (0_u32, 0_u64);
-            while left > 0 && weight < self.part_bytes as u64 {
+            while left > 0 && weight < weight_max {
                 for field in fields {
                     weight = weight.saturating_add(self.copy(*field)?);
                 }
