@@ -180,6 +180,11 @@ impl Stream {
         self.tls.as_ref().map_or(0, |tls| tls.lock().buffered_output())
     }
 
+    /// Whether TLS records, such as those of a handshake, wait for room in the socket.
+    pub fn holds_output(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.lock().holds_output())
+    }
+
     /// Whether it is encrypted and the two sides have not agreed on how yet.
     pub fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.lock().is_handshaking())

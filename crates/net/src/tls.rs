@@ -92,6 +92,10 @@ impl TlsState {
         self.taken
     }
 
+    pub(crate) fn holds_output(&self) -> bool {
+        self.connection.wants_write()
+    }
+
     pub(crate) fn is_handshaking(&self) -> bool {
         self.connection.is_handshaking()
     }
@@ -112,15 +116,19 @@ impl TlsState {
             }
             if self.fed == self.received.len() {
                 match self.receive(fd) {
-                    Ok(0) if !self.ended => return ReadOutcome::WouldBlock,
+                    Ok(0) if !self.ended => {
+                        self.drop_used_input();
+                        return ReadOutcome::WouldBlock;
+                    }
                     Ok(_) => {}
                     Err(error) => return ReadOutcome::Failed(error),
                 }
             }
             self.decrypt();
         }
-        // The last word of the handshake is this side's, or why there is none.
-        let flushed = self.flush(fd);
+        self.drop_used_input();
+        // The last word of the handshake is this side's, or why there is none. A peer without TLS could take an alert for a reply.
+        let flushed = if self.broken.as_ref().is_some_and(is_plain) { Ok(true) } else { self.flush(fd) };
         match (&self.broken, flushed) {
             (Some(error), _) => ReadOutcome::Failed(explain(error)),
             (None, Err(error)) => ReadOutcome::Failed(error),
@@ -188,10 +196,7 @@ impl TlsState {
             }
             self.decrypt();
         }
-        if self.fed == self.received.len() {
-            // An idle connection holds no buffer.
-            (self.received, self.fed) = (Vec::new(), 0);
-        }
+        self.drop_used_input();
         if self.connection.wants_write() && !self.broken.as_ref().is_some_and(is_plain) {
             // Answers of the handshake, or why it failed. A socket that is broken shows that by itself. A client that does
             // not speak TLS gets nothing, which it might take for a reply.
@@ -202,6 +207,13 @@ impl TlsState {
             Some(error) => ReadOutcome::Failed(explain(error)),
             None if self.ended => ReadOutcome::Closed,
             None => ReadOutcome::WouldBlock,
+        }
+    }
+
+    /// An idle connection holds no buffer.
+    fn drop_used_input(&mut self) {
+        if self.fed == self.received.len() {
+            (self.received, self.fed) = (Vec::new(), 0);
         }
     }
 

@@ -7,6 +7,7 @@ pub mod client_limits;
 pub mod damaged_values;
 pub mod delayed_flush;
 pub mod eviction;
+mod handshakes;
 pub mod held_settings;
 mod hosts;
 mod kept_keys;
@@ -92,6 +93,8 @@ pub struct Server {
     pub sources: RawConfig,
     /// Where the server listens; the first worker accepts.
     pub listeners: BoundListeners,
+    /// The threads that run the TLS handshakes of clients.
+    handshakes: handshakes::Handshakes,
     /// `maxclients`, for whoever accepts.
     pub maxclients: AtomicUsize,
     /// How many workers serve connections.
@@ -132,6 +135,7 @@ impl Server {
         let node = Node::new(&config, commands.registry, workers, memory, [k0, k1]);
         let restrictions = node.engine.restrictions.clone();
         let server = Server {
+            handshakes: handshakes::Handshakes::new(node.workers.len()),
             node,
             tier: Tier::default(),
             search: Indexes::default(),

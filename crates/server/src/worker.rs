@@ -5,6 +5,7 @@
 //! One batch over all connections lets the worker prefetch memory even for clients that do not pipeline. Reads are
 //! edge-triggered, because level-triggered polling reorders connections.
 
+mod accepting;
 mod batch;
 pub mod certificate;
 mod draining;
@@ -37,12 +38,12 @@ use std::time::{Duration, Instant};
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_engine::reporting::Ready;
-use larder_net::{AcceptError, Event, Interest, Reactor, SpareDescriptor, Stream, Token, Wait};
+use larder_net::{Event, Reactor, Wait};
 use parking_lot::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 use crate::blocking::Waiter;
-use crate::client::connection::{Admitted, Client, Departure, Hold};
+use crate::client::connection::{Client, Departure, Hold};
 use crate::client::trunk::Multiplexed;
 use crate::control::table;
 use crate::dispatch::recorder::CommandRecorder;
@@ -50,7 +51,6 @@ use crate::dispatch::runner::ControlTable;
 use crate::forwarding::Forwarder;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::disk_wait;
-use crate::node::listening::BoundListener;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
 use crate::server::Server;
@@ -62,8 +62,6 @@ use crate::working_memory::charge::Charge;
 use sweeping::Sweeper;
 use timers::Timers;
 
-/// How long a worker without descriptors does not look for connections.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes of huge requests that are moved in one turn: the next such request waits for the next turn, so that others
 /// are served in between.
 const HEAVY_MAX: usize = 64 << 20;
@@ -160,14 +158,6 @@ struct Queues {
     draining_since: Option<Millis>,
 }
 
-/// What the first worker needs to accept connections.
-struct Accepting {
-    spare: SpareDescriptor,
-    /// Listeners are looked at again then: there were no descriptors or no memory left.
-    accept_again: Option<Instant>,
-    next_worker: usize,
-}
-
 /// The thread's own part.
 pub struct Worker {
     server: Arc<Server>,
@@ -175,7 +165,7 @@ pub struct Worker {
     controls: &'static ControlTable,
     reactor: Reactor,
     rng: Rng,
-    accepting: Accepting,
+    accepting: accepting::Accepting,
     queues: Queues,
     ready: Vec<Ready>,
     inbox: Vec<WorkerMessage>,
@@ -212,11 +202,7 @@ impl Worker {
             controls: table::controls(),
             reactor,
             rng: Rng::new(seed),
-            accepting: Accepting {
-                spare: SpareDescriptor::new(),
-                accept_again: None,
-                next_worker: number,
-            },
+            accepting: accepting::Accepting::new(),
             queues: Queues::default(),
             ready: Vec::new(),
             inbox: Vec::new(),
@@ -422,70 +408,9 @@ impl Worker {
         self.server.node.workers.get(self.number).is_none_or(|handle| handle.mailbox.is_empty())
     }
 
-    /// Looks for connections from now on, wherever the first worker does not yet.
-    fn watch_listeners(&self) -> io::Result<()> {
-        if self.number > 0 {
-            return Ok(());
-        }
-        for bound in self.server.listeners.all().iter_mut().filter(|bound| !bound.watched) {
-            let token = Token(LISTENERS + bound.number);
-            self.reactor.register(&bound.listener, token, Interest::Read)?;
-            bound.watched = true;
-        }
-        Ok(())
-    }
-
-    /// The same; what the system refuses is tried again soon, since everybody else is served all the same.
-    fn watch_listeners_or_later(&mut self) {
-        self.accepting.accept_again = self.watch_listeners().err().map(|error| {
-            crate::system::log::warning(&format!("Addresses cannot be watched for now: {error}"));
-            Instant::now() + ACCEPT_PAUSE
-        });
-    }
-
     /// The time between two rounds of background work.
     fn period(&self) -> Duration {
         Duration::from_secs(1) / self.server.node.config().rounds_per_second()
-    }
-
-    fn accept(&mut self, number: u64) {
-        let server = Arc::clone(&self.server);
-        let mut listeners = server.listeners.all();
-        // A bounded number a turn, so that a storm of connections leaves room for commands.
-        for _ in 0..256 {
-            // It may have been closed by CONFIG SET.
-            let Some(BoundListener { listener, service, .. }) = listeners.find(number) else {
-                return;
-            };
-            let stream = match listener.accept() {
-                Ok(stream) => stream,
-                Err(AcceptError::WouldBlock) => return,
-                Err(AcceptError::Failed(error)) => {
-                    crate::system::log::warning(&format!(
-                        "A connection failed before it was accepted: {error}"
-                    ));
-                    return;
-                }
-                Err(AcceptError::OutOfDescriptors) => {
-                    if !self.accepting.spare.turn_away(listener) {
-                        // A listener that stays readable would keep the loop turning: look away.
-                        crate::system::log::warning("No descriptors left to accept connections");
-                        for bound in listeners.iter_mut().filter(|bound| bound.watched) {
-                            self.reactor.deregister(&bound.listener);
-                            bound.watched = false;
-                        }
-                        self.accepting.accept_again = Some(Instant::now() + ACCEPT_PAUSE);
-                    }
-                    return;
-                }
-            };
-            let Some(admitted) = self.server.admit(&stream, *service) else { continue };
-            self.accepting.next_worker =
-                (self.accepting.next_worker + 1) % self.server.spread.width();
-            self.server
-                .node
-                .post(self.accepting.next_worker, WorkerMessage::Accepted(stream, admitted));
-        }
     }
 
     fn deliver(
@@ -616,26 +541,6 @@ impl Worker {
             state
                 .commands
                 .resize(self.server.node.engine.registry.numbers(), CommandStats::default());
-        }
-    }
-
-    /// A connection that was let in is served from now on.
-    fn begin_serving(
-        &mut self,
-        state: &mut MutexGuard<'_, WorkerState>,
-        stream: Stream,
-        admitted: Admitted,
-    ) {
-        state.stats.connections += 1;
-        self.server.reports.note_arrived(self.number);
-        let mut client = self.server.client_of(stream, admitted, self.now);
-        client.charge(&self.server.node.ledger);
-        self.make_counts(state);
-        let token = state.add_client(Box::new(client));
-        if let Some(client) = state.client(token)
-            && client.connection.register(&self.reactor, token).is_err()
-        {
-            self.close(state, token);
         }
     }
 

@@ -326,6 +326,61 @@ fn clients_that_kill_each_other_leave_the_server_whole() {
     until("they are gone", || alone(encrypted.server.ask("INFO clients").text()));
 }
 
+/// Opens connections that send nothing, or only the start of a handshake.
+fn stalled_handshakes(port: u16, count: usize) -> Vec<std::net::TcpStream> {
+    let open = |number: usize| {
+        let mut socket = std::net::TcpStream::connect(("127.0.0.1", port)).unwrap();
+        socket.write_all(&[22, 3, 1, 2, 0, 1][..number % 7]).unwrap();
+        socket
+    };
+    (0..count).map(open).collect()
+}
+
+#[test]
+fn stalled_handshakes_are_counted_and_delay_no_other() {
+    let encrypted = Encrypted::start("tls-stalled", &[]);
+    let server = &encrypted.server;
+    let stalled = stalled_handshakes(encrypted.port, 100);
+    assert_eq!(encrypted.ask("PING"), "PONG");
+    assert!(server.figure("connected_clients") > 100);
+    assert!(server.figure("MEMFIELD") > 100 * 16_000);
+    drop(stalled);
+    until("they are gone", || server.figure("connected_clients") == 1);
+    until("their memory is free", || server.figure("MEMFIELD") < 16_000);
+}
+
+#[test]
+fn stalled_handshakes_fill_maxclients_until_they_time_out() {
+    let encrypted = Encrypted::start("tls-full", &["--maxclients", "10"]);
+    let mut inside = encrypted.connect("client");
+    let _stalled = stalled_handshakes(encrypted.port, 30);
+    until("some are refused", || !inside.ask("INFO stats").contains("rejected_connections:0"));
+    until("there is room again", || encrypted.serves("ca", Some("client")));
+}
+
+#[test]
+fn an_administrator_gets_in_by_tls_at_maxclients() {
+    let encrypted = Encrypted::start("tls-reserve", &[]);
+    let mut inside = encrypted.connect("client");
+    assert_eq!(inside.ask("CONFIG SET maxclients 1 requirepass pw"), "OK");
+    let _stalled = stalled_handshakes(encrypted.port, 100);
+    assert_eq!(encrypted.ask("AUTH pw"), "OK");
+}
+
+#[test]
+fn a_password_that_is_set_during_a_handshake_applies() {
+    let encrypted = Encrypted::start("tls-late", &["--tls-auth-clients", "no"]);
+    let wait = larder_testing::PATIENCE;
+    let late = Stream::connect("127.0.0.1", encrypted.port, None, wait).unwrap();
+    assert_eq!(encrypted.ask("CONFIG SET requirepass pw"), "OK");
+    let tls = TlsConfig::to_connect(&encrypted.folder.path("ca.crt"), None).unwrap();
+    let late = late.connect_tls(&tls, wait).unwrap();
+    late.write_all(b"GET key\r\n", wait).unwrap();
+    let mut reply = [0; 7];
+    until("it is answered", || matches!(late.read(&mut reply), ReadOutcome::Bytes(_)));
+    assert_eq!(&reply, b"-NOAUTH");
+}
+
 #[test]
 fn a_certificate_may_name_its_user() {
     let encrypted = Encrypted::start("tls-user", &["--tls-auth-clients-user", "cn"]);

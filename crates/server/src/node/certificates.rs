@@ -2,7 +2,6 @@
 //! are for new connections. What is bad changes nothing. It must never know who shows them to whom.
 
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use larder_net::tls::ciphers::is_obsolete_version;
@@ -17,8 +16,6 @@ use crate::system::log::{notice, warning};
 #[derive(Default)]
 pub struct Certificates {
     current: RwLock<Option<TlsConfig>>,
-    /// There are some.
-    shown: AtomicBool,
     /// Held from reading the files until they are in force, so that no other thread puts an older state in its place.
     seen: Mutex<Seen>,
 }
@@ -43,11 +40,6 @@ impl Certificates {
         self.current.read().clone()
     }
 
-    /// Whether there are any; it takes no lock.
-    pub fn are_shown(&self) -> bool {
-        self.shown.load(Ordering::Relaxed)
-    }
-
     /// For those who read them and put them in force.
     pub fn hold(&self) -> MutexGuard<'_, Seen> {
         self.seen.lock()
@@ -56,7 +48,6 @@ impl Certificates {
     /// Puts them in force for connections from now on.
     pub fn set(&self, seen: &mut Seen, stamps: Vec<Stamp>, tls: Option<TlsConfig>) {
         *seen = Seen { read: stamps, ..Seen::default() };
-        self.shown.store(tls.is_some(), Ordering::Relaxed);
         *self.current.write() = tls;
     }
 

@@ -106,6 +106,14 @@ impl Server {
         Some(Admitted { id, unauthenticated, service, refusal })
     }
 
+    /// Undoes [`Server::admit`] for a connection that never reaches a worker.
+    pub(super) fn abandon(&self, admitted: Admitted) {
+        let counts = &self.node.connected;
+        counts.unauthenticated.fetch_sub(admitted.unauthenticated.into(), Ordering::Relaxed);
+        counts.open.fetch_sub(1, Ordering::AcqRel);
+        self.reports.note_abandoned();
+    }
+
     /// Whether fewer than `maxclients` connections are open, apart from those in the reserve.
     pub fn has_room_for_client(&self) -> bool {
         let open = self.node.connected.open.load(Ordering::Acquire);

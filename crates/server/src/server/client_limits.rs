@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::{
-    HANDSHAKE_MS_MAX, RESERVE_LOGIN_MS_MAX, UNAUTHENTICATED_INPUT_BYTES_MAX,
+    RESERVE_LOGIN_MS_MAX, UNAUTHENTICATED_INPUT_BYTES_MAX,
     UNAUTHENTICATED_MS_MAX, UNAUTHENTICATED_OUTPUT_BYTES_MAX,
 };
 use larder_base::time::Millis;
@@ -197,13 +197,6 @@ impl Limits {
         if !client.session.login.authenticated
             && now.since(client.session.login.unknown_since) > login_ms_max
             && !client.session.login.is_optional
-        {
-            return true;
-        }
-        // Nothing was received: it may be in the middle of a handshake.
-        if client.connection.shows_certificate
-            && now.since(client.session.since) > HANDSHAKE_MS_MAX
-            && client.connection.stream.is_handshaking()
         {
             return true;
         }

@@ -221,6 +221,11 @@ impl Reports {
         self.0.lock().arriving += 1;
     }
 
+    /// An admitted connection was closed before it reached a worker.
+    pub fn note_abandoned(&self) {
+        self.0.lock().arriving -= 1;
+    }
+
     /// An admitted connection has reached the state of this worker.
     pub fn note_arrived(&self, worker: usize) {
         let mut board = self.0.lock();

@@ -62,8 +62,7 @@ impl Worker {
         const SHARES: usize = 10;
         let unauthenticated = self.server.protected.load(Ordering::Relaxed);
         self.server.node.connected.reserve.close_overdue(self.now);
-        let encrypted = self.server.node.certificates.are_shown();
-        if self.limits.idle_ms > 0 || unauthenticated || encrypted {
+        if self.limits.idle_ms > 0 || unauthenticated {
             self.queues.idle_share = (self.queues.idle_share + 1) % SHARES;
             let is_crowded = self.server.is_full_of_unauthenticated();
             for token in state.tokens_from(self.queues.idle_share, SHARES) {

@@ -1,9 +1,6 @@
 //! What arrives: each connection is read once per loop turn, in the order in which their bytes came. So what a program
 //! sent first on one connection runs before what it sent later on another. It knows no command.
 
-use std::sync::atomic::{AtomicI64, Ordering};
-
-use larder_base::time::Millis;
 use larder_net::{Event, Interest, ReadOutcome, Token};
 use parking_lot::MutexGuard;
 
@@ -120,12 +117,6 @@ impl Worker {
                 }
             }
             ReadOutcome::WouldBlock => {}
-            ReadOutcome::Failed(error) if client.connection.stream.is_handshaking() => {
-                report_handshake(client, &error, self.now);
-                if !client.connection.stream.refuse() {
-                    self.close(state, token);
-                }
-            }
             ReadOutcome::Closed => self.on_end(state, token, takes_replies, false),
             ReadOutcome::Failed(_) => self.on_end(state, token, takes_replies, true),
         }
@@ -206,18 +197,5 @@ impl Worker {
             self.queues.again.push(token);
         }
         self.queues.unfinished.push((token, true));
-    }
-}
-
-/// Says why a client could not begin to speak TLS: it hears little of that itself.
-fn report_handshake(client: &Client, error: &std::io::Error, now: Millis) {
-    const LOG_EVERY_MS: i64 = 60_000;
-    static LOGGED: AtomicI64 = AtomicI64::new(0);
-    if now.since(Millis(LOGGED.load(Ordering::Relaxed))) >= LOG_EVERY_MS {
-        LOGGED.store(now.0, Ordering::Relaxed);
-        crate::system::log::warning(&format!(
-            "A client at {} was refused by the TLS port: {error}. Further ones are not logged for a minute.",
-            client.connection.stream.peer()
-        ));
     }
 }

@@ -253,7 +253,7 @@ mod tests {
         for bound in server.listeners.all().iter_mut() {
             worker.reactor.deregister(&bound.listener);
         }
-        std::thread::sleep(super::super::ACCEPT_PAUSE);
+        std::thread::sleep(super::super::accepting::ACCEPT_PAUSE);
         worker.tick(&mut states.lock());
         assert!(is_watched());
         std::fs::remove_file(socket).unwrap();

@@ -83,7 +83,7 @@ impl Attendant {
             // Another worker serves new connections as ever.
             let width = server.spread.width();
             let is_free = call.others.is_none() && width > 1;
-            self.accept(server, is_free.then_some((own + 1) % width));
+            self.accept(server, own, is_free.then_some((own + 1) % width));
         }
         if let Some(handle) = server.node.workers.get(own).filter(|_| holds_up) {
             let mut inbox = Vec::new();
@@ -101,14 +101,13 @@ impl Attendant {
         self.next = Instant::now() + REST.max(begun.elapsed() * SHARE);
     }
 
-    fn accept(&mut self, server: &Server, to: Option<usize>) {
+    fn accept(&mut self, server: &Server, own: usize, to: Option<usize>) {
         for bound in server.listeners.all().iter_mut() {
             while let Ok(stream) = bound.listener.accept() {
                 let Some(admitted) = server.admit(&stream, bound.service) else { continue };
                 match to {
-                    Some(worker) => {
-                        server.node.post(worker, WorkerMessage::Accepted(stream, admitted))
-                    }
+                    Some(worker) => server.assign(stream, admitted, worker),
+                    None if stream.is_tls() => server.assign(stream, admitted, own),
                     None => self.arrived.push(server.client_of(stream, admitted, now())),
                 }
             }
