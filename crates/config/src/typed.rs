@@ -277,6 +277,8 @@ config! {
     offload_long_requests: Offload = "offload-long-requests",
     /// Whether connections are spread over the workers before one is fully busy.
     spread_connections: bool = "spread-connections",
+    /// Connections keep moving between workers, for tests.
+    shuffle_connections: bool = "shuffle-connections",
     /// Whether the data lies in huge pages.
     huge_pages: bool = "huge-pages",
     /// Rounds each second, as typed; use [`Config::rounds_per_second`].

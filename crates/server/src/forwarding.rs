@@ -312,6 +312,11 @@ impl Forwarder {
         }
     }
 
+    /// Whether other nodes hold subscriptions, tracked keys or watches of a client, which would be lost with its links.
+    pub fn has_state_for(&self, token: u64) -> bool {
+        self.listening.contains(&token) || self.links.has_state_for(token)
+    }
+
     /// Closes the links of a client that has left this worker. Its blocked command must not take another client's element.
     pub fn forget(&mut self, token: u64) {
         self.listening.remove(&token);

@@ -136,6 +136,7 @@ impl Server {
         let restrictions = node.engine.restrictions.clone();
         let server = Server {
             handshakes: handshakes::Handshakes::new(node.workers.len()),
+            spread: Spread::new(node.workers.len()),
             node,
             tier: Tier::default(),
             search: Indexes::default(),
@@ -146,7 +147,6 @@ impl Server {
             region_links: RegionLinks::default(),
             myself: OnceLock::new(),
             snapshot_memory: Mutex::default(),
-            spread: Spread::default(),
             maxclients: AtomicUsize::new(usize::MAX),
             users: Accounts::new(&config, commands.catalog),
             protected: AtomicBool::new(!config.requirepass.is_empty()),

@@ -16,6 +16,7 @@ pub mod limits;
 mod long_requests;
 mod memcached;
 mod memory;
+mod moving;
 mod over_rate;
 mod parking;
 pub mod placement;

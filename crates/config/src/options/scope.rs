@@ -33,6 +33,7 @@ const OF_MACHINE: &[&str] = &[
     "requirepass",
     "shutdown-on-sigint",
     "shutdown-on-sigterm",
+    "shuffle-connections",
     "spread-connections",
     "storage-provider",
     "stored-settings",

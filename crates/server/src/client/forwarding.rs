@@ -25,8 +25,8 @@ pub struct Forwarding {
     pub uses_plain_links: bool,
     /// The deadline of all keys of the memcached request that is running.
     pub get_deadline: Option<Millis>,
-    /// It may have private links, which tie it to its worker.
-    pub has_links: bool,
+    /// It moves to another worker as soon as no reply is pending.
+    pub is_leaving: bool,
     /// Input arrived while its next request waited for pending replies, and was left in the socket.
     pub is_unread: bool,
     /// The peer has closed its side, though that may not have been read yet.
@@ -35,6 +35,15 @@ pub struct Forwarding {
     pub presence: Option<Arc<()>>,
     /// How far the node has come in closing it, because the node is leaving.
     pub parting: Option<Parting>,
+}
+
+impl Forwarding {
+    /// Forgets the links of the worker that the connection leaves.
+    pub fn leave_worker(&mut self) {
+        self.usual_links.clear();
+        self.owed.clear();
+        (self.partial_bytes, self.is_leaving) = (0, false);
+    }
 }
 
 /// The steps in which a node that leaves closes a client.

@@ -113,8 +113,6 @@ impl Forwarder {
                 channel.report_loss(turn.server);
             }
         }
-        state.has_links =
-            self.listening.contains(&token) || !self.links.of_client(token).is_empty();
         state.usual_links.clear();
         state.profile = Some(Arc::new(profile));
     }
@@ -170,7 +168,6 @@ impl Forwarder {
         let needed: Vec<_> = tracked.chain(subscribed).collect();
         let state = &mut connection.forwarding;
         if listens || broadcasts {
-            state.has_links = true;
             self.listening.insert(token);
         } else {
             self.listening.remove(&token);

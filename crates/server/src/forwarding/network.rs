@@ -54,7 +54,6 @@ impl ClientNetwork<'_> {
         };
         let tracks = profile.tracking.is_some();
         let client = Some(self.token);
-        self.state.has_links |= lane != Lane::Shared;
         let id = self.links.open(self.turn, self.view, Key { client, lane, node, profile })?;
         if tracks && let Some(channel) = self.links.get(id) {
             channel.tracker = self.tracker.cloned();

@@ -35,7 +35,7 @@ pub fn must_wait(
     args: Args<'_>,
 ) -> bool {
     let pending = &connection.replies;
-    if pending.is_full() {
+    if pending.is_full() || connection.forwarding.is_leaving {
         return true;
     }
     let Some(entry) = entry else { return false };

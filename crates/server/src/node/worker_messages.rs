@@ -106,6 +106,23 @@ impl WorkerMessage {
             | Self::BoundListeners => None,
         }
     }
+
+    /// The same message for a connection that has a new token.
+    #[must_use]
+    pub fn readdressed(mut self, new: u64) -> WorkerMessage {
+        match &mut self {
+            Self::Deliver(token, ..)
+            | Self::Served(token, ..)
+            | Self::Rerouted(token)
+            | Self::Interrupted(token)
+            | Self::Fetched(token)
+            | Self::Moved(token)
+            | Self::Close(token)
+            | Self::Overrun(token) => *token = new,
+            Self::Accepted(..) | Self::Attended(_) | Self::Trunk(_) | Self::BoundListeners => {}
+        }
+        self
+    }
 }
 
 /// A worker's state while a stand-in has it. The worker's own lock stays with the script's thread.
@@ -134,8 +151,6 @@ pub struct WorkerHandle {
     overrun: Mutex<HashSet<u64>>,
     /// A message about listeners is on its way.
     listeners: AtomicBool,
-    /// Thousandths of its time that the worker spent on work lately.
-    pub share_worked: AtomicUsize,
     /// When its present turn began; the end of time between two.
     turn: AtomicI64,
 }
@@ -152,7 +167,6 @@ impl WorkerHandle {
             held: AtomicUsize::new(0),
             overrun: Mutex::default(),
             listeners: AtomicBool::new(false),
-            share_worked: AtomicUsize::new(0),
             turn: AtomicI64::new(Millis::MAX.get()),
         }
     }
@@ -220,11 +234,6 @@ impl WorkerHandle {
             }
         }
         messages
-    }
-
-    /// Whether a message found no room for this connection, which is to be closed.
-    pub fn is_overrun(&self, token: u64) -> bool {
-        self.overrun.lock().contains(&token)
     }
 
     /// The worker closes a connection for which a message found no room.

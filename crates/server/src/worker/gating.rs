@@ -259,6 +259,16 @@ impl Worker {
         self.queues.awaiting_commit.tokens = tokens;
     }
 
+    /// Takes over a connection that began to wait on another worker.
+    pub(super) fn adopt_at_gate(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
+        let (gate, waiting) = (&self.server.durability.gate, &mut self.queues.awaiting_commit);
+        gate.note_worker(self.number, true);
+        waiting.tokens.push((token, Ticks::now()));
+        // The gate may have opened during the move.
+        waiting.turns = gate.turns().wrapping_sub(1);
+        self.pass_gate(state);
+    }
+
     /// A connection that waits has sent more: its socket would be ready all the time.
     pub(super) fn look_away(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let WorkerState { clients, .. } = &mut **state;

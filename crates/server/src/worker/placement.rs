@@ -1,36 +1,38 @@
-//! Which worker serves which connection. While one core is enough all are on the first worker: it runs what a program sent
-//! in the order of sending, whatever connections that used, and no thread wakes another. Once a worker has had no rest for
-//! some tenths of a second the busy connections are spread over twice as many, and they come back when one core is enough
-//! for all again. Nothing here is done per command, and it knows none.
+//! Decides which worker serves which connection; `moving` carries that out. Nothing here is done per command.
+//!
+//! While one core is enough, the first worker serves all connections. Commands then run in their order of arrival, and no
+//! thread wakes another. Ten times a second, at a *beat*, each worker measures its load in thousandths of its time:
+//!
+//! - The number of serving workers, the *width*, doubles when they are saturated. It is halved while half of them are enough.
+//! - A worker with much more load than another gives busy connections to the least loaded workers.
+//! - A worker beyond the width gives all its connections away.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use larder_engine::Engine;
-use larder_net::Interest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use crate::client::connection::Client;
-use crate::client::session::Role;
-use crate::node::Node;
+use super::moving::Moves;
 use crate::node::client_slots::WorkerState;
-use crate::node::worker_messages::WorkerMessage;
-use crate::pubsub::{Address, Space};
 use crate::system::clock::Ticks;
 
-/// A worker is saturated when it worked for so many thousandths of the time,
+/// A worker with this load is saturated.
 const SATURATED: usize = 900;
-/// at so many beats (tenths of a second) one behind the other. A single slow command is part of one beat.
+/// The first worker must be saturated at so many beats in a row, because spreading gives up the order of arrival. Later
+/// doublings need one beat.
 const SATURATED_BEATS: u32 = 3;
-/// All connections return to the first worker when all workers together worked for less than so many thousandths,
+/// Below this mean load, a saturated worker is relieved without further workers.
+const CROWDED: usize = 750;
+/// Fewer workers serve if their mean load would have stayed below this,
 const CALM: usize = 600;
-/// at so many beats.
-const CALM_BEATS: u32 = 10;
-/// Connections that are moved in one exclusive section, which holds everybody up.
-const MOVES_MAX: usize = 128;
+/// for so many beats.
+const CALM_BEATS: usize = 10;
+/// A worker gives connections away if its load exceeds that of another by this much,
+const UNEVEN: usize = 250;
+/// at so many beats in a row.
+const UNEVEN_BEATS: u32 = 2;
 
 /// What a thread has done so far, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -68,11 +70,12 @@ pub(super) struct Placement {
     /// The last beat, and what the thread had done by then.
     last: Option<(Instant, Done)>,
     saturated_beats: u32,
-    calm_beats: u32,
+    uneven_beats: u32,
+    /// The load of all workers at the last beats. Only the first worker keeps it.
+    totals: [usize; CALM_BEATS],
     /// The width that its connections were last placed for.
     width: usize,
-    /// Connections to be moved, and the workers that they go to.
-    moves: Vec<(u64, usize)>,
+    pub(super) moves: Moves,
     /// Nanoseconds since the last beat in which the thread waited for the work of a stand-in.
     stood_in: u64,
     /// The worker does not ask for the exclusive section before this moment, for purposes of its own.
@@ -117,9 +120,9 @@ impl Placement {
         self.last.is_none_or(|(then, _)| then.elapsed() >= time)
     }
 
-    /// Whether there is anything to move.
+    /// Whether more connections can move at once.
     pub(super) fn is_moving(&self) -> bool {
-        !self.moves.is_empty()
+        self.moves.has_more
     }
 }
 
@@ -132,73 +135,84 @@ impl Worker {
         let now = Instant::now();
         let done = self.placement.look(now, worked);
         let share = self.placement.share_worked(now, done);
-        if let Some(own) = server.node.workers.get(self.number) {
-            own.share_worked.store(share, Ordering::Relaxed);
-        }
         if count < 2 {
             return;
         }
-        let active = note_activity(state);
-        let placement = &mut self.placement;
-        let saturated = share >= SATURATED && active > 1;
-        placement.saturated_beats = if saturated { placement.saturated_beats + 1 } else { 0 };
-        if placement.saturated_beats >= SATURATED_BEATS {
-            placement.saturated_beats = 0;
-            let width = server.spread.width();
-            if width < count {
-                server.spread.widen(width, (2 * width).min(count));
-            } else if shares(&server.node).min().is_some_and(|least| least < SATURATED / 2) {
-                // The busy ones met on the same worker: they are dealt out once more.
-                placement.width = 0;
-            }
-        }
+        let mut loads = server.spread.report(self.number, share);
+        let is_divisible = note_activity(state) > 1;
         if self.number == 0 {
-            self.judge_calm();
+            self.judge_calm(loads.iter().sum());
         }
+        self.judge_saturation(share >= SATURATED && is_divisible, &loads);
         let width = server.spread.width();
-        if self.placement.width != width || self.number >= width {
-            self.plan(state, width);
+        loads.resize(width, 0);
+        let placement = &mut self.placement;
+        let is_uneven = is_divisible && loads.iter().any(|other| other + UNEVEN <= share);
+        placement.uneven_beats = if is_uneven { placement.uneven_beats + 1 } else { 0 };
+        let is_wider = std::mem::replace(&mut placement.width, width) < width;
+        if self.number >= width {
+            let all = state.with_tokens().filter(|(token, it)| self.may_move_soon(*token, it));
+            let moves = all.map(|(token, _)| (token, self.number % width)).collect();
+            self.plan_moves(state, moves);
+        } else if placement.uneven_beats >= if is_wider { 1 } else { UNEVEN_BEATS } {
+            placement.uneven_beats = 0;
+            self.shed_load(state, share, &mut loads);
+        } else if server.node.config().shuffle_connections {
+            self.shuffle(state, width);
+        } else {
+            self.drop_overdue_moves(state);
         }
     }
 
-    /// The first worker calls all connections back when it can serve them alone.
-    fn judge_calm(&mut self) {
-        let server = &self.server;
+    /// Doubles the width if this worker is saturated and the others have little room.
+    fn judge_saturation(&mut self, is_saturated: bool, loads: &[usize]) {
+        let (spread, beats) = (&self.server.spread, &mut self.placement.saturated_beats);
+        *beats = if is_saturated { beats.saturating_add(1) } else { 0 };
+        let width = spread.width();
+        let needed = if width == 1 { SATURATED_BEATS } else { 1 };
+        if *beats >= needed && loads.iter().take(width).sum::<usize>() >= CROWDED * width {
+            spread.change(width, (2 * width).min(self.server.node.workers.len()));
+        }
+    }
+
+    /// Reduces the width as far as the load of the last second allows.
+    fn judge_calm(&mut self, total: usize) {
+        let (server, totals) = (&self.server, &mut self.placement.totals);
+        totals.rotate_right(1);
+        totals[0] = total;
         if server.node.config().spread_connections {
             return server.spread.set(server.node.workers.len());
         }
-        let calm = shares(&server.node).sum::<usize>() < CALM;
-        let beats = if calm { self.placement.calm_beats + 1 } else { 0 };
-        self.placement.calm_beats = beats;
-        if beats >= CALM_BEATS && server.spread.width() > 1 {
-            server.spread.set(1);
-        }
+        let width = server.spread.width();
+        server.spread.change(width, narrowed(width, totals.iter().copied().max().unwrap_or(0)));
     }
 
-    /// Deals the busy connections out among the workers that serve now, the busiest first. Where this worker is none of them,
-    /// all connections go.
-    fn plan(&mut self, state: &mut MutexGuard<'_, WorkerState>, width: usize) {
-        self.placement.width = width;
-        let leaves = self.number >= width;
-        let mut clients = Vec::new();
+    /// Gives connections to less loaded workers. A connection's part of `share` is estimated from its number of commands.
+    fn shed_load(&mut self, state: &mut WorkerState, share: usize, loads: &mut [usize]) {
+        let commands: u64 = state.with_tokens().map(|(_, it)| it.session.totals.recent).sum();
+        let busy = state.with_tokens().filter(|(_, it)| it.session.totals.recent > 0);
+        let movable = busy.filter(|(token, it)| self.may_move_soon(*token, it));
+        let weights = movable.map(|(token, it)| {
+            let weight = it.session.totals.recent * (share * FINE) as u64 / commands;
+            (token, usize::try_from(weight).unwrap_or(0))
+        });
+        let moves = balance(self.number, weights.collect(), loads);
+        let targets = moves.iter().filter_map(|(_, to)| Some((*to, *loads.get(*to)?)));
+        self.server.spread.expect(targets);
+        self.server.spread.report(self.number, loads.get(self.number).copied().unwrap_or(share));
+        self.plan_moves(state, moves);
+    }
+
+    /// Moves a quarter of the connections to random workers, for tests.
+    fn shuffle(&mut self, state: &mut WorkerState, width: usize) {
+        let mut moves = Vec::new();
         for (token, client) in state.with_tokens() {
-            if (leaves || client.session.totals.recent > 0) && may_move(client) {
-                clients.push((Reverse(client.session.totals.recent), token));
+            let to = self.rng.below_usize(4 * width);
+            if to < width && to != self.number && self.may_move_soon(token, client) {
+                moves.push((token, to));
             }
         }
-        clients.sort_unstable();
-        let number = self.number;
-        let placed = clients.iter().enumerate();
-        let placed = placed.map(|(at, (_, token))| (*token, (number + at) % width));
-        self.placement.moves = placed.filter(|(_, to)| *to != number).collect();
-    }
-
-    /// A connection waits no longer. One that always waits, but for a moment now and then, could not be moved at any beat.
-    pub(super) fn send_home(&mut self, token: u64) {
-        let width = self.server.spread.width();
-        if self.number >= width {
-            self.placement.moves.push((token, self.number % width));
-        }
+        self.plan_moves(state, moves);
     }
 
     /// Whether the exclusive section, which this worker wants for itself, was not to be had a moment ago: each try holds its connections up.
@@ -211,93 +225,39 @@ impl Worker {
         const REST: Duration = Duration::from_millis(100);
         self.placement.put_off = (!was_free).then(|| Instant::now() + REST);
     }
-
-    /// Moves what was planned, some of it at a time. The caller holds no state.
-    pub(super) fn move_connections(&mut self) {
-        if !self.placement.is_moving() || self.is_put_off() {
-            return;
-        }
-        let mut moves = std::mem::take(&mut self.placement.moves);
-        let rest = moves.len().saturating_sub(MOVES_MAX);
-        let server = Arc::clone(&self.server);
-        let moved = server.node.exclusively_if_soon(|states| {
-            for (token, to) in moves.drain(rest..) {
-                self.move_one(states, token, to);
-            }
-            // Reports from before and after a move would count a connection twice or not at all.
-            server.report_all(states, None);
-        });
-        self.placement.moves = moves;
-        self.note_exclusive(moved.is_some());
-        server.node.wake_all();
-    }
-
-    /// Hands a connection to another worker. Everybody who knows where it is learns the new place before anything else happens.
-    fn move_one(&mut self, states: &mut [MutexGuard<'_, WorkerState>], token: u64, to: usize) {
-        let server = &self.server;
-        let Some(own) = server.node.workers.get(self.number) else { return };
-        // The last of the states is no worker's.
-        if to >= server.node.workers.len() || own.is_overrun(token) {
-            return;
-        }
-        let Some(state) = states.get_mut(self.number) else { return };
-        if !state.client(token).is_some_and(|client| may_move(client)) {
-            return;
-        }
-        let Some(mut client) = state.remove(token) else { return };
-        client.connection.deregister(&self.reactor);
-        self.forwarder.forget(token);
-        client.connection.forwarding.usual_links.clear();
-        client.connection.forwarding.owed.clear();
-        client.connection.pending = false;
-        if is_told(&server.node.engine, &client) {
-            for message in own.messages_for(token) {
-                client.session.push_message(&message);
-            }
-        }
-        let Some(state) = states.get_mut(to) else { return };
-        let new = Address { worker: to, token: state.add_client(client) };
-        if let Some(client) = state.client(new.token) {
-            readdress(&server.node, client, Address { worker: self.number, token }, new);
-        }
-        server.node.post(to, WorkerMessage::Moved(new.token));
-        let mut answers = Vec::new();
-        let is_for_it =
-            |mail: &WorkerMessage| matches!(mail, WorkerMessage::Served(at, ..) if *at == token);
-        own.mailbox.drain_if(&mut answers, is_for_it);
-        for mail in answers {
-            if let WorkerMessage::Served(_, bytes, waiter) = mail {
-                server.node.post(to, WorkerMessage::Served(new.token, bytes, waiter));
-            }
-        }
-    }
-
-    /// A connection has come from another worker, or back from a long script.
-    pub(super) fn take_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
-        self.make_counts(state);
-        let Some(client) = state.client(token) else { return };
-        if client.connection.register(&self.reactor, token).is_err() {
-            return self.close(state, token);
-        }
-        // This worker may have taken over new limits before the connection came.
-        client.session.review_limits();
-        // It may have been taken off the list of waiting clients while it was away.
-        (client.connection.charge.is_listed, client.connection.charge.is_stale) = (false, true);
-        if client.connection.holds_input() {
-            // The socket does not tell of it.
-            self.queues.unfinished.push((token, false));
-        }
-        if !client.connection.input.is_empty() {
-            client.connection.pending = true;
-            self.queues.again.push(token);
-        }
-        self.queues.dirty.push(token);
-    }
 }
 
-/// The shares of their time that the workers spent on work.
-fn shares(node: &Node) -> impl Iterator<Item = usize> {
-    node.workers.iter().map(|worker| worker.share_worked.load(Ordering::Relaxed))
+/// The width that is left after halving it for as long as the workers would stay calm under this total load.
+fn narrowed(mut width: usize, total: usize) -> usize {
+    while width > 1 && total < CALM * width.div_ceil(2) {
+        width = width.div_ceil(2);
+    }
+    width
+}
+
+/// The weights of connections are this much finer than loads, because a worker may have thousands.
+const FINE: usize = 1000;
+
+/// Chooses connections of the worker `own` and their new workers, until its load is near the mean. `weights` has pairs of token
+/// and weight. `loads` becomes what is expected after the moves.
+fn balance(own: usize, mut weights: Vec<(u64, usize)>, loads: &mut [usize]) -> Vec<(u64, usize)> {
+    loads.iter_mut().for_each(|load| *load *= FINE);
+    let (width, mut moves) = (loads.len(), Vec::new());
+    let mean = loads.iter().sum::<usize>() / width;
+    weights.sort_unstable_by_key(|(_, weight)| Reverse(*weight));
+    for (token, weight) in weights {
+        // Workers that plan at the same moment break ties differently.
+        let others = (0..width).map(|at| (own + width / 2 + at) % width);
+        let to = others.min_by_key(|at| loads.get(*at).copied()).unwrap_or(own);
+        let Ok([source, target]) = loads.get_disjoint_mut([own, to]) else { break };
+        // A move that only exchanges the roles of the two would be undone at the next beat.
+        if *source > mean + weight / 2 && *source >= *target + weight * 5 / 4 {
+            (*source, *target) = (*source - weight, *target + weight);
+            moves.push((token, to));
+        }
+    }
+    loads.iter_mut().for_each(|load| *load /= FINE);
+    moves
 }
 
 /// Counts for each connection what it ran since the last beat; how many ran anything.
@@ -315,53 +275,6 @@ fn note_activity(state: &mut WorkerState) -> usize {
         }
     }
     active
-}
-
-/// Whether a connection is between two requests, and nobody waits for anything of it: one that waits for a key or has replies
-/// to read stays until that is over.
-fn may_move(client: &Client) -> bool {
-    let waits = client.session.waiting.is_some()
-        || client.connection.is_held()
-        || client.connection.awaiting_commit
-        || client.connection.behind
-        || client.connection.charge.is_listed
-        || client.connection.charge.has_left_input
-        || !client.connection.replies.is_empty()
-        || client.connection.forwarding.has_links
-        || client.connection.multiplexed.is_some();
-    let ends = client.session.is_gone()
-        || client.session.is_closing()
-        || client.connection.is_peer_gone()
-        || client.connection.has_ended();
-    let follows =
-        client.connection.departs.is_some() || client.session.replication.role != Role::Client;
-    let idle = client.connection.interest == Interest::Arrivals && client.session.unsent() == 0;
-    idle && !(waits || ends || follows || client.connection.batched)
-}
-
-/// Whether others may have something to tell a connection.
-fn is_told(engine: &Engine, client: &Client) -> bool {
-    client.session.subscription_count() > 0
-        || client.session.modes.monitor
-        || !engine.tracking.is_idle()
-}
-
-/// Tells everybody who sends messages to a connection where it is now.
-fn readdress(node: &Node, client: &Client, old: Address, new: Address) {
-    if client.session.subscription_count() > 0 {
-        let mut pubsub = node.engine.pubsub.write();
-        let spaces = [Space::Channel, Space::Pattern, Space::Shard];
-        for (space, names) in spaces.into_iter().zip(&client.session.subscriptions) {
-            names.iter().for_each(|name| pubsub.readdress(space, name, old, new));
-        }
-    }
-    if client.session.modes.monitor {
-        node.monitors.remove(old);
-        node.monitors.add(new);
-    }
-    if !node.engine.tracking.is_idle() {
-        node.engine.tracking.readdress(client.session.tracker.as_deref(), client.session.id, new);
-    }
 }
 
 #[cfg(test)]
@@ -392,6 +305,27 @@ mod tests {
         assert_eq!(shares(&[[100, 20, 80], [95, 10, 70]]), [1000, 333]);
         // It looks for the next request instead of sleeping.
         assert_eq!(shares(&[[30, 100, 0]]), [300]);
+    }
+
+    /// The loads after the first worker has given away some of these connections.
+    fn balanced<const N: usize>(mut loads: [usize; N], weights: &[usize]) -> [usize; N] {
+        balance(0, (0..).zip(weights.iter().map(|weight| weight * FINE)).collect(), &mut loads);
+        loads
+    }
+
+    #[test]
+    fn connections_go_to_the_least_loaded_workers() {
+        assert_eq!(balanced([1000, 0], &[100; 10]), [500, 500]);
+        assert_eq!(balanced([1000, 0, 0, 0], &[50; 20]), [250; 4]);
+        assert_eq!(balanced([1000, 600, 600, 200], &[100; 10]), [600; 4]);
+        assert_eq!(balanced([1000, 0], &[900, 50, 50]), [900, 100]);
+        assert_eq!(balanced([800, 400], &[400, 400]), [800, 400]);
+    }
+
+    #[test]
+    fn the_width_shrinks_by_halves() {
+        assert_eq!([30_000, 19_000, 2000, 700, 500].map(|it| narrowed(64, it)), [64, 32, 4, 2, 1]);
+        assert_eq!([1500, 1000, 0].map(|it| narrowed(6, it)), [3, 2, 1]);
     }
 
     #[test]

@@ -79,7 +79,10 @@ pub const FEATURES: &[Feature] = &[
         row: Row { name: OVERFLOW, needs: &[FULL] },
         ..feature(OVERFLOW, "storage", "storage-provider flash tier\nmaxstorage 8mb")
     },
-    feature("two-workers", "workers", "workers 2\nspread-connections yes"),
+    // Without one of these, a node has one worker.
+    feature("two-workers", "workers", "workers 2\nspread-connections yes\nshuffle-connections yes"),
+    feature("16-workers", "workers", "workers 16\nspread-connections yes\nshuffle-connections yes"),
+    feature("64-workers", "workers", "workers 64\nspread-connections yes\nshuffle-connections yes"),
 ];
 
 const fn feature(name: &'static str, group: &'static str, options: &'static str) -> Feature {
