@@ -23,6 +23,7 @@ pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
+mod waking;
 pub mod worker_messages;
 
 use std::sync::Arc;
@@ -236,6 +237,7 @@ impl Node {
     /// outside all slot locks.
     pub fn post(&self, worker: usize, mail: WorkerMessage) {
         if let Some(handle) = self.workers.get(worker) {
+            waking::note_recipient(worker);
             handle.post(mail);
         }
     }
@@ -376,11 +378,13 @@ struct Surroundings {
 
 impl Host for Surroundings {
     fn tell(&self, to: Address, message: Arc<Message>, first: bool) -> bool {
+        waking::note_recipient(to.worker);
         self.workers.get(to.worker).is_some_and(|worker| worker.tell(to.token, message, first))
     }
 
     fn answer(&self, waiter: &Arc<Waiter>, reply: Vec<u8>) {
         if let Some(worker) = self.workers.get(waiter.address.worker) {
+            waking::note_recipient(waiter.address.worker);
             let token = waiter.address.token;
             worker.post(WorkerMessage::Served(
                 token,

@@ -12,6 +12,7 @@ mod draining;
 mod execution;
 mod forwarding;
 mod gating;
+mod idling;
 pub mod limits;
 mod long_requests;
 mod memcached;
@@ -176,6 +177,7 @@ pub struct Worker {
     beaten: Instant,
     spare_out: Vec<Vec<u8>>,
     load: Load,
+    idling: idling::Idling,
     /// When this turn began.
     begun: Ticks,
     /// When the last command ended.
@@ -198,6 +200,7 @@ impl Worker {
         clock::calibrate();
         Worker {
             forwarder: Forwarder::new(&server, number, &reactor),
+            sweeper: Sweeper::new(now(), number, server.node.workers.len()),
             server,
             number,
             controls: table::controls(),
@@ -210,10 +213,10 @@ impl Worker {
             now: now(),
             // The other workers may never get a connection.
             batch: if number == 0 { Batch::with_room() } else { Batch::empty() },
-            sweeper: Sweeper::new(now()),
             beaten: Instant::now(),
             spare_out: Vec::new(),
             load: Load::default(),
+            idling: idling::Idling::default(),
             begun: Ticks::now(),
             clock: Ticks::now(),
             timed: Ticks::now(),
@@ -311,7 +314,7 @@ impl Worker {
             state.note_turn(Ticks::now().nanos_since(begun), commands);
             handle.note_turn(None);
             drop(state);
-            server.node.wake_all();
+            server.node.wake_recipients();
             server.node.engine.journal.wake_sleepers();
             server.keep_pace();
             self.evict_clients();
@@ -357,6 +360,7 @@ impl Worker {
         const SPIN: Duration = Duration::from_micros(40);
         /// Looks before sleeping where several workers share the cores, half a microsecond each.
         const LOOKS: u32 = 8;
+        let is_dormant = std::mem::take(&mut self.idling.is_dormant);
         let is_done = self.queues.again.is_empty()
             && self.queues.first.is_empty()
             && self.queues.shares.left_over.is_empty()
@@ -367,6 +371,9 @@ impl Worker {
         let is_mid_turn = !self.batch.pieces.is_empty() || !self.queues.dirty.is_empty();
         if !is_done || is_mid_turn || is_moving || !self.mailbox_is_empty() {
             return self.reactor.poll(Wait::Now, events).map(drop);
+        }
+        if is_dormant {
+            return self.reactor.poll(Wait::Forever, events).map(drop);
         }
         if self.load.lone && self.load.missed < 8 {
             let until = Instant::now() + SPIN;
@@ -383,7 +390,7 @@ impl Worker {
             }
             self.load.missed += 1;
         }
-        if self.server.spread.width() > 1 && !events.is_empty() {
+        if self.server.spread.width() > 1 && !events.is_empty() && self.idling.begin_polling() {
             // Several threads wait for few cores: whoever runs instead makes more work ready, and a turn's
             // cost is shared by more commands. Falling asleep costs more than a few looks, too, not least whoever
             // wakes the sleeper.
@@ -391,6 +398,7 @@ impl Worker {
                 std::thread::yield_now();
                 let woken = self.reactor.poll(Wait::Now, events)?;
                 if woken || !events.is_empty() || !self.mailbox_is_empty() {
+                    self.idling.note_polling_paid();
                     return Ok(());
                 }
             }
@@ -455,6 +463,7 @@ impl Worker {
     }
 
     fn on_message(&mut self, state: &mut MutexGuard<'_, WorkerState>, mail: WorkerMessage) {
+        self.idling.is_dormant = false;
         match mail {
             WorkerMessage::Accepted(stream, admitted) => {
                 self.begin_serving(state, stream, admitted)
@@ -483,6 +492,7 @@ impl Worker {
                 let token = state.add_client(client);
                 self.take_over(state, token);
             }
+            WorkerMessage::Sweep(share, from) => self.sweeper.take_share(share, from),
             WorkerMessage::Close(token) => self.close(state, token),
             WorkerMessage::Overrun(token) => {
                 if let Some(handle) = self.server.node.workers.get(self.number) {

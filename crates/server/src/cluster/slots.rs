@@ -163,6 +163,8 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
     }
     flush_forwarded_caches(server, states, &table);
     server.cluster().install(table);
+    // Dormant workers must also learn when an outage began.
+    server.node().workers.iter().for_each(|worker| worker.mailbox.wake());
     super::sentinel::publish_events(server, states);
     for state in states.iter_mut() {
         for client in

@@ -184,7 +184,7 @@ impl Log {
         server.engine().journal.trim();
         self.publish(server);
         if server.durability().gate.reach(Watermark::Disk, Offset(mark)) {
-            wake_workers(server.node());
+            wake_waiting(server.node(), &server.durability().gate);
         }
         server.check_waits();
         Ok(())
@@ -264,4 +264,10 @@ pub(super) fn wake_workers(node: &Node) {
     for worker in node.workers.iter() {
         worker.mailbox.wake();
     }
+}
+
+/// Wakes the workers whose connections wait at the gate.
+pub fn wake_waiting(node: &Node, gate: &super::gate::CommitGate) {
+    let waiting = node.workers.iter().enumerate().filter(|(number, _)| gate.has_waiting(*number));
+    waiting.for_each(|(_, worker)| worker.mailbox.wake());
 }

@@ -189,13 +189,19 @@ impl Node {
         })
     }
 
-    /// Whether lagging replicas or undelivered messages have filled their shares.
+    /// Whether lagging replicas have filled their share.
     #[inline]
-    fn waits_for_receivers(&self) -> bool {
-        let Some(budget) = self.ledger.budget() else { return false };
+    fn waits_for_replicas(&self) -> bool {
+        if self.ledger.budget().is_none() {
+            return false;
+        }
         let lag = self.engine.journal.paced_bytes();
-        self.mail_bytes() > budget / MAIL_PART
-            || (lag > 0 && self.lag_room().is_some_and(|room| lag > room))
+        lag > 0 && self.lag_room().is_some_and(|room| lag > room)
+    }
+
+    /// Whether so many bytes of undelivered messages exceed their share.
+    pub(super) fn is_too_much_mail(&self, bytes: usize) -> bool {
+        self.ledger.budget().is_some_and(|budget| bytes > budget / MAIL_PART)
     }
 
     /// Where writes begin to wait for snapshots. The rest of the bound is for the snapshots' buffers, for the free memory that
@@ -219,7 +225,7 @@ impl Node {
         if self.engine.journal.budgeted_bytes() > 0
             || self.engine.keyspace.has_snapshot()
             || self.engine.restrictions.has(Restriction::Throttled)
-            || self.waits_for_receivers()
+            || self.waits_for_replicas()
             || self.budget.first_training.is_on()
             || self.waits_for_spilling()
         {
@@ -235,6 +241,7 @@ impl Node {
 
     /// The same for a thread that changes data and is no worker.
     pub fn must_wait_for_budget(&self) -> bool {
+        self.wake_recipients();
         self.watch_budget();
         self.is_throttled()
     }
@@ -276,7 +283,8 @@ impl Node {
         }
         let is_near_bound = self.is_near_bound(if was_throttled { RESUME_BYTES } else { 0 });
         if is_near_bound
-            || self.waits_for_receivers()
+            || self.waits_for_replicas()
+            || self.is_too_much_mail(self.mail_bytes())
             || self.budget.reclaiming.holds_writes()
             || self.budget.first_training.holds_writes(self)
             || self.waits_for_spilling()

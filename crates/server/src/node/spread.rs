@@ -48,6 +48,11 @@ impl Spread {
         loads.iter().map(|load| load.present).collect()
     }
 
+    /// Whether a worker has next to no load, and expects none.
+    pub(crate) fn is_unloaded(&self, worker: usize) -> bool {
+        self.loads.lock().get(worker).is_none_or(|load| load.present < 10)
+    }
+
     /// Announces the loads that workers will have after planned moves, so that other plans choose other workers.
     pub(crate) fn expect(&self, targets: impl Iterator<Item = (usize, usize)>) {
         let mut loads = self.loads.lock();

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use larder_base::limits;
 use larder_base::time::Millis;
 use larder_net::{Mailbox, Stream};
+use larder_store::expiry::Tick;
 use parking_lot::Mutex;
 use rustix::process::Pid;
 
@@ -48,6 +49,8 @@ pub enum WorkerMessage {
     Overrun(u64),
     /// A long request of this worker has ended.
     LongRequestEnded,
+    /// The worker takes this share of the slots over, and deletes what has been due in it since this tick.
+    Sweep(usize, Tick),
     /// There are new listening sockets.
     BoundListeners,
 }
@@ -102,6 +105,7 @@ impl WorkerMessage {
             Self::Accepted(..)
             | Self::Attended(_)
             | Self::Trunk(_)
+            | Self::Sweep(..)
             | Self::LongRequestEnded
             | Self::BoundListeners => None,
         }
@@ -119,7 +123,7 @@ impl WorkerMessage {
             | Self::Moved(token)
             | Self::Close(token)
             | Self::Overrun(token) => *token = new,
-            Self::Accepted(..) | Self::Attended(_) | Self::Trunk(_) | Self::BoundListeners => {}
+            Self::Accepted(..) | Self::Attended(_) | Self::Trunk(_) | Self::Sweep(..) | Self::LongRequestEnded | Self::BoundListeners => {}
         }
         self
     }
@@ -133,7 +137,8 @@ pub struct StandInState {
     pub lent: Lent,
 }
 
-/// One worker, as others see it.
+/// One worker, as others see it. It shares no cache line with its neighbours.
+#[repr(align(128))]
 pub struct WorkerHandle {
     /// The worker's state; the lock order in ARCHITECTURE.md says who may lock it when.
     pub state: Mutex<WorkerState>,

@@ -7,6 +7,7 @@ use larder_cluster::replication::Offset;
 use larder_cluster::roster::{Credentials, Ledger, Orders};
 use parking_lot::Mutex;
 
+use crate::durability::aof_log::wake_waiting;
 use crate::durability::gate::{CommitGate, Watermark};
 use crate::node::Node;
 
@@ -63,10 +64,4 @@ impl NoLoss {
             wake_waiting(node, gate);
         }
     }
-}
-
-/// Wakes the workers whose connections wait at the gate.
-fn wake_waiting(node: &Node, gate: &CommitGate) {
-    let waiting = node.workers.iter().enumerate().filter(|(number, _)| gate.has_waiting(*number));
-    waiting.for_each(|(_, worker)| worker.mailbox.wake());
 }

@@ -82,6 +82,16 @@ impl RecentRates {
         }
     }
 
+    /// Prepares for a time without beats. Returns false while the figures still show requests.
+    pub fn come_to_rest(&mut self) -> bool {
+        let is_quiet = |it: &Activity| (it.commands, it.received, it.sent) == (0, 0, 0);
+        let may_rest = self.samples.iter().all(is_quiet) && self.largest() == [0, 0];
+        if may_rest {
+            self.samples = Default::default();
+        }
+        may_rest
+    }
+
     /// Whether the last beat was one of every ten, which is about one a second.
     pub fn is_tenth_beat(&self) -> bool {
         self.beats.is_multiple_of(10)

@@ -172,6 +172,7 @@ impl Worker {
         // The load is judged by what the kernel tells of the worker's own thread.
         if self.long_scripts.is_empty() && self.placement.is_older_than(BEAT) {
             self.place_connections(state);
+            self.review_idling(state);
         }
     }
 

@@ -1,0 +1,58 @@
+//! What a worker does without work: whether it polls before it sleeps, and whether it needs its timer. A worker without
+//! connections is *dormant* and sleeps until it is woken, so an idle server costs the same on any number of cores.
+
+use super::Worker;
+use crate::node::client_slots::WorkerState;
+use crate::observe::collect::Scope;
+
+/// After so many vain attempts in a row, a worker sleeps without polling first.
+const VAIN_POLLS_MAX: u32 = 4;
+/// It then tries again once in so many turns.
+const POLL_AGAIN_EVERY: u32 = 32;
+
+/// How a worker waits.
+#[derive(Default)]
+pub(super) struct Idling {
+    /// The next wait has no timeout. After it, the worker ticks until it is found idle again.
+    pub is_dormant: bool,
+    /// The waits since polling last found work.
+    vain_polls: u32,
+}
+
+impl Idling {
+    /// Whether to poll before this sleep.
+    #[inline]
+    pub fn begin_polling(&mut self) -> bool {
+        self.vain_polls = self.vain_polls.wrapping_add(1);
+        self.vain_polls <= VAIN_POLLS_MAX || self.vain_polls.is_multiple_of(POLL_AGAIN_EVERY)
+    }
+
+    /// Polling has found work.
+    #[inline]
+    pub fn note_polling_paid(&mut self) {
+        self.vain_polls = 0;
+    }
+}
+
+impl Worker {
+    /// Decides after a beat whether the worker becomes dormant. The first worker never does.
+    pub(super) fn review_idling(&mut self, state: &mut WorkerState) {
+        if self.number == 0 {
+            // A thread that has posted a message without waking its recipient must not leave it there for ever.
+            return self.server.node.wake_all();
+        }
+        self.idling.is_dormant = state.with_tokens().next().is_none()
+            && self.trunks.is_empty()
+            && self.forwarder.is_idle()
+            && !self.sweeper.holds(self.number)
+            && self.server.spread.is_unloaded(self.number)
+            && state.recent_rates.come_to_rest();
+        if self.idling.is_dormant {
+            self.spare_out.clear();
+            self.batch.drop_spares();
+            self.charge_buffers();
+            self.server.spread.report(self.number, 0);
+            self.server.report(self.number, state, Scope::All);
+        }
+    }
+}
