@@ -356,6 +356,8 @@ pub struct ConnectionCounts {
     pub rejected: AtomicU64,
     /// The open ones that threads of their own serve, apart from replicas.
     pub handed_over: HandedOverList,
+    /// The open ones that are trunks of other nodes.
+    pub trunks: AtomicUsize,
     /// The open ones beyond `maxclients`.
     pub reserve: Arc<Reserve>,
     /// The number of the last client.

@@ -616,6 +616,7 @@ impl Worker {
         client.connection.deregister(&self.reactor);
         if let Some(Multiplexed::Trunk(trunk)) = &client.connection.multiplexed {
             self.trunks.close(trunk);
+            self.server.node.connected.trunks.fetch_sub(1, Ordering::AcqRel);
         }
         if let Some(waiter) = &client.session.waiting {
             self.timers.cancel(waiter, token);

@@ -1,6 +1,6 @@
 //! A trunk from another node, and its streams, as the connections of this node's clients use them.
 //!
-//! The trunk stays a client that runs no command, so `maxclients`, CLIENT KILL and changes of its user apply to it. Each stream
+//! The trunk stays a client that runs no command, so CLIENT KILL and changes of its user apply to it. Each stream
 //! is a further client on the same worker, which reads and writes memory instead of a socket. The state is behind a lock because
 //! the thread of a slow script holds one of these clients while another thread serves the rest.
 

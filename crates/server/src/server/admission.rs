@@ -21,6 +21,7 @@ use crate::client::trunk::{Multiplexed, TrunkStream};
 use crate::node::functions::FunctionRegistry;
 use crate::node::script_flags::declares_writes;
 use crate::server::Server;
+use crate::system::descriptors::TRUNKS_MAX;
 
 impl Server {
     /// Whether a pause or the throttle holds this request back. What would be refused anyway is refused at once.
@@ -114,10 +115,11 @@ impl Server {
         self.reports.note_abandoned();
     }
 
-    /// Whether fewer than `maxclients` connections are open, apart from those in the reserve.
+    /// Whether fewer than `maxclients` connections are open, apart from trunks and those in the reserve.
     pub fn has_room_for_client(&self) -> bool {
         let open = self.node.connected.open.load(Ordering::Acquire);
-        open.saturating_sub(self.node.connected.reserve.guests())
+        let trunks = self.node.connected.trunks.load(Ordering::Acquire).min(TRUNKS_MAX);
+        open.saturating_sub(self.node.connected.reserve.guests() + trunks)
             < self.maxclients.load(Ordering::Relaxed)
     }
 

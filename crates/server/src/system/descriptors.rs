@@ -2,6 +2,9 @@
 
 use larder_base::limits::RESERVED_CONNECTIONS;
 
+/// So many trunks from other nodes do not count against `maxclients`. Their number grows with the workers of those nodes.
+pub const TRUNKS_MAX: usize = 4096;
+
 /// Asks the system for descriptors for that many clients. Returns how many can be served.
 pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
     /// For listeners and files.
@@ -9,8 +12,8 @@ pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
     /// An event loop, its waker, and the spare one.
     const EACH: u64 = 3;
     /// Asked for, but not required: with these, a probe on the HTTP port is answered although `maxclients` is reached,
-    /// and a large storage tier has its segments open.
-    const SPARE: u64 = 256 + 1200;
+    /// a large storage tier has its segments open, and there is room for trunks in both directions.
+    const SPARE: u64 = 256 + 1200 + 2 * TRUNKS_MAX as u64;
     let own = SHARED + EACH * workers as u64 + RESERVED_CONNECTIONS as u64;
     let granted =
         larder_net::raise_descriptor_limit(u64::from(wanted) + own + SPARE).unwrap_or(1024);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
 use larder_forward::trunk::served::Readiness;
@@ -104,6 +105,7 @@ impl Worker {
         let trunk =
             Trunk::new(number, socket, &client.take_output(), Arc::clone(&self.trunks.agenda));
         client.connection.multiplexed = Some(Multiplexed::Trunk(Arc::clone(&trunk)));
+        self.server.node.connected.trunks.fetch_add(1, Ordering::AcqRel);
         let (token, interest) = (state.add_client(client), Interest::Read);
         let watched = self.reactor.register(&trunk.socket, Token(TOKENS + number), interest);
         self.trunks.by_number.insert(number, Served { trunk, token: Some(token), interest });

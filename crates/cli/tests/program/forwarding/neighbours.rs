@@ -104,6 +104,16 @@ fn forwarding_clients_take_no_connections_of_their_own() {
 }
 
 #[test]
+fn the_trunks_of_many_workers_leave_maxclients_to_clients() {
+    let cluster = Cluster::of_two(0, &["--workers", "16", "--spread-connections", "yes"]);
+    assert_eq!(cluster[1].ask("CONFIG SET maxclients 8"), "OK");
+    for count in 1..=32 {
+        cluster.connect(0).expect("INCR a", &count.to_string());
+    }
+    assert!(number(&cluster, 1, "connected_clients:") > 16);
+}
+
+#[test]
 fn a_script_whose_error_reads_like_a_refusal_runs_once() {
     let cluster = Cluster::of_two(0, &[]);
     let mut client = cluster.connect(0);
