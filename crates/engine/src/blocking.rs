@@ -15,6 +15,7 @@ use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_protocol::response::{self, Value};
 use larder_store::keyspace::Located;
+use larder_store::sharded::Sharded;
 use larder_store::{DbIndex, Interest};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -74,7 +75,7 @@ impl Waiter {
 /// All waiters by key.
 #[derive(Default)]
 pub struct Blocked {
-    queues: Mutex<BySlot<VecDeque<Arc<Waiter>>>>,
+    queues: Sharded<BySlot<VecDeque<Arc<Waiter>>>>,
     /// Keys that became ready while a script held what it takes to serve those who wait for them, and whether there are any.
     postponed: Mutex<Vec<Ready>>,
     has_postponed: AtomicBool,
@@ -83,29 +84,33 @@ pub struct Blocked {
 impl Blocked {
     /// How many keys somebody waits for.
     pub fn keys(&self) -> usize {
-        self.queues.lock().len()
+        self.queues.each().map(|queues| queues.len()).sum()
     }
 
     /// How many of them a consumer of a group waits for.
     pub fn keys_of_consumers(&self) -> usize {
-        let queues = self.queues.lock();
-        queues.values().filter(|queue| queue.iter().any(|waiter| waiter.group.is_some())).count()
+        let has_consumer = |queue: &&VecDeque<Arc<Waiter>>| queue.iter().any(|it| it.group.is_some());
+        self.queues.each().map(|queues| queues.values().filter(has_consumer).count()).sum()
     }
 
     /// Adds a waiter to the queues of its keys.
     pub fn add(&self, waiter: &Arc<Waiter>) {
-        let mut queues = self.queues.lock();
         for key in &waiter.keys {
             let name = by_slot::name(waiter.db, key);
+            let mut queues = self.queues.lock(by_slot::shard(&name));
             queues.entry(name).or_default().push_back(Arc::clone(waiter));
+        }
+        // Such a waiter is ended without the locks of its slots, so that may have happened between two of its keys.
+        if waiter.starts_over && waiter.ended.load(Ordering::Acquire) {
+            self.remove(waiter);
         }
     }
 
     /// Takes a waiter out of all its queues.
     pub fn remove(&self, waiter: &Arc<Waiter>) {
-        let mut queues = self.queues.lock();
         for key in &waiter.keys {
             let name = by_slot::name(waiter.db, key);
+            let mut queues = self.queues.lock(by_slot::shard(&name));
             if let Some(queue) = queues.get_mut(&name) {
                 // It is there once, and most often first.
                 if let Some(at) = queue.iter().position(|other| Arc::ptr_eq(other, waiter)) {
@@ -140,31 +145,38 @@ impl Blocked {
 
     /// Whether somebody waits for any key of the slot in which this one is.
     fn has_slot_of(&self, db: DbIndex, key: &[u8]) -> bool {
-        by_slot::has_slot_of(&self.queues.lock(), db, key)
+        by_slot::has_slot_of(&self.queues.lock(by_slot::shard(&by_slot::name(db, key))), db, key)
     }
 
     /// All keys of a database that somebody waits for, as if they had become ready.
     pub fn waited_for(&self, db: DbIndex) -> Vec<Ready> {
-        let queues = self.queues.lock();
-        let keys = queues.keys().filter(|(of, ..)| *of == db);
-        keys.map(|(db, _, key)| Ready { db: *db, key: key.to_vec() }).collect()
+        let mut ready = Vec::new();
+        for queues in self.queues.each() {
+            let keys = queues.keys().filter(|(of, ..)| *of == db);
+            ready.extend(keys.map(|(.., key)| Ready { db, key: key.to_vec() }));
+        }
+        ready
     }
 
     /// All who wait for keys of a database, once for each of those keys.
     pub fn waiters_in(&self, db: DbIndex) -> Vec<Arc<Waiter>> {
-        self.queues.lock().values().flatten().filter(|waiter| waiter.db == db).cloned().collect()
+        let mut waiters = Vec::new();
+        for queues in self.queues.each() {
+            waiters.extend(queues.values().flatten().filter(|waiter| waiter.db == db).cloned());
+        }
+        waiters
     }
 
     /// The client that has waited longest for a key.
     fn first(&self, db: DbIndex, key: &[u8]) -> Option<Arc<Waiter>> {
-        self.queues.lock().get(&by_slot::name(db, key))?.front().cloned()
+        let name = by_slot::name(db, key);
+        self.queues.lock(by_slot::shard(&name)).get(&name)?.front().cloned()
     }
 
     /// Those who wait for a key, first come first.
     fn waiters(&self, db: DbIndex, key: &[u8]) -> Vec<Arc<Waiter>> {
-        let queues = self.queues.lock();
-        queues
-            .get(&by_slot::name(db, key))
+        let name = by_slot::name(db, key);
+        self.queues.lock(by_slot::shard(&name)).get(&name)
             .map(|queue| queue.iter().cloned().collect())
             .unwrap_or_default()
     }

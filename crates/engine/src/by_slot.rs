@@ -17,6 +17,11 @@ pub fn name(db: DbIndex, key: &[u8]) -> Name {
     (db, Slot::of_key(key), Box::from(key))
 }
 
+/// Chooses the shard of a key. The keys of one slot are in one shard.
+pub fn shard((_, slot, _): &Name) -> u64 {
+    slot.get().into()
+}
+
 /// Whether a table names any key of the slot in which this one is.
 pub fn has_slot_of<T>(table: &BySlot<T>, db: DbIndex, key: &[u8]) -> bool {
     let slot = Slot::of_key(key);

@@ -27,8 +27,8 @@ pub mod watching;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
+use larder_store::sharded::{ReadMostly, Sharded};
 use larder_store::{Keyspace, Settings};
-use parking_lot::{Mutex, RwLock};
 
 use blocking::Blocked;
 use changed::Changed;
@@ -61,15 +61,17 @@ pub struct Engine {
     /// Deadlines that clients set in a replica.
     pub own_deadlines: OwnDeadlines,
     /// Watched keys.
-    pub watch: Mutex<WatchTable>,
+    pub watch: WatchTable,
     /// The keys that MIGRATE is sending. They are in `watch` as well.
-    pub migrating: Mutex<WatchTable>,
+    pub migrating: WatchTable,
     /// Keeps imports from overwriting what clients write.
     pub import_guards: ImportGuards,
     /// Clients that wait for keys.
     pub blocked: Blocked,
     /// Channels and patterns.
-    pub pubsub: RwLock<PubSub>,
+    pub pubsub: ReadMostly<PubSub>,
+    /// Held while a message is posted, by the hash of its channel, so that all subscribers get one order.
+    channel_order: Sharded<()>,
     /// Client-side caching.
     pub tracking: Tracking,
     /// Wanted keyspace notifications.
@@ -100,11 +102,12 @@ impl Engine {
             journal: Journal::default(),
             changed: Changed::default(),
             own_deadlines: OwnDeadlines::default(),
-            watch: Mutex::default(),
-            migrating: Mutex::default(),
+            watch: WatchTable::default(),
+            migrating: WatchTable::default(),
             import_guards: ImportGuards::default(),
             blocked: Blocked::default(),
-            pubsub: RwLock::default(),
+            pubsub: ReadMostly::default(),
+            channel_order: Sharded::default(),
             tracking: Tracking::default(),
             events: AtomicU32::new(0),
             restrictions: Restrictions::default(),

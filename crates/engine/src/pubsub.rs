@@ -1,11 +1,16 @@
 //! Channels, patterns and shard channels: who listens, and what is sent to them. Messages are encoded
 //! by the worker of each listener, for its protocol version.
+//!
+//! A message is posted once to each worker that has subscribers, under a lock for its channel. Mailboxes keep their order, so all
+//! subscribers of a channel receive its messages in the same order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use larder_base::glob;
 use larder_protocol::reply::Reply;
+use parking_lot::MutexGuard;
+use smallvec::SmallVec;
 
 use crate::Engine;
 
@@ -29,16 +34,24 @@ pub enum Space {
     Shard = 2,
 }
 
-/// The subscribers of each channel and pattern.
+/// The subscribers of each channel and pattern, sorted by worker.
 #[derive(Default)]
 pub struct PubSub {
     spaces: [HashMap<Vec<u8>, Vec<Listener>>; 3],
 }
 
 /// One subscriber of a name.
+#[derive(Clone, Copy)]
 struct Listener {
     address: Address,
     kind: Subscriber,
+}
+
+impl Listener {
+    fn join(self, listeners: &mut Vec<Listener>) {
+        let at = listeners.partition_point(|other| other.address.worker <= self.address.worker);
+        listeners.insert(at, self);
+    }
 }
 
 /// How a subscriber takes part in forwarding.
@@ -172,7 +185,7 @@ impl Broadcast {
     pub fn send(&mut self, engine: &Engine, to: Address) {
         let (bit, bits) = (1 << (to.worker % 64), self.reached.get_mut(to.worker / 64));
         let first = bits.as_ref().is_none_or(|bits| **bits & bit == 0);
-        if engine.host.tell(to, Arc::clone(&self.message), first)
+        if engine.host.tell(to.worker, &mut std::iter::once(to.token), &self.message, first)
             && let Some(bits) = bits
         {
             *bits |= bit;
@@ -190,7 +203,7 @@ impl PubSub {
     pub fn subscribe_as(&mut self, kind: Subscriber, space: Space, name: &[u8], who: Address) {
         let listener = Listener { address: who, kind };
         if let Some(names) = self.spaces.get_mut(space as usize) {
-            names.entry(name.to_vec()).or_default().push(listener);
+            listener.join(names.entry(name.to_vec()).or_default());
         }
     }
 
@@ -208,8 +221,11 @@ impl PubSub {
     /// A listener is elsewhere now.
     pub fn readdress(&mut self, space: Space, name: &[u8], old: Address, new: Address) {
         let names = self.spaces.get_mut(space as usize);
-        let listeners = names.and_then(|names| names.get_mut(name)).into_iter().flatten();
-        listeners.filter(|one| one.address == old).for_each(|one| one.address = new);
+        if let Some(listeners) = names.and_then(|names| names.get_mut(name))
+            && let Some(at) = listeners.iter().position(|one| one.address == old)
+        {
+            Listener { address: new, ..listeners.remove(at) }.join(listeners);
+        }
     }
 
     /// Takes out the direct subscribers of the shard channels that are `unwanted`. The others listen wherever the slot is.
@@ -251,23 +267,36 @@ impl Engine {
     /// many there were. The caller wakes the workers.
     pub fn publish(&self, channel: &[u8], payload: &[u8]) -> usize {
         let pubsub = self.pubsub.read();
-        let mut count = 0;
         let [channels, patterns, _] = &pubsub.spaces;
+        let (mut count, mut order) = (0, None);
         let mut send = |listeners: &[Listener], message: Message| {
-            let mut broadcast = Broadcast::new(message);
-            listeners.iter().for_each(|one| broadcast.send(self, one.address));
+            let message = Arc::new(message);
+            order.get_or_insert_with(|| self.lock_channel(channel));
+            self.post(listeners, &message);
             count += listeners.len();
         };
+        // Matching can take long, so it precedes the lock.
+        let matching = patterns.iter().filter(|(it, _)| *it == b"*" || glob::matches(it, channel));
+        let matching: SmallVec<[_; 4]> = matching.collect();
         if let Some(listeners) = channels.get(channel) {
             send(listeners, Message::Channel(channel.to_vec(), payload.to_vec()));
         }
-        for (pattern, listeners) in patterns {
-            if pattern == b"*" || glob::matches(pattern, channel) {
-                let message = Message::Pattern(pattern.clone(), channel.to_vec(), payload.to_vec());
-                send(listeners, message);
-            }
+        for (pattern, listeners) in matching {
+            send(listeners, Message::Pattern(pattern.clone(), channel.to_vec(), payload.to_vec()));
         }
         count
+    }
+
+    fn lock_channel(&self, channel: &[u8]) -> MutexGuard<'_, ()> {
+        self.channel_order.lock(self.keyspace.hasher().hash(channel))
+    }
+
+    fn post(&self, listeners: &[Listener], message: &Arc<Message>) {
+        for group in listeners.chunk_by(|a, b| a.address.worker == b.address.worker) {
+            let [first, ..] = group else { continue };
+            let tokens = &mut group.iter().map(|one| one.address.token);
+            self.host.tell(first.address.worker, tokens, message, true);
+        }
     }
 
     /// Sends a message to the listeners of a shard channel.
@@ -293,9 +322,10 @@ impl Engine {
         let pubsub = self.pubsub.read();
         let [_, _, shards] = &pubsub.spaces;
         let Some(listeners) = shards.get(channel) else { return 0 };
-        let mut broadcast = Broadcast::new(Message::Shard(channel.to_vec(), payload.to_vec()));
-        let hearing = listeners.iter().filter(|one| hears(one.kind));
-        hearing.for_each(|one| broadcast.send(self, one.address));
+        let message = Arc::new(Message::Shard(channel.to_vec(), payload.to_vec()));
+        let hearing: SmallVec<[_; 8]> = listeners.iter().copied().filter(|it| hears(it.kind)).collect();
+        let _order = self.lock_channel(channel);
+        self.post(&hearing, &message);
         listeners.len()
     }
 }

@@ -24,7 +24,7 @@ use crate::request::{Request, owned};
 struct Listener(Mutex<Vec<String>>);
 
 impl Host for Listener {
-    fn tell(&self, to: Address, message: Arc<Message>, _: bool) -> bool {
+    fn tell(&self, worker: usize, tokens: crate::host::Tokens<'_>, message: &Arc<Message>, _: bool) -> bool {
         let mut out = Vec::new();
         message.encode(&mut Reply::new(&mut out, Version::Resp3));
         let text = String::from_utf8(out).unwrap().replace("\r\n", " ");
@@ -140,7 +140,7 @@ fn those_who_wait_watch_or_listen_are_told() {
     assert_eq!(stage.heard(), ["7: *2 $4 list $1 a "]);
 
     let flag = Arc::new(AtomicBool::new(false));
-    stage.engine.watch.lock().insert(by_slot::name(DB, b"list"), vec![Arc::clone(&flag)]);
+    stage.engine.watch.add(DB, b"list", &flag);
     let at = stage.engine.keyspace.locate(b"list");
     let mut view = stage.engine.keyspace.view(&stage.engine.settings, DB, &[at], stage.now);
     view.set_interest(b"list", Interest::WATCHED, true);

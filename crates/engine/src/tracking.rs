@@ -1,10 +1,14 @@
 //! Client-side caching: who caches which keys, and who is told when they change. It knows no command.
+//!
+//! The keys are sharded by their hash. A shard reserves its part of the limits a little ahead, so that a read seldom writes a
+//! counter that all workers share.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use larder_store::sharded::{ReadMostly, SHARDS, Sharded};
+use parking_lot::Mutex;
 
 use crate::Engine;
 use crate::pubsub::{Address, Broadcast, Message};
@@ -96,9 +100,10 @@ impl Reader {
 
     /// Tells it of what this connection (0 = none) changed, unless it is over or does not want to know.
     fn tell(&self, engine: &Engine, by: u64, news: &mut Broadcast) {
-        let Way { to, but_by } = *self.way.lock();
-        if !self.has_ended() && but_by != Some(by) {
-            news.send(engine, to);
+        // The lock is held while sending, so that the message cannot go to an address that the connection has left.
+        let way = self.way.lock();
+        if !self.has_ended() && way.but_by != Some(by) {
+            news.send(engine, way.to);
         }
     }
 }
@@ -150,12 +155,38 @@ type Readers = Vec<Arc<Reader>>;
 #[derive(Default)]
 struct Cached {
     readers: HashMap<Arc<[u8]>, Readers>,
-    /// Oldest first; one that nobody else holds is not in the map any more.
-    order: VecDeque<Arc<[u8]>>,
+    /// Oldest first, each with the time when it was added. One that nobody else holds is not in the map any more.
+    order: VecDeque<(u64, Arc<[u8]>)>,
     /// Pairs of key and connection.
     items: usize,
     /// Bytes of the names in `order`, and of the lists of readers.
     bytes: usize,
+    /// What this shard has reserved of the two limits.
+    reserved_keys: usize,
+    reserved_bytes: usize,
+}
+
+/// A limit on a sum over all shards.
+#[derive(Default)]
+struct Limit {
+    /// 0 is no limit.
+    max: AtomicUsize,
+    /// At least the sum, and less than 1 % above it.
+    reserved: AtomicUsize,
+}
+
+impl Limit {
+    /// Adjusts what a shard has reserved to what it uses.
+    fn reserve(&self, own: &mut usize, used: usize) {
+        if !(used..=used + used / 128).contains(own) {
+            let old = std::mem::replace(own, used + used / 256);
+            self.reserved.fetch_add(own.wrapping_sub(old), Ordering::Relaxed);
+        }
+    }
+
+    fn is_exceeded(&self) -> bool {
+        (1..self.reserved.load(Ordering::Relaxed)).contains(&self.max.load(Ordering::Relaxed))
+    }
 }
 
 /// What a name takes with its two counts.
@@ -169,7 +200,7 @@ fn list_bytes(readers: &Readers) -> usize {
 
 impl Cached {
     const MAP_ENTRY_BYTES: usize = size_of::<(Arc<[u8]>, Readers)>() * 8 / 7 + 2;
-    const ORDER_ENTRY_BYTES: usize = size_of::<Arc<[u8]>>();
+    const ORDER_ENTRY_BYTES: usize = size_of::<(u64, Arc<[u8]>)>();
 
     fn memory(&self) -> usize {
         self.bytes
@@ -186,20 +217,20 @@ impl Cached {
 
     /// Drops the names of keys that have changed.
     fn compact(&mut self) {
-        self.order.retain(|key| {
+        self.order.retain(|(_, key)| {
             let is_cached = Arc::strong_count(key) > 1;
             self.bytes -= if is_cached { 0 } else { name_bytes(key) };
             is_cached
         });
     }
 
-    fn add(&mut self, reader: &Arc<Reader>, key: &[u8]) {
+    fn add(&mut self, reader: &Arc<Reader>, key: &[u8], now: impl FnOnce() -> u64) {
         if !self.readers.contains_key(key) {
             let key: Arc<[u8]> = Arc::from(key);
             self.bytes += name_bytes(&key);
-            self.order.push_back(Arc::clone(&key));
+            self.order.push_back((now(), Arc::clone(&key)));
             self.readers.insert(key, Vec::new());
-            if self.order.len() > 2 * self.readers.len() + 64 {
+            if self.order.len() > 2 * self.readers.len() + 4 {
                 self.compact();
             }
         }
@@ -227,32 +258,37 @@ impl Cached {
         Some(readers)
     }
 
+    /// When the oldest key was added.
+    fn oldest(&mut self) -> Option<u64> {
+        loop {
+            let (added, key) = self.order.front()?;
+            if Arc::strong_count(key) > 1 {
+                return Some(*added);
+            }
+            self.bytes -= name_bytes(key);
+            self.order.pop_front();
+        }
+    }
+
     /// Forgets the key that is known longest.
     fn remove_oldest(&mut self) -> Option<(Arc<[u8]>, Readers)> {
-        loop {
-            let key = self.order.pop_front()?;
-            self.bytes -= name_bytes(&key);
-            if Arc::strong_count(&key) > 1
-                && let Some(readers) = self.remove(&key)
-            {
-                return Some((key, readers));
-            }
-        }
+        self.oldest()?;
+        let (_, key) = self.order.pop_front()?;
+        self.bytes -= name_bytes(&key);
+        self.remove(&key).map(|readers| (key, readers))
     }
 }
 
 /// All trackers and the keys that they cache.
 #[derive(Default)]
 pub struct Tracking {
-    keys: Mutex<Cached>,
-    /// Keys remembered at most; 0 = no limit.
-    limit: AtomicUsize,
-    /// Bytes that they may take; 0 = no limit.
-    bytes_max: AtomicUsize,
+    keys: Sharded<Cached>,
+    key_limit: Limit,
+    byte_limit: Limit,
     /// Those that are told of what they read.
-    readers: Mutex<Vec<Arc<Tracker>>>,
+    readers: ReadMostly<Vec<Arc<Tracker>>>,
     /// Those with prefixes, apart: every change looks at each of them.
-    broadcasters: Mutex<Vec<Arc<Tracker>>>,
+    broadcasters: ReadMostly<Vec<Arc<Tracker>>>,
     count: AtomicUsize,
     broadcasts: AtomicUsize,
     redirects: AtomicUsize,
@@ -275,14 +311,10 @@ impl Tracking {
     /// How much there is to remember.
     pub fn figures(&self) -> Figures {
         let prefixes = |tracker: &Arc<Tracker>| tracker.prefixes.all().len();
-        let prefixes = self.broadcasters.lock().iter().map(prefixes).sum();
-        let keys = self.keys.lock();
-        Figures {
-            trackers: self.count.load(Ordering::Relaxed),
-            keys: keys.readers.len(),
-            items: keys.items,
-            prefixes,
-        }
+        let prefixes = self.broadcasters.read().iter().map(prefixes).sum();
+        let sizes = self.keys.each().map(|keys| (keys.readers.len(), keys.items));
+        let (keys, items) = sizes.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        Figures { trackers: self.count.load(Ordering::Relaxed), keys, items, prefixes }
     }
 
     /// Adds a tracker.
@@ -294,10 +326,10 @@ impl Tracking {
         if tracker.redirect.is_some() {
             self.redirects.fetch_add(1, Ordering::AcqRel);
         }
-        self.list_of(&tracker).lock().push(tracker);
+        self.list_of(&tracker).write().push(tracker);
     }
 
-    fn list_of(&self, tracker: &Tracker) -> &Mutex<Vec<Arc<Tracker>>> {
+    fn list_of(&self, tracker: &Tracker) -> &ReadMostly<Vec<Arc<Tracker>>> {
         match tracker.mode {
             Mode::Broadcast => &self.broadcasters,
             Mode::Read | Mode::OptIn | Mode::OptOut => &self.readers,
@@ -320,67 +352,93 @@ impl Tracking {
         if tracker.redirect.is_some() {
             self.redirects.fetch_sub(1, Ordering::AcqRel);
         }
-        self.list_of(tracker).lock().retain(|other| !Arc::ptr_eq(other, tracker));
-        // Locked first: whoever begins now remembers nothing before it is known whether he is the only one.
-        let mut keys = self.keys.lock();
-        if self.is_idle() {
-            *keys = Cached::default();
-        }
+        self.list_of(tracker).write().retain(|other| !Arc::ptr_eq(other, tracker));
+        // Checked under each lock, because another tracker may begin and remember keys meanwhile.
+        self.keys.each().take_while(|_| self.is_idle()).for_each(|mut keys| self.clear(&mut keys));
+    }
+
+    fn clear(&self, keys: &mut Cached) {
+        self.key_limit.reserve(&mut keys.reserved_keys, 0);
+        self.byte_limit.reserve(&mut keys.reserved_bytes, 0);
+        *keys = Cached::default();
+    }
+
+    /// Changes the shard of this hash, and keeps its reservations up to date.
+    fn change<R>(&self, hash: u64, change: impl FnOnce(&mut Cached) -> R) -> R {
+        let keys = &mut *self.keys.lock(hash);
+        let (result, bytes) = (change(keys), keys.memory_after_growth());
+        self.key_limit.reserve(&mut keys.reserved_keys, keys.readers.len());
+        self.byte_limit.reserve(&mut keys.reserved_bytes, bytes);
+        result
     }
 
     /// Changes how many keys are remembered at most; 0 = no limit.
     pub fn configure(&self, limit: usize) {
-        self.limit.store(limit, Ordering::Relaxed);
+        self.key_limit.max.store(limit, Ordering::Relaxed);
     }
 
     /// Bounds the memory of the remembered keys.
     pub fn limit_memory(&self, bytes: usize) {
-        self.bytes_max.store(bytes, Ordering::Relaxed);
+        self.byte_limit.max.store(bytes, Ordering::Relaxed);
     }
 
     /// The bytes that the remembered keys take.
     pub fn memory(&self) -> usize {
-        if self.is_idle() { 0 } else { self.keys.lock().memory() }
+        if self.is_idle() { 0 } else { self.keys.each().map(|keys| keys.memory()).sum() }
     }
 
     /// A tracker read a key. Called under the key's slot lock. Above the limit the keys that are known
     /// longest are forgotten: those who cache them are told so, as if they had changed.
     pub fn remember(&self, engine: &Engine, tracker: &Arc<Tracker>, key: &[u8]) {
-        let mut keys = self.keys.lock();
-        keys.add(&tracker.reader, key);
+        let hash = engine.keyspace.hasher().hash(key);
+        self.change(hash, |keys| keys.add(&tracker.reader, key, || engine.host.nanos()));
         // A limit that was lowered is reached step by step.
-        self.trim(engine, keys, 4);
+        self.trim(engine, hash, 4);
     }
 
-    /// Forgets what a lowered limit leaves no room for, whether or not anybody reads; so many keys at most at one go.
+    /// Forgets some of the keys that a lowered limit leaves no room for, whether or not anybody reads.
     pub fn keep_limit(&self, engine: &Engine) {
-        const AT_ONCE: usize = 1000;
+        const PER_SHARD: usize = 16;
         if self.is_idle() {
             return;
         }
-        let mut keys = self.keys.lock();
-        if keys.readers.capacity() > 8 * keys.readers.len() + AT_ONCE {
-            keys.compact();
-            keys.readers.shrink_to_fit();
-            keys.order.shrink_to_fit();
+        for shard in 0..SHARDS {
+            self.change(shard, |keys| {
+                if keys.readers.capacity() > 8 * keys.readers.len() + PER_SHARD {
+                    keys.compact();
+                    keys.readers.shrink_to_fit();
+                    keys.order.shrink_to_fit();
+                }
+            });
+            self.trim(engine, shard, PER_SHARD);
         }
-        self.trim(engine, keys, AT_ONCE);
     }
 
-    fn trim(&self, engine: &Engine, mut keys: MutexGuard<'_, Cached>, at_once: usize) {
-        let exceeds = |figure: usize, limit: &AtomicUsize| {
-            (1..figure).contains(&limit.load(Ordering::Relaxed))
-        };
+    /// Forgets up to `at_once` old keys while a limit is exceeded.
+    fn trim(&self, engine: &Engine, hash: u64, at_once: usize) {
         for _ in 0..at_once {
-            if !exceeds(keys.readers.len(), &self.limit)
-                && !exceeds(keys.memory_after_growth(), &self.bytes_max)
-            {
+            if !self.key_limit.is_exceeded() && !self.byte_limit.is_exceeded() {
                 break;
             }
-            let Some((key, readers)) = keys.remove_oldest() else { break };
-            let mut news = Broadcast::new(Message::Invalidate(Some(vec![Box::from(&*key)])));
-            readers.iter().for_each(|reader| reader.tell(engine, 0, &mut news));
+            let Some(shard) = self.shard_to_trim(hash) else { break };
+            // Sent under the lock: a writer that no longer finds the key relies on the invalidation having been posted.
+            self.change(shard, |keys| {
+                let Some((key, readers)) = keys.remove_oldest() else { return };
+                let mut news = Broadcast::new(Message::Invalidate(Some(vec![Box::from(&*key)])));
+                readers.iter().for_each(|reader| reader.tell(engine, 0, &mut news));
+            });
         }
+    }
+
+    /// The shard of this hash if it has enough keys for its oldest to be old, or else the shard with the oldest key of all.
+    fn shard_to_trim(&self, hash: u64) -> Option<u64> {
+        const SAMPLE_MIN: u64 = 8;
+        let mean = self.key_limit.reserved.load(Ordering::Relaxed) as u64 / SHARDS;
+        if self.keys.lock(hash).readers.len() as u64 > SAMPLE_MIN.max(mean / 2) {
+            return Some(hash);
+        }
+        let ages = (0..SHARDS).filter_map(|shard| Some((self.change(shard, Cached::oldest)?, shard)));
+        ages.min().map(|(_, shard)| shard)
     }
 
     /// Tells of changed keys. `by`: the number of the connection that changed them, 0 = none. Which of them `expired` is
@@ -393,17 +451,18 @@ impl Tracking {
         by: u64,
     ) {
         for key in changed {
-            let Some(readers) = self.keys.lock().remove(key) else { continue };
+            let hash = engine.keyspace.hasher().hash(key);
+            let Some(readers) = self.change(hash, |keys| keys.remove(key)) else { continue };
             let mut news = Broadcast::new(Message::Invalidate(Some(vec![key.clone()])));
             readers.iter().for_each(|reader| reader.tell(engine, by, &mut news));
         }
         if !self.broadcasts() {
             return;
         }
-        for tracker in self.broadcasters.lock().iter() {
+        for tracker in self.broadcasters.read().iter() {
             // A message for each prefix.
             let mut found: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
-            let ignores = tracker.reader.ignores(by);
+            let ignores = tracker.id == by && tracker.reader.ignores(by);
             for key in changed.iter().filter(|key| !ignores || expired.contains(*key)) {
                 for prefix in tracker.prefixes.find(key) {
                     found.entry(prefix).or_default().push(key.clone());
@@ -418,10 +477,10 @@ impl Tracking {
 
     /// Everything is gone: all trackers are told so.
     pub fn flushed(&self, engine: &Engine) {
-        *self.keys.lock() = Cached::default();
+        self.keys.each().for_each(|mut keys| self.clear(&mut keys));
         let mut news = Broadcast::new(Message::Invalidate(None));
         for list in [&self.readers, &self.broadcasters] {
-            list.lock().iter().for_each(|tracker| tracker.reader.tell(engine, 0, &mut news));
+            list.read().iter().for_each(|tracker| tracker.reader.tell(engine, 0, &mut news));
         }
     }
 
@@ -437,7 +496,7 @@ impl Tracking {
             return;
         }
         for list in [&self.readers, &self.broadcasters] {
-            for tracker in list.lock().iter().filter(|tracker| tracker.redirect == Some(id)) {
+            for tracker in list.read().iter().filter(|tracker| tracker.redirect == Some(id)) {
                 tracker.reader.way.lock().to = to;
             }
         }
@@ -449,7 +508,7 @@ impl Tracking {
             return;
         }
         for list in [&self.readers, &self.broadcasters] {
-            let list = list.lock();
+            let list = list.read();
             let to_it = |tracker: &&Arc<Tracker>| tracker.redirect.is_some_and(|to| to == id);
             for tracker in list.iter().filter(to_it) {
                 if !tracker.broken.swap(true, Ordering::AcqRel) {
@@ -488,13 +547,13 @@ mod tests {
         let (one, two) = (reader(1), reader(2));
         let mut cached = Cached::default();
         for key in [b"a", b"b", b"c"] {
-            cached.add(&one, key);
-            cached.add(&one, key);
-            cached.add(&two, key);
+            cached.add(&one, key, || 0);
+            cached.add(&one, key, || 0);
+            cached.add(&two, key, || 0);
         }
         assert_eq!((cached.readers.len(), cached.items), (3, 6));
         assert!(cached.remove(b"a").is_some() && cached.remove(b"a").is_none());
-        cached.add(&two, b"a");
+        cached.add(&two, b"a", || 0);
         assert_eq!(cached.items, 5);
         let oldest = || cached.remove_oldest().map(|(key, readers)| (key.to_vec(), readers.len()));
         let order: Vec<_> = std::iter::from_fn(oldest).collect();
@@ -507,7 +566,7 @@ mod tests {
         let mut cached = Cached::default();
         for id in 0..1000 {
             let reader = reader(id);
-            cached.add(&reader, b"key");
+            cached.add(&reader, b"key", || 0);
             reader.ended.store(true, Ordering::Release);
         }
         assert!(cached.items < 10, "{}", cached.items);
@@ -520,7 +579,7 @@ mod tests {
         let readers: Vec<_> = (0..MANY as u64).map(reader).collect();
         let (mut cached, begun) = (Cached::default(), Instant::now());
         for reader in readers.iter().rev().chain(&readers) {
-            cached.add(reader, b"key");
+            cached.add(reader, b"key", || 0);
         }
         assert_eq!(cached.items, MANY);
         let is_timed = larder_testing::checks_timing();
@@ -531,7 +590,7 @@ mod tests {
     fn the_order_does_not_outgrow_the_keys() {
         let (reader, mut cached) = (reader(1), Cached::default());
         for round in 0..10_000u32 {
-            cached.add(&reader, &round.to_le_bytes());
+            cached.add(&reader, &round.to_le_bytes(), || 0);
             cached.remove(&round.to_le_bytes());
         }
         assert!(cached.order.len() <= 66, "{}", cached.order.len());
@@ -554,7 +613,7 @@ mod tests {
         };
         let (last, new) = (tracker(1), tracker(2));
         tracking.begin(Arc::clone(&last));
-        let mut keys = tracking.keys.lock();
+        let mut keys = tracking.keys.lock(0);
         std::thread::scope(|scope| {
             scope.spawn(|| tracking.end(&last));
             while !tracking.is_idle() {
@@ -563,7 +622,7 @@ mod tests {
             // By now it mostly waits for the keys. If it does not, this shows nothing, and is right nevertheless.
             std::thread::sleep(std::time::Duration::from_millis(20));
             tracking.begin(Arc::clone(&new));
-            keys.add(&new.reader, b"key");
+            keys.add(&new.reader, b"key", || 0);
             drop(keys);
         });
         assert_eq!(tracking.figures().keys, 1);

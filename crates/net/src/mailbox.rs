@@ -24,8 +24,13 @@ impl<T> Mailbox<T> {
     /// Puts a letter in without waking the owner: may be called under a slot lock, since it makes no
     /// system call.
     pub fn push(&self, letter: T) {
+        self.extend(std::iter::once(letter));
+    }
+
+    /// Puts several letters in at once.
+    pub fn extend(&self, more: impl Iterator<Item = T>) {
         let mut letters = self.letters.lock();
-        letters.push(letter);
+        letters.extend(more);
         self.count.store(letters.len(), Ordering::Release);
     }
 

@@ -33,7 +33,7 @@ use larder_base::hash::KeyHasher;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_engine::Engine;
-use larder_engine::host::Host;
+use larder_engine::host::{Host, Tokens};
 use larder_engine::registry::Registry;
 use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
@@ -55,7 +55,7 @@ use self::worker_messages::{ServedReply, WorkerHandle, WorkerMessage};
 use crate::blocking::Waiter;
 use crate::client::reserve::Reserve;
 use crate::config::{Config, Offload};
-use crate::pubsub::{Address, Message};
+use crate::pubsub::Message;
 use crate::scheduler::Scheduler;
 use crate::system::clock::{Ticks, now};
 use crate::system::oom_score::OomScore;
@@ -379,9 +379,9 @@ struct Surroundings {
 }
 
 impl Host for Surroundings {
-    fn tell(&self, to: Address, message: Arc<Message>, first: bool) -> bool {
-        waking::note_recipient(to.worker);
-        self.workers.get(to.worker).is_some_and(|worker| worker.tell(to.token, message, first))
+    fn tell(&self, worker: usize, tokens: Tokens<'_>, message: &Arc<Message>, first: bool) -> bool {
+        waking::note_recipient(worker);
+        self.workers.get(worker).is_some_and(|worker| worker.tell(tokens, message, first))
     }
 
     fn answer(&self, waiter: &Arc<Waiter>, reply: Vec<u8>) {

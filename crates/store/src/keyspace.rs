@@ -17,7 +17,7 @@ use larder_base::rng::Rng;
 use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use larder_base::{AtomicSlotSet, SlotSet};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use self::subscribers::{BulkChange, Subscriber};
 use crate::eviction::bits::Moment;
@@ -27,6 +27,7 @@ use crate::expiry::{Calendar, Tick};
 use crate::lock::{Brief, BriefGuard};
 use crate::per_thread::PerThread;
 use crate::record::RecordRef;
+use crate::sharded::ReadMostly;
 use crate::snapshot::{Aside, Lanes, Snapshots};
 use crate::table::Table;
 use crate::trash::Trash;
@@ -146,7 +147,7 @@ pub struct Keyspace {
     visible: usize,
     /// The [`Interest`] in all slots.
     interest: AtomicU8,
-    pub(crate) subscribers: RwLock<Vec<Arc<dyn Subscriber>>>,
+    pub(crate) subscribers: ReadMostly<Vec<Arc<dyn Subscriber>>>,
     /// Copies of the data are told what goes of itself.
     journaled: AtomicBool,
     /// Nothing expires by itself: see [`Keyspace::suspend_expiry`].
@@ -179,7 +180,7 @@ impl Keyspace {
             databases: (0..=u8::MAX).take(visible + 1).map(|_| Database::default()).collect(),
             visible,
             interest: AtomicU8::new(0),
-            subscribers: RwLock::default(),
+            subscribers: ReadMostly::default(),
             journaled: AtomicBool::new(false),
             passive: AtomicBool::new(false),
             expiry_guard: OnceLock::new(),

@@ -15,6 +15,7 @@ mod note;
 pub mod per_thread;
 pub mod record;
 pub mod settings;
+pub mod sharded;
 pub mod snapshot;
 pub mod table;
 pub mod trash;

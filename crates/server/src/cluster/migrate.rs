@@ -24,7 +24,6 @@ use super::host::ClusterHost;
 use super::in_flight::Claim;
 use super::peer::{Auth, Peer, PeerError};
 use super::slots;
-use crate::by_slot;
 use crate::execution::{Caller, Execution, Origin};
 use crate::request::Request;
 use crate::system::clock::now;
@@ -356,20 +355,13 @@ fn watch<'w>(engine: &Engine, db: DbIndex, key: &'w [u8]) -> Moving<'w> {
     view.set_expiry_mode(ExpiryMode::Hide);
     view.set_interest(key, Interest::WATCHED, true);
     for table in [&engine.watch, &engine.migrating] {
-        table.lock().entry(by_slot::name(db, key)).or_default().push(Arc::clone(&changed));
+        table.add(db, key, &changed);
     }
     Moving { key, changed }
 }
 
 fn forget(engine: &Engine, db: DbIndex, one: &Moving<'_>) {
-    let name = by_slot::name(db, one.key);
     for table in [&engine.watch, &engine.migrating] {
-        let mut table = table.lock();
-        if let Some(flags) = table.get_mut(&name) {
-            flags.retain(|other| !Arc::ptr_eq(other, &one.changed));
-            if flags.is_empty() {
-                table.remove(&name);
-            }
-        }
+        table.remove(db, one.key, &one.changed);
     }
 }

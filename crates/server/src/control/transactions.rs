@@ -14,7 +14,6 @@ use larder_protocol::reply::Reply;
 use larder_script::Extent;
 use larder_store::{ExpiryMode, Interest, View};
 
-use crate::by_slot;
 use crate::client::queued::Queued;
 use crate::client::session::{Multi, Session};
 use crate::control::nested::{self, Locked, Part, run_alone};
@@ -163,14 +162,7 @@ fn watch(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         view.set_expiry_mode(ExpiryMode::Hide);
         let there = view.contains(key);
         view.set_interest(key, Interest::WATCHED, true);
-        server
-            .node
-            .engine
-            .watch
-            .lock()
-            .entry(by_slot::name(db, key))
-            .or_default()
-            .push(Arc::clone(&flag));
+        server.node.engine.watch.add(db, key, &flag);
         drop(view);
         call.session.watches.keys.insert(name, there);
         call.session.watches.bytes += key.len();

@@ -295,7 +295,7 @@ fn an_exchange_of_databases_lets_no_watched_key_go_unheard() {
     view.set_string(b"k", b"v", larder_store::Deadline::At(Millis(1)));
     drop(view);
     // In the other database it is watched: that it is due is found out only after the exchange.
-    server.node.engine.watch.lock().insert(crate::by_slot::name(DbIndex(1), b"k"), Vec::new());
+    server.node.engine.watch.add(DbIndex(1), b"k", &std::sync::Arc::default());
     crate::durability::databases::swap(
         &server.node.engine,
         DbIndex(0),

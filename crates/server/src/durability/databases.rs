@@ -75,8 +75,7 @@ pub fn give_up(node: &Node, beside: &Keyspace) {
 
 /// Keys of any database changed, and nobody says which: caches forget everything, and what is watched counts as changed.
 pub fn tell_some_changed(engine: &Engine) {
-    let watched: Vec<_> = engine.watch.lock().keys().cloned().collect();
-    for (db, _, key) in watched {
+    for (db, _, key) in engine.watch.names() {
         engine.touch_watchers(db, &key);
     }
     tell_flushed(engine);
@@ -120,11 +119,7 @@ fn forget_modified(engine: &Engine, view: &mut View<'_>) {
 /// what was watched, but none where it only came. `known_as` is the number by which copies of the data know the database
 /// as yet.
 fn touch_watchers(engine: &Engine, db: DbIndex, known_as: DbIndex, now: Millis) {
-    let watched: Vec<Box<[u8]>> = {
-        let watch = engine.watch.lock();
-        watch.keys().filter(|(at, ..)| *at == db).map(|(.., key)| key.clone()).collect()
-    };
-    for key in watched {
+    for (.., key) in engine.watch.names().into_iter().filter(|(at, ..)| *at == db) {
         let mut view = engine.keyspace.view_all(&engine.settings, db, now);
         let there = view.contains(&key);
         view.events.gone.iter_mut().for_each(|gone| gone.db = known_as);

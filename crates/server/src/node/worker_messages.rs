@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use larder_base::limits;
 use larder_base::time::Millis;
+use larder_engine::host::Tokens;
 use larder_net::{Mailbox, Stream};
 use larder_store::expiry::Tick;
 use parking_lot::Mutex;
@@ -196,21 +197,23 @@ impl WorkerHandle {
         self.mailbox.push(mail);
     }
 
-    /// Puts in what one of its connections is to hear. A worker that is busy for long must not let what others tell its clients grow
+    /// Puts in what some of its connections are to hear. A worker that is busy for long must not let what others tell its clients grow
     /// without end: a client for which there is no room is closed, rather than served with a gap. Only the `first` message with a
     /// message can find none: the others bring nothing new. False if it did.
-    pub fn tell(&self, token: u64, message: Arc<Message>, first: bool) -> bool {
-        let held = held_for(&message, first);
+    pub fn tell(&self, tokens: Tokens<'_>, message: &Arc<Message>, mut first: bool) -> bool {
+        let Some(others) = tokens.len().checked_sub(1) else { return true };
+        let held = held_for(message, first) + others * held_for(message, false);
         let waiting = self.held.fetch_add(held, Ordering::Relaxed);
         if first && waiting.saturating_add(held) > limits::WORKER_MESSAGES_BYTES_MAX {
             self.held.fetch_sub(held, Ordering::Relaxed);
-            if self.overrun.lock().insert(token) {
-                self.mailbox.push(WorkerMessage::Overrun(token));
-            }
+            let mut overrun = self.overrun.lock();
+            self.mailbox.extend(tokens.filter(|it| overrun.insert(*it)).map(WorkerMessage::Overrun));
             return false;
         }
-        self.messages.fetch_add(work_for(&message), Ordering::Relaxed);
-        self.mailbox.push(WorkerMessage::Deliver(token, message, first));
+        self.messages.fetch_add(tokens.len() * work_for(message), Ordering::Relaxed);
+        self.mailbox.extend(tokens.map(|token| {
+            WorkerMessage::Deliver(token, Arc::clone(message), std::mem::take(&mut first))
+        }));
         true
     }
 
@@ -285,7 +288,7 @@ mod tests {
         let message = || Arc::new(Message::Raw(vec![0; SIZE]));
         let room = limits::WORKER_MESSAGES_BYTES_MAX / SIZE;
         for _ in 0..3 * room {
-            handle.tell(7, message(), true);
+            handle.tell(&mut [7].into_iter(), &message(), true);
         }
         assert!(handle.has_much_to_tell());
         let mut inbox = Vec::new();
@@ -302,7 +305,7 @@ mod tests {
         }
         handle.forget_overrun(7);
         assert!(!handle.has_much_to_tell());
-        assert!(handle.tell(7, message(), true));
+        assert!(handle.tell(&mut [7].into_iter(), &message(), true));
     }
 
     #[test]

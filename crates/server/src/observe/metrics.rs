@@ -156,7 +156,7 @@ pub const CLIENTS: &[Metric] = &[
         |s| of(s.clients.with_timeout),
     ),
     Metric::gauge("total_watched_keys", Number, "Keys that are watched.", |s| {
-        of(s.server.node.engine.watch.lock().len())
+        of(s.server.node.engine.watch.count())
     }),
     Metric::gauge("total_blocking_keys", Number, "Keys that connections wait for.", |s| {
         of(s.server.node.engine.blocked.keys())

@@ -7,7 +7,6 @@ use larder_base::limits::ERROR_ECHO_BYTES_MAX;
 use larder_engine::Engine;
 
 use super::Server;
-use crate::by_slot;
 use crate::client::connection::Client;
 use crate::client::session::{Life, Session, Standing};
 use crate::node::Node;
@@ -135,15 +134,8 @@ pub(crate) fn forget(node: &Node, at: Address, session: &mut Session) {
 /// Forgets a client's watched keys.
 pub fn forget_watches(engine: &Engine, session: &mut Session) {
     let Some(flag) = session.watches.changed.take() else { return };
-    let mut watch = engine.watch.lock();
     (session.watches.bytes, session.watches.is_remote) = (0, false);
     for (db, key) in std::mem::take(&mut session.watches.keys).into_keys() {
-        let name = by_slot::name(db, &key);
-        if let Some(flags) = watch.get_mut(&name) {
-            flags.retain(|other| !Arc::ptr_eq(other, &flag));
-            if flags.is_empty() {
-                watch.remove(&name);
-            }
-        }
+        engine.watch.remove(db, &key, &flag);
     }
 }

@@ -160,7 +160,9 @@ impl Worker {
         self.relieve_stalled(state);
         self.review_memory(state);
         self.rotate_streams();
-        self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
+        if self.number == 0 {
+            self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
+        }
         // A pause may have been weakened: they look again, and wait on if it holds them still.
         self.queues.again.append(&mut self.queues.paused);
         self.sweep(state);
