@@ -58,6 +58,18 @@ impl Prepared {
             field_deadline: deadlines.min().unwrap_or(Millis::MAX),
         }
     }
+
+    /// An estimate of the work of putting it into an index. The unit is about 15 ns.
+    pub fn weight(&self) -> usize {
+        const EACH: usize = 40;
+        let of_field = |field: &Extracted| match field {
+            Extracted::Missing => 1,
+            Extracted::Strings(all) => all.iter().map(|text| EACH + 4 * text.len()).sum(),
+            Extracted::Codes(codes) => EACH * codes.len(),
+            Extracted::Vector(_) => 100 * EACH,
+        };
+        EACH + self.fields.iter().flatten().map(of_field).sum::<usize>()
+    }
 }
 
 /// The place of one vector in its graph.

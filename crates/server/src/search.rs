@@ -3,6 +3,7 @@
 //! A writer updates the indexes while it holds its key's slot, so the locks here come after the slots: first the list of
 //! indexes, then one index. Only the lock of an index's scan comes before the slots.
 
+mod batching;
 pub mod cursors;
 pub mod documents;
 mod live;
@@ -18,8 +19,9 @@ use std::thread::Thread;
 use larder_commands::CommandError;
 use larder_search::{Cursor, Cursors, Definition, Index};
 use larder_store::keyspace::subscribers::{BulkChange, KeyChange, Subscriber};
+use larder_store::sharded::ReadMostly;
 use larder_store::{DbIndex, Keyspace, Readable, RecordRef};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use self::cursors::Owner;
 pub use self::live::{LiveIndex, Progress};
@@ -50,7 +52,7 @@ pub struct Indexes(Arc<Catalog>);
 #[derive(Default)]
 struct Catalog {
     /// Sorted by name.
-    all: RwLock<Vec<(Definition, Arc<LiveIndex>)>>,
+    all: ReadMostly<Vec<(Definition, Arc<LiveIndex>)>>,
     retired: Mutex<Vec<Index>>,
     cursors: Arc<Mutex<Cursors<Owner>>>,
     /// The keys that are being loaded are not indexed ([`stored::defer_if_full`]).

@@ -10,8 +10,9 @@ use larder_cluster::SlotSet;
 use larder_search::{Definition, Index, Prepared, Schema, Summary};
 use larder_store::cold::Unreadable;
 use larder_store::{ExpiryMode, Keyspace, Readable, RecordRef, View};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
+use super::batching::BatchedIndex;
 use super::{INDEXED, documents};
 use crate::node::disk_wait;
 use crate::node::{Node, slot_wait};
@@ -34,7 +35,7 @@ pub struct LiveIndex {
     /// What it covers.
     pub schema: Arc<Schema>,
     /// Its data.
-    pub data: RwLock<Index>,
+    pub data: BatchedIndex,
     /// Counts how often the data was thrown away. A running query begins again then.
     generation: AtomicU64,
     scan: Mutex<Scan>,
@@ -81,7 +82,7 @@ impl LiveIndex {
         LiveIndex {
             name: definition.name.clone(),
             schema: Arc::clone(&definition.schema),
-            data: RwLock::new(Index::new(Arc::clone(&definition.schema), *keyspace.hasher())),
+            data: BatchedIndex::new(Index::new(Arc::clone(&definition.schema), *keyspace.hasher())),
             generation: AtomicU64::new(0),
             slots_left: AtomicUsize::new(left.len()),
             slots_to_scan: AtomicUsize::new(left.len()),
@@ -101,7 +102,7 @@ impl LiveIndex {
         let mut data = self.clear();
         data.extend(Arc::clone(&definition.schema));
         LiveIndex {
-            data: RwLock::new(data),
+            data: BatchedIndex::new(data),
             fields_ready: AtomicUsize::new(ready),
             uses: AtomicU64::new(self.uses.load(Relaxed)),
             ..LiveIndex::new(definition, keyspace)
@@ -110,7 +111,7 @@ impl LiveIndex {
 
     /// Takes over a key's new expiry time. The caller holds the key's slot.
     pub(super) fn redate(&self, key: &[u8], record: Readable<'_>, now: Millis) {
-        if self.data.read().contains(key) {
+        if self.data.may_contain(key) {
             self.writes.fetch_add(1, Relaxed);
             self.note_use(now);
             let deadline = documents::deadline(record);
@@ -125,14 +126,14 @@ impl LiveIndex {
             document.map(|document| Prepared::new(&self.schema, document, deadline))
         });
         // An index without a prefix hears of every string. Those writes must not wait for links and queries.
-        if prepared.is_none() && !self.data.read().contains(key) {
+        if prepared.is_none() && !self.data.may_contain(key) {
             return;
         }
         self.writes.fetch_add(1, Relaxed);
         match prepared {
             Some(prepared) => {
                 self.note_use(now);
-                self.data.write().put(key, prepared);
+                self.data.put(key, prepared);
             }
             None => self.data.write().remove(key),
         }
