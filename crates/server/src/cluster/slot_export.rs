@@ -34,6 +34,7 @@ use crate::replication::history::keep_history;
 use crate::replication::lag::Lag;
 use crate::system::clock::now;
 use crate::system::log::notice;
+use crate::system::thread_priority::{Share, give_way};
 
 /// For so long the target may take to connect, and to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -147,6 +148,7 @@ pub fn begin(
 }
 
 fn run(server: &Arc<dyn ClusterHost>, job: &SlotJob) {
+    give_way(Share::Quarter);
     let (name, count) = (job.about.name, job.about.slots.len());
     notice(&format!("Slot migration {name}: {count} slots go to node {}", job.target));
     let result = Export::connect(server, job).and_then(|mut export| {

@@ -36,6 +36,7 @@ use crate::node::handed_over::{Buffered, HandedOver};
 use crate::request::Request;
 use crate::system::clock::{Ticks, now};
 use crate::system::log::notice;
+use crate::system::thread_priority::{Share, give_way};
 
 /// How long the thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(50);
@@ -87,6 +88,7 @@ pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImpor
     let theirs = Arc::clone(server);
     let thread = std::thread::Builder::new().name("slot-import".to_owned());
     let begun = thread.spawn(move || {
+        give_way(Share::Quarter);
         Import::new(&theirs, client, about).serve(buffered);
         theirs.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     });
