@@ -89,7 +89,8 @@ impl Blocked {
 
     /// How many of them a consumer of a group waits for.
     pub fn keys_of_consumers(&self) -> usize {
-        let has_consumer = |queue: &&VecDeque<Arc<Waiter>>| queue.iter().any(|it| it.group.is_some());
+        let has_consumer =
+            |queue: &&VecDeque<Arc<Waiter>>| queue.iter().any(|it| it.group.is_some());
         self.queues.each().map(|queues| queues.values().filter(has_consumer).count()).sum()
     }
 
@@ -176,7 +177,9 @@ impl Blocked {
     /// Those who wait for a key, first come first.
     fn waiters(&self, db: DbIndex, key: &[u8]) -> Vec<Arc<Waiter>> {
         let name = by_slot::name(db, key);
-        self.queues.lock(by_slot::shard(&name)).get(&name)
+        self.queues
+            .lock(by_slot::shard(&name))
+            .get(&name)
             .map(|queue| queue.iter().cloned().collect())
             .unwrap_or_default()
     }

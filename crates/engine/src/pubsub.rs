@@ -323,7 +323,8 @@ impl Engine {
         let [_, _, shards] = &pubsub.spaces;
         let Some(listeners) = shards.get(channel) else { return 0 };
         let message = Arc::new(Message::Shard(channel.to_vec(), payload.to_vec()));
-        let hearing: SmallVec<[_; 8]> = listeners.iter().copied().filter(|it| hears(it.kind)).collect();
+        let hearing: SmallVec<[_; 8]> =
+            listeners.iter().copied().filter(|it| hears(it.kind)).collect();
         let _order = self.lock_channel(channel);
         self.post(&hearing, &message);
         listeners.len()

@@ -10,6 +10,7 @@ use larder_commands::{Args, Outcome};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::view::Tally;
 use larder_store::{DbIndex, Interest, Record};
+use parking_lot::Mutex;
 
 use super::*;
 use crate::blocking::Waiter;
@@ -24,11 +25,17 @@ use crate::request::{Request, owned};
 struct Listener(Mutex<Vec<String>>);
 
 impl Host for Listener {
-    fn tell(&self, worker: usize, tokens: crate::host::Tokens<'_>, message: &Arc<Message>, _: bool) -> bool {
+    fn tell(
+        &self,
+        _: usize,
+        tokens: crate::host::Tokens<'_>,
+        message: &Arc<Message>,
+        _: bool,
+    ) -> bool {
         let mut out = Vec::new();
         message.encode(&mut Reply::new(&mut out, Version::Resp3));
         let text = String::from_utf8(out).unwrap().replace("\r\n", " ");
-        self.0.lock().push(format!("{}: {text}", to.token));
+        self.0.lock().extend(tokens.map(|token| format!("{token}: {text}")));
         true
     }
 

@@ -437,7 +437,8 @@ impl Tracking {
         if self.keys.lock(hash).readers.len() as u64 > SAMPLE_MIN.max(mean / 2) {
             return Some(hash);
         }
-        let ages = (0..SHARDS).filter_map(|shard| Some((self.change(shard, Cached::oldest)?, shard)));
+        let ages =
+            (0..SHARDS).filter_map(|shard| Some((self.change(shard, Cached::oldest)?, shard)));
         ages.min().map(|(_, shard)| shard)
     }
 

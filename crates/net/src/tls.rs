@@ -128,7 +128,8 @@ impl TlsState {
         }
         self.drop_used_input();
         // The last word of the handshake is this side's, or why there is none. A peer without TLS could take an alert for a reply.
-        let flushed = if self.broken.as_ref().is_some_and(is_plain) { Ok(true) } else { self.flush(fd) };
+        let flushed =
+            if self.broken.as_ref().is_some_and(is_plain) { Ok(true) } else { self.flush(fd) };
         match (&self.broken, flushed) {
             (Some(error), _) => ReadOutcome::Failed(explain(error)),
             (None, Err(error)) => ReadOutcome::Failed(error),

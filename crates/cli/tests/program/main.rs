@@ -98,4 +98,5 @@ mod users;
 mod value_compression;
 mod waits;
 mod whole_slots;
+mod workers;
 mod working_memory;

@@ -343,10 +343,10 @@ fn stalled_handshakes_are_counted_and_delay_no_other() {
     let stalled = stalled_handshakes(encrypted.port, 100);
     assert_eq!(encrypted.ask("PING"), "PONG");
     assert!(server.figure("connected_clients") > 100);
-    assert!(server.figure("MEMFIELD") > 100 * 16_000);
+    assert!(server.figure("mem_working_connections") > 100 * 16_000);
     drop(stalled);
     until("they are gone", || server.figure("connected_clients") == 1);
-    until("their memory is free", || server.figure("MEMFIELD") < 16_000);
+    until("their memory is free", || server.figure("mem_working_connections") < 16_000);
 }
 
 #[test]

@@ -30,7 +30,13 @@ pub(super) static ROWS: &[Row] = &[
         "no",
         "Spreads connections over all workers from the start, not only when a core is fully busy.",
     ),
-    Row::new("shuffle-connections", Kind::Bool, "no", "Keeps moving connections between the serving workers, for tests.").hidden(),
+    Row::new(
+        "shuffle-connections",
+        Kind::Bool,
+        "no",
+        "Keeps moving connections between the serving workers, for tests.",
+    )
+    .hidden(),
     Row::new(
         "huge-pages",
         Kind::Bool,

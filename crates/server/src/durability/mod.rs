@@ -5,7 +5,7 @@ pub mod aof;
 pub mod aof_base;
 pub mod aof_files;
 pub mod aof_load;
-mod aof_log;
+pub(crate) mod aof_log;
 pub mod aof_state;
 pub mod apply;
 pub mod cut;

@@ -187,7 +187,8 @@ impl Links {
     /// Whether a link of this client carries more than single requests.
     pub fn has_state_for(&self, token: u64) -> bool {
         let own = self.by_client.get(&token).into_iter().flatten();
-        own.filter_map(|id| self.channels.get(id)).any(|it| it.tracker.is_some() || it.watch.strong_count() > 0)
+        own.filter_map(|id| self.channels.get(id))
+            .any(|it| it.tracker.is_some() || it.watch.strong_count() > 0)
     }
 
     /// Whether a node is known to accept no trunk for this user.

@@ -207,7 +207,8 @@ impl WorkerHandle {
         if first && waiting.saturating_add(held) > limits::WORKER_MESSAGES_BYTES_MAX {
             self.held.fetch_sub(held, Ordering::Relaxed);
             let mut overrun = self.overrun.lock();
-            self.mailbox.extend(tokens.filter(|it| overrun.insert(*it)).map(WorkerMessage::Overrun));
+            self.mailbox
+                .extend(tokens.filter(|it| overrun.insert(*it)).map(WorkerMessage::Overrun));
             return false;
         }
         self.messages.fetch_add(tokens.len() * work_for(message), Ordering::Relaxed);

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::{
-    RESERVE_LOGIN_MS_MAX, UNAUTHENTICATED_INPUT_BYTES_MAX,
-    UNAUTHENTICATED_MS_MAX, UNAUTHENTICATED_OUTPUT_BYTES_MAX,
+    RESERVE_LOGIN_MS_MAX, UNAUTHENTICATED_INPUT_BYTES_MAX, UNAUTHENTICATED_MS_MAX,
+    UNAUTHENTICATED_OUTPUT_BYTES_MAX,
 };
 use larder_base::time::Millis;
 use parking_lot::MutexGuard;

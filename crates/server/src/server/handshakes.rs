@@ -195,12 +195,11 @@ impl HandshakeLoop {
     fn run(&mut self, arrivals: &Mailbox<Handshake>) -> io::Result<()> {
         let mut events = Vec::new();
         while !self.server.node.is_stopping() {
-            let wait = if self.pending.is_empty() { Wait::Forever } else { Wait::AtMost(CHECK_EVERY) };
+            let wait =
+                if self.pending.is_empty() { Wait::Forever } else { Wait::AtMost(CHECK_EVERY) };
             self.reactor.poll(wait, &mut events)?;
             for event in &events {
                 self.advance(event.token.0);
-                // A worker that shares this core must not wait for the end of a time slice.
-                std::thread::yield_now();
             }
             let mut arrived = Vec::new();
             arrivals.drain(&mut arrived);

@@ -1,6 +1,5 @@
 //! Removes a client from everything that other clients and threads know of it.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_base::limits::ERROR_ECHO_BYTES_MAX;

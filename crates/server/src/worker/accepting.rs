@@ -67,9 +67,7 @@ impl Worker {
                 Ok(stream) => stream,
                 Err(AcceptError::WouldBlock) => return,
                 Err(AcceptError::Failed(error)) => {
-                    warning(&format!(
-                        "A connection failed before it was accepted: {error}"
-                    ));
+                    warning(&format!("A connection failed before it was accepted: {error}"));
                     return;
                 }
                 Err(AcceptError::OutOfDescriptors) => {

@@ -96,7 +96,8 @@ impl Worker {
     #[cold]
     fn move_ready(&mut self) {
         let moves = &mut self.placement.moves;
-        let is_early = !std::mem::take(&mut moves.has_more) && moves.moved_at.is_some_and(|at| at.elapsed() < GAP);
+        let is_early = !std::mem::take(&mut moves.has_more)
+            && moves.moved_at.is_some_and(|at| at.elapsed() < GAP);
         // During long work, another thread holds this worker's state.
         if is_early || self.is_put_off() || !self.long_scripts.is_empty() {
             return;
@@ -135,9 +136,16 @@ impl Worker {
     }
 
     /// Hands a connection to another worker, with the messages that wait for it. Returns false if it cannot move.
-    fn move_one(&mut self, states: &mut [MutexGuard<'_, WorkerState>], token: u64, to: usize) -> bool {
+    fn move_one(
+        &mut self,
+        states: &mut [MutexGuard<'_, WorkerState>],
+        token: u64,
+        to: usize,
+    ) -> bool {
         let node = &self.server.node;
-        let (Some(own), Ok([source, target])) = (node.workers.get(self.number), states.get_disjoint_mut([self.number, to])) else {
+        let (Some(own), Ok([source, target])) =
+            (node.workers.get(self.number), states.get_disjoint_mut([self.number, to]))
+        else {
             unreachable!("a connection moves between two different workers")
         };
         if !self.may_move(source, token) {

@@ -200,7 +200,10 @@ impl Worker {
         let targets = moves.iter().filter_map(|(_, to)| Some((*to, *loads.get(*to)?)));
         self.server.spread.expect(targets);
         // A dormant worker would keep the expected load for ever if the moves fail.
-        moves.iter().filter_map(|(_, to)| self.server.node.workers.get(*to)).for_each(|it| it.mailbox.wake());
+        moves
+            .iter()
+            .filter_map(|(_, to)| self.server.node.workers.get(*to))
+            .for_each(|it| it.mailbox.wake());
         self.server.spread.report(self.number, loads.get(self.number).copied().unwrap_or(share));
         self.plan_moves(state, moves);
     }

@@ -114,6 +114,22 @@ fn the_trunks_of_many_workers_leave_maxclients_to_clients() {
 }
 
 #[test]
+fn forwarded_pipelines_keep_their_order_while_their_clients_move() {
+    let cluster = Cluster::of_two(0, &crate::workers::SHUFFLED);
+    let mut clients: Vec<Plain> = (0..4).map(|_| cluster.connect(0)).collect();
+    crate::workers::while_moving(|round| {
+        for (who, client) in clients.iter_mut().enumerate() {
+            client.send(&vec![format!("INCR {{a}}{who}; INCR {{b}}{who}"); 500].join("; "));
+        }
+        for client in &mut clients {
+            for count in (1..=500).flat_map(|at| [500 * round + at; 2]) {
+                assert_eq!(client.next(), count.to_string());
+            }
+        }
+    });
+}
+
+#[test]
 fn a_script_whose_error_reads_like_a_refusal_runs_once() {
     let cluster = Cluster::of_two(0, &[]);
     let mut client = cluster.connect(0);
