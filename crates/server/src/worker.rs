@@ -366,7 +366,7 @@ impl Worker {
             && self.queues.shares.left_over.is_empty()
             && self.queues.unfinished.is_empty()
             && !self.trunks.are_due();
-        let is_moving = self.placement.is_moving() && !self.is_put_off();
+        let is_moving = self.placement.is_moving();
         // A stand-in begins in the middle of a turn.
         let is_mid_turn = !self.batch.pieces.is_empty() || !self.queues.dirty.is_empty();
         if !is_done || is_mid_turn || is_moving || !self.mailbox_is_empty() {

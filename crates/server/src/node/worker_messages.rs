@@ -124,7 +124,12 @@ impl WorkerMessage {
             | Self::Moved(token)
             | Self::Close(token)
             | Self::Overrun(token) => *token = new,
-            Self::Accepted(..) | Self::Attended(_) | Self::Trunk(_) | Self::Sweep(..) | Self::LongRequestEnded | Self::BoundListeners => {}
+            Self::Accepted(..)
+            | Self::Attended(_)
+            | Self::Trunk(_)
+            | Self::Sweep(..)
+            | Self::LongRequestEnded
+            | Self::BoundListeners => {}
         }
         self
     }

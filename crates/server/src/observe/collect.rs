@@ -64,6 +64,15 @@ impl Server {
         self.reports.change(|board| update(board, number, state, (clients, &lent)));
     }
 
+    /// Renews the reports of two workers in one step, so that a connection which has moved between them counts once.
+    pub fn report_together(&self, states: [(usize, &WorkerState); 2]) {
+        self.reports.change(|board| {
+            for (number, state) in states {
+                update(board, number, state, (Some(clients_of(state)), &[]));
+            }
+        });
+    }
+
     /// Renews all reports in one step, in the exclusive section. `running` is the worker whose command has the section.
     pub fn report_all(
         &self,

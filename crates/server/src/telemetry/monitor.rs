@@ -48,6 +48,11 @@ impl Monitors {
         self.restrictions.set(Restriction::Monitored, !all.is_empty());
     }
 
+    /// A watcher has moved to another worker.
+    pub fn readdress(&self, old: Address, new: Address) {
+        self.all.lock().iter_mut().filter(|at| **at == old).for_each(|at| *at = new);
+    }
+
     /// Shows a request of a client.
     pub fn show(&self, engine: &Engine, session: &Session, command: &Command, args: Args<'_>) {
         match &session.remote.address {

@@ -42,6 +42,8 @@ impl Worker {
             return self.server.node.wake_all();
         }
         self.idling.is_dormant = state.with_tokens().next().is_none()
+            && state.away.is_empty()
+            && self.queues.evict_again.is_none()
             && self.trunks.is_empty()
             && self.forwarder.is_idle()
             && !self.sweeper.holds(self.number)

@@ -273,6 +273,7 @@ impl Worker {
         // The worker may have taken over new limits, and has dropped the client from its lists.
         client.session.review_limits();
         (client.connection.charge.is_listed, client.connection.charge.is_stale) = (false, true);
+        client.connection.forwarding.is_leaving = false;
         if client.connection.forwarding.profile.is_some() {
             self.forwarder.touch(token);
         }

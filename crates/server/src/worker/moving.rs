@@ -1,7 +1,7 @@
 //! Moves connections to the workers that `placement` has chosen. It knows no command.
 //!
-//! A connection moves between two turns, with its unparsed input and its unsent output. The move takes the exclusive section,
-//! so CLIENT LIST and changes of users see each connection exactly once. Replies from other nodes arrive over the links of the
+//! A connection moves between two turns, with its unparsed input and its unsent output. The move locks the states of both
+//! workers, so the exclusive section sees each connection exactly once. Replies from other nodes arrive over the links of the
 //! old worker, so a leaving connection forwards nothing more until it has them all.
 
 use std::collections::VecDeque;
@@ -20,20 +20,25 @@ use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
 
-/// The connections that one turn examines, and so the most that one exclusive section moves.
+/// The connections that one turn examines, and so the most that move at once.
 const MOVES_MAX: usize = 128;
 /// A connection that is not ready within this time stays.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// Connections that become ready one by one get an exclusive section only this often.
+/// Connections that become ready one by one stop their new workers only this often.
 const GAP: Duration = Duration::from_millis(1);
+/// How long a worker waits for the turns of the new workers to end,
+const LOCK_WAIT: Duration = Duration::from_millis(5);
+/// and how long it serves its connections before it tries again.
+const RETRY_GAP: Duration = Duration::from_millis(20);
 
 /// The connections that are to leave a worker, each with its new worker.
 #[derive(Default)]
 pub(super) struct Moves {
     planned: VecDeque<(u64, usize)>,
     planned_at: Option<Instant>,
-    moved_at: Option<Instant>,
-    /// The last exclusive section has probably left connections behind that are ready.
+    /// No connection moves before this moment.
+    next: Option<Instant>,
+    /// The last step has probably left connections behind that are ready.
     pub has_more: bool,
 }
 
@@ -96,10 +101,9 @@ impl Worker {
     #[cold]
     fn move_ready(&mut self) {
         let moves = &mut self.placement.moves;
-        let is_early = !std::mem::take(&mut moves.has_more)
-            && moves.moved_at.is_some_and(|at| at.elapsed() < GAP);
-        // During long work, another thread holds this worker's state.
-        if is_early || self.is_put_off() || !self.long_scripts.is_empty() {
+        moves.has_more = false;
+        // While a stand-in runs this loop, another thread holds the worker's state.
+        if moves.next.is_some_and(|at| Instant::now() < at) || !self.long_scripts.is_empty() {
             return;
         }
         let server = Arc::clone(&self.server);
@@ -108,18 +112,37 @@ impl Worker {
         if ready.is_empty() {
             return;
         }
-        let count = ready.len();
-        let moved = server.node.exclusively_if_soon(|states| {
-            ready.retain(|(token, to)| !self.move_one(states, *token, *to));
-            // Reports from before and after a move would count a connection twice or not at all.
-            server.report_all(states, None);
-        });
-        self.note_exclusive(moved.is_some());
+        ready.sort_by_key(|(_, to)| *to);
+        let (until, mut has_failed) = (Instant::now() + LOCK_WAIT, false);
+        for group in ready.chunk_by(|a, b| a.1 == b.1) {
+            if self.move_group(group, until).is_none() {
+                self.placement.moves.planned.extend(group);
+                has_failed = true;
+            }
+        }
         let moves = &mut self.placement.moves;
-        moves.has_more = count - ready.len() > MOVES_MAX / 2 && !moves.planned.is_empty();
-        moves.moved_at = Some(Instant::now());
-        moves.planned.extend(ready);
-        server.node.wake_all();
+        moves.has_more = !has_failed && ready.len() > MOVES_MAX / 2 && !moves.planned.is_empty();
+        let gap = if has_failed { RETRY_GAP } else { GAP };
+        moves.next = (!moves.has_more).then(|| Instant::now() + gap);
+    }
+
+    /// Moves connections that have the same new worker. `None` if the two states cannot be locked in time.
+    fn move_group(&mut self, group: &[(u64, usize)], until: Instant) -> Option<()> {
+        let (server, to) = (Arc::clone(&self.server), group.first()?.1);
+        let workers = &server.node.workers;
+        let other = workers.get(to).filter(|other| other.stand_ins.lock().is_empty())?;
+        let mut target = other.state.try_lock_until(until)?;
+        // Waiting here could deadlock with the exclusive section, or with a move in the other direction.
+        let mut source = workers.get(self.number)?.state.try_lock()?;
+        for (token, _) in group {
+            if !self.move_one(&mut source, &mut target, *token, to) {
+                self.placement.moves.planned.push_back((*token, to));
+            }
+        }
+        server.report_together([(self.number, &*source), (to, &*target)]);
+        drop((source, target));
+        server.node.wake_recipients();
+        Some(())
     }
 
     fn take_ready(&mut self, state: &mut WorkerState) -> Vec<(u64, usize)> {
@@ -138,16 +161,13 @@ impl Worker {
     /// Hands a connection to another worker, with the messages that wait for it. Returns false if it cannot move.
     fn move_one(
         &mut self,
-        states: &mut [MutexGuard<'_, WorkerState>],
+        source: &mut WorkerState,
+        target: &mut WorkerState,
         token: u64,
         to: usize,
     ) -> bool {
         let node = &self.server.node;
-        let (Some(own), Ok([source, target])) =
-            (node.workers.get(self.number), states.get_disjoint_mut([self.number, to]))
-        else {
-            unreachable!("a connection moves between two different workers")
-        };
+        let Some(own) = node.workers.get(self.number) else { return false };
         if !self.may_move(source, token) {
             return false;
         }
@@ -158,7 +178,7 @@ impl Worker {
         client.connection.pending = false;
         let new = Address { worker: to, token: target.add_client(client) };
         let Some(client) = target.client(new.token) else { unreachable!("it was just added") };
-        // The cluster bus publishes even during the exclusive section. Its messages must not precede this one, and the old
+        // Other threads go on publishing. Their messages must not precede this one, and the old
         // mailbox is complete only once the address has changed.
         node.post(to, WorkerMessage::Moved(new.token));
         if is_told(&node.engine, client) {
@@ -244,8 +264,7 @@ fn readdress(node: &Node, client: &Client, old: Address, new: Address) {
         }
     }
     if client.session.modes.monitor {
-        node.monitors.remove(old);
-        node.monitors.add(new);
+        node.monitors.readdress(old, new);
     }
     if !node.engine.tracking.is_idle() {
         node.engine.tracking.readdress(client.session.tracker.as_deref(), client.session.id, new);
