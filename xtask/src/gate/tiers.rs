@@ -93,6 +93,7 @@ pub const CI: Tier = Tier {
                 Check("differential --seed 1 --commands 100000 --fields"),
                 Check("differential --seed 1 --commands 50000 --redis-8"),
                 Check("differential --seed 1 --commands 8000 --storage"),
+                Check("differential --seed 1 --commands 20000 --all-long"),
             ],
         ),
         step(
@@ -181,6 +182,7 @@ pub const LONG: Tier = Tier {
                 Check("differential --seed 6 --commands 200000|500000 --redis-8 --tiny"),
                 Check("differential --seed 7 --commands 300000|1000000 --storage --workers 2"),
                 Check("differential --seed 8 --commands 50000|200000 --storage --redis-8"),
+                Check("differential --seed 9 --commands 300000|1000000 --all-long --workers 2"),
             ],
         ),
         step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix --sets 50|200")]),

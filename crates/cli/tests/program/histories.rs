@@ -26,6 +26,12 @@ fn requests_are_linearizable_with_the_default_placement_of_connections() {
     check_histories(larder().option("workers", 2));
 }
 
+#[test]
+fn requests_are_linearizable_when_all_count_as_long() {
+    let workers = larder().option("workers", 2).option("spread-connections", "yes");
+    check_histories(workers.option("offload-long-requests", "all"));
+}
+
 fn check_histories(setup: Setup) {
     let rounds = std::env::var("LARDER_HISTORY_ROUNDS").map_or(3, |text| text.parse().unwrap());
     // A busy machine must not turn a slow script into an error.

@@ -8,6 +8,7 @@
 mod batch;
 
 use larder_base::rng::Rng;
+use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_commands::rules::Replay;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::Engine;
@@ -17,7 +18,7 @@ use larder_engine::request::{self, OwnedArgs};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
-use larder_store::{DbIndex, Settings};
+use larder_store::{DbIndex, Settings, View};
 use larder_tier::Claim;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
@@ -31,6 +32,8 @@ use crate::node::Node;
 use crate::node::client_slots::WorkerState;
 use crate::node::functions::FunctionRegistry;
 use crate::request::Request;
+use crate::scheduler::Ticket;
+use crate::scheduler::rules::Work;
 use crate::search;
 use crate::system::clock::{Ticks, now};
 use crate::tier;
@@ -340,7 +343,7 @@ impl<'s> Applier<'s> {
         }
         let request = [(db, Request::resolve(&server.engine().keyspace, entry, args, None))];
         let _fetched = self.fetch(applier_state, &request)?;
-        if entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
+        if entry.command.needs_whole_keyspace(args) {
             let result = self.exclusively(applier_state, |this, state| {
                 this.repeat(state, Slots::All, &request, Some(raw))
             });
@@ -379,9 +382,10 @@ impl<'s> Applier<'s> {
             }
             if matches!(entry.command.run, Run::Control) {
                 self.check_control(entry, args)?;
-                needs_all = true;
+                needs_all |=
+                    !matches!(entry.command.rules.replay, Replay::Publish | Replay::PublishToShard);
             }
-            needs_all |= entry.command.flags.has(Flags::WHOLE_KEYSPACE);
+            needs_all |= entry.command.needs_whole_keyspace(args);
             requests.push((*db, Request::resolve(&server.engine().keyspace, entry, args, None)));
         }
         let _fetched =
@@ -407,7 +411,17 @@ impl<'s> Applier<'s> {
                 result
             })
         } else {
-            self.repeat(applier_state, Slots::Declared, &requests, Some(&queue.raw))
+            // A subscriber must find the transaction's writes, so its messages come last.
+            let messages: Vec<_> =
+                requests.extract_if(.., |(_, it)| it.entry.control.is_some()).collect();
+            let mut result =
+                self.repeat(applier_state, Slots::Declared, &requests, Some(&queue.raw));
+            for (db, Request { entry, args, .. }) in &messages {
+                if goes_on(&result) {
+                    result = result.and(self.control(applier_state, *db, entry, *args));
+                }
+            }
+            result
         };
         if let Err(ApplyError::Outdated) = result {
             // As if it had never begun.
@@ -475,6 +489,10 @@ impl<'s> Applier<'s> {
         let reply = Reply::new(out, Version::Resp2);
         let mut execution =
             Execution::begin(server.engine(), Origin::Replay, Caller::NONE, reply, rng, view);
+        let _ticket = match slots {
+            Slots::Declared => enter_if_long(server.node(), requests, execution.keys()),
+            Slots::All => None,
+        };
         let mut result = Ok(());
         let mut begun = Ticks::now();
         let tracks = server.node().latency.is_tracking();
@@ -614,6 +632,24 @@ impl<'s> Applier<'s> {
         applier_state.add_counts(&own);
         result
     }
+}
+
+/// Enters long commands with the scheduler, so that no event loop waits for their slots or for the applier.
+fn enter_if_long(
+    node: &Node,
+    requests: &[(DbIndex, Request<'_>)],
+    view: &View<'_>,
+) -> Option<Ticket> {
+    let estimates = requests.iter().map(|(_, request)| request.estimate(view));
+    let estimate = estimates.fold(Estimate::default(), Estimate::plus);
+    (estimate.nanos >= LONG_NANOS).then(|| {
+        view.mark_as_long();
+        let command = match requests {
+            [(_, only)] => only.entry.command.name,
+            _ => "exec",
+        };
+        node.scheduler.enter(Work { client: 0, command, bytes: 0, is_script: false })
+    })
 }
 
 #[cfg(test)]

@@ -124,6 +124,9 @@ pub struct Args {
     /// Move all values to the storage tier every few commands.
     #[arg(long)]
     storage: bool,
+    /// Treat every request as long.
+    #[arg(long)]
+    all_long: bool,
     /// Play only scripts and functions.
     #[arg(long, group = "subjects")]
     scripts: bool,
@@ -154,6 +157,7 @@ pub fn run(args: &Args) -> Result<()> {
     let tiny = if args.tiny { TINY } else { &[] };
     let mut own = vec!["--workers", &args.workers, "--spread-connections", "yes"];
     own.extend(tiny);
+    own.extend(["--offload-long-requests", if args.all_long { "all" } else { "auto" }]);
     own.extend(if args.storage { STORAGE } else { &[] });
     let servers = Servers {
         spills: args.storage,

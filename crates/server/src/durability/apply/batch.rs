@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 
+use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Replay;
 use larder_commands::{Args, Flags, Run};
 use larder_engine::Engine;
@@ -163,6 +164,11 @@ impl Applier<'_> {
         {
             let request = Request::resolve(&engine.keyspace, entry, args, Some(at));
             if request.keys.len() != 1 || !execution.try_begin_again(args.at(1), at) {
+                break;
+            }
+            if request.depends_on_values()
+                && request.estimate_values(execution.keys()).nanos >= LONG_NANOS
+            {
                 break;
             }
             if let Err(fault) = execution.call_in_memory(&request, ready) {

@@ -83,6 +83,7 @@ pub const FEATURES: &[Feature] = &[
     feature("two-workers", "workers", "workers 2\nspread-connections yes\nshuffle-connections yes"),
     feature("16-workers", "workers", "workers 16\nspread-connections yes\nshuffle-connections yes"),
     feature("64-workers", "workers", "workers 64\nspread-connections yes\nshuffle-connections yes"),
+    feature("all-long", "scheduler", "offload-long-requests all"),
 ];
 
 const fn feature(name: &'static str, group: &'static str, options: &'static str) -> Feature {
