@@ -1,6 +1,7 @@
 //! Measurements: speed, memory, pauses and hit ratios, beside other servers in the same run.
 
 mod bloom;
+mod commands;
 mod compare;
 mod failover;
 mod forward_cost;
@@ -29,6 +30,8 @@ use xtask::foreign;
 enum Task {
     /// CPU time of BF.ADD and BF.EXISTS beside $LARDER_REFERENCE.
     BloomCost(bloom::Args),
+    /// CPU time of every command beside Valkey and Redis, and how long it delays another client.
+    Commands(commands::Args),
     /// Throughput, latency and CPU time beside a peer.
     Compare(compare::Args),
     /// What a second worker adds under each kind of load, and the rate by the number of workers.
@@ -78,6 +81,7 @@ enum Task {
 fn main() -> Result<()> {
     match Task::parse() {
         Task::BloomCost(args) => bloom::run(&args),
+        Task::Commands(args) => commands::run(&args),
         Task::Compare(args) => compare::run(&args),
         Task::Cores(args) => compare::cores::run(&args),
         Task::Failover(args) => failover::run(&args),

@@ -1,8 +1,9 @@
 //! Processor time of a process from /proc: all threads' exactly, and its split in ticks.
 
 use std::fs;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 /// See the head of this file.
 #[derive(Default)]
@@ -46,4 +47,22 @@ impl Cpu {
         let share = self.user as f64 / (self.user + self.system).max(1) as f64;
         [all, all * share, all * (1.0 - share)]
     }
+}
+
+/// The scheduler's exact count of a process's CPU time, including that of threads that have ended.
+pub fn total(pid: u32) -> Result<Duration> {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // Linux numbers the CPU clock of a process like this; macOS has no `clock_getcpuclockid` to ask.
+    let clock = (!pid << 3 | 2) as libc::clockid_t;
+    // SAFETY: the call writes only to `time`.
+    ensure!(unsafe { libc::clock_gettime(clock, &mut time) } == 0, "process {pid} has no clock");
+    Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
+}
+
+/// Whether a thread of a process is running or waiting for a core.
+pub fn is_runnable(pid: u32) -> Result<bool> {
+    let mut tasks = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
+    Ok(tasks.any(|task| {
+        fs::read_to_string(task.path().join("stat")).is_ok_and(|stat| stat.contains(") R "))
+    }))
 }
