@@ -1,12 +1,13 @@
 //! Strings as arrays of bits: single bits, counts, searches, operations between strings. Bit 0 is the
 //! highest bit of the first byte. BITFIELD lies in its own file.
 
-use larder_store::{Deadline, EventClass, Impact, Kind, Text};
+use larder_store::{Deadline, EventClass, INLINE_TEXT_MAX, Impact, Kind, Text, Value};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::cost::{self, Cost};
 use crate::error::CommandError;
+use crate::kernels;
 use crate::rules::Rules;
 use crate::string::{check_length, span};
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -186,11 +187,8 @@ fn count_ones(bytes: &[u8], from: u64, to: u64) -> u64 {
         return u64::from(keep_high(keep_low(at(first))).count_ones());
     }
     let middle = bytes.get(first + 1..last.min(bytes.len())).unwrap_or_default();
-    let (words, rest) = middle.as_chunks::<8>();
-    let inner: u64 = words.iter().map(|w| u64::from(u64::from_ne_bytes(*w).count_ones())).sum();
-    let outer: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
     let ends = keep_low(at(first)).count_ones() + keep_high(at(last)).count_ones();
-    inner + outer + u64::from(ends)
+    kernels::count_ones(middle) + u64::from(ends)
 }
 
 fn bitcount(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -220,7 +218,7 @@ fn find_bit(bytes: &[u8], wanted: bool, from: u64, to: u64) -> Option<u64> {
     while bit < to {
         if bit.is_multiple_of(8) {
             let rest = bytes.get(byte_of(bit)..byte_of(to)).unwrap_or_default();
-            let skip = rest.iter().take_while(|byte| **byte == dull).count();
+            let skip = kernels::run_length(rest, dull);
             bit = bit.saturating_add(u64::try_from(skip).unwrap_or(0).saturating_mul(8));
             if bit >= to {
                 return None;
@@ -276,7 +274,14 @@ fn bitpos(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError
 /// works on many bytes at once.
 fn join(result: &mut [u8], text: &[u8], operation: impl Fn(u8, u8) -> u8) {
     let (both, alone) = result.split_at_mut(text.len().min(result.len()));
-    both.iter_mut().zip(text).for_each(|(byte, other)| *byte = operation(*byte, *other));
+    kernels::vectorized(
+        #[inline(always)]
+        || {
+            for (byte, other) in both.iter_mut().zip(text) {
+                *byte = operation(*byte, *other);
+            }
+        },
+    );
     alone.iter_mut().for_each(|byte| *byte = operation(*byte, 0));
 }
 
@@ -357,12 +362,6 @@ fn bitop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
             }
         }
     }
-    if result.is_empty() {
-        ctx.keys.delete(target);
-    } else {
-        ctx.keys.set_text(target, &result, Deadline::None, true);
-        ctx.keys.signal(target, EventClass::String, "set");
-    }
     // Only Redis 8.2 and later know the other operators, so replicas get the result.
     if !matches!(operator, Operator::And | Operator::Or | Operator::Xor | Operator::Not) {
         match result.is_empty() {
@@ -371,6 +370,16 @@ fn bitop(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
         }
     }
     ctx.reply.count(result.len());
+    if result.is_empty() {
+        ctx.keys.delete(target);
+        return Ok(Outcome::Done);
+    }
+    if result.len() > INLINE_TEXT_MAX {
+        ctx.keys.put(target, Value::Text(result.into()), Deadline::None);
+    } else {
+        ctx.keys.set_text(target, &result, Deadline::None, true);
+    }
+    ctx.keys.signal(target, EventClass::String, "set");
     Ok(Outcome::Done)
 }
 

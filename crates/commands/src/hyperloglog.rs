@@ -4,11 +4,13 @@
 //! everything is checked on every way in. Knows nothing of keys beyond its commands.
 
 use larder_store::{EventClass, Impact, Text};
+use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::cost::Cost;
 use crate::error::CommandError;
+use crate::kernels::{run_length, vectorized};
 use crate::rules::Rules;
 use crate::sharing::Rule;
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -126,6 +128,22 @@ impl Registers {
 
     /// Raises each register to the other's.
     fn merge(&mut self, bytes: &[u8]) -> Result<(), CommandError> {
+        if bytes.get(4) == Some(&DENSE) {
+            let packed = bytes.get(HEADER..).unwrap_or_default().as_chunks::<3>().0;
+            let mut other = [[0; 4]; REGISTERS / 4];
+            vectorized(
+                #[inline(always)]
+                || {
+                    for (four, [a, b, c]) in other.iter_mut().zip(packed) {
+                        *four = [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2];
+                    }
+                    for (own, other) in self.0.iter_mut().zip(other.as_flattened()) {
+                        *own = (*own).max(*other);
+                    }
+                },
+            );
+            return Ok(());
+        }
         visit(bytes, |index, run, value| {
             if value > 0 {
                 (index..index + run).for_each(|at| {
@@ -137,34 +155,55 @@ impl Registers {
 
     fn estimate(&self) -> u64 {
         let mut histogram = [0u32; 64];
-        for register in self.0.iter() {
-            if let Some(bar) = histogram.get_mut(usize::from(*register & 63)) {
-                *bar += 1;
-            }
-        }
+        // One vectorized pass for each of the few values that occur is faster than one increment for each register.
+        vectorized(
+            #[inline(always)]
+            || {
+                let mut left = 1 << INDEX_BITS;
+                for (value, bar) in (0u8..).zip(&mut histogram) {
+                    let mut columns = [0u8; 128];
+                    for row in self.0.as_chunks::<128>().0 {
+                        for (count, register) in columns.iter_mut().zip(row) {
+                            *count = count.wrapping_add(u8::from(*register == value));
+                        }
+                    }
+                    *bar = columns.iter().fold(0, |sum, count| sum.wrapping_add((*count).into()));
+                    left -= *bar;
+                    if left == 0 {
+                        break;
+                    }
+                }
+            },
+        );
         estimate(&histogram)
     }
 
     fn dense(&self) -> Vec<u8> {
         let mut out = header(DENSE);
-        for four in self.0.as_chunks::<4>().0 {
-            let bits =
-                four.iter().rev().fold(0u32, |bits, value| bits << 6 | u32::from(value & 63));
-            let [a, b, c, _] = bits.to_le_bytes();
-            out.extend_from_slice(&[a, b, c]);
-        }
+        out.resize(DENSE_LEN, 0);
+        let packed = out.split_at_mut(HEADER).1.as_chunks_mut::<3>().0;
+        vectorized(
+            #[inline(always)]
+            || {
+                for (three, [a, b, c, d]) in packed.iter_mut().zip(self.0.as_chunks::<4>().0) {
+                    *three = [a & 63 | b << 6, b >> 2 & 15 | c << 4, c >> 4 & 3 | d << 2];
+                }
+            },
+        );
         out
     }
 
     /// The sparse form; `None` if a value does not fit into one.
     fn sparse(&self) -> Option<Vec<u8>> {
         let mut out = header(SPARSE);
-        for run in self.0.chunk_by(|a, b| a == b) {
-            let value = run.first().copied().unwrap_or(0);
+        let mut rest = self.0.as_slice();
+        while let Some(&value) = rest.first() {
             if value > SPARSE_VALUE_MAX {
                 return None;
             }
-            push_run(&mut out, run.len(), value);
+            let len = run_length(rest, value);
+            push_run(&mut out, len, value);
+            rest = rest.split_at(len).1;
         }
         Some(out)
     }
@@ -239,12 +278,8 @@ fn set_dense(bytes: &mut [u8], index: usize, value: u8) {
     }
 }
 
-/// Calls `each` with first register, number and value of every run of equal registers.
+/// Calls `each` with first register, number and value of every run of a sparse string.
 fn visit(bytes: &[u8], mut each: impl FnMut(usize, usize, u8)) -> Result<(), CommandError> {
-    if bytes.get(4) == Some(&DENSE) {
-        (0..REGISTERS).for_each(|index| each(index, 1, dense_at(bytes, index)));
-        return Ok(());
-    }
     let (mut at, mut index) = (HEADER, 0usize);
     while at < bytes.len() {
         let (run, value, taken) = run_at(bytes, at).ok_or(CORRUPTED)?;
@@ -269,6 +304,41 @@ fn sparse_at(bytes: &[u8], index: usize) -> Result<u8, CommandError> {
             return Ok(value);
         }
     }
+}
+
+/// Changes one register of a sparse string, unless the string is corrupted. Only the runs between the nearest other runs of
+/// zeros are written again, because equal neighbours cannot merge beyond those.
+fn set_sparse(text: &mut Vec<u8>, index: usize, value: u8) -> Result<(), CommandError> {
+    let (mut at, mut first) = (HEADER, 0);
+    // The first byte and the first register that are written again.
+    let mut start = (at, first);
+    while at < text.len() {
+        let (len, old, taken) = run_at(text, at).ok_or(CORRUPTED)?;
+        (at, first) = (at + taken, first + len);
+        if old == 0 && first <= index {
+            start = (at, first);
+        }
+    }
+    if first != REGISTERS {
+        return Err(CORRUPTED);
+    }
+    (at, first) = start;
+    let mut runs = SmallVec::<[(usize, u8); 8]>::new();
+    while let Some((len, old, taken)) = run_at(text, at).filter(|run| run.1 > 0 || first <= index) {
+        match index.checked_sub(first).filter(|before| *before < len) {
+            Some(before) => runs.extend([(before, old), (1, value), (len - before - 1, old)]),
+            None => runs.push((len, old)),
+        }
+        (at, first) = (at + taken, first + len);
+    }
+    runs.retain(|(len, _)| *len > 0);
+    let mut new = Vec::new();
+    for equal in runs.chunk_by(|one, other| one.1 == other.1) {
+        let (len, value) = equal.iter().fold((0, 0), |(sum, _), (len, value)| (sum + len, *value));
+        push_run(&mut new, len, value);
+    }
+    text.splice(start.0..at, new);
+    Ok(())
 }
 
 /// Otmar Ertl's estimator over the histogram of register values.
@@ -375,7 +445,11 @@ fn replace(text: &mut Vec<u8>, mut new: Vec<u8>) {
 /// Adds elements to checked bytes; true if a register changed.
 fn add(text: &mut Vec<u8>, elements: &[&[u8]], sparse_max: usize) -> Result<bool, CommandError> {
     let mut changed = false;
-    // Decoded when the first element changes something, and written back at the end.
+    // A change in place reads the whole sparse string, and adds at most three bytes.
+    let longest = text.len() + 3 * elements.len();
+    let edits_in_place =
+        longest <= sparse_max && longest.saturating_mul(elements.len()) < REGISTERS / 2;
+    // Otherwise the registers are decoded for the first change, and written back at the end.
     let mut registers: Option<Registers> = None;
     for element in elements {
         let (index, value) = place(element);
@@ -387,11 +461,15 @@ fn add(text: &mut Vec<u8>, elements: &[&[u8]], sparse_max: usize) -> Result<bool
                 changed = true;
             }
         } else if sparse_at(text, index)? < value {
+            changed = true;
+            if edits_in_place && value <= SPARSE_VALUE_MAX {
+                set_sparse(text, index, value)?;
+                continue;
+            }
             let mut all = Registers::new();
             all.merge(text)?;
             all.raise(index, value);
             registers = Some(all);
-            changed = true;
         }
     }
     if let Some(registers) = registers {
@@ -424,9 +502,9 @@ fn pfadd(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError>
 }
 
 fn pfcount(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
-    let mut registers = Registers::new();
     let key = args.at(1);
     if args.len() > 2 {
+        let mut registers = Registers::new();
         for key in args.from(1) {
             ctx.keys.read_kind(key);
             if let Some(bytes) = find(ctx, key)? {
@@ -444,6 +522,7 @@ fn pfcount(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     let count = match cached(bytes) {
         Some(count) => count,
         None => {
+            let mut registers = Registers::new();
             registers.merge(bytes)?;
             let count = registers.estimate();
             ctx.keys.edit_string(key, |text| {
@@ -615,6 +694,26 @@ mod tests {
         }
         for index in 0..REGISTERS {
             assert_eq!(usize::from(dense_at(&bytes, index)), index % 52);
+        }
+        let mut registers = Registers::new();
+        registers.merge(&bytes).unwrap();
+        assert!((0..REGISTERS).all(|index| usize::from(registers.0[index]) == index % 52));
+        assert_eq!(registers.dense(), bytes);
+    }
+
+    #[test]
+    fn a_change_in_place_gives_the_bytes_of_a_new_encoding() {
+        let mut rng = larder_base::rng::Rng::new(5);
+        let mut registers = Registers::new();
+        let mut text = registers.sparse().unwrap();
+        for _ in 0..600 {
+            // Few registers at both ends and few values, so that runs meet.
+            let index = (REGISTERS - 80 + rng.below_usize(160)) % REGISTERS;
+            let value = [1, 1, 1, 2, 2, 32][rng.below_usize(6)];
+            if registers.raise(index, value) {
+                set_sparse(&mut text, index, value).unwrap();
+                assert_eq!(Some(&text), registers.sparse().as_ref());
+            }
         }
     }
 

@@ -25,6 +25,7 @@ pub mod hash;
 pub mod hyperloglog;
 pub mod items;
 pub mod json;
+mod kernels;
 pub mod lcs;
 pub mod lease;
 pub mod list;
