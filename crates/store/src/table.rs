@@ -370,7 +370,11 @@ impl Table {
 
     /// All records, in no particular order.
     pub fn iter(&self) -> impl Iterator<Item = RecordRef<'_>> {
-        self.marked().map(|(record, _)| record)
+        self.segments()
+            .flat_map(|segment| prefetching(segment))
+            .flat_map(Bucket::iter)
+            // SAFETY: the table owns its records and is borrowed.
+            .map(|word| unsafe { raw_of(word).borrow() })
     }
 
     /// All records with their marks.
@@ -582,7 +586,7 @@ impl Clone for Table {
     fn clone(&self) -> Table {
         let copy = |segment: &Segment| {
             let mut fresh = Segment::with_capacity_in(segment.capacity(), Heap);
-            fresh.extend(segment.iter().map(copy_bucket));
+            fresh.extend(prefetching(segment).map(copy_bucket));
             fresh
         };
         let more = self.more.as_ref().map(|more| Box::new(more.iter().map(copy).collect()));
@@ -594,6 +598,20 @@ impl std::fmt::Debug for Table {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Table").field("len", &self.len).field("buckets", &self.buckets()).finish()
     }
+}
+
+/// Walks through buckets, and fetches the records of later ones meanwhile. Records lie scattered, so each would be a cache miss.
+fn prefetching(buckets: &[Bucket]) -> impl Iterator<Item = &Bucket> {
+    const AHEAD: usize = 2;
+    buckets.iter().enumerate().map(move |(at, bucket)| {
+        if let Some(later) = buckets.get(at + 2 * AHEAD).filter(|it| !it.overflow().is_empty()) {
+            prefetch(later.overflow().as_ptr().cast());
+        }
+        if let Some(soon) = buckets.get(at + AHEAD) {
+            soon.iter().for_each(prefetch_word);
+        }
+        bucket
+    })
 }
 
 fn copy_bucket(bucket: &Bucket) -> Bucket {
@@ -626,7 +644,7 @@ fn raw_of(word: u64) -> Raw {
 }
 
 #[inline]
-fn prefetch_word(word: u64) {
+pub(crate) fn prefetch_word(word: u64) {
     prefetch(std::ptr::with_exposed_provenance((word & ADDRESS) as usize));
 }
 

@@ -1,8 +1,8 @@
 //! Unions, intersections and differences of sorted sets and sets. All operands are lent at once, so
 //! nothing is copied but the result.
 
-use std::collections::HashMap;
-
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 use larder_base::number;
 use larder_protocol::reply::Reply;
 use larder_store::value::{Set, SortedSet};
@@ -85,15 +85,15 @@ impl<'a> Source<'a> {
     }
 
     /// Visits the members until the visitor has enough.
-    fn until(&self, mut visit: impl FnMut(Text<'_>, f64) -> bool) {
+    fn until(&self, mut visit: impl FnMut(Text<'a>, f64) -> bool) {
         // The value only says where `all` ended.
-        let _ = match self {
+        let _ = match *self {
             Source::Sorted(sorted) => sorted.iter().all(|(member, score)| visit(member, score)),
             Source::Plain(set) => set.iter().all(|member| visit(member, 1.0)),
         };
     }
 
-    fn for_each(&self, mut visit: impl FnMut(Text<'_>, f64)) {
+    fn for_each(&self, mut visit: impl FnMut(Text<'a>, f64)) {
         self.until(|member, score| {
             visit(member, score);
             true
@@ -203,30 +203,52 @@ fn product(score: f64, weight: f64) -> f64 {
     Some(score * weight).filter(|product| !product.is_nan()).unwrap_or(0.0)
 }
 
-fn unite(sources: &[Option<Weighted<'_>>], aggregate: Aggregate, limits: &Thresholds) -> SortedSet {
-    // Added up aside: a member would move within the order with every operand that has it.
-    let mut scores: HashMap<Vec<u8>, f64> = HashMap::new();
+/// Distinct members, borrowed from the operands, with their scores.
+type Members<'r> = Vec<(Text<'r>, f64)>;
+
+#[expect(clippy::indexing_slicing, reason = "the table holds positions in `members`")]
+fn unite<'r>(
+    sources: &[Option<Weighted<'r>>],
+    aggregate: Aggregate,
+    limits: &Thresholds,
+) -> Members<'r> {
+    // The two largest operands have at most twice the members of the result.
+    let room = sources.iter().flatten().rev().take(2).map(|(source, _)| source.len()).sum();
+    let mut members = Members::with_capacity(room);
+    let mut positions = HashTable::<usize>::with_capacity(room);
+    let hash = |member: Text<'_>| member.with_bytes(|bytes| limits.hasher.hash(bytes));
     for (source, weight) in sources.iter().flatten() {
         source.for_each(|member, score| {
             let score = product(aggregate.share(score), *weight);
-            scores
-                .entry(member.to_vec())
-                .and_modify(|known| *known = aggregate.join(*known, score))
-                .or_insert(score);
+            let is_same = |at: &usize| member.with_bytes(|bytes| members[*at].0.is(bytes));
+            match positions.entry(hash(member), is_same, |at| hash(members[*at].0)) {
+                Entry::Occupied(at) => {
+                    let known = &mut members[*at.get()].1;
+                    *known = aggregate.join(*known, score);
+                }
+                Entry::Vacant(place) => {
+                    place.insert(members.len());
+                    members.push((member, score));
+                }
+            }
         });
     }
-    let mut result = SortedSet::new();
-    for (member, score) in scores {
-        result.insert(&member, score, limits);
-    }
-    result
+    members
+}
+
+/// Sorts by score and then by bytes. The stable sort profits from the runs that the operands' own order leaves.
+fn sort(members: &mut Members<'_>) {
+    members.sort_by(|(one, a), (other, b)| {
+        // A negative zero equals zero.
+        (a + 0.0).total_cmp(&(b + 0.0)).then_with(|| other.with_bytes(|bytes| one.cmp_bytes(bytes)))
+    });
 }
 
 /// Visits the members that all operands have, until the visitor has enough.
-fn meet(
-    sources: Vec<Option<Weighted<'_>>>,
+fn meet<'r>(
+    sources: Vec<Option<Weighted<'r>>>,
     aggregate: Aggregate,
-    mut visit: impl FnMut(&[u8], f64) -> bool,
+    mut visit: impl FnMut(Text<'r>, f64) -> bool,
 ) {
     let Some(sources) = sources.into_iter().collect::<Option<Vec<Weighted<'_>>>>() else { return };
     let Some(((first, weight), others)) = sources.split_first() else { return };
@@ -237,13 +259,17 @@ fn meet(
                 // Here Redis lets infinity times zero into the sum, where it makes zero.
                 Some(aggregate.join(sum, aggregate.share(other.score(bytes)?) * *weight))
             });
-            joined.is_none_or(|score| visit(bytes, score))
+            joined.is_none_or(|score| visit(member, score))
         })
     });
 }
 
 /// Visits the members of the first operand that none of the others has.
-fn differ(sources: &[Option<Source<'_>>], limits: &Thresholds, mut visit: impl FnMut(&[u8], f64)) {
+fn differ<'r>(
+    sources: &[Option<Source<'r>>],
+    limits: &Thresholds,
+    mut visit: impl FnMut(Text<'r>, f64),
+) {
     let Some((Some(first), others)) = sources.split_first() else { return };
     let others = || others.iter().flatten();
     let (count, all) = (others().count(), others().map(Source::len).sum());
@@ -264,26 +290,26 @@ fn differ(sources: &[Option<Source<'_>>], limits: &Thresholds, mut visit: impl F
                 None => others().any(|other| other.score(bytes).is_some()),
             };
             if !is_known {
-                visit(bytes, score);
+                visit(member, score);
             }
         });
     });
 }
 
-fn combine(
-    sources: Vec<Option<Source<'_>>>,
+fn combine<'r>(
+    sources: Vec<Option<Source<'r>>>,
     options: &Options,
     how: How,
     limits: &Thresholds,
-) -> SortedSet {
-    let mut result = SortedSet::new();
+) -> Members<'r> {
+    let mut result = Members::new();
     match how {
         How::Diff => differ(&sources, limits, |member, score| {
-            result.insert(member, score, limits);
+            result.push((member, score));
         }),
         How::Inter => {
             meet(by_size(sources, &options.weights), options.aggregate, |member, score| {
-                result.insert(member, score, limits);
+                result.push((member, score));
                 true
             });
         }
@@ -316,13 +342,12 @@ pub(crate) fn list(
     let keys = keys_of(args, 1, name)?;
     let sources = operands(values, keys)?;
     let options = Options::parse(args, 2 + keys.len(), keys.len(), allowed)?;
-    // In the big form, which keeps negative zeros: so does Redis in what it does not store.
-    let limits = Thresholds { zset_entries: 0, ..*limits };
-    let result = combine(sources, &options, how, &limits);
+    let mut result = combine(sources, &options, how, limits);
+    sort(&mut result);
     let nested = reply.is_resp3();
     let flat = options.with_scores && !nested;
     reply.array(if flat { result.len() * 2 } else { result.len() });
-    for (member, score) in result.iter() {
+    for (member, score) in result {
         if options.with_scores {
             pair(reply, member, score, nested);
         } else {
@@ -343,8 +368,7 @@ fn keep(
     let sources = operands(&mut ctx.keys, keys)?;
     let options = Options::parse(args, 3 + keys.len(), keys.len(), allowed)?;
     let limits = &ctx.settings.thresholds;
-    let result = combine(sources, &options, how, &Thresholds { zset_entries: 0, ..*limits });
-    let result = settled(result, limits);
+    let result = build(combine(sources, &options, how, limits), limits);
     if options.aggregate == Aggregate::Count && ctx.effects.are_wanted() {
         replicate_result(&mut ctx.effects, args.at(1), &result);
     }
@@ -371,18 +395,14 @@ fn replicate_result(effects: &mut Effects, key: &[u8], result: &SortedSet) {
     }
 }
 
-/// A result in the form that its size asks for. It is put together in the big form, as Redis does, since
-/// only that one keeps negative zeros.
-fn settled(big: SortedSet, limits: &Thresholds) -> SortedSet {
-    let fits = |(member, _): (Text<'_>, f64)| member.len() <= limits.zset_value;
-    if big.len() > limits.zset_entries || !big.iter().all(fits) {
-        return big;
+/// A result in the form that its size asks for. A big one is big from the start, because only that form keeps negative zeros.
+fn build(mut members: Members<'_>, limits: &Thresholds) -> SortedSet {
+    let fits = |(member, _): &(Text<'_>, f64)| member.len() <= limits.zset_value;
+    if members.len() > limits.zset_entries || !members.iter().all(fits) {
+        return SortedSet::of_distinct(members, &Thresholds { zset_entries: 0, ..*limits });
     }
-    let mut small = SortedSet::new();
-    for (member, score) in big.iter() {
-        small.insert(&member.to_vec(), score, limits);
-    }
-    small
+    sort(&mut members);
+    SortedSet::of_distinct(members, limits)
 }
 
 pub(super) fn zunion(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {

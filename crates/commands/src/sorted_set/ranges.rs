@@ -3,7 +3,7 @@
 use std::ops::{Bound, Range};
 
 use larder_base::number;
-use larder_store::value::{SortedSet, Text};
+use larder_store::value::SortedSet;
 use larder_store::view::Stored;
 use larder_store::{Deadline, EventClass, Value, ValueRef};
 
@@ -262,12 +262,12 @@ pub(super) fn zrangestore(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outco
             // In the big form from the beginning: only that one keeps negative zeros.
             limits.zset_entries = 0;
         }
-        let mut put = |(member, score): (Text<'_>, f64)| {
-            member.with_bytes(|bytes| result.insert(bytes, score, &limits));
-        };
         let found = sorted.range(ranks);
         // The order matters where a long member makes it big half-way: up to there zeros lose their sign.
-        if query.reverse { found.rev().for_each(&mut put) } else { found.for_each(&mut put) }
+        result = match query.reverse {
+            true => SortedSet::of_distinct(found.rev(), &limits),
+            false => SortedSet::of_distinct(found, &limits),
+        };
     }
     store(ctx, args.at(1), result, "zrangestore");
     Ok(Outcome::Done)

@@ -19,6 +19,7 @@ use std::ops::Range;
 
 use larder_base::hash::KeyHasher;
 use larder_base::time::Millis;
+use smallvec::SmallVec;
 
 pub(super) use self::tree::Entries;
 use self::tree::{Entry, Ordered};
@@ -32,6 +33,9 @@ pub(super) struct Indexed<O> {
     members: Members,
     order: O,
 }
+
+/// Entries with the hashes of their keys.
+type Batch = SmallVec<[(Entry, u64); 32]>;
 
 /// Orders all members by the score in their payload.
 #[derive(Default)]
@@ -113,14 +117,31 @@ impl<O: Order> Indexed<O> {
         // The tree is detached meanwhile, so that a panic in `removed` leaves no entries of freed records behind.
         let mut order = std::mem::take(&mut self.order);
         let Some(tree) = order.tree() else { return };
+        let mut batch = Batch::new();
         tree.remove_range(ranks, |entry| {
-            let Some(place) = self.members.find(entry.key()) else {
+            entry.prefetch();
+            batch.push((entry, 0));
+            if batch.len() == batch.inline_size() {
+                self.remove_batch(&mut batch, &mut removed);
+            }
+        });
+        self.remove_batch(&mut batch, &mut removed);
+        order.drop_empty_tree();
+        self.order = order;
+    }
+
+    /// Removes the records of entries that have left the tree. Their buckets are fetched together, so the cache misses overlap.
+    fn remove_batch(&mut self, batch: &mut Batch, removed: &mut impl FnMut(Record)) {
+        for (entry, hash) in batch.iter_mut() {
+            *hash = self.members.hasher.hash(entry.key());
+            self.members.table.prefetch_bucket(*hash);
+        }
+        for (entry, hash) in batch.drain(..) {
+            let Some(place) = self.members.table.find(hash, entry.key()) else {
                 unreachable!("every entry of the tree has a record in the table")
             };
             removed(self.members.remove(place));
-        });
-        order.drop_empty_tree();
-        self.order = order;
+        }
     }
 
     /// See [`super::ValueMut::relocate_part`].
@@ -327,10 +348,7 @@ impl BulkLoad {
     /// Adds a member. Returns false, and changes nothing, if the member exists.
     pub fn add(&mut self, member: &[u8], score: f64) -> bool {
         let members = &mut self.set.members;
-        if members.find(member).is_some() {
-            return false;
-        }
-        let place = members.insert(scored_record(member, score));
+        let Some(place) = members.insert_new(member, &score.to_ne_bytes()) else { return false };
         // SAFETY: the table owns the record, and nothing is removed before `finish` has put the entry into the tree.
         self.deferred.push(unsafe { Entry::new(score, members.table.at(place)) });
         true

@@ -89,11 +89,23 @@ impl Members {
 
     /// Adds a record whose key is not there yet.
     #[inline]
-    pub fn insert(&mut self, mut record: Record) -> Place {
+    pub fn insert(&mut self, record: Record) -> Place {
+        self.insert_hashed(self.hasher.hash(record.key()), record)
+    }
+
+    /// Adds a member with this payload, unless it exists.
+    #[inline]
+    pub fn insert_new(&mut self, member: &[u8], payload: &[u8]) -> Option<Place> {
+        let hash = self.hasher.hash(member);
+        let is_new = self.table.find(hash, member).is_none();
+        is_new.then(|| self.insert_hashed(hash, Record::text(member, payload, None, false)))
+    }
+
+    #[inline]
+    fn insert_hashed(&mut self, hash: u64, mut record: Record) -> Place {
         if self.lanes != 0 {
             record.as_mut().set_lanes(self.lanes);
         }
-        let hash = self.hasher.hash(record.key());
         self.table.insert(hash, record, 0, &self.hasher)
     }
 

@@ -80,13 +80,7 @@ impl Set {
                     self.insert(member, limits)
                 })
             }
-            FormMut::Big(Large::Table(members)) => {
-                let is_new = members.find(member).is_none();
-                if is_new {
-                    members.insert(Record::text(member, b"", None, false));
-                }
-                is_new
-            }
+            FormMut::Big(Large::Table(members)) => members.insert_new(member, b"").is_some(),
         }
     }
 

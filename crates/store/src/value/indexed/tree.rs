@@ -48,6 +48,12 @@ impl Entry {
         self.record().key()
     }
 
+    /// Asks the processor to fetch the record.
+    #[inline]
+    pub fn prefetch(&self) {
+        crate::table::prefetch_word(self.member.address());
+    }
+
     #[inline]
     fn compare(self, score: f64, key: &[u8]) -> Ordering {
         if self.score < score {
@@ -526,6 +532,7 @@ impl<'a> Iterator for Entries<'a> {
         if self.front.is_empty() {
             let (leaf, at) = self.tree.leaf_at(self.start)?;
             self.front = &leaf[at..];
+            self.front.iter().take(self.end - self.start).for_each(Entry::prefetch);
         }
         let (entry, rest) = self.front.split_first()?;
         self.front = rest;
@@ -546,6 +553,7 @@ impl DoubleEndedIterator for Entries<'_> {
         if self.back.is_empty() {
             let (leaf, at) = self.tree.leaf_at(self.end - 1)?;
             self.back = &leaf[..=at];
+            self.back.iter().rev().take(self.end - self.start).for_each(Entry::prefetch);
         }
         let (entry, rest) = self.back.split_last()?;
         self.back = rest;

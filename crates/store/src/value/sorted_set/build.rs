@@ -120,6 +120,23 @@ impl SortedSetBuilder {
     }
 }
 
+impl SortedSet {
+    /// The set that inserting these members in turn would give.
+    ///
+    /// # Panics
+    /// If a member comes twice.
+    pub fn of_distinct<'m>(
+        members: impl IntoIterator<Item = (Text<'m>, f64)>,
+        limits: &Thresholds,
+    ) -> SortedSet {
+        let mut builder = SortedSetBuilder::new();
+        let are_added =
+            members.into_iter().all(|(member, score)| builder.add(member, score, limits));
+        let built = builder.finish(limits).filter(|_| are_added);
+        built.unwrap_or_else(|| unreachable!("the members are distinct"))
+    }
+}
+
 impl Default for SortedSetBuilder {
     fn default() -> SortedSetBuilder {
         SortedSetBuilder::new()
