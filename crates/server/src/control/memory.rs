@@ -8,6 +8,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe;
 use crate::observe::memory::{beyond_backlog, kept_for_replicas};
 use crate::observe::persistence::unwritten;
+use crate::observe::sampled::{self, ProcessMemory};
 use crate::observe::snapshot::{Memory, Snapshot, TABLE_BYTES_PER_KEY, percent, ratio};
 
 const BASE: Draft =
@@ -85,6 +86,7 @@ fn memory(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
         }
         "purge" => {
             (call.runner.server.node.memory.purge)();
+            sampled::forget_memory();
             call.reply().ok();
         }
         _ => stats(call),
@@ -104,8 +106,7 @@ fn stats(call: &mut Call<'_, '_, '_>) {
     let snapshot = observe::snapshot(call);
     let memory = &snapshot.memory;
     let Memory { used, peak, startup, overhead, .. } = *memory;
-    let resident = *memory.resident;
-    let allocator = *memory.allocator;
+    let ProcessMemory { resident, allocator, .. } = *snapshot.process();
     let keys: usize = snapshot.databases.iter().map(|(_, keys, _)| keys).sum();
     let data = used.saturating_sub(startup);
     let mut figures: Vec<(String, Figure)> = Vec::new();
@@ -193,7 +194,7 @@ fn diagnosis(snapshot: &Snapshot<'_>) -> String {
              high until new data fills it; MEMORY PURGE gives free pages back."
         ),
     );
-    let allocator = *memory.allocator;
+    let ProcessMemory { resident, allocator, .. } = *snapshot.process();
     let spread = allocator.active.saturating_sub(allocator.allocated);
     let share = ratio(allocator.active, allocator.allocated);
     find(
@@ -211,9 +212,9 @@ fn diagnosis(snapshot: &Snapshot<'_>) -> String {
              by; MEMORY PURGE does so at once."
         ),
     );
-    let beyond = memory.resident.saturating_sub(allocator.resident);
+    let beyond = resident.saturating_sub(allocator.resident);
     find(
-        ratio(*memory.resident, allocator.resident) > 1.1 && beyond > REMARKABLE,
+        ratio(resident, allocator.resident) > 1.1 && beyond > REMARKABLE,
         format!(
             "Beyond the allocator: the process holds {beyond} bytes besides what it allocates."
         ),

@@ -1,5 +1,7 @@
 //! Prints metrics as the text of INFO. It computes no figure.
 
+use std::fmt::Write;
+
 use larder_commands::Args;
 
 use crate::observe::metric::{Group, Layout, Sample, Value};
@@ -10,7 +12,7 @@ use crate::observe::snapshot::Snapshot;
 /// Unknown names are ignored.
 pub fn text(snapshot: &Snapshot<'_>, args: Args<'_>) -> String {
     let percentiles = &snapshot.options.latency_tracking_info_percentiles;
-    let mut text = String::new();
+    let mut text = String::with_capacity(8 << 10);
     for section in SECTIONS.iter().filter(|section| is_wanted(section, args)) {
         if !text.is_empty() {
             text.push_str("\r\n");
@@ -38,55 +40,79 @@ fn write_group(text: &mut String, group: &Group, percentiles: &[f64]) {
     match group.layout {
         Layout::Lines => {
             for Sample { field, value, .. } in &group.samples {
-                let value = printed(value, percentiles).join(",");
-                text.extend([group.line.as_str(), field, ":", &value, "\r\n"]);
+                text.push_str(&group.line);
+                text.push_str(field);
+                text.push(':');
+                let mut separator = "";
+                write_value(text, value, percentiles, |text| {
+                    text.push_str(std::mem::replace(&mut separator, ","));
+                });
+                text.push_str("\r\n");
             }
         }
         Layout::Fields => {
-            let mut fields = Vec::new();
+            text.extend([&group.line, ":"]);
+            let mut separator = "";
             for Sample { field, value, .. } in &group.samples {
                 // A percentile continues the name of its field: `p99=3.000`.
                 let sign = if matches!(value, Value::Distribution(_)) { "" } else { "=" };
-                let values = printed(value, percentiles).into_iter();
-                fields.extend(values.map(|value| format!("{field}{sign}{value}")));
+                write_value(text, value, percentiles, |text| {
+                    text.extend([std::mem::replace(&mut separator, ","), field, sign]);
+                });
             }
-            text.extend([group.line.as_str(), ":", &fields.join(","), "\r\n"]);
+            text.push_str("\r\n");
         }
     }
 }
 
-/// A value as text. A list and a distribution have several parts.
-fn printed(value: &Value, percentiles: &[f64]) -> Vec<String> {
-    let one = match value {
-        Value::Count(count) => count.to_string(),
-        Value::Signed(number) => number.to_string(),
-        Value::Decimal(number, digits) => format!("{number:.digits$}"),
-        Value::Percent(number) => format!("{number:.2}%"),
-        Value::Size(bytes) => size(*bytes),
-        Value::Text(text) => text.clone(),
-        Value::Word(word) => (*word).to_owned(),
-        Value::Texts(texts) => return texts.clone(),
+/// Appends a value, and calls `begin` before each of its parts. Only a list and a distribution have several.
+fn write_value(
+    text: &mut String,
+    value: &Value,
+    percentiles: &[f64],
+    mut begin: impl FnMut(&mut String),
+) {
+    if !matches!(value, Value::Texts(_) | Value::Distribution(_) | Value::Absent) {
+        begin(text);
+    }
+    // Writing to a string cannot fail.
+    match value {
+        Value::Count(count) => text.push_str(itoa::Buffer::new().format(*count)),
+        Value::Signed(number) => text.push_str(itoa::Buffer::new().format(*number)),
+        Value::Decimal(number, digits) => _ = write!(text, "{number:.digits$}"),
+        Value::Percent(number) => _ = write!(text, "{number:.2}%"),
+        Value::Size(bytes @ ..1024) => _ = write!(text, "{bytes}B"),
+        Value::Size(bytes) => {
+            let (size, letter) = in_largest_unit(*bytes);
+            _ = write!(text, "{size:.2}{letter}");
+        }
+        Value::Text(own) => text.push_str(own),
+        Value::Word(word) => text.push_str(word),
+        Value::Texts(parts) => {
+            for part in parts {
+                begin(text);
+                text.push_str(part);
+            }
+        }
         Value::Distribution(histogram) => {
-            let part = |share: &f64| format!("{share}={}.000", histogram.percentile(*share));
-            return percentiles.iter().map(part).collect();
+            for share in percentiles {
+                begin(text);
+                _ = write!(text, "{share}={}.000", histogram.percentile(*share));
+            }
         }
-        Value::Absent => return Vec::new(),
-    };
-    vec![one]
+        Value::Absent => {}
+    }
 }
 
-fn size(bytes: u64) -> String {
-    let mut unit = 1024.0;
-    if bytes < 1024 {
-        return format!("{bytes}B");
-    }
+fn in_largest_unit(bytes: u64) -> (f64, char) {
+    let mut size = bytes as f64 / 1024.0;
     for letter in ['K', 'M', 'G', 'T'] {
-        if (bytes as f64) < unit * 1024.0 {
-            return format!("{:.2}{letter}", bytes as f64 / unit);
+        if size < 1024.0 {
+            return (size, letter);
         }
-        unit *= 1024.0;
+        size /= 1024.0;
     }
-    format!("{:.2}P", bytes as f64 / unit)
+    (size, 'P')
 }
 
 #[cfg(test)]
@@ -104,7 +130,11 @@ mod tests {
             Value::Percent(99.999),
             Value::Signed(-1),
         ]
-        .map(|value| printed(&value, &[]).concat());
+        .map(|value| {
+            let mut text = String::new();
+            write_value(&mut text, &value, &[], |_| {});
+            text
+        });
         assert_eq!(shown, ["1023B", "1.50K", "23.54G", "3.00P", "0.500000", "100.00%", "-1"]);
     }
 }

@@ -39,10 +39,10 @@ pub const MEMORY: &[Metric] = &[
         Value::size(s.memory.used)
     }),
     Metric::gauge("used_memory_rss", Bytes, "Bytes in physical memory.", |s| {
-        of(*s.memory.resident)
+        of(s.process().resident)
     }),
     Metric::text("used_memory_rss_human", "used_memory_rss, formatted for people.", |s| {
-        Value::size(*s.memory.resident)
+        Value::size(s.process().resident)
     }),
     Metric::gauge("used_memory_peak", Bytes, "The most that was allocated.", |s| of(s.memory.peak)),
     Metric::text("used_memory_peak_human", "used_memory_peak, formatted for people.", |s| {
@@ -77,22 +77,22 @@ pub const MEMORY: &[Metric] = &[
         "allocator_allocated",
         Bytes,
         "Bytes handed out, as the allocator counts.",
-        |s| of(s.memory.allocator.allocated),
+        |s| of(s.process().allocator.allocated),
     ),
     Metric::gauge("allocator_active", Bytes, "Bytes in pages that hold something.", |s| {
-        of(s.memory.allocator.active)
+        of(s.process().allocator.active)
     }),
     Metric::gauge("allocator_resident", Bytes, "Bytes of the allocator in physical memory.", |s| {
-        of(s.memory.allocator.resident)
+        of(s.process().allocator.resident)
     }),
     Metric::gauge("allocator_muzzy", Bytes, "Bytes in pages that the system may take.", |s| {
-        of(s.memory.allocator.muzzy)
+        of(s.process().allocator.muzzy)
     }),
     Metric::gauge("total_system_memory", Bytes, "Memory of the machine.", |s| {
-        of(*s.memory.machine)
+        of(s.process().machine)
     }),
     Metric::text("total_system_memory_human", "total_system_memory, formatted for people.", |s| {
-        Value::size(*s.memory.machine)
+        Value::size(s.process().machine)
     }),
     Metric::gauge(
         "used_memory_lua",
@@ -155,43 +155,43 @@ pub const MEMORY: &[Metric] = &[
         "allocator_frag_ratio",
         Ratio,
         "Pages that hold something, by what was handed out.",
-        |s| Decimal(ratio(s.memory.allocator.active, s.memory.allocator.allocated), 2),
+        |s| Decimal(ratio(s.process().allocator.active, s.process().allocator.allocated), 2),
     ),
     Metric::gauge(
         "allocator_frag_bytes",
         Bytes,
         "allocator_active minus allocator_allocated.",
-        |s| difference(s.memory.allocator.active, s.memory.allocator.allocated),
+        |s| difference(s.process().allocator.active, s.process().allocator.allocated),
     ),
     Metric::gauge(
         "allocator_rss_ratio",
         Ratio,
         "Physical memory of the allocator, by pages that hold something.",
-        |s| Decimal(ratio(s.memory.allocator.resident, s.memory.allocator.active), 2),
+        |s| Decimal(ratio(s.process().allocator.resident, s.process().allocator.active), 2),
     ),
     Metric::gauge(
         "allocator_rss_bytes",
         Bytes,
         "allocator_resident minus allocator_active.",
-        |s| difference(s.memory.allocator.resident, s.memory.allocator.active),
+        |s| difference(s.process().allocator.resident, s.process().allocator.active),
     ),
     Metric::gauge(
         "rss_overhead_ratio",
         Ratio,
         "Physical memory of the process, by that of the allocator.",
-        |s| Decimal(ratio(*s.memory.resident, s.memory.allocator.resident), 2),
+        |s| Decimal(ratio(s.process().resident, s.process().allocator.resident), 2),
     ),
     Metric::gauge("rss_overhead_bytes", Bytes, "used_memory_rss minus allocator_resident.", |s| {
-        difference(*s.memory.resident, s.memory.allocator.resident)
+        difference(s.process().resident, s.process().allocator.resident)
     }),
     Metric::gauge(
         "mem_fragmentation_ratio",
         Ratio,
         "Physical memory, by what is allocated.",
-        |s| Decimal(ratio(*s.memory.resident, s.memory.used), 2),
+        |s| Decimal(ratio(s.process().resident, s.memory.used), 2),
     ),
     Metric::gauge("mem_fragmentation_bytes", Bytes, "used_memory_rss minus used_memory.", |s| {
-        difference(*s.memory.resident, s.memory.used)
+        difference(s.process().resident, s.memory.used)
     }),
     Metric::gauge(
         "mem_not_counted_for_evict",

@@ -201,7 +201,7 @@ pub struct Sample {
 
 impl Sample {
     fn new(metric: &'static Description, field: &'static str, value: Value) -> Option<Sample> {
-        if value == Value::Absent {
+        if matches!(value, Value::Absent) {
             return None;
         }
         debug_assert!(value.is_of(metric.kind), "{metric:?} has the value {value:?}");
@@ -240,7 +240,8 @@ impl Rows for &'static [Metric] {
         let sample = |row: &'static Metric| {
             Sample::new(&row.description, row.description.name, (row.read)(snapshot))
         };
-        let samples = self.iter().filter_map(sample).collect();
+        let mut samples = Vec::with_capacity(self.len());
+        samples.extend(self.iter().filter_map(sample));
         vec![Group { labels: Labels::new(), samples, line: String::new(), layout: Layout::Lines }]
     }
 }

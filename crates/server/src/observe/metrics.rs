@@ -1,5 +1,6 @@
 //! The metrics of the sections Server, Clients, Stats, CPU and Cluster: one row each.
 
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
@@ -41,7 +42,7 @@ pub const SERVER: &[Metric] = &[
     Metric::text("server_mode", "standalone or cluster, under the name that Valkey uses.", |s| {
         Word(mode(s))
     }),
-    Metric::text("os", "The operating system.", |_| Text(system())),
+    Metric::text("os", "The operating system.", |_| Word(&SYSTEM)),
     Metric::gauge("arch_bits", Number, "Bits of an address.", |_| of(usize::BITS as usize)),
     Metric::text("monotonic_clock", "Which clock measures durations.", |_| {
         Word("POSIX clock_gettime")
@@ -86,7 +87,7 @@ pub const SERVER: &[Metric] = &[
     Metric::gauge("lru_clock", Seconds, "Seconds, in the 24 bits that Redis keeps.", |s| {
         Signed((s.now.0 / 1000) & 0xff_ffff)
     }),
-    Metric::text("executable", "Path of the program.", |_| Text(executable())),
+    Metric::text("executable", "Path of the program.", |_| Word(&EXECUTABLE)),
     Metric::text("config_file", "Path of the configuration, if it was read from a file.", |s| {
         Text(s.server.sources.path.as_ref().map_or_else(String::new, |p| p.display().to_string()))
     }),
@@ -520,15 +521,15 @@ fn build_id() -> String {
     format!("{:016x}", hasher.hash(concat!("larder ", env!("CARGO_PKG_VERSION")).as_bytes()))
 }
 
-fn system() -> String {
+static SYSTEM: LazyLock<String> = LazyLock::new(|| {
     let name = rustix::system::uname();
     let (system, release) = (name.sysname().to_string_lossy(), name.release().to_string_lossy());
     format!("{system} {release} {}", std::env::consts::ARCH)
-}
+});
 
-fn executable() -> String {
+static EXECUTABLE: LazyLock<String> = LazyLock::new(|| {
     std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default()
-}
+});
 
 fn clock_usec() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);

@@ -23,6 +23,7 @@ pub mod persistence;
 pub mod regions;
 pub mod replication;
 pub mod replication_status;
+pub mod sampled;
 mod search;
 pub mod sections;
 mod settings;

@@ -1,7 +1,7 @@
 //! The figures from which metrics are read. Any thread can take a snapshot; it needs neither a session nor the exclusive
 //! section.
 
-use std::cell::{LazyCell, OnceCell};
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -9,12 +9,11 @@ use std::time::Instant;
 use larder_base::time::Millis;
 use larder_store::DbIndex;
 
-use crate::config::{Config, machine};
-use crate::node::Node;
-use crate::node::memory::AllocatorFigures;
+use crate::config::Config;
 use crate::observe::replication_status::ReplicationStatus;
+use crate::observe::sampled::{self, ProcessMemory};
 use crate::server::Server;
-use crate::system::clock::now;
+use crate::system::clock::{self, now};
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::reports::{Clients, Totals, UsedCommands};
 use crate::telemetry::stats::Stats;
@@ -45,6 +44,7 @@ pub struct Snapshot<'s> {
     pub clients: Clients,
     /// Memory.
     pub memory: Memory,
+    process: OnceCell<ProcessMemory>,
     cpu: OnceCell<Cpu>,
     /// Per database: its number, keys, and keys with a deadline; empty ones are left out.
     pub databases: Vec<(DbIndex, usize, usize)>,
@@ -59,17 +59,10 @@ pub struct Memory {
     pub peak: usize,
     /// Allocated when the server had just started.
     pub startup: usize,
-    /// In physical memory.
-    pub resident: LazyCell<usize>,
     /// Of `used`: what is not data.
     pub overhead: usize,
     /// The share of tables in that.
     pub tables: usize,
-    /// The allocator's own view. It is asked only where somebody wants to know: it visits all its arenas, and waits
-    /// for whoever is giving memory back there.
-    pub allocator: LazyCell<AllocatorFigures>,
-    /// The machine's.
-    pub machine: LazyCell<usize>,
 }
 
 impl Memory {
@@ -149,6 +142,7 @@ impl<'s> Snapshot<'s> {
             replication: OnceCell::new(),
             clients,
             memory: memory(server, used, &databases, clients.bytes),
+            process: OnceCell::new(),
             cpu: OnceCell::new(),
             databases,
         }
@@ -164,9 +158,18 @@ impl<'s> Snapshot<'s> {
         self.replication.get_or_init(|| ReplicationStatus::of(self.server, self.now))
     }
 
-    /// Seconds of processor time, from the files of the system.
+    /// Memory as the system and the allocator see it.
+    pub fn process(&self) -> &ProcessMemory {
+        self.process.get_or_init(|| sampled::memory(&self.server.node, self.memory.used))
+    }
+
+    /// Seconds of processor time.
     pub fn cpu(&self) -> &Cpu {
-        self.cpu.get_or_init(|| cpu(&self.server.node))
+        self.cpu.get_or_init(|| {
+            let busiest = sampled::busiest_worker(&self.server.node);
+            let [all, children] = clock::processor_seconds();
+            Cpu { all, children, busiest }
+        })
     }
 
     /// Connections refused.
@@ -196,46 +199,7 @@ fn memory(
         used,
         peak,
         startup,
-        resident: LazyCell::new(resident_bytes),
         overhead: startup + clients + tables + server.node.engine.journal.held(),
         tables,
-        allocator: LazyCell::new(server.node.memory.figures),
-        machine: LazyCell::new(machine_bytes),
     }
-}
-
-/// Resident bytes of this process, from /proc; 0 where there is none.
-pub fn resident_bytes() -> usize {
-    // In kB, whatever the size of a page.
-    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
-    let kilobytes = line.split_whitespace().next().and_then(|word| word.parse().ok());
-    kilobytes.unwrap_or(0usize).saturating_mul(1024)
-}
-
-fn machine_bytes() -> usize {
-    machine::memory_of_machine().and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(0)
-}
-
-fn cpu(node: &Node) -> Cpu {
-    let (all, children) = times("/proc/self/stat");
-    let threads = node.workers.iter().filter_map(|worker| worker.thread.get());
-    let busiest = threads
-        .map(|thread| times(&format!("/proc/self/task/{thread}/stat")).0)
-        .fold((0.0, 0.0), |most: (f64, f64), one| (most.0.max(one.0), most.1.max(one.1)));
-    Cpu { all, children, busiest }
-}
-
-/// System and user seconds: own, and of children that ended.
-fn times(path: &str) -> ((f64, f64), (f64, f64)) {
-    /// The unit of /proc on every Linux that we know.
-    const TICKS_PER_SECOND: f64 = 100.0;
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    // The name of the program, in brackets, may contain anything; what follows is numbers.
-    let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let seconds = |at: usize| {
-        let ticks = rest.split_whitespace().nth(at).and_then(|word| word.parse::<f64>().ok());
-        ticks.unwrap_or(0.0) / TICKS_PER_SECOND
-    };
-    ((seconds(12), seconds(11)), (seconds(14), seconds(13)))
 }

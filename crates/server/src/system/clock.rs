@@ -17,6 +17,20 @@ use rustix::time::{ClockId, clock_gettime};
 static SCALE: AtomicU64 = AtomicU64::new(0);
 static ORIGIN: OnceLock<Instant> = OnceLock::new();
 
+/// The system and user seconds of this process, and of its children that have ended.
+pub fn processor_seconds() -> [(f64, f64); 2] {
+    let seconds = |time: libc::timeval| time.tv_sec as f64 + time.tv_usec as f64 / 1e6;
+    [libc::RUSAGE_SELF, libc::RUSAGE_CHILDREN].map(|who| {
+        let mut usage = MaybeUninit::<libc::rusage>::zeroed();
+        // SAFETY: the call writes only to `usage`, which consists of integers and so is valid even if the call fails.
+        let usage = unsafe {
+            libc::getrusage(who, usage.as_mut_ptr());
+            usage.assume_init()
+        };
+        (seconds(usage.ru_stime), seconds(usage.ru_utime))
+    })
+}
+
 /// A moment, meaningful only as a difference to another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticks(u64);

@@ -81,7 +81,8 @@ impl UsedCommands {
 
     /// The statistics of a command, if it was used.
     pub fn get(&self, number: usize) -> Option<&CommandStats> {
-        self.0.iter().find(|(other, _)| *other == number).map(|(_, command)| command)
+        let at = self.0.binary_search_by_key(&number, |(other, _)| *other).ok()?;
+        self.0.get(at).map(|(_, command)| command)
     }
 
     fn make_room(&mut self) {
@@ -103,10 +104,24 @@ impl UsedCommands {
         other.0.iter().for_each(|(number, command)| self.add(*number, command));
     }
 
-    /// Adds the used ones of a worker's statistics, which are indexed by number.
-    fn add_used(&mut self, commands: &[CommandStats]) {
+    /// Becomes a copy of the used ones of a worker's statistics, which are indexed by number. Histograms are large, so only
+    /// those of commands that have run since the last time are copied.
+    fn copy_used(&mut self, commands: &[CommandStats]) {
+        let counts = |one: &CommandStats| (one.calls, one.failed, one.rejected, one.nanos);
         let used = commands.iter().enumerate().filter(|(_, one)| one.calls > 0 || one.rejected > 0);
-        used.for_each(|(number, command)| self.add(number, command));
+        let mut len = 0;
+        for (number, command) in used {
+            match self.0.get_mut(len).filter(|(other, _)| *other == number) {
+                Some((_, copy)) if counts(copy) == counts(command) => {}
+                Some((_, copy)) => copy.clone_from(command),
+                None => {
+                    self.0.truncate(len);
+                    self.add(number, command);
+                }
+            }
+            len += 1;
+        }
+        self.0.truncate(len);
     }
 }
 
@@ -124,7 +139,7 @@ impl Lent {
         let mut clients = Clients::default();
         clients.count(client);
         let mut used = UsedCommands::default();
-        used.add_used(commands);
+        used.copy_used(commands);
         Lent { stats: *stats, commands: used, clients }
     }
 }
@@ -170,8 +185,7 @@ impl Report {
         totals.stats = *update.stats;
         totals.rates = update.rates.rates();
         totals.largest_turn = [update.rates.turn_nanos_max, update.rates.turn_commands_max];
-        commands.0.clear();
-        commands.add_used(update.commands);
+        commands.copy_used(update.commands);
         for lent in update.lent {
             totals.stats.add(&lent.stats);
             commands.add_all(&lent.commands);
