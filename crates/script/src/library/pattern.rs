@@ -61,6 +61,8 @@ enum Item {
         set: ByteSet,
         min: u8,
         max: u32,
+        /// False if a shorter run cannot help the following items to match.
+        backtracks: bool,
     },
     /// Any number of bytes of a set, as few as possible: a class with `-`.
     Lazy(ByteSet),

@@ -1,6 +1,7 @@
 //! Translates the text of a pattern into items. A pattern has no alternatives, so all that concerns the nesting of captures is
 //! settled here.
 
+use super::search::CHOICES_MAX;
 use super::set::ByteSet;
 use super::{CaptureKind, Caret, Item, Meter, Pattern};
 use crate::lua::Raise;
@@ -54,7 +55,36 @@ impl Pattern {
                 reported = rest.len();
             }
         }
+        // A longer pattern must still reach the limit on open choices.
+        if pattern.items.len() <= CHOICES_MAX {
+            pattern.remove_useless_choices();
+        }
         Ok(pattern)
+    }
+
+    /// Finds the repetitions that can only succeed with their longest run, as in `%d+:` or `.-$`.
+    fn remove_useless_choices(&mut self) {
+        // The bytes at which the following items may match, and whether they match anywhere.
+        let (mut next, mut always_matches) = (ByteSet::ALL, true);
+        for item in self.items.iter_mut().rev() {
+            if let Item::Lazy(set) = *item
+                && !set.overlaps(next)
+            {
+                *item = Item::Greedy { set, min: 0, max: u32::MAX, backtracks: false };
+            }
+            (next, always_matches) = match item {
+                Item::Open(_) | Item::Close(_) => continue,
+                Item::Greedy { set, min, backtracks, .. } => {
+                    *backtracks = !always_matches && set.overlaps(next);
+                    if *min == 0 { (set.or(next), always_matches) } else { (*set, false) }
+                }
+                Item::Literal(run) => {
+                    (self.literals.get(run.start).copied().map_or(ByteSet::ALL, ByteSet::of), false)
+                }
+                Item::End => (ByteSet::NONE, false),
+                _ => (ByteSet::ALL, false),
+            };
+        }
     }
 
     fn add_item<'p>(&mut self, text: &'p [u8]) -> Rest<'p> {
@@ -85,7 +115,7 @@ impl Pattern {
 
     /// Adds a class with the quantifier that `text` may begin with.
     fn add_class<'p>(&mut self, class: Class, text: &'p [u8]) -> &'p [u8] {
-        let greedy = |min, max| Item::Greedy { set: class.set(), min, max };
+        let greedy = |min, max| Item::Greedy { set: class.set(), min, max, backtracks: true };
         let (item, rest) = match (text, class) {
             ([b'?', rest @ ..], _) => (greedy(0, 1), rest),
             ([b'*', rest @ ..], _) => (greedy(0, u32::MAX), rest),
@@ -136,7 +166,7 @@ impl Pattern {
             Some((number, CaptureKind::Text)) => Ok(Item::SameAs(number)),
             // No text equals a position.
             Some((_, CaptureKind::Position)) => {
-                Ok(Item::Greedy { set: ByteSet::NONE, min: 1, max: 1 })
+                Ok(Item::Greedy { set: ByteSet::NONE, min: 1, max: 1, backtracks: false })
             }
             Some((_, CaptureKind::Unfinished)) | None => Err("invalid capture index"),
         }

@@ -9,7 +9,7 @@ use super::set::ByteSet;
 use super::{CaptureKind, Item, Meter, Pattern, Trouble};
 
 /// The most choices that may be open at once.
-const CHOICES_MAX: usize = 199;
+pub const CHOICES_MAX: usize = 199;
 /// Work between two reports to the meter, in instructions.
 const WORK_PER_REPORT: usize = 1024;
 /// Bytes that are scanned in about the time of one instruction.
@@ -121,7 +121,8 @@ impl<'a> Search<'a, '_> {
     /// The number of bytes from `at` on with which the first item cannot begin.
     fn hopeless_bytes(&mut self, at: usize) -> usize {
         let rest = self.rest(at);
-        let position = match (self.pattern.items.first(), self.pattern.literals.first()) {
+        let first = self.pattern.items.iter().find(|item| !matches!(item, Item::Open(_)));
+        let position = match (first, self.pattern.literals.first()) {
             (Some(Item::Literal(_)), Some(&first)) => memchr::memchr(first, rest),
             (Some(Item::Greedy { set, min: 1.., .. }), _) => {
                 rest.iter().position(|&byte| set.contains(byte))
@@ -147,14 +148,16 @@ impl<'a> Search<'a, '_> {
     }
 
     /// Matches one item at `at`, and returns where it ends.
+    #[inline(always)]
     fn step(&mut self, item: &Item, next_item: usize, at: usize) -> Result<Option<usize>, Trouble> {
         let rest = self.rest(at);
         let len = match *item {
             Item::Literal(ref run) => self.prefix(rest, self.pattern.literals.get(run.clone())),
-            Item::Greedy { ref set, min, max } => {
-                let run = rest.iter().take(max as usize).take_while(|&&byte| set.contains(byte));
-                let (len, min) = (self.scanned(run.count()), usize::from(min));
-                if len > min {
+            Item::Greedy { ref set, min, max, backtracks } => {
+                let most = rest.get(..max as usize).unwrap_or(rest);
+                let run = most.iter().position(|&byte| !set.contains(byte)).unwrap_or(most.len());
+                let (len, min) = (self.scanned(run), usize::from(min));
+                if backtracks && len > min {
                     self.choose(Choice {
                         next_item,
                         end: at + len,

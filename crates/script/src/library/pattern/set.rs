@@ -67,6 +67,10 @@ impl ByteSet {
         ByteSet([!a, !b, !c, !d])
     }
 
+    pub fn overlaps(self, other: ByteSet) -> bool {
+        self.not().or(other.not()) != ByteSet::ALL
+    }
+
     #[inline]
     pub fn contains(&self, byte: u8) -> bool {
         self.0.get(usize::from(byte / 64)).is_some_and(|word| word >> (byte % 64) & 1 == 1)
