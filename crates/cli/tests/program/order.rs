@@ -1,7 +1,7 @@
 //! Starts the real program with several workers and sends it commands on several connections, without waiting for replies: what
 //! was sent first runs first. It must never touch a server that it did not start.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 
 use larder_testing::{Server, until};
 
@@ -50,7 +50,8 @@ fn what_was_sent_first_on_another_connection_runs_first() {
 /// listen and those that cache are told everything wherever they are.
 #[test]
 fn connections_are_spread_while_a_core_is_not_enough() {
-    let server = larder().option("workers", "2").start();
+    // The load must stay on the workers.
+    let server = larder().option("workers", "2").option("offload-long-requests", "no").start();
     assert_eq!(server.ask("SETRANGE long 1999999 x"), 2_000_000);
     let mut listening: Vec<_> = (0..4).map(|_| server.connect()).collect();
     let mut caching: Vec<_> = (0..4).map(|_| server.connect()).collect();
@@ -75,12 +76,13 @@ fn connections_are_spread_while_a_core_is_not_enough() {
             assert_eq!(client.read(), "PONG");
         }
     };
-    let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
+        // The load ends with this closure, even if that panics.
+        let running = Arc::new(());
         for _ in 0..4 {
-            scope.spawn(|| {
-                let mut client = server.connect();
-                while !over.load(Ordering::Relaxed) {
+            let (mut client, running) = (server.connect(), Arc::downgrade(&running));
+            scope.spawn(move || {
+                while running.strong_count() > 0 {
                     client.send_bytes("BITCOUNT long\r\n".repeat(20));
                     (0..20).for_each(|_| drop(client.read()));
                 }
@@ -92,7 +94,6 @@ fn connections_are_spread_while_a_core_is_not_enough() {
             serving(&server) == 2
         });
         (0..20).for_each(|_| tell("meanwhile"));
-        over.store(true, Ordering::Relaxed);
     });
     until("the first worker serves all", || {
         tell("afterwards");
