@@ -88,17 +88,33 @@ pub const APPLIER: Row = Row { replica: Replica::Connected, ..row("applier", SET
 impl Row {
     /// Appends the requests of one connection. A word that ends in a colon gets the number of a random key.
     pub fn encode(&self, out: &mut Vec<u8>, rng: &mut Rng) {
-        let mut fill = |word: &str| match word {
-            "VALUE" => "y".repeat(32),
-            "VARYING" => "y".repeat(16 + rng.below_usize(64)),
-            "NUMBER" => rng.below(1000).to_string(),
-            "NEW" => format!("{:016x}", rng.next_u64()),
-            "DIGEST" => SCRIPT_DIGEST.to_owned(),
-            _ if word.ends_with(':') => format!("{word}{:012}", rng.below(KEYS)),
-            _ => word.to_owned(),
-        };
-        for command in std::iter::repeat_n(self.commands, self.depth).flatten() {
-            encode_command(out, &command.split(' ').map(&mut fill).collect::<Vec<_>>());
+        let templates = self.commands.iter().map(|command| command.split(' ').collect());
+        let templates: Vec<Vec<&str>> = templates.collect();
+        let mut words = vec![Vec::new(); templates.iter().map(Vec::len).max().unwrap_or(0)];
+        for template in std::iter::repeat_n(&templates, self.depth).flatten() {
+            words.iter_mut().zip(template).for_each(|(word, text)| fill(word, text, rng));
+            encode_command(out, &words[..template.len()]);
         }
+    }
+}
+
+/// Replaces a word with the next value of a placeholder. It allocates nothing, or the client would be slower than the servers.
+fn fill(word: &mut Vec<u8>, template: &str, rng: &mut Rng) {
+    word.clear();
+    let (prefix, digits, below) = match template {
+        "VALUE" => return word.resize(32, b'y'),
+        "VARYING" => return word.resize(16 + rng.below_usize(64), b'y'),
+        "DIGEST" => return word.extend_from_slice(SCRIPT_DIGEST.as_bytes()),
+        "NUMBER" => ("1", 3, 1000),
+        "NEW" => ("new:", 12, 10u64.pow(12)),
+        _ if template.ends_with(':') => (template, 12, KEYS),
+        _ => return word.extend_from_slice(template.as_bytes()),
+    };
+    word.extend_from_slice(prefix.as_bytes());
+    word.resize(prefix.len() + digits, b'0');
+    let mut number = rng.below(below);
+    for digit in word[prefix.len()..].iter_mut().rev() {
+        *digit += (number % 10) as u8;
+        number /= 10;
     }
 }
