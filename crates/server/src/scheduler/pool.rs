@@ -24,7 +24,7 @@ impl Pool {
         for number in 0..threads {
             let queue = Arc::clone(&self.0);
             thread::Builder::new().name(format!("long-{number}")).spawn(move || {
-                thread_priority::give_way(Share::Quarter);
+                thread_priority::give_way(Share::Third);
                 loop {
                     queue.next()();
                 }

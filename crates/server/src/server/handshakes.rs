@@ -183,7 +183,7 @@ impl HandshakeLoop {
         let queue = Arc::new(Mailbox::new(own.reactor.waker()));
         let arrivals = Arc::clone(&queue);
         std::thread::Builder::new().name(format!("handshake-{number}")).spawn(move || {
-            give_way(Share::Quarter);
+            give_way(Share::Third);
             if let Err(error) = own.run(&arrivals) {
                 warning(&format!("The event loop for TLS handshakes failed: {error}"));
                 own.server.node.stop();

@@ -17,6 +17,8 @@ const NICE_MAX: i32 = 19;
 /// How much a thread that gives way gets of a core that others want whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
+    /// A third, in turns that are only a little longer than a worker's: a client waits for its work.
+    Third,
     /// A quarter: it may hold locks that who serves waits for, and is to come to an end.
     Quarter,
     /// A tenth.
@@ -34,9 +36,11 @@ pub fn give_way(share: Share) {
     if may_end_by_asking() {
         return;
     }
-    let politer = match share {
-        Share::Quarter => 5,
-        Share::Tenth => 10,
+    let (politer, runtime) = match share {
+        // A thread that yields while it waits for a lock loses a whole turn.
+        Share::Third => (3, LONGEST / 16),
+        Share::Quarter => (5, LONGEST),
+        Share::Tenth => (10, LONGEST),
     };
     let size = u32::try_from(size_of::<Attributes>()).unwrap_or(0);
     let mut now = Attributes::default();
@@ -47,7 +51,7 @@ pub fn give_way(share: Share) {
         return;
     }
     let nice = now.nice.saturating_add(politer).min(NICE_MAX);
-    let wanted = Attributes { size, nice, runtime: LONGEST, ..Attributes::default() };
+    let wanted = Attributes { size, nice, runtime, ..Attributes::default() };
     // SAFETY: the call reads one such structure, whose size stands in it, and changes the calling thread's turns alone.
     unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const wanted, 0) };
 }
