@@ -19,7 +19,14 @@ const PARTS_MAX: usize = 64;
 const TLS_PORTION_BYTES: usize = 8 * KIB;
 /// After so many bytes other clients have their turn. A socket reports that it is still writable.
 /// One system call is not offered more either: it would go on for as long as the peer keeps reading.
-pub const TURN_BYTES_MAX: usize = MIB + 64 * KIB;
+const TURN_BYTES_MAX: usize = 256 * KIB;
+/// Output up to this size is offered whole, which saves waiting for the socket.
+const WHOLE_BYTES_MAX: usize = MIB + 64 * KIB;
+
+/// How many of so many unsent bytes are offered to a socket in one turn.
+pub fn turn_bytes(unsent: usize) -> usize {
+    if unsent > WHOLE_BYTES_MAX { TURN_BYTES_MAX } else { WHOLE_BYTES_MAX }
+}
 
 impl Client {
     /// Writes as much as the connection takes, and returns how much that was.
@@ -55,10 +62,16 @@ impl Client {
         let is_sparing = is_socket && connection.stream.is_tls() && ledger.is_short();
         let portion = if is_sparing { TLS_PORTION_BYTES } else { usize::MAX };
         let (mut sent, mut of_buffer) = (0, 0);
-        while sent < TURN_BYTES_MAX || !is_socket {
+        // A subscriber is closed if it falls behind, so it gets what its socket takes.
+        let most = match is_socket {
+            true if session.delivery.heard > 0 => 4 * MIB,
+            true => turn_bytes(session.unsent()),
+            false => usize::MAX,
+        };
+        while sent < most {
             let rest = session.out.get(of_buffer..).filter(|rest| !rest.is_empty());
             let parts = session.delivery.backlog.parts().chain(rest).take(PARTS_MAX);
-            let parts = limited(parts, if is_socket { TURN_BYTES_MAX - sent } else { usize::MAX });
+            let parts = limited(parts, most - sent);
             let Some(first) = parts.first() else { break };
             let first = first.get(..portion).unwrap_or(first);
             let gathers = is_socket && parts.len() > 1;

@@ -280,12 +280,13 @@ impl Batch {
     }
 
     /// Reads up to [`Batch::room_for`] bytes from a connection, and parses them. The caller has seen that it is not full.
+    /// A deep pipeline stays in the connection, which is then pending, if the worker `is_crowded` or the batch has one already.
     pub fn read(
         &mut self,
         server: &Server,
-        client: &mut Client,
-        token: u64,
+        (client, token): (&mut Client, u64),
         room: usize,
+        is_crowded: bool,
     ) -> ReadOutcome {
         if reads_directly(client)
             && let Some(outcome) = client.connection.input.read_from(&client.connection.stream)
@@ -313,6 +314,9 @@ impl Batch {
                 return ReadOutcome::Closed;
             }
             let bytes = from..from + count;
+            if count > BYTES_MIN && self.defers(server, client, bytes.clone(), is_crowded) {
+                return outcome;
+            }
             let connection = &client.connection;
             if connection.input.is_empty() && !connection.batched && !connection.codec.is_split() {
                 self.filled += count;

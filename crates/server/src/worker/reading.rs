@@ -98,8 +98,12 @@ impl Worker {
             return self.queues.unfinished.push((token, ended));
         }
         let room = self.batch.room_for(&self.server.node.ledger, client);
-        match self.batch.read(&self.server, client, token, room) {
+        let is_crowded = !self.queues.shares.left_over.is_empty();
+        match self.batch.read(&self.server, (client, token), room, is_crowded) {
             ReadOutcome::Bytes(count) => {
+                if client.connection.pending {
+                    self.queues.shares.left_over.push_back(token);
+                }
                 if len >= HEAVY_MAX && count > capacity {
                     // All of it had to move to a larger place.
                     self.heavy += len;
@@ -164,10 +168,7 @@ impl Worker {
     /// A client that has sent more than has run yet is not read. One that waits for a script or for its rate is looked at when that is over.
     fn read_later(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
         let Some(client) = state.client(token) else { return };
-        if matches!(client.connection.hold, Hold::Barred | Hold::OverRate) {
-            return;
-        }
-        if matches!(client.connection.hold, Hold::Replies | Hold::Storage) {
+        if client.connection.is_held() && client.connection.hold != Hold::Paused {
             client.connection.forwarding.is_unread = true;
             return;
         }

@@ -54,7 +54,8 @@ pub(super) fn send_bulk(
     let mut sent = 0;
     if may_leave {
         server.replication.send_to_replicas(&server.node.engine.journal);
-        let parts = output::limited([session.out.as_slice(), value, END], output::TURN_BYTES_MAX);
+        let parts =
+            output::limited([session.out.as_slice(), value, END], output::turn_bytes(value.len()));
         // The write at the end of the turn meets a failure again, and deals with it.
         if let Some(WriteOutcome::Bytes(count)) = connection.stream.write_parts(&parts) {
             sent = count;

@@ -1,7 +1,10 @@
 //! How much a batch reads and keeps. A worker's buffers grow with its load, so that many workers fit into a small memory.
 
+use std::ops::Range;
+
 use super::{ARENA, Batch, Parsed, Piece, READ_MAX, reads_directly};
 use crate::client::connection::Client;
+use crate::server::Server;
 use crate::working_memory::{Account, Ledger, SMALL_BYTES};
 
 /// Bytes read at first from a connection that is likely to send a long argument, which has to be copied as far as it is in them.
@@ -25,6 +28,31 @@ impl Batch {
             READ_MAX
         };
         most.min(self.arena.len() - self.filled)
+    }
+
+    /// Leaves the bytes of a deep pipeline to a later turn if other deep pipelines are being served. Returns whether it did.
+    #[cold]
+    pub(super) fn defers(
+        &self,
+        server: &Server,
+        client: &mut Client,
+        bytes: Range<usize>,
+        is_crowded: bool,
+    ) -> bool {
+        /// Input with so many lines in its first kilobyte consists of many small requests.
+        const LINES_MIN: usize = 32;
+        let bytes = self.arena.get(bytes).unwrap_or_default();
+        let defers = server.node.scheduler.reorders()
+            && (is_crowded || self.pieces.last().is_some_and(|piece| piece.more))
+            && client.connection.input.len() < READ_MAX
+            && !client.connection.codec.is_split()
+            && bytes.iter().take(1024).filter(|byte| **byte == b'\n').count() >= LINES_MIN;
+        if defers {
+            client.connection.input.add(bytes);
+            client.connection.pending = true;
+            client.charge(&server.node.ledger);
+        }
+        defers
     }
 
     /// Enlarges the arena of a batch that was full and has run. Returns whether it did.
