@@ -173,6 +173,30 @@ fn the_exclusive_section_waits_for_long_work_while_short_requests_go_on() {
 }
 
 #[test]
+fn a_parked_pop_takes_nothing_after_its_client_has_left() {
+    let server = server("yes");
+    let running = hold(&server, "jobs");
+    let (mut leaving, mut pushing) = (server.connect(), server.connect());
+    leaving.send("BLPOP jobs 0");
+    leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    assert!(leaving.is_closed());
+    pushing.send("RPUSH jobs one");
+    release(&server, &mut [running]);
+    assert_eq!(pushing.read(), 1);
+    assert_eq!(server.ask("LLEN jobs"), 1);
+}
+
+#[test]
+fn a_watch_beside_a_busy_script_still_guards_its_transaction() {
+    let server = larder().args(&["--workers", "2", "--busy-reply-threshold", "20"]).start();
+    let (_running, mut client) = (hold(&server, "held"), server.connect());
+    assert_eq!(client.ask("WATCH held"), "OK");
+    for expected in ["nil", "1"] {
+        assert_eq!(client.pipeline(["MULTI", "INCR other", "EXEC"])[2].text(), expected);
+    }
+}
+
+#[test]
 fn shutdown_nosave_does_not_wait_for_long_work() {
     for offloads in ["yes", "all"] {
         let mut server = server(offloads);

@@ -39,6 +39,8 @@ pub struct Connection {
     pub forwarding: Forwarding,
     /// Whether the peer still sends and reads.
     pub peer: PeerState,
+    /// The system has reported the end of its input, which reading may not have reached yet.
+    pub has_hung_up: bool,
     /// What the reactor watches for.
     pub interest: Interest,
     /// The input is part of the batch that runs next.
@@ -175,6 +177,7 @@ impl Connection {
             replies: Queue::default(),
             forwarding: Forwarding::default(),
             peer: PeerState::Present,
+            has_hung_up: false,
             interest: Interest::Arrivals,
             batched: false,
             answered: 0,

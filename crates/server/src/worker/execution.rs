@@ -256,8 +256,11 @@ impl Worker {
         if before != Hold::None && !held {
             client.session.active = self.now;
         }
-        if before == Hold::Barred && !waits {
-            // What has arrived meanwhile was left in its socket.
+        if before == Hold::Barred
+            && !waits
+            && std::mem::take(&mut client.connection.forwarding.is_unread)
+        {
+            // What has arrived meanwhile was left in its socket. A read without cause could put its next request before earlier ones.
             self.queues.unfinished.push((token, true));
         }
         if matches!(before, Hold::Replies | Hold::Storage) && hold != before {
@@ -431,6 +434,10 @@ impl Worker {
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
         let scheduler = &self.server.node.scheduler;
+        if retry == Retry::Barred && self.pops_for_nobody(&client, args) {
+            client.session.close();
+            return Some((client, Ran::Here));
+        }
         if retry == Retry::Barred {
             scheduler.rules().note_parked(client.session.id, self.queues.long.len());
         } else if retry == Retry::Long && self.ask_for_thread(&mut client, args) {
@@ -498,6 +505,16 @@ impl Worker {
                 Some((client, Ran::Held))
             }
         }
+    }
+
+    /// Whether a parked request is a blocking pop whose client has left. It ends as if it had been blocked, or it would lose an element.
+    fn pops_for_nobody(&self, Client { connection, session }: &Client, args: Args<'_>) -> bool {
+        let pops = |entry: Entry| {
+            entry.command.flags.has(Flags::BLOCKING) && entry.command.flags.has(Flags::WRITE)
+        };
+        connection.has_hung_up
+            && session.multi.is_none()
+            && self.server.node.engine.registry.find(args.at(0)).is_some_and(pops)
     }
 
     /// Lets everybody leave their batch, runs one command, and goes on. Until its turn comes others run theirs, and see this

@@ -133,7 +133,9 @@ impl Worker {
     /// A client has closed its side of the connection.
     #[cold]
     pub(super) fn note_end(&mut self, state: &mut WorkerState, token: u64) {
-        if let Some(client) = state.client(token).filter(|one| one.session.via == Via::Forwarding) {
+        let Some(client) = state.client(token) else { return };
+        client.connection.has_hung_up = true;
+        if client.session.via == Via::Forwarding {
             client.connection.forwarding.peer_has_ended = true;
             self.forwarder.touch(token);
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::limits::KIB;
 use larder_base::rng::Rng;
-use larder_commands::rules::Special;
+use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
 use larder_engine::request::OwnedArgs;
@@ -298,6 +298,14 @@ impl Counter<'_> {
             gates::check_login(&client.session, entry, args)?;
             let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);
             rights::check_request(server, client.view(), &request, now())?;
+            if entry.command.rules.forwarding == Forwarding::Watch && client.session.multi.is_none()
+            {
+                // The script may change the keys. After an error, a pipelined transaction would run without its guard.
+                let session = &mut client.session;
+                session.watches.changed.get_or_insert_default().store(true, Ordering::Release);
+                Reply::new(&mut session.out, session.version).ok();
+                return Ok(());
+            }
             if !is_served(&client.session, entry, args) {
                 return Err(self.busy.clone());
             }
