@@ -5,10 +5,12 @@ use std::ops::Bound;
 
 use larder_base::number;
 use larder_store::value::SortedSet;
+use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
+use crate::fixed;
 use crate::sorted_set::{Options, add, ranges};
 use crate::support::at_least_one;
 
@@ -46,10 +48,18 @@ fn length(args: Args<'_>, at: usize, what: &str) -> Result<f64, CommandError> {
         .ok_or_else(|| CommandError::new(format!("ERR need numeric {what}")))
 }
 
+fn with_decimals(value: f64, decimals: usize) -> String {
+    let mut text = String::with_capacity(24);
+    fixed::write(&mut text, value, decimals);
+    text
+}
+
 fn coordinates(ctx: &mut Context<'_>, at: (f64, f64)) {
     ctx.reply.array(2);
+    let mut text = String::with_capacity(24);
     for value in [at.0, at.1] {
-        let text = format!("{value:.17}");
+        text.clear();
+        fixed::write(&mut text, value, 17);
         let text = text.trim_end_matches('0').trim_end_matches('.');
         if ctx.reply.is_resp3() {
             ctx.reply.raw(format!(",{text}\r\n").as_bytes());
@@ -62,7 +72,7 @@ fn coordinates(ctx: &mut Context<'_>, at: (f64, f64)) {
 /// A copy adds the scores that were computed here: not every node rounds alike.
 fn repeat(ctx: &mut Context<'_>, args: Args<'_>, pairs: &[(f64, &[u8])]) {
     let options = args.len() - 3 * pairs.len();
-    let scores: Vec<String> = pairs.iter().map(|(score, _)| format!("{score:.0}")).collect();
+    let scores: Vec<String> = pairs.iter().map(|(score, _)| with_decimals(*score, 0)).collect();
     let mut words: Vec<&[u8]> = vec![b"ZADD", args.at(1)];
     words.extend(args.span(2, options - 2));
     for (score, (_, member)) in scores.iter().zip(pairs) {
@@ -111,7 +121,7 @@ fn geodist(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
     let score = |member| sorted.and_then(|sorted| sorted.score(member));
     match (score(args.at(2)), score(args.at(3))) {
         (Some(a), Some(b)) => {
-            let text = format!("{:.4}", distance_m(place_of(a), place_of(b)) / scale);
+            let text = with_decimals(distance_m(place_of(a), place_of(b)) / scale, 4);
             ctx.reply.bulk(text.as_bytes());
         }
         _ => ctx.reply.null(),
@@ -134,7 +144,7 @@ fn geohash(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandErro
             continue;
         };
         let bits = bits_to_the_poles(place_of(score));
-        let mut text: Vec<u8> = (1..=10u32)
+        let mut text: SmallVec<[u8; 11]> = (1..11u32)
             .filter_map(|i| usize::try_from(bits >> (52 - i * 5) & 31).ok())
             .filter_map(|letter| LETTERS.get(letter).copied())
             .collect();
@@ -341,7 +351,7 @@ impl<'a> Query<'a> {
                     break;
                 }
                 if let Some(far) = shape.distance_within(center, place_of(score)) {
-                    found.push(Found { member: member.to_vec(), score, far: far / self.scale });
+                    found.push(Found { member: member.with_bytes(SmallVec::from_slice), score, far: far / self.scale });
                 }
             }
         }
@@ -382,7 +392,7 @@ impl<'a> Query<'a> {
             }
             ctx.reply.bulk(&place.member);
             if self.distances {
-                ctx.reply.bulk(format!("{:.4}", place.far).as_bytes());
+                ctx.reply.bulk(with_decimals(place.far, 4).as_bytes());
             }
             if self.hashes {
                 ctx.reply.integer(i64::try_from(bits_of(place.score)).unwrap_or(i64::MAX));
@@ -413,7 +423,7 @@ fn repeat_places(ctx: &mut Context<'_>, key: &[u8], found: &SortedSet) {
 
 /// One place found; `far` in the unit asked for.
 struct Found {
-    member: Vec<u8>,
+    member: SmallVec<[u8; 24]>,
     score: f64,
     far: f64,
 }

@@ -19,6 +19,7 @@ pub mod dump;
 pub mod effects;
 pub mod error;
 pub mod expire;
+pub mod fixed;
 pub mod generic;
 pub mod geo;
 pub mod hash;

@@ -1,5 +1,7 @@
 //! All commands by name: the data commands' rows and those of the server around them, found in one look-up.
 
+use std::sync::OnceLock;
+
 use larder_commands::cost::Cost;
 use larder_commands::rules::{Commit, Route, Special};
 use larder_commands::sharing::Shared;
@@ -61,6 +63,7 @@ pub struct Registry {
     /// The same, by open addressing.
     places: Box<[Option<Entry>]>,
     numbers: usize,
+    rows: OnceLock<Vec<(String, usize)>>,
     /// The commands that `rename-command` names.
     renamed: Vec<String>,
 }
@@ -75,7 +78,7 @@ impl Registry {
             entries: Vec::new(),
             all: Vec::new(),
             places: vec![None; PLACES].into(),
-            numbers: 0,
+            numbers: 0, rows: OnceLock::new(),
             renamed: renamed.iter().map(|(from, _)| from.clone()).collect(),
         };
         let data = larder_commands::families().map(|command| (command, None));
@@ -236,7 +239,11 @@ impl Registry {
 
     /// Every command and subcommand that can run, with its full name (`config|get`) and its position in
     /// per-command statistics; by name.
-    pub fn rows(&self) -> Vec<(String, usize)> {
+    pub fn rows(&self) -> &[(String, usize)] {
+self.rows.get_or_init(|| self.sorted_rows())
+}
+
+fn sorted_rows(&self) -> Vec<(String, usize)> {
         let mut rows = Vec::with_capacity(self.numbers);
         for entry in &self.entries {
             rows.push((entry.command.name.to_owned(), entry.number));

@@ -81,8 +81,24 @@ const FINE: Grid = Grid { steps: STEPS_MAX, lat_max: LAT_MAX };
 
 /// Rows and columns bit by bit in turn.
 fn interleaved(cell: Cell) -> u64 {
-    (0..=STEPS_MAX)
-        .fold(0, |bits, i| bits | (cell.y >> i & 1) << (2 * i) | (cell.x >> i & 1) << (2 * i + 1))
+    spread(cell.y) | spread(cell.x) << 1
+}
+
+/// Every other group of so many bits, beginning with the lowest.
+const fn groups(width: u32) -> u64 {
+    u64::MAX / ((1 << width) + 1)
+}
+
+/// Moves bit `i` of a 32-bit number to bit `2 * i`.
+fn spread(number: u64) -> u64 {
+    const STEPS: [(u32, u64); 5] = [(16, groups(16)), (8, groups(8)), (4, groups(4)), (2, groups(2)), (1, groups(1))];
+    STEPS.iter().fold(number, |bits, (by, mask)| (bits | bits << by) & mask)
+}
+
+/// The inverse of [`spread`]. It ignores the odd bits.
+fn gather(bits: u64) -> u64 {
+    const STEPS: [(u32, u64); 5] = [(1, groups(2)), (2, groups(4)), (4, groups(8)), (8, groups(16)), (16, groups(32))];
+    STEPS.iter().fold(bits & groups(1), |bits, (by, mask)| (bits | bits >> by) & mask)
 }
 
 /// The score of a place.
@@ -115,9 +131,7 @@ pub(super) fn bits_of(score: f64) -> u64 {
 /// The middle of the cell that a score names. The outer edges have cells of their own.
 pub(super) fn place_of(score: f64) -> Place {
     let bits = bits_of(score);
-    let half =
-        |shift: u32| (0..32).fold(0u64, |number, i| number | (bits >> (2 * i + shift) & 1) << i);
-    let cell = Cell { x: half(1), y: half(0) };
+    let cell = Cell { x: gather(bits >> 1), y: gather(bits) };
     let middle = |(low, high): (f64, f64), max: f64| ((low + high) / 2.0).clamp(-max, max);
     (middle(FINE.longitudes(cell), LON_MAX), middle(FINE.latitudes(cell), LAT_MAX))
 }
@@ -175,16 +189,14 @@ pub(super) enum Shape {
 impl Shape {
     /// The distance of a place from the centre, if it lies within.
     pub(super) fn distance_within(&self, center: Place, at: Place) -> Option<f64> {
-        let far = distance_m(center, at);
         let within = match self {
             Shape::Polygon(corners) => encloses(corners, at),
-            Shape::Circle(radius) => far <= *radius,
+            Shape::Circle(radius) => return Some(distance_m(center, at)).filter(|far| far <= radius),
             Shape::Box(width, height) => {
-                distance_m((center.0, at.1), at) <= width / 2.0
-                    && lat_distance_m(center.1, at.1) <= height / 2.0
+                lat_distance_m(center.1, at.1) <= height / 2.0 && distance_m((center.0, at.1), at) <= width / 2.0
             }
         };
-        Some(far).filter(|_| within)
+        within.then(|| distance_m(center, at))
     }
 
     /// The scores of at most nine cells that together cover the shape, in the order in which Redis looks

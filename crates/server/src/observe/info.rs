@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use larder_commands::Args;
+use larder_commands::{Args, fixed};
 
 use crate::observe::metric::{Group, Layout, Sample, Value};
 use crate::observe::sections::{SECTIONS, Section, Shown};
@@ -79,12 +79,12 @@ fn write_value(
     match value {
         Value::Count(count) => text.push_str(itoa::Buffer::new().format(*count)),
         Value::Signed(number) => text.push_str(itoa::Buffer::new().format(*number)),
-        Value::Decimal(number, digits) => _ = write!(text, "{number:.digits$}"),
-        Value::Percent(number) => _ = write!(text, "{number:.2}%"),
+        Value::Decimal(number, digits) => fixed::write(text, *number, *digits),
+        Value::Percent(number) => { fixed::write(text, *number, 2); text.push('%'); }
         Value::Size(bytes @ ..1024) => _ = write!(text, "{bytes}B"),
         Value::Size(bytes) => {
             let (size, letter) = in_largest_unit(*bytes);
-            _ = write!(text, "{size:.2}{letter}");
+            fixed::write(text, size, 2); text.push(letter);
         }
         Value::Text(own) => text.push_str(own),
         Value::Word(word) => text.push_str(word),

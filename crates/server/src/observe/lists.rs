@@ -58,10 +58,10 @@ pub struct UsedCommand {
 }
 
 fn used_commands(snapshot: &Snapshot<'_>) -> Vec<UsedCommand> {
-    let with_stats = |(name, number): (String, usize)| {
-        Some(UsedCommand { name, stats: snapshot.commands().get(number)?.clone() })
+    let with_stats = |(name, number): &(String, usize)| {
+        Some(UsedCommand { stats: snapshot.commands().get(*number)?.clone(), name: name.clone() })
     };
-    snapshot.server.node.engine.registry.rows().into_iter().filter_map(with_stats).collect()
+    snapshot.server.node.engine.registry.rows().iter().filter_map(with_stats).collect()
 }
 
 fn timed_commands(snapshot: &Snapshot<'_>) -> Vec<UsedCommand> {

@@ -38,7 +38,7 @@ fn read(server: &Server, name: &str, labels: &[(&str, &str)]) -> Option<Value> {
 }
 
 fn number_of_get(server: &Server) -> usize {
-    server.node.engine.registry.rows().into_iter().find(|(name, _)| name == "get").unwrap().1
+    server.node.engine.registry.rows().iter().find(|(name, _)| name == "get").unwrap().1
 }
 
 #[test]
