@@ -65,3 +65,10 @@ fn large_replies_keep_their_order_and_their_moment_when_the_socket_is_full() {
     client.read_exact(&mut replies).unwrap();
     assert!(replies == wanted);
 }
+
+#[test]
+fn a_long_script_delivers_a_reply_that_the_socket_does_not_take_at_once() {
+    let server = larder().option("workers", 2).start();
+    let script = "for i = 1, 3e6 do end return string.rep('x', 20e6)";
+    assert_eq!(server.ask(["EVAL", script, "1", "key"]).bytes().len(), 20_000_000);
+}

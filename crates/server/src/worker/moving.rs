@@ -208,6 +208,8 @@ impl Worker {
     pub(super) fn take_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         self.make_counts(state);
         let Some(client) = state.client(token) else { return };
+        // A connection that is back from a long script is registered already.
+        client.connection.deregister(&self.reactor);
         if client.connection.register(&self.reactor, token).is_err() {
             return self.close(state, token);
         }

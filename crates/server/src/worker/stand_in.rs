@@ -196,6 +196,8 @@ impl Worker {
         self.long_scripts.tickets.pop();
         self.long_scripts.is_back = true;
         let mail = self.note_back(state, client, token);
+        // A reply that the socket does not take changes the registration before the inbox is read. `take_over` handles a failure.
+        _ = client.connection.register(&self.reactor, token);
         self.inbox.push(WorkerMessage::Moved(token));
         self.inbox.extend(mail);
         if self.long_scripts.is_empty() {
