@@ -26,7 +26,7 @@ use template::SMALL;
 
 const SERVERS: [&str; 3] = ["Larder", "Valkey", "Redis"];
 /// A request is repeated until one of the servers has spent this much CPU time.
-const SAMPLE: Duration = Duration::from_millis(2);
+const SAMPLE: Duration = Duration::from_millis(3);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -281,7 +281,8 @@ impl Trial<'_> {
         requests: &mut u32,
     ) -> Result<[Option<Duration>; 3]> {
         let most = match case.effect {
-            Effect::Consumes if !case.fixture.is_one_key() && case.fixture.grows() => 1,
+            // A request such as FLUSHALL cannot be given a copy.
+            Effect::Consumes if case.fixture.grows() && !case.line.contains('$') => 1,
             Effect::Consumes if elements > SMALL => 4,
             Effect::Writes if elements > SMALL => (elements as u32 / 4).min(4096),
             _ => 4096,

@@ -14,7 +14,7 @@ use super::written::{Fixture, LIBRARY, SCRIPT};
 use crate::compare::cpu;
 
 /// Requests in a pipeline, so that system calls do not hide the cost of a short command.
-const DEPTH: usize = 64;
+const DEPTH: usize = 256;
 /// The start of the fixture's own keys. They lie in the slot of the first copy.
 const ORIGINAL: &str = "{0}original";
 
@@ -291,7 +291,7 @@ impl Bench {
 
     /// Sends requests that are not measured, in deeper pipelines.
     fn require(&mut self, batches: &[Batch]) -> Result<()> {
-        for part in batches.chunks(32) {
+        for part in batches.chunks(8) {
             let bytes = part.iter().map(|batch| &batch.bytes[..]).collect::<Vec<_>>().concat();
             let joined = Batch { bytes, commands: part.iter().map(|batch| batch.commands).sum() };
             exchange(&mut self.operator, &[joined])?.map_err(|refusal| anyhow!(refusal))?;

@@ -150,7 +150,13 @@ fn first_valid(guesses: Vec<Case>, spare: &mut Bench) -> Result<Result<Case, Str
     for case in guesses {
         match spare.try_out(&case).with_context(|| case.line.clone())? {
             Ok(effect) => return Ok(Ok(Case { effect, ..case })),
-            Err(error) => refusals.push(format!("Larder answers {error:.70}")),
+            Err(error) if case.name.contains(' ') => {
+                refusals.push(format!("only `{}`: {error:.60}", case.name))
+            }
+            Err(error) => {
+                let reason = error.split(", with args").next().unwrap_or_default();
+                refusals.push(format!("Larder answers {reason:.70}"));
+            }
         }
     }
     Ok(Err(refusals.swap_remove(0)))
@@ -168,8 +174,12 @@ impl Form<'_> {
     fn add(&mut self, argument: &Reply) {
         let has = |flag| argument.get("flags").is_some_and(|flags| flags.contains(flag));
         let has_key = self.words.iter().any(|word| word == "$A" || word == "$D");
-        let is_count = |it: &Reply| text(it, "name") == "count";
+        let is_count = |it: &Reply| text(it, "name") == "count" && text(it, "type") != "pure-token";
         let is_wanted = has("multiple") && (has_key || text(argument, "name") == "arg")
+            || [argument]
+                .into_iter()
+                .chain(parts(argument).first())
+                .any(|it| text(it, "name") == "path")
             || self.is_bulk && (is_count(argument) || parts(argument).iter().any(is_count));
         if has("optional") && !is_wanted {
             return;

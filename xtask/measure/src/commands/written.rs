@@ -95,6 +95,7 @@ pub const LINES: &[(&str, &str, &str)] = &[
     ("bitpos", "zeros", "BITPOS $A 1"),
     ("client|caching", "none", "CLIENT TRACKING ON OPTIN ; CLIENT CACHING YES"),
     ("client|kill", "none", "CLIENT KILL ID 999999999"),
+    ("client|list", "none", "CLIENT LIST"),
     ("client|pause", "none", "CLIENT PAUSE 0 WRITE ; CLIENT UNPAUSE"),
     ("config|set", "none", "CONFIG SET slowlog-max-len 128"),
     ("copy", TYPES, "COPY $A $D REPLACE"),
@@ -114,6 +115,7 @@ pub const LINES: &[(&str, &str, &str)] = &[
     ("fcall", "string", "FCALL read 1 $A"),
     ("fcall_ro", "string", "FCALL_RO read 1 $A"),
     ("ft.aggregate", "search", "FT.AGGREGATE index * GROUPBY 1 @tag REDUCE SUM 1 @n TIMEOUT 0"),
+    ("ft.alter", "none", "FT.CREATE other SCHEMA n NUMERIC ; FT.ALTER other SCHEMA ADD t TAG ; FT.DROPINDEX other"),
     ("ft.create", "none", "FT.CREATE other SCHEMA n NUMERIC ; FT.DROPINDEX other"),
     ("ft.search", "search", "FT.SEARCH index '@n:[0 $HALF]' SORTBY n TIMEOUT 0"),
     ("ft.tagvals", "search", "FT.TAGVALS index tag"),
@@ -137,11 +139,17 @@ pub const LINES: &[(&str, &str, &str)] = &[
     ("sinter integers", "integer-set", "SINTER $A $B"),
     ("sort", "numbers", "SORT $A"),
     ("sort_ro", "set", "SORT_RO $A ALPHA LIMIT 0 10"),
+    ("swapdb", "none", "SWAPDB 2 3"),
     ("wait", "none", "WAIT 0 1"),
     ("waitaof", "none", "WAITAOF 0 0 1"),
+    ("xadd", "stream", "XADD $A * field $M"),
+    ("xcfgset", "stream", "XCFGSET $A IDMP-MAXSIZE 100"),
     ("xread", "stream", "XREAD STREAMS $A $HALF"),
     ("xreadgroup", "stream", "XREADGROUP GROUP group consumer COUNT $HALF STREAMS $A >"),
+    ("xtrim", "stream", "XTRIM $A MAXLEN $HALF"),
+    ("zrange", "sorted-set", "ZRANGE $A 0 $HALF"),
     ("zrange scores", "sorted-set", "ZRANGE $A 0 $HALF WITHSCORES"),
+    ("zrangestore", "sorted-set", "ZRANGESTORE $D $A 0 $HALF"),
 ];
 
 /// The heavy requests among the scenes: the name, the fixture, whether it changes `$A`, and the request.
