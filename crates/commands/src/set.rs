@@ -215,6 +215,27 @@ mod tests {
     use crate::testing::CommandHarness;
 
     #[test]
+    fn large_results_are_whole_and_can_be_changed() {
+        let mut harness = CommandHarness::new();
+        for number in 0..10_000 {
+            harness.run(&format!("SADD a {number}"));
+            harness.run(&format!("SADD b {}", number + 5000));
+        }
+        harness.script(&[
+            ("SUNIONSTORE u a b", ":15000"),
+            ("SINTERSTORE i a b", ":5000"),
+            ("SDIFFSTORE d u i", ":10000"),
+            ("SINTERCARD 2 a d", ":5000"),
+            ("SREM d 4999 5000 10000", ":2"),
+            ("ZUNIONSTORE z 2 a b", ":15000"),
+            ("ZREMRANGEBYSCORE z 1 1", ":10000"),
+            ("ZRANGESTORE y z 1 -1 REV", ":4999"),
+            ("ZINTERCARD 2 i y", ":4999"),
+            ("ZPOPMAX y", "*2 $4 9998 $1 2"),
+        ]);
+    }
+
+    #[test]
     fn members_and_combinations() {
         let mut harness = CommandHarness::new();
         harness.script(&[

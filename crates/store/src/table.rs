@@ -246,6 +246,16 @@ impl Table {
         }
     }
 
+    /// An empty table with the buckets for exactly so many records, which the caller is about to insert.
+    pub(crate) fn with_room(records: usize, hasher: &KeyHasher) -> Table {
+        let mut table = Table::new();
+        table.expect(records);
+        while table.buckets() * FILL_MAX < records {
+            table.grow(hasher);
+        }
+        table
+    }
+
     /// Takes the record at a place out.
     pub fn remove(&mut self, place: Place) -> Record {
         let raw = raw_of(self.word(place));

@@ -23,7 +23,7 @@ fn operands<'r>(
 }
 
 /// Visits the members common to all sets until the visitor has enough.
-fn meet(sets: &[Option<&Set>], mut visit: impl FnMut(Text<'_>) -> bool) {
+fn meet<'r>(sets: &[Option<&'r Set>], mut visit: impl FnMut(Text<'r>) -> bool) {
     let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<&Set>>>() else { return };
     // The smallest is walked; the next smallest most likely lack a member.
     sets.sort_by_key(|set| set.len());
@@ -37,7 +37,7 @@ fn meet(sets: &[Option<&Set>], mut visit: impl FnMut(Text<'_>) -> bool) {
 }
 
 /// Visits the members of the first set that are in none of the others.
-fn differ(sets: &[Option<&Set>], limits: &Thresholds, mut visit: impl FnMut(Text<'_>)) {
+fn differ<'r>(sets: &[Option<&'r Set>], limits: &Thresholds, mut visit: impl FnMut(Text<'r>)) {
     let Some((Some(first), others)) = sets.split_first() else { return };
     let mut others: Vec<&Set> = others.iter().flatten().copied().collect();
     let mut united = Set::new();
@@ -73,11 +73,7 @@ pub(crate) fn list(
 ) -> Result<(), CommandError> {
     let sets = operands(source, args.from(1))?;
     if how == How::Union {
-        let mut result = Set::new();
-        for set in sets.iter().flatten() {
-            set.iter().for_each(|member| insert(&mut result, member, limits));
-        }
-        show(reply, &result);
+        show(reply, &unite(&sets, limits));
         return Ok(());
     }
     let mark = reply.defer();
@@ -102,6 +98,31 @@ fn insert(set: &mut Set, member: Text<'_>, limits: &Thresholds) {
     member.with_bytes(|bytes| set.insert(bytes, limits));
 }
 
+fn unite(sets: &[Option<&Set>], limits: &Thresholds) -> Set {
+    let largest = sets.iter().flatten().map(|set| set.len()).max();
+    let mut result = Set::with_room(largest.unwrap_or(0), limits);
+    for set in sets.iter().flatten() {
+        set.iter().for_each(|member| insert(&mut result, member, limits));
+    }
+    result
+}
+
+fn combine(sets: &[Option<&Set>], how: How, limits: &Thresholds) -> Set {
+    // The members are counted first, because a growing table hashes them again and again.
+    let mut members = Vec::new();
+    match how {
+        How::Union => return unite(sets, limits),
+        How::Inter => meet(sets, |member| {
+            members.push(member);
+            true
+        }),
+        How::Diff => differ(sets, limits, |member| members.push(member)),
+    }
+    let mut result = Set::with_room(members.len(), limits);
+    members.into_iter().for_each(|member| insert(&mut result, member, limits));
+    result
+}
+
 fn store(
     ctx: &mut Context<'_>,
     args: Args<'_>,
@@ -109,20 +130,7 @@ fn store(
     event: &'static str,
 ) -> Result<Outcome, CommandError> {
     let limits = &ctx.settings.thresholds;
-    let mut result = Set::new();
-    let sets = operands(&mut ctx.keys, args.from(2))?;
-    match how {
-        How::Union => {
-            for set in sets.iter().flatten() {
-                set.iter().for_each(|member| insert(&mut result, member, limits));
-            }
-        }
-        How::Inter => meet(&sets, |member| {
-            insert(&mut result, member, limits);
-            true
-        }),
-        How::Diff => differ(&sets, limits, |member| insert(&mut result, member, limits)),
-    }
+    let result = combine(&operands(&mut ctx.keys, args.from(2))?, how, limits);
     let key = args.at(1);
     ctx.reply.count(result.len());
     if result.is_empty() {

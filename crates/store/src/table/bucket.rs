@@ -81,7 +81,10 @@ impl Bucket {
 
     #[inline]
     pub fn len(&self) -> usize {
-        self.words.iter().position(|word| *word == 0).unwrap_or(WORDS + self.overflow.len())
+        // Counting needs no branch, and where a bucket ends cannot be predicted.
+        self.words
+            .iter()
+            .fold(self.overflow.len(), |len, word| len.wrapping_add(usize::from(*word != 0)))
     }
 
     #[inline]

@@ -345,6 +345,13 @@ impl BulkLoad {
         BulkLoad { set, deferred: Vec::new() }
     }
 
+    /// For a new set that is about to get so many members.
+    pub fn with_room(members: usize, hasher: KeyHasher) -> BulkLoad {
+        let set =
+            Indexed { members: Members::with_room(members, hasher), order: ByScore::default() };
+        BulkLoad { set, deferred: Vec::with_capacity(members) }
+    }
+
     /// Adds a member. Returns false, and changes nothing, if the member exists.
     pub fn add(&mut self, member: &[u8], score: f64) -> bool {
         let members = &mut self.set.members;

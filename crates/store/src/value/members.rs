@@ -77,6 +77,11 @@ impl Members {
         Members { table: Table::new(), hasher, lanes: 0, saving: None }
     }
 
+    /// For so many members, which the caller is about to insert.
+    pub fn with_room(members: usize, hasher: KeyHasher) -> Members {
+        Members { table: Table::with_room(members, &hasher), ..Members::new(hasher) }
+    }
+
     #[inline]
     pub fn find(&self, member: &[u8]) -> Option<Place> {
         self.table.find(self.hasher.hash(member), member)

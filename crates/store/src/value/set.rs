@@ -42,6 +42,14 @@ impl Set {
         Set { word: OneWord::small(Blob::new()) }
     }
 
+    /// An empty set that is about to get at least so many members. A large one skips the smaller forms.
+    pub fn with_room(members: usize, limits: &Thresholds) -> Set {
+        if members <= limits.sharded_entries.max(limits.set_entries).max(limits.set_intset) {
+            return Set::new();
+        }
+        Set { word: OneWord::big(Large::Table(Members::with_room(members, limits.hasher))) }
+    }
+
     /// Number of members.
     #[inline]
     pub fn len(&self) -> usize {
@@ -259,7 +267,7 @@ impl Set {
     }
 
     fn to_table(&self, limits: &Thresholds) -> Large<1, Members> {
-        let mut members = Members::new(limits.hasher);
+        let mut members = Members::with_room(self.len(), limits.hasher);
         for member in self.iter() {
             let record = member.with_bytes(|bytes| Record::text(bytes, b"", None, false));
             members.insert(record);

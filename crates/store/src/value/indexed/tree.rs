@@ -147,15 +147,22 @@ impl Node {
         };
         let mut start = 0;
         let mut touched: SmallVec<[usize; 2]> = SmallVec::new();
-        let mut kept = 0;
+        let (mut kept, mut has_emptied) = (0, false);
         for child in children.iter_mut() {
             let end = start + child.count;
+            if end <= range.start {
+                (start, kept) = (end, kept + 1);
+                continue;
+            }
+            if start >= range.end {
+                break;
+            }
             let from = range.start.clamp(start, end) - start;
             let to = range.end.clamp(start, end) - start;
             start = end;
             if to - from == child.count {
                 child.node.visit(seen);
-                child.count = 0;
+                (child.count, has_emptied) = (0, true);
                 continue;
             }
             if from < to {
@@ -166,7 +173,9 @@ impl Node {
             }
             kept += 1;
         }
-        children.retain(|child| child.count > 0);
+        if has_emptied {
+            children.retain(|child| child.count > 0);
+        }
         for at in touched.into_iter().rev() {
             merge_if_sparse(children, at);
         }

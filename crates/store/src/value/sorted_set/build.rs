@@ -129,9 +129,13 @@ impl SortedSet {
         members: impl IntoIterator<Item = (Text<'m>, f64)>,
         limits: &Thresholds,
     ) -> SortedSet {
-        let mut builder = SortedSetBuilder::new();
-        let are_added =
-            members.into_iter().all(|(member, score)| builder.add(member, score, limits));
+        let (mut members, mut builder) = (members.into_iter(), SortedSetBuilder::new());
+        if let (0, count @ 1..) = (limits.zset_entries, members.size_hint().0) {
+            builder.is_large = true;
+            builder.set.enlarge(limits);
+            builder.bulk = Some(BulkLoad::with_room(count, limits.hasher));
+        }
+        let are_added = members.all(|(member, score)| builder.add(member, score, limits));
         let built = builder.finish(limits).filter(|_| are_added);
         built.unwrap_or_else(|| unreachable!("the members are distinct"))
     }
