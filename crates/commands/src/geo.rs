@@ -351,7 +351,11 @@ impl<'a> Query<'a> {
                     break;
                 }
                 if let Some(far) = shape.distance_within(center, place_of(score)) {
-                    found.push(Found { member: member.with_bytes(SmallVec::from_slice), score, far: far / self.scale });
+                    found.push(Found {
+                        member: member.with_bytes(SmallVec::from_slice),
+                        score,
+                        far: far / self.scale,
+                    });
                 }
             }
         }

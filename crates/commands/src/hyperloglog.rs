@@ -156,25 +156,14 @@ impl Registers {
     fn estimate(&self) -> u64 {
         let mut histogram = [0u32; 64];
         // One vectorized pass for each of the few values that occur is faster than one increment for each register.
-        vectorized(
-            #[inline(always)]
-            || {
-                let mut left = 1 << INDEX_BITS;
-                for (value, bar) in (0u8..).zip(&mut histogram) {
-                    let mut columns = [0u8; 128];
-                    for row in self.0.as_chunks::<128>().0 {
-                        for (count, register) in columns.iter_mut().zip(row) {
-                            *count = count.wrapping_add(u8::from(*register == value));
-                        }
-                    }
-                    *bar = columns.iter().fold(0, |sum, count| sum.wrapping_add((*count).into()));
-                    left -= *bar;
-                    if left == 0 {
-                        break;
-                    }
-                }
-            },
-        );
+        let mut left = REGISTERS;
+        for (value, bar) in (0u8..).zip(&mut histogram) {
+            let count = memchr::memchr_iter(value, self.0.as_slice()).count();
+            (*bar, left) = (u32::try_from(count).unwrap_or(u32::MAX), left - count);
+            if left == 0 {
+                break;
+            }
+        }
         estimate(&histogram)
     }
 

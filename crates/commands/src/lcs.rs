@@ -57,13 +57,13 @@ impl Lengths {
         let mut above = vec![0u32; width];
         for x in a {
             let (mut left, mut corner) = (0u32, 0u32);
-            cells.push(0);
             for (y, up) in b.iter().zip(above.iter_mut().skip(1)) {
-                left = if x == y { corner + 1 } else { left.max(*up) };
+                // The corner is at most one less than its neighbours, so this needs no unpredictable branch.
+                left = left.max((*up).max(corner + u32::from(x == y)));
                 corner = *up;
                 *up = left;
-                cells.push(left);
             }
+            cells.extend_from_slice(&above);
         }
         Some(Lengths { cells, width })
     }

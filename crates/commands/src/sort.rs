@@ -1,6 +1,7 @@
 //! SORT and SORT_RO: elements of a list, set or sorted set in order, perhaps by the values of other
 //! keys. Those keys have names made from the elements, so both run over the whole keyspace.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use larder_base::slot::hash_tag;
@@ -174,6 +175,8 @@ impl Options<'_> {
 enum Weight {
     Number(f64),
     Text(Option<Vec<u8>>),
+    /// The element's own bytes.
+    Element,
 }
 
 /// The elements in the order of the collection, or against it. Where they stay in that order no more are read than
@@ -243,11 +246,12 @@ fn weigh(
     element: &[u8],
 ) -> Result<Weight, CommandError> {
     let text = match options.by {
-        Some(pattern) => look_up(ctx, pattern, element),
-        None => Some(element.to_vec()),
+        Some(pattern) => look_up(ctx, pattern, element).map(Cow::Owned),
+        None if options.alpha => return Ok(Weight::Element),
+        None => Some(Cow::Borrowed(element)),
     };
     if options.alpha {
-        return Ok(Weight::Text(text));
+        return Ok(Weight::Text(text.map(Cow::into_owned)));
     }
     // As C's strtod, which Redis asks here: a zero byte ends the text, blanks are skipped, and no text is
     // zero.
@@ -261,6 +265,7 @@ fn weigh(
         .ok_or(CommandError::data("ERR One or more scores can't be converted into double"))
 }
 
+#[inline]
 fn compare(a: &(Weight, Vec<u8>), b: &(Weight, Vec<u8>)) -> Ordering {
     match (&a.0, &b.0) {
         // Equal scores fall back on the elements, so that the order is always the same.
@@ -268,6 +273,7 @@ fn compare(a: &(Weight, Vec<u8>), b: &(Weight, Vec<u8>)) -> Ordering {
             x.partial_cmp(y).unwrap_or(Ordering::Equal).then_with(|| a.1.cmp(&b.1))
         }
         (Weight::Text(x), Weight::Text(y)) => x.cmp(y),
+        (Weight::Element, Weight::Element) => a.1.cmp(&b.1),
         _ => Ordering::Equal,
     }
 }
@@ -310,13 +316,14 @@ fn sort_by(
         let part = options.part(weighed.len());
         chosen = weighed.drain(part).map(|(_, element)| element).collect();
     }
-    let mut rows: Vec<Option<Vec<u8>>> = Vec::new();
-    for element in &chosen {
+    let mut rows: Vec<Option<Vec<u8>>> = Vec::with_capacity(chosen.len());
+    for element in chosen {
         if options.get.is_empty() {
-            rows.push(Some(element.clone()));
+            rows.push(Some(element));
+            continue;
         }
         for pattern in &options.get {
-            rows.push(look_up(ctx, pattern, element));
+            rows.push(look_up(ctx, pattern, &element));
         }
     }
     // The keys of patterns are not declared, so their values were not fetched before.

@@ -524,7 +524,15 @@ impl Command {
     /// The subcommand that a request names, and its position.
     #[inline]
     pub fn subcommand(&self, args: Args<'_>) -> Option<(usize, &'static Command)> {
-        self.subcommands.iter().enumerate().find(|(_, sub)| args.is(1, sub.name))
+        // Several gates ask for each request. The length and the last byte rule out most names, which are in lower case.
+        let word = args.get(1).filter(|_| !self.subcommands.is_empty())?;
+        let last = word.last()?.to_ascii_lowercase();
+        self.subcommands.iter().enumerate().find(|(_, sub)| {
+            let name = sub.name.as_bytes();
+            name.len() == word.len()
+                && name.last() == Some(&last)
+                && word.eq_ignore_ascii_case(name)
+        })
     }
 
     /// The row of a request: its subcommand's, if it names one.

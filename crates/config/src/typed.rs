@@ -592,6 +592,12 @@ impl Config {
     /// CONFIG GET: every option with a name that matches a pattern, once; an alias is an entry of its own.
     pub fn get(&self, patterns: &[&[u8]]) -> Vec<(String, String)> {
         // A name without pattern letters is shown as it was typed.
+        if let [name] = patterns
+            && let Ok(name) = str::from_utf8(name)
+            && let Some(value) = options::find(name).and_then(|(id, ..)| self.values.get(id.0))
+        {
+            return vec![(name.to_owned(), value.show())];
+        }
         let shown = |name: &str, hidden: bool| {
             patterns.iter().find_map(|pattern| {
                 if hidden || glob::is_literal(pattern) {

@@ -63,6 +63,8 @@ pub struct Registry {
     /// The same, by open addressing.
     places: Box<[Option<Entry>]>,
     numbers: usize,
+    /// The reply to COMMAND in RESP2 and RESP3, once it was asked for. Many cluster clients ask whenever they start.
+    pub descriptions: [OnceLock<Box<[u8]>>; 2],
     rows: OnceLock<Vec<(String, usize)>>,
     /// The commands that `rename-command` names.
     renamed: Vec<String>,
@@ -78,7 +80,9 @@ impl Registry {
             entries: Vec::new(),
             all: Vec::new(),
             places: vec![None; PLACES].into(),
-            numbers: 0, rows: OnceLock::new(),
+            numbers: 0,
+            rows: OnceLock::new(),
+            descriptions: Default::default(),
             renamed: renamed.iter().map(|(from, _)| from.clone()).collect(),
         };
         let data = larder_commands::families().map(|command| (command, None));
@@ -240,10 +244,10 @@ impl Registry {
     /// Every command and subcommand that can run, with its full name (`config|get`) and its position in
     /// per-command statistics; by name.
     pub fn rows(&self) -> &[(String, usize)] {
-self.rows.get_or_init(|| self.sorted_rows())
-}
+        self.rows.get_or_init(|| self.sorted_rows())
+    }
 
-fn sorted_rows(&self) -> Vec<(String, usize)> {
+    fn sorted_rows(&self) -> Vec<(String, usize)> {
         let mut rows = Vec::with_capacity(self.numbers);
         for entry in &self.entries {
             rows.push((entry.command.name.to_owned(), entry.number));

@@ -182,9 +182,22 @@ impl Compressor {
             return None;
         }
         let (old, new) = (text.get(from..)?, text.get(at..)?);
-        let agree = old.iter().zip(new.iter().take(COPY_MAX)).take_while(|(x, y)| x == y).count();
+        let agree = common_prefix(old, new.get(..COPY_MAX).unwrap_or(new));
         (agree >= 3).then_some((distance, agree))
     }
+}
+
+/// The number of leading bytes that are equal, compared eight at a time.
+#[inline]
+fn common_prefix(one: &[u8], other: &[u8]) -> usize {
+    let mut len = 0;
+    for (a, b) in one.as_chunks().0.iter().zip(other.as_chunks().0) {
+        match u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b) {
+            0 => len += 8,
+            differing => return len + differing.trailing_zeros() as usize / 8,
+        }
+    }
+    len + one.split_at(len).1.iter().zip(other.split_at(len).1).take_while(|(a, b)| a == b).count()
 }
 
 fn literal_runs(out: &mut Vec<u8>, text: &[u8]) {

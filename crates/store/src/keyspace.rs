@@ -157,6 +157,8 @@ pub struct Keyspace {
     explorer: Mutex<()>,
     /// Bit per slot: see [`Keyspace::hide`].
     hidden: AtomicSlotSet,
+    /// Spares DBSIZE and INFO a search through `hidden` on a server that never imported a slot.
+    has_ever_hidden: AtomicBool,
     snapshots: Snapshots,
     s3fifo: S3Fifo,
     sampler: Sampler,
@@ -186,6 +188,7 @@ impl Keyspace {
             expiry_guard: OnceLock::new(),
             explorer: Mutex::default(),
             hidden: AtomicSlotSet::default(),
+            has_ever_hidden: AtomicBool::new(false),
             snapshots: Snapshots::default(),
             s3fifo: S3Fifo::default(),
             sampler: Sampler::default(),
@@ -576,6 +579,7 @@ impl Keyspace {
     /// and none of them expires by itself or is evicted.
     pub fn hide(&self, slots: &SlotSet) {
         if self.hidden_slots() != *slots {
+            self.has_ever_hidden.store(true, Ordering::Relaxed);
             self.hidden.store(slots);
             self.raise(BulkChange::Hidden(slots));
         }
@@ -602,6 +606,9 @@ impl Keyspace {
     /// Number of keys that are shown, and how many of them have a deadline.
     pub fn visible_len(&self, db: DbIndex) -> (usize, usize) {
         let (mut keys, mut volatile) = (self.len(db), self.volatile_len(db));
+        if keys == 0 || !self.has_ever_hidden.load(Ordering::Relaxed) {
+            return (keys, volatile);
+        }
         for slot in self.hidden.iter() {
             let Some(data) = self.lock(db, slot) else { continue };
             keys = keys.saturating_sub(data.table.len());

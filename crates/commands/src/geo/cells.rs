@@ -91,13 +91,15 @@ const fn groups(width: u32) -> u64 {
 
 /// Moves bit `i` of a 32-bit number to bit `2 * i`.
 fn spread(number: u64) -> u64 {
-    const STEPS: [(u32, u64); 5] = [(16, groups(16)), (8, groups(8)), (4, groups(4)), (2, groups(2)), (1, groups(1))];
+    const STEPS: [(u32, u64); 5] =
+        [(16, groups(16)), (8, groups(8)), (4, groups(4)), (2, groups(2)), (1, groups(1))];
     STEPS.iter().fold(number, |bits, (by, mask)| (bits | bits << by) & mask)
 }
 
 /// The inverse of [`spread`]. It ignores the odd bits.
 fn gather(bits: u64) -> u64 {
-    const STEPS: [(u32, u64); 5] = [(1, groups(2)), (2, groups(4)), (4, groups(8)), (8, groups(16)), (16, groups(32))];
+    const STEPS: [(u32, u64); 5] =
+        [(1, groups(2)), (2, groups(4)), (4, groups(8)), (8, groups(16)), (16, groups(32))];
     STEPS.iter().fold(bits & groups(1), |bits, (by, mask)| (bits | bits >> by) & mask)
 }
 
@@ -191,9 +193,12 @@ impl Shape {
     pub(super) fn distance_within(&self, center: Place, at: Place) -> Option<f64> {
         let within = match self {
             Shape::Polygon(corners) => encloses(corners, at),
-            Shape::Circle(radius) => return Some(distance_m(center, at)).filter(|far| far <= radius),
+            Shape::Circle(radius) => {
+                return Some(distance_m(center, at)).filter(|far| far <= radius);
+            }
             Shape::Box(width, height) => {
-                lat_distance_m(center.1, at.1) <= height / 2.0 && distance_m((center.0, at.1), at) <= width / 2.0
+                lat_distance_m(center.1, at.1) <= height / 2.0
+                    && distance_m((center.0, at.1), at) <= width / 2.0
             }
         };
         within.then(|| distance_m(center, at))

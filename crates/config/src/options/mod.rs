@@ -17,6 +17,9 @@ mod replication;
 mod scope;
 mod users;
 
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
 pub use scope::{is_per_node, is_shared};
 
 /// A place in the table; stable while the program runs.
@@ -253,13 +256,18 @@ pub fn row(id: OptionId) -> Option<&'static Row> {
 
 /// Finds an option by name or alias, in any case. The third part is the name that was meant, in lower case.
 pub fn find(name: &str) -> Option<(OptionId, &'static Row, &'static str)> {
-    all().find_map(|(id, row)| {
-        if row.name.eq_ignore_ascii_case(name) {
-            return Some((id, row, row.name));
-        }
-        let alias = row.alias.filter(|alias| alias.eq_ignore_ascii_case(name))?;
-        Some((id, row, alias))
-    })
+    type Found = (OptionId, &'static Row, &'static str);
+    // Each CONFIG SET looks all options up.
+    static BY_NAME: LazyLock<HashMap<&str, Found>> = LazyLock::new(|| {
+        let names = |(id, row): (OptionId, &'static Row)| {
+            [Some(row.name), row.alias]
+                .into_iter()
+                .flatten()
+                .map(move |name| (name, (id, row, name)))
+        };
+        all().flat_map(names).collect()
+    });
+    BY_NAME.get(name).or_else(|| BY_NAME.get(name.to_ascii_lowercase().as_str())).copied()
 }
 
 const INT: i64 = i32::MAX as i64;

@@ -30,7 +30,8 @@ impl<W: Write> Output<W> {
     pub fn new(sink: W, checksum: bool, compress: bool) -> Output<W> {
         Output {
             sink,
-            held: Vec::with_capacity(WRITE_BYTES),
+            // Most payloads of DUMP are short.
+            held: Vec::with_capacity(1024),
             gone: 0,
             crc: checksum.then(Crc64::new),
             compressor: compress.then(Compressor::new),
@@ -43,6 +44,7 @@ impl<W: Write> Output<W> {
         self.gone + self.held.len() as u64
     }
 
+    #[inline]
     pub fn put(&mut self, bytes: &[u8]) -> Result<(), WriteError> {
         if bytes.len() >= WRITE_BYTES {
             // Not copied: it may be any size.

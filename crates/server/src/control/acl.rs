@@ -314,11 +314,13 @@ fn password(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
                 "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
             ))?,
     };
-    let mut bytes = [0; BITS_MAX / 8];
+    let mut bytes = vec![0; bits.div_ceil(8)];
     getrandom::fill(&mut bytes).map_err(|error| {
         CommandError::new(format!("ERR The system gives no randomness: {error}"))
     })?;
-    let mut digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    let mut digits: String =
+        nibbles.filter_map(|nibble| char::from_digit(nibble.into(), 16)).collect();
     digits.truncate(bits.div_ceil(4));
     call.reply().bulk(digits.as_bytes());
     Ok(())

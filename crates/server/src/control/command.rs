@@ -86,45 +86,46 @@ const COMMAND: &[Command] = &[
 
 fn command(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let registry = &call.runner.server.node.engine.registry;
-    let mut all: Vec<&'static Command> = registry.iter().map(|entry| entry.command).collect();
-    all.compact_sort_by_key(|command| command.name);
-    if args.len() == 1 {
-        let mut reply = call.reply();
-        reply.array(all.len());
-        for command in all {
-            describe(&mut reply, "", command);
-        }
+    let all = || {
+        let mut all: Vec<&'static Command> = registry.iter().map(|entry| entry.command).collect();
+        all.compact_sort_by_key(|command| command.name);
+        all
+    };
+    if args.len() == 1 || args.len() == 2 && named(args, COMMAND) == "info" {
+        let (mut reply, [resp2, resp3]) = (call.reply(), &registry.descriptions);
+        let cached = if reply.is_resp3() { resp3 } else { resp2 };
+        let bytes = cached.get_or_init(|| {
+            let (all, mut bytes) = (all(), Vec::new());
+            let mut whole = Reply::new(&mut bytes, reply.version());
+            whole.array(all.len());
+            all.iter().for_each(|command| describe(&mut whole, "", command));
+            bytes.into()
+        });
+        reply.raw(bytes);
         return Ok(());
     }
     let find = |name: &[u8]| registry.find_row(name);
     match named(args, COMMAND) {
-        "count" => call.reply().count(all.len()),
+        "count" => call.reply().count(registry.iter().count()),
         "list" => {
-            let chosen = filtered(all, args)?;
+            let chosen = filtered(all(), args)?;
             let mut reply = call.reply();
             reply.array(chosen.len());
             chosen.iter().for_each(|name| reply.bulk(name.as_bytes()));
         }
         "info" => {
             let mut reply = call.reply();
-            if args.len() == 2 {
-                reply.array(all.len());
-                for command in all {
-                    describe(&mut reply, "", command);
-                }
-            } else {
-                reply.array(args.len() - 2);
-                for name in args.from(2) {
-                    match find(name) {
-                        Some((parent, command)) => describe(&mut reply, parent, command),
-                        None => reply.null(),
-                    }
+            reply.array(args.len() - 2);
+            for name in args.from(2) {
+                match find(name) {
+                    Some((parent, command)) => describe(&mut reply, parent, command),
+                    None => reply.null(),
                 }
             }
         }
         "docs" => {
             let chosen: Vec<(&str, &Command)> = if args.len() == 2 {
-                all.into_iter().map(|command| ("", command)).collect()
+                all().into_iter().map(|command| ("", command)).collect()
             } else {
                 args.from(2).iter().filter_map(|name| find(name)).collect()
             };
@@ -300,7 +301,7 @@ fn describe(reply: &mut Reply<'_>, parent: &str, command: &Command) {
 }
 
 fn full_name(parent: &str, command: &Command) -> String {
-    if parent.is_empty() { command.name.to_owned() } else { format!("{parent}|{}", command.name) }
+    if parent.is_empty() { command.name.to_owned() } else { [parent, "|", command.name].concat() }
 }
 
 fn describe_keys(reply: &mut Reply<'_>, spec: &KeySpec) {

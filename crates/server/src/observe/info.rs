@@ -11,7 +11,8 @@ use crate::observe::snapshot::Snapshot;
 /// The text of the sections that a request names from its first argument on, or of the usual sections if it names none.
 /// Unknown names are ignored.
 pub fn text(snapshot: &Snapshot<'_>, args: Args<'_>) -> String {
-    let percentiles = &snapshot.options.latency_tracking_info_percentiles;
+    let shares = snapshot.options.latency_tracking_info_percentiles.iter();
+    let percentiles: Vec<_> = shares.map(|share| (*share, share.to_string())).collect();
     let mut text = String::with_capacity(8 << 10);
     for section in SECTIONS.iter().filter(|section| is_wanted(section, args)) {
         if !text.is_empty() {
@@ -19,7 +20,7 @@ pub fn text(snapshot: &Snapshot<'_>, args: Args<'_>) -> String {
         }
         text.extend(["# ", section.name, "\r\n"]);
         for group in section.read(snapshot) {
-            write_group(&mut text, &group, percentiles);
+            write_group(&mut text, &group, &percentiles);
         }
     }
     text
@@ -36,7 +37,7 @@ fn is_wanted(section: &Section, args: Args<'_>) -> bool {
     shown || named(section.name)
 }
 
-fn write_group(text: &mut String, group: &Group, percentiles: &[f64]) {
+fn write_group(text: &mut String, group: &Group, percentiles: &[(f64, String)]) {
     match group.layout {
         Layout::Lines => {
             for Sample { field, value, .. } in &group.samples {
@@ -69,7 +70,7 @@ fn write_group(text: &mut String, group: &Group, percentiles: &[f64]) {
 fn write_value(
     text: &mut String,
     value: &Value,
-    percentiles: &[f64],
+    percentiles: &[(f64, String)],
     mut begin: impl FnMut(&mut String),
 ) {
     if !matches!(value, Value::Texts(_) | Value::Distribution(_) | Value::Absent) {
@@ -80,11 +81,15 @@ fn write_value(
         Value::Count(count) => text.push_str(itoa::Buffer::new().format(*count)),
         Value::Signed(number) => text.push_str(itoa::Buffer::new().format(*number)),
         Value::Decimal(number, digits) => fixed::write(text, *number, *digits),
-        Value::Percent(number) => { fixed::write(text, *number, 2); text.push('%'); }
+        Value::Percent(number) => {
+            fixed::write(text, *number, 2);
+            text.push('%');
+        }
         Value::Size(bytes @ ..1024) => _ = write!(text, "{bytes}B"),
         Value::Size(bytes) => {
             let (size, letter) = in_largest_unit(*bytes);
-            fixed::write(text, size, 2); text.push(letter);
+            fixed::write(text, size, 2);
+            text.push(letter);
         }
         Value::Text(own) => text.push_str(own),
         Value::Word(word) => text.push_str(word),
@@ -95,9 +100,14 @@ fn write_value(
             }
         }
         Value::Distribution(histogram) => {
-            for share in percentiles {
+            for (share, name) in percentiles {
                 begin(text);
-                _ = write!(text, "{share}={}.000", histogram.percentile(*share));
+                text.extend([
+                    name,
+                    "=",
+                    itoa::Buffer::new().format(histogram.percentile(*share)),
+                    ".000",
+                ]);
             }
         }
         Value::Absent => {}

@@ -200,6 +200,7 @@ pub struct Sample {
 }
 
 impl Sample {
+    #[inline]
     fn new(metric: &'static Description, field: &'static str, value: Value) -> Option<Sample> {
         if matches!(value, Value::Absent) {
             return None;

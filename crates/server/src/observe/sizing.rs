@@ -113,25 +113,25 @@ pub const ESTIMATES: Table<Estimate> = Table {
 
 /// They are part of `INFO memory`.
 pub const COMPRESSION: &[Metric] = &[
-    Metric::gauge("compressed_values", Number, "Strings that are compressed in memory.", |_| {
-        Count(larder_compression::figures().values as u64)
+    Metric::gauge("compressed_values", Number, "Strings that are compressed in memory.", |s| {
+        Count(s.compression().values as u64)
     }),
     Metric::gauge(
         "compressed_values_original",
         Bytes,
         "Bytes of the compressed strings before compression.",
-        |_| Count(larder_compression::figures().original_bytes as u64),
+        |s| Count(s.compression().original_bytes as u64),
     ),
     Metric::gauge(
         "compressed_values_stored",
         Bytes,
         "Bytes of the compressed strings in memory.",
-        |_| Count(larder_compression::figures().compressed_bytes as u64),
+        |s| Count(s.compression().compressed_bytes as u64),
     ),
     Metric::gauge(
         "compression_dictionaries",
         Number,
         "Dictionaries for value compression in memory.",
-        |_| Count(larder_compression::figures().dictionaries as u64),
+        |s| Count(s.compression().dictionaries as u64),
     ),
 ];

@@ -45,6 +45,7 @@ pub struct Snapshot<'s> {
     /// Memory.
     pub memory: Memory,
     process: OnceCell<ProcessMemory>,
+    compression: OnceCell<larder_compression::Figures>,
     cpu: OnceCell<Cpu>,
     /// Per database: its number, keys, and keys with a deadline; empty ones are left out.
     pub databases: Vec<(DbIndex, usize, usize)>,
@@ -143,6 +144,7 @@ impl<'s> Snapshot<'s> {
             clients,
             memory: memory(server, used, &databases, clients.bytes),
             process: OnceCell::new(),
+            compression: OnceCell::new(),
             cpu: OnceCell::new(),
             databases,
         }
@@ -161,6 +163,11 @@ impl<'s> Snapshot<'s> {
     /// Memory as the system and the allocator see it.
     pub fn process(&self) -> &ProcessMemory {
         self.process.get_or_init(|| sampled::memory(&self.server.node, self.memory.used))
+    }
+
+    /// The totals of compressed values.
+    pub fn compression(&self) -> &larder_compression::Figures {
+        self.compression.get_or_init(larder_compression::figures)
     }
 
     /// Seconds of processor time.

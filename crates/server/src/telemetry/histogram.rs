@@ -42,7 +42,8 @@ impl Histogram {
 
     /// Number of calls.
     pub fn total(&self) -> u64 {
-        self.counts.iter().sum()
+        // An overflow check would prevent vectorization.
+        self.counts.iter().fold(0, |sum, count| sum.wrapping_add(*count))
     }
 
     /// The microseconds that this share (0..=100) of the calls did not exceed: the upper end of the
