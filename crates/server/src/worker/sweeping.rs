@@ -23,9 +23,9 @@ use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerMessage;
 
 /// The time of one step.
-const STEP: Duration = Duration::from_micros(500);
+const STEP: Duration = Duration::from_micros(250);
 /// Commands run at least so long before the next step: a quarter of a core goes to deleting at most, as with Redis.
-const REST: Duration = Duration::from_micros(1500);
+const REST: Duration = Duration::from_micros(750);
 /// The first worker lends shares out when its pass has lasted this long.
 const ALONE_MAX: Duration = Duration::from_millis(10);
 
