@@ -53,7 +53,7 @@ use crate::dispatch::runner::ControlTable;
 use crate::forwarding::Forwarder;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::disk_wait;
-use crate::node::worker_messages::WorkerMessage;
+use crate::node::worker_messages::{Delivered, WorkerMessage};
 use crate::pubsub::Address;
 use crate::server::Server;
 use crate::server::client_limits::Limits;
@@ -171,6 +171,7 @@ pub struct Worker {
     queues: Queues,
     ready: Vec<Ready>,
     inbox: Vec<WorkerMessage>,
+    delivered: Delivered,
     now: Millis,
     batch: Batch,
     sweeper: Sweeper,
@@ -210,6 +211,7 @@ impl Worker {
             queues: Queues::default(),
             ready: Vec::new(),
             inbox: Vec::new(),
+            delivered: Delivered::default(),
             now: now(),
             // The other workers may never get a connection.
             batch: if number == 0 { Batch::with_room() } else { Batch::empty() },
@@ -430,7 +432,7 @@ impl Worker {
         first: bool,
     ) {
         if let Some(handle) = self.server.node.workers.get(self.number) {
-            handle.hand_over(message, first);
+            self.delivered.add(handle, message, first);
         }
         if let Some(client) = state.client(token)
             && !forwarding::is_relayed(&self.server, &client.session, message)
@@ -460,6 +462,9 @@ impl Worker {
             }
         }
         self.inbox = inbox;
+        if let Some(own) = self.server.node.workers.get(self.number) {
+            own.settle(&mut self.delivered);
+        }
     }
 
     fn on_message(&mut self, state: &mut MutexGuard<'_, WorkerState>, mail: WorkerMessage) {

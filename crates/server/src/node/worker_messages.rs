@@ -234,6 +234,16 @@ impl WorkerHandle {
         self.held.fetch_sub(held_for(message, first), Ordering::Relaxed);
     }
 
+    /// The same for the messages that the worker has delivered.
+    #[inline]
+    pub fn settle(&self, delivered: &mut Delivered) {
+        if delivered.held > 0 {
+            let Delivered { work, held } = std::mem::take(delivered);
+            self.messages.fetch_sub(work, Ordering::Relaxed);
+            self.held.fetch_sub(held, Ordering::Relaxed);
+        }
+    }
+
     /// Takes out what waits here for one of its connections to hear, in its order.
     pub fn messages_for(&self, token: u64) -> Vec<Arc<Message>> {
         let mut inbox = Vec::new();
@@ -265,6 +275,24 @@ impl WorkerHandle {
     #[inline]
     pub fn has_much_to_tell(&self) -> bool {
         self.messages.load(Ordering::Relaxed) > limits::TURN_MESSAGES_BYTES_MAX
+    }
+}
+
+/// Messages that have left the mailbox and are still counted. Publishers write the same counters, so they are updated in batches.
+#[derive(Default)]
+pub struct Delivered {
+    work: usize,
+    held: usize,
+}
+
+impl Delivered {
+    /// Adds a message of this worker, as `tell` put it in.
+    pub fn add(&mut self, worker: &WorkerHandle, message: &Message, first: bool) {
+        self.work += work_for(message);
+        self.held += held_for(message, first);
+        if self.work >= 64 * limits::KIB {
+            worker.settle(self);
+        }
     }
 }
 
