@@ -94,7 +94,10 @@ impl<'e, 'a> Execution<'e, 'a> {
         let records = origin != Origin::Replay && engine.journal.records_effects();
         let is_unit = matches!(origin, Origin::Transaction | Origin::Script);
         // The view comes from a function so that it is built in place: it is large, and every command has one.
-        let keys = view();
+        let mut keys = view();
+        if is_unit {
+            keys.count_at_end();
+        }
         Execution {
             engine,
             context: Context {

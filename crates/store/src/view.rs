@@ -8,6 +8,7 @@
 
 mod changes;
 mod cold;
+mod counts;
 mod edit;
 mod fast_get;
 mod hashes;
@@ -124,6 +125,8 @@ pub struct View<'k> {
     patience: Option<fn() -> Duration>,
     /// It has waited in vain.
     gave_up: bool,
+    /// See [`View::count_at_end`].
+    uncounted: counts::Uncounted,
     expiry_mode: ExpiryMode,
     /// The command's keys, located already.
     hints: SmallVec<[Hint; 1]>,
@@ -222,6 +225,7 @@ impl<'k> View<'k> {
             impact: Impact::Unchanged,
             patience: None,
             gave_up: false,
+            uncounted: counts::Uncounted::default(),
             expiry_mode: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
             hints: SmallVec::new(),
             hinted: Cell::new(0),
@@ -605,7 +609,7 @@ impl<'k> View<'k> {
         let place = data.table.insert(at.hash, record, expiry::mark(wake, now), keyspace.hasher());
         let volatile = u32::from(when.is_some());
         data.volatile += volatile;
-        keyspace.count(db, *slot, 1, i64::from(volatile), false);
+        self.uncounted.count(keyspace, (db, *slot), (1, i64::from(volatile)), false);
         self.raise(guard, place, KeyChange::Added, impact);
         Some(Spot { guard, place, hash: at.hash })
     }
@@ -627,7 +631,7 @@ impl<'k> View<'k> {
         let record = data.table.remove(spot.place);
         let volatile = u32::from(record.deadline().is_some());
         data.volatile -= volatile;
-        keyspace.count(db, *slot, -1, -i64::from(volatile), data.table.is_empty());
+        self.uncounted.count(keyspace, (db, *slot), (-1, -i64::from(volatile)), data.table.is_empty());
         if data.table.is_empty() {
             data.calendar = None;
         }

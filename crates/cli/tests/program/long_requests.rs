@@ -197,6 +197,22 @@ fn a_watch_beside_a_busy_script_still_guards_its_transaction() {
 }
 
 #[test]
+fn counts_and_scans_do_not_see_the_middle_of_a_script() {
+    let server = server("yes");
+    let [mut running, mut listening, mut scanning] = [(); 3].map(|()| server.connect());
+    running.ask("SET key old");
+    listening.ask("SUBSCRIBE begun");
+    let source = format!("redis.call('del', KEYS[1]) {HOLDS} redis.call('set', KEYS[1], 'new')");
+    running.send(["EVAL", &source, "1", "key"]);
+    listening.read();
+    scanning.send("SCAN 0");
+    assert_eq!(server.ask("DBSIZE"), 1);
+    assert!(is_waiting(&mut scanning));
+    release(&server, &mut [running]);
+    assert_eq!(scanning.read(), "0 key");
+}
+
+#[test]
 fn shutdown_nosave_does_not_wait_for_long_work() {
     for offloads in ["yes", "all"] {
         let mut server = server(offloads);

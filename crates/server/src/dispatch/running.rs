@@ -491,6 +491,9 @@ fn lock_keys(view: &mut View<'_>, request: &Request<'_>, running: &mut Running) 
     if request.entry.command.flags.has(Flags::LOCKS_INCREMENTALLY) {
         return view.roam();
     }
+    if request.keys.len() > 1 && request.entry.command.flags.has(Flags::WRITE) {
+        view.count_at_end();
+    }
     if let Some(handover) = running.handover.take() {
         view.take_over(handover.slots);
         return view.begin_command(request.keys.iter().map(|key| (key.name, key.at)));

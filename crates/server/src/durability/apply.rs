@@ -489,6 +489,7 @@ impl<'s> Applier<'s> {
         let reply = Reply::new(out, Version::Resp2);
         let mut execution =
             Execution::begin(server.engine(), Origin::Replay, Caller::NONE, reply, rng, view);
+        execution.keys().count_at_end();
         let _ticket = match slots {
             Slots::Declared => enter_if_long(server.node(), requests, execution.keys()),
             Slots::All => None,

@@ -298,6 +298,7 @@ impl View<'_> {
     /// Hands the changes so far to the keyspace's subscribers. The view calls this before it unlocks its slots.
     #[inline]
     pub(super) fn deliver(&mut self) {
+        self.publish_counts();
         if !self.events.is_nothing() {
             self.deliver_now();
         }
