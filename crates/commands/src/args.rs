@@ -90,3 +90,18 @@ impl<'b> Args<'b> {
         number::parse_f64(self.at(index)).ok_or(CommandError::NOT_FLOAT)
     }
 }
+
+/// A range of ranks as `LRANGE` means it: negative counts from the end. The half-open part of
+/// `0..len` that it covers, empty as `(0, 0)`.
+pub(crate) fn rank_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
+    let total = i64::try_from(len).unwrap_or(i64::MAX);
+    let place = |index: i64| if index < 0 { index.saturating_add(total) } else { index };
+    let first = place(start).max(0);
+    let last = place(stop).min(total - 1);
+    if first > last {
+        return (0, 0);
+    }
+    let first = usize::try_from(first).unwrap_or(0);
+    let end = usize::try_from(last).map_or(0, |last| last.saturating_add(1));
+    (first, end)
+}

@@ -5,8 +5,7 @@ use larder_base::KeyHasher;
 use larder_store::ValueRef;
 use larder_store::view::Stored;
 
-use crate::args::Args;
-use crate::support::rank_range;
+use crate::args::{Args, rank_range};
 
 /// A request is long from this time on. Moving it to another thread then adds about a tenth.
 pub const LONG_NANOS: usize = 500_000;

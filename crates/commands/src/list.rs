@@ -5,11 +5,11 @@ use larder_protocol::reply::Reply;
 use larder_store::value::{End, List, Thresholds};
 use larder_store::{Edit, EventClass, Impact, Kind};
 
-use crate::args::Args;
+use crate::args::{Args, rank_range};
 use crate::context::{Context, Outcome};
 use crate::error::CommandError;
 use crate::pops::{self, Ends, taken};
-use crate::support::{bulk, index_in, positive, rank_range, timeout, wait};
+use crate::support::{bulk, index_in, positive, timeout, wait};
 
 pub mod across_slots;
 mod rows;

@@ -51,7 +51,6 @@ use crate::search::Indexes;
 use crate::system::clock::now;
 use crate::telemetry::commandlog::CommandLog;
 use crate::telemetry::reports::Reports;
-use crate::telemetry::snapshot_memory::SnapshotMemory;
 use crate::tier::Tier;
 
 /// A pause of the clients: until when, and whether only of writes.
@@ -85,8 +84,6 @@ pub struct Server {
     myself: OnceLock<Weak<Server>>,
     /// How much memory it took.
     pub memory_marks: MemoryMarks,
-    /// How much memory saves and rewrites took.
-    pub snapshot_memory: Mutex<SnapshotMemory>,
     /// Bytes that all connections hold, as `maxmemory-clients` counts them; only while that is set.
     pub client_bytes: AtomicUsize,
     /// The files and arguments as they were read at the start.
@@ -146,7 +143,6 @@ impl Server {
             cluster: Cluster::new(config.cluster_enabled),
             region_links: RegionLinks::default(),
             myself: OnceLock::new(),
-            snapshot_memory: Mutex::default(),
             maxclients: AtomicUsize::new(usize::MAX),
             users: Accounts::new(&config, commands.catalog),
             protected: AtomicBool::new(!config.requirepass.is_empty()),

@@ -72,36 +72,6 @@ const TIME_AGE_MAX_NANOS: u64 = 250_000;
 /// Tokens of listeners start here.
 const LISTENERS: u64 = 1 << 63;
 
-/// Whether one connection alone keeps this worker busy: only then it pays to look before sleeping.
-#[derive(Default)]
-struct Load {
-    last: u64,
-    reads: u32,
-    switches: u32,
-    lone: bool,
-    missed: u32,
-}
-
-impl Load {
-    fn note(&mut self, token: u64) {
-        self.reads = self.reads.saturating_add(1);
-        if token != self.last {
-            self.last = token;
-            self.switches = self.switches.saturating_add(1);
-        }
-    }
-
-    /// Looking instead of sleeping would cost a forwarded request its whole round trip, on both nodes.
-    fn note_forwarding(&mut self) {
-        self.switches = self.switches.saturating_add(1);
-    }
-
-    fn judge(&mut self) {
-        self.lone = self.reads > 20 && self.switches < self.reads / 8;
-        (self.reads, self.switches) = (0, 0);
-    }
-}
-
 /// Connections whose next request needs a slot, a thread or the exclusive section that long work keeps from it.
 #[derive(Default)]
 struct Barred {
@@ -123,6 +93,8 @@ struct Barred {
 struct Queues {
     /// When eviction continues, if its last step ran out of time.
     evict_again: Option<Instant>,
+    /// The messages that are delivered, and still counted.
+    delivered: Delivered,
     /// Connections to be written in this turn.
     dirty: Vec<u64>,
     /// Connections that have more requests, to be looked at again without an event.
@@ -171,13 +143,11 @@ pub struct Worker {
     queues: Queues,
     ready: Vec<Ready>,
     inbox: Vec<WorkerMessage>,
-    delivered: Delivered,
     now: Millis,
     batch: Batch,
     sweeper: Sweeper,
     beaten: Instant,
     spare_out: Vec<Vec<u8>>,
-    load: Load,
     idling: idling::Idling,
     /// When this turn began.
     begun: Ticks,
@@ -211,13 +181,11 @@ impl Worker {
             queues: Queues::default(),
             ready: Vec::new(),
             inbox: Vec::new(),
-            delivered: Delivered::default(),
             now: now(),
             // The other workers may never get a connection.
             batch: if number == 0 { Batch::with_room() } else { Batch::empty() },
             beaten: Instant::now(),
             spare_out: Vec::new(),
-            load: Load::default(),
             idling: idling::Idling::default(),
             begun: Ticks::now(),
             clock: Ticks::now(),
@@ -377,12 +345,12 @@ impl Worker {
         if is_dormant {
             return self.reactor.poll(Wait::Forever, events).map(drop);
         }
-        if self.load.lone && self.load.missed < 8 {
+        if self.idling.load.lone && self.idling.load.missed < 8 {
             let until = Instant::now() + SPIN;
             loop {
                 let woken = self.reactor.poll(Wait::Now, events)?;
                 if woken || !events.is_empty() || !self.mailbox_is_empty() {
-                    self.load.missed = 0;
+                    self.idling.load.missed = 0;
                     return Ok(());
                 }
                 if Instant::now() >= until {
@@ -390,7 +358,7 @@ impl Worker {
                 }
                 std::thread::yield_now();
             }
-            self.load.missed += 1;
+            self.idling.load.missed += 1;
         }
         if self.server.spread.width() > 1 && !events.is_empty() && self.idling.begin_polling() {
             // Several threads wait for few cores: whoever runs instead makes more work ready, and a turn's
@@ -408,9 +376,9 @@ impl Worker {
         let left = next_tick.saturating_duration_since(Instant::now());
         let left = left.min(self.until_deadline()).min(self.forwarder.rest());
         self.reactor.poll(Wait::AtMost(left), events)?;
-        if !events.is_empty() && self.load.missed < 64 {
+        if !events.is_empty() && self.idling.load.missed < 64 {
             // Work came after all: one more try.
-            self.load.missed = self.load.missed.saturating_sub(1);
+            self.idling.load.missed = self.idling.load.missed.saturating_sub(1);
         }
         Ok(())
     }
@@ -432,7 +400,7 @@ impl Worker {
         first: bool,
     ) {
         if let Some(handle) = self.server.node.workers.get(self.number) {
-            self.delivered.add(handle, message, first);
+            self.queues.delivered.add(handle, message, first);
         }
         if let Some(client) = state.client(token)
             && !forwarding::is_relayed(&self.server, &client.session, message)
@@ -463,7 +431,7 @@ impl Worker {
         }
         self.inbox = inbox;
         if let Some(own) = self.server.node.workers.get(self.number) {
-            own.settle(&mut self.delivered);
+            own.settle(&mut self.queues.delivered);
         }
     }
 

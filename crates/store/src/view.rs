@@ -631,7 +631,12 @@ impl<'k> View<'k> {
         let record = data.table.remove(spot.place);
         let volatile = u32::from(record.deadline().is_some());
         data.volatile -= volatile;
-        self.uncounted.count(keyspace, (db, *slot), (-1, -i64::from(volatile)), data.table.is_empty());
+        self.uncounted.count(
+            keyspace,
+            (db, *slot),
+            (-1, -i64::from(volatile)),
+            data.table.is_empty(),
+        );
         if data.table.is_empty() {
             data.calendar = None;
         }

@@ -8,11 +8,11 @@ use larder_store::view::Stored;
 use larder_store::{Deadline, EventClass, Value, ValueRef};
 
 use super::pair;
-use crate::args::Args;
+use crate::args::{Args, rank_range};
 use crate::context::{Context, Outcome};
 use crate::cost::{COUNTED_MAX, Operand};
 use crate::error::CommandError;
-use crate::support::{bulk, rank_range};
+use crate::support::bulk;
 
 /// By what a range is given.
 #[derive(Clone, Copy, PartialEq, Eq)]

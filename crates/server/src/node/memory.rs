@@ -2,6 +2,10 @@
 
 use std::sync::atomic::AtomicUsize;
 
+use parking_lot::Mutex;
+
+use crate::telemetry::snapshot_memory::SnapshotMemory;
+
 /// How the server learns about its allocator.
 #[derive(Clone, Copy)]
 pub struct MemoryProbe {
@@ -39,11 +43,13 @@ pub struct AllocatorFigures {
     pub muzzy: usize,
 }
 
-/// Memory in use at two moments, in bytes.
+/// Memory in use at some moments, in bytes.
 #[derive(Default)]
 pub struct MemoryMarks {
     /// The most that was seen.
     pub peak: AtomicUsize,
     /// When the server had just started.
     pub at_start: AtomicUsize,
+    /// What the last snapshots added.
+    pub of_snapshots: Mutex<SnapshotMemory>,
 }

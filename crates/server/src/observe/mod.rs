@@ -62,7 +62,7 @@ impl Server {
     /// Notes what saves cost; to be called ten times a second.
     pub fn note_snapshot_memory(&self) {
         let bytes = self.node.engine.keyspace.snapshot_bytes();
-        let mut memory = self.snapshot_memory.lock();
+        let mut memory = self.memory_marks.of_snapshots.lock();
         memory.of_save.watch(self.durability.saves.is_running(), bytes);
         memory.of_rewrite.watch(self.durability.aof.is_rewriting(self), bytes);
     }

@@ -65,7 +65,7 @@ pub const PERSISTENCE: &[Metric] = &[
         },
     ),
     Metric::gauge("current_cow_peak", Bytes, "Most bytes copied by a save that runs.", |s| {
-        let SnapshotMemory { of_save, of_rewrite } = *s.server.snapshot_memory.lock();
+        let SnapshotMemory { of_save, of_rewrite } = *s.server.memory_marks.of_snapshots.lock();
         Value::of(of_save.current.max(of_rewrite.current))
     }),
     Metric::gauge("current_cow_size", Bytes, "Bytes copied by a save that runs.", |s| {
@@ -163,7 +163,7 @@ pub const PERSISTENCE: &[Metric] = &[
         "rdb_last_cow_size",
         Bytes,
         "Most bytes copied by the last save at a time.",
-        |s| Value::of(s.server.snapshot_memory.lock().of_save.last),
+        |s| Value::of(s.server.memory_marks.of_snapshots.lock().of_save.last),
     ),
     Metric::gauge(
         "rdb_last_load_keys_expired",
@@ -234,7 +234,7 @@ pub const PERSISTENCE: &[Metric] = &[
         "aof_last_cow_size",
         Bytes,
         "The most bytes that the last AOF rewrite kept at one time.",
-        |s| Value::of(s.server.snapshot_memory.lock().of_rewrite.last),
+        |s| Value::of(s.server.memory_marks.of_snapshots.lock().of_rewrite.last),
     ),
     Metric::gauge("aof_current_size", Bytes, "The size of the AOF.", |s| {
         of_log(s, |status| Count(status.size))

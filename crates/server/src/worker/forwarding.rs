@@ -126,7 +126,7 @@ impl Worker {
 
     /// Handles an event of a link.
     pub(super) fn on_link_event(&mut self, state: &mut WorkerState, event: Event) {
-        self.load.note_forwarding();
+        self.idling.load.note_forwarding();
         self.forwarder.on_event(turn!(self), state, event);
     }
 

@@ -17,6 +17,7 @@ pub(super) struct Idling {
     pub is_dormant: bool,
     /// The waits since polling last found work.
     vain_polls: u32,
+    pub load: Load,
 }
 
 impl Idling {
@@ -56,5 +57,35 @@ impl Worker {
             self.server.spread.report(self.number, 0);
             self.server.report(self.number, state, Scope::All);
         }
+    }
+}
+
+/// Whether one connection alone keeps this worker busy: only then it pays to look before sleeping.
+#[derive(Default)]
+pub(super) struct Load {
+    last: u64,
+    reads: u32,
+    switches: u32,
+    pub lone: bool,
+    pub missed: u32,
+}
+
+impl Load {
+    pub fn note(&mut self, token: u64) {
+        self.reads = self.reads.saturating_add(1);
+        if token != self.last {
+            self.last = token;
+            self.switches = self.switches.saturating_add(1);
+        }
+    }
+
+    /// Looking instead of sleeping would cost a forwarded request its whole round trip, on both nodes.
+    pub fn note_forwarding(&mut self) {
+        self.switches = self.switches.saturating_add(1);
+    }
+
+    pub fn judge(&mut self) {
+        self.lone = self.reads > 20 && self.switches < self.reads / 8;
+        (self.reads, self.switches) = (0, 0);
     }
 }

@@ -25,7 +25,7 @@ impl Worker {
             self.note_end(state, token);
         }
         if event.readable {
-            self.load.note(token);
+            self.idling.load.note(token);
             self.read(state, token, event.ended);
         }
         if !event.writable && !event.closed {
@@ -112,7 +112,7 @@ impl Worker {
                 stats.bytes_in += count as u64;
                 stats.reads += 1;
                 if client.session.via == Via::Link {
-                    self.load.note_forwarding();
+                    self.idling.load.note_forwarding();
                 }
                 if self.limits.input_exceeded(client, len + count) {
                     self.close_for(state, token, Reason::Input);

@@ -148,7 +148,7 @@ impl Worker {
 
     /// What is due `hz` times a second: idle connections, expired keys.
     pub(super) fn tick(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        self.load.judge();
+        self.idling.load.judge();
         if self.server.node.switches.ticks_paused.load(Ordering::Relaxed) {
             return;
         }

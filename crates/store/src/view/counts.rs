@@ -11,7 +11,13 @@ pub(super) struct Uncounted(Option<(DbIndex, i64)>);
 impl Uncounted {
     /// As [`Keyspace::count`].
     #[inline]
-    pub(super) fn count(&mut self, keyspace: &Keyspace, (db, slot): (DbIndex, u16), (mut keys, volatile): (i64, i64), mut is_empty: bool) {
+    pub(super) fn count(
+        &mut self,
+        keyspace: &Keyspace,
+        (db, slot): (DbIndex, u16),
+        (mut keys, volatile): (i64, i64),
+        mut is_empty: bool,
+    ) {
         if let Some((_, sum)) = self.0.as_mut().filter(|(own, _)| *own == db) {
             *sum += std::mem::take(&mut keys);
             is_empty = false;
