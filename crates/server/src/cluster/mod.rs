@@ -19,6 +19,7 @@
 //! - [`sentinel`]: the events and figures of the Sentinel port;
 //! - [`conf_file`]: nodes.conf on disk.
 
+mod breaks;
 pub mod bus;
 pub mod conf_file;
 pub mod connections;

@@ -633,6 +633,7 @@ impl Write for Wire<'_, '_> {
 
     /// After each step: only whole commands were written, so a sign of life may follow.
     fn flush(&mut self) -> io::Result<()> {
+        super::breaks::take_if_due();
         let result = self.export.beat().and_then(|()| self.export.check_lag(self.from));
         self.note(result)
     }

@@ -253,6 +253,10 @@ impl<'s> Import<'s> {
             })?);
             return Ok(());
         }
+        // Later, the writers of the source may be waiting.
+        if self.job.stage() == Stage::ReceivingSnapshot {
+            super::breaks::take_if_due();
+        }
         self.apply(args)
     }
 

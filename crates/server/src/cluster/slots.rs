@@ -101,6 +101,7 @@ fn delete_in(
         if keys.is_empty() {
             return;
         }
+        super::breaks::take_if_due();
         // With the state of the applier, so that no snapshot is cut between the change and its record, nor does the slot come
         // back meanwhile.
         let mut applier_state = server.node().applier_state.lock();
