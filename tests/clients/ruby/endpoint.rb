@@ -4,6 +4,8 @@ require "redis"
 
 NAME, ROUTE, PAUSE_MS, *PORTS = ARGV
 NODES = PORTS.map { |port| { host: "127.0.0.1", port: port.to_i } }
+# A dying server resets the connections that it has not accepted yet. redis-rb 4.8 passes that error of connect(2) on as it is.
+FAILURES = [Redis::BaseError, Errno::ECONNRESET].freeze
 Thread.abort_on_exception = true
 
 def say(*words)
@@ -17,7 +19,7 @@ def repeat(job)
     (0..).each do |round|
       begin
         yield client, round
-      rescue Redis::BaseError => e
+      rescue *FAILURES => e
         say "error", job, e.message
       end
       sleep PAUSE_MS.to_f / 1000
@@ -30,7 +32,7 @@ repeat("count") do |client, round|
   4.times do |at|
     client.hincrby("#{NAME}:#{at}", round, 1)
     say "count", "#{NAME}:#{at}", round, "ok"
-  rescue Redis::BaseError => e
+  rescue *FAILURES => e
     say "count", "#{NAME}:#{at}", round, e.message
   end
 end
