@@ -87,6 +87,7 @@ impl<'a, S: Sink> Transfer<'a, S> {
                 self.spool.push(&payload_of(key, &entries)?)
             }
             Part::Elements(elements) => self.pass_elements(&elements),
+            Part::Members(members) => self.pass(Piece::Set(members)),
             Part::StreamState(state) => self.pass(Piece::StreamState(state)),
         }
     }

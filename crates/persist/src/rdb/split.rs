@@ -20,8 +20,8 @@ use crate::lzf::{self, Expander};
 
 /// What an element takes in memory besides its bytes, roughly.
 const ELEMENT_OVERHEAD: u64 = 16;
-/// A part of short elements takes about this many times its weight while it is decoded and passed on.
-const DECODING_FACTOR: u64 = 4;
+/// A member in a vector of its own takes much more than its bytes, so their number is limited too.
+const MEMBERS_PER_PART: usize = 4096;
 const LENGTH_OF_32_BITS: u8 = 0x80;
 const LENGTH_OF_64_BITS: u8 = 0x81;
 
@@ -60,6 +60,8 @@ pub enum Part<'a> {
     Bytes(&'a [u8]),
     /// The next elements of a large collection, or entries of a large stream.
     Elements(Value),
+    /// The next members of a set that has very many. They have not been checked for duplicates.
+    Members(Vec<Vec<u8>>),
     /// The last part of a large stream: its counters and groups, without entries.
     StreamState(Stream),
 }
@@ -300,18 +302,16 @@ impl<R: BufRead> Splitter<R> {
         mut accept: impl FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let total = self.reader.input.length()?;
+        if self.kind == code::SET && total > (self.part_bytes as u64).div_ceil(ELEMENT_OVERHEAD) {
+            return self.members(total, accept);
+        }
         self.out.push(LENGTH_OF_32_BITS);
         let (count_at, mut left) = (self.out.len(), total);
-        // Only a collection that may still come out whole, and so without being decoded, gets the full size.
-        let mut weight_max = self.part_bytes as u64;
-        if total > weight_max.div_ceil(ELEMENT_OVERHEAD) {
-            weight_max = weight_max.div_ceil(DECODING_FACTOR);
-        }
         while left > 0 {
             self.out.truncate(count_at);
             self.out.extend_from_slice(&[0; 4]);
             let (mut count, mut weight) = (0_u32, 0_u64);
-            while left > 0 && weight < weight_max {
+            while left > 0 && weight < self.part_bytes as u64 {
                 for field in fields {
                     weight = weight.saturating_add(self.copy(*field)?);
                 }
@@ -327,6 +327,25 @@ impl<R: BufRead> Splitter<R> {
             let (limits, scratch) = (Thresholds::default(), &mut decode::Scratch::default());
             let elements = decode::value(part, self.kind, self.reader.version, &limits, scratch)?;
             accept(Part::Elements(elements))?;
+        }
+        Ok(())
+    }
+
+    /// Reads a set that cannot fit into one part. Building a hash table for each part would cost more than all the rest.
+    fn members<E: From<Error>>(
+        &mut self,
+        total: u64,
+        mut accept: impl FnMut(Part<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut members, mut bytes) = (Vec::new(), 0);
+        for left in (0..total).rev() {
+            let member = self.reader.input.text()?.into_bytes();
+            bytes += member.len();
+            members.push(member);
+            if left == 0 || bytes >= self.part_bytes || members.len() == MEMBERS_PER_PART {
+                bytes = 0;
+                accept(Part::Members(take(&mut members)))?;
+            }
         }
         Ok(())
     }

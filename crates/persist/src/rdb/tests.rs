@@ -629,6 +629,7 @@ fn split_all(file: &[u8], part_bytes: usize) -> Result<Vec<(KeyHead, Vec<String>
                 }
                 Part::Stream(stream) | Part::StreamState(stream) => elements(&stream.wrap()),
                 Part::Elements(value) => elements(&value),
+                Part::Members(members) => members.iter().map(|it| format!("{it:?}")).collect(),
             });
             Ok::<(), Error>(())
         })?;
