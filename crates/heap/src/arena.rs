@@ -70,6 +70,7 @@ pub fn own_balance() -> isize {
 
 #[inline]
 fn count_own(bytes: isize) {
+    crate::provisional::count(bytes);
     BALANCE.set(BALANCE.get().wrapping_add(bytes));
 }
 

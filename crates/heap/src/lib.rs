@@ -17,6 +17,7 @@ mod blocks;
 mod chunk;
 mod compaction;
 mod list;
+mod provisional;
 mod slabs;
 mod stash;
 #[cfg(test)]
@@ -29,6 +30,7 @@ use std::ptr::NonNull;
 pub use arena::{own_balance, wait_for_room};
 pub use chunk::{CHUNK, Source, set_source};
 pub use compaction::{Compaction, Usage, should_move, usage};
+pub use provisional::Provisional;
 pub use typed::{Box, Heap, Vec, relocate};
 
 /// Larger objects are the global allocator's. Under Miri and with `--cfg larder_no_heap` all are, so that Miri and

@@ -37,6 +37,7 @@ use larder_engine::host::{Host, Tokens};
 use larder_engine::registry::Registry;
 use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
+use larder_heap::Provisional;
 use larder_store::{Keyspace, Record};
 use parking_lot::{Mutex, RwLock};
 
@@ -285,7 +286,7 @@ impl Node {
         let counted = used.saturating_sub(self.uncounted());
         match counted.saturating_sub(self.background.waiting_bytes()).saturating_sub(limit) {
             0 => 0,
-            excess => excess.saturating_sub((self.memory.in_progress)()),
+            excess => excess.saturating_sub((self.memory.in_progress)() + Provisional::bytes()),
         }
     }
 

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use larder_base::SlotSet;
 use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_config::{Config, Offload};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -50,7 +51,7 @@ pub struct Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.scheduler.rules().end(self.number, Instant::now());
+        self.scheduler.rules().end(self.number);
         self.scheduler.ended.notify_all();
     }
 }
@@ -107,8 +108,8 @@ impl Scheduler {
     }
 
     /// Asks for a thread of the pool; see [`Rules::ask`].
-    pub fn ask(self: &Arc<Self>, work: Work, room: usize) -> Option<Ticket> {
-        let number = self.rules().ask(work, room, Instant::now())?;
+    pub fn ask(self: &Arc<Self>, work: Work, slots: &SlotSet, room: usize) -> Option<Ticket> {
+        let number = self.rules().ask(work, slots, room, Instant::now())?;
         Some(Ticket { scheduler: Arc::clone(self), number })
     }
 

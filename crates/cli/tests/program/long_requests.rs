@@ -213,6 +213,23 @@ fn counts_and_scans_do_not_see_the_middle_of_a_script() {
 }
 
 #[test]
+fn no_key_is_evicted_for_the_temporary_values_of_a_long_request() {
+    let server = server("all");
+    let [mut running, mut other, mut listening] = [(); 3].map(|()| server.connect());
+    fill(&mut other);
+    let limit = other.figure("used_memory") + 4_000_000;
+    other.ask(format!("CONFIG SET maxmemory-policy allkeys-lru maxmemory {limit}"));
+    listening.ask("SUBSCRIBE begun");
+    let grows = "for i = 1, 20000 do redis.call('sadd', KEYS[1], ARGV[1] .. i) end";
+    running.send(["EVAL", &format!("{grows} {HOLDS}"), "1", "temporary", &"x".repeat(500)]);
+    listening.read();
+    assert_eq!(other.ask("SET other 1"), "OK");
+    assert_eq!(other.figure("evicted_keys"), 0);
+    release(&server, &mut [running]);
+    until("keys make room for what has stayed", || other.figure("evicted_keys") > 0);
+}
+
+#[test]
 fn shutdown_nosave_does_not_wait_for_long_work() {
     for offloads in ["yes", "all"] {
         let mut server = server(offloads);

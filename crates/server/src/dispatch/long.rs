@@ -113,10 +113,13 @@ impl Call<'_, '_, '_> {
         self.session.running.place == Place::EventLoop && self.others.is_none() && !self.in_exec
     }
 
-    /// The cost of a kind of script, which is taken for short until a run has shown otherwise. This run will count too.
+    /// The cost of a kind of script, which is usually taken for short until a run has shown otherwise. This run will count too.
     pub fn estimate_by_history(&mut self, kind: u64) -> Estimate {
         self.session.running.timed_as = NonZeroU64::new(kind);
-        let is_long = self.runner.server.node.scheduler.history.was_long(kind) == Some(true);
+        let scheduler = &self.runner.server.node.scheduler;
+        // On a stand-in, another long script would delay the reply of the first.
+        let is_risky = || scheduler.rules().has_script_outside_pool();
+        let is_long = scheduler.history.was_long(kind).unwrap_or_else(is_risky);
         Estimate { nanos: if is_long { usize::MAX } else { 0 }, ..Estimate::default() }
     }
 }

@@ -3,20 +3,22 @@
 //! 1. Requests get the pool's threads in the order in which they first asked. A request that is refused holds nothing, and asks again.
 //! 2. The expected results of all running requests fit into the room for them. One request may always run.
 //! 3. Nothing starts while the exclusive section is wanted.
-//! 4. While requests are parked, long work pauses now and then, so that those of other workers find their slots free.
+//! 4. A request does not start on a slot for which an earlier one has been parked for a while. One that needs several slots would
+//!    otherwise never find them all free.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use larder_base::SlotSet;
+
 /// A request that has not asked again within this time has left, or waits for something else.
 const PLACE_KEPT: Duration = Duration::from_millis(10);
-/// The same for a thread that wants the exclusive section.
+/// The same for a thread that wants the exclusive section, and for a parked request.
 const WISH_KEPT: Duration = Duration::from_millis(100);
-/// The most requests that have a place in the line. Further ones compete for the next free place.
+/// The most requests that have a place in the line, or among the parked ones. Further ones compete for the next free place.
 const LINE_MAX: usize = 64;
-/// The pause of rule 4, in which a parked request is tried at least once, and the least time between two pauses.
-const PAUSE: Duration = Duration::from_millis(2);
-const BETWEEN_PAUSES: Duration = Duration::from_millis(25);
+/// Later long requests may overtake a parked one for this long, which keeps a busy slot from being idle between its attempts.
+const OVERTAKEN_MAX: Duration = Duration::from_millis(10);
 
 /// A long request.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +44,14 @@ pub struct Running {
     is_in_pool: bool,
 }
 
+/// A request that waits for slots.
+struct Parked {
+    client: u64,
+    slots: Box<SlotSet>,
+    since: Instant,
+    asked: Instant,
+}
+
 /// The long work that runs or waits.
 #[derive(Default)]
 pub struct Rules {
@@ -50,9 +60,8 @@ pub struct Rules {
     /// The clients that wait for a thread, and when each asked last.
     line: VecDeque<(u64, Instant)>,
     exclusive_wanted: Option<Instant>,
-    /// A request may be waiting for the work of another worker.
-    is_awaited: bool,
-    paused: Option<Instant>,
+    /// Requests that wait for slots, the oldest first.
+    parked: Vec<Parked>,
     started: u64,
 }
 
@@ -73,7 +82,14 @@ impl Rules {
 
     /// Starts work on a thread of the pool and returns its number, or keeps its place in the line. `room` is the memory for the results of
     /// all long work.
-    pub fn ask(&mut self, work: Work, room: usize, now: Instant) -> Option<u64> {
+    pub fn ask(&mut self, work: Work, slots: &SlotSet, room: usize, now: Instant) -> Option<u64> {
+        self.renew_parked(work.client, now);
+        if self.would_overtake(work.client, slots, now) {
+            if self.note_parked(work.client, now) {
+                self.add_parked(work.client, slots.clone(), now);
+            }
+            return None;
+        }
         self.line.retain(|(client, asked)| *client == work.client || now < *asked + PLACE_KEPT);
         let place = self.line.iter().position(|(client, _)| *client == work.client);
         let place = place.unwrap_or(self.line.len());
@@ -82,12 +98,10 @@ impl Rules {
         let is_next = place == 0 || room == usize::MAX;
         let fits =
             bytes == 0 || work.bytes == 0 || (is_next && work.bytes <= room.saturating_sub(bytes));
-        if place < self.free_threads()
-            && fits
-            && !is_within(self.exclusive_wanted, WISH_KEPT, now)
-            && !is_within(self.paused, PAUSE, now)
+        if place < self.free_threads() && fits && !is_within(self.exclusive_wanted, WISH_KEPT, now)
         {
             self.line.remove(place);
+            self.unpark(work.client);
             return Some(self.start(work, true, now));
         }
         match self.line.get_mut(place) {
@@ -114,18 +128,36 @@ impl Rules {
     }
 
     /// The work with this number is over.
-    pub fn end(&mut self, number: u64, now: Instant) {
+    pub fn end(&mut self, number: u64) {
         self.running.retain(|it| it.number != number);
-        if std::mem::take(&mut self.is_awaited) && !is_within(self.paused, BETWEEN_PAUSES, now) {
-            self.paused = Some(now);
-        }
     }
 
-    /// A client's request has parked for a slot, and needs no thread for now. `own` of the running requests come from its worker,
-    /// which lets it go first when they end.
-    pub fn note_parked(&mut self, client: u64, own: usize) {
+    /// A client's request waits for slots, and needs no thread for now. Returns whether [`Rules::add_parked`] should follow.
+    pub fn note_parked(&mut self, client: u64, now: Instant) -> bool {
         self.line.retain(|(other, _)| *other != client);
-        self.is_awaited |= self.running.len() > own;
+        !self.renew_parked(client, now) && !self.running.is_empty() && self.parked.len() < LINE_MAX
+    }
+
+    /// Names the slots that a parked request needs.
+    pub fn add_parked(&mut self, client: u64, slots: SlotSet, now: Instant) {
+        self.parked.push(Parked { client, slots: Box::new(slots), since: now, asked: now });
+    }
+
+    /// A client's request no longer waits for slots.
+    pub fn unpark(&mut self, client: u64) {
+        self.parked.retain(|it| it.client != client);
+    }
+
+    /// Returns whether the client is among the parked ones, and forgets those that have left.
+    fn renew_parked(&mut self, client: u64, now: Instant) -> bool {
+        self.parked.retain(|it| it.client == client || now < it.asked + WISH_KEPT);
+        self.parked.iter_mut().find(|it| it.client == client).map(|it| it.asked = now).is_some()
+    }
+
+    fn would_overtake(&self, client: u64, slots: &SlotSet, now: Instant) -> bool {
+        let mut earlier = self.parked.iter().take_while(|it| it.client != client);
+        earlier
+            .any(|it| now >= it.since + OVERTAKEN_MAX && !it.slots.intersection(slots).is_empty())
     }
 
     /// A thread waits for long work to end. It must repeat this until it has the exclusive section.
@@ -142,6 +174,11 @@ impl Rules {
     pub fn is_contended(&self, now: Instant) -> bool {
         is_within(self.exclusive_wanted, WISH_KEPT, now)
             || (self.free_threads() == 0 && self.waiting(now) > 0)
+    }
+
+    /// Whether a script has left its event loop to a stand-in.
+    pub fn has_script_outside_pool(&self) -> bool {
+        self.running.iter().any(|it| it.work.is_script && !it.is_in_pool)
     }
 
     /// The work that runs, the oldest first.
@@ -173,65 +210,85 @@ mod tests {
     #[test]
     fn threads_are_given_in_the_order_of_asking() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
-        let first = rules.ask(work(1, 0), ANY, now).unwrap();
-        assert!([2, 3].iter().all(|client| rules.ask(work(*client, 0), ANY, now).is_none()));
+        let first = rules.ask(work(1, 0), &SlotSet::new(), ANY, now).unwrap();
+        assert!(
+            [2, 3]
+                .iter()
+                .all(|client| rules.ask(work(*client, 0), &SlotSet::new(), ANY, now).is_none())
+        );
         assert!(rules.is_contended(now));
-        rules.end(first, now);
-        assert!([1, 3].iter().all(|client| rules.ask(work(*client, 0), ANY, now).is_none()));
-        assert!(rules.ask(work(2, 0), ANY, now).is_some());
+        rules.end(first);
+        assert!(
+            [1, 3]
+                .iter()
+                .all(|client| rules.ask(work(*client, 0), &SlotSet::new(), ANY, now).is_none())
+        );
+        assert!(rules.ask(work(2, 0), &SlotSet::new(), ANY, now).is_some());
         assert_eq!(rules.waiting(now), 2);
     }
 
     #[test]
     fn the_line_is_bounded_and_forgets_clients_that_stop_asking() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
-        let first = rules.ask(work(1, 0), ANY, now).unwrap();
-        assert!((2..1000).all(|client| rules.ask(work(client, 0), ANY, now).is_none()));
+        let first = rules.ask(work(1, 0), &SlotSet::new(), ANY, now).unwrap();
+        assert!(
+            (2..1000).all(|client| rules.ask(work(client, 0), &SlotSet::new(), ANY, now).is_none())
+        );
         assert_eq!(rules.waiting(now), LINE_MAX);
-        rules.end(first, now);
-        assert!(rules.ask(work(999, 0), ANY, now + PLACE_KEPT).is_some());
+        rules.end(first);
+        assert!(rules.ask(work(999, 0), &SlotSet::new(), ANY, now + PLACE_KEPT).is_some());
     }
 
     #[test]
     fn results_share_their_room_and_one_of_any_size_may_run() {
         let (mut rules, now) = (Rules::new(4), Instant::now());
-        let small = [1, 2].map(|client| rules.ask(work(client, 40), 100, now).unwrap());
-        assert_eq!(rules.ask(work(3, 5000), 100, now), None);
-        assert_eq!(rules.ask(work(4, 1), 100, now), None, "it would overtake the large one");
-        small.into_iter().for_each(|number| rules.end(number, now));
-        assert!(rules.ask(work(3, 5000), 100, now).is_some());
-        assert!(rules.ask(work(5, 0), 100, now).is_some(), "it needs no room");
+        let small =
+            [1, 2].map(|client| rules.ask(work(client, 40), &SlotSet::new(), 100, now).unwrap());
+        assert_eq!(rules.ask(work(3, 5000), &SlotSet::new(), 100, now), None);
+        assert_eq!(
+            rules.ask(work(4, 1), &SlotSet::new(), 100, now),
+            None,
+            "it would overtake the large one"
+        );
+        small.into_iter().for_each(|number| rules.end(number));
+        assert!(rules.ask(work(3, 5000), &SlotSet::new(), 100, now).is_some());
+        assert!(rules.ask(work(5, 0), &SlotSet::new(), 100, now).is_some(), "it needs no room");
     }
 
     #[test]
     fn nothing_starts_while_the_exclusive_section_is_wanted() {
         let (mut rules, now) = (Rules::new(4), Instant::now());
         rules.want_exclusive(now);
-        assert_eq!(rules.ask(work(1, 0), ANY, now), None);
+        assert_eq!(rules.ask(work(1, 0), &SlotSet::new(), ANY, now), None);
         rules.note_exclusive();
-        assert!(rules.ask(work(1, 0), ANY, now).is_some());
+        assert!(rules.ask(work(1, 0), &SlotSet::new(), ANY, now).is_some());
         rules.want_exclusive(now);
-        assert!(rules.ask(work(2, 0), ANY, now + WISH_KEPT).is_some(), "the waiter has left");
+        assert!(
+            rules.ask(work(2, 0), &SlotSet::new(), ANY, now + WISH_KEPT).is_some(),
+            "the waiter has left"
+        );
     }
 
     #[test]
     fn work_on_its_own_thread_leaves_the_pool_free() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
         rules.enter(work(0, 0), now);
-        assert!(rules.ask(work(1, 0), ANY, now).is_some());
+        assert!(rules.ask(work(1, 0), &SlotSet::new(), ANY, now).is_some());
         assert_eq!(rules.running().len(), 2);
     }
 
     #[test]
-    fn long_work_pauses_for_parked_requests_but_not_after_every_request() {
-        let (mut rules, now) = (Rules::new(4), Instant::now());
-        let first = rules.ask(work(1, 0), ANY, now).unwrap();
-        rules.note_parked(2, 0);
-        rules.end(first, now);
-        assert_eq!(rules.ask(work(1, 0), ANY, now), None);
-        let second = rules.ask(work(1, 0), ANY, now + PAUSE).unwrap();
-        rules.note_parked(2, 0);
-        rules.end(second, now + PAUSE);
-        assert!(rules.ask(work(1, 0), ANY, now + PAUSE).is_some());
+    fn a_parked_request_is_overtaken_only_briefly_or_on_other_slots() {
+        let (mut rules, now) = (Rules::new(8), Instant::now());
+        let of = |slots: &[u16]| slots.iter().copied().filter_map(larder_base::Slot::new).collect();
+        rules.ask(work(1, 0), &of(&[1]), ANY, now).unwrap();
+        assert!(rules.note_parked(2, now));
+        rules.add_parked(2, of(&[1, 2, 3]), now);
+        assert!(rules.ask(work(3, 0), &of(&[2]), ANY, now).is_some());
+        let later = now + OVERTAKEN_MAX;
+        assert!(rules.ask(work(4, 0), &of(&[3]), ANY, later).is_none());
+        assert!(rules.ask(work(5, 0), &of(&[4]), ANY, later).is_some());
+        rules.unpark(2);
+        assert!(rules.ask(work(4, 0), &of(&[3]), ANY, later).is_some());
     }
 }

@@ -253,6 +253,9 @@ impl Worker {
             (true, true) => Hold::Barred,
         };
         let before = std::mem::replace(&mut client.connection.hold, hold);
+        if before == Hold::Barred && (ran || !waits) {
+            self.server.node.scheduler.rules().unpark(client.session.id);
+        }
         if before != Hold::None && !held {
             client.session.active = self.now;
         }
@@ -433,13 +436,12 @@ impl Worker {
         retry: Retry,
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
-        let scheduler = &self.server.node.scheduler;
         if retry == Retry::Barred && self.pops_for_nobody(&client, args) {
             client.session.close();
             return Some((client, Ran::Here));
         }
         if retry == Retry::Barred {
-            scheduler.rules().note_parked(client.session.id, self.queues.long.len());
+            self.note_parked(&client.session, args);
         } else if retry == Retry::Long && self.ask_for_thread(&mut client, args) {
             return Some((client, Ran::Long));
         } else if retry == Retry::Long && !client.connection.replies.is_empty() {

@@ -3,23 +3,27 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::Instant;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_commands::Args;
+use larder_base::{Slot, SlotSet};
+use larder_commands::{Args, Flags};
+use larder_heap::Provisional;
 use parking_lot::MutexGuard;
 
 use super::Worker;
 use super::batch::Batch;
 use super::execution::{Ran, Start};
 use crate::client::connection::{Client, Connection, Hold};
-use crate::client::session::{Place, Via};
+use crate::client::session::{Place, Session, Via};
 use crate::client::view::ClientView;
 use crate::dispatch::long;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::{CommandRunner, ControlTable, Neighbours};
 use crate::node::client_slots::{Away, ClientSlot, WorkerState};
 use crate::node::worker_messages::WorkerMessage;
+use crate::request::Request;
 use crate::scheduler::Ticket;
 use crate::scheduler::rules::Work;
 use crate::server::Server;
@@ -47,11 +51,6 @@ impl Default for LongRequests {
 }
 
 impl LongRequests {
-    /// How many of the worker's clients are away.
-    pub(super) fn len(&self) -> usize {
-        self.mail.len()
-    }
-
     /// Where a message has to wait, if its client is away.
     pub(super) fn mail_of(&mut self, mail: &WorkerMessage) -> Option<&mut Vec<WorkerMessage>> {
         let found = self.mail.iter_mut().find(|(token, _)| mail.token() == Some(*token));
@@ -95,6 +94,7 @@ impl Job {
     fn run(&mut self, server: &Server, worker: usize, controls: &'static ControlTable) -> Outcome {
         // Until the client is charged, its reply must not be taken for data, which would evict keys.
         (server.node.memory.set_working)(true);
+        let _provisional = Provisional::begin();
         self.commands.resize(server.node.engine.registry.numbers(), CommandStats::default());
         let (request, counted, mut ready) = (self.request(), self.stats.commands, Vec::new());
         let Client { connection, session } = &mut *self.client;
@@ -152,14 +152,41 @@ impl Worker {
             is_script: entry.runs_scripts
                 || session.multi.as_ref().is_some_and(|it| it.plan.has_scripts),
         };
+        let held = session.running.handover.iter().flat_map(|it| it.slots.numbers());
+        let slots = held.filter_map(Slot::new).collect();
         let room = if node.ledger.is_short() { 0 } else { node.ledger.part(8) };
         // Replies of other nodes could not reach a client that is away.
         let may_leave = connection.replies.is_empty() && !node.is_stopping();
-        self.queues.long.granted = may_leave.then(|| node.scheduler.ask(work, room)).flatten();
+        self.queues.long.granted =
+            may_leave.then(|| node.scheduler.ask(work, &slots, room)).flatten();
         if self.queues.long.granted.is_none() {
             long::release(&node.engine.keyspace, &mut session.running);
         }
         self.queues.long.granted.is_some()
+    }
+
+    /// Tells the scheduler which slots a parked request needs, so that later long requests cannot keep them from it.
+    pub(super) fn note_parked(&self, session: &Session, args: Args<'_>) {
+        let (engine, scheduler) = (&self.server.node.engine, &self.server.node.scheduler);
+        if !scheduler.rules().note_parked(session.id, Instant::now()) {
+            return;
+        }
+        let entry = engine.registry.find(args.at(0)).filter(|it| it.command.fits(args.len()));
+        let slots = match (entry, &session.multi) {
+            (None, _) => return,
+            (Some(entry), Some(multi)) if entry.is_exec => {
+                let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
+                multi.plan.slots.iter().copied().filter_map(Slot::new).chain(watched).collect()
+            }
+            (Some(entry), _) if entry.command.flags.has(Flags::LOCKS_INCREMENTALLY) => {
+                SlotSet::all()
+            }
+            (Some(entry), _) => {
+                let request = Request::resolve(&engine.keyspace, entry, args, None);
+                request.keys.iter().filter_map(|key| Slot::new(key.at.slot)).collect()
+            }
+        };
+        scheduler.rules().add_parked(session.id, slots, Instant::now());
     }
 
     /// Starts the request that has just got a thread. It is the last one of `batch`.

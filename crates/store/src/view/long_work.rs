@@ -11,6 +11,11 @@ use crate::value::ValueRef;
 pub struct HeldSlots(Vec<(DbIndex, u16)>);
 
 impl HeldSlots {
+    /// Their numbers.
+    pub fn numbers(&self) -> impl Iterator<Item = u16> {
+        self.0.iter().map(|(_, slot)| *slot)
+    }
+
     /// Unlocks the slots, because their command does not run after all.
     pub fn release(self, keyspace: &Keyspace) {
         self.guards(keyspace).for_each(drop);

@@ -11,6 +11,7 @@ use larder_commands::rules::Special;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::request::{self, may_write};
 use larder_forward::topology::needs_several_nodes;
+use larder_heap::Provisional;
 use larder_protocol::Reply;
 use larder_script::{Host, Interruption, LogLevel, ReplicationTargets, ScriptFlags, refusal};
 
@@ -97,6 +98,8 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     threshold: Duration,
     /// When it is ended; looked up once it has run for long.
     limit: Option<Duration>,
+    /// Keeps the stand-in from evicting keys for its temporary values.
+    provisional: Option<Provisional>,
     /// What other clients see of it, once they can.
     shown: Option<Arc<SlowScript>>,
     /// Answers other clients once the threshold has passed.
@@ -145,6 +148,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             began: Ticks::now(),
             threshold: unless_zero(threshold),
             limit: None,
+            provisional: None,
             shown: None,
             attendant: None,
         }
@@ -301,6 +305,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// Lets the event loop go on without the script. Returns the script's time limit.
     #[cold]
     fn become_long(&mut self) -> Duration {
+        self.provisional = Provisional::begin();
         if let Some(locked) = &mut self.locked {
             locked.execution.keys().mark_as_long();
         }
