@@ -175,7 +175,8 @@ impl Form<'_> {
         let has = |flag| argument.get("flags").is_some_and(|flags| flags.contains(flag));
         let has_key = self.words.iter().any(|word| word == "$A" || word == "$D");
         let is_count = |it: &Reply| text(it, "name") == "count" && text(it, "type") != "pure-token";
-        let is_wanted = has("multiple") && (has_key || text(argument, "name") == "arg")
+        let is_list = has("multiple") && argument.get("token").is_none();
+        let is_wanted = is_list && (has_key || text(argument, "name") == "arg")
             || [argument]
                 .into_iter()
                 .chain(parts(argument).first())
