@@ -177,7 +177,8 @@ fn objects_of_another_arena_are_used_again_and_keep_no_chunk() {
         crate::arena::prefer(1);
         let mut objects: Vec<Object> = (0..10_000).map(|_| Object::new(size, 1)).collect();
         crate::arena::prefer(0);
-        let (at, balance) = (objects.pop().unwrap().at, crate::own_balance());
+        let at = objects.pop().unwrap().at;
+        let balance = crate::own_balance();
         assert_eq!(used(), 9999 * footprint(size));
         // This size shares the list of the freed object.
         assert_ne!(Object::new(size + 8 * 257, 2).at, at);

@@ -301,7 +301,6 @@ impl Worker {
         client.session.review_limits();
         (client.connection.charge.is_listed, client.connection.charge.is_stale) = (false, true);
         client.connection.forwarding.is_leaving = false;
-        client.connection.forwarding.is_leaving = false;
         if client.connection.forwarding.profile.is_some() {
             self.forwarder.touch(token);
         }
