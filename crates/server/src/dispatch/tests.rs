@@ -135,7 +135,7 @@ fn who_stops_listening_hears_first_what_was_counted_as_received() {
 
 #[test]
 fn who_wants_no_replies_hears_messages_all_the_same() {
-    for end in [&["MULTI", "PING", "EXEC"][..], &["RESET"]] {
+    for end in [&["MULTI", "PING", "UNSUBSCRIBE a", "EXEC"][..], &["RESET"]] {
         let (server, _reactor) = server_with_mailbox();
         let mut session = new_session(now());
         for line in ["HELLO 3", "SUBSCRIBE a", "CLIENT REPLY OFF"] {
