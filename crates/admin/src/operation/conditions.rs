@@ -45,6 +45,14 @@ pub(super) fn ready(survey: &Survey, id: NodeId) -> Option<String> {
     Some(format!("Node {} does not serve yet.", node.address))
 }
 
+/// This node knows that keepers are on. Until then it would take a shard over by itself, and the roster would undo that.
+pub(super) fn has_roster(survey: &Survey, id: NodeId) -> Option<String> {
+    let roster = survey.info(id).and_then(|info| info.number("cluster_roster_number"));
+    roster
+        .is_none()
+        .then(|| format!("Node {} has not heard from the keepers.", survey.layout.name(id)))
+}
+
 /// No atomic slot migration is running.
 pub(super) fn no_migration(survey: &Survey) -> Option<String> {
     let open = survey.layout.moves.iter().find(|open| open.is_atomic)?;

@@ -83,6 +83,7 @@ pub(super) fn rebuild(
         plan.tasks.push(Task::new(
             format!("Serve the shard of {name} from the empty node {address}"),
             move |session| {
+                session.wait_until(|survey| conditions::has_roster(survey, id))?;
                 session.insist(&address, &["CLUSTER", "REPLICATE", owner.as_str()], |it| {
                     it.contains("Unknown node")
                 })?;
