@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use larder_base::Slot;
 use larder_base::sort::CompactSort;
 
 use super::action::CommandError;
 use super::core::Core;
 use super::event::LinkId;
-use super::node::{Health, Node, NodeKey};
+use super::node::{Health, Node};
 use super::query::{Asker, Query, Value};
 use super::settings::EndpointType;
 use crate::node_id::NodeId;
@@ -74,23 +73,18 @@ impl Core {
     }
 
     fn slots(&self, asker: Asker) -> Value {
-        let mut ranges: Vec<(u16, u16, NodeKey)> = Vec::new();
-        for slot in (0..).map_while(Slot::new) {
-            let Some(owner) = self.members.owner(slot) else { continue };
-            let number = slot.get();
-            match ranges.last_mut() {
-                Some((_, last, key)) if *key == owner && *last + 1 == number => *last = number,
-                _ => ranges.push((number, number, owner)),
-            }
+        let mut ranges: Vec<(u16, u16, &Node)> = Vec::new();
+        for owner in self.members.all() {
+            ranges.extend(owner.slots.ranges().map(|range| (*range.start(), *range.end(), owner)));
         }
-        let entries = ranges.into_iter().filter_map(|(first, last, owner)| {
-            let owner = self.members.get(owner)?;
+        ranges.compact_sort_by_key(|(first, ..)| *first);
+        let entries = ranges.into_iter().map(|(first, last, owner)| {
             let mut entry =
                 vec![int(first.into()), int(last.into()), self.slots_node(owner, asker)];
             let replicas = self.members.replicas_of(owner.key);
             let serving = replicas.filter(|node| !node.is_failed() && self.offset(node) != 0);
             entry.extend(serving.map(|node| self.slots_node(node, asker)));
-            Some(Value::List(entry))
+            Value::List(entry)
         });
         Value::List(entries.collect())
     }

@@ -12,16 +12,15 @@ use crate::server::Server;
 /// What is told of a slot, in this order. All but the first are counted only if that is wanted.
 const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
+/// Counting locks each slot in turn, and may have to wait for long work. For more slots than this, another thread does that.
+const SHORT_RANGE: u16 = 16;
+
 /// Runs the command.
 ///
 /// # Errors
 /// What is wrong with it, in Valkey's words.
 pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
-    // It locks every slot in turn, and so may have to wait for long work.
-    if call.leaves_without_slots(usize::MAX) {
-        return Ok(());
-    }
     let table = server.cluster.table();
     let shown = if server.node.key_stats.slots.is_on() { METRICS.len() } else { 1 };
     let own = |slot: &Slot| table.is_own(*slot) || table.is_copied(*slot);
@@ -33,9 +32,19 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
             )));
         }
         let slots = (first..=last).filter_map(Slot::new).filter(own);
+        let may_go_on = match last - first {
+            ..SHORT_RANGE => slots.clone().all(|slot| call.finds_free(slot)),
+            _ => !call.leaves_without_slots(usize::MAX),
+        };
+        if !may_go_on {
+            return Ok(());
+        }
         slots.map(|slot| (slot, values(server, slot))).collect()
     } else if args.is(2, "ORDERBY") {
         let order = Order::read(args, shown)?;
+        if call.leaves_without_slots(usize::MAX) {
+            return Ok(());
+        }
         let slots = (0..).map_while(Slot::new).filter(own);
         let mut all: Vec<_> = slots.map(|slot| (slot, values(server, slot))).collect();
         // Equal ones stay in the order of their numbers.
