@@ -111,6 +111,11 @@ impl Forwarder {
         }
     }
 
+    /// What the sockets of links are read into. It is allocated on first use.
+    pub fn read_buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.links.buffer
+    }
+
     /// Has a client looked at in this turn.
     pub fn touch(&mut self, token: u64) {
         touch(&mut self.touched, token);

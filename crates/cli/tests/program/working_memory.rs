@@ -254,3 +254,22 @@ fn idle_workers_take_no_memory_to_speak_of() {
     let used = |workers: usize| larder().option("workers", workers).start().figure("used_memory");
     assert!(used(64) < used(2) + (2 << 20));
 }
+
+#[test]
+fn the_statistics_of_many_workers_take_no_room_from_data() {
+    const WORKERS: usize = 64;
+    let server = limited().option("workers", WORKERS).option("spread-connections", "yes").start();
+    let counted = || server.figure("used_memory").saturating_sub(server.figure("working_memory"));
+    let before = counted();
+    let reads = "GET TTL PTTL TYPE EXISTS STRLEN LLEN HLEN SCARD ZCARD XLEN HKEYS HVALS HGETALL SMEMBERS DUMP \
+                 BITCOUNT PFCOUNT TOUCH MGET SUNION SINTER SDIFF EXPIRETIME PEXPIRETIME SRANDMEMBER HRANDFIELD";
+    let mut clients: Vec<Client> = (0..WORKERS).map(|_| server.connect()).collect();
+    for client in &mut clients {
+        for read in reads.split_whitespace() {
+            client.ask([read, "missing"]);
+        }
+    }
+    // This makes every worker report its statistics.
+    server.ask("INFO commandstats");
+    until("the workers have charged their statistics", || counted() < before + (1 << 20));
+}

@@ -115,7 +115,7 @@ pub struct Links {
     /// Whether a link may wait for the resolver.
     resolves: bool,
     next: u64,
-    buffer: Vec<u8>,
+    pub buffer: Vec<u8>,
     warned: Millis,
     failures: u64,
 }

@@ -8,11 +8,13 @@ const PARTS: u32 = 8;
 /// The largest doubling told apart: 2^25 us are half a minute.
 const TOP: u32 = 25;
 const COUNTERS: usize = 16 + (TOP as usize - 3) * PARTS as usize;
+/// Counters are added in steps of this many.
+const STEP: usize = 32;
 
 /// Microseconds of calls.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Histogram {
-    /// Empty before the first call: each worker has a histogram for each command, and uses few of them.
+    /// It ends after the longest call, because each worker has a histogram for each command.
     counts: Vec<u64>,
 }
 
@@ -22,14 +24,21 @@ impl Histogram {
     pub fn record(&mut self, usec: u64) {
         match self.counts.get_mut(position(usec)) {
             Some(count) => *count = count.saturating_add(1),
-            None => self.record_first(usec),
+            None => self.record_longest(usec),
         }
     }
 
     #[cold]
-    fn record_first(&mut self, usec: u64) {
-        assert!(self.counts.is_empty(), "every duration has a counter");
-        self.counts = (0..COUNTERS).map(|at| u64::from(at == position(usec))).collect();
+    fn record_longest(&mut self, usec: u64) {
+        let own = position(usec);
+        let added = self.counts.len()..(own + 1).next_multiple_of(STEP).min(COUNTERS);
+        self.counts.reserve_exact(added.len());
+        self.counts.extend(added.map(|at| u64::from(at == own)));
+    }
+
+    /// The bytes that it has allocated.
+    pub fn memory(&self) -> usize {
+        self.counts.capacity() * size_of::<u64>()
     }
 
     /// Adds another's counts.

@@ -51,8 +51,7 @@ impl Worker {
             && self.server.spread.is_unloaded(self.number)
             && state.recent_rates.come_to_rest();
         if self.idling.is_dormant {
-            self.spare_out.clear();
-            self.batch.drop_spares();
+            self.drop_spare_buffers();
             self.charge_buffers();
             self.server.spread.report(self.number, 0);
             self.server.report(self.number, state, Scope::All);

@@ -27,8 +27,8 @@ const EXCESS_STEP: usize = 256 * KIB;
 const DEADLOCK_MS: i64 = 2_000;
 /// The most kinds of request whose large replies a worker remembers.
 const KINDS_MAX: usize = 64;
-/// About what a worker that serves takes for its statistics and its report.
-const STATISTICS_BYTES: usize = 48 * KIB;
+/// About what a worker that serves takes for its lists and its report, apart from the statistics of commands.
+const LISTS_BYTES: usize = 24 * KIB;
 
 /// What a worker remembers about working memory.
 #[derive(Default)]
@@ -44,6 +44,8 @@ pub(super) struct MemoryQueue {
     large_replies: Vec<(u64, usize)>,
     /// The worker's own bytes in the ledger.
     charged: usize,
+    /// The bytes of its statistics of commands at the last tick.
+    statistics: usize,
     charged_at: Option<Millis>,
 }
 
@@ -205,10 +207,12 @@ impl Worker {
         let ledger = &self.server.node.ledger;
         let workers_hold_much = ledger.of(Account::Workers) > ledger.part(4);
         if ledger.is_short() || workers_hold_much {
-            self.spare_out.clear();
-            self.batch.drop_spares();
+            self.drop_spare_buffers();
         }
-        if !ledger.is_short() {
+        // The worker's report has a copy of each histogram.
+        let histograms: usize = state.commands.iter().map(|one| 2 * one.took.memory()).sum();
+        self.queues.memory.statistics = size_of_val(state.commands.as_slice()) + histograms;
+        if !self.server.node.ledger.is_short() {
             self.queues.memory.large_replies.clear();
         }
         if self.number == 0 {
@@ -223,14 +227,24 @@ impl Worker {
         }
     }
 
+    /// Frees the buffers that hold nothing between two turns.
+    pub(super) fn drop_spare_buffers(&mut self) {
+        self.spare_out.clear();
+        self.batch.drop_spares();
+        self.trunks.buffer = Vec::new();
+        *self.forwarder.read_buffer() = Vec::new();
+    }
+
     /// Enters the worker's own buffers. The first worker's batch exists from the start, and counts like the rest of an empty server.
     pub(super) fn charge_buffers(&mut self) {
         let batch = match self.batch.memory() {
             bytes if bytes == 0 || self.number == 0 => 0,
-            bytes => bytes + STATISTICS_BYTES,
+            bytes => bytes + LISTS_BYTES + self.queues.memory.statistics,
         };
-        let spare =
-            self.spare_out.iter().map(Vec::capacity).sum::<usize>() + self.batch.spare_bytes();
+        let spare = self.spare_out.iter().map(Vec::capacity).sum::<usize>()
+            + self.batch.spare_bytes()
+            + self.trunks.buffer.capacity()
+            + self.forwarder.read_buffer().capacity();
         let old = std::mem::replace(&mut self.queues.memory.charged, batch + spare);
         self.server.node.ledger.change(Account::Workers, old, batch + spare);
     }

@@ -33,7 +33,8 @@ pub(super) struct Trunks {
     agenda: Agenda,
     /// A copy of the agenda, for its capacity.
     due: Vec<u64>,
-    buffer: Vec<u8>,
+    /// What sockets are read into. It is allocated on first use.
+    pub(super) buffer: Vec<u8>,
     /// How many trunks this worker has dealt out.
     dealt: usize,
     /// Makes a shutdown wait until this worker has found that its streams owe no replies.
@@ -110,7 +111,6 @@ impl Worker {
         let watched = self.reactor.register(&trunk.socket, Token(TOKENS + number), interest);
         self.trunks.by_number.insert(number, Served { trunk, token: Some(token), interest });
         self.trunks.presence = Some(self.server.shutdown.drain.presence());
-        self.trunks.buffer.resize(READ_BYTES, 0);
         if let Err(error) = watched {
             self.fail_trunk(state, number, &error);
         }
@@ -121,6 +121,7 @@ impl Worker {
         let number = event.token.0 - TOKENS;
         let Some(Served { trunk, .. }) = self.trunks.by_number.get(&number) else { return };
         trunk.put_on_agenda();
+        self.trunks.buffer.resize(READ_BYTES, 0);
         if event.readable
             && let Err(error) = trunk.receive(&mut self.trunks.buffer)
         {
