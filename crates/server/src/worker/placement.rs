@@ -31,8 +31,9 @@ const CALM: usize = 600;
 const CALM_BEATS: usize = 10;
 /// A worker gives connections away if its load exceeds that of another by this much,
 const UNEVEN: usize = 250;
-/// at so many beats in a row.
-const UNEVEN_BEATS: u32 = 2;
+/// at so many beats in a row. The workers' beats are not aligned, so a short burst on all of them looks uneven for a moment. A saturated
+/// beat counts twice.
+const UNEVEN_BEATS: u32 = 4;
 
 /// What a thread has done so far, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -148,7 +149,8 @@ impl Worker {
         loads.resize(width, 0);
         let placement = &mut self.placement;
         let is_uneven = is_divisible && loads.iter().any(|other| other + UNEVEN <= share);
-        placement.uneven_beats = if is_uneven { placement.uneven_beats + 1 } else { 0 };
+        let urgency = if share >= SATURATED { 2 } else { 1 };
+        placement.uneven_beats = if is_uneven { placement.uneven_beats + urgency } else { 0 };
         let is_wider = std::mem::replace(&mut placement.width, width) < width;
         if self.number >= width {
             let all = state.with_tokens().filter(|(token, it)| self.may_move_soon(*token, it));
