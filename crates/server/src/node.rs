@@ -251,10 +251,15 @@ impl Node {
     }
 
     /// Whether memory is used up.
-    #[inline]
+    #[inline(always)]
     pub fn is_out_of_memory(&self) -> bool {
         let limit = self.maxmemory.load(Ordering::Relaxed);
-        limit > 0 && self.seems_above(limit) && self.memory_above(limit) > 0
+        limit > 0 && self.is_above(limit)
+    }
+
+    #[inline(never)]
+    fn is_above(&self, limit: usize) -> bool {
+        self.seems_above(limit) && self.memory_above(limit) > 0
     }
 
     /// Whether memory exceeds a limit by the calling thread's estimate.

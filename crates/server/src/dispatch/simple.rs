@@ -81,10 +81,14 @@ impl<'r> SimpleRun<'r> {
         let writes = entry.command.flags.has(Flags::WRITE);
         session.delivery.wrote |= writes && server.cluster.is_on();
         let request = Request::resolve(&server.node.engine.keyspace, entry, args, Some(at));
-        let outcome = self.execution.call_in_memory(&request, ready);
+        // Each arm takes its value, so the usual one calls no destructor.
+        let has_failed = match self.execution.call_in_memory(&request, ready) {
+            Ok(Outcome::Done) => false,
+            Ok(Outcome::Wait(_wait)) => unreachable!("a simple command never blocks"),
+            Err(_error) => true,
+        };
         self.execution.commit(stats, ready);
-        assert!(!matches!(outcome, Ok(Outcome::Wait(_))), "a simple command never blocks");
-        Some(outcome.is_err())
+        Some(has_failed)
     }
 
     /// Unlocks the slot if the request may be long.

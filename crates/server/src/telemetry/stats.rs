@@ -69,7 +69,7 @@ counters! {
 }
 
 impl Counts for Stats {
-    #[inline]
+    #[inline(always)]
     fn count(&mut self, tally: &Tally) {
         self.hits += tally.hits;
         self.misses += tally.misses;
