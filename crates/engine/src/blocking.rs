@@ -58,7 +58,12 @@ pub struct Waiter {
     pub group: Option<Vec<u8>>,
     /// See [`larder_commands::Wait::starts_over`]. Its worker is told so by an empty answer.
     pub starts_over: bool,
+    /// Tells whether its client has left. The client's own worker may be busy, and notice that only after another one has served it.
+    pub has_left: Option<Departed>,
 }
+
+/// A test of whether a client has closed its connection.
+pub type Departed = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Waiter {
     /// Bytes that it takes: its keys are in the queues, too.
@@ -312,7 +317,7 @@ impl Engine {
             return false;
         }
         let _one = waiter.serving.lock();
-        if !waiter.end() {
+        if !waiter.end() || waiter.has_left.as_ref().is_some_and(|has_left| has_left()) {
             return true;
         }
         let begun = self.host.nanos();

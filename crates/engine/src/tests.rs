@@ -108,6 +108,7 @@ impl Stage {
                 keys,
                 group: wait.group,
                 starts_over: wait.starts_over,
+                has_left: None,
             }));
         }
         execution.commit(tally, ready);

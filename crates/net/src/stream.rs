@@ -263,6 +263,16 @@ impl Stream {
         let _ = poll(&mut [PollFd::new(&self.fd, flags)], Some(&timespec(at_most)));
     }
 
+    /// Whether the peer has closed its side, even if nobody has read that far. Any thread may ask.
+    pub fn has_hung_up(&self) -> bool {
+        // Other systems report only a connection that is closed in both directions.
+        #[cfg(not(target_os = "linux"))]
+        const ENDED: PollFlags = PollFlags::HUP;
+        #[cfg(target_os = "linux")]
+        const ENDED: PollFlags = PollFlags::RDHUP;
+        poll(&mut [PollFd::new(&self.fd, ENDED)], Some(&timespec(Duration::ZERO))) == Ok(1)
+    }
+
     /// Ends the connection for both sides, while others may still hold it.
     pub fn shutdown(&self) {
         // One that is broken already has ended, too.

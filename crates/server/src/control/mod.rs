@@ -66,6 +66,7 @@ fn waiter(
         deadline,
         worked: AtomicU64::new(0),
         unheard: AtomicBool::new(false),
+        has_left: None,
         ended: AtomicBool::new(false),
         serving: parking_lot::Mutex::default(),
         keys: Vec::new(),

@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 use larder_commands::rules::Special;
 use larder_commands::{Args, Command, CommandError, Flags, Run, Wait};
 use larder_engine::Engine;
+use larder_engine::blocking::Departed;
 use larder_engine::registry::Entry;
 use larder_engine::request::owned;
 use larder_persist::rdb::{DumpError, restore_unsummed};
@@ -20,6 +21,7 @@ use super::recorder::CompletedCommand;
 use super::runner::{Call, CommandRunner, ControlTable};
 use super::{fetching, gates, limits, long, queue, routing, subcommands};
 use crate::blocking::Waiter;
+use crate::client::connection::Connection;
 use crate::client::session::{ReplyMode, Running, Session};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
@@ -386,7 +388,15 @@ impl CommandRunner<'_> {
         }
         if let Ok(larder_commands::Outcome::Wait(wait)) = &outcome {
             let at = Address { worker: self.worker, token };
-            let waiter = waiter(db, session.version, at, request, wait, self.now);
+            let waiter = waiter(
+                db,
+                session.version,
+                at,
+                self.connection.as_deref(),
+                request,
+                wait,
+                self.now,
+            );
             for key in &waiter.keys {
                 execution.keys().set_interest(key, Interest::BLOCKED, true);
             }
@@ -458,6 +468,7 @@ fn waiter(
     db: DbIndex,
     version: Version,
     address: Address,
+    connection: Option<&Connection>,
     request: &Request<'_>,
     wait: &Wait,
     now: Millis,
@@ -468,6 +479,12 @@ fn waiter(
     let mut keys: Vec<Vec<u8>> = wait.keys.iter().map(|at| args.at(*at).to_vec()).collect();
     keys.sort();
     keys.dedup();
+    let takes = entry.command.flags.has(Flags::WRITE);
+    // A strong reference would keep the socket open.
+    let stream = connection.filter(|_| takes).map(|it| Arc::downgrade(&it.stream));
+    let has_left = stream.map(|stream| -> Departed {
+        Box::new(move || stream.upgrade().is_none_or(|it| it.has_hung_up()))
+    });
     Arc::new(Waiter {
         address,
         entry,
@@ -482,6 +499,7 @@ fn waiter(
         keys,
         group: wait.group.clone(),
         starts_over: wait.starts_over,
+        has_left,
     })
 }
 
