@@ -455,6 +455,7 @@ impl Worker {
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),
             WorkerMessage::Fetched(token) => self.on_fetched(state, token),
             WorkerMessage::LongRequestEnded => self.end_long_request(state),
+            WorkerMessage::RetryParked => self.retry_barred(),
             WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {

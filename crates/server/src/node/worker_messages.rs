@@ -50,6 +50,8 @@ pub enum WorkerMessage {
     Overrun(u64),
     /// A long request of this worker has ended.
     LongRequestEnded,
+    /// A thread or a slot has become free that one of its requests waits for.
+    RetryParked,
     /// The worker takes this share of the slots over, and deletes what has been due in it since this tick.
     Sweep(usize, Tick),
     /// There are new listening sockets.
@@ -108,6 +110,7 @@ impl WorkerMessage {
             | Self::Trunk(_)
             | Self::Sweep(..)
             | Self::LongRequestEnded
+            | Self::RetryParked
             | Self::BoundListeners => None,
         }
     }
@@ -129,6 +132,7 @@ impl WorkerMessage {
             | Self::Trunk(_)
             | Self::Sweep(..)
             | Self::LongRequestEnded
+            | Self::RetryParked
             | Self::BoundListeners => {}
         }
         self

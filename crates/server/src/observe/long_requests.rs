@@ -21,6 +21,12 @@ pub const COUNTS: &[Metric] = &[
         "Long requests that wait to start, counted up to 64.",
         |s| Count(s.server.node.scheduler.rules().waiting(Instant::now()) as u64),
     ),
+    Metric::gauge(
+        "requests_waiting_for_slots",
+        Number,
+        "Requests that wait for the slots of long requests, counted up to 64.",
+        |s| Count(s.server.node.scheduler.rules().parked(Instant::now()) as u64),
+    ),
     Metric::counter(
         "long_requests_started",
         Number,

@@ -25,6 +25,8 @@ const OVERTAKEN_MAX: Duration = Duration::from_millis(10);
 pub struct Work {
     /// The ID of its client, or 0 for a command from the primary.
     pub client: u64,
+    /// The worker that serves the client, and that asks again if the request has to wait.
+    pub worker: usize,
     /// The name of its command.
     pub command: &'static str,
     /// The expected size of its result.
@@ -47,6 +49,7 @@ pub struct Running {
 /// A request that waits for slots.
 struct Parked {
     client: u64,
+    worker: usize,
     slots: Box<SlotSet>,
     since: Instant,
     asked: Instant,
@@ -57,8 +60,8 @@ struct Parked {
 pub struct Rules {
     threads: usize,
     running: Vec<Running>,
-    /// The clients that wait for a thread, and when each asked last.
-    line: VecDeque<(u64, Instant)>,
+    /// The requests that wait for a thread, and when each asked last.
+    line: VecDeque<(Work, Instant)>,
     exclusive_wanted: Option<Instant>,
     /// Requests that wait for slots, the oldest first.
     parked: Vec<Parked>,
@@ -86,12 +89,12 @@ impl Rules {
         self.renew_parked(work.client, now);
         if self.would_overtake(work.client, slots, now) {
             if self.note_parked(work.client, now) {
-                self.add_parked(work.client, slots.clone(), now);
+                self.add_parked(work.client, work.worker, slots.clone(), now);
             }
             return None;
         }
-        self.line.retain(|(client, asked)| *client == work.client || now < *asked + PLACE_KEPT);
-        let place = self.line.iter().position(|(client, _)| *client == work.client);
+        self.line.retain(|(it, asked)| it.client == work.client || now < *asked + PLACE_KEPT);
+        let place = self.line.iter().position(|(it, _)| it.client == work.client);
         let place = place.unwrap_or(self.line.len());
         let bytes = self.running.iter().fold(0, |sum: usize, it| sum.saturating_add(it.work.bytes));
         // Small results must not overtake a large one that waits for room, or it would never get any.
@@ -106,7 +109,7 @@ impl Rules {
         }
         match self.line.get_mut(place) {
             Some((_, asked)) => *asked = now,
-            None if place < LINE_MAX => self.line.push_back((work.client, now)),
+            None if place < LINE_MAX => self.line.push_back((work, now)),
             None => {}
         }
         None
@@ -127,6 +130,16 @@ impl Rules {
         self.threads - self.running.iter().filter(|it| it.is_in_pool).count()
     }
 
+    /// The worker of the request that gets the next thread, if one is free.
+    pub fn next_for_thread(&self) -> Option<usize> {
+        self.line.front().filter(|_| self.free_threads() > 0).map(|(work, _)| work.worker)
+    }
+
+    /// The worker of the request that has waited longest for any of these slots.
+    pub fn next_for_slots(&self, slots: &SlotSet) -> Option<usize> {
+        self.parked.iter().find(|it| !it.slots.intersection(slots).is_empty()).map(|it| it.worker)
+    }
+
     /// The work with this number is over.
     pub fn end(&mut self, number: u64) {
         self.running.retain(|it| it.number != number);
@@ -134,13 +147,13 @@ impl Rules {
 
     /// A client's request waits for slots, and needs no thread for now. Returns whether [`Rules::add_parked`] should follow.
     pub fn note_parked(&mut self, client: u64, now: Instant) -> bool {
-        self.line.retain(|(other, _)| *other != client);
+        self.line.retain(|(it, _)| it.client != client);
         !self.renew_parked(client, now) && !self.running.is_empty() && self.parked.len() < LINE_MAX
     }
 
     /// Names the slots that a parked request needs.
-    pub fn add_parked(&mut self, client: u64, slots: SlotSet, now: Instant) {
-        self.parked.push(Parked { client, slots: Box::new(slots), since: now, asked: now });
+    pub fn add_parked(&mut self, client: u64, worker: usize, slots: SlotSet, now: Instant) {
+        self.parked.push(Parked { client, worker, slots: Box::new(slots), since: now, asked: now });
     }
 
     /// A client's request no longer waits for slots.
@@ -191,6 +204,11 @@ impl Rules {
         self.line.iter().filter(|(_, asked)| now < *asked + PLACE_KEPT).count()
     }
 
+    /// How many requests are known to wait for slots.
+    pub fn parked(&self, now: Instant) -> usize {
+        self.parked.iter().filter(|it| now < it.asked + WISH_KEPT).count()
+    }
+
     /// How often long work has started.
     pub fn started(&self) -> u64 {
         self.started
@@ -204,7 +222,27 @@ mod tests {
     const ANY: usize = usize::MAX;
 
     fn work(client: u64, bytes: usize) -> Work {
-        Work { client, command: "hgetall", bytes, is_script: false }
+        Work {
+            client,
+            worker: usize::try_from(client).unwrap(),
+            command: "hgetall",
+            bytes,
+            is_script: false,
+        }
+    }
+
+    #[test]
+    fn the_worker_whose_turn_has_come_is_named() {
+        let (mut rules, now) = (Rules::new(1), Instant::now());
+        let [first, ..] =
+            [1, 2, 3].map(|client| rules.ask(work(client, 0), &SlotSet::new(), ANY, now));
+        rules.add_parked(4, 4, SlotSet::of_range(0..=9), now);
+        rules.add_parked(5, 5, SlotSet::all(), now);
+        assert_eq!(rules.next_for_thread(), None);
+        rules.end(first.unwrap());
+        assert_eq!(rules.next_for_thread(), Some(2));
+        let next = [9, 10].map(|slot| rules.next_for_slots(&SlotSet::of_range(slot..=slot)));
+        assert_eq!(next, [Some(4), Some(5)]);
     }
 
     #[test]
@@ -283,7 +321,7 @@ mod tests {
         let of = |slots: &[u16]| slots.iter().copied().filter_map(larder_base::Slot::new).collect();
         rules.ask(work(1, 0), &of(&[1]), ANY, now).unwrap();
         assert!(rules.note_parked(2, now));
-        rules.add_parked(2, of(&[1, 2, 3]), now);
+        rules.add_parked(2, 2, of(&[1, 2, 3]), now);
         assert!(rules.ask(work(3, 0), &of(&[2]), ANY, now).is_some());
         let later = now + OVERTAKEN_MAX;
         assert!(rules.ask(work(4, 0), &of(&[3]), ANY, later).is_none());

@@ -64,6 +64,7 @@ struct Job {
     token: u64,
     /// The client's input. Its last request is the long one.
     batch: Batch,
+    slots: SlotSet,
     start: Start,
     /// How many commands it has, if it is a transaction.
     queued: usize,
@@ -138,6 +139,12 @@ impl Job {
     }
 }
 
+/// The slots that a long request takes along to its thread.
+fn held_slots(session: &Session) -> SlotSet {
+    let held = session.running.handover.iter().flat_map(|it| it.slots.numbers());
+    held.filter_map(Slot::new).collect()
+}
+
 impl Worker {
     /// Asks the scheduler for a thread. Without one the request gives its slots back, and has to wait.
     pub(super) fn ask_for_thread(&mut self, client: &mut Client, args: Args<'_>) -> bool {
@@ -147,13 +154,13 @@ impl Worker {
         };
         let work = Work {
             client: session.id,
+            worker: self.number,
             command: entry.command.name,
             bytes: session.running.handover.as_ref().map_or(0, |it| it.bytes),
             is_script: entry.runs_scripts
                 || session.multi.as_ref().is_some_and(|it| it.plan.has_scripts),
         };
-        let held = session.running.handover.iter().flat_map(|it| it.slots.numbers());
-        let slots = held.filter_map(Slot::new).collect();
+        let slots = held_slots(session);
         let room = if node.ledger.is_short() { 0 } else { node.ledger.part(8) };
         // Replies of other nodes could not reach a client that is away.
         let may_leave = connection.replies.is_empty() && !node.is_stopping();
@@ -186,7 +193,7 @@ impl Worker {
                 request.keys.iter().filter_map(|key| Slot::new(key.at.slot)).collect()
             }
         };
-        scheduler.rules().add_parked(session.id, slots, Instant::now());
+        scheduler.rules().add_parked(session.id, self.number, slots, Instant::now());
     }
 
     /// Starts the request that has just got a thread. It is the last one of `batch`.
@@ -204,6 +211,7 @@ impl Worker {
         counted.count(client.view());
         self.note_away(state, &client.connection, Away::new(token, counted));
         let mut job = Job {
+            slots: held_slots(&client.session),
             start: self.start_of(&client),
             queued: client.session.multi.as_ref().map_or(1, |multi| multi.queue.len()),
             client,
@@ -225,7 +233,19 @@ impl Worker {
                 server.node.wake_all();
             }
         });
+        self.call_next(&SlotSet::new());
         self.clock = Ticks::now();
+    }
+
+    /// Wakes the workers of the requests that are next for a thread, and for the `freed` slots. Their timers would leave both idle
+    /// for longer than many long requests take.
+    fn call_next(&self, freed: &SlotSet) {
+        let rules = self.server.node.scheduler.rules();
+        let next = [rules.next_for_thread(), rules.next_for_slots(freed)];
+        drop(rules);
+        for worker in next.into_iter().flatten().filter(|worker| *worker != self.number) {
+            self.server.node.post(worker, WorkerMessage::RetryParked);
+        }
     }
 
     /// Takes the client of a long request back, and goes on as after any other request.
@@ -236,7 +256,8 @@ impl Worker {
         };
         let (job, outcome, ticket) = *ended;
         let request = job.request();
-        let Job { mut client, token, mut batch, mut start, queued, stats, commands, .. } = job;
+        let Job { mut client, token, mut batch, slots, mut start, queued, stats, commands, .. } =
+            job;
         state.add_counts(&WorkerState::of_counts(stats, commands));
         let mail = self.note_back(state, &mut client, token);
         let is_watched = client.connection.register(&self.reactor, token).is_ok();
@@ -265,6 +286,7 @@ impl Worker {
         }
         self.finish_piece(state, (&mut batch, 0), client, request + has_run, ran == Ran::Held);
         drop(ticket);
+        self.call_next(&slots);
         if !is_watched {
             self.close(state, token);
         }
