@@ -262,5 +262,20 @@ fn a_primary_with_long_work_still_votes_in_a_failover() {
     until("it runs", || cluster[0].figure("long_requests_running") == 1);
     cluster[2].kill().unwrap();
     until("the replica has both votes", || cluster[3].field("role") == "master");
+    let heir = format!(":{}", cluster[3].port);
+    until("it redirects to the new primary", || cluster[0].ask_error("GET a").ends_with(&heir));
     assert!(is_waiting(&mut running));
+}
+
+#[test]
+fn a_primary_with_long_work_pings_its_replicas_and_shows_who_waits() {
+    let primary = server("yes");
+    primary.ask("CONFIG SET repl-ping-replica-period 1");
+    let replica = larder().start_replica_of(&primary);
+    let (running, mut parked) = (hold(&primary, "key"), primary.connect());
+    let offset = primary.figure("master_repl_offset");
+    until("a ping arrives", || replica.figure("master_repl_offset") > offset);
+    parked.send("GET key");
+    until("the request is counted", || primary.figure("requests_waiting_for_slots") == 1);
+    release(&primary, &mut [running, parked]);
 }

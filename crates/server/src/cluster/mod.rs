@@ -448,6 +448,11 @@ impl Cluster {
         self.outbox.bytes() > 0
     }
 
+    /// Lets requests for other shards follow a table that is yet to be installed. It must give this node the same duties.
+    fn redirect_by(&self, table: &Arc<RoutingTable>) {
+        *self.table.write() = Arc::clone(table);
+    }
+
     /// Takes a new routing table over. Only in the exclusive section: no request is between its judgement and its end then.
     fn install(&self, table: Arc<RoutingTable>) {
         let mut open = SlotSet::new();

@@ -1,11 +1,11 @@
 //! Installs routing tables, which needs the exclusive section. While long work keeps that away, the bus must still answer pings,
-//! report failures and vote. So a table that only brings news of other nodes waits, and the bus goes on. Fencing does not depend
-//! on the installed table (`Cluster::fence`).
+//! report failures and vote. So a table that only brings news of other nodes waits, and the bus goes on. Redirects and
+//! forwarding follow it meanwhile. Fencing does not depend on the installed table (`Cluster::fence`).
 
 use std::sync::Arc;
 
 use larder_cluster::membership::Action;
-use larder_cluster::routing::RoutingTable;
+use larder_cluster::routing::{ClusterState, RoutingTable};
 
 use super::host::ClusterHost;
 use super::slots;
@@ -37,6 +37,9 @@ impl NextTable {
             node.wake_all();
         } else if !node.scheduler.has_long_work() {
             self.install(server);
+        } else if table.state == ClusterState::Ok && server.engine().tracking.is_idle() {
+            // Clients that cache keys would have to be told of the new owners first.
+            server.cluster().redirect_by(table);
         }
         self.0.is_none()
     }

@@ -94,14 +94,14 @@ pub fn tick(server: &dyn ReplicationHost) {
 }
 
 pub(super) fn ping(node: &Node) {
-    // Under a lock of the exclusive section: nobody may turn the journal into another's meanwhile.
-    node.exclusively(|_| {
-        // The data may have been saved for the end meanwhile: who has more than the file could not go on behind it.
-        let ends = node.stopping.load(Ordering::Acquire);
-        if node.engine.journal.records_effects() && !ends {
-            node.engine.journal.append_stream_only(PING);
-        }
-    });
+    // The lock keeps the role and the journal's mode as they are. Entering the section would wait for long work, and hold back more.
+    let only = node.exclusive.lock();
+    // The data may have been saved for the end meanwhile: who has more than the file could not go on behind it.
+    let ends = node.stopping.load(Ordering::Acquire);
+    if node.engine.journal.records_effects() && !ends {
+        node.engine.journal.append_stream_only(PING);
+    }
+    drop(only);
     node.engine.journal.wake();
 }
 
