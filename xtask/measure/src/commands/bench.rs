@@ -24,7 +24,7 @@ pub type Answer<T> = Result<Result<T, String>>;
 /// What surrounds the measured requests.
 #[derive(clap::Args, Clone, Copy, Default)]
 pub struct Surroundings {
-    /// Keep each cache at its maxmemory, and give it a replica.
+    /// Keep each cache at its maxmemory, and give it a replica. This and --contended do not apply to slot-move and CLUSTER.
     #[arg(long)]
     pub full: bool,
     /// Let the neighbour read from that replica.
