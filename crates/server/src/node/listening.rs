@@ -138,6 +138,15 @@ impl BoundListeners {
         result
     }
 
+    /// Whether a TCP port is open whose requests are forwarded.
+    pub fn has_forwarding(&self) -> bool {
+        self.inner
+            .lock()
+            .0
+            .iter()
+            .any(|bound| bound.service.forwards() && bound.kind.follows_bind())
+    }
+
     /// Closes the TCP ports whose requests are forwarded.
     pub fn close_forwarding(&self) {
         self.inner

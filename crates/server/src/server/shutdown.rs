@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
@@ -243,6 +244,17 @@ fn review_drain(server: &Server) {
         });
         server.node.post(0, WorkerMessage::BoundListeners);
         server.node.wake_all();
+    }
+}
+
+/// Blocks until a removed node has closed its forwarding ports and clients, for at most about two seconds. A client that stays
+/// longer only waits for replies.
+pub fn await_drain(server: &Server) {
+    for _ in 0..200 {
+        if !server.listeners.has_forwarding() && !server.shutdown.drain.has_clients() {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 

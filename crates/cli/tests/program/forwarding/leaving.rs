@@ -106,3 +106,23 @@ fn a_stale_replica_answers_ping_on_the_ports_that_forward() {
         client.expect("PING; GET a", "PONG; nil");
     }
 }
+
+#[test]
+fn a_removed_node_keeps_the_rights_of_its_clients_until_it_has_closed_them() {
+    let port = free_port();
+    let setup = larder().config("user app off\n").option("cluster-secret", "s".repeat(32));
+    let node = setup.option("forward-port", port).cluster_enabled().start();
+    node.ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    until("the user is stored", || {
+        let _ = node.ask_any("SETTINGS CHANGE USER app 3 on >word +@all");
+        node.ask_any("AUTH app word") == "OK"
+    });
+    let mut client = Plain::to(port);
+    // An open transaction delays the closing.
+    client.ask("AUTH app word; MULTI");
+    node.ask("CLUSTER RESET HARD");
+    until("the client is closed", || {
+        client.0.try_ask_any("PING").map(|reply| assert_eq!(reply, "QUEUED")).is_err()
+    });
+    until("the user is discarded", || node.ask_any("AUTH app word").is_error("WRONGPASS"));
+}

@@ -24,8 +24,8 @@ use super::{BUSY, applying, changes};
 use crate::blocking::Waiter;
 use crate::config::rewrite::replace_file;
 use crate::node::worker_messages::WorkerMessage;
-use crate::server::Server;
 use crate::server::held_settings::{Caller, Input, NO_SECRET, News, Request, State, indexes};
+use crate::server::{Server, shutdown};
 use crate::system::clock::{now, uptime};
 use crate::system::log::{notice, warning};
 use crate::telemetry::change_log;
@@ -56,6 +56,8 @@ struct Runtime {
     deferred: Option<BTreeSet<Key>>,
     /// The state that was logged last.
     standing: Option<Standing>,
+    /// Set while the machine discards the settings of a removed node.
+    is_resetting: bool,
 }
 
 /// Takes the first step, so that clients are let in only as far as the machine allows, and starts the thread.
@@ -86,6 +88,7 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
         to_former: Vec::new(),
         deferred: is_loading.then(BTreeSet::new),
         standing: None,
+        is_resetting: false,
     };
     runtime.step(&mut machine, news);
     let thread = std::thread::Builder::new().name("settings".to_owned());
@@ -136,7 +139,9 @@ impl Runtime {
             machine.observe(place, clock());
         }
         if news.must_reset {
+            self.is_resetting = true;
             machine.reset(self);
+            self.is_resetting = false;
         }
         machine.advance(self, clock());
         if let Some(input) = news.input {
@@ -339,6 +344,10 @@ impl Host for Runtime {
         if let Some(deferred) = &mut self.deferred {
             deferred.extend(keys.iter().filter(|key| !applying::concerns_logins(key)).cloned());
             keys.retain(applying::concerns_logins);
+        }
+        if self.is_resetting && !keys.is_empty() {
+            // Clients reconnect after a closed connection, but not after NOPERM or WRONGPASS.
+            shutdown::await_drain(&self.server);
         }
         applying::apply(&self.server, &map, keys, is_first);
     }
