@@ -113,6 +113,18 @@ impl Declaration {
         };
         file.complete(Declaration::new(nodes.map_err(wrong)?, shape)?, password).map_err(wrong)
     }
+
+    /// The checks that `apply` shares with other commands advise `config set`, which declared options would undo.
+    pub(super) fn amend_advice(&self, failure: Failure) -> Failure {
+        if self.options.is_none() || !failure.advice().contains("larder cluster config set") {
+            return failure;
+        }
+        let advice = format!(
+            "{} Put the new value into the declared options, or `apply` undoes it.",
+            failure.advice()
+        );
+        failure.advise(advice)
+    }
 }
 
 impl File {

@@ -134,8 +134,9 @@ impl Applier {
             }
             _ => None,
         };
+        let amend = |failure| declaration.amend_advice(failure);
         for pass in 0..PASSES_MAX {
-            match self.pass(session, declaration, start, backup.is_none())? {
+            match self.pass(session, declaration, start, backup.is_none()).map_err(amend)? {
                 Outcome::Done => {}
                 Outcome::DryRun => {
                     if let Some(place) = &backup {
@@ -156,7 +157,7 @@ impl Applier {
                     };
                     let wanted =
                         Wanted { data: Some(Existing::Refuse), users: false, options: false };
-                    restore(session, &[place], wanted)?;
+                    restore(session, &[place], wanted).map_err(amend)?;
                 }
             }
         }

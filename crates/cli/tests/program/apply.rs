@@ -95,6 +95,9 @@ fn bad_input_changes_nothing() {
         1,
         &["@1 is too full", "Nothing was changed"],
     );
+    let with_options =
+        declare(&cluster, r#""nodes": ["@1"], "shards": 1, "replicas": 0, "options": {}"#);
+    cluster.expect(&format!("{with_options} --from @0"), 1, &["into the declared options"]);
     cluster.expect(&alone(1), 0, &["Assign 16384"]);
     cluster.expect("apply @0 @1 --yes --shards 2 --replicas 0", 1, &["two different clusters"]);
 }
