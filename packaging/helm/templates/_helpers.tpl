@@ -21,6 +21,11 @@ app.kubernetes.io/instance: {{ (index . 0).Release.Name | quote }}
 {{ .Values.nodes.existingSecret | default (printf "%s-nodes" .Release.Name) }}
 {{- end }}
 
+{{/* Empty if the shape survives the loss of a node. */}}
+{{- define "larder.lacksFailover" -}}
+{{ if or (eq (int .Values.replicas) 0) (lt (mul .Values.shards (add1 .Values.replicas)) 3) }}true{{ end }}
+{{- end }}
+
 {{/* The ports for clients, by name. The Sentinel port names the reader ports as replicas. */}}
 {{- define "larder.ports" -}}
 forward: 6379

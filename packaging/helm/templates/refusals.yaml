@@ -5,6 +5,10 @@
 {{- if and .Values.noLoss (lt (mul .Values.shards (add1 .Values.replicas)) 3) }}
 {{- fail "noLoss needs at least three nodes. Raise replicas." }}
 {{- end }}
+{{- /* `apply` checks the zones only of a shape that has failover. */}}
+{{- if and .Values.zones.required (include "larder.lacksFailover" .) }}
+{{- fail "zones.required needs a replica of each shard and three nodes in all. Raise replicas." }}
+{{- end }}
 {{- if and .Values.tls.issuerRef (not .Values.tls.secret) }}
 {{- fail "tls.issuerRef needs tls.secret, the name of the Secret that cert-manager is to fill." }}
 {{- end }}
