@@ -4,6 +4,7 @@ Usage: chart.py PROGRAM TOOLS, where TOOLS is the folder of helm, etcd, kube-api
 """
 
 import base64
+import itertools
 import json
 import random
 import re
@@ -14,12 +15,14 @@ import tempfile
 import threading
 import time
 from pathlib import Path
+from subprocess import Popen
 from typing import Any
 
+import manifests
 import redis
 import yaml
 from control_plane import CORE, NAMESPACE, ControlPlane, Object
-from kubelet import Kubelet, Pod
+from kubelet import ZONES, Kubelet, Pod
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sandbox import PACKAGING, Sandbox, until
@@ -28,6 +31,8 @@ CHART = str(PACKAGING / "helm")
 MAIN_THREAD = threading.get_ident()
 MIB = 1 << 20
 MAXMEMORY, FILLER_BYTES = 24 * MIB, 16000
+# A full node also evicts for the checker's keys and for its buffers, which no plan announces.
+OTHER_EVICTIONS = MAXMEMORY / 10
 MONITORING = "monitoring.coreos.com"
 VALUES: Object = {
     # Only the filler has a TTL, so eviction excuses the loss of no checked key.
@@ -45,6 +50,7 @@ VALUES: Object = {
     "monitoring": {"enabled": True},
     "backup": {"to": "/backups/cache", "claim": "backups"},
 }
+RESTORING: Object = {"restoreFrom": "/backups/cache", "backup": {"claim": "backups"}}
 
 
 class Release:
@@ -54,17 +60,21 @@ class Release:
         self.kubelet, self.plane, self.name, self.values = kubelet, kubelet.plane, name, values
         self.host = f"{name}.{NAMESPACE}.svc"
         assert f"@{self.host}:6379" in self.upgrade()
-        self.password = self.plane.secret(f"{name}-auth")["password"]
+        self.password = self.plane.secret(values.get("auth", {}).get("existingSecret", f"{name}-auth"))["password"]
 
-    def helm(self, values: Object, succeeds: bool) -> str:
+    def helm(self, values: Object, succeeds: bool, timeout: str = "10m") -> str:
         file = self.plane.folder / "values.json"
         file.write_text(json.dumps(values))
-        words = ["upgrade", "--install", self.name, CHART, f"--values={file}", "--wait", "--timeout=10m"]
+        words = ["upgrade", "--install", self.name, CHART, f"--values={file}", "--wait", f"--timeout={timeout}"]
         return self.plane.helm(*words, succeeds=succeeds)
 
     def upgrade(self, **values: Any) -> str:
         self.values = self.values | values
         return self.helm(self.values, succeeds=True)
+
+    def uninstall(self) -> None:
+        self.plane.helm("uninstall", self.name)
+        until("the pods are gone", lambda: not self.pods() + self.pods("apply"))
 
     def pods(self, component: str = "node") -> list[Pod]:
         labels = {"app.kubernetes.io/instance": self.name, "app.kubernetes.io/name": f"larder-{component}"}
@@ -115,29 +125,42 @@ class Release:
 
 
 class Checker(threading.Thread):
-    """Increments each of many keys once, through the Service. An acknowledged key must hold 1 for good."""
+    """Increments each of many keys once, through every pod of the Service. An acknowledged key must hold 1 for good."""
 
     def __init__(self, release: Release) -> None:
         super().__init__(daemon=True)
-        self.release, self.ends = release, threading.Event()
+        self.release, self.ends, self.numbers = release, threading.Event(), itertools.count()
         self.acknowledged: list[str] = []
-        self.errors: list[redis.RedisError] = []
+        self.errors: list[tuple[Popen[bytes], redis.RedisError]] = []
+        self.last_success: dict[Pod, float] = {}
 
     def run(self) -> None:
-        client, number = None, 0
-        while not self.ends.wait(0.05):
-            number += 1
-            try:
-                client = client if client and number % 100 else self.release.connect()
-                assert client.incr(f"checked:{number}") == 1
-                self.acknowledged.append(f"checked:{number}")
-            except redis.RedisError as error:
-                self.errors.append(error)
-                client = None
+        writers: dict[Popen[bytes], threading.Thread] = {}
+        while not self.ends.wait(0.2):
+            for pod in self.release.kubelet.behind(self.release.host):
+                if (process := pod.process) and not (process in writers and writers[process].is_alive()):
+                    writers[process] = threading.Thread(target=self.write, args=[pod, process], daemon=True)
+                    writers[process].start()
+        for writer in writers.values():
+            writer.join()
+
+    def write(self, pod: Pod, process: Popen[bytes]) -> None:
+        """Uses one connection, which stays open when the Service drops the pod."""
+        try:
+            with self.release.connect(pod=pod) as client:
+                for _ in range(100):
+                    key = f"checked:{next(self.numbers)}"
+                    assert client.incr(key) == 1
+                    self.acknowledged.append(key)
+                    self.last_success[pod] = time.monotonic()
+                    if self.ends.wait(0.2):
+                        return
+        except redis.RedisError as error:
+            self.errors.append((process, error))
 
     def await_writes(self) -> None:
-        goal = len(self.acknowledged) + 30
-        until("writes succeed", lambda: len(self.acknowledged) >= goal)
+        begun, pods = time.monotonic(), [pod for pod in self.release.pods() if pod.process]
+        until("each pod takes writes", lambda: all(self.last_success.get(pod, 0) > begun + 1 for pod in pods))
 
     def audit(self, release: Release) -> None:
         client, keys = release.connect(), list(self.acknowledged)
@@ -151,8 +174,13 @@ class Checker(threading.Thread):
         self.audit(self.release)
         errors, self.errors = self.errors, []
         print(f"  {time.strftime('%X')} {step}: {len(self.acknowledged)} writes kept, {len(errors)} failed")
-        # A pod that stops closes its connections, but no request may be refused.
-        assert not is_planned or all(type(error) is redis.ConnectionError for error in errors), errors
+        for process, error in errors:
+            if process.returncode is None:
+                # A write that was forwarded to a lost pod ends in an error or a closed connection, but never hangs.
+                assert not is_planned and not isinstance(error, redis.TimeoutError), error
+            elif process.returncode != -signal.SIGKILL:
+                # A pod that leaves closes its connections, but refuses no request.
+                assert type(error) is redis.ConnectionError, error
 
 
 def prepare(plane: ControlPlane) -> None:
@@ -176,7 +204,9 @@ def check_values(cache: Release) -> None:
     wrong: list[tuple[Object, str]] = [
         ({"shard": 3}, "shard"),
         ({"shards": 0}, "shards"),
-        ({"noLoss": True, "replicas": 1}, "three nodes"),
+        ({"noLoss": True, "replicas": 1}, "noLoss needs"),
+        ({"replicas": 1}, "zones.required needs"),
+        ({"shards": 3, "replicas": 0}, "zones.required needs"),
         ({"tls": {}}, "with and without TLS"),
     ]
     for values, phrase in wrong:
@@ -200,6 +230,8 @@ def check_ports(cache: Release) -> None:
             return stream.makefile().read()
 
     cache.plane.helm("test", cache.name)
+    status = "cluster status localhost:7000 --user larder --tls --cacert /tls/ca.crt"
+    manifests.succeed(cache.pods()[0].run([manifests.LARDER, *status.split()]))
     assert cache.connect().msetnx({"greeting": "hello", "other": "slot"})
     login = f"default {cache.password}"
     assert "hello" in exchange(11211, f"set login 0 0 {len(login)}\r\n{login}\r\nget greeting\r\nquit\r\n")
@@ -248,8 +280,50 @@ def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: 
     lost = held - cache.filler_bytes()
     evicted = f"{lost / MIB:.1f} of {held / MIB:.1f} MiB evicted, {announced / MIB:.1f} announced"
     checker.passed(f"{shards}x{replicas + 1}{', apply killed in mid-move' if kills else ''} ({evicted})")
-    # A full node also evicts for the checker's keys and for its buffers, which may take a tenth of its limit.
-    assert lost <= announced + min(shards, old_shards) * MAXMEMORY / 10
+    assert lost <= announced + min(shards, old_shards) * OTHER_EVICTIONS
+
+
+def refuse(cache: Release, checker: Checker, phrase: str, **values: Any) -> None:
+    """Declares values that `apply` must refuse, and takes them back."""
+    pods = cache.pods()
+
+    def state() -> object:
+        client = cache.connect(7000, pods[0])
+        nodes = client.execute_command("CLUSTER NODES").values()
+        roles = {one["node_id"]: one["slots"] or one["master_id"] for one in nodes}
+        # Further pods start before the plan is checked, and join without a role.
+        roles = {node: role for node, role in roles.items() if role != "-"}
+        return roles, client.info("memory")["maxmemory_policy"], [pod.process for pod in pods]
+
+    before = state()
+    assert "cache-apply" in cache.helm(cache.values | values, succeeds=False, timeout="15s")
+    until(f"apply says '{phrase}'", lambda: phrase in cache.plans(), pause=1)
+    checker.await_writes()
+    assert state() == before and not any(pod.is_ready for pod in cache.pods("apply"))
+    cache.upgrade()
+    cache.await_whole()
+    assert state() == before
+    checker.passed(f"a shape refused with '{phrase}', and taken back")
+
+
+def refuse_uneven_zones(cache: Release, checker: Checker) -> None:
+    cache.kubelet.open_zones = ZONES[:1]
+    refuse(cache, checker, "too few zones", shards=3, replicas=1)
+    cache.kubelet.open_zones = ZONES
+    # A real volume would tie its pod to the crowded zone.
+    for number in range(3, 6):
+        cache.plane.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{cache.name}-{number}")
+
+
+def change_image(cache: Release, checker: Checker) -> None:
+    cache.fill()
+    held = cache.filler_bytes()
+    cache.upgrade(image={"tag": "next"})
+    assert all(pod.container["image"] == "larder:next" for pod in cache.pods())
+    cache.await_whole()
+    lost = held - cache.filler_bytes()
+    checker.passed(f"a new image ({lost / MIB:.1f} of {held / MIB:.1f} MiB evicted)")
+    assert lost <= len(cache.primaries()) * OTHER_EVICTIONS
 
 
 def change_password(cache: Release, checker: Checker) -> None:
@@ -288,29 +362,37 @@ def lose_zone(cache: Release, checker: Checker) -> None:
     checker.passed(f"{zone} back", is_planned=False)
 
 
-def lose_volume(cache: Release, checker: Checker) -> None:
-    pod = cache.primaries()[0]
-    cache.kubelet.down = {pod.name}
-    until("the pod is down", lambda: not pod.process)
-    cache.plane.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{pod.name}")
-    cache.plane.call("DELETE", f"{CORE}/pods/{pod.name}")
-    until("the pod is deleted", lambda: pod not in cache.pods())
+def replace_volumes(cache: Release, pods: list[Pod]) -> None:
+    cache.kubelet.down = {pod.name for pod in pods}
+    until("the pods are down", lambda: not any(pod.process for pod in pods))
+    for pod in pods:
+        cache.plane.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{pod.name}")
+        cache.plane.call("DELETE", f"{CORE}/pods/{pod.name}")
+    until("the pods are deleted", lambda: set(pods).isdisjoint(cache.pods()))
     cache.kubelet.down = set()
+
+
+def lose_volume(cache: Release, checker: Checker) -> None:
+    replace_volumes(cache, cache.primaries()[:1])
     cache.await_whole()
     checker.passed("a primary's volume lost", is_planned=False)
 
 
 def restore(cache: Release, checker: Checker) -> None:
-    """The copy has another shape, the tier, a further user, and no TLS."""
+    """The second copy has another shape, the tier, a further user, and no TLS."""
     plane, batch = cache.plane, f"/apis/batch/v1/namespaces/{NAMESPACE}"
     job = plane.call("GET", f"{batch}/cronjobs/cache-backup")["spec"]["jobTemplate"]["spec"]
     plane.call("POST", f"{batch}/jobs", {"metadata": {"name": "backup"}, "spec": job})
     until("the backup is taken", lambda: plane.call("GET", f"{batch}/jobs/backup")["status"].get("succeeded"), pause=1)
     held = cache.filler_bytes()
-    plane.helm("uninstall", cache.name)
+    cache.uninstall()
+    full = Release(cache.kubelet, "full", {key: VALUES[key] for key in ["options", "nodes"]} | RESTORING)
+    checker.audit(full)
+    assert full.filler_bytes() >= held - OTHER_EVICTIONS
+    print("  the backup of a full cache restored under the same memory limit")
+    full.uninstall()
     values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}, "nodes": VALUES["nodes"]}
-    values |= {"restoreFrom": "/backups/cache", "backup": {"claim": "backups"}}
-    copy = Release(cache.kubelet, "copy", values)
+    copy = Release(cache.kubelet, "copy", values | RESTORING)
     copy.await_whole()
     checker.audit(copy)
     assert copy.filler_bytes() >= held and copy.connect(7000).info()["storage_limit_bytes"] > 0
@@ -318,7 +400,51 @@ def restore(cache: Release, checker: Checker) -> None:
     copy.upgrade(users={"shop": {"rules": "on ~* +get", "existingSecret": "cache-auth"}})
     client = copy.connect()
     assert client.auth(cache.password, "shop") and client.get("greeting") is None
-    print("  a backup restored into a new release, once")
+    print("  a backup restored into another shape, once")
+    copy.uninstall()
+
+
+def move_over(kubelet: Kubelet) -> None:
+    """Copies a cluster of kubernetes.yaml into a release with default values, and goes on as the manual says."""
+    plane, old, data = kubelet.plane, manifests.StatefulSet(kubelet.sandbox), manifests.Data()
+    old.create()
+    data.write(old.pods)
+    secret = {"password": manifests.PASSWORD, "cluster-secret": manifests.SECRET}
+    plane.call("POST", f"{CORE}/secrets", {"metadata": {"name": "larder"}, "stringData": secret})
+    new = Release(kubelet, "new", {"auth": {"existingSecret": "larder"}})
+    source = f"redis://default:{manifests.PASSWORD}@{old.pods[0].names[1]}:6379"
+    target = f"redis://larder:{plane.secret('new-nodes')['password']}@localhost:7000"
+    manifests.succeed(new.pods()[0].run([manifests.LARDER, "import", source, target, "--yes"]))
+    for pod in old.pods:
+        pod.stop()
+
+    def kept() -> int:
+        client = new.connect()
+        return sum(client.get(f"1:{number}") == b"%d" % number for number in range(manifests.KEYS))
+
+    assert kept() == manifests.KEYS
+    print("  a cluster of kubernetes.yaml imported into a release with default values")
+    plane.helm("upgrade", new.name, CHART, "--reuse-values", "--wait", "--set=shards=3,replicas=1")
+    new.values |= {"shards": 3, "replicas": 1}
+    new.await_whole()
+    new.uninstall()
+    new.upgrade()
+    new.await_whole()
+    assert kept() == manifests.KEYS
+    print("  resized, uninstalled and installed again: no key lost")
+    assert manifests.KEYS - lose_shard(new) == kept()
+    print("  all volumes of a shard lost: rebuilt only with acceptLoss")
+
+
+def lose_shard(cache: Release) -> int:
+    """Returns the number of keys that the shard held."""
+    primary = cache.connect(7000, cache.primaries()[0])
+    keys, history = primary.dbsize(), primary.info()["master_replid"]
+    replace_volumes(cache, [pod for pod in cache.pods() if cache.connect(7000, pod).info()["master_replid"] == history])
+    until("apply names the cure", lambda: "acceptLoss" in cache.plans(), pause=1)
+    cache.upgrade(acceptLoss=True)
+    cache.await_whole()
+    return keys
 
 
 def operate(kubelet: Kubelet) -> None:
@@ -331,19 +457,19 @@ def operate(kubelet: Kubelet) -> None:
     checker = Checker(cache)
     checker.start()
     checker.passed("installed as 1x3")
+    refuse_uneven_zones(cache, checker)
     resize(cache, checker, 3, 1, kills=True)
     resize(cache, checker, 3, 2)
     resize(cache, checker, 3, 1)
+    without_eviction = VALUES["options"] | {"maxmemory-policy": "noeviction"}
+    refuse(cache, checker, "is too full", shards=1, replicas=2, options=without_eviction)
     change_password(cache, checker)
     # Only this mode promises that a crash loses no write.
     cache.upgrade(noLoss=True)
     lose_zone(cache, checker)
     lose_volume(cache, checker)
     resize(cache, checker, 1, 2)
-    cache.upgrade(image={"tag": "next"})
-    assert all(pod.container["image"] == "larder:next" for pod in cache.pods())
-    cache.await_whole()
-    checker.passed("a new image")
+    change_image(cache, checker)
     # The pod returns with the volume that it had when it was removed.
     resize(cache, checker, 1, 3)
     checker.ends.set()
@@ -370,6 +496,7 @@ def main(program: str, tools: str) -> None:
             plane.start()
             kubelet.start()
             operate(kubelet)
+            move_over(kubelet)
         except BaseException:
             for pod in list(kubelet.pods.values()):
                 print(f"--- {pod.name}", *pod.log.read_text().splitlines()[-30:], sep="\n")

@@ -166,6 +166,8 @@ class Kubelet(threading.Thread):
         self.pods: dict[str, Pod] = {}
         # The zones and the pods, by name, that have lost their power.
         self.down: set[str] = set()
+        # The zones that have room for new pods.
+        self.open_zones = ZONES
 
     def run(self) -> None:
         for zone in ZONES:
@@ -186,7 +188,8 @@ class Kubelet(threading.Thread):
         metadata = manifest["metadata"]
         name, uid = metadata["name"], metadata["uid"]
         if "nodeName" not in manifest["spec"]:
-            zone = ZONES[int(metadata["labels"].get("apps.kubernetes.io/pod-index", 0)) % len(ZONES)]
+            number = int(metadata["labels"].get("apps.kubernetes.io/pod-index", 0))
+            zone = self.open_zones[number % len(self.open_zones)]
             binding = {"metadata": {"name": name}, "target": {"kind": "Node", "name": zone}}
             self.plane.call("POST", f"{CORE}/pods/{name}/binding", binding)
             return

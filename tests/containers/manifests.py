@@ -115,6 +115,12 @@ class StatefulSet:
         assert headless["selector"] == self.spec["template"]["metadata"]["labels"]
         self.name, self.pods = own["metadata"]["name"], []
 
+    def create(self):
+        self.scale_up(self.spec["replicas"])
+        addresses = [f"{pod.names[1]}:6379" for pod in self.pods]
+        succeed(self.pods[0].run([LARDER, "cluster", "create", *addresses, "--replicas", "1", "--yes"]))
+        self.await_healthy()
+
     def scale_up(self, count):
         service = self.spec["serviceName"]
         for number in range(len(self.pods), count):
@@ -221,11 +227,8 @@ def add_and_remove_shard(cluster, data):
 
 def kubernetes(sandbox):
     cluster, data = StatefulSet(sandbox), Data()
-    cluster.scale_up(cluster.spec["replicas"])
+    cluster.create()
     pods = cluster.pods
-    addresses = [f"{pod.names[1]}:6379" for pod in pods]
-    succeed(pods[0].run([LARDER, "cluster", "create", *addresses, "--replicas", "1", "--yes"]))
-    cluster.await_healthy()
     for zone in ZONES:
         lose_zone(cluster, zone, data)
     restart_all(pods, cluster.start, data)

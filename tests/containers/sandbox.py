@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import threading
 import time
 from pathlib import Path
 
@@ -49,6 +50,7 @@ class Sandbox:
         self.folder, self.root = folder, folder / "root"
         self.containers = []
         self.last_address = 1
+        self.hosts_lock = threading.Lock()
         containerfile = (PACKAGING / "Containerfile").read_text()
         self.entrypoint = json.loads(re.search(r"^ENTRYPOINT (.*)", containerfile, re.MULTILINE)[1])
         for name in ["usr/bin", "usr/lib", "usr/lib64", "proc", "sys", "dev", "data", "etc/larder"]:
@@ -71,10 +73,11 @@ class Sandbox:
 
     def publish_names(self):
         """Each running container's names stand for its address."""
-        running = [one for one in self.containers if one.process]
-        lines = [f"{one.address} {name}\n" for one in running for name in one.names]
-        (self.root / "etc/hosts.new").write_text("127.0.0.1 localhost\n" + "".join(lines))
-        (self.root / "etc/hosts.new").rename(self.root / "etc/hosts")
+        with self.hosts_lock:
+            running = [one for one in self.containers if one.process]
+            lines = [f"{one.address} {name}\n" for one in running for name in one.names]
+            (self.root / "etc/hosts.new").write_text("127.0.0.1 localhost\n" + "".join(lines))
+            (self.root / "etc/hosts.new").rename(self.root / "etc/hosts")
 
     def kill_all(self):
         for container in self.containers:
