@@ -103,6 +103,12 @@ pub fn wait_for_room() {
     WAITS_FOR_ROOM.store(true, Relaxed);
 }
 
+/// Undoes [`wait_for_room`], so that it does not affect the tests that run later.
+#[cfg(test)]
+pub fn stop_waiting_for_room() {
+    WAITS_FOR_ROOM.store(false, Relaxed);
+}
+
 impl Arena {
     #[inline]
     fn count(&self, chunk: Chunk, bytes: isize) {

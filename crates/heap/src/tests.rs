@@ -13,6 +13,7 @@ use crate::{
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     let guard = ALONE.lock();
+    crate::arena::stop_waiting_for_room();
     Compaction::begin().release_empty(|| {});
     guard
 }
