@@ -137,7 +137,7 @@ impl Rules {
 
     /// The worker of the request that has waited longest for any of these slots.
     pub fn next_for_slots(&self, slots: &SlotSet) -> Option<usize> {
-        self.parked.iter().find(|it| !it.slots.intersection(slots).is_empty()).map(|it| it.worker)
+        self.parked.iter().find(|it| slots.intersects(&it.slots)).map(|it| it.worker)
     }
 
     /// The work with this number is over.
@@ -169,8 +169,7 @@ impl Rules {
 
     fn would_overtake(&self, client: u64, slots: &SlotSet, now: Instant) -> bool {
         let mut earlier = self.parked.iter().take_while(|it| it.client != client);
-        earlier
-            .any(|it| now >= it.since + OVERTAKEN_MAX && !it.slots.intersection(slots).is_empty())
+        earlier.any(|it| now >= it.since + OVERTAKEN_MAX && slots.intersects(&it.slots))
     }
 
     /// A thread waits for long work to end. It must repeat this until it has the exclusive section.
