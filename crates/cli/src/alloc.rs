@@ -251,6 +251,16 @@ fn flags(align: usize) -> c_int {
     if align <= 8 { 0 } else { jemalloc::MALLOCX_ALIGN(align) }
 }
 
+/// From this size on, all threads allocate in jemalloc's first arena. Only its own arena can reuse a freed value, so in a full cache
+/// the others would keep taking fresh pages, whose faults cost several times as much as filling them.
+const SHARED: usize = 256 << 10;
+
+/// The flags for allocating so many bytes.
+#[inline]
+fn placement(size: usize, align: usize) -> c_int {
+    flags(align) | if size >= SHARED { jemalloc::MALLOCX_ARENA(0) } else { 0 }
+}
+
 /// From here on memory comes from the system itself, which can enlarge it without copying: the input of a huge
 /// request grows as its bytes come. And it is gone at once when it is freed: what jemalloc calls oversize stays for
 /// ten seconds where its own threads purge, 36 MB behind the replies to one client that does not read.
@@ -341,14 +351,12 @@ unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(class(layout.size(), layout.align()));
-        if is_mapped(layout.size(), layout.align()) {
-            return map(layout.size());
-        }
         // SAFETY: the size is not zero, as the trait demands of callers.
         unsafe {
-            match flags(layout.align()) {
+            match placement(layout.size(), layout.align()) {
                 // Only `malloc` has jemalloc's fast path.
                 0 => jemalloc::malloc(layout.size()).cast(),
+                _ if is_mapped(layout.size(), layout.align()) => map(layout.size()),
                 flags => jemalloc::mallocx(layout.size(), flags).cast(),
             }
         }
@@ -361,10 +369,9 @@ unsafe impl GlobalAlloc for Counting {
             // Fresh pages are zero.
             return map(layout.size());
         }
+        let flags = placement(layout.size(), layout.align()) | jemalloc::MALLOCX_ZERO;
         // SAFETY: as above.
-        unsafe {
-            jemalloc::mallocx(layout.size(), flags(layout.align()) | jemalloc::MALLOCX_ZERO).cast()
-        }
+        unsafe { jemalloc::mallocx(layout.size(), flags).cast() }
     }
 
     #[inline]
@@ -406,7 +413,7 @@ unsafe impl GlobalAlloc for Counting {
             return unsafe { remap(at, layout.size(), size) };
         }
         // SAFETY: as above, and the new size is not zero.
-        unsafe { jemalloc::rallocx(at.cast(), size, flags(layout.align())).cast() }
+        unsafe { jemalloc::rallocx(at.cast(), size, placement(size, layout.align())).cast() }
     }
 }
 
@@ -501,6 +508,31 @@ mod tests {
         assert_eq!(large_ones(), 2);
         let _after_work = elsewhere();
         assert_eq!(large_ones(), 3);
+    }
+
+    #[test]
+    fn large_allocations_of_all_threads_share_an_arena() {
+        let arena_of = |bytes: &[u8]| {
+            let (mut at, mut arena, mut length) = (bytes.as_ptr(), u32::MAX, size_of::<u32>());
+            let (name, old, new) =
+                (c"arenas.lookup", (&raw mut arena).cast(), (&raw mut at).cast());
+            // SAFETY: this name takes an address that jemalloc has allocated, and gives an unsigned int.
+            unsafe {
+                jemalloc::mallctl(name.as_ptr(), old, &raw mut length, new, size_of_val(&at))
+            };
+            arena
+        };
+        let _alone = alone();
+        let all_started = std::sync::Barrier::new(4);
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    let values = [vec![0; SHARED], vec![1; SHARED]];
+                    all_started.wait();
+                    assert_eq!(values.map(|value| arena_of(&value)), [0, 0]);
+                });
+            }
+        });
     }
 
     /// Our arithmetic is jemalloc's.

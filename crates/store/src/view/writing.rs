@@ -177,7 +177,13 @@ impl View<'_> {
             let (result, impact) = edit(&mut text);
             if !text.is_empty() {
                 assert!(impact >= Impact::Quiet, "a new key is a change");
-                self.add(key, self.new_text(key, &text, None, true), impact);
+                let record = if text.len() <= INLINE_TEXT_MAX {
+                    Record::text(key, &text, None, true)
+                } else {
+                    text.shrink_to_fit();
+                    Record::boxed(key, Value::Text(Arc::new(text)), None)
+                };
+                self.add(key, record, impact);
             }
             return Ok(result);
         };
