@@ -42,6 +42,12 @@ impl Amount {
         }
     }
 
+    /// The share `part / whole` of these keys.
+    pub fn share(self, part: usize, whole: usize) -> Amount {
+        let of = |bytes| share(bytes, part as u64, whole as u64);
+        Amount { all: of(self.all), without_ttl: of(self.without_ttl), movable: of(self.movable) }
+    }
+
     /// Divides `all` bytes of a node's keys by a random sample of its database 0, as far as that matters to a node with `room`.
     pub fn sampled(
         all: u64,

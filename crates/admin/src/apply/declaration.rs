@@ -101,6 +101,7 @@ impl Declaration {
         let wrong = |reason: String| {
             Failure::new(format!("The file is wrong: {reason}.")).advise("Correct the file.")
         };
+        let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         let file: File = serde_json::from_slice(text).map_err(|error| match error.is_eof() {
             true => Failure::new("The file is empty or incomplete.")
                 .advise("Write a whole JSON object with at least nodes, shards and replicas."),
@@ -236,6 +237,7 @@ mod tests {
         assert_eq!(whole.nodes.last(), Some(&Address::new("cache-3", 7000)));
         assert_eq!(whole.options.unwrap().into_values().collect::<Vec<_>>(), ["yes", "5"]);
         assert_eq!(whole.users.unwrap()["app"], ["on", "+get", ">a b"]);
+        assert!(parse(format!("\u{feff}{WHOLE}\r\n").as_bytes()).is_ok());
         assert!((0..WHOLE.len()).all(|end| parse(&WHOLE.as_bytes()[..end]).is_err()));
     }
 

@@ -1,6 +1,8 @@
 //! One pass of `apply`: checks the declared nodes, and runs one plan towards the declared shape, mode and settings. It must
 //! never take a node that does not answer for an empty one, or hold the lock while there is nothing to do.
 
+use std::collections::BTreeMap;
+
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Layout, Node};
 use larder_cluster::roster::KEEPERS_MIN;
@@ -106,7 +108,10 @@ fn postpone(session: &mut Session, wish: &Wish<'_>, cause: Failure) -> Result<Ou
     if wish.is_watching && is_outage && !wish.changes.is_empty() && !is_uncreated(session.survey())
     {
         session.dismiss_guests();
-        change_settings(session, wish.changes)?;
+        let (changes, _) = declared::split_off_lower_limits(session, wish.changes)?;
+        if !changes.is_empty() {
+            change_settings(session, &changes)?;
+        }
     }
     Err(cause)
 }
@@ -128,8 +133,9 @@ fn forgotten(
     declared: &[(Node, NodeState)],
     others: &[Address],
 ) -> Vec<Node> {
-    let others: Vec<_> =
-        others.iter().filter_map(|it| session.pool.inspect_alone(it).ok()).collect();
+    let strays = strays(session.survey());
+    let others = others.iter().chain(&strays);
+    let others: Vec<_> = others.filter_map(|it| session.pool.inspect_alone(it).ok()).collect();
     let survey = session.survey();
     // A declared primary that knows a member may be joining through its seeds at this moment.
     let candidates = declared.iter().filter(|(node, _)| !node.is_primary()).chain(&others);
@@ -139,7 +145,17 @@ fn forgotten(
             && state.view.iter().any(|line| survey.layout.node(line.id).is_some())
             && conditions::serving(survey).is_none()
     });
-    forgotten.map(|(node, _)| node.clone()).collect()
+    let by_id: BTreeMap<_, _> = forgotten.map(|(node, _)| (node.id, node.clone())).collect();
+    by_id.into_values().collect()
+}
+
+/// The replicas of each member that feeds more of them than the cluster knows. A forgotten replica goes on replicating and serving.
+fn strays(survey: &Survey) -> Vec<Address> {
+    let surplus = survey.layout.owners().filter_map(|owner| {
+        let connected = survey.info(owner.id)?.replicas();
+        (connected.len() > survey.layout.replicas_of(owner.id).count()).then_some(connected)
+    });
+    surplus.flatten().collect()
 }
 
 /// Whether keepers and no-loss mode are to be on.
@@ -192,7 +208,7 @@ fn plan_all(
     let (switches_off, switches_on) = plan_modes(session, wish)?;
     check_zones(session, wish, &draft)?;
     let joining = joining::prepare(session, new)?;
-    let settings = declared::plan(session, wish.changes)?;
+    let settings = declared::plan(session, wish.changes, &draft)?;
 
     let mut plan = steps::plan_of(&before, &draft);
     plan.warnings.extend(joining.warnings.into_iter().chain(settings.warnings));
@@ -210,7 +226,7 @@ fn plan_all(
     plan.tasks.extend(joining.after);
     // Moves may need a new memory limit, but a new cluster can store settings only once it serves.
     let (early, late) =
-        if assigned == 0 { (settings.tasks, Vec::new()) } else { (Vec::new(), settings.tasks) };
+        if assigned == 0 { (settings.before_moves, None) } else { (None, settings.before_moves) };
     plan.tasks.extend(early.into_iter().chain(rest).chain(switches_off));
     if let Some((removal, &member)) = removal.zip(ids.first()) {
         plan.tasks.push(Task::new(
@@ -224,7 +240,7 @@ fn plan_all(
         let old = before.nodes.iter().filter(|node| leaving.contains(&node.id));
         membership::plan_resets(session, &mut plan, old.cloned().collect());
     }
-    plan.tasks.extend(switches_on.into_iter().chain(late));
+    plan.tasks.extend(switches_on.into_iter().chain(late).chain(settings.after_moves));
     Ok(plan)
 }
 

@@ -1,6 +1,8 @@
 //! What slot moves and changed options do to nodes that have `maxmemory`: a warning for what is evicted, and a refusal for what
 //! cannot fit. It must never change a node.
 
+use std::time::Duration;
+
 use larder_base::number::parse_memory;
 use larder_cluster::{NodeId, SlotSet};
 
@@ -103,11 +105,13 @@ pub(super) fn batch(session: &mut Session, to: NodeId, slots: SlotSet) -> Result
     Ok(fitting.collect())
 }
 
-/// Refuses options that leave a node no room for any key. Returns a warning if it would evict keys or refuse writes.
+/// Refuses options that leave a node no room for any key. Returns a warning if it would evict keys or refuse writes. With
+/// `kept`, the node has given its other slots away by then.
 pub(super) fn check_options(
     session: &mut Session,
     id: NodeId,
     options: &[(String, String)],
+    kept: Option<&SlotSet>,
 ) -> Result<Option<String>, Failure> {
     let new = |name: &str| {
         options.iter().find(|(it, _)| it.eq_ignore_ascii_case(name)).map(|(_, value)| &**value)
@@ -127,6 +131,10 @@ pub(super) fn check_options(
     let (evicts, address) =
         (policy.map_or(info.evicts(), Evicts::of), session.node(id)?.address.clone());
     let mut room = Room::measure(limit, evicts, &info, session.pool.connection(&address)?)?;
+    let owned = &session.node(id)?.slots;
+    if let Some(kept) = kept.filter(|_| !owned.is_empty()) {
+        room.held = room.held.share(owned.intersection(kept).len(), owned.len());
+    }
     if let Some(backlog) = backlog.filter(|_| info.backlog_bytes() > 0) {
         room.fixed = (room.fixed - info.backlog_bytes()).saturating_add(backlog.min(1 << 60));
     }
@@ -153,6 +161,39 @@ pub(super) fn check_options(
         .then(|| "refuse writes, because its maxmemory-policy cannot evict enough".to_owned());
     let effects: Vec<String> = eviction.into_iter().chain(refusal).collect();
     Ok((!effects.is_empty()).then(|| format!("Node {address} will {}.", effects.join(", and "))))
+}
+
+/// Whether this value of an option leaves a node less room for data than it has now.
+pub(super) fn lowers_limit(info: &Info, name: &str, value: &str) -> bool {
+    let present = match name {
+        "maxmemory" => info.memory_limit(),
+        "maxstorage" => info.storage().map(|it| it.limit_bytes),
+        _ => return false,
+    };
+    let bytes = |limit: Option<u64>| limit.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+    bytes(limit_in_bytes(value, info)) < bytes(present)
+}
+
+/// Waits for the primaries to delete the keys of their former slots, which count against their limits until then.
+pub(super) fn await_deletion_of_moved_keys(session: &mut Session) -> Result<(), Failure> {
+    session.refresh()?;
+    for owner in session.layout().clone().owners() {
+        let (foreign, mut before) = (SlotSet::all().difference(&owner.slots), u64::MAX);
+        loop {
+            let counts = measure::key_counts(session.pool.connection(&owner.address)?, &foreign)?;
+            let left: u64 = counts.iter().map(|(_, count)| count).sum();
+            if left == 0 || left >= before {
+                break;
+            }
+            before = left;
+            let address = &owner.address;
+            session
+                .operator
+                .progress(&format!("Waiting. Node {address} deletes {left} moved keys."));
+            std::thread::sleep(Duration::from_secs(1));
+        }
+    }
+    Ok(())
 }
 
 /// The limit that 0 stands for is not known beforehand, so the present one stays.

@@ -363,7 +363,8 @@ impl Session {
                 Err(error)
                     if begun.elapsed() < self.options.timeout
                         && (error.has_code("LOADING")
-                            || error.reply().is_some_and(&is_temporary)) =>
+                            || error.reply().is_some_and(&is_temporary))
+                        && !self.is_replaced(address) =>
                 {
                     self.operator.progress(&format!("Waiting. {error}"));
                     std::thread::sleep(POLL_MAX);
@@ -371,6 +372,13 @@ impl Session {
                 result => return result,
             }
         }
+    }
+
+    /// Whether another node answers at a member's address, as after the loss of its files.
+    fn is_replaced(&mut self, address: &Address) -> bool {
+        let is_listed = self.layout().nodes.iter().any(|node| node.address == *address);
+        let answering = self.pool.inspect_alone(address);
+        is_listed && answering.is_ok_and(|(node, _)| self.layout().node(node.id).is_none())
     }
 
     /// The member that an operator names by its address, its host name and port, or the start of its ID.

@@ -118,8 +118,11 @@ impl Arguments {
         }
         let (mut applier, mut listener) = (Applier::new(true), None);
         let (mut reported, mut pause) = (String::new(), PAUSE);
+        let mut applied = None;
         loop {
             let declaration = self.declaration();
+            // A new declaration has not been reached until its round ends.
+            listener = listener.filter(|_| declaration.as_ref().ok() == applied.as_ref());
             let result = declaration.clone().and_then(|it| self.round(access, &mut applier, &it));
             listener = match (&result, &self.ready_at) {
                 (Ok(_), Some(address)) => Some(listener.map_or_else(|| listen(address), Ok)?),
@@ -138,7 +141,8 @@ impl Arguments {
                 console::say(&report);
                 reported = report;
             }
-            let (since, applied) = (Instant::now(), declaration.ok());
+            applied = declaration.ok();
+            let since = Instant::now();
             while since.elapsed() < pause && self.declaration().ok() == applied {
                 // A probe needs no reply, but its connection must leave the backlog.
                 listener

@@ -157,3 +157,40 @@ fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
     assert_eq!(cluster[0].ask("DBSIZE").text(), kept);
     fill(&cluster[0]);
 }
+
+#[test]
+fn a_lower_limit_waits_for_the_moves_even_if_it_comes_from_the_files() {
+    let cluster = Operated::start(
+        "aa",
+        "maxmemory 36mb\nmaxmemory-policy allkeys-lru\nrepl-backlog-size 1mb",
+    );
+    let one = r#""nodes": ["@0"], "shards": 1, "replicas": 0"#;
+    let raised = declare(&cluster, &format!(r#"{one}, "options": {{"maxmemory": "100mb"}}"#));
+    cluster.expect(&raised, 0, &[]);
+    let mut client = cluster[0].connect();
+    for number in 0..1000 {
+        assert_eq!(client.ask(format!("SETRANGE key:{number} 39999 x")), 40_000);
+    }
+    let unset = declare(&cluster, &format!(r#"{one}, "options": {{}}"#));
+    cluster.expect(&format!("{unset} --dry-run"), 0, &["@0 will evict about"]);
+
+    let two = r#""nodes": ["@0", "@1"], "shards": 2, "replicas": 0, "options": {}"#;
+    let said = cluster.expect(&declare(&cluster, two), 0, &["leave maxmemory", "2 shards"]);
+    assert!(!said.contains("will evict"), "{said}");
+    assert_eq!(cluster[0].ask("CONFIG GET maxmemory"), "maxmemory 37748736");
+    assert_eq!(cluster[0].ask("DBSIZE").integer() + cluster[1].ask("DBSIZE").integer(), 1000);
+}
+
+#[test]
+fn a_replica_that_was_forgotten_but_not_reset_is_found() {
+    let cluster = Operated::start("aa", "");
+    cluster.expect("apply @0 @1 --shards 1 --replicas 1 --yes", 0, &[]);
+    let primary = usize::from(cluster[1].ask("ROLE").text().starts_with("master"));
+    let replica = &cluster[1 - primary];
+    fill(&cluster[primary]);
+    let id = replica.ask("CLUSTER MYID").text();
+    assert_eq!(cluster[primary].ask(format!("CLUSTER FORGET {id}")), "OK");
+    cluster.expect(&format!("apply @{primary} --shards 1 --replicas 0 --yes"), 0, &["Reset"]);
+    assert_eq!(replica.ask("DBSIZE"), 0);
+    check(&cluster[primary]);
+}

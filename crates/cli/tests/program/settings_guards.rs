@@ -11,7 +11,11 @@ use crate::settings_recovery::{accepts, operated, run, template};
 #[test]
 fn a_category_grants_an_own_command_only_with_the_commands_that_it_stands_for() {
     let server = template().config("cluster-secret of-this-test-alone").start();
+    for name in ["cluster-secret", "cluster-secre*"] {
+        assert_eq!(server.ask(["SETTINGS", "FILEGET", name]), larder_testing::Reply::Nil);
+    }
     for (denied, right, request) in [
+        ("config", "settings|fileget", "SETTINGS FILEGET hz"),
         ("config", "settings|filepass", "SETTINGS FILEPASS"),
         ("config|set", "settings", "SETTINGS CHANGE OPTION hz 20"),
         ("acl|setuser", "settings|change", "SETTINGS CHANGE USER app 1 +@all"),

@@ -87,6 +87,15 @@ const SETTINGS: &[Command] = &[
         ..BASE.with(WITH_SECRETS)
     },
     Command {
+        name: "fileget",
+        arity: 3,
+        since: "0.3.0",
+        flags: ADMIN,
+        summary: "Returns the value that an option has on this node if the settings do not hold it.",
+        usage: "option",
+        ..BASE.with(Rules::LOCAL.stands_for(&["config|get"]))
+    },
+    Command {
         name: "filepass",
         arity: 2,
         flags: ADMIN,
@@ -152,6 +161,7 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
                 None => hand_over(call, args, Request::Exchange),
             }
         }
+        ("fileget", _) => files::option(call, args.at(2)),
         ("filepass", _) => files::passwords(call),
         ("list", 2) => list(call, false),
         ("list", 3) if args.is(2, "WITHSECRETS") => list(call, true),

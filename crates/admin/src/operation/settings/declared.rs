@@ -4,15 +4,19 @@
 use std::collections::BTreeMap;
 
 use larder_base::number::parse_memory;
+use larder_cluster::layout::Node;
 use larder_config::user_limits::UserLimits;
 
 use super::change::{self, Change};
 use super::held::Held;
-use super::{DEFAULT_USER, answering, by_node, describe, require_cluster_wide, stored, trial};
+use super::{
+    DEFAULT_USER, answering, by_node, describe, options_after, require_cluster_wide, stored, trial,
+};
 use crate::definitions::{comparable_rules, is_secret_option};
 use crate::operation::failure::Failure;
 use crate::operation::room;
-use crate::operation::session::{Plan, Session};
+use crate::operation::session::{Session, Task};
+use crate::plan::{Draft, Step};
 
 /// How the nodes write each user's declared rules. Asking them leaves lines in their logs, so a watch asks only once.
 #[derive(Default)]
@@ -109,21 +113,63 @@ fn require_own_password(session: &Session, name: &str, rules: &[String]) -> Resu
     .advise("Log in as another user, or keep that password in previousPasswordFile."))
 }
 
-/// Has all nodes check the changes, and returns the step that stores them. It is for a longer plan, whose earlier steps form
-/// the cluster and hand out its secret. From here on the session answers for the options as they will be.
-pub fn plan(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
-    let mut plan = Plan::default();
+/// Divides changes into those that can be made at once, and those that lower a limit on the data. The lower limit may be meant for
+/// more shards, and would evict keys if it came before the slots have moved.
+pub fn split_off_lower_limits(
+    session: &mut Session,
+    changes: &[Change],
+) -> Result<(Vec<Change>, Vec<Change>), Failure> {
+    let (mut at_once, mut lowering) = (Vec::new(), Vec::new());
+    for change in changes {
+        let mut lowers = false;
+        for id in answering(session) {
+            let options = options_after(session, id, std::slice::from_ref(change))?;
+            let Some(info) = session.survey().info(id) else { continue };
+            lowers |= options.iter().any(|(name, value)| room::lowers_limit(info, name, value));
+        }
+        if lowers { &mut lowering } else { &mut at_once }.push(change.clone());
+    }
+    Ok((at_once, lowering))
+}
+
+/// The steps that store changes within a longer plan.
+#[derive(Default)]
+pub struct Steps {
+    pub before_moves: Option<Task<'static>>,
+    pub after_moves: Option<Task<'static>>,
+    pub warnings: Vec<String>,
+}
+
+/// Has all nodes check the changes, and returns the steps that store them. They are for the plan of `draft`, whose earlier steps
+/// form the cluster and hand out its secret. From here on the session answers for the options as they will be.
+pub fn plan(session: &mut Session, changes: &[Change], draft: &Draft) -> Result<Steps, Failure> {
+    let mut steps = Steps::default();
     if changes.is_empty() {
-        return Ok(plan);
+        return Ok(steps);
     }
     changes.iter().try_for_each(require_cluster_wide)?;
-    let (text, options) = (describe(session, changes)?, change::options(changes));
-    plan.warnings =
+    let (early, late) = match draft.steps.iter().any(|step| matches!(step, Step::Move { .. })) {
+        true => split_off_lower_limits(session, changes)?,
+        false => (changes.to_vec(), Vec::new()),
+    };
+    if !early.is_empty() {
+        steps.before_moves = Some(stored::task_for_all(describe(session, &early)?, early));
+    }
+    if !late.is_empty() {
+        let text = describe(session, &late)?;
+        let store = stored::task_for_all(text.clone(), late);
+        steps.after_moves = Some(Task::new(text, move |session| {
+            room::await_deletion_of_moved_keys(session)?;
+            store.run(session)
+        }));
+    }
+    steps.warnings =
         stored::check(session, changes).map_err(|it| change::without_secrets(it, changes))?;
     for id in answering(session) {
-        plan.warnings.extend(room::check_options(session, id, &options)?);
-        session.inherited.entry(id).or_default().extend(options.iter().cloned());
+        let options = options_after(session, id, changes)?;
+        let slots = draft.slots(draft.layout.node(id).and_then(Node::primary).unwrap_or(id));
+        steps.warnings.extend(room::check_options(session, id, &options, Some(&slots))?);
+        session.inherited.entry(id).or_default().extend(options);
     }
-    plan.tasks.push(stored::task_for_all(text, changes.to_vec()));
-    Ok(plan)
+    Ok(steps)
 }

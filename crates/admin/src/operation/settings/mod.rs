@@ -29,6 +29,7 @@ use super::failure::Failure;
 use super::session::{Outcome, Plan, Session};
 use super::{conditions, room};
 use crate::definitions::{is_secret_option, main_name};
+use crate::replies::lossy;
 
 const DEFAULT_USER: &str = "default";
 /// A step describes at most so many changes one by one.
@@ -69,7 +70,8 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
     let options = change::options(changes);
     plan.warnings.extend(min_replicas::warning(session, &options)?);
     for id in answering(session) {
-        plan.warnings.extend(room::check_options(session, id, &options)?);
+        let options = options_after(session, id, changes)?;
+        plan.warnings.extend(room::check_options(session, id, &options, None)?);
     }
     match way {
         Way::Stored => stored::extend(session, &mut plan, text, changes),
@@ -77,6 +79,25 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
     }
     .map_err(|failure| change::without_secrets(failure, changes))?;
     Ok(plan)
+}
+
+/// The options that the changes touch, with the values that they will have on a node. Larder 0.2 does not tell the value to which
+/// an unset option returns, so it is left out there.
+fn options_after(
+    session: &mut Session,
+    id: NodeId,
+    changes: &[Change],
+) -> Result<Vec<(String, String)>, Failure> {
+    let (mut options, address) = (change::options(changes), session.node(id)?.address.clone());
+    for change in changes {
+        let Change::UnsetOption { name } = change else { continue };
+        match session.pool.call(&address, &["SETTINGS", "FILEGET", name]) {
+            Ok(value) => options.extend(value.as_bytes().map(|_| (name.clone(), lossy(&value)))),
+            Err(error) if error.reply().is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(options)
 }
 
 /// A node that is silent does not stop a change, so it should not slow down every survey either.

@@ -1,5 +1,4 @@
-//! SETTINGS UNSAVED and SETTINGS FILEPASS: what the node's own files say, for `larder cluster restart` and `add`. It changes
-//! nothing.
+//! SETTINGS UNSAVED, FILEGET and FILEPASS: what the node's own files say, for the plans of `larder cluster`. It changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +26,18 @@ pub fn unsaved(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
         reply.array(2);
         reply.bulk(key.kind.as_str().as_bytes());
         reply.bulk(&key.name);
+    }
+    Ok(())
+}
+
+/// Replies with the value to which unsetting an option returns, or with null for a secret or an unknown name.
+pub fn option(call: &mut Call<'_, '_, '_>, name: &[u8]) -> Result<(), CommandError> {
+    let files = &call.runner.server.held_settings().origins().files;
+    let is_public = larder_config::options::find(&String::from_utf8_lossy(name))
+        .is_some_and(|(_, row, _)| row.kind != larder_config::options::Kind::Secret);
+    match is_public.then(|| files.get(&[name]).pop()).flatten() {
+        Some((_, value)) => call.reply().bulk(value.as_bytes()),
+        None => call.reply().null(),
     }
     Ok(())
 }

@@ -111,6 +111,7 @@ const LINES: &[(&str, Check, &str)] = &[
     ("settings|change", Answered, "SETTINGS CHANGE UNSET hz"),
     ("settings|check", Success, "SETTINGS CHECK UNSET hz"),
     ("settings|exchange", Answered, "SETTINGS EXCHANGE nonsense"),
+    ("settings|fileget", Success, "SETTINGS FILEGET maxmemory"),
     ("settings|filepass", Success, "SETTINGS FILEPASS"),
     ("settings|restore", Answered, "SETTINGS RESTORE nonsense"),
     ("settings|unsaved", Success, "SETTINGS UNSAVED"),
