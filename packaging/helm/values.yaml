@@ -8,7 +8,7 @@ shards: 1
 replicas: 2
 # Acknowledges a write only when every in-sync replica has it.
 noLoss: false
-# Rebuilds a shard without its keys if all its pods return with empty volumes.
+# Rebuilds a shard without its keys if all its pods return with empty volumes. It needs three pods, and a majority with their volumes.
 acceptLoss: false
 
 auth:

@@ -22,7 +22,7 @@ spec:
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}
-      annotations: {{ merge (dict "checksum/config" (include "larder.conf" . | sha256sum)) .Values.nodes.annotations | toJson }}
+      annotations: {{ merge (dict "checksum/config" (include "larder.conf" . | sha256sum)) (default dict .Values.nodes.annotations) | toJson }}
     spec:
       {{- include "larder.pod" (list . .Values.nodes) | nindent 6 }}
       automountServiceAccountToken: false

@@ -2,6 +2,9 @@
 {{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" .Release.Name) }}
 {{- fail "The release's name becomes a host name. Begin it with a letter, and use at most 45 letters, digits and dashes." }}
 {{- end }}
+{{- if not (kindIs "string" (printf "name: %s" .Release.Name | fromYaml).name) }}
+{{- fail "YAML takes the release's name for a boolean or for null. Choose another name." }}
+{{- end }}
 {{- if and .Values.noLoss (lt (mul .Values.shards (add1 .Values.replicas)) 3) }}
 {{- fail "noLoss needs at least three nodes. Raise replicas." }}
 {{- end }}

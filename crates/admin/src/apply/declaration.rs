@@ -115,8 +115,11 @@ impl Declaration {
         file.complete(Declaration::new(nodes.map_err(wrong)?, shape)?, password).map_err(wrong)
     }
 
-    /// The checks that `apply` shares with other commands advise `config set`, which declared options would undo.
+    /// The checks that `apply` shares with other commands advise flags that it lacks, or `config set`, which it would undo.
     pub(super) fn amend_advice(&self, failure: Failure) -> Failure {
+        if failure.advice().contains("--replace") {
+            return failure.advise("Remove restoreFrom to keep the data, or send FLUSHALL to each primary for the backup to replace it.");
+        }
         if self.options.is_none() || !failure.advice().contains("larder cluster config set") {
             return failure;
         }

@@ -15,7 +15,7 @@ use crate::backup::Place;
 use crate::operation::declared::{self, NormalForms};
 use crate::operation::{Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape};
 use crate::pool::Pool;
-use crate::restore::{Existing, Wanted, restore};
+use crate::restore::{Existing, Wanted, check_files, restore};
 use crate::survey::NodeState;
 
 /// A repair, the shape, a mode, a restore and the users may each take a pass, and a failover one more.
@@ -134,12 +134,14 @@ impl Applier {
             }
             _ => None,
         };
+        let wanted = Wanted { data: Some(Existing::Refuse), users: false, options: false };
         let amend = |failure| declaration.amend_advice(failure);
         for pass in 0..PASSES_MAX {
             match self.pass(session, declaration, start, backup.is_none()).map_err(amend)? {
                 Outcome::Done => {}
                 Outcome::DryRun => {
                     if let Some(place) = &backup {
+                        check_files(session, std::slice::from_ref(place), wanted)?;
                         session
                             .operator
                             .note(&format!("Then {place} is restored, and the users are set."));
@@ -155,8 +157,6 @@ impl Applier {
                             outcome
                         });
                     };
-                    let wanted =
-                        Wanted { data: Some(Existing::Refuse), users: false, options: false };
                     restore(session, &[place], wanted).map_err(amend)?;
                 }
             }

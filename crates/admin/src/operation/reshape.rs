@@ -55,6 +55,9 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
             session.lock()?;
             let mut plan = Plan::default();
             membership::plan_resets(session, &mut plan, forgotten);
+            if session.options.dry_run {
+                plan.warnings.push("Any further steps are planned after this one.".to_owned());
+            }
             return session.execute(&plan);
         }
         membership::require_newcomers(session, &nodes)?;

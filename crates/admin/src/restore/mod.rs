@@ -64,16 +64,7 @@ pub fn restore(
     places: &[Place],
     wanted: Wanted,
 ) -> Result<Outcome, Failure> {
-    session.operator.progress("Verifying the files.");
-    let source = match wanted.data {
-        Some(_) => Source::verify(places, now(), &mut |text| session.operator.progress(text)),
-        None => Source::without_data(places),
-    };
-    let source = &source.map_err(|it| it.or_advise("Name a sound backup, or sound RDB files."))?;
-    for backup in &source.backups {
-        let (folder, age) = (&backup.folder, age::of(&backup.manifest));
-        session.operator.note(&format!("The backup in {folder} is {age} old."));
-    }
+    let source = &open(session, places, wanted)?;
     session.lock()?;
     let mut plan = match wanted.data {
         Some(existing) => plan_data(session, source, existing)?,
@@ -87,6 +78,29 @@ pub fn restore(
         plan.warnings.iter().for_each(|text| session.operator.note(&format!("Warning: {text}")));
     }
     session.execute(&plan)
+}
+
+/// Verifies the files alone, for a dry run whose target does not exist yet.
+pub(crate) fn check_files(
+    session: &mut Session,
+    places: &[Place],
+    wanted: Wanted,
+) -> Result<(), Failure> {
+    open(session, places, wanted).map(drop)
+}
+
+fn open(session: &mut Session, places: &[Place], wanted: Wanted) -> Result<Source, Failure> {
+    session.operator.progress("Verifying the files.");
+    let source = match wanted.data {
+        Some(_) => Source::verify(places, now(), &mut |text| session.operator.progress(text)),
+        None => Source::without_data(places),
+    };
+    let source = source.map_err(|it| it.or_advise("Name a sound backup, or sound RDB files."))?;
+    for backup in &source.backups {
+        let (folder, age) = (&backup.folder, age::of(&backup.manifest));
+        session.operator.note(&format!("The backup in {folder} is {age} old."));
+    }
+    Ok(source)
 }
 
 fn plan_data<'a>(

@@ -75,6 +75,8 @@ fn bad_input_changes_nothing() {
         let fields = format!(r#""nodes": ["@0"], "shards": 1, "replicas": 0, {more}"#);
         cluster.expect(&declare(&cluster, &fields), 1, &[phrase]);
     }
+    let restoring = r#""nodes": ["@0"], "shards": 1, "replicas": 0, "restoreFrom": "absent", "users": {"a": {"rules": "off"}}"#;
+    cluster.expect(&format!("{} --dry-run", declare(&cluster, restoring)), 1, &["absent"]);
     let mut rival = cluster[0].connect();
     assert_eq!(rival.ask("CLIENT SETNAME larder-cluster:0"), "OK");
     let alone = |node: usize| format!("apply @{node} --yes --shards 1 --replicas 0");
