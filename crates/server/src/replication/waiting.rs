@@ -43,7 +43,8 @@ impl Waits {
         let mut list = self.list.lock();
         list.retain(|pending| {
             if pending.waiter.ended.load(Ordering::Acquire) {
-                return false;
+                // The thread that has ended it may be about to call `give_up`, which needs the entry.
+                return Arc::strong_count(&pending.waiter) > 1;
             }
             let got = measure(server, pending.offset, pending.condition);
             let lost =
@@ -134,6 +135,38 @@ mod tests {
     use crate::durability::journal::Mode;
     use crate::replication::replicas::Replica;
     use crate::system::clock::now;
+
+    #[test]
+    fn a_check_between_a_timeout_and_its_reply_does_not_lose_the_count() {
+        let (server, session) = (server(), Client::unconnected(now()).session);
+        let waits = &server.replication.waits;
+        let [timed_out, departed] = [1, 2].map(|token| {
+            let waiter = Arc::new(Waiter {
+                address: larder_engine::pubsub::Address { worker: 0, token },
+                entry: server.node.engine.registry.find(b"get").unwrap(),
+                args: Default::default(),
+                db: session.db,
+                version: session.version,
+                deadline: None,
+                worked: 0.into(),
+                unheard: false.into(),
+                has_left: None,
+                ended: true.into(),
+                serving: ().into(),
+                keys: Vec::new(),
+                group: None,
+                starts_over: false,
+            });
+            waits.add(Arc::clone(&waiter), Offset(0), AckCondition::Applied(1));
+            waiter
+        });
+        drop(departed);
+        waits.check(&server);
+        let mut out = Vec::new();
+        assert!(waits.give_up(&server, &timed_out, &mut Reply::new(&mut out, session.version)));
+        assert_eq!(out, b":0\r\n");
+        assert!(waits.list.lock().is_empty());
+    }
 
     #[test]
     fn replicas_are_asked_again_where_a_history_begins_at_lower_offsets() {
