@@ -98,9 +98,14 @@ impl<'s> App<'s> {
         self.route(site, key, &[command])
     }
 
+    /// The next command for this key starts at an entry node of the site.
+    pub fn forget_route(&mut self, site: usize, key: &str) {
+        self.routes.remove(&(site, Slot::of_key(key.as_bytes()).get()));
+    }
+
     /// Runs commands without keys on a random node of the home site. An error with one of the `excuses` counts as a refusal.
     pub fn run_anywhere(&mut self, commands: &[&str], excuses: &[&'static str]) -> Outcome {
-        self.routes.remove(&(HOME, Slot::of_key(b"").get()));
+        self.forget_route(HOME, "");
         self.route_excused(HOME, "", commands, excuses)
     }
 

@@ -194,6 +194,8 @@ impl Searches {
     /// Whether a key certainly still exists. One that was evicted must not show in any later result.
     fn is_left(&mut self, app: &mut App<'_>, at: usize) -> bool {
         let key = key(at);
+        // Outside a cluster, a former primary still answers reads, and may not have the eviction yet.
+        app.forget_route(HOME, &key);
         let count = app.run(HOME, &key, &format!("EXISTS {key}")).reply().as_ref().and_then(number);
         if count == Some(0) && matches!(self.keys[at], State::Holds(..)) {
             self.keys[at] = State::Absent;
