@@ -122,6 +122,10 @@ pub fn put_into_stream(
     }
     // So that it does not fall into another's transaction.
     let applier_state = server.node().applier_state.lock();
+    // The node may have been demoted while it waited for the lock.
+    if server.is_replica() {
+        return (Offset(0), 0);
+    }
     let end = server.engine().journal.append_stream_only(bytes);
     server.replication().waits.ask(server, end);
     drop(applier_state);

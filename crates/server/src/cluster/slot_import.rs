@@ -52,6 +52,7 @@ const EXCESS_BYTES_MAX: usize = 64 << 10;
 const HEADROOM_SHARE: usize = 50;
 /// Replicas that say a lower version do not know these words.
 const FIRST_VERSION: u32 = 0x0009_0000;
+const DEMOTED: &str = "A failover occurred during slot import";
 
 /// Why it ends before the slots are here.
 #[derive(Debug, thiserror::Error)]
@@ -210,7 +211,7 @@ impl<'s> Import<'s> {
             return End::because("The server ends");
         }
         if server.replication().is_replica() || server.cluster().table().role != Role::Primary {
-            return End::because("A failover occurred during slot import");
+            return End::because(DEMOTED);
         }
         if job.is_cancelled() {
             return End::because("Slots are no longer owned by source node");
@@ -318,6 +319,10 @@ impl<'s> Import<'s> {
         let begun = Ticks::now();
         let (mut ready, mut out) = (Vec::new(), Vec::new());
         let mut applier_state = server.node().applier_state.lock();
+        // The role cannot change under this lock. A replica records nothing, so a partial resync would leave it the key for good.
+        if server.is_replica() {
+            return End::because(DEMOTED);
+        }
         let places: Vec<Located> = request.keys.iter().map(|key| key.at).collect();
         let view = server.engine().keyspace.view(&self.settings, self.db, &places, now());
         let reply = Reply::new(&mut out, Version::Resp2);
@@ -502,4 +507,27 @@ pub fn discard(server: &Arc<dyn ClusterHost>, about: SlotImport) {
         tell_end(&*theirs, about.name, false);
         theirs.cluster().tell(Event::ImportDropped(about.name));
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use larder_cluster::SlotSet;
+
+    use super::*;
+    use crate::durability::apply::tests::server;
+    use crate::replication::primary::Primary;
+
+    #[test]
+    fn a_demoted_target_applies_nothing_more() {
+        let server: Arc<dyn ClusterHost> = Arc::new(server());
+        let (client, _) =
+            server.node().connected.handed_over.add(Client::unconnected(now()), &[b"CLUSTER"]);
+        let name = NodeId::random(&mut Rng::new(1));
+        let about = SlotImport { name, source: name, slots: SlotSet::all() };
+        let mut import = Import::new(&server, client, about);
+        import.apply(Args::new(&[b"SET", b"before", b"1"])).unwrap();
+        server.replication().state().primary = Some(Primary { host: "heir".to_owned(), port: 1 });
+        assert_eq!(import.apply(Args::new(&[b"SET", b"after", b"1"])).unwrap_err().0, DEMOTED);
+        assert_eq!(server.engine().keyspace.len(DbIndex(0)), 1);
+    }
 }
