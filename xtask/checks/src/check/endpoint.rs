@@ -14,7 +14,7 @@ use larder_testing::Client;
 use self::application::{Application, Impact, LIBRARIES, Route};
 use self::site::{FIRST_NODES, Site};
 
-/// Gives an application its next number: as the value that it caches, as a job and as a message. Repeating it does no harm.
+/// Gives an application its next number: as the value that it caches, as a job and as a message. It is repeated after an error.
 const FEED: &str = "local n = redis.call('INCR', KEYS[1]) redis.call('RPUSH', KEYS[2], n) redis.call('PUBLISH', KEYS[1], n)";
 
 #[derive(clap::Args)]

@@ -47,10 +47,13 @@ pub struct Impact {
 impl Impact {
     /// Whether a request for this key on this connection went to a crashed node, or through it.
     fn leaves_doubt(&self, connection: &String, key: &str) -> bool {
+        self.has_crashed_owner(key)
+            || self.crashed_slots.is_some() && self.clients.contains(connection)
+    }
+
+    fn has_crashed_owner(&self, key: &str) -> bool {
         let slot = i64::from(Slot::of_key(key.as_bytes()).get());
-        self.crashed_slots.as_ref().is_some_and(|ranges| {
-            self.clients.contains(connection) || ranges.iter().any(|range| range.contains(&slot))
-        })
+        self.crashed_slots.iter().flatten().any(|range| range.contains(&slot))
     }
 }
 
@@ -229,12 +232,17 @@ impl Application {
         let connection = format!("{}:subscribe", self.name);
         let is_excused =
             impact.clients.contains(&connection) || impact.leaves_doubt(&connection, &self.name);
+        // The feeder repeats a script that a crash left unanswered. Its message may have left before its write reached a replica.
+        let is_repeated = number == last && impact.has_crashed_owner(&self.name);
         ensure!(
-            number == last + 1 || is_excused && number > last,
+            number == last + 1 || is_repeated || is_excused && number > last,
             "message {number} follows {last}"
         );
         self.note("messages", 1, impact);
-        self.note("messages missed", number - last - 1, impact);
+        match is_repeated {
+            true => self.note("messages repeated", 1, impact),
+            false => self.note("messages missed", number - last - 1, impact),
+        }
         Ok(())
     }
 

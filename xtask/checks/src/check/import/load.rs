@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use larder_base::Rng;
+use larder_base::{Rng, Slot};
 use larder_testing::Client;
 
 use super::site::{Site, eventually};
@@ -93,7 +93,10 @@ pub fn fill(site: &Site, keys: usize, has_databases: bool) -> Result<()> {
         client.try_ask(["FUNCTION", "LOAD", LIBRARY])?;
         let small = (0..keys).map(|number| match number % 4 {
             0 => format!("HSET record:{number} name n{number} age 7"),
-            1 => format!("SET session:{number} s{number} EX 100000"),
+            // MIGRATE sends a relative TTL, so the move of this slot would shift the expiry time by milliseconds.
+            1 if Slot::of_key(format!("session:{number}").as_bytes()) != Slot::of_key(b"{1}") => {
+                format!("SET session:{number} s{number} EX 100000")
+            }
             _ => format!("SET plain:{number} {number}"),
         });
         let large = (0..1200).flat_map(|number| {
