@@ -13,22 +13,30 @@ use super::Workload;
 const FILTER: &str = "l:{a}kept-filter";
 const LOG: &str = "l:{b}kept-json-log";
 
-/// Adds numbered items to a filter that grows by many layers, and whose error rate is too low to meet.
+/// Adds numbered items to a filter that grows by many layers.
 #[derive(Default)]
 pub struct Filter(Entries);
 
+/// Small layers give a rare false positive at any error rate, so each write leaves two items.
+fn items(write: usize) -> String {
+    format!("{write}a {write}b")
+}
+
 impl Workload for Filter {
     fn step(&mut self, app: &mut App<'_>) {
-        let command = format!("BF.INSERT {FILTER} CAPACITY 8 ERROR 1e-18 ITEMS {}", self.0.count());
+        let command =
+            format!("BF.INSERT {FILTER} CAPACITY 8 ERROR 1e-18 ITEMS {}", items(self.0.count()));
         self.0.record(&app.run(HOME, FILTER, &command));
     }
 
     fn audit(&mut self, app: &mut App<'_>, promise: &Promise) -> Result<()> {
-        let items: Vec<String> = (0..=self.0.count()).map(|item| item.to_string()).collect();
+        let items: Vec<String> = (0..=self.0.count()).map(items).collect();
         let reply =
             app.insist(HOME, FILTER, &format!("BF.MEXISTS {FILTER} {}", items.join(" ")))?;
         let found = elements(&reply);
-        app.note(self.0.audit("filter", promise.local, |it| number(&found[it]) == Some(1)));
+        let has_both =
+            |write: usize| found[2 * write..][..2].iter().all(|it| number(it) == Some(1));
+        app.note(self.0.audit("filter", promise.local, has_both));
         if app.stage.state().sites.len() > 1 {
             let node = app.entry(HOME);
             audit_refusal(app, node)?;
