@@ -13,6 +13,7 @@ use crate::support::{bulk, index_in, positive, timeout, wait};
 
 pub mod across_slots;
 mod rows;
+mod searched;
 
 pub use rows::COMMANDS;
 

@@ -1,7 +1,7 @@
 //! A request, resolved once: its command, its keys with what is done to them, and where they lie. Locks, the journal, client
 //! tracking and whatever judges a request use this one result, so what was checked and what is touched cannot differ.
 
-use larder_commands::cost::Estimate;
+use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_commands::{Access, Args, Flags};
 use larder_store::keyspace::Located;
 use larder_store::{Keyspace, View};
@@ -68,9 +68,24 @@ impl<'b> Request<'b> {
     pub fn estimate(&self, view: &View<'_>) -> Estimate {
         let of_arguments = self.entry.cost.of_arguments(self.args);
         match self.depends_on_values() {
+            true if of_arguments.nanos >= LONG_NANOS => of_arguments.plus(self.sample_values(view)),
             true => of_arguments.plus(self.estimate_values(view)),
             false => of_arguments,
         }
+    }
+
+    /// For a request that is long anyway, only the size of its result is open. Looking up all keys of a huge MGET for that would
+    /// take as long as running it.
+    #[cold]
+    fn sample_values(&self, view: &View<'_>) -> Estimate {
+        const SAMPLE: usize = 512;
+        let step = self.keys.len() / SAMPLE;
+        if step <= 1 {
+            return self.estimate_values(view);
+        }
+        let stored = self.keys.iter().step_by(step).map(|key| view.contents(key.name, key.at));
+        let sampled = self.entry.cost.of_values(self.args, stored);
+        Estimate { bytes: sampled.bytes.saturating_mul(step), ..sampled }
     }
 
     /// The part of that cost which [depends on values](Self::depends_on_values).

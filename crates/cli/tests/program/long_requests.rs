@@ -55,7 +55,12 @@ fn only_requests_that_use_much_of_a_large_value_leave_the_event_loop() {
     let mut client = server.connect();
     fill(&mut client);
     client.ask("SADD few 1 2");
+    client.ask(format!("RPUSH queue first{} last", " job".repeat(50_000)));
     for (long, short) in [
+        ("LPOS queue last", "LPOS queue last RANK -1"),
+        ("LPOS queue job COUNT 0", "LPOS queue last MAXLEN 100"),
+        ("LINSERT queue BEFORE last job", "LINSERT queue AFTER first job"),
+        ("LREM queue 0 first", "LREM queue -1 last"),
         ("HGETALL hash", "HSCAN hash 0 COUNT 100"),
         ("LRANGE list 0 -1", "LRANGE list -100 -1"),
         ("SORT list", "SORT few"),

@@ -2,6 +2,7 @@
 
 use larder_store::value::List;
 
+use super::searched;
 use crate::cost::{self, Cost};
 use crate::pops;
 use crate::rules::{Forwarding, Rules, TimeoutForm, Undo};
@@ -106,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
         keys: INSERT,
         since: "2.2.0",
         complexity: "O(N) with N = elements before the pivot",
-        cost: Some(Cost::part(|_, list| list.size() / 8)),
+        cost: Some(Cost::part(searched::by_linsert)),
         summary: "Inserts an element beside another.",
         usage: "key <BEFORE | AFTER> pivot element",
         ..Command::data(Group::List, super::linsert, Rules::SEQUENCE)
@@ -161,7 +162,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "6.0.6",
         complexity: "O(N) with N = length of the list",
-        cost: Some(Cost::part(|_, list| list.size() / 8)),
+        cost: Some(Cost::part(searched::by_lpos)),
         summary: "Finds the indexes of elements equal to one.",
         usage: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
         ..Command::data(Group::List, super::lpos, Rules::READ)
@@ -204,7 +205,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE,
         keys: &[KeySpec::one(1, "RW delete")],
         complexity: "O(N+M) with N = length of the list and M = elements removed",
-        cost: Some(Cost::part(|_, list| list.size() / 8)),
+        cost: Some(Cost::part(searched::by_lrem)),
         summary: "Removes elements equal to one.",
         usage: "key count element",
         ..Command::data(Group::List, super::lrem, Rules::SEQUENCE)
