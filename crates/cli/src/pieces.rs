@@ -169,26 +169,32 @@ pub fn install() {
         ..theirs
     });
     HOOKS.store(Box::into_raw(ours), Ordering::Release);
+    // Every thread makes its large allocations there.
+    hook_arena(0);
     adopt();
 }
 
 /// The same for the arena of the calling thread, once it has one. There are four for each core, and making them all ready at the
 /// start would cost 125 KB each.
 pub fn adopt() {
-    let mut hooks = HOOKS.load(Ordering::Acquire);
-    if hooks.is_null() {
+    if HOOKS.load(Ordering::Acquire).is_null() {
         return;
     }
     let (mut arena, mut length) = (0 as c_uint, size_of::<c_uint>());
-    let (none, nothing) = (ptr::null_mut(), ptr::null_mut());
     // SAFETY: this name has a value of this type in jemalloc.
     let known = unsafe {
         let arena = (&raw mut arena).cast();
-        jemalloc::mallctl(c"thread.arena".as_ptr(), arena, &raw mut length, none, 0)
+        jemalloc::mallctl(c"thread.arena".as_ptr(), arena, &raw mut length, ptr::null_mut(), 0)
     };
-    if known != 0 {
-        return;
+    if known == 0 {
+        hook_arena(arena);
     }
+}
+
+/// The hooks must have been stored.
+fn hook_arena(arena: c_uint) {
+    let mut hooks = HOOKS.load(Ordering::Acquire);
+    let (none, nothing) = (ptr::null_mut(), ptr::null_mut());
     // Piece by piece, not ever larger extents.
     let mut piece = HUGE;
     let settings: [(_, *mut c_void, usize); 2] = [
