@@ -35,7 +35,10 @@ fn probe(stage: &Stage, node: u16) -> Result<Option<String>> {
             return Ok(None);
         }
         let info = wire.try_info("replication cluster")?;
-        let is_no_loss = stage.state().is_no_loss && info.has("role", "slave");
+        // A shard without slots has no in-sync set, and nothing to take over.
+        let is_no_loss = stage.state().is_no_loss
+            && info.has("role", "slave")
+            && !info.has("no_loss_members", "0");
         contradiction = match (info.get("master_link_status"), info.get("no_loss_in_sync")) {
             (Some("down"), _) => Some("master_link_status:down".to_owned()),
             (_, Some("0")) if is_no_loss => Some("no_loss_in_sync:0".to_owned()),
