@@ -248,9 +248,14 @@ impl Extend<Slot> for SlotSet {
 
 impl FromIterator<Slot> for SlotSet {
     fn from_iter<I: IntoIterator<Item = Slot>>(slots: I) -> Self {
-        let mut set = SlotSet::new();
-        set.extend(slots);
-        set
+        // Inserting one by one would copy the set whenever it gets wider.
+        let mut words = [0; WORDS];
+        for slot in slots {
+            if let Some(word) = words.get_mut(slot.index() / 64) {
+                *word |= 1 << (slot.index() % 64);
+            }
+        }
+        SlotSet::of_words(&words)
     }
 }
 

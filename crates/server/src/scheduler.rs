@@ -5,13 +5,14 @@
 //! | Short | On the event loop, for a bounded share of each turn | `worker::shares` |
 //! | Known to be long | Its worker locks its slots in the order of arrival, and hands slots and client to a pool thread | `dispatch::long`, `worker::long_requests` |
 //! | A script that turns out long | An interpreter cannot change threads, so the event loop moves to a stand-in. Its next runs go to the pool. | `worker::stand_in`, [`history`] |
-//! | Needs a slot of long work | It parks with its connection, and passes admission again later | `Retry::Barred` |
+//! | Needs a slot of long work | It parks with its connection, and passes admission again later | `worker::queueing` |
 //! | Needs the whole server | It waits for long work to end, and none starts meanwhile | `node::exclusive` |
 //!
 //! All long work holds a [`Ticket`]. [`rules`] says who gets one, without threads or a clock. This module knows no client and no command.
 
 pub mod history;
 mod pool;
+pub mod queue;
 pub mod rules;
 
 use std::io;
@@ -19,13 +20,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use larder_base::SlotSet;
 use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_config::{Config, Offload};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::history::History;
 use self::pool::Pool;
+use self::queue::Demand;
 use self::rules::{Rules, Work};
 
 /// The long work of a server.
@@ -47,6 +48,13 @@ pub struct Scheduler {
 pub struct Ticket {
     scheduler: Arc<Scheduler>,
     number: u64,
+}
+
+impl Ticket {
+    /// The work has released its slots.
+    pub fn note_unlocked(&self) {
+        self.scheduler.rules().note_unlocked(self.number);
+    }
 }
 
 impl Drop for Ticket {
@@ -108,8 +116,8 @@ impl Scheduler {
     }
 
     /// Asks for a thread of the pool; see [`Rules::ask`].
-    pub fn ask(self: &Arc<Self>, work: Work, slots: &SlotSet, room: usize) -> Option<Ticket> {
-        let number = self.rules().ask(work, slots, room, Instant::now())?;
+    pub fn ask(self: &Arc<Self>, work: Work, demand: &Demand, room: usize) -> Option<Ticket> {
+        let number = self.rules().ask(work, demand, room, Instant::now())?;
         Some(Ticket { scheduler: Arc::clone(self), number })
     }
 

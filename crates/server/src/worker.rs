@@ -21,6 +21,7 @@ mod moving;
 mod over_rate;
 mod parking;
 pub mod placement;
+mod queueing;
 mod reading;
 mod reporting;
 mod shares;

@@ -1,6 +1,7 @@
 //! Long requests delay only their own connection and the requests for their slots. The tests keep a request running with a script
 //! that waits for a signal, so that none of them depends on the speed of the machine.
 
+use std::io::Write;
 use std::time::Duration;
 
 use larder_testing::{Client, Server, until};
@@ -189,6 +190,24 @@ fn a_parked_pop_takes_nothing_after_its_client_has_left() {
     release(&server, &mut [running]);
     assert_eq!(pushing.read(), 1);
     assert_eq!(server.ask("LLEN jobs"), 1);
+}
+
+#[test]
+fn long_reads_are_skipped_after_the_connection_has_broken_but_writes_run() {
+    let server = server("yes");
+    fill(&mut server.connect());
+    let running = hold(&server, "held");
+    let mut leaving = server.connect();
+    let requests = format!("GET held\r\n{}SET last 1\r\n", "HGETALL hash\r\n".repeat(100));
+    leaving.socket().write_all(requests.as_bytes()).unwrap();
+    until("it is parked", || server.figure("requests_waiting_for_slots") == 1);
+    assert!(is_waiting(&mut leaving));
+    drop(leaving);
+    let before = server.figure("long_requests_started");
+    release(&server, &mut [running]);
+    until("the write has run", || server.ask("EXISTS last") == 1);
+    // Only a failed send shows that the client has closed both directions.
+    assert!(server.figure("long_requests_started") - before < 10);
 }
 
 #[test]

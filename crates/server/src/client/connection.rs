@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use larder_base::time::Millis;
 use larder_forward::queue::Queue;
@@ -13,6 +14,7 @@ use super::forwarding::Forwarding;
 use super::input::Input;
 use super::session::{Remote, Session};
 use super::trunk::Multiplexed;
+use crate::scheduler::queue::Demand;
 use crate::working_memory::charge::Charge;
 
 /// A session with the connection that it came over. Workers own these.
@@ -51,6 +53,8 @@ pub struct Connection {
     pub pending: bool,
     /// What holds the next request back.
     pub hold: Hold,
+    /// What that request waits for, if the scheduler knows.
+    pub parked: Option<Box<Parked>>,
     /// Requests in `input` wait until the client has read more of its replies.
     pub behind: bool,
     /// The replies wait at the commit gate; until they leave nothing more is read or run.
@@ -67,6 +71,14 @@ pub struct Connection {
     pub shows_certificate: bool,
     /// The connection leaves the worker.
     pub departs: Option<Departure>,
+}
+
+/// A request that waits behind long work.
+pub struct Parked {
+    /// What it needs.
+    pub demand: Demand,
+    /// When it is tried again even if the scheduler expects a refusal.
+    pub retry_at: Instant,
 }
 
 /// What is left of the other end of a connection.
@@ -178,6 +190,7 @@ impl Connection {
             forwarding: Forwarding::default(),
             peer: PeerState::Present,
             has_hung_up: false,
+            parked: None,
             interest: Interest::Arrivals,
             batched: false,
             answered: 0,

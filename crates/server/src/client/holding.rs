@@ -73,6 +73,7 @@ impl Client {
         size_of::<Client>()
             + 2 * names
             + session.name.capacity()
+            + connection.parked.as_ref().map_or(0, |_| larder_base::SlotSet::BYTES)
             + session.waiting.as_ref().map_or(0, |waiter| waiter.memory())
             + session.tracker.as_ref().map_or(0, |tracker| tracker.prefixes.memory())
             + if connection.is_stream() { 0 } else { connection.stream.state_bytes() }

@@ -649,7 +649,7 @@ fn enter_if_long(
             [(_, only)] => only.entry.command.name,
             _ => "exec",
         };
-        node.scheduler.enter(Work { client: 0, worker: 0, command, bytes: 0, is_script: false })
+        node.scheduler.enter(Work { client: 0, command, is_script: false })
     })
 }
 

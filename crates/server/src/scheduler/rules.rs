@@ -5,18 +5,19 @@
 //! 3. Nothing starts while the exclusive section is wanted.
 //! 4. A request does not start on a slot for which an earlier one has been parked for a while. One that needs several slots would
 //!    otherwise never find them all free.
+//! 5. A waiting request is not tried again while it is certain to be refused. Attempts take slots and time from the one that is next.
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use larder_base::SlotSet;
+use larder_store::DbIndex;
+
+use super::queue::{Demand, Queue};
 
 /// A request that has not asked again within this time has left, or waits for something else.
 const PLACE_KEPT: Duration = Duration::from_millis(10);
 /// The same for a thread that wants the exclusive section, and for a parked request.
 const WISH_KEPT: Duration = Duration::from_millis(100);
-/// The most requests that have a place in the line, or among the parked ones. Further ones compete for the next free place.
-const LINE_MAX: usize = 64;
 /// Later long requests may overtake a parked one for this long, which keeps a busy slot from being idle between its attempts.
 const OVERTAKEN_MAX: Duration = Duration::from_millis(10);
 
@@ -25,12 +26,8 @@ const OVERTAKEN_MAX: Duration = Duration::from_millis(10);
 pub struct Work {
     /// The ID of its client, or 0 for a command from the primary.
     pub client: u64,
-    /// The worker that serves the client, and that asks again if the request has to wait.
-    pub worker: usize,
     /// The name of its command.
     pub command: &'static str,
-    /// The expected size of its result.
-    pub bytes: usize,
     /// Whether it runs Lua code.
     pub is_script: bool,
 }
@@ -44,15 +41,8 @@ pub struct Running {
     pub since: Instant,
     number: u64,
     is_in_pool: bool,
-}
-
-/// A request that waits for slots.
-struct Parked {
-    client: u64,
-    worker: usize,
-    slots: Box<SlotSet>,
-    since: Instant,
-    asked: Instant,
+    /// The expected size of its result.
+    bytes: usize,
 }
 
 /// The long work that runs or waits.
@@ -60,11 +50,13 @@ struct Parked {
 pub struct Rules {
     threads: usize,
     running: Vec<Running>,
-    /// The requests that wait for a thread, and when each asked last.
-    line: VecDeque<(Work, Instant)>,
+    /// The slots that running work is known to hold, by its number.
+    held: Vec<(u64, DbIndex, SlotSet)>,
+    /// The requests that wait for a thread.
+    line: Queue,
     exclusive_wanted: Option<Instant>,
-    /// Requests that wait for slots, the oldest first.
-    parked: Vec<Parked>,
+    /// Requests that wait for slots.
+    parked: Queue,
     started: u64,
 }
 
@@ -85,44 +77,56 @@ impl Rules {
 
     /// Starts work on a thread of the pool and returns its number, or keeps its place in the line. `room` is the memory for the results of
     /// all long work.
-    pub fn ask(&mut self, work: Work, slots: &SlotSet, room: usize, now: Instant) -> Option<u64> {
-        self.renew_parked(work.client, now);
-        if self.would_overtake(work.client, slots, now) {
-            if self.note_parked(work.client, now) {
-                self.add_parked(work.client, work.worker, slots.clone(), now);
-            }
+    pub fn ask(&mut self, work: Work, demand: &Demand, room: usize, now: Instant) -> Option<u64> {
+        if !self.has_turn(demand, room, now) {
             return None;
         }
-        self.line.retain(|(it, asked)| it.client == work.client || now < *asked + PLACE_KEPT);
-        let place = self.line.iter().position(|(it, _)| it.client == work.client);
-        let place = place.unwrap_or(self.line.len());
-        let bytes = self.running.iter().fold(0, |sum: usize, it| sum.saturating_add(it.work.bytes));
+        self.forget(demand.client);
+        let number = self.start(work, true, demand.bytes.unwrap_or(0), now);
+        self.held.push((number, demand.db, demand.slots.clone()));
+        Some(number)
+    }
+
+    /// Whether another attempt of a waiting request could succeed. If not, it keeps its place.
+    pub fn may_succeed(&mut self, demand: &Demand, room: usize, now: Instant) -> bool {
+        if self.held.iter().any(|(_, db, slots)| *db == demand.db && demand.slots.intersects(slots))
+        {
+            self.park(demand, now);
+            return false;
+        }
+        demand.bytes.is_none() || self.has_turn(demand, room, now)
+    }
+
+    /// Queues a long request, and returns whether it may start.
+    fn has_turn(&mut self, demand: &Demand, room: usize, now: Instant) -> bool {
+        let is_overtaken =
+            |it: &Demand| now >= it.since + OVERTAKEN_MAX && demand.slots.intersects(&it.slots);
+        if self.parked.before(demand, now).any(is_overtaken) {
+            self.park(demand, now);
+            return false;
+        }
+        // It keeps its claim to the slots while it waits for a thread.
+        if self.parked.leave(demand.client) {
+            self.parked.enter(demand, WISH_KEPT, now);
+        }
+        self.line.enter(demand, PLACE_KEPT, now);
+        let place = self.line.before(demand, now).count();
+        let taken = self.running.iter().fold(0, |sum: usize, it| sum.saturating_add(it.bytes));
         // Small results must not overtake a large one that waits for room, or it would never get any.
         let is_next = place == 0 || room == usize::MAX;
-        let fits =
-            bytes == 0 || work.bytes == 0 || (is_next && work.bytes <= room.saturating_sub(bytes));
-        if place < self.free_threads() && fits && !is_within(self.exclusive_wanted, WISH_KEPT, now)
-        {
-            self.line.remove(place);
-            self.unpark(work.client);
-            return Some(self.start(work, true, now));
-        }
-        match self.line.get_mut(place) {
-            Some((_, asked)) => *asked = now,
-            None if place < LINE_MAX => self.line.push_back((work, now)),
-            None => {}
-        }
-        None
+        let bytes = demand.bytes.unwrap_or(0);
+        let fits = taken == 0 || bytes == 0 || (is_next && bytes <= room.saturating_sub(taken));
+        place < self.free_threads() && fits && !is_within(self.exclusive_wanted, WISH_KEPT, now)
     }
 
     /// Enters work that runs on a thread of its own, and so cannot be refused. Returns its number.
     pub fn enter(&mut self, work: Work, now: Instant) -> u64 {
-        self.start(work, false, now)
+        self.start(work, false, 0, now)
     }
 
-    fn start(&mut self, work: Work, is_in_pool: bool, since: Instant) -> u64 {
+    fn start(&mut self, work: Work, is_in_pool: bool, bytes: usize, since: Instant) -> u64 {
         self.started += 1;
-        self.running.push(Running { work, since, number: self.started, is_in_pool });
+        self.running.push(Running { work, since, number: self.started, is_in_pool, bytes });
         self.started
     }
 
@@ -131,45 +135,36 @@ impl Rules {
     }
 
     /// The worker of the request that gets the next thread, if one is free.
-    pub fn next_for_thread(&self) -> Option<usize> {
-        self.line.front().filter(|_| self.free_threads() > 0).map(|(work, _)| work.worker)
+    pub fn next_for_thread(&self, now: Instant) -> Option<usize> {
+        self.line.iter(now).next().filter(|_| self.free_threads() > 0).map(|it| it.worker)
     }
 
     /// The worker of the request that has waited longest for any of these slots.
-    pub fn next_for_slots(&self, slots: &SlotSet) -> Option<usize> {
-        self.parked.iter().find(|it| slots.intersects(&it.slots)).map(|it| it.worker)
+    pub fn next_for_slots(&self, slots: &SlotSet, now: Instant) -> Option<usize> {
+        self.parked.iter(now).find(|it| slots.intersects(&it.slots)).map(|it| it.worker)
+    }
+
+    /// The work with this number has released its slots.
+    pub fn note_unlocked(&mut self, number: u64) {
+        self.held.retain(|(other, ..)| *other != number);
     }
 
     /// The work with this number is over.
     pub fn end(&mut self, number: u64) {
+        self.note_unlocked(number);
         self.running.retain(|it| it.number != number);
     }
 
-    /// A client's request waits for slots, and needs no thread for now. Returns whether [`Rules::add_parked`] should follow.
-    pub fn note_parked(&mut self, client: u64, now: Instant) -> bool {
-        self.line.retain(|(it, _)| it.client != client);
-        !self.renew_parked(client, now) && !self.running.is_empty() && self.parked.len() < LINE_MAX
+    /// A request waits for slots, and needs no thread for now.
+    pub fn park(&mut self, demand: &Demand, now: Instant) {
+        self.line.leave(demand.client);
+        self.parked.enter(demand, WISH_KEPT, now);
     }
 
-    /// Names the slots that a parked request needs.
-    pub fn add_parked(&mut self, client: u64, worker: usize, slots: SlotSet, now: Instant) {
-        self.parked.push(Parked { client, worker, slots: Box::new(slots), since: now, asked: now });
-    }
-
-    /// A client's request no longer waits for slots.
-    pub fn unpark(&mut self, client: u64) {
-        self.parked.retain(|it| it.client != client);
-    }
-
-    /// Returns whether the client is among the parked ones, and forgets those that have left.
-    fn renew_parked(&mut self, client: u64, now: Instant) -> bool {
-        self.parked.retain(|it| it.client == client || now < it.asked + WISH_KEPT);
-        self.parked.iter_mut().find(|it| it.client == client).map(|it| it.asked = now).is_some()
-    }
-
-    fn would_overtake(&self, client: u64, slots: &SlotSet, now: Instant) -> bool {
-        let mut earlier = self.parked.iter().take_while(|it| it.client != client);
-        earlier.any(|it| now >= it.since + OVERTAKEN_MAX && slots.intersects(&it.slots))
+    /// A client's request no longer waits.
+    pub fn forget(&mut self, client: u64) {
+        self.line.leave(client);
+        self.parked.leave(client);
     }
 
     /// A thread waits for long work to end. It must repeat this until it has the exclusive section.
@@ -200,12 +195,12 @@ impl Rules {
 
     /// How many requests have a place in the line.
     pub fn waiting(&self, now: Instant) -> usize {
-        self.line.iter().filter(|(_, asked)| now < *asked + PLACE_KEPT).count()
+        self.line.iter(now).count()
     }
 
     /// How many requests are known to wait for slots.
     pub fn parked(&self, now: Instant) -> usize {
-        self.parked.iter().filter(|it| now < it.asked + WISH_KEPT).count()
+        self.parked.iter(now).count()
     }
 
     /// How often long work has started.
@@ -216,116 +211,133 @@ impl Rules {
 
 #[cfg(test)]
 mod tests {
+    use larder_base::Slot;
+
     use super::*;
+    use crate::scheduler::queue::PLACES;
 
     const ANY: usize = usize::MAX;
+    const WORK: Work = Work { client: 0, command: "hgetall", is_script: false };
 
-    fn work(client: u64, bytes: usize) -> Work {
-        Work {
-            client,
-            worker: usize::try_from(client).unwrap(),
-            command: "hgetall",
-            bytes,
-            is_script: false,
-        }
+    /// A long request. Of two with the same age, the lower client counts as the older one.
+    fn demand(client: u64, slots: &[u16], since: Instant) -> Demand {
+        let worker = usize::try_from(client).unwrap();
+        let slots = slots.iter().copied().filter_map(Slot::new).collect();
+        Demand { client, worker, db: DbIndex::default(), slots, bytes: Some(0), since }
+    }
+
+    fn ask(rules: &mut Rules, client: u64, slots: &[u16], now: Instant) -> Option<u64> {
+        rules.ask(WORK, &demand(client, slots, now), ANY, now)
     }
 
     #[test]
     fn the_worker_whose_turn_has_come_is_named() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
-        let [first, ..] =
-            [1, 2, 3].map(|client| rules.ask(work(client, 0), &SlotSet::new(), ANY, now));
-        rules.add_parked(4, 4, SlotSet::of_range(0..=9), now);
-        rules.add_parked(5, 5, SlotSet::all(), now);
-        assert_eq!(rules.next_for_thread(), None);
+        let [first, ..] = [1, 2, 3].map(|client| ask(&mut rules, client, &[], now));
+        rules.park(&demand(4, &[9], now), now);
+        rules.park(&demand(5, &[9, 10], now), now);
+        assert_eq!(rules.next_for_thread(now), None);
         rules.end(first.unwrap());
-        assert_eq!(rules.next_for_thread(), Some(2));
-        let next = [9, 10].map(|slot| rules.next_for_slots(&SlotSet::of_range(slot..=slot)));
+        assert_eq!(rules.next_for_thread(now), Some(2));
+        let next = [9, 10].map(|slot| rules.next_for_slots(&SlotSet::of_range(slot..=slot), now));
         assert_eq!(next, [Some(4), Some(5)]);
     }
 
     #[test]
     fn threads_are_given_in_the_order_of_asking() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
-        let first = rules.ask(work(1, 0), &SlotSet::new(), ANY, now).unwrap();
-        assert!(
-            [2, 3]
-                .iter()
-                .all(|client| rules.ask(work(*client, 0), &SlotSet::new(), ANY, now).is_none())
-        );
+        let [first, rest @ ..] = [1, 2, 3].map(|client| ask(&mut rules, client, &[], now));
+        assert_eq!(rest, [None; 2]);
         assert!(rules.is_contended(now));
-        rules.end(first);
-        assert!(
-            [1, 3]
-                .iter()
-                .all(|client| rules.ask(work(*client, 0), &SlotSet::new(), ANY, now).is_none())
-        );
-        assert!(rules.ask(work(2, 0), &SlotSet::new(), ANY, now).is_some());
+        rules.end(first.unwrap());
+        assert_eq!(ask(&mut rules, 1, &[], now + PLACE_KEPT / 2), None);
+        assert_eq!(ask(&mut rules, 3, &[], now), None);
+        assert!(ask(&mut rules, 2, &[], now).is_some());
         assert_eq!(rules.waiting(now), 2);
     }
 
     #[test]
     fn the_line_is_bounded_and_forgets_clients_that_stop_asking() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
-        let first = rules.ask(work(1, 0), &SlotSet::new(), ANY, now).unwrap();
-        assert!(
-            (2..1000).all(|client| rules.ask(work(client, 0), &SlotSet::new(), ANY, now).is_none())
-        );
-        assert_eq!(rules.waiting(now), LINE_MAX);
+        let first = ask(&mut rules, 1, &[], now).unwrap();
+        assert!((2..1000).all(|client| ask(&mut rules, client, &[], now).is_none()));
+        assert_eq!(rules.waiting(now), PLACES);
         rules.end(first);
-        assert!(rules.ask(work(999, 0), &SlotSet::new(), ANY, now + PLACE_KEPT).is_some());
+        assert!(ask(&mut rules, 999, &[], now + PLACE_KEPT).is_some());
+    }
+
+    #[test]
+    fn a_crowd_on_one_slot_runs_in_its_order_with_one_attempt_each() {
+        let (mut rules, since) = (Rules::new(4), Instant::now());
+        let mut running = ask(&mut rules, 1, &[7], since).unwrap();
+        // The youngest always asks first, and all places lapse between two rounds.
+        let mut crowd: Vec<Demand> =
+            (2..200).rev().map(|client| demand(client, &[7], since)).collect();
+        for client in 2..200 {
+            let now = since + WISH_KEPT * client;
+            assert!(!crowd.iter().any(|it| rules.may_succeed(it, ANY, now)));
+            rules.end(running);
+            let tried = crowd.iter().filter(|it| rules.may_succeed(it, ANY, now));
+            assert!(tried.map(|it| it.client).eq([u64::from(client)]));
+            running = rules.ask(WORK, &crowd.pop().unwrap(), ANY, now).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_short_request_waits_only_while_its_slot_is_held() {
+        let (mut rules, now) = (Rules::new(1), Instant::now());
+        let running = ask(&mut rules, 1, &[7], now).unwrap();
+        let short = |slot| Demand { bytes: None, ..demand(2, &[slot], now) };
+        assert_eq!([7, 8].map(|slot| rules.may_succeed(&short(slot), 0, now)), [false, true]);
+        rules.note_unlocked(running);
+        assert!(rules.may_succeed(&short(7), 0, now));
     }
 
     #[test]
     fn results_share_their_room_and_one_of_any_size_may_run() {
         let (mut rules, now) = (Rules::new(4), Instant::now());
-        let small =
-            [1, 2].map(|client| rules.ask(work(client, 40), &SlotSet::new(), 100, now).unwrap());
-        assert_eq!(rules.ask(work(3, 5000), &SlotSet::new(), 100, now), None);
+        let sized = |client, bytes| Demand { bytes: Some(bytes), ..demand(client, &[], now) };
+        let small = [1, 2].map(|client| rules.ask(WORK, &sized(client, 40), 100, now).unwrap());
+        assert_eq!(rules.ask(WORK, &sized(3, 5000), 100, now), None);
         assert_eq!(
-            rules.ask(work(4, 1), &SlotSet::new(), 100, now),
+            rules.ask(WORK, &sized(4, 1), 100, now),
             None,
             "it would overtake the large one"
         );
         small.into_iter().for_each(|number| rules.end(number));
-        assert!(rules.ask(work(3, 5000), &SlotSet::new(), 100, now).is_some());
-        assert!(rules.ask(work(5, 0), &SlotSet::new(), 100, now).is_some(), "it needs no room");
+        assert!(rules.ask(WORK, &sized(3, 5000), 100, now).is_some());
+        assert!(rules.ask(WORK, &sized(5, 0), 100, now).is_some(), "it needs no room");
     }
 
     #[test]
     fn nothing_starts_while_the_exclusive_section_is_wanted() {
         let (mut rules, now) = (Rules::new(4), Instant::now());
         rules.want_exclusive(now);
-        assert_eq!(rules.ask(work(1, 0), &SlotSet::new(), ANY, now), None);
+        assert_eq!(ask(&mut rules, 1, &[], now), None);
         rules.note_exclusive();
-        assert!(rules.ask(work(1, 0), &SlotSet::new(), ANY, now).is_some());
+        assert!(ask(&mut rules, 1, &[], now).is_some());
         rules.want_exclusive(now);
-        assert!(
-            rules.ask(work(2, 0), &SlotSet::new(), ANY, now + WISH_KEPT).is_some(),
-            "the waiter has left"
-        );
+        assert!(ask(&mut rules, 2, &[], now + WISH_KEPT).is_some(), "the waiter has left");
     }
 
     #[test]
     fn work_on_its_own_thread_leaves_the_pool_free() {
         let (mut rules, now) = (Rules::new(1), Instant::now());
-        rules.enter(work(0, 0), now);
-        assert!(rules.ask(work(1, 0), &SlotSet::new(), ANY, now).is_some());
+        rules.enter(WORK, now);
+        assert!(ask(&mut rules, 1, &[], now).is_some());
         assert_eq!(rules.running().len(), 2);
     }
 
     #[test]
     fn a_parked_request_is_overtaken_only_briefly_or_on_other_slots() {
         let (mut rules, now) = (Rules::new(8), Instant::now());
-        let of = |slots: &[u16]| slots.iter().copied().filter_map(larder_base::Slot::new).collect();
-        rules.ask(work(1, 0), &of(&[1]), ANY, now).unwrap();
-        assert!(rules.note_parked(2, now));
-        rules.add_parked(2, 2, of(&[1, 2, 3]), now);
-        assert!(rules.ask(work(3, 0), &of(&[2]), ANY, now).is_some());
+        ask(&mut rules, 1, &[1], now).unwrap();
+        rules.park(&demand(2, &[1, 2, 3], now), now);
+        assert!(ask(&mut rules, 3, &[2], now).is_some());
         let later = now + OVERTAKEN_MAX;
-        assert!(rules.ask(work(4, 0), &of(&[3]), ANY, later).is_none());
-        assert!(rules.ask(work(5, 0), &of(&[4]), ANY, later).is_some());
-        rules.unpark(2);
-        assert!(rules.ask(work(4, 0), &of(&[3]), ANY, later).is_some());
+        assert!(ask(&mut rules, 4, &[3], later).is_none());
+        assert!(ask(&mut rules, 5, &[4], later).is_some());
+        rules.forget(2);
+        assert!(ask(&mut rules, 4, &[3], later).is_some());
     }
 }

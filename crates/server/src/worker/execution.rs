@@ -253,8 +253,10 @@ impl Worker {
             (true, true) => Hold::Barred,
         };
         let before = std::mem::replace(&mut client.connection.hold, hold);
-        if before == Hold::Barred && (ran || !waits) {
-            self.server.node.scheduler.rules().unpark(client.session.id);
+        if client.connection.parked.is_some()
+            && (hold != Hold::Barred || (ran && before == Hold::Barred))
+        {
+            self.unpark(client);
         }
         if before != Hold::None && !held {
             client.session.active = self.now;
@@ -436,12 +438,11 @@ impl Worker {
         retry: Retry,
         begun: Ticks,
     ) -> Option<(Box<Client>, Ran)> {
-        if retry == Retry::Barred && self.pops_for_nobody(&client, args) {
-            client.session.close();
+        if self.ends_for_nobody(&mut client, args, retry) {
             return Some((client, Ran::Here));
         }
         if retry == Retry::Barred {
-            self.note_parked(&client.session, args);
+            self.note_parked(&mut client, args);
         } else if retry == Retry::Long && self.ask_for_thread(&mut client, args) {
             return Some((client, Ran::Long));
         } else if retry == Retry::Long && !client.connection.replies.is_empty() {
@@ -507,16 +508,6 @@ impl Worker {
                 Some((client, Ran::Held))
             }
         }
-    }
-
-    /// Whether a parked request is a blocking pop whose client has left. It ends as if it had been blocked, or it would lose an element.
-    fn pops_for_nobody(&self, Client { connection, session }: &Client, args: Args<'_>) -> bool {
-        let pops = |entry: Entry| {
-            entry.command.flags.has(Flags::BLOCKING) && entry.command.flags.has(Flags::WRITE)
-        };
-        connection.has_hung_up
-            && session.multi.is_none()
-            && self.server.node.engine.registry.find(args.at(0)).is_some_and(pops)
     }
 
     /// Lets everybody leave their batch, runs one command, and goes on. Until its turn comes others run theirs, and see this

@@ -135,6 +135,10 @@ impl Worker {
     pub(super) fn note_end(&mut self, state: &mut WorkerState, token: u64) {
         let Some(client) = state.client(token) else { return };
         client.connection.has_hung_up = true;
+        if let Some(parked) = &mut client.connection.parked {
+            // A blocking pop must learn of this before its slot is free.
+            parked.retry_at = parked.demand.since;
+        }
         if client.session.via == Via::Forwarding {
             client.connection.forwarding.peer_has_ended = true;
             self.forwarder.touch(token);

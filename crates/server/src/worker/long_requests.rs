@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
-use std::time::Instant;
 
+use larder_base::SlotSet;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
-use larder_base::{Slot, SlotSet};
-use larder_commands::{Args, Flags};
 use larder_heap::Provisional;
 use parking_lot::MutexGuard;
 
@@ -16,16 +14,13 @@ use super::Worker;
 use super::batch::Batch;
 use super::execution::{Ran, Start};
 use crate::client::connection::{Client, Connection, Hold};
-use crate::client::session::{Place, Session, Via};
+use crate::client::session::{Place, Via};
 use crate::client::view::ClientView;
-use crate::dispatch::long;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::{CommandRunner, ControlTable, Neighbours};
 use crate::node::client_slots::{Away, ClientSlot, WorkerState};
 use crate::node::worker_messages::WorkerMessage;
-use crate::request::Request;
 use crate::scheduler::Ticket;
-use crate::scheduler::rules::Work;
 use crate::server::Server;
 use crate::system::clock::Ticks;
 use crate::telemetry::reports::Clients;
@@ -38,8 +33,8 @@ const LARGE_REPLY_BYTES: usize = 1 << 20;
 pub(super) struct LongRequests {
     /// Each of those clients, with the messages that have come for it.
     mail: Vec<(u64, Vec<WorkerMessage>)>,
-    /// The ticket of the request that is about to leave.
-    granted: Option<Ticket>,
+    /// The ticket and the slots of the request that is about to leave.
+    pub granted: Option<(Ticket, SlotSet)>,
     /// The requests that have ended. Each has a ticket, which bounds their number.
     ended: (Sender<Ended>, Receiver<Ended>),
 }
@@ -92,7 +87,13 @@ impl Job {
         self.batch.requests.len() - 1
     }
 
-    fn run(&mut self, server: &Server, worker: usize, controls: &'static ControlTable) -> Outcome {
+    fn run(
+        &mut self,
+        server: &Server,
+        worker: usize,
+        controls: &'static ControlTable,
+        ticket: &Ticket,
+    ) -> Outcome {
         // Until the client is charged, its reply must not be taken for data, which would evict keys.
         (server.node.memory.set_working)(true);
         let _provisional = Provisional::begin();
@@ -122,6 +123,7 @@ impl Job {
             unreachable!("the request has been admitted")
         };
         (session.running.place, session.running.offered) = (Place::Fixed, None);
+        ticket.note_unlocked();
         if !ready.is_empty() {
             server.node.serve_ready(&mut ready, self.now, &mut self.stats, &mut self.rng);
         }
@@ -139,63 +141,7 @@ impl Job {
     }
 }
 
-/// The slots that a long request takes along to its thread.
-fn held_slots(session: &Session) -> SlotSet {
-    let held = session.running.handover.iter().flat_map(|it| it.slots.numbers());
-    held.filter_map(Slot::new).collect()
-}
-
 impl Worker {
-    /// Asks the scheduler for a thread. Without one the request gives its slots back, and has to wait.
-    pub(super) fn ask_for_thread(&mut self, client: &mut Client, args: Args<'_>) -> bool {
-        let (node, Client { connection, session }) = (&self.server.node, client);
-        let Some(entry) = node.engine.registry.find(args.at(0)) else {
-            unreachable!("only a known command is long")
-        };
-        let work = Work {
-            client: session.id,
-            worker: self.number,
-            command: entry.command.name,
-            bytes: session.running.handover.as_ref().map_or(0, |it| it.bytes),
-            is_script: entry.runs_scripts
-                || session.multi.as_ref().is_some_and(|it| it.plan.has_scripts),
-        };
-        let slots = held_slots(session);
-        let room = if node.ledger.is_short() { 0 } else { node.ledger.part(8) };
-        // Replies of other nodes could not reach a client that is away.
-        let may_leave = connection.replies.is_empty() && !node.is_stopping();
-        self.queues.long.granted =
-            may_leave.then(|| node.scheduler.ask(work, &slots, room)).flatten();
-        if self.queues.long.granted.is_none() {
-            long::release(&node.engine.keyspace, &mut session.running);
-        }
-        self.queues.long.granted.is_some()
-    }
-
-    /// Tells the scheduler which slots a parked request needs, so that later long requests cannot keep them from it.
-    pub(super) fn note_parked(&self, session: &Session, args: Args<'_>) {
-        let (engine, scheduler) = (&self.server.node.engine, &self.server.node.scheduler);
-        if !scheduler.rules().note_parked(session.id, Instant::now()) {
-            return;
-        }
-        let entry = engine.registry.find(args.at(0)).filter(|it| it.command.fits(args.len()));
-        let slots = match (entry, &session.multi) {
-            (None, _) => return,
-            (Some(entry), Some(multi)) if entry.is_exec => {
-                let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
-                multi.plan.slots.iter().copied().filter_map(Slot::new).chain(watched).collect()
-            }
-            (Some(entry), _) if entry.command.flags.has(Flags::LOCKS_INCREMENTALLY) => {
-                SlotSet::all()
-            }
-            (Some(entry), _) => {
-                let request = Request::resolve(&engine.keyspace, entry, args, None);
-                request.keys.iter().filter_map(|key| Slot::new(key.at.slot)).collect()
-            }
-        };
-        scheduler.rules().add_parked(session.id, self.number, slots, Instant::now());
-    }
-
     /// Starts the request that has just got a thread. It is the last one of `batch`.
     #[cold]
     pub(super) fn start_long_request(
@@ -204,14 +150,14 @@ impl Worker {
         (client, token): (Box<Client>, u64),
         batch: Batch,
     ) {
-        let Some(ticket) = self.queues.long.granted.take() else {
+        let Some((ticket, slots)) = self.queues.long.granted.take() else {
             unreachable!("it has got a thread")
         };
         let mut counted = Clients::default();
         counted.count(client.view());
         self.note_away(state, &client.connection, Away::new(token, counted));
         let mut job = Job {
-            slots: held_slots(&client.session),
+            slots,
             start: self.start_of(&client),
             queued: client.session.multi.as_ref().map_or(1, |multi| multi.queue.len()),
             client,
@@ -226,7 +172,7 @@ impl Worker {
         let (server, ended) = (Arc::clone(&self.server), self.queues.long.ended.0.clone());
         let (worker, controls) = (self.number, self.controls);
         self.server.node.scheduler.run(ticket, move |ticket| {
-            let outcome = job.run(&server, worker, controls);
+            let outcome = job.run(&server, worker, controls, &ticket);
             // The worker is gone if the server has stopped meanwhile.
             if ended.send(Box::new((job, outcome, ticket))).is_ok() {
                 server.node.post(worker, WorkerMessage::LongRequestEnded);
@@ -235,17 +181,6 @@ impl Worker {
         });
         self.call_next(&SlotSet::new());
         self.clock = Ticks::now();
-    }
-
-    /// Wakes the workers of the requests that are next for a thread, and for the `freed` slots. Their timers would leave both idle
-    /// for longer than many long requests take.
-    fn call_next(&self, freed: &SlotSet) {
-        let rules = self.server.node.scheduler.rules();
-        let next = [rules.next_for_thread(), rules.next_for_slots(freed)];
-        drop(rules);
-        for worker in next.into_iter().flatten().filter(|worker| *worker != self.number) {
-            self.server.node.post(worker, WorkerMessage::RetryParked);
-        }
     }
 
     /// Takes the client of a long request back, and goes on as after any other request.

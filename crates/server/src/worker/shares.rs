@@ -2,6 +2,7 @@
 //! requests left over take turns in the remaining time.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use larder_commands::Flags;
 use larder_engine::registry::Entry;
@@ -77,6 +78,8 @@ impl Worker {
 
     /// Lets the parked requests try again.
     pub(super) fn retry_barred(&mut self) {
+        // The timer rests for the last round only. Rounds that the end of long work has caused would add up to a long pause.
+        self.queues.barred.took = Duration::ZERO;
         for token in std::mem::take(&mut self.queues.barred.tokens) {
             self.leave_over(token);
         }
@@ -88,8 +91,10 @@ impl Worker {
         let nanos = begun.nanos_since(self.begun).max(TURN_NANOS);
         for _ in 0..most {
             let Some(token) = self.queues.shares.left_over.pop_front() else { return };
-            self.on_again(state, [token]);
-            self.execute(state);
+            if !state.client(token).is_some_and(|client| self.stays_parked(client, token)) {
+                self.on_again(state, [token]);
+                self.execute(state);
+            }
             if self.heavy >= HEAVY_MAX || Ticks::now().nanos_since(begun) >= nanos {
                 return;
             }

@@ -114,7 +114,7 @@ impl Neighbours for StandIn<'_, '_, '_> {
         // `lent` counts the client.
         worker.note_away(state, connection, Away::new(post.token, Clients::default()));
         let (client, command) = (client.session.id, client.session.last_command.0);
-        let work = Work { client, worker: worker.number, command, bytes: 0, is_script: true };
+        let work = Work { client, command, is_script: true };
         worker.long_scripts.tickets.push(worker.server.node.scheduler.enter(work));
         drop(lock);
         // The new thread may be waiting for this core.
