@@ -263,6 +263,19 @@ async def larger_values(scene: Scene) -> None:
     await scene.write(2 * scene.maxmemory, 100_000)
 
 
+async def growing_values(scene: Scene) -> None:
+    """A crowd of writers replaces all data with larger values, step by step."""
+    clients = [await scene.connect(is_remote=False) for _ in range(64)]
+    for size in (500, 50_000, 1_000_000):
+        value, count = os.urandom(size), 1 + scene.maxmemory // len(clients) // size
+        await asyncio.gather(
+            *(
+                client.store([wire("SET", f"{size}:{number}:{at}", value) for at in range(count)], count)
+                for number, client in enumerate(clients)
+            )
+        )
+
+
 async def flush_and_refill(scene: Scene) -> None:
     await (await scene.connect()).ask("FLUSHALL", "ASYNC")
     await larger_values(scene)
@@ -314,6 +327,7 @@ WORKLOADS = {
         Workload(full_sync),
         Workload(snapshot),
         Workload(larger_values, replaces_data=True),
+        Workload(growing_values, replaces_data=True),
         Workload(flush_and_refill, replaces_data=True),
         Workload(many_workers, options=("--workers", "64", "--spread-connections", "yes"), is_for_valkey=False),
     ]
@@ -331,4 +345,6 @@ PAIRS = [
     "long-pipeline+stalled-subscribers",
     "larger-values+uploads",
     "many-workers+unread-pipelines",
+    "many-workers+growing-values",
+    "many-workers+stalled-subscribers",
 ]

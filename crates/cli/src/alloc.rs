@@ -109,6 +109,8 @@ pub fn figures() -> AllocatorFigures {
     let _ = epoch::advance();
     // SAFETY: this name has a value of this type in jemalloc.
     let muzzy = unsafe { raw::read::<usize>(b"stats.arenas.4096.pmuzzy\0") };
+    // SAFETY: so has this one.
+    let cached = unsafe { raw::read::<usize>(b"stats.arenas.4096.tcache_bytes\0") };
     let mapped = MAPPED_BYTES.load(Ordering::Relaxed);
     let heap = larder_heap::usage();
     AllocatorFigures {
@@ -116,6 +118,7 @@ pub fn figures() -> AllocatorFigures {
         active: stats::active::read().unwrap_or(0) + mapped + heap.held,
         resident: stats::resident::read().unwrap_or(0) + mapped + heap.held,
         muzzy: muzzy.unwrap_or(0) * page(),
+        cached: cached.unwrap_or(0),
     }
 }
 
@@ -136,6 +139,13 @@ pub fn purge() {
     unsafe {
         jemalloc::mallctl(c"arena.4096.purge".as_ptr(), no_value, no_size, std::ptr::null_mut(), 0);
     }
+}
+
+/// Returns the freed objects that the calling thread keeps for reuse.
+pub fn flush_cache() {
+    let (no_value, no_size) = (std::ptr::null_mut(), std::ptr::null_mut());
+    // SAFETY: this name takes no value and gives none.
+    unsafe { jemalloc::mallctl(c"thread.tcache.flush".as_ptr(), no_value, no_size, no_value, 0) };
 }
 
 /// From here on threads of jemalloc's own look for such pages. Otherwise whoever allocates or frees does so now and then: a

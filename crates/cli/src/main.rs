@@ -121,6 +121,7 @@ fn memory_probe() -> MemoryProbe {
         figures: alloc::figures,
         report: alloc::report,
         purge: alloc::purge,
+        flush_cache: alloc::flush_cache,
         make_huge: || {
             #[cfg(target_os = "linux")]
             pages::start(alloc::used_memory);

@@ -1,7 +1,7 @@
 //! Arenas: sets of chunks, each behind a lock.
 //!
 //! All threads begin in the first arena, and a thread moves on only when it finds its arena locked. Memory is therefore
-//! spread over as many arenas as there are threads that allocate at the same time.
+//! spread over as many arenas as there are threads that allocate at the same time, up to a limit.
 #![allow(unsafe_code)]
 #![expect(clippy::indexing_slicing, reason = "the numbers of arenas are below ARENAS")]
 
@@ -55,6 +55,8 @@ static ALL: [Arena; ARENAS] = [const {
 }; ARENAS];
 /// The highest number of an arena that was ever used.
 static LAST: AtomicUsize = AtomicUsize::new(0);
+/// How many arenas may grow.
+static LIMIT: AtomicUsize = AtomicUsize::new(ARENAS);
 static WAITS_FOR_ROOM: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
@@ -93,6 +95,12 @@ pub fn held() -> usize {
 /// The calling thread allocates in this arena from now on.
 pub fn prefer(arena: usize) {
     MINE.set(arena);
+}
+
+/// Lets only so many arenas grow that their partly used chunks fit into `bytes`. Each has one of slabs and one of blocks, which no
+/// compaction can release. Threads wait for each other if all those arenas are locked.
+pub fn limit_arenas(bytes: usize) {
+    LIMIT.store((bytes / (2 * CHUNK)).clamp(1, ARENAS), Relaxed);
 }
 
 /// From now on, a thread waits for a locked arena that has room, rather than let another one grow.
@@ -208,10 +216,11 @@ fn allocate_in_any(size: usize) -> Option<NonNull<u8>> {
     })
 }
 
-/// Locks the thread's own arena, or else the first that is free. A holder that the system has preempted so delays no allocation.
+/// Locks the thread's own arena, or else the first that is free. A holder that the system has preempted so seldom delays an allocation.
 fn lock_any() -> (usize, MutexGuard<'static, FreeSpace>) {
-    let mine = MINE.get();
-    for number in std::iter::once(mine).chain(0..ARENAS) {
+    let limit = LIMIT.load(Relaxed);
+    let mine = MINE.get() % limit;
+    for number in std::iter::once(mine).chain(0..limit) {
         if let Some(space) = ALL[number].space.try_lock() {
             LAST.fetch_max(number, Relaxed);
             return (number, space);

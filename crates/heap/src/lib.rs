@@ -27,7 +27,7 @@ mod typed;
 use std::alloc::{Layout, handle_alloc_error};
 use std::ptr::NonNull;
 
-pub use arena::{own_balance, wait_for_room};
+pub use arena::{limit_arenas, own_balance, wait_for_room};
 pub use chunk::{CHUNK, Source, set_source};
 pub use compaction::{Compaction, Usage, should_move, usage};
 pub use provisional::Provisional;

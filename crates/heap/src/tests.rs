@@ -14,6 +14,7 @@ fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     let guard = ALONE.lock();
     crate::arena::stop_waiting_for_room();
+    crate::limit_arenas(usize::MAX);
     Compaction::begin().release_empty(|| {});
     guard
 }
@@ -169,6 +170,18 @@ fn waiting_for_room_reuses_what_another_thread_frees() {
         (0..200_000).map(store).max().unwrap()
     });
     assert!(peak <= before + 7 * CHUNK, "{peak} bytes are held, and {before} were before");
+}
+
+#[test]
+fn partly_used_chunks_stay_within_the_limit_on_arenas() {
+    let _alone = alone();
+    crate::limit_arenas(8 * CHUNK);
+    let in_arena = |arena| {
+        crate::arena::prefer(arena);
+        [Object::new(100, 1), Object::new(1000, 1)]
+    };
+    let _objects: Vec<_> = (0..64).map(in_arena).collect();
+    assert_eq!(usage().held, 8 * CHUNK);
 }
 
 #[test]

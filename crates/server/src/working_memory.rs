@@ -236,7 +236,9 @@ impl Ledger {
     /// Clients leave room for freed memory that is still resident. For example, their buffers cannot use the holes that the old
     /// values of a snapshot have left in the heap.
     pub fn set_unreturned(&self, bytes: usize) {
-        self.unreturned.store(bytes, Relaxed);
+        if self.unreturned.load(Relaxed) != bytes {
+            self.unreturned.store(bytes, Relaxed);
+        }
         self.divide();
     }
 
@@ -255,7 +257,7 @@ impl Ledger {
         let tables = self.total().saturating_sub(journal + traffic.iter().sum::<usize>());
         // The journal exceeds its share only by one command, or by limits that the operator has raised.
         let room = self.budget().map_or(usize::MAX, |budget| {
-            let unreturned = self.unreturned.load(Relaxed).min(budget / 2);
+            let unreturned = self.unreturned.load(Relaxed);
             budget.saturating_sub(tables + unreturned + journal.min(budget / 8 * 5)).max(budget / 4)
         });
         for (limit, bytes) in

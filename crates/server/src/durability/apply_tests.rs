@@ -27,6 +27,7 @@ pub(crate) fn server_with(config: Config) -> Server {
         figures: AllocatorFigures::default,
         report: String::new,
         purge: || (),
+        flush_cache: || (),
         make_huge: || (),
     };
     let commands = table::command_set(&config.renamed_commands);

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
@@ -36,26 +36,30 @@ pub struct Defragmentation {
     pub effort: AtomicUsize,
     /// When the running pass began.
     pub since: Mutex<Option<Instant>>,
-    /// Writes wait for a pass (`node::reclaiming`).
-    is_hurried: AtomicBool,
+    /// How often writes have begun to wait for a pass (`node::reclaiming`), and how many of those waits are over. A pass ends only the
+    /// waits from before its start, because it has chosen its chunks then.
+    hurries: AtomicU64,
+    hurries_ended: AtomicU64,
+    /// Held during a purge, which takes the list of chunks. A pass that began then would find none.
+    pub(super) purging: Mutex<()>,
     thread: OnceLock<Thread>,
 }
 
 impl Defragmentation {
     /// Asks for a pass at once and without pauses, if `activedefrag` is on.
     pub(super) fn hurry(&self) {
-        self.is_hurried.store(true, Relaxed);
+        self.hurries.fetch_add(1, Relaxed);
         self.thread.get().into_iter().for_each(Thread::unpark);
     }
 
     /// Whether that pass has yet to end.
     pub(super) fn is_hurried(&self) -> bool {
-        self.is_hurried.load(Relaxed)
+        self.hurries_ended.load(Relaxed) < self.hurries.load(Relaxed)
     }
 
     /// Returns to the usual pace.
     pub(super) fn relax(&self) {
-        self.is_hurried.store(false, Relaxed);
+        self.hurries_ended.fetch_max(self.hurries.load(Relaxed), Relaxed);
     }
 
     /// CONFIG RESETSTAT.
@@ -109,6 +113,7 @@ struct Watch {
 impl Watch {
     fn look(&mut self, node: &Node) {
         node.defragmentation.thread.get_or_init(std::thread::current);
+        let hurries = node.defragmentation.hurries.load(Relaxed);
         let (usage, is_hurried) = (larder_heap::usage(), node.defragmentation.is_hurried());
         let mut pace = Pace::new(node);
         let rests = self.futile.is_some_and(|(when, left)| {
@@ -123,9 +128,7 @@ impl Watch {
             Compaction::begin().release_empty(|| pace.keep());
             self.released = (Instant::now(), [usage.used, larder_heap::usage().held]);
         }
-        if is_hurried {
-            node.defragmentation.relax();
-        }
+        node.defragmentation.hurries_ended.fetch_max(hurries, Relaxed);
     }
 }
 
@@ -133,7 +136,10 @@ impl Watch {
 fn pass(node: &Node, pace: &mut Pace<'_>) -> usize {
     let (figures, begun) = (&node.defragmentation, Instant::now());
     *figures.since.lock() = Some(begun);
-    let mut compaction = Compaction::begin();
+    let mut compaction = {
+        let _purging = figures.purging.lock();
+        Compaction::begin()
+    };
     let mut released = compaction.release_empty(|| pace.keep());
     if compaction.close_sparse(|| pace.keep()) > 0 {
         let mut walk = Defragmenter::default();

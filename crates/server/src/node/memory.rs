@@ -26,6 +26,8 @@ pub struct MemoryProbe {
     pub report: fn() -> String,
     /// Gives free memory back to the system.
     pub purge: fn(),
+    /// Returns the freed objects that the calling thread keeps for reuse.
+    pub flush_cache: fn(),
     /// Begins to keep huge pages ready for what is to come, behind everybody's back.
     pub make_huge: fn(),
 }
@@ -41,6 +43,8 @@ pub struct AllocatorFigures {
     pub resident: usize,
     /// In pages that the system may take at any time.
     pub muzzy: usize,
+    /// The part of `allocated` that is freed, and that threads keep for reuse.
+    pub cached: usize,
 }
 
 /// Memory in use at some moments, in bytes.

@@ -5,18 +5,25 @@
 //! | Resident memory that is freed or waits to be, above `maxmemory` | What happens while it grows |
 //! |---|---|
 //! | One [`allowance`] | Empty pages return to the system at once |
-//! | Two | Writes wait, and freeing and defragmentation work without pauses |
+//! | Two to three | Writes wait, and freeing and defragmentation work without pauses |
 //!
-//! The thread has the normal priority and looks by itself, so that requests pay nothing for it.
+//! The thread has the normal priority and looks by itself. But large values add megabytes in each millisecond for which it sleeps or
+//! waits for a core. So it leaves an [`Alarm`], with which the workers stop writes until it has looked again.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
+use larder_base::time::Millis;
+use parking_lot::Mutex;
+
+use super::memory::AllocatorFigures;
 use super::{Node, NodeHost};
+use crate::system::resident;
 
 /// Between two looks while memory changes or much of it is free, and otherwise.
 const LOOK_SOON: Duration = Duration::from_millis(5);
@@ -25,6 +32,10 @@ const LOOK_LATER: Duration = Duration::from_millis(100);
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// A smaller change is not worth asking the allocator for its figures.
 const CHANGE_MIN: usize = 1 << 20;
+/// About what the allocators keep for a busy worker, and cannot return.
+const WORKER_BYTES: usize = 192 << 10;
+/// All threads together may keep this part of the budget for working memory in their allocator caches.
+const CACHES_PART: usize = 8;
 
 /// What the thread shares with the others.
 #[derive(Default)]
@@ -32,20 +43,76 @@ pub struct Reclaiming {
     holds_writes: AtomicBool,
     /// The bytes that were flushed or evicted since the allocator was last asked.
     freed: AtomicUsize,
+    alarm: Mutex<Option<Alarm>>,
+    /// The alarm has gone off, and the thread has not looked since.
+    is_alarmed: AtomicBool,
+    /// The thread looks again soon, and need not be woken for freed memory.
+    is_alert: AtomicBool,
+    /// How often the threads were asked to flush their allocator caches.
+    flushes: AtomicU64,
     thread: OnceLock<Thread>,
+}
+
+/// The thread's last reading, from which the workers extrapolate.
+#[derive(Clone, Copy)]
+struct Alarm {
+    last: Reading,
+    maxmemory: usize,
+    /// Writes wait if the excess is above this while memory grows.
+    excess_max: usize,
+    checked: Option<Millis>,
 }
 
 impl Reclaiming {
     /// Whether writes must wait until memory has returned to the system.
     pub fn holds_writes(&self) -> bool {
-        self.holds_writes.load(Relaxed)
+        self.holds_writes.load(Relaxed) || self.is_alarmed.load(Relaxed)
     }
 
     /// Notes that about so many bytes were flushed or evicted.
     pub fn note_freed(&self, bytes: usize) {
-        if self.freed.fetch_add(bytes, Relaxed) + bytes >= CHANGE_MIN {
-            self.thread.get().into_iter().for_each(Thread::unpark);
+        if self.freed.fetch_add(bytes, Relaxed) + bytes >= CHANGE_MIN
+            && !self.is_alert.load(Relaxed)
+        {
+            self.wake();
         }
+    }
+
+    /// The alarm, for one caller in each millisecond.
+    fn alarm_to_check(&self, now: Millis) -> Option<Alarm> {
+        let mut alarm = self.alarm.try_lock()?;
+        let alarm = alarm.as_mut()?;
+        (alarm.checked.replace(now) != Some(now)).then_some(*alarm)
+    }
+
+    fn wake(&self) {
+        self.thread.get().into_iter().for_each(Thread::unpark);
+    }
+}
+
+/// A worker's part, which is due once in a millisecond. It holds no slot.
+pub fn assist(node: &Node, now: Millis) {
+    flush_cache_if_asked(node);
+    let shared = &node.budget.reclaiming;
+    let Some(Alarm { last, maxmemory, excess_max, .. }) = shared.alarm_to_check(now) else {
+        return;
+    };
+    let Some(present) = last.extrapolate(node, maxmemory) else { return };
+    present.restrain_clients(node, maxmemory);
+    let has_grown = present.resident >= last.resident + allowance(maxmemory) / 4;
+    if has_grown && present.excess > excess_max && !shared.holds_writes() {
+        shared.is_alarmed.store(true, Relaxed);
+        node.review_budget();
+        shared.wake();
+    }
+}
+
+/// Only a thread itself can flush its allocator cache. With dozens of threads, the caches grow to tens of megabytes.
+pub fn flush_cache_if_asked(node: &Node) {
+    thread_local!(static DONE: Cell<u64> = const { Cell::new(0) });
+    let asked = node.budget.reclaiming.flushes.load(Relaxed);
+    if DONE.replace(asked) != asked {
+        (node.memory.flush_cache)();
     }
 }
 
@@ -57,13 +124,16 @@ pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
     let (weak, mut watch) = (Arc::downgrade(server), Watch::default());
     let work = move || {
         while let Some(server) = weak.upgrade().filter(|server| !server.node().is_stopping()) {
-            let is_alert = watch.look(server.node());
-            drop(server);
-            if is_alert {
-                std::thread::sleep(LOOK_SOON)
-            } else {
-                std::thread::park_timeout(LOOK_LATER)
+            let (node, shared) = (server.node(), &server.node().budget.reclaiming);
+            let is_alarmed = shared.is_alarmed.load(Relaxed);
+            let is_alert = watch.look(node, is_alarmed);
+            shared.is_alert.store(is_alert, Relaxed);
+            if is_alarmed {
+                shared.is_alarmed.store(false, Relaxed);
+                node.review_budget();
             }
+            drop(server);
+            std::thread::park_timeout(if is_alert { LOOK_SOON } else { LOOK_LATER });
         }
     };
     let thread = std::thread::Builder::new().name("reclaim".to_owned()).spawn(work)?;
@@ -85,16 +155,38 @@ struct Reading {
     idle: usize,
     /// The part of that above `maxmemory`.
     excess: usize,
+    /// The resident memory of the whole process.
+    process: Option<usize>,
 }
 
 impl Reading {
-    fn take(node: &Node, maxmemory: usize) -> Reading {
-        let (resident, used) = ((node.memory.figures)().resident, (node.memory.used)());
+    fn new(node: &Node, maxmemory: usize, resident: usize, process: Option<usize>) -> Reading {
+        let used = (node.memory.used)();
         let waiting = if is_freeing(node) { node.background.waiting_bytes() } else { 0 };
         let idle = resident.saturating_sub(used.saturating_sub(waiting));
         let excess = idle.min(resident.saturating_sub(maxmemory));
-        node.ledger.set_unreturned(excess.saturating_sub(allowance(maxmemory) / 2 * 3));
-        Reading { used, resident, idle, excess }
+        Reading { used, resident, idle, excess, process }
+    }
+
+    fn take(node: &Node, maxmemory: usize) -> Reading {
+        let AllocatorFigures { resident, cached, .. } = (node.memory.figures)();
+        if resident > maxmemory && cached > node.ledger.part(CACHES_PART) {
+            node.budget.reclaiming.flushes.fetch_add(1, Relaxed);
+        }
+        let reading = Reading::new(node, maxmemory, resident, resident::bytes());
+        reading.restrain_clients(node, maxmemory);
+        reading
+    }
+
+    /// A later reading by the kernel's count, which is much cheaper than the allocator's and takes none of its locks.
+    fn extrapolate(&self, node: &Node, maxmemory: usize) -> Option<Reading> {
+        let process = resident::bytes()?;
+        let resident = (self.resident + process).saturating_sub(self.process?);
+        Some(Reading::new(node, maxmemory, resident, Some(process)))
+    }
+
+    fn restrain_clients(&self, node: &Node, maxmemory: usize) {
+        node.ledger.set_unreturned(self.excess.saturating_sub(allowance(maxmemory) / 2 * 3));
     }
 }
 
@@ -116,12 +208,13 @@ struct Watch {
 
 impl Watch {
     /// Returns whether the next look must come soon.
-    fn look(&mut self, node: &Node) -> bool {
-        let freed = &node.budget.reclaiming.freed;
+    fn look(&mut self, node: &Node, is_alarmed: bool) -> bool {
+        let Reclaiming { freed, alarm, .. } = &node.budget.reclaiming;
         // The limit counts on a replica too.
         let maxmemory = usize::try_from(node.config().maxmemory).unwrap_or(usize::MAX);
         if maxmemory == 0 {
             freed.store(0, Relaxed);
+            *alarm.lock() = None;
             return false;
         }
         let change = (node.memory.used)().abs_diff(self.last.used) + freed.load(Relaxed);
@@ -130,14 +223,24 @@ impl Watch {
         let may_differ = change > 0 || self.last.excess > allowance(maxmemory);
         let is_due =
             is_tight || may_differ && self.read_at.is_none_or(|at| at.elapsed() >= LOOK_LATER);
-        if change >= CHANGE_MIN || is_due {
+        if change >= CHANGE_MIN || is_due || is_alarmed {
             freed.store(0, Relaxed);
             (self.last, self.read_at) = (Reading::take(node, maxmemory), Some(Instant::now()));
             self.review(node, maxmemory);
+            let excess_max = self.excess_max(node, maxmemory);
+            *alarm.lock() = Some(Alarm { last: self.last, maxmemory, excess_max, checked: None });
         }
         is_tight
             || change >= CHANGE_MIN
             || self.last.idle > self.tolerated + 2 * allowance(maxmemory)
+    }
+
+    /// The excess from which writes wait: one allowance above what cannot return, or half of one if that is much already.
+    fn excess_max(&self, node: &Node, maxmemory: usize) -> usize {
+        let allowance = allowance(maxmemory);
+        let stuck = self.tolerated + allowance;
+        let usual = 2 * allowance + (node.workers.len() * WORKER_BYTES).min(allowance);
+        (stuck + allowance).min(3 * allowance).max(stuck + allowance / 2).max(usual)
     }
 
     fn review(&mut self, node: &Node, maxmemory: usize) {
@@ -147,7 +250,7 @@ impl Watch {
         if excess <= allowance || resident < self.settled + allowance / 2 {
             return;
         }
-        if excess > self.tolerated + 2 * allowance {
+        if excess > self.excess_max(node, maxmemory) {
             hold_writes(node, true);
             self.catch_up(node, maxmemory);
             hold_writes(node, false);
@@ -158,7 +261,9 @@ impl Watch {
     }
 
     fn purge(&mut self, node: &Node, maxmemory: usize) {
+        let purging = node.defragmentation.purging.lock();
         (node.memory.purge)();
+        drop(purging);
         self.last = Reading::take(node, maxmemory);
     }
 
@@ -168,7 +273,7 @@ impl Watch {
         while begun.elapsed() < HOLD_MAX && !node.is_stopping() {
             let is_under_way = is_freeing(node) || node.defragmentation.is_hurried();
             self.purge(node, maxmemory);
-            if self.last.excess <= self.tolerated + allowance / 2 * 3 {
+            if self.last.excess + allowance / 2 <= self.excess_max(node, maxmemory) {
                 return node.defragmentation.relax();
             }
             if !is_under_way {

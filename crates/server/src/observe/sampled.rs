@@ -49,7 +49,7 @@ static MEMORY: Sampled<ProcessMemory> = Sampled(Mutex::new(None));
 pub fn memory(node: &Node, used: usize) -> ProcessMemory {
     let read = || ProcessMemory {
         used,
-        resident: resident_bytes(),
+        resident: crate::system::resident::bytes().unwrap_or(0),
         allocator: (node.memory.figures)(),
         machine: machine::memory_of_machine().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
     };
@@ -59,14 +59,6 @@ pub fn memory(node: &Node, used: usize) -> ProcessMemory {
 /// Makes the next reader see memory that was just returned to the system.
 pub fn forget_memory() {
     *MEMORY.0.lock() = None;
-}
-
-fn resident_bytes() -> usize {
-    // In kB, whatever the size of a page.
-    let text = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
-    let kilobytes = line.split_whitespace().next().and_then(|word| word.parse().ok());
-    kilobytes.unwrap_or(0usize).saturating_mul(1024)
 }
 
 /// The most system seconds and the most user seconds of any worker.

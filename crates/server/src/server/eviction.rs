@@ -17,6 +17,7 @@ use larder_store::eviction::{Choice, SLOT_WAIT};
 
 use self::backlog::{BACKLOG, Backlog};
 use crate::node::evictions::{Ages, Evictor};
+use crate::node::reclaiming;
 use crate::search::documents;
 use crate::server::Server;
 use crate::telemetry::stats::Stats;
@@ -64,6 +65,7 @@ impl Server {
         }
         if self.node.ledger.is_review_due(now) {
             self.review_working_memory();
+            reclaiming::assist(&self.node, now);
             if !self.node.is_out_of_memory() {
                 return true;
             }

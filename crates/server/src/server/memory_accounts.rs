@@ -15,6 +15,8 @@ const TAKEN_PART: usize = 32;
 const TAKEN_BYTES_MIN: usize = MIB;
 /// The part of the budget for each cache whose entries can be made again: TLS sessions, and the scripts that EVAL brought.
 const CACHE_PART: usize = 16;
+/// The unused ends of the heap's arenas may be as large as this part of the budget. They count as fragmentation.
+const ARENAS_PART: usize = 2;
 /// A script's constants are in its source and in its code.
 const SCRIPT_COPIES: usize = 2;
 
@@ -32,6 +34,7 @@ impl Server {
             (Some(_), _) => (maxmemory / TAKEN_PART).max(TAKEN_BYTES_MIN),
         };
         ledger.configure(budget, taken);
+        larder_heap::limit_arenas(ledger.part(ARENAS_PART));
         session_memory::limit(ledger.part(CACHE_PART));
         self.node.scripts.known.limit_source_bytes(ledger.part(CACHE_PART * SCRIPT_COPIES));
     }

@@ -8,5 +8,6 @@ pub mod descriptors;
 pub mod log;
 pub mod memory_limit;
 pub mod oom_score;
+pub mod resident;
 pub mod supervisor;
 pub mod thread_priority;

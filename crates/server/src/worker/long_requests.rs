@@ -19,6 +19,7 @@ use crate::client::view::ClientView;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::{CommandRunner, ControlTable, Neighbours};
 use crate::node::client_slots::{Away, ClientSlot, WorkerState};
+use crate::node::reclaiming;
 use crate::node::worker_messages::WorkerMessage;
 use crate::scheduler::Ticket;
 use crate::server::Server;
@@ -178,6 +179,7 @@ impl Worker {
                 server.node.post(worker, WorkerMessage::LongRequestEnded);
                 server.node.wake_all();
             }
+            reclaiming::flush_cache_if_asked(&server.node);
         });
         self.call_next(&SlotSet::new());
         self.clock = Ticks::now();

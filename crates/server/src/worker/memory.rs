@@ -15,10 +15,11 @@ use super::execution::Ran;
 use crate::client::connection::Client;
 use crate::dispatch::running::can_run_twice;
 use crate::node::client_slots::WorkerState;
+use crate::node::reclaiming;
 use crate::server::leaving::Reason;
 use crate::working_memory::charge::Need;
 use crate::working_memory::victims::Verdict;
-use crate::working_memory::{Account, SMALL_BYTES};
+use crate::working_memory::{Account, Ledger, SMALL_BYTES};
 
 /// Between two ticks, the clients are judged again once their excess has grown by this much.
 const EXCESS_STEP: usize = 256 * KIB;
@@ -71,6 +72,10 @@ fn kind_of(entry: Entry, args: Args<'_>) -> u64 {
     let subject =
         if entry.runs_scripts || entry.command.keys.is_empty() { args.at(1) } else { &[] };
     KeyHasher::new(entry.number(args) as u64, 0).hash(subject)
+}
+
+fn workers_hold_much(ledger: &Ledger) -> bool {
+    ledger.of(Account::Workers) > ledger.part(4)
 }
 
 impl Worker {
@@ -197,6 +202,12 @@ impl Worker {
     pub(super) fn end_limited_turn(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         self.stop_excess(state);
         if self.queues.memory.charged_at.replace(self.now) != Some(self.now) {
+            let node = &self.server.node;
+            if workers_hold_much(&node.ledger) {
+                self.spare_out.clear();
+                self.batch.drop_spares();
+            }
+            reclaiming::assist(node, self.now);
             self.charge_buffers();
         }
         (self.server.node.memory.set_working)(false);
@@ -205,8 +216,7 @@ impl Worker {
     /// What is due at each tick.
     pub(super) fn review_memory(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let ledger = &self.server.node.ledger;
-        let workers_hold_much = ledger.of(Account::Workers) > ledger.part(4);
-        if ledger.is_short() || workers_hold_much {
+        if ledger.is_short() || workers_hold_much(ledger) {
             self.drop_spare_buffers();
         }
         // The worker's report has a copy of each histogram.

@@ -56,6 +56,14 @@ impl Timers {
 }
 
 impl Worker {
+    /// Many workers poll less often while writes wait for defragmentation, or they would take the cores from it.
+    fn rest_factor(&self) -> u32 {
+        const POLLS_PER_REST: usize = 4;
+        let is_reclaiming = self.server.node.budget.reclaiming.holds_writes();
+        let workers = if is_reclaiming { self.server.spread.width() } else { 1 };
+        u32::try_from(workers.div_ceil(POLLS_PER_REST)).unwrap_or(1)
+    }
+
     /// How long nothing is due but the tick.
     pub(super) fn until_deadline(&self) -> Duration {
         let mut next = self.timers.next().map(|(when, _)| when);
@@ -74,7 +82,7 @@ impl Worker {
         let is_throttled = !self.queues.paused.is_empty()
             && self.server.node.engine.restrictions.has(Restriction::Throttled);
         let barred = if is_throttled || self.queues.memory.is_awaited() {
-            barred.min(THROTTLED_REST)
+            barred.min(THROTTLED_REST * self.rest_factor())
         } else {
             barred
         };
@@ -140,8 +148,9 @@ impl Worker {
         if !self.queues.barred.tokens.is_empty()
             && self.queues.barred.again.is_none_or(|again| again <= Instant::now())
         {
-            let took = std::mem::take(&mut self.queues.barred.took).saturating_sub(PATIENCE);
-            self.queues.barred.again = Some(Instant::now() + BARRED_REST.max(took * BARRED_SHARE));
+            let took = self.queues.barred.took.saturating_sub(PATIENCE);
+            let rest = (BARRED_REST * self.rest_factor()).max(took * BARRED_SHARE);
+            self.queues.barred.again = Some(Instant::now() + rest);
             self.retry_barred();
         }
     }
