@@ -292,6 +292,23 @@ fn a_primary_with_long_work_still_votes_in_a_failover() {
 }
 
 #[test]
+fn a_script_that_has_written_runs_to_its_end_when_the_cluster_goes_down() {
+    let options =
+        ["--workers", "2", "--cluster-node-timeout", "5000", "--busy-reply-threshold", "0"];
+    let mut cluster = larder().args(&options).cluster(3, 0).start();
+    let script = format!("redis.call('set', KEYS[1], 1) {HOLDS} redis.call('set', KEYS[2], 1)");
+    let (mut running, mut listening) = (cluster[0].connect(), cluster[0].connect());
+    listening.ask("SUBSCRIBE begun");
+    running.send(["EVAL", &script, "2", "{b}first", "{b}second"]);
+    listening.read();
+    [1, 2].into_iter().for_each(|other| cluster[other].kill().unwrap());
+    until("the cluster is down", || cluster[0].ask_error("GET a").starts_with("CLUSTERDOWN"));
+    listening.ask("SUBSCRIBE over");
+    until("it has ended", || cluster[0].figure("long_requests_running") == 0);
+    assert_eq!(cluster[0].ask("DBSIZE"), 2);
+}
+
+#[test]
 fn a_primary_with_long_work_pings_its_replicas_and_shows_who_waits() {
     let primary = server("yes");
     primary.ask("CONFIG SET repl-ping-replica-period 1");

@@ -108,6 +108,13 @@ pub fn of_writing_script(server: &Server, key: &[u8]) -> Result<(), Rejection> {
     Err(table.owner(slot).map_or(UNSERVED, |owner| Rejection::moved(slot, owner)))
 }
 
+/// Whether all keys of a request are in slots that this node owns and does not migrate, whatever the state of the cluster.
+pub fn has_own_keys(server: &Server, request: &Request<'_>) -> bool {
+    let table = server.cluster.table();
+    let mut slots = request.keys.iter().filter_map(|key| Slot::new(key.at.slot));
+    slots.all(|slot| table.is_own(slot) && table.migrating_to(slot).is_none())
+}
+
 /// Whether a session may use keys of several slots together here: it sees one server, and this node serves all slots.
 pub fn takes_any_keys(server: &Server, session: &Session) -> bool {
     session.via != Via::Direct && server.cluster.are_all_open_to(session.port)

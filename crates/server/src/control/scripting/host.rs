@@ -90,6 +90,8 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     slot: Option<u16>,
     keeps_to_slot: bool,
     has_written: bool,
+    /// The cluster has served one of its calls with keys. Those without keys also run while it is down.
+    has_used_keys: bool,
     memory: MemoryBudget,
     copies: Copies,
     what: (&'h Code, Args<'h>),
@@ -142,6 +144,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 .then(|| server.node.engine.keyspace.locate(declared).slot),
             keeps_to_slot,
             has_written: false,
+            has_used_keys: false,
             memory,
             copies: Copies::All,
             what,
@@ -259,8 +262,17 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 return Err(partial_refusal(request));
             }
         }
-        let judged = routing::of_request(server, session, request, self.call.runner.now, true);
-        judged.map_err(|rejection| cluster_refusal(&rejection, request))?;
+        match routing::of_request(server, session, request, self.call.runner.now, true) {
+            Ok(_) => {}
+            // The cluster can go down beside a running script, which must not leave half of its writes. A fenced node does not
+            // acknowledge them.
+            Err(Rejection::Unserved(Unserved::Down | Unserved::DownForWrites))
+                if self.has_written
+                    && self.has_used_keys
+                    && routing::has_own_keys(server, request) => {}
+            Err(rejection) => return Err(cluster_refusal(&rejection, request)),
+        }
+        self.has_used_keys |= !request.keys.is_empty();
         for key in request.keys.iter().filter(|_| self.keeps_to_slot) {
             if *self.slot.get_or_insert(key.at.slot) != key.at.slot {
                 return Err(CROSS_SLOT);

@@ -215,4 +215,6 @@ pub fn is_refusal(error: &str) -> bool {
     let cause = error.strip_prefix("EXECABORT").and_then(|rest| rest.split_once(": "));
     let cause = cause.map_or(error, |(_, cause)| cause);
     REFUSALS.contains(&cause.split(' ').next().unwrap_or_default())
+        // Only a script that has not written yet is stopped in this way.
+        || error.starts_with("ERR Script attempted to execute a command while the cluster is down")
 }
