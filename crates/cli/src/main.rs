@@ -126,6 +126,10 @@ fn memory_probe() -> MemoryProbe {
             #[cfg(target_os = "linux")]
             pages::start(alloc::used_memory);
         },
+        #[cfg(target_os = "linux")]
+        pause_huge: pages::pause,
+        #[cfg(not(target_os = "linux"))]
+        pause_huge: |_| (),
     }
 }
 

@@ -8,6 +8,8 @@
 //! It knows addresses alone: neither the allocator nor what lies there.
 #![allow(unsafe_code)]
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use larder_server::system::thread_priority::{self, Share};
@@ -25,6 +27,14 @@ const GROWING: Duration = Duration::from_millis(250);
 const SLOW: Duration = Duration::from_millis(20);
 /// ... and is left alone for so many times that.
 const REST: u32 = 16;
+
+static IS_PAUSED: AtomicBool = AtomicBool::new(false);
+
+/// Keeps no pieces ready while the process is close to its memory limit.
+pub fn pause(is_paused: bool) {
+    IS_PAUSED.store(is_paused, Relaxed);
+    while is_paused && pieces::drop_one() {}
+}
 
 /// Starts the thread. `used` tells the bytes allocated.
 pub fn start(used: fn() -> usize) {
@@ -67,7 +77,7 @@ fn work(used: fn() -> usize) {
 fn stay_ahead() -> bool {
     loop {
         let begun = spent(libc::CLOCK_THREAD_CPUTIME_ID);
-        match pieces::add(AHEAD) {
+        match pieces::add(if IS_PAUSED.load(Relaxed) { 0 } else { AHEAD }) {
             None => return true,
             Some(Ok(())) => {}
             // Not known to this system: never.

@@ -55,8 +55,8 @@ static ALL: [Arena; ARENAS] = [const {
 }; ARENAS];
 /// The highest number of an arena that was ever used.
 static LAST: AtomicUsize = AtomicUsize::new(0);
-/// How many arenas may grow.
-static LIMIT: AtomicUsize = AtomicUsize::new(ARENAS);
+/// See [`limit_arenas`].
+static UNUSED_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
 static WAITS_FOR_ROOM: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
@@ -98,9 +98,14 @@ pub fn prefer(arena: usize) {
 }
 
 /// Lets only so many arenas grow that their partly used chunks fit into `bytes`. Each has one of slabs and one of blocks, which no
-/// compaction can release. Threads wait for each other if all those arenas are locked.
+/// compaction can release. Threads wait for each other if all those arenas are locked. Once most of `bytes` is unused,
+/// they also [wait for room](wait_for_room).
 pub fn limit_arenas(bytes: usize) {
-    LIMIT.store((bytes / (2 * CHUNK)).clamp(1, ARENAS), Relaxed);
+    UNUSED_MAX.store(bytes, Relaxed);
+}
+
+fn must_use_all_room() -> bool {
+    WAITS_FOR_ROOM.load(Relaxed) || held().saturating_sub(used()) > UNUSED_MAX.load(Relaxed) / 4 * 3
 }
 
 /// From now on, a thread waits for a locked arena that has room, rather than let another one grow.
@@ -182,11 +187,13 @@ fn allocate_slowly(size: usize) -> Option<NonNull<u8>> {
     if let Some(object) = arena.allocate(&mut space, size) {
         return Some(object);
     }
-    // No thread waits for one arena while it holds another.
-    if WAITS_FOR_ROOM.load(Relaxed)
-        && let Some(object) = MutexGuard::unlocked(&mut space, || allocate_in_any(size))
-    {
-        return Some(object);
+    if must_use_all_room() {
+        // No thread waits for one arena while it holds another.
+        let found = MutexGuard::unlocked(&mut space, || allocate_in_any(size));
+        // Another thread may have added a chunk meanwhile. Each of a crowd would otherwise add its own.
+        if let Some(object) = found.or_else(|| arena.allocate(&mut space, size)) {
+            return Some(object);
+        }
     }
     for (number, other) in in_use().iter().enumerate() {
         if other.spare() >= SPARE_MIN
@@ -218,7 +225,7 @@ fn allocate_in_any(size: usize) -> Option<NonNull<u8>> {
 
 /// Locks the thread's own arena, or else the first that is free. A holder that the system has preempted so seldom delays an allocation.
 fn lock_any() -> (usize, MutexGuard<'static, FreeSpace>) {
-    let limit = LIMIT.load(Relaxed);
+    let limit = (UNUSED_MAX.load(Relaxed) / (2 * CHUNK)).clamp(1, ARENAS);
     let mine = MINE.get() % limit;
     for number in std::iter::once(mine).chain(0..limit) {
         if let Some(space) = ALL[number].space.try_lock() {

@@ -85,6 +85,8 @@ struct Barred {
     took: Duration,
     /// When they are tried again.
     again: Option<Instant>,
+    /// That is later than usual, because writes wait for memory to return. The end of that wait wakes the worker.
+    is_put_off: bool,
     /// Connections that wait for the reports of other workers instead, and since when.
     for_reports: Vec<(u64, Instant)>,
 }

@@ -29,6 +29,7 @@ pub(crate) fn server_with(config: Config) -> Server {
         purge: || (),
         flush_cache: || (),
         make_huge: || (),
+        pause_huge: |_| (),
     };
     let commands = table::command_set(&config.renamed_commands);
     Server::new(

@@ -30,6 +30,8 @@ pub struct MemoryProbe {
     pub flush_cache: fn(),
     /// Begins to keep huge pages ready for what is to come, behind everybody's back.
     pub make_huge: fn(),
+    /// Releases those pages and makes no more (`true`), or goes on (`false`).
+    pub pause_huge: fn(bool),
 }
 
 /// The allocator's own view, in bytes.

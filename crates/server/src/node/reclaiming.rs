@@ -175,6 +175,7 @@ impl Reading {
         }
         let reading = Reading::new(node, maxmemory, resident, resident::bytes());
         reading.restrain_clients(node, maxmemory);
+        (node.memory.pause_huge)(reading.excess > 3 * allowance(maxmemory));
         reading
     }
 
@@ -215,6 +216,7 @@ impl Watch {
         if maxmemory == 0 {
             freed.store(0, Relaxed);
             *alarm.lock() = None;
+            (node.memory.pause_huge)(false);
             return false;
         }
         let change = (node.memory.used)().abs_diff(self.last.used) + freed.load(Relaxed);
@@ -269,7 +271,8 @@ impl Watch {
 
     /// Waits until enough has returned, nothing more can, or the time is over.
     fn catch_up(&mut self, node: &Node, maxmemory: usize) {
-        let (begun, allowance, mut has_hurried) = (Instant::now(), allowance(maxmemory), false);
+        let (begun, allowance) = (Instant::now(), allowance(maxmemory));
+        let mut held_before_pass = usize::MAX;
         while begun.elapsed() < HOLD_MAX && !node.is_stopping() {
             let is_under_way = is_freeing(node) || node.defragmentation.is_hurried();
             self.purge(node, maxmemory);
@@ -278,11 +281,14 @@ impl Watch {
             }
             if !is_under_way {
                 let heap = larder_heap::usage();
-                if has_hurried || heap.held < heap.used + allowance / 2 {
+                // Large values do not fit into small holes, so one pass may leave much for the next.
+                if heap.held + allowance / 4 > held_before_pass
+                    || heap.held < heap.used + allowance / 2
+                {
                     self.tolerated = self.last.excess - allowance;
                     return;
                 }
-                has_hurried = true;
+                held_before_pass = heap.held;
                 node.defragmentation.hurry();
             }
             std::thread::sleep(LOOK_SOON);

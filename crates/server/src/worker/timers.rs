@@ -146,10 +146,13 @@ impl Worker {
             self.resume_turns(state, uptime_nanos());
         }
         if !self.queues.barred.tokens.is_empty()
-            && self.queues.barred.again.is_none_or(|again| again <= Instant::now())
+            && (self.queues.barred.again.is_none_or(|again| again <= Instant::now())
+                || self.queues.barred.is_put_off && self.rest_factor() == 1)
         {
+            let factor = self.rest_factor();
+            self.queues.barred.is_put_off = factor > 1;
             let took = self.queues.barred.took.saturating_sub(PATIENCE);
-            let rest = (BARRED_REST * self.rest_factor()).max(took * BARRED_SHARE);
+            let rest = (BARRED_REST * factor).max(took * BARRED_SHARE);
             self.queues.barred.again = Some(Instant::now() + rest);
             self.retry_barred();
         }
