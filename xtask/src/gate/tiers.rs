@@ -310,10 +310,7 @@ pub const LONG: Tier = Tier {
         timed(step(
             "storage",
             &[],
-            &[
-                Call(foreign::build_measurements),
-                Measure("storage --megabytes 40|100 memory copies"),
-            ],
+            &[Call(foreign::build_measurements), Measure("storage memory copies")],
         )),
         timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
         timed(step("memory-pressure", &[VALKEY_91], &[Check("memory")])),

@@ -107,6 +107,8 @@ fn connections(server: &Server) -> Result<String> {
 
 /// A client that sends and never reads: in the end it is not read on, and what waits for it stays bounded.
 fn never_reads(server: &Server) -> Result<String> {
+    // With `maxmemory` the bound is a share of the budget for working memory, which the check `memory` covers.
+    server.try_ask("CONFIG SET maxmemory 0")?;
     let value = "x".repeat(100_000);
     server.try_ask(["SET", "big", &value])?;
     let before = servers::resident(server.child.id())?;
