@@ -284,6 +284,11 @@ impl Stream {
         if let Some(tls) = &self.tls {
             tls.lock().close(&self.fd);
         }
+        self.half_close();
+    }
+
+    /// The same without the closing alert of TLS. The socket of a process that has died answers any byte with a reset.
+    pub fn half_close(&self) {
         // A broken connection has ended already.
         let _ = rustix::net::shutdown(&self.fd, rustix::net::Shutdown::Write);
     }

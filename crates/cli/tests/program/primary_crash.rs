@@ -92,6 +92,33 @@ fn a_replica_applies_what_its_socket_holds_when_the_link_breaks() {
 }
 
 #[test]
+fn a_promotion_reads_what_the_socket_of_the_dead_primary_still_holds() {
+    for _ in 0..5 {
+        let mut pair = Pair::start();
+        let mut operator = pair.replica.connect();
+        assert_eq!(operator.ask("PING"), "PONG");
+        pair.replica.signal("-STOP").unwrap();
+        // More than the replica's socket takes, and less than the primary's.
+        pair.primary.connect().pipeline(vec!["INCR counter"; 15_000]);
+        pair.primary.kill().unwrap();
+        operator.send("REPLICAOF NO ONE");
+        pair.replica.signal("-CONT").unwrap();
+        assert_eq!(operator.read(), "OK");
+        assert_eq!(operator.ask("GET counter"), "15000");
+    }
+}
+
+#[test]
+fn a_promotion_does_not_wait_for_a_frozen_primary() {
+    let pair = Pair::start();
+    let last = pair.count(100);
+    pair.primary.signal("-STOP").unwrap();
+    assert_eq!(pair.replica.ask("REPLICAOF NO ONE"), "OK");
+    assert_eq!(pair.replica.ask("GET counter"), last);
+    assert_eq!(pair.replica.log().matches("sent REPLICAOF NO ONE").count(), 1);
+}
+
+#[test]
 fn writes_that_a_pause_holds_back_outlive_the_link() {
     for end_of_pause in ["CLIENT UNPAUSE", "REPLICAOF NO ONE"] {
         let mut pair = Pair::start();

@@ -3,6 +3,7 @@
 use larder_commands::rules::Special;
 use larder_commands::{Args, Command, CommandError};
 
+use super::outcome::Retry;
 use super::runner::{Call, ControlCommand};
 use crate::telemetry::change_log;
 
@@ -35,7 +36,8 @@ pub fn run(
         }
     }
     (control.run)(call, args)?;
-    if command.row(args).rules.has(Special::Logged) {
+    // A request that has to wait comes here again.
+    if command.row(args).rules.has(Special::Logged) && call.retry != Some(Retry::Barred) {
         change_log::record_request(call.session, command, args);
     }
     Ok(())

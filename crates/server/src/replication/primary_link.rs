@@ -3,6 +3,7 @@
 
 mod applying;
 mod copying;
+mod draining;
 
 use std::io;
 use std::net::ToSocketAddrs;
@@ -261,27 +262,11 @@ impl<'s, 'a> Call<'s, 'a> {
         let Err(end) = self.live(&mut wire);
         let is_broken = matches!(end, End::Io(_) | End::Closed | End::Link(LinkError::Timeout(_)));
         if is_broken && wire.link.phase() == Phase::Streaming {
-            return self.drain(&mut wire).err().unwrap_or(end);
+            let drained = self.drain(&mut wire);
+            wire.peer.connection.stream.shutdown();
+            return drained.err().unwrap_or(end);
         }
         end
-    }
-
-    /// Takes all that has arrived on a broken link. An acknowledgement can fail while the socket still holds writes that the
-    /// primary has acknowledged to its clients.
-    fn drain(&mut self, wire: &mut Wire) -> Result<(), End> {
-        wire.peer.connection.stream.shutdown();
-        loop {
-            while let Some(output) = wire.link.poll() {
-                if !matches!(output, Output::Send(_)) {
-                    self.obey(wire, output)?;
-                }
-            }
-            let ReadOutcome::Bytes(count) = wire.peer.connection.stream.read(&mut wire.buffer)
-            else {
-                return Ok(());
-            };
-            self.take(wire, count)?;
-        }
     }
 
     /// Applies what a pause has held back of an ended link, once the pause is over or a promotion needs it.
@@ -310,6 +295,9 @@ impl<'s, 'a> Call<'s, 'a> {
     fn live(&mut self, wire: &mut Wire) -> Result<std::convert::Infallible, End> {
         loop {
             self.check()?;
+            if self.is_draining() {
+                return Err(End::Closed);
+            }
             while let Some(output) = wire.link.poll() {
                 self.obey(wire, output)?;
             }
@@ -446,7 +434,7 @@ impl<'s, 'a> Call<'s, 'a> {
             || is_throttled
             || (adds && server.tier().holds_replication(server.node()))
             || (adds && server.durability().log_lags(&server.engine().journal));
-        if must_wait && !self.is_draining() {
+        if must_wait {
             self.send_deferred(wire)?;
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
             std::thread::sleep(if is_throttled { Duration::from_millis(1) } else { LOOK });

@@ -61,7 +61,7 @@ pub fn reconnect(server: &dyn ReplicationHost) {
         state.link = LinkState::Connect;
         state.down_since = state.down_since.or(Some(now()));
         if let Some(peer) = state.peer.take() {
-            peer.connection.stream.shutdown();
+            peer.connection.stream.half_close();
         }
         server.replication().ring();
     }
@@ -86,7 +86,7 @@ fn return_to_loaded_history(server: &dyn ReplicationHost) {
     server.engine().journal.append_raw(point.database, &[]);
 }
 
-/// Prepares a promotion: closes the link, so that its thread applies the writes that have arrived. The primary may have
+/// Prepares a promotion: ends the link, so that its thread applies the writes that are on their way. The primary may have
 /// acknowledged them. Returns true once none is left.
 pub fn drain_link(server: &dyn ReplicationHost) -> bool {
     let mut state = server.replication().state();

@@ -1,0 +1,53 @@
+//! Reads the rest of the stream when a link breaks or the replica is promoted. The primary may have acknowledged those writes.
+//!
+//! They can be in either socket: the kernel of a crashed primary goes on sending what it holds. Closing the connection for reading
+//! would reset it and discard them, so the replica closes only its sending side. A live primary then ends the stream too.
+
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use larder_base::limits::MIB;
+use larder_base::time::Millis;
+use larder_cluster::replication::Output;
+use larder_net::{ReadOutcome, Until};
+
+use super::{Call, End, Wire};
+use crate::system::clock::now;
+
+/// The total time to wait for a stream that does not end, as when the primary has just become unreachable.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// A primary that has been silent for this long is not waited for.
+const SILENCE_MS: i64 = 200;
+/// More than both sockets hold. It ends the stream of a live primary behind a proxy that ignores a half-close.
+const BYTES_MAX: usize = 64 * MIB;
+
+impl Call<'_, '_> {
+    pub(super) fn drain(&mut self, wire: &mut Wire) -> Result<(), End> {
+        wire.peer.connection.stream.half_close();
+        let (mut patience, mut bytes) = (WAIT_MAX, 0);
+        loop {
+            while let Some(output) = wire.link.poll() {
+                if !matches!(output, Output::Send(_)) {
+                    self.obey(wire, output)?;
+                }
+            }
+            let stream = &wire.peer.connection.stream;
+            match stream.read(&mut wire.buffer) {
+                ReadOutcome::Bytes(count) if bytes < BYTES_MAX => {
+                    bytes += count;
+                    self.take(wire, count)?;
+                }
+                ReadOutcome::WouldBlock if !patience.is_zero() && !self.is_primary_silent() => {
+                    let begun = Instant::now();
+                    stream.wait(Until::Readable, patience);
+                    patience = patience.saturating_sub(begun.elapsed());
+                }
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn is_primary_silent(&self) -> bool {
+        now().since(Millis(self.server.replication().heard.load(Ordering::Relaxed))) >= SILENCE_MS
+    }
+}
