@@ -225,6 +225,10 @@ impl Machine {
     /// Takes over the node's present role, and what it knows about the other members.
     pub fn observe(&mut self, place: Place, now: Millis) {
         self.now = self.now.max(now);
+        // A node that is alone is idle and gets no ticks, and that time must not count as waiting for its new cluster.
+        if self.is_alone() {
+            self.compare_again();
+        }
         if let (Some(before), Place::Cluster(view)) = (self.view(), &place) {
             self.is_promoted = view.is_voter && (self.is_promoted || !before.is_voter);
         }

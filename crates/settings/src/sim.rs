@@ -17,8 +17,10 @@ mod world;
 
 use std::env;
 
-use self::world::{SECRET, World};
-use crate::{ChangeError, Kind, Policy, Secret, Standing};
+use larder_base::time::Millis;
+
+use self::world::{SECRET, SimHost, World};
+use crate::{ChangeError, Kind, Machine, Place, Policy, Secret, Standing, Stored, View};
 
 fn number_from(variable: &str) -> Option<u64> {
     env::var(variable).ok()?.parse().ok()
@@ -144,6 +146,25 @@ fn a_node_that_joins_discards_the_settings_of_its_former_cluster() {
             assert!(world.map(node).get(&Kind::USER.key(b"stranger")).is_none());
         }
     }
+}
+
+#[test]
+fn a_node_that_was_idle_for_long_holds_logins_back_when_it_joins() {
+    let mut world = World::new(5, 3, 4);
+    world.change(0, "shop", false);
+    world.run(2000);
+    let Place::Cluster(joined) = world.place(3) else { panic!("it is a member") };
+    let alone = Place::Cluster(View { others: Vec::new(), ..joined });
+    let stored = Stored { secret: Secret::new(SECRET), ..Stored::default() };
+    let mut machine = Machine::new(stored, alone, Policy::Compare, [0; 32], Millis(0));
+    let host = &mut SimHost::default();
+    machine.advance(host, Millis(0));
+    assert!(machine.is_idle());
+
+    machine.observe(Place::Cluster(joined), Millis(60_000));
+    machine.advance(host, Millis(60_000));
+    let access = machine.access();
+    assert_eq!((access.standing, access.waits), (Standing::Comparing, true));
 }
 
 #[test]

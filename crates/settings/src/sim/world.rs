@@ -365,7 +365,7 @@ impl World {
         }
     }
 
-    fn place(&self, at: usize) -> Place {
+    pub fn place(&self, at: usize) -> Place {
         let node = &self.nodes[at];
         let member = |other: usize| Member {
             name: name(other),
