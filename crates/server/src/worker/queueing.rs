@@ -148,8 +148,10 @@ impl Worker {
             session.close();
             return true;
         }
+        // A read that may block decides whether the requests behind it run.
+        let only_replies = |it: Entry| can_run_twice(it) && !it.command.flags.has(Flags::BLOCKING);
         let is_unread =
-            connection.is_peer_gone() && !connection.codec.is_memcached() && is(can_run_twice);
+            connection.is_peer_gone() && !connection.codec.is_memcached() && is(only_replies);
         if is_unread {
             long::release(&engine.keyspace, &mut session.running);
             session.running.claim = None;
