@@ -40,6 +40,9 @@ static TRAINED: [Entry; 256] = [const { entry(None) }; 256];
 static CURRENT: [[AtomicU8; CLASSES]; 2] =
     [[const { AtomicU8::new(1) }; CLASSES], [const { AtomicU8::new(2) }; CLASSES]];
 
+/// The most that a thread keeps of its buffer, which takes the place of data.
+const PACKED_BYTES_KEPT: usize = 8 << 10;
+
 thread_local! {
     static PACKED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
 }
@@ -82,10 +85,14 @@ pub fn compress<R>(method: Method, value: &[u8], keep: impl FnOnce(Code, &[u8]) 
     let codec = guard.as_ref()?;
     PACKED.with_borrow_mut(|packed| {
         let pays = codec.compress(value, packed) && packed.len() <= value.len() / 8 * 7;
-        pays.then(|| {
+        let kept = pays.then(|| {
             retain(code, value.len(), packed.len());
             keep(code, packed)
-        })
+        });
+        if packed.capacity() > PACKED_BYTES_KEPT {
+            *packed = Vec::new();
+        }
+        kept
     })
 }
 

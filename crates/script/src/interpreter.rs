@@ -197,6 +197,21 @@ impl Interpreter {
     pub fn function_bytes(&self) -> usize {
         self.libraries.values().map(|loaded| loaded.vm.heap.live()).sum()
     }
+
+    /// Bytes that it keeps only to make the next run faster.
+    #[must_use]
+    pub fn spare_bytes(&self) -> usize {
+        let all = self.libraries.values().map(|loaded| &loaded.vm).chain([&self.vm]);
+        all.map(|vm| vm.heap.spare_bytes() + vm.thread.bytes() + vm.session.reply.capacity()).sum()
+    }
+
+    /// Frees the part of them that only large runs need.
+    pub fn shrink(&mut self) {
+        for vm in self.libraries.values_mut().map(|loaded| &mut loaded.vm).chain([&mut self.vm]) {
+            vm.heap.shrink();
+            vm.session.reply = Vec::new();
+        }
+    }
 }
 
 /// An interpreter for EVAL. Its libraries always fit: there is no limit yet.

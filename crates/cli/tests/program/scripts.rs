@@ -334,6 +334,21 @@ fn a_script_chooses_which_copies_get_its_writes() {
 }
 
 #[test]
+fn the_interpreters_of_many_workers_evict_no_keys() {
+    let setup = larder().option("workers", 64).option("spread-connections", "yes");
+    let server =
+        setup.option("maxmemory", "14mb").option("maxmemory-policy", "allkeys-lru").start();
+    let mut clients: Vec<Client> = (0..128).map(|_| server.connect()).collect();
+    let script = "local all = {} for i = 1, 3000 do all[i] = {tostring(i)} end return #all";
+    for (key, client) in clients.iter_mut().enumerate() {
+        assert_eq!(client.ask(format!("EVAL \"{script}\" 1 key:{key}")), 3000);
+        assert_eq!(client.ask(format!("SETRANGE key:{key} 30000 x")), 30_001);
+    }
+    assert_eq!(server.figure("evicted_keys"), 0);
+    assert!(server.figure("mem_working_scripts") < 6 << 20);
+}
+
+#[test]
 fn info_tells_what_interpreters_keep() {
     let server = larder().option("workers", "1").start();
     let bytes = |name: &str| -> usize {

@@ -23,6 +23,8 @@ const COLLECT_BYTES_MIN: usize = 2 << 20;
 const GARBAGE_BYTES_KEPT: usize = 64 << 10;
 /// Empty places that an arena keeps for the next run.
 const PLACES_KEPT: usize = 4096;
+/// The same while memory is short. Small scripts need no more.
+const PLACES_KEPT_MIN: usize = 32;
 
 /// Bytes that are copied or compared in about the time of one instruction.
 const BYTES_PER_WORK: usize = 64;
@@ -120,10 +122,20 @@ impl<T: Default> Arena<T> {
         self.items.truncate(len);
         self.states.truncate(len);
         if self.items.capacity() > 4 * len + PLACES_KEPT {
-            self.items.shrink_to(len + PLACES_KEPT);
-            self.states.shrink_to(len + PLACES_KEPT);
-            self.free.shrink_to(len + PLACES_KEPT);
+            self.shrink(PLACES_KEPT);
         }
+    }
+
+    fn shrink(&mut self, spare: usize) {
+        let places = self.items.len() + spare;
+        self.items.shrink_to(places);
+        self.states.shrink_to(places);
+        self.free.shrink_to(places);
+    }
+
+    fn spare_bytes(&self) -> usize {
+        let places = self.items.capacity() - self.items.len() + self.free.len();
+        places * (size_of::<T>() + size_of::<State>()) + self.free.capacity() * size_of::<u32>()
     }
 
     fn seal(&mut self) {
@@ -335,6 +347,25 @@ impl Heap {
         self.variables.reset();
         self.coroutines.reset();
         (self.used, self.live) = (self.sealed_used, self.sealed_used);
+    }
+
+    /// Bytes that it holds between two runs beyond [`Heap::live`]: empty places and garbage.
+    pub fn spare_bytes(&self) -> usize {
+        self.strings.texts.spare_bytes()
+            + self.tables.spare_bytes()
+            + self.closures.spare_bytes()
+            + self.variables.spare_bytes()
+            + self.coroutines.spare_bytes()
+            + self.used.saturating_sub(self.live)
+    }
+
+    /// Frees most empty places.
+    pub fn shrink(&mut self) {
+        self.strings.texts.shrink(PLACES_KEPT_MIN);
+        self.tables.shrink(PLACES_KEPT_MIN);
+        self.closures.shrink(PLACES_KEPT_MIN);
+        self.variables.shrink(PLACES_KEPT_MIN);
+        self.coroutines.shrink(PLACES_KEPT_MIN);
     }
 
     /// Bounds what may be made from now on, together with what earlier runs have left.
@@ -554,6 +585,7 @@ impl Heap {
         while let Some(value) = self.waiting.pop() {
             self.mark_contents(value);
         }
+        self.waiting.shrink_to(PLACES_KEPT_MIN);
         let kept = self.strings.texts.sweep(|text| text.len())
             + self.tables.sweep(Table::bytes)
             + self.closures.sweep(|_| 0)

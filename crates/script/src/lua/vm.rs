@@ -194,6 +194,7 @@ impl Vm {
         self.close_from(0);
         let thread = &mut self.thread;
         thread.frames.clear();
+        thread.frames.shrink_to(STACK_KEPT);
         thread.top = 0;
         // What few scripts need is not cleared for all of them, nor kept.
         thread.stack.truncate(STACK_KEPT);

@@ -41,8 +41,8 @@ use interpreter::interpret;
 use reach::extent_of;
 pub use reach::may_need_several_nodes;
 
-/// Room that a worker keeps for what commands say to scripts.
-const SAID_BYTES_KEPT: usize = 64 * KIB;
+/// Room that a worker keeps for what commands say to scripts. It is in no account, and so takes the place of data.
+const SAID_BYTES_KEPT: usize = 4 * KIB;
 
 const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
 

@@ -108,6 +108,12 @@ pub struct Evicted {
 }
 
 impl Evictions {
+    /// The bytes that this thread keeps for eviction; 0 while another thread of its shard uses them.
+    pub fn own_bytes(&self) -> usize {
+        let kept = self.evictors.own().try_lock();
+        kept.and_then(|kept| Some(kept.as_ref()?.pool.memory())).unwrap_or(0)
+    }
+
     pub(crate) fn note(&self, eviction: Eviction, ages: &Ages) {
         let at = NAMED.iter().position(|(_, policy, volatile)| {
             *policy == eviction.policy && *volatile == eviction.volatile_only

@@ -67,6 +67,8 @@ pub struct InterpreterBytes {
     pub scripts: AtomicUsize,
     /// For libraries of functions.
     pub functions: AtomicUsize,
+    /// Only to make the next run faster.
+    pub spare: AtomicUsize,
 }
 
 /// All slow ones: each thread that runs scripts may have one.

@@ -45,7 +45,8 @@ impl Server {
         let interpreters = &node.scripts.interpreter_bytes;
         let scripts = SCRIPT_COPIES * node.scripts.known.statistics().evictable_bytes
             + interpreters.scripts.load(Relaxed)
-            + interpreters.functions.load(Relaxed);
+            + interpreters.functions.load(Relaxed)
+            + interpreters.spare.load(Relaxed);
         let tracking = engine.tracking.memory();
         // The lock is held while a cursor is read, and the last figure will do until then.
         if let Some(cursors) = self.search.cursors().try_lock() {

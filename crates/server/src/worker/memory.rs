@@ -45,8 +45,8 @@ pub(super) struct MemoryQueue {
     large_replies: Vec<(u64, usize)>,
     /// The worker's own bytes in the ledger.
     charged: usize,
-    /// The bytes of its statistics of commands at the last tick.
-    statistics: usize,
+    /// The bytes of its statistics of commands and its candidates for eviction at the last tick.
+    tables: usize,
     charged_at: Option<Millis>,
 }
 
@@ -221,7 +221,9 @@ impl Worker {
         }
         // The worker's report has a copy of each histogram.
         let histograms: usize = state.commands.iter().map(|one| 2 * one.took.memory()).sum();
-        self.queues.memory.statistics = size_of_val(state.commands.as_slice()) + histograms;
+        self.queues.memory.tables = size_of_val(state.commands.as_slice())
+            + histograms
+            + self.server.node.evictions.own_bytes();
         if !self.server.node.ledger.is_short() {
             self.queues.memory.large_replies.clear();
         }
@@ -249,7 +251,7 @@ impl Worker {
     pub(super) fn charge_buffers(&mut self) {
         let batch = match self.batch.memory() {
             bytes if bytes == 0 || self.number == 0 => 0,
-            bytes => bytes + LISTS_BYTES + self.queues.memory.statistics,
+            bytes => bytes + LISTS_BYTES + self.queues.memory.tables,
         };
         let spare = self.spare_out.iter().map(Vec::capacity).sum::<usize>()
             + self.batch.spare_bytes()

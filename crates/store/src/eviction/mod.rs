@@ -152,6 +152,12 @@ impl Pool {
         None
     }
 
+    /// The bytes of its lists.
+    pub fn memory(&self) -> usize {
+        self.candidates.capacity() * size_of::<Candidate>()
+            + self.newborns.capacity() * size_of::<Newborn>()
+    }
+
     /// Whether the last search passed over a locked slot, which may have victims later.
     pub fn has_skipped(&self) -> bool {
         self.patience.has_skipped

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use larder_base::limits::KIB;
 use larder_protocol::Reply;
 use larder_script::{Arguments, Budget, Host, Interpreter, ScriptError};
 
@@ -13,6 +14,11 @@ use crate::node::Node;
 use crate::node::slow_scripts::InterpreterBytes;
 use crate::server::Server;
 use crate::system::clock::now;
+
+/// The part of the budget for working memory that all interpreters may keep as spare room.
+const SPARE_PART: usize = 16;
+/// Spare room is counted in such steps, because the garbage of a library changes with every call.
+const SPARE_STEP: usize = 16 * KIB;
 
 thread_local! {
     /// Made when the thread's first script comes.
@@ -24,8 +30,8 @@ struct ThreadInterpreter {
     /// The revision of the libraries that it has seen.
     revision: u64,
     sums: Arc<InterpreterBytes>,
-    /// What it has added to them, for scripts and for functions.
-    counted: [usize; 2],
+    /// What it has added to them, for scripts, for functions and as spare room.
+    counted: [usize; 3],
 }
 
 /// Runs code on the interpreter of this thread.
@@ -47,7 +53,7 @@ pub(super) fn interpret(
                 own.interpreter.call(library, &function.name, arguments, host, budget, reply)
             }
         };
-        own.count([own.interpreter.script_bytes(), own.interpreter.function_bytes()]);
+        own.settle(&server.node);
         done
     })
 }
@@ -57,7 +63,7 @@ pub fn forget_old_libraries(server: &Server) {
     INTERPRETER.with_borrow_mut(|own| {
         let Some(own) = own else { return };
         own.forget_old_libraries(server);
-        own.count([own.interpreter.script_bytes(), own.interpreter.function_bytes()]);
+        own.settle(&server.node);
     });
 }
 
@@ -67,7 +73,7 @@ impl ThreadInterpreter {
             interpreter: Interpreter::new(REDIS_VERSION, now().0.cast_unsigned()),
             revision: 0,
             sums: Arc::clone(&node.scripts.interpreter_bytes),
-            counted: [0; 2],
+            counted: [0; 3],
         }
     }
 
@@ -83,9 +89,25 @@ impl ThreadInterpreter {
         }
     }
 
+    /// Counts what the interpreter keeps, and frees new spare room if all interpreters together have too much.
+    fn settle(&mut self, node: &Node) {
+        let (interpreter, [.., counted]) = (&mut self.interpreter, self.counted);
+        let mut spare = interpreter.spare_bytes();
+        let more = spare.saturating_sub(counted);
+        if more >= 2 * SPARE_STEP
+            && self.sums.spare.load(Ordering::Relaxed) + more > node.ledger.part(SPARE_PART)
+        {
+            interpreter.shrink();
+            spare = interpreter.spare_bytes();
+        }
+        let spare = spare / SPARE_STEP * SPARE_STEP;
+        let bytes = [interpreter.script_bytes(), interpreter.function_bytes(), spare];
+        self.count(bytes);
+    }
+
     /// The sums are written only after a change: all workers share them.
-    fn count(&mut self, bytes: [usize; 2]) {
-        let sums = [&self.sums.scripts, &self.sums.functions];
+    fn count(&mut self, bytes: [usize; 3]) {
+        let sums = [&self.sums.scripts, &self.sums.functions, &self.sums.spare];
         for ((sum, counted), bytes) in sums.into_iter().zip(&mut self.counted).zip(bytes) {
             if bytes != *counted {
                 sum.fetch_add(bytes.wrapping_sub(*counted), Ordering::Relaxed);
@@ -97,6 +119,6 @@ impl ThreadInterpreter {
 
 impl Drop for ThreadInterpreter {
     fn drop(&mut self) {
-        self.count([0; 2]);
+        self.count([0; 3]);
     }
 }
