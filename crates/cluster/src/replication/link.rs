@@ -144,6 +144,8 @@ pub struct Link {
     primary_holds_settings: bool,
     /// Progress was made since the last acknowledgement.
     has_news: bool,
+    /// See [`Link::take_urgency`].
+    is_awaited: bool,
     /// End of what was received of the stream.
     offset: Offset,
     applied: Offset,
@@ -179,6 +181,7 @@ impl Link {
             is_larder: false,
             primary_holds_settings: false,
             has_news: false,
+            is_awaited: false,
             offset,
             applied: offset,
             durable: None,
@@ -283,13 +286,15 @@ impl Link {
     /// The stream was applied up to here, and is on this node's disk up to `durable`, if it keeps one.
     pub fn applied(&mut self, now: Millis, offset: Offset, durable: Option<Offset>) {
         self.has_news |= offset > self.applied || durable > self.durable;
+        // WAITAOF asks only once, usually before the sync.
+        self.is_awaited |= durable > self.durable;
         self.applied = self.applied.max(offset);
         self.durable = durable;
         // In no-loss mode, the primary's replies wait for each acknowledgement.
         let is_due =
             self.config.member.is_some() || !(0..ACK_GAP_MS).contains(&now.since(self.acked));
         if self.owes_acknowledgement() && is_due {
-            self.acknowledge(now);
+            self.report(now);
         }
     }
 
@@ -301,6 +306,17 @@ impl Link {
 
     /// The primary asks for an acknowledgement (`REPLCONF GETACK *` in the stream).
     pub fn acknowledge(&mut self, now: Millis) {
+        self.is_awaited = true;
+        self.report(now);
+    }
+
+    /// Whether the primary may be waiting for one of the acknowledgements since the last call. Redis and Valkey get so few that
+    /// each of them counts as awaited.
+    pub fn take_urgency(&mut self) -> bool {
+        std::mem::take(&mut self.is_awaited) || !self.is_larder
+    }
+
+    fn report(&mut self, now: Millis) {
         self.acked = now;
         self.has_news = false;
         let offset = self.applied.to_string();
@@ -330,7 +346,7 @@ impl Link {
         }
         if !(0..ACK_EVERY_MS).contains(&now.since(self.acked)) {
             match self.phase {
-                Phase::Streaming => self.acknowledge(now),
+                Phase::Streaming => self.report(now),
                 Phase::Loading => {
                     // An empty line keeps the primary from giving us up.
                     self.acked = now;

@@ -3,6 +3,7 @@
 
 mod applying;
 mod copying;
+mod deferred_ack;
 mod draining;
 
 use std::io;
@@ -30,6 +31,7 @@ use crate::durability::apply::{Applier, ApplyError};
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 use copying::Copying;
+use deferred_ack::DeferredAck;
 
 /// How long the thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(100);
@@ -42,8 +44,6 @@ const AGAIN_MAX: Duration = Duration::from_secs(60);
 const AGAIN_SOON: Duration = Duration::from_millis(25);
 /// How often a replica looks whether its AOF is synced, when the primary's replies wait for that.
 const SYNC_LOOK: Duration = Duration::from_micros(200);
-/// How many reads an acknowledgement waits for the socket to run empty. So many buffers hold what a kernel keeps unsent.
-const ACK_DEFERRED_READS_MAX: u8 = 16;
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -218,16 +218,6 @@ struct Wire {
     /// The primary's replies wait for this replica's acknowledgements.
     is_awaited: bool,
     deferred: Option<DeferredAck>,
-}
-
-/// An acknowledgement that is sent once the socket has been read empty.
-///
-/// The kernel of a crashed primary goes on sending what it holds, but resets the connection as soon as it receives a byte. A
-/// replica that was held up for a moment would lose those writes if it wrote before it read.
-#[derive(Default)]
-struct DeferredAck {
-    bytes: Vec<u8>,
-    reads: u8,
 }
 
 impl<'s, 'a> Call<'s, 'a> {
@@ -443,18 +433,17 @@ impl<'s, 'a> Call<'s, 'a> {
         match wire.peer.connection.stream.read(&mut wire.buffer) {
             ReadOutcome::Bytes(count) => {
                 self.take(wire, count)?;
-                if let Some(deferred) = &mut wire.deferred {
-                    deferred.reads += 1;
-                    if deferred.reads == ACK_DEFERRED_READS_MAX {
-                        self.send_deferred(wire)?;
-                    }
+                if wire.deferred.as_mut().is_some_and(|ack| ack.is_due_after_data(Instant::now())) {
+                    self.send_deferred(wire)?;
                 }
             }
             ReadOutcome::WouldBlock => {
-                self.send_deferred(wire)?;
+                if wire.deferred.as_mut().is_some_and(|ack| ack.is_due_when_empty(Instant::now())) {
+                    self.send_deferred(wire)?;
+                }
                 let at_most = if wire.counts_synced && wire.link.awaits_disk() {
                     SYNC_LOOK
-                } else if wire.link.owes_acknowledgement() {
+                } else if wire.link.owes_acknowledgement() || wire.deferred.is_some() {
                     Duration::from_millis(ACK_GAP_MS.unsigned_abs())
                 } else {
                     LOOK
@@ -486,8 +475,10 @@ impl<'s, 'a> Call<'s, 'a> {
         }
         match output {
             Output::Send(bytes) if wire.link.phase() == Phase::Streaming && !wire.is_awaited => {
-                let deferred = wire.deferred.get_or_insert_default();
-                deferred.bytes.extend_from_slice(&bytes);
+                let deferred =
+                    wire.deferred.get_or_insert_with(|| DeferredAck::new(Instant::now()));
+                deferred.bytes = bytes;
+                deferred.is_urgent |= wire.link.take_urgency();
                 Ok(())
             }
             Output::Send(bytes) => {

@@ -14,10 +14,9 @@ use larder_net::{ReadOutcome, Until};
 use super::{Call, End, Wire};
 use crate::system::clock::now;
 
-/// The total time to wait for a stream that does not end, as when the primary has just become unreachable.
-const WAIT_MAX: Duration = Duration::from_millis(100);
-/// A primary that has been silent for this long is not waited for.
-const SILENCE_MS: i64 = 200;
+/// The total time to wait for a stream that does not end, which covers one retransmission. A primary that has already been silent
+/// for this long is not waited for.
+const WAIT_MAX: Duration = Duration::from_millis(300);
 /// More than both sockets hold. It ends the stream of a live primary behind a proxy that ignores a half-close.
 const BYTES_MAX: usize = 64 * MIB;
 
@@ -37,9 +36,12 @@ impl Call<'_, '_> {
                     bytes += count;
                     self.take(wire, count)?;
                 }
-                ReadOutcome::WouldBlock if !patience.is_zero() && !self.is_primary_silent() => {
+                ReadOutcome::WouldBlock if !patience.is_zero() && self.silence() < WAIT_MAX => {
                     let begun = Instant::now();
-                    stream.wait(Until::Readable, patience);
+                    stream.wait(
+                        Until::Readable,
+                        patience.min(WAIT_MAX.saturating_sub(self.silence())),
+                    );
                     patience = patience.saturating_sub(begun.elapsed());
                 }
                 _ => return Ok(()),
@@ -47,7 +49,8 @@ impl Call<'_, '_> {
         }
     }
 
-    fn is_primary_silent(&self) -> bool {
-        now().since(Millis(self.server.replication().heard.load(Ordering::Relaxed))) >= SILENCE_MS
+    fn silence(&self) -> Duration {
+        let heard = Millis(self.server.replication().heard.load(Ordering::Relaxed));
+        Duration::from_millis(now().since(heard).max(0).unsigned_abs())
     }
 }
