@@ -105,7 +105,8 @@ impl Node {
             command
                 .env("LD_PRELOAD", library)
                 .env("FAKETIME_TIMESTAMP_FILE", self.folder.join("clock"));
-            command.env("FAKETIME_NO_CACHE", "1").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+            // The file is read once a second. Reading it at every call, under libfaketime's lock, brings 64 workers to a halt.
+            command.env("FAKETIME_CACHE_DURATION", "0").env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
             command.env("NO_FAKE_STAT", "1");
         }
         self.process = None;
