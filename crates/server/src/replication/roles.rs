@@ -61,7 +61,7 @@ pub fn reconnect(server: &dyn ReplicationHost) {
         state.link = LinkState::Connect;
         state.down_since = state.down_since.or(Some(now()));
         if let Some(peer) = state.peer.take() {
-            peer.connection.stream.half_close();
+            peer.connection.stream.shutdown();
         }
         server.replication().ring();
     }
@@ -93,7 +93,7 @@ pub fn drain_link(server: &dyn ReplicationHost) -> bool {
     if state.intake == Intake::Open {
         state.intake = Intake::Draining;
         if let Some(peer) = &state.peer {
-            peer.connection.stream.shutdown();
+            peer.connection.stream.half_close();
         }
         server.replication().ring();
     }
