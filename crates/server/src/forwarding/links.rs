@@ -34,8 +34,6 @@ use crate::tracking::Tracker;
 
 /// The reactor's tokens of links start here, above those of clients and listeners.
 pub const TOKENS: u64 = 3 << 62;
-/// The bytes of one read.
-const READ_BYTES: usize = 64 << 10;
 /// After a failed attempt, the next link to that node is opened this much later.
 const BACKOFF_MS: i64 = 50;
 /// A link that has nothing to do is closed after this long, and a node that accepted no trunk is asked again.
@@ -319,7 +317,6 @@ impl Links {
             channel.carrier = Carrier::Open(Socket::new(stream));
         }
         let Channel { key, link, carrier: Carrier::Open(socket), .. } = channel else { return };
-        self.buffer.resize(READ_BYTES, 0);
         let was_ready = link.is_ready();
         let report_link = &mut |event: LinkEvent<'_>| report(Arrival::Link(id, event));
         let take = &mut |bytes: &[u8]| Ok(link.receive(bytes, turn.now, report_link)?);

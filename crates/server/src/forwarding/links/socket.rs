@@ -5,6 +5,8 @@ use larder_net::{Event, Interest, Reactor, ReadOutcome, Stream, Token, WriteOutc
 
 use super::{Fault, TOKENS};
 
+/// The bytes of one read.
+const READ_BYTES: usize = 64 << 10;
 /// The reads of one socket in one turn.
 const READS_MAX: usize = 16;
 
@@ -30,7 +32,7 @@ impl Socket {
     /// Hands what has arrived to `take`.
     pub(super) fn read(
         &mut self,
-        buffer: &mut [u8],
+        buffer: &mut Vec<u8>,
         event: Event,
         take: &mut dyn FnMut(&[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
@@ -42,6 +44,8 @@ impl Socket {
                 ReadOutcome::Failed(error) => Err(error.into()),
             };
         }
+        // The worker frees it while memory is short.
+        buffer.resize(READ_BYTES, 0);
         // The reactor reports again what stays in the socket, but not what TLS has decrypted already.
         let (mut reads, mut has_more) = (0, event.readable);
         while has_more && reads < READS_MAX || self.stream.holds_input() {
