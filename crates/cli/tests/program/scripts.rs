@@ -335,9 +335,14 @@ fn a_script_chooses_which_copies_get_its_writes() {
 
 #[test]
 fn the_interpreters_of_many_workers_evict_no_keys() {
-    let setup = larder().option("workers", 64).option("spread-connections", "yes");
-    let server =
-        setup.option("maxmemory", "14mb").option("maxmemory-policy", "allkeys-lru").start();
+    // Each worker runs the script itself.
+    let server = larder()
+        .option("workers", 64)
+        .option("spread-connections", "yes")
+        .option("offload-long-requests", "no")
+        .option("maxmemory", "14mb")
+        .option("maxmemory-policy", "allkeys-lru")
+        .start();
     let mut clients: Vec<Client> = (0..128).map(|_| server.connect()).collect();
     let script = "local all = {} for i = 1, 3000 do all[i] = {tostring(i)} end return #all";
     for (key, client) in clients.iter_mut().enumerate() {
