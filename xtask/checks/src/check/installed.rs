@@ -43,7 +43,11 @@ pub fn run() -> Result<()> {
     ensure!(off.abs() <= PERCENT, "installed it needs other memory than built in the workspace");
     // This build has other size classes, which must be counted as they are. It holds only what is committed.
     let url = format!("file://{}", root.display());
-    let words = ["cargo", "install", "--locked", "--git", &url, "larder-cli"];
+    // Without the revision, cargo would reuse the libraries that an earlier run has built from another commit.
+    let head = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(&root).output()?;
+    ensure!(head.status.success(), "this check needs a Git checkout");
+    let head = String::from_utf8(head.stdout)?;
+    let words = ["cargo", "install", "--locked", "--git", &url, "--rev", head.trim(), "larder-cli"];
     measure("from a Git address", &install(&root, &std::env::temp_dir(), &words)?)?;
     Ok(())
 }
