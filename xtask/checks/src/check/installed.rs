@@ -11,6 +11,8 @@ use larder_testing::{Client, Reply};
 
 use crate::foreign::{root, run as run_program};
 
+/// Where it is built and installed.
+const FOLDER: &str = "target/installed";
 /// Values of each length are written so many times.
 const KEYS: u32 = 20_000;
 /// How far `used_memory` may be from that of the program built in the workspace, in percent.
@@ -41,20 +43,19 @@ pub fn run() -> Result<()> {
     let off = (installed / own - 1.0) * 100.0;
     println!("used_memory differs by {off:+.2} %");
     ensure!(off.abs() <= PERCENT, "installed it needs other memory than built in the workspace");
+    // Cargo would reuse the libraries that an earlier run has built from another commit at the same Git address.
+    let clean = ["clean", "--workspace", "--target-dir", FOLDER];
+    run_program(Command::new("cargo").current_dir(&root).args(clean))?;
     // This build has other size classes, which must be counted as they are. It holds only what is committed.
     let url = format!("file://{}", root.display());
-    // Without the revision, cargo would reuse the libraries that an earlier run has built from another commit.
-    let head = Command::new("git").args(["rev-parse", "HEAD"]).current_dir(&root).output()?;
-    ensure!(head.status.success(), "this check needs a Git checkout");
-    let head = String::from_utf8(head.stdout)?;
-    let words = ["cargo", "install", "--locked", "--git", &url, "--rev", head.trim(), "larder-cli"];
+    let words = ["cargo", "install", "--locked", "--git", &url, "larder-cli"];
     measure("from a Git address", &install(&root, &std::env::temp_dir(), &words)?)?;
     Ok(())
 }
 
 /// Runs the command, but without optimisation, which changes no memory, and gives the program.
 fn install(root: &Path, from: &Path, words: &[&str]) -> Result<PathBuf> {
-    let folder = root.join("target/installed");
+    let folder = root.join(FOLDER);
     // The settings of the folder that cargo is started in count, and those that this program was started with.
     let mut command = Command::new("env");
     command.current_dir(from).env_remove("JEMALLOC_SYS_WITH_LG_QUANTUM");
