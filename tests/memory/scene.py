@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import random
+import signal
 import socket
 import ssl
 import subprocess
@@ -112,7 +113,7 @@ class Scene:
         return self.limit * 7 // 10
 
     def spawn(self, words: list[str], folder: Path) -> subprocess.Popen[bytes]:
-        self.processes.append(subprocess.Popen(words, cwd=folder, stdout=subprocess.DEVNULL))
+        self.processes.append(subprocess.Popen(words, cwd=folder, stdout=subprocess.DEVNULL, process_group=0))
         return self.processes[-1]
 
     async def start(self, name: str, *options: Word) -> Client:
@@ -162,5 +163,7 @@ class Scene:
         for client in self.clients:
             client.writer.transport.abort()
         for process in self.processes:
-            process.kill()
+            # Valkey's child would go on writing its snapshot into the folder.
+            if process.returncode is None:
+                os.killpg(process.pid, signal.SIGKILL)
             process.wait()
