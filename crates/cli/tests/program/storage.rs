@@ -207,7 +207,12 @@ fn migrate_moves_cold_values_and_keeps_those_that_it_cannot_read() {
     source.ask("DEBUG STORAGE FAULT read-error");
     assert!(source.ask_error(&line).starts_with("IOERR The value cannot be read"));
     source.ask("DEBUG STORAGE FAULT none");
-    assert_eq!(source.ask(&line), "OK");
+    // The request can share a read that met the fault and has not reported that yet.
+    until("the keys have moved", || {
+        let reply = source.ask_any(&line);
+        assert!(reply == "OK" || reply.is_error("IOERR"), "{reply}");
+        reply == "OK"
+    });
     verify(&target, 0..20, 0, 500);
     let counts = ["storage_cold_keys", "storage_live_bytes", "storage_blocking_reads"];
     assert_eq!(counts.map(|name| source.figure(name)), [0; 3]);
