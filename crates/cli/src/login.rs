@@ -17,7 +17,7 @@ const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
 #[derive(clap::Args, Clone, Default)]
 #[command(next_help_heading = "Login")]
 pub struct Login {
-    /// The user to log in as
+    /// The user to log in as [default: the environment variable LARDER_USER]
     #[arg(long, global = true, value_name = "NAME", allow_hyphen_values = true)]
     user: Option<String>,
     /// The password; prefer the environment variable LARDER_PASSWORD or REDISCLI_AUTH
@@ -71,10 +71,18 @@ impl Login {
         let inherited = variables.find(|value| !value.is_empty());
         let has_password = given.is_some() || inherited.is_some();
         let in_url = url.map(|url| url.credentials(has_password)).unwrap_or_default();
+        // A URL with a password is a whole login, even if it leaves out the name `default`.
+        let inherited_user = std::env::var("LARDER_USER")
+            .ok()
+            .filter(|name| !name.is_empty() && in_url.password.is_none());
         let user = self.user.clone().or(in_url.user);
+        let source = if user.is_some() { "--user" } else { "LARDER_USER" };
+        let user = user.or(inherited_user);
         let password = given.or(in_url.password).or(inherited);
         if user.is_some() && password.is_none() {
-            return Err("--user needs a password: set LARDER_PASSWORD, or give --askpass".into());
+            return Err(format!(
+                "{source} needs a password: set LARDER_PASSWORD, or give --askpass"
+            ));
         }
         let tls = self.tls(self.tls || url.is_some_and(|url| url.is_tls))?;
         Ok(Access { user, password, tls })

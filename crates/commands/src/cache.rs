@@ -203,12 +203,21 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
             }
         }
         // Waiting would be in vain too, because the holder of the lease cannot store its value.
-        (_, Some(refusal)) => return Err(refusal.clone()),
+        (_, Some(refusal)) => {
+            let refusal = refusal.clone();
+            recount_as_miss(ctx, head.is_some());
+            return Err(refusal);
+        }
         (Some((head, _)), None) if head.is_leased(now) => {
+            // The caller asks again, and only its last answer is a hit or a miss.
+            ctx.keys.tally.hits -= 1;
             return Ok(wait(ctx, args, &options, &head));
         }
         (None, None) if ctx.lacks_memory => return Err(CommandError::OUT_OF_MEMORY),
-        _ => begin_without_value(&mut ctx.reply, b"miss"),
+        _ => {
+            recount_as_miss(ctx, head.is_some());
+            begin_without_value(&mut ctx.reply, b"miss");
+        }
     }
     let (token, lease_until) = (Token::draw(ctx.rng, now), now + options.lease_ms);
     if head.is_some() {
@@ -222,6 +231,14 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     count(&mut ctx.cache_counts.loads);
     ctx.reply.bulk(token.text().as_bytes());
     Ok(Outcome::Done)
+}
+
+/// The store counts a hit for any key that exists, also for an entry without a value.
+fn recount_as_miss(ctx: &mut Context<'_>, key_exists: bool) {
+    if key_exists {
+        ctx.keys.tally.hits -= 1;
+        ctx.keys.tally.misses += 1;
+    }
 }
 
 /// Another caller is loading. This one looks again when the key changes, or the lease or its own patience ends.

@@ -36,7 +36,7 @@ pub trait Host: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason, for anybody to read.
-    fn readiness(&self) -> Result<(), &'static str>;
+    fn readiness(&self, duty: Duty) -> Result<(), &'static str>;
 
     /// The node ID, or the run ID of a server that is not in a cluster.
     fn id(&self) -> Option<NodeId>;
@@ -118,4 +118,13 @@ pub struct Credentials {
     pub user: Vec<u8>,
     /// The password.
     pub password: Vec<u8>,
+}
+
+/// What a readiness probe asks about.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Duty {
+    /// `/readyz`: the node serves, and has a current copy of its shard.
+    Data,
+    /// `/readyz?forwarding`: the node can forward requests, or hold them until a failover ends.
+    Forwarding,
 }

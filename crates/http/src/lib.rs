@@ -15,6 +15,6 @@ mod routes;
 mod status;
 mod timeline;
 
-pub use host::{Credentials, Host, Login, Policy, Proof, Viewer};
+pub use host::{Credentials, Duty, Host, Login, Policy, Proof, Viewer};
 pub use listening::start;
 pub use timeline::Topology;

@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 
 use crate::access::{self, Origin, Refusal};
 use crate::headers::parse_host;
-use crate::host::Host;
+use crate::host::{Duty, Host};
 use crate::status::{self, Pools};
 use crate::timeline::Timeline;
 use crate::{metrics, page};
@@ -80,7 +80,11 @@ impl Site {
         let path = request.uri.path();
         if let "/healthz" | "/readyz" = path {
             access::admit_probe(&*self.host, origin, &request.headers)?;
-            let readiness = if path == "/readyz" { self.host.readiness() } else { Ok(()) };
+            let readiness = match (path, request.uri.query()) {
+                ("/healthz", _) => Ok(()),
+                (_, Some("forwarding")) => self.host.readiness(Duty::Forwarding),
+                _ => self.host.readiness(Duty::Data),
+            };
             return Ok(match readiness {
                 Ok(()) => text(StatusCode::OK, "ok"),
                 Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),

@@ -16,7 +16,7 @@ use larder_cluster::layout::Address;
 use larder_cluster::replication::Stage;
 use larder_commands::Flags;
 use larder_commands::rules::Replay;
-use larder_http::{Host, Login, Policy, Topology, Viewer};
+use larder_http::{Duty, Host, Login, Policy, Topology, Viewer};
 use larder_net::TlsConfig;
 
 use crate::node::listening;
@@ -88,8 +88,8 @@ impl Host for HttpHost {
         Some(Box::new(viewer::log_in(&self.0, login)?))
     }
 
-    fn readiness(&self) -> Result<(), &'static str> {
-        readiness::of(&self.0)
+    fn readiness(&self, duty: Duty) -> Result<(), &'static str> {
+        readiness::of(&self.0, duty)
     }
 
     fn id(&self) -> Option<NodeId> {

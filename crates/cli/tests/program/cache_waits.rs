@@ -110,3 +110,22 @@ fn a_token_moves_with_its_key_and_waiters_are_redirected() {
     holder.ask("ASKING");
     assert_eq!(holder.ask(format!("CACHE.SET foo value TTL 600000 TOKEN {token}")), 1);
 }
+
+#[test]
+fn only_an_answer_from_the_cache_counts_as_a_hit() {
+    let server = larder().start();
+    let mut client = Client::to(server.port);
+    let mut counts =
+        || ["keyspace_hits", "keyspace_misses"].map(|name| client.try_field::<u64>(name).unwrap());
+    hold(server.port, 600_000);
+    for request in ["CACHE.GET foo", "CACHE.GET foo WAIT 5"] {
+        assert_eq!(server.ask(request).texts()[0], "busy");
+    }
+    until("only the first caller is counted", || counts() == [0, 1]);
+    // The end of the lease moves into the past, and the entry stays.
+    server.ask(["SETRANGE", "foo", "12", "\0\0\0\0\0\0\0\0"]);
+    hold(server.port, 600_000);
+    server.ask("CACHE.SET foo value TTL 600000");
+    server.ask("CACHE.GET foo");
+    until("a miss and a hit are added", || counts() == [1, 2]);
+}

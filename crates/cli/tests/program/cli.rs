@@ -12,7 +12,7 @@ use crate::harness::{PROGRAM, larder};
 fn command(port: u16, line: &str) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(["cli", "-p", &port.to_string()]).args(line.split_whitespace());
-    command.env_remove("REDISCLI_AUTH").env_remove("LARDER_PASSWORD");
+    command.env_remove("REDISCLI_AUTH").env_remove("LARDER_PASSWORD").env_remove("LARDER_USER");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
@@ -73,6 +73,12 @@ fn replies_and_failures_have_their_output_and_exit_status() {
             code == status && output.contains(part) && !output.contains("secret"),
             "{line}: {output}"
         );
+    }
+    assert_eq!(cli(server.port, "-a secret acl setuser ops on >secret +@all", "").0, 0);
+    for (line, user) in [("", "ops\n"), ("--user default", "default\n"), ("-a secret", "ops\n")] {
+        let mut command = command(server.port, &format!("{line} acl whoami"));
+        command.env("LARDER_USER", "ops").env("LARDER_PASSWORD", "secret");
+        assert_eq!(command.output().unwrap().stdout, user.as_bytes(), "{line}");
     }
     let by_variable = command(server.port, "shutdown").env("LARDER_PASSWORD", "secret").output();
     assert!(by_variable.unwrap().status.success());

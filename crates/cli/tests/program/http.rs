@@ -147,7 +147,16 @@ fn a_replica_is_ready_only_while_it_is_in_sync() {
     drop(primary);
     until("the replica is not ready", || replica.get("/readyz").0 == 503);
     assert!(replica.get("/readyz").1.contains("not in sync"));
+    assert_eq!(replica.get("/readyz?forwarding").0, 503, "only a cluster node forwards");
     assert_eq!(replica.get("/healthz").0, 200);
+}
+
+#[test]
+fn the_error_code_of_a_script_cannot_break_a_line_of_info() {
+    let web = Web::start(&[]);
+    let error = web.server.ask_error(["EVAL", "return redis.error_reply('#Quota: used up')", "0"]);
+    assert!(error.starts_with("#Quota:"));
+    assert!(web.server.ask("INFO errorstats").contains("errorstat__Quota_:count=1"));
 }
 
 #[test]
@@ -155,7 +164,9 @@ fn a_cluster_node_is_ready_before_the_cluster_is_created_and_while_it_serves() {
     let bus = free_port().to_string();
     let web = Web::start(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
     until("a node without a cluster is ready", || get(web.port, "/readyz").0 == 200);
+    assert!(web.get("/readyz?forwarding").1.contains("no cluster"));
     web.server.ask("CLUSTER ADDSLOTS 0");
+    until("it forwards despite missing slots", || web.get("/readyz?forwarding").0 == 200);
     until("missing slots make it unready", || web.get("/readyz").0 == 503);
     assert!(web.get("/metrics").1.contains("redis_cluster_state 0.0"));
     web.server.ask("CLUSTER ADDSLOTSRANGE 1 16383");

@@ -4,12 +4,15 @@
 use larder_base::Slot;
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_engine::restrictions::Restriction;
+use larder_http::Duty;
 
 use crate::replication::primary::LinkState;
 use crate::server::Server;
 
+const REMOVED: &str = "This node was removed from its cluster.";
+
 /// Whether the node is ready, or why not.
-pub fn of(server: &Server) -> Result<(), &'static str> {
+pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
     if server.node.is_stopping() || server.shutdown.is_wanted() {
         return Err("The server is shutting down.");
     }
@@ -23,6 +26,9 @@ pub fn of(server: &Server) -> Result<(), &'static str> {
         return Err("This node is looking for its shard, and has no copy of the data yet.");
     }
     let table = server.cluster.table();
+    if duty == Duty::Forwarding && server.cluster.is_on() {
+        return can_forward(&table);
+    }
     let link = {
         let state = server.replication.state();
         state.primary.is_some().then_some(state.link)
@@ -37,13 +43,23 @@ pub fn of(server: &Server) -> Result<(), &'static str> {
         return Err("This node is not a member of its shard yet: it may lack acknowledged writes.");
     }
     if table.is_removed() {
-        return Err("This node was removed from its cluster.");
+        return Err(REMOVED);
     }
     match table.state {
         ClusterState::Down(reason) if server.cluster.is_on() && !is_uncreated(&table) => {
             Err(explain(reason))
         }
         ClusterState::Down(_) | ClusterState::Ok => Ok(()),
+    }
+}
+
+/// Only this node's own faults count. All nodes see a failed primary at once, so a load balancer would close every client.
+fn can_forward(table: &RoutingTable) -> Result<(), &'static str> {
+    match table.state {
+        _ if table.is_removed() => Err(REMOVED),
+        _ if is_uncreated(table) => Err("This node belongs to no cluster with slots yet."),
+        ClusterState::Ok | ClusterState::Down(DownReason::SlotsUncovered) => Ok(()),
+        ClusterState::Down(reason) => Err(explain(reason)),
     }
 }
 

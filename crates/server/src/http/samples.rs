@@ -1,6 +1,7 @@
 //! Hands every row of `observe` to the HTTP port, with the figures of CLUSTER INFO and the slow log.
 
 use larder_cluster::membership::{self, Query};
+use larder_http::Duty;
 use larder_http::metrics::{Sample, Unit, Value};
 
 use super::readiness;
@@ -20,7 +21,7 @@ pub fn all(server: &Server, may_run: &dyn Fn(&[&str]) -> bool) -> Vec<Sample> {
         );
         samples.extend(group.samples.into_iter().filter_map(|one| convert(one, &group.labels)));
     }
-    let is_ready = Value::Gauge(readiness::of(server).is_ok().into());
+    let is_ready = Value::Gauge(readiness::of(server, Duty::Data).is_ok().into());
     samples.push(plain("ready", "Whether /readyz reports the node as ready.", is_ready));
     let started = Value::Gauge((server.started.0 / 1000) as f64);
     samples.push(plain("start_time_seconds", "The Unix time of the server's start.", started));

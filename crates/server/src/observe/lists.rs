@@ -130,7 +130,8 @@ pub const LATENCIES: Table<UsedCommand> = Table {
 pub const ERRORS: Table<(String, u64)> = Table {
     items: |s| s.server.errors.lock().clone().into_iter().collect(),
     labels: |(code, _)| vec![("error", code.clone())],
-    line: |(code, _)| format!("errorstat_{code}"),
+    // Scripts choose their own codes, and these characters structure INFO.
+    line: |(code, _)| format!("errorstat_{}", code.replace([':', '#'], "_")),
     layout: Layout::Fields,
     columns: &[(
         "count",

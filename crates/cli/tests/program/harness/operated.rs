@@ -49,7 +49,7 @@ impl Operated {
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(PROGRAM);
         command.arg("cluster").args(self.fill_in(line).split(' ')).stdin(Stdio::null());
-        command.env_remove("LARDER_PASSWORD").env_remove("REDISCLI_AUTH");
+        command.env_remove("LARDER_PASSWORD").env_remove("LARDER_USER").env_remove("REDISCLI_AUTH");
         command
     }
 
