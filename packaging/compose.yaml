@@ -23,6 +23,15 @@ x-node: &node
     - ${LARDER_PASSWORD}
     - --appendonly
     - "yes"
+    - --cluster-databases
+    - "16"
+    - --cluster-require-full-coverage
+    - "no"
+    # A share of the container's limit. Add `mem_limit` above, or each node takes the whole machine for its own.
+    - --maxmemory
+    - 70%
+    - --maxmemory-policy
+    - volatile-lru
     - --forward-port
     - "6380"
     - --http-port

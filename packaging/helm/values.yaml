@@ -15,13 +15,13 @@ auth:
   # A Secret with the default user's `password`, and optionally a `previous` one. Empty: the chart generates one.
   existingSecret: ""
   # With @admin, an application could read the nodes' own password.
-  rules: "on ~* &* +@all -@admin"
+  rules: "on ~* &* +@all -@admin +role +client|list"
 
 # Further users, each with a Secret like the one above:
-#   shop: {rules: "on ~shop:* +@all -@dangerous max-rate=5000", existingSecret: shop-login}
+#   shop: {rules: "on ~shop:* +@all -@dangerous +info +role max-rate=5000", existingSecret: shop-login}
 users: {}
 
-# Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy allkeys-lru`,
+# Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy volatile-lru`,
 # `appendonly yes` and `cluster-node-timeout 5000`.
 options: {}
 

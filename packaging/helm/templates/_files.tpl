@@ -34,7 +34,13 @@ masteruser larder
 appendonly yes
 # The rest is for snapshots, client buffers and the program.
 maxmemory 70%
+{{- /* A release that began with the former default keeps it, because its keys may have no TTL. */}}
+{{- $present := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" .Release.Name)).data | default dict }}
+{{- if contains "maxmemory-policy allkeys-lru" (get $present "larder.conf") }}
 maxmemory-policy allkeys-lru
+{{- else }}
+maxmemory-policy volatile-lru
+{{- end }}
 {{- if .Values.tier.enabled }}
 storage-provider flash /tier
 {{- end }}
@@ -71,7 +77,7 @@ users:
   metrics:
     rules: >-
       on +info +latency|histogram +slowlog|get +slowlog|len +keystats
-      +cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations
+      +cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations +cluster|roster
     passwordFile: /users/metrics/password
   {{- end }}
 {{- end }}

@@ -11,15 +11,7 @@ use larder_testing::{Client, Folder, Reply, Server, Setup, free_port, free_ports
 pub const FIRST_NODES: usize = 6;
 const ALL_NODES: u16 = 8;
 
-/// The configuration of docs/forwarding.md.
-const HAPROXY: &str = "listen larder
-    mode tcp
-    timeout connect 1s
-    timeout client 1h
-    timeout server 1h
-    option redispatch 1
-    option httpchk GET /readyz
-";
+const HAPROXY: &str = include_str!("../../../../../packaging/recommended/haproxy.cfg");
 
 /// A node's ports, by their distance from its usual one.
 const FORWARD: u16 = 1;
@@ -39,13 +31,12 @@ pub struct Site {
 impl Site {
     pub fn start(program: &str, has_sentinel: bool) -> Result<Site> {
         let (folder, port) = (Folder::new("endpoint"), free_port());
-        let mut lines = vec![format!("{HAPROXY}    bind 127.0.0.1:{port}\n")];
+        let (head, _) = HAPROXY.split_once("    server ").context("haproxy.cfg names no server")?;
+        let mut lines = vec![head.replace("bind :6379", &format!("bind 127.0.0.1:{port}"))];
         let mut spares = Vec::new();
         for first in (0..ALL_NODES).map(|_| free_ports(PORTS)) {
             let (forward, http) = (first + FORWARD, first + HTTP);
-            lines.push(format!(
-                "    server n{first} 127.0.0.1:{forward} check port {http} inter 500\n"
-            ));
+            lines.push(format!("    server n{first} 127.0.0.1:{forward} check port {http}\n"));
             let setup = Setup::new(program).port(first).option("cluster-enabled", "yes");
             let setup = setup.option("forward-port", forward).option("http-port", http);
             spares.push(if has_sentinel {
