@@ -17,6 +17,7 @@ pub fn run() -> Result<()> {
         "ruff check --quiet --no-cache examples tests",
         // The examples' packages are installed elsewhere.
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/manual",
     ] {
         foreign::run(Command::new(&python).current_dir(root()).arg("-m").args(line.split(' ')))?;
     }

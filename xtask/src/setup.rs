@@ -44,6 +44,8 @@ pub enum Need {
     Strace,
     /// The right to mount in a namespace of one's own.
     MountNamespace,
+    /// The right to build a network in a namespace of one's own.
+    OwnNetwork,
     /// The clients of memcached that Debian packages.
     MemcachedClients,
     /// Network namespaces, and the Python packages that read the manifests.
@@ -124,6 +126,10 @@ impl Need {
                 &["unshare", "--map-root-user", "--mount", "true"],
                 "unshare (Debian: util-linux), with user namespaces allowed",
             )]),
+            Need::OwnNetwork => require(&[(
+                &["unshare", "--map-root-user", "--net", "ip", "link", "add", "type", "veth"],
+                "ip (Debian: iproute2), with user namespaces allowed",
+            )]),
             Need::MemcachedClients => require(&[
                 (
                     &["sh", "-c", "command -v memccapable"],
@@ -200,6 +206,7 @@ impl fmt::Display for Need {
             Need::Kubernetes => out.write_str("Helm and Kubernetes"),
             Need::Strace => out.write_str("strace"),
             Need::MountNamespace => out.write_str("a mount namespace"),
+            Need::OwnNetwork => out.write_str("a network namespace"),
             Need::Node => out.write_str("Node"),
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),

@@ -1,4 +1,4 @@
-//! The head of a cache entry, as `larder-client` writes it and docs/caching.md describes it. It knows no command.
+//! The head of a cache entry, as `larder-client` writes it and architecture/formats.md describes it. It knows no command.
 
 /// The first bytes of every entry: a letter and the format's version.
 pub(crate) const MAGIC: &[u8] = b"L\x01";

@@ -31,7 +31,7 @@ const INTRODUCTION: &str = "\
 
 <!-- Made from the option table by a test; change the table, not this page. -->
 
-Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a later line overrides an earlier one. It knows every
+Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a later line overrides an earlier one, but `save` lines add up. It knows every
 option of Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3. Some of them have [no effect](#appendix-options-without-effect) or are
 [refused](#appendix-refused-options).
 
@@ -55,7 +55,7 @@ Other modules, their options, `sentinel`, and KeyDB's `scratch-file-path`, `tls-
 
 const WITHOUT_EFFECT: &str = "\n## Appendix: options without effect\n\n\
     Larder accepts, validates and shows these options, so that existing files load. The log says that they have no effect.\n\n\
-    | Option | Default | Reason |\n|---|---|---|\n";
+    | Options | Reason |\n|---|---|\n";
 
 const REFUSED: &str = "\n## Appendix: refused options\n\n\
     These options belong to features that Larder lacks. Other values than those below are refused, at start-up and by \
@@ -66,12 +66,16 @@ const REFUSED: &str = "\n## Appendix: refused options\n\n\
 pub fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
     let (mut without_effect, mut refused) = (WITHOUT_EFFECT.to_owned(), REFUSED.to_owned());
+    let mut by_reason: Vec<(&str, Vec<String>)> = Vec::new();
     for (theme, rows) in options::THEMES {
         let mut working = String::new();
         for row in *rows {
             match row.support {
                 Support::Supported => working += &working_row(row),
-                Support::Harmless(reason) => without_effect += &appendix_row(row, reason),
+                Support::Harmless(reason) => match by_reason.iter_mut().find(|it| it.0 == reason) {
+                    Some((_, names)) => names.push(marked_name(row)),
+                    None => by_reason.push((reason, vec![marked_name(row)])),
+                },
                 Support::Later(reason) => refused += &appendix_row(row, reason),
             }
         }
@@ -82,6 +86,9 @@ pub fn page() -> String {
                 "\n## {theme}\n\n| Option | Takes | Default | Meaning |\n|---|---|---|---|\n{working}"
             );
         }
+    }
+    for (reason, names) in by_reason {
+        let _ = writeln!(without_effect, "| {} | {reason} |", names.join("; "));
     }
     [page, without_effect, refused].concat()
 }

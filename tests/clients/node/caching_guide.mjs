@@ -21,10 +21,17 @@ async function tryFunction(getOrLoad, client, key) {
   assert.equal(await getOrLoad(client, key, () => client.del(key).then(() => "old")), "old");
   let loads = 0;
   const load = () => sleep(30, { loads: ++loads });
-  const values = await Promise.all(Array.from({ length: 20 }, () => getOrLoad(client, key, load)));
+  const values = await Promise.all(Array.from({ length: 20 }, () => getOrLoad(client, key, load, { wait: 600_000 })));
   assert.deepEqual(values, Array(20).fill({ loads: 1 }));
   assert.equal(await client.del(key), 1);
   assert.equal(await getOrLoad(client, key, () => "new"), "new");
+}
+
+async function tryLimits(client) {
+  assert.ok((await getOrLoad(client, "js:slow", () => client.pttl("js:slow"), { lease: 600_000 })) > 60_000);
+  await client.call("CACHE.GET", "js:stuck", "LEASE", 60_000);
+  assert.equal(await getOrLoad(client, "js:stuck", () => "own", { wait: 50 }), "own");
+  assert.equal((await client.call("CACHE.GET", "js:stuck"))[0], "busy");
 }
 
 /** The keys and tags of a Rust cache named `app:user`, as a client with the prefix `app:` reaches them. */
@@ -50,7 +57,7 @@ async function crowd(client, [ttl, stale, loads]) {
   await client.incr("ready");
   while ((await client.get("ready")) !== "4") await sleep(10);
   const call = async () => {
-    while ((await getOrLoad(client, "crowd:key", tracked, { ttl, stale })) < loads) await sleep(50);
+    while ((await getOrLoad(client, "crowd:key", tracked, { ttl, stale, wait: 600_000 })) < loads) await sleep(50);
   };
   await Promise.all(Array.from({ length: 50 }, call));
   // A refresh in the background must store its value before the connection closes.
@@ -73,6 +80,7 @@ if (mode === "crowd") {
     await Promise.all(keys.map((key) => tryFunction(getOrLoad, each, key)));
   }
   await tryNames(client, prefixed);
+  await tryLimits(client);
   await Promise.all([prefixed, ...others].map((each) => each.quit()));
 }
 await client.quit();

@@ -56,6 +56,27 @@ def try_function(client):
         assert get_or_load(client, key, lambda: refreshed.set() or "new") == "new"
 
 
+def try_limits():
+    client = redis.Redis(connection_pool=redis.BlockingConnectionPool(port=port, max_connections=1))
+    leases = []
+
+    def load():
+        time.sleep(0.1)
+        leases.append(client.pttl("pooled"))
+        return "value"
+
+    def call(_):
+        return get_or_load(client, "pooled", load, lease=600_000, wait=60_000)
+
+    with ThreadPoolExecutor(10) as pool:
+        assert set(pool.map(call, range(10))) == {"value"}
+    assert len(leases) == 1 and leases[0] > 60_000, leases
+    assert client.info("stats")["cache_waits"] == 0, "a waiter has held the only connection"
+    client.execute_command("CACHE.GET", "stuck", "LEASE", 60_000)
+    assert get_or_load(client, "stuck", lambda: "own", wait=50) == "own"
+    assert client.execute_command("CACHE.GET", "stuck")[0] == b"busy", "the caller has waited for the whole lease"
+
+
 def crowd(ttl, stale, loads):
     client = redis.Redis(port=port, max_connections=200)
 
@@ -66,7 +87,7 @@ def crowd(ttl, stale, loads):
         return number
 
     def call(_):
-        while get_or_load(client, "crowd:key", load, ttl, stale) < loads:
+        while get_or_load(client, "crowd:key", load, ttl, stale, wait=600_000) < loads:
             time.sleep(0.05)
 
     client.incr("ready")
@@ -78,6 +99,7 @@ def crowd(ttl, stale, loads):
 
 if mode == "alone":
     run_usage()
+    try_limits()
     for options in ({}, {"decode_responses": True}, {"protocol": 2}):
         try_function(redis.Redis(port=port, **options))
 elif mode == "cluster":

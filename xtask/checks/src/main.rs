@@ -57,6 +57,8 @@ enum Task {
     KeyPrefixes(check::key_prefixes::Args),
     /// The compose file and the Kubernetes manifests in network namespaces; needs root.
     Manifests(check::manifests::Args),
+    /// The blocks of the README and docs/ work as printed.
+    Manual(check::manual::Args),
     /// The Helm chart on a real control plane, with pods in network namespaces; needs root.
     Helm(larder_checks::Subject),
     /// The clients of memcached, or its own tests, drive Larder.
@@ -124,6 +126,7 @@ fn main() -> Result<()> {
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),
         Task::Helm(subject) => check::manifests::run_chart(&subject),
         Task::Manifests(args) => check::manifests::run(&args),
+        Task::Manual(args) => check::manual::run(&args),
         Task::MemcachedClients(args) => check::memcached::clients::run(&args),
         Task::Memory(args) => check::memory::run(&args),
         Task::MemcachedDifferential(args) => check::memcached::differential::run(&args),

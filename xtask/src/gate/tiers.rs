@@ -109,6 +109,11 @@ pub const CI: Tier = Tier {
             &[],
             &[Check("crash-points 20000 1"), Check("crash --rounds 5"), Check("faults --count 25")],
         ),
+        step(
+            "manual",
+            &[REDIS_70, PythonPackages, Need::Haproxy, Need::OwnNetwork],
+            &[Check("manual")],
+        ),
         step("caching", &[PythonPackages, Node], &[Check("caching --expiries 10")]),
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
         step("forwarding", &[REDIS_74], &[Check("forwarding")]),

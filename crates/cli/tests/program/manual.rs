@@ -16,8 +16,9 @@ fn printed(args: &[&str]) -> String {
 /// All options that CONFIG GET shows, from the page that lists them.
 fn options() -> Vec<&'static str> {
     let rows = include_str!("../../../../docs/configuration.md").lines();
-    let rows = rows.filter(|row| row.starts_with("| `") && !row.contains(", hidden |"));
-    let names: Vec<&str> = rows.map(|row| row.split('`').nth(1).unwrap()).collect();
+    let cells = rows.filter(|row| row.starts_with("| `")).filter_map(|row| row.split(" |").next());
+    let shown = cells.flat_map(|cell| cell.split("; ")).filter(|it| !it.ends_with(", hidden"));
+    let names: Vec<&str> = shown.map(|it| it.split('`').nth(1).unwrap()).collect();
     assert!(names.len() > 150, "{}", names.len());
     names
 }

@@ -23,6 +23,7 @@ pub mod installed;
 pub mod json_differential;
 pub mod key_prefixes;
 pub mod manifests;
+pub mod manual;
 pub mod memcached;
 pub mod memory;
 pub mod modules;

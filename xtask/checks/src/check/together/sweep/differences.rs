@@ -17,7 +17,7 @@ use crate::check::conformance::{render, split};
 use crate::foreign;
 
 const PATH: &str = "docs/forwarding.md";
-const HEADING: &str = "### Differences from a lone server";
+const HEADING: &str = "### Differences from a single server";
 
 /// The first column of the table.
 const REFUSED: &str = "Always";

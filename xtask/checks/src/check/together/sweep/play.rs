@@ -250,7 +250,7 @@ fn fill(word: &[u8], keys: &[String], placeholders: &[(String, Vec<u8>)]) -> Vec
     [start, value, &fill(&rest[length..], keys, placeholders)].concat()
 }
 
-/// An entry of CACHE.GET that stays fresh, in the format of docs/caching.md.
+/// An entry of CACHE.GET that stays fresh, in the format of architecture/formats.md.
 fn cache_entry() -> Vec<u8> {
     let end = (1u64 << 47).to_be_bytes();
     [&b"L\x01\0\x30"[..], &[0; 32], &end, &[0; 4], &end, b"value"].concat()

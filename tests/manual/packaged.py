@@ -1,0 +1,37 @@
+"""Holds the chart and the compose file to packaging/recommended. It reads their text, because the gate has no Helm."""
+
+import re
+from collections.abc import Iterator
+
+from pages import ROOT
+
+# The chart opens the Sentinel port only on request, and declares its users to `apply`.
+CHART_EXCEPTIONS = {"dir", "aclfile", "sentinel-anonymous"}
+# Compose keeps its released ports, and its one password.
+COMPOSE_EXCEPTIONS = CHART_EXCEPTIONS | {"bind", "masteruser", "port", "forward-port", "reader-port", "sentinel-port"}
+
+
+def find(pattern: str, file: str) -> list:
+    found = re.findall(pattern, (ROOT / "packaging" / file).read_text(), re.MULTILINE)
+    assert found, f"{file} has nothing like {pattern}"
+    return found
+
+
+def differences() -> Iterator[str]:
+    option, files = r"^([a-z-]+) (.*)", "helm/templates/_files.tpl"
+    chart = dict(find(option, files))
+    for name, port in find(r"^(\w+): (\d+)$", "helm/templates/_helpers.tpl"):
+        chart["port" if name == "cluster" else f"{name}-port"] = port
+    compose = dict(find(r'- --(\S+)\n +- "?([^"\n]*)', "compose.yaml"))
+    for name, value in find(option, "recommended/larder.conf"):
+        for place, options, exceptions in ("The chart", chart, CHART_EXCEPTIONS), ("Compose", compose, COMPOSE_EXCEPTIONS):
+            if name not in exceptions and options.get(name) != value:
+                yield f"{place} has {name} {options.get(name)}, but packaging/recommended has {value}"
+    users = {
+        "default": find(r'^  rules: "(.*)"', "helm/values.yaml")[0].split(),
+        "larder": re.findall(r'"([^">, ]+)"', find(r"--user, larder, (.*)", "helm/templates/nodes.yaml")[0]),
+        "monitor": find(r"rules: >-\n((?: {6}.*\n)+)", files)[0].split(),
+    }
+    for name, rules in find(r"^user (\w+) \w+_PASSWORD (.*)", "recommended/users.acl"):
+        if users.get(name) != rules.split():
+            yield f"The chart's rules for {name} differ from packaging/recommended"

@@ -1,0 +1,25 @@
+"""Plays the blocks of one page. main.py starts it, with the page's name and a folder."""
+
+import sys
+from pathlib import Path
+
+import proofs
+import scenes
+from pages import Block, blocks
+from stage import Stage
+
+page, folder = sys.argv[1:]
+stage = Stage(Path(folder))
+for block in filter(Block.is_played, blocks(page)):
+    try:
+        if "given" in block.marks:
+            stage.reset()
+        for name in block.words("given"):
+            getattr(scenes, name)(stage)
+        stage.play(block)
+        for name in block.words("then"):
+            getattr(proofs, name)(stage, block)
+    except Exception:
+        print(f"FAILED {block.place}", flush=True)
+        raise
+print(f"{page}.md works")

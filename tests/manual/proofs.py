@@ -1,0 +1,142 @@
+"""What must work for a reader who has followed a block. The mark `then` names these functions."""
+
+import base64
+import re
+import signal
+import socket
+import urllib.request
+
+import redis
+from pages import Block
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from stage import PATIENCE, Stage, eventually
+
+
+def _refuses(client, *command):
+    try:
+        client.execute_command(*command)
+    except redis.exceptions.NoPermissionError:
+        return
+    raise AssertionError(f"the user may run {command}")
+
+
+def _application(user, password):
+    login = {"username": user, "password": password, "socket_timeout": PATIENCE}
+    plain = redis.Redis("10.0.0.2", db=1, client_name="shop", **login)
+    sentinel = redis.Sentinel([("10.0.0.3", 26379)], **login)
+    for client in plain, sentinel.master_for("mymaster"):
+        assert client.ping() and client.info() and client.role()[0] == b"master"
+        with client.lock("shop:lock"), client.pipeline() as pipeline:
+            pipeline.watch("shop:a")
+            pipeline.multi()
+            assert pipeline.set("shop:a", 1).get("shop:a").execute() == [True, b"1"]
+        client.publish("shop:news", "text")
+        assert client.execute_command("CACHE.GET", "shop:page")[0] == b"miss"
+        _refuses(client, "CONFIG", "GET", "masterauth")
+    assert redis.RedisCluster("10.0.0.1", 7000, **login).get("shop:a") == b"1"
+    return plain
+
+
+def default_user(stage: Stage, _block: Block) -> None:
+    client = _application("default", stage.variable("APP_PASSWORD"))
+    # Job queues list their workers, and frameworks clear their cache.
+    assert client.client_list() and client.flushdb()
+    # The chart's Sentinel port wants a login.
+    stage.run("larder cli 10.0.0.3:7000 config set sentinel-anonymous no")
+    sentinel = redis.Redis("10.0.0.3", 26379, password=stage.variable("APP_PASSWORD"), socket_timeout=PATIENCE)
+    assert sentinel.sentinel_masters() and sentinel.sentinel_slaves("mymaster") and sentinel.sentinel_sentinels("mymaster")
+
+
+def shop_user(stage: Stage, _block: Block) -> None:
+    client = _application("shop", (stage.home / "shop.txt").read_text().strip())
+    _refuses(client, "GET", "other")
+    _refuses(client, "FLUSHALL")
+
+
+def _scrape(password: str) -> None:
+    login = base64.b64encode(f"monitor:{password}".encode()).decode()
+    request = urllib.request.Request("http://10.0.0.1:8080/metrics", headers={"Authorization": f"Basic {login}"})
+
+    def is_healthy() -> None:
+        metrics = urllib.request.urlopen(request, timeout=PATIENCE).read().decode()
+        assert "\nredis_cluster_verdict 0" in metrics, re.findall(r"(?m)^redis_cluster_(?:verdict|findings).*", metrics)
+        assert "\nredis_cluster_state 1" in metrics and "\nredis_slowlog_length" in metrics
+
+    eventually(is_healthy)
+
+
+def monitor_user(stage: Stage, _block: Block) -> None:
+    _scrape(stage.variable("MONITOR_PASSWORD"))
+
+
+def documented_monitor(stage: Stage, block: Block) -> None:
+    rules = block.text.partition(">PASSWORD ")[2]
+    assert f"MONITOR_PASSWORD on {rules}" in (stage.home / "packaging/recommended/users.acl").read_text(), "users.acl differs"
+    _scrape("PASSWORD")
+
+
+def sizes_user(stage: Stage, _block: Block) -> None:
+    stage.run("larder cli 10.0.0.1:6379 mset page:1 a page:2 b")
+    printed = stage.run("larder keys redis://sizes:PASSWORD@10.0.0.1:7000")
+    assert "page:" in printed, printed
+
+
+def backup_user(stage: Stage, block: Block) -> None:
+    rules = block.text.strip().replace("|", r"\|")
+    stage.run(f"larder cluster user set 10.0.0.1:7000 backup on '>secret' {rules}")
+    stage.run("larder cluster backup redis://backup:secret@10.0.0.1:7000 limited; larder check limited")
+    manifest = (stage.home / "limited/manifest.json").read_text()
+    assert "monitor" in manifest and "maxmemory-policy" in manifest, "the backup lacks users or options"
+
+
+def _through_balancer(password):
+    """One connection to each node, by the number of its machine. None of them reconnects."""
+    clients = {}
+
+    def connect():
+        client = redis.Redis(password=password, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE)
+        try:
+            clients[socket.inet_aton(client.client_info()["laddr"].split(":")[0])[3]] = client
+        except redis.ConnectionError as error:
+            raise AssertionError("HAProxy does not serve") from error
+        assert len(clients) == 3, f"HAProxy reaches only the nodes {list(clients)}"
+
+    eventually(connect)
+    return clients
+
+
+def _primary(stage: Stage, numbers: list[int]) -> int:
+    found = [number for number in numbers if stage.run(f"larder cli 10.0.0.{number}:7000 role").startswith("master")]
+    assert found, "no primary"
+    return found[0]
+
+
+def balancer(stage: Stage, _block: Block) -> None:
+    """The clients of a silent node are closed. Those of the other nodes stay through a long failover."""
+    clients = _through_balancer(stage.variable("APP_PASSWORD"))
+    before = {number: client.client_id() for number, client in clients.items()}
+    primary = _primary(stage, list(clients))
+    stranded = clients.pop(primary)
+
+    def on_replicas(command: str) -> None:
+        for number in clients:
+            stage.run(f"larder cli 10.0.0.{number}:7000 {command}")
+
+    # The replicas stay without a primary until HAProxy has judged all nodes.
+    on_replicas("config set cluster-replica-no-failover yes")
+    dict(stage.servers)[primary].send_signal(signal.SIGSTOP)
+    on_replicas("client kill type master")
+    try:
+        stranded.ping()
+    except redis.ConnectionError:
+        pass
+    except redis.TimeoutError:
+        raise AssertionError("HAProxy leaves a client on a silent node") from None
+    else:
+        raise AssertionError("the node is not silent")
+    on_replicas("config set cluster-replica-no-failover no")
+    eventually(lambda: _primary(stage, list(clients)))
+    for number, client in clients.items():
+        assert client.client_id() == before[number], "HAProxy has closed the client of a healthy node"
+        assert client.set("after", "failover")
