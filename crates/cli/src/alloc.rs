@@ -156,6 +156,11 @@ pub fn purge_beside() {
         thread_priority::give_way(Share::Quarter);
         let mut on = true;
         let (old, length) = (std::ptr::null_mut(), std::ptr::null_mut());
+        let (name, mut most) = (c"max_background_threads".as_ptr(), 2_usize);
+        // SAFETY: this name takes a value of this type. A refusal leaves jemalloc's default of four.
+        unsafe {
+            jemalloc::mallctl(name, old, length, (&raw mut most).cast(), size_of_val(&most));
+        }
         let name = c"background_thread".as_ptr();
         // SAFETY: this name takes a value of this type. Where there can be no such threads all stays as it was.
         unsafe {

@@ -144,7 +144,8 @@ pub fn install() {
         give_back: |piece| {
             let address = piece.expose_provenance().get();
             // A piece for which the list has no room is lost, but as address space alone.
-            let _ = empty(address) && pool().free.push(address);
+            // SAFETY: the heap gives back only pieces that it no longer uses.
+            let _ = unsafe { empty(address) } && pool().free.push(address);
         },
     };
     // SAFETY: a piece has that size and alignment, and is handed out once until it comes back.
@@ -260,7 +261,11 @@ unsafe extern "C" fn take_back(
     _arena: c_uint,
 ) -> bool {
     let address = start.expose_provenance();
-    if size != HUGE || !address.is_multiple_of(HUGE) || !was_alone(address) || !empty(address) {
+    if size != HUGE || !address.is_multiple_of(HUGE) || !was_alone(address) {
+        return true;
+    }
+    // SAFETY: jemalloc gives up this whole piece.
+    if !unsafe { empty(address) } {
         return true;
     }
     !pool().free.push(address)
@@ -282,8 +287,11 @@ unsafe extern "C" fn merge(
 }
 
 /// Takes the memory from behind a piece.
-fn empty(address: usize) -> bool {
-    // SAFETY: whoever calls has this piece for itself, and nothing lies in it.
+///
+/// # Safety
+/// The caller must own the piece, and nothing may lie in it.
+unsafe fn empty(address: usize) -> bool {
+    // SAFETY: the caller guarantees that the piece is unused.
     unsafe {
         libc::madvise(ptr::with_exposed_provenance_mut(address), HUGE, libc::MADV_DONTNEED) == 0
     }
@@ -319,7 +327,8 @@ pub fn add(most: usize) -> Option<Result<(), i32>> {
 /// Gives the memory of a ready piece back. Whether there was one.
 pub fn drop_one() -> bool {
     let Some(address) = pool().ready.pop() else { return false };
-    if empty(address) {
+    // SAFETY: a ready piece is unused, and has just left the pool.
+    if unsafe { empty(address) } {
         pool().free.push(address);
     }
     true

@@ -82,7 +82,7 @@ impl Waiter {
 pub struct Blocked {
     queues: Sharded<BySlot<VecDeque<Arc<Waiter>>>>,
     /// Keys that became ready while a script held what it takes to serve those who wait for them, and whether there are any.
-    postponed: Mutex<Vec<Ready>>,
+    postponed: Mutex<Vec<(Ready, u16)>>,
     has_postponed: AtomicBool,
 }
 
@@ -134,17 +134,20 @@ impl Blocked {
         self.has_postponed.load(Ordering::Acquire)
     }
 
-    /// The keys for which that is so: they are to be served by whoever calls.
-    pub fn take_postponed(&self) -> Vec<Ready> {
+    /// Those keys, each with the slot that was held. The caller must serve them.
+    pub fn take_postponed(&self) -> Vec<(Ready, u16)> {
         let mut postponed = self.postponed.lock();
         self.has_postponed.store(false, Ordering::Release);
         std::mem::take(&mut postponed)
     }
 
-    fn postpone(&self, db: DbIndex, key: &[u8]) {
+    fn postpone(&self, db: DbIndex, key: &[u8], held: u16) {
         let mut postponed = self.postponed.lock();
-        if !postponed.iter().any(|other| other.db == db && other.key == key) {
-            postponed.push(Ready { db, key: key.to_vec() });
+        if !postponed
+            .iter()
+            .any(|(other, slot)| *slot == held && other.db == db && other.key == key)
+        {
+            postponed.push((Ready { db, key: key.to_vec() }, held));
         }
         self.has_postponed.store(true, Ordering::Release);
     }
@@ -202,8 +205,9 @@ impl Engine {
         let mut at = 0;
         while let Some(Ready { db, key }) = ready.get(at).cloned() {
             at += 1;
-            if !self.keyspace.is_free_soon(db, self.keyspace.locate(&key).slot) {
-                self.blocked.postpone(db, &key);
+            let slot = self.keyspace.locate(&key).slot;
+            if !self.keyspace.is_free_soon(db, slot) {
+                self.blocked.postpone(db, &key, slot);
             } else if self.blocked.has_slot_of(db, &key) {
                 self.serve_key(db, &key, now, counts, rng, ready);
             } else {
@@ -312,8 +316,8 @@ impl Engine {
         let args = Args::new(&slices);
         let (entry, db, version) = (waiter.entry, waiter.db, waiter.version);
         let needs = Request::resolve(&self.keyspace, entry, args, None).keys;
-        if !needs.iter().all(|needed| self.keyspace.is_free_soon(db, needed.at.slot)) {
-            self.blocked.postpone(db, key);
+        if let Some(held) = needs.iter().find(|it| !self.keyspace.is_free_soon(db, it.at.slot)) {
+            self.blocked.postpone(db, key, held.at.slot);
             return false;
         }
         let _one = waiter.serving.lock();

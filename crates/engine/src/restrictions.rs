@@ -41,6 +41,8 @@ pub enum Restriction {
     ImportGuard,
     /// Every request counts as long, for tests of the scheduler.
     AllLong,
+    /// A client has hung up while it waited, and its writes go ahead of later ones.
+    Departed,
 }
 
 impl Restriction {

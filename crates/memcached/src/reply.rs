@@ -88,11 +88,6 @@ impl<'a> Form<'a> {
         Form { style: self.style, echo: Cow::Owned(self.echo.to_vec()) }
     }
 
-    /// Bytes that a copy keeps.
-    pub fn echo_len(&self) -> usize {
-        self.echo.len()
-    }
-
     /// Whether the client expects no reply to a successful write, and so may leave without waiting.
     pub fn is_quiet(&self) -> bool {
         match self.style {

@@ -273,6 +273,13 @@ impl Stream {
         poll(&mut [PollFd::new(&self.fd, ENDED)], Some(&timespec(Duration::ZERO))) == Ok(1)
     }
 
+    /// Whether application data waits to be read. TLS's closing alert does not count.
+    pub fn has_unread_data(&self) -> bool {
+        const ALERT_BYTES_MAX: u64 = 31;
+        let ignored = if self.is_tls() { ALERT_BYTES_MAX } else { 0 };
+        self.holds_input() || rustix::io::ioctl_fionread(&self.fd).is_ok_and(|it| it > ignored)
+    }
+
     /// Ends the connection for both sides, while others may still hold it.
     pub fn shutdown(&self) {
         // One that is broken already has ended, too.

@@ -45,6 +45,8 @@ pub enum Interruption {
     Killed,
     /// It ran for longer than the server allows at all.
     TimeLimit,
+    /// It has written nothing, and holds up a change of the server's role.
+    Failover,
 }
 
 /// How loud a line of the log is: the constants `redis.LOG_DEBUG` to `redis.LOG_WARNING`.

@@ -366,6 +366,9 @@ fn error_text(vm: &Vm, raise: Raise) -> (Vec<u8>, Cause) {
             let message = match (cause, interruption) {
                 (_, Some(Interruption::Killed)) => "ERR Script killed by user with SCRIPT KILL...",
                 (_, Some(Interruption::TimeLimit)) => "ERR Script ran for too long",
+                (_, Some(Interruption::Failover)) => {
+                    "TRYAGAIN Script was ended for a failover, and has changed nothing"
+                }
                 (Cause::Memory, None) => "ERR Script used up its memory (see script-memory-limit)",
                 _ => "ERR Script used up its instructions",
             };

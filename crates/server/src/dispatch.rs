@@ -10,6 +10,7 @@ pub mod health;
 pub mod limits;
 pub mod long;
 mod lookups;
+pub mod order;
 pub mod outcome;
 mod ports;
 pub mod queue;

@@ -18,6 +18,7 @@ pub mod listening;
 pub mod memcached;
 pub mod memory;
 pub mod reclaiming;
+mod scheduling;
 pub mod script_flags;
 pub mod settings;
 pub mod slot_wait;

@@ -5,17 +5,17 @@
 //! | Short | On the event loop, for a bounded share of each turn | `worker::shares` |
 //! | Known to be long | Its worker locks its slots in the order of arrival, and hands slots and client to a pool thread | `dispatch::long`, `worker::long_requests` |
 //! | A script that turns out long | An interpreter cannot change threads, so the event loop moves to a stand-in. Its next runs go to the pool. | `worker::stand_in`, [`history`] |
-//! | Needs a slot of long work | It parks with its connection, and passes admission again later | `worker::queueing` |
+//! | Needs a slot of long work | It stands in the slot's queue, and passes admission again when it is woken | [`queues`], `worker::waits` |
 //! | Needs the whole server | It waits for long work to end, and none starts meanwhile | `node::exclusive` |
 //!
 //! All long work holds a [`Ticket`]. [`rules`] says who gets one, without threads or a clock. This module knows no client and no command.
 
+pub mod departed;
 pub mod history;
 mod pool;
-pub mod queue;
+pub mod queues;
 pub mod rules;
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -26,7 +26,6 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::history::History;
 use self::pool::Pool;
-use self::queue::Demand;
 use self::rules::{Rules, Work};
 
 /// The long work of a server.
@@ -37,7 +36,9 @@ pub struct Scheduler {
     pub history: History,
     rules: Mutex<Rules>,
     ended: Condvar,
-    pool: Pool,
+    pub(crate) pool: Arc<Pool>,
+    /// Since when a change of this node's role has been under way.
+    pub role_change: Mutex<Option<Instant>>,
     /// The server shuts down without waiting for long work.
     pub is_abandoned: AtomicBool,
     /// Held while a thread locks the states of all workers. No worker begins a turn meanwhile.
@@ -45,16 +46,10 @@ pub struct Scheduler {
 }
 
 /// The right of long work to run. The exclusive section waits until it is dropped.
+/// Its owner then calls `Node::wake_waiters`.
 pub struct Ticket {
     scheduler: Arc<Scheduler>,
     number: u64,
-}
-
-impl Ticket {
-    /// The work has released its slots.
-    pub fn note_unlocked(&self) {
-        self.scheduler.rules().note_unlocked(self.number);
-    }
 }
 
 impl Drop for Ticket {
@@ -65,7 +60,7 @@ impl Drop for Ticket {
 }
 
 impl Scheduler {
-    /// A scheduler for so many workers, whose threads are not started yet.
+    /// A scheduler for so many workers.
     pub fn new(config: &Config, workers: usize) -> Scheduler {
         // Even on one core, a few endless scripts should not keep every other long request waiting.
         let threads = (workers / 2).clamp(4, 16);
@@ -80,19 +75,11 @@ impl Scheduler {
             history: History::default(),
             rules: Mutex::new(Rules::new(threads)),
             ended: Condvar::new(),
-            pool: Pool::default(),
+            pool: Arc::default(),
+            role_change: Mutex::new(None),
             is_abandoned: AtomicBool::new(false),
             gathering: Mutex::new(()),
         }
-    }
-
-    /// Starts the pool's threads, which end with the process.
-    ///
-    /// # Errors
-    /// The system's.
-    pub fn start_threads(&self) -> io::Result<()> {
-        let threads = self.rules().threads();
-        self.pool.start(threads)
     }
 
     /// Whether short requests may overtake long ones and deep pipelines.
@@ -115,21 +102,24 @@ impl Scheduler {
         self.rules.lock()
     }
 
-    /// Asks for a thread of the pool; see [`Rules::ask`].
-    pub fn ask(self: &Arc<Self>, work: Work, demand: &Demand, room: usize) -> Option<Ticket> {
-        let number = self.rules().ask(work, demand, room, Instant::now())?;
-        Some(Ticket { scheduler: Arc::clone(self), number })
+    /// Reserves a thread of the pool for work that has no [obstacle](Rules::obstacle).
+    pub fn grant(self: &Arc<Self>, rules: &mut Rules, work: Work, bytes: usize) -> Ticket {
+        Ticket {
+            scheduler: Arc::clone(self),
+            number: rules.start(work, Some(bytes), Instant::now()),
+        }
     }
 
     /// Enters long work that already runs on a thread of its own.
     pub fn enter(self: &Arc<Self>, work: Work) -> Ticket {
-        let number = self.rules().enter(work, Instant::now());
+        let number = self.rules().start(work, None, Instant::now());
         Ticket { scheduler: Arc::clone(self), number }
     }
 
     /// Runs a job on the thread that its ticket has reserved.
     pub fn run(&self, ticket: Ticket, job: impl FnOnce(Ticket) + Send + 'static) {
-        self.pool.run(Box::new(move || job(ticket)));
+        let busy = self.rules().busy_threads();
+        self.pool.run(Box::new(move || job(ticket)), busy);
     }
 
     /// Whether the exclusive section has to wait.

@@ -67,6 +67,11 @@ impl Indexes {
         self.0.all.read().iter().map(|(definition, _)| definition.clone()).collect()
     }
 
+    /// Whether there is an index to build or to free.
+    pub fn needs_upkeep(&self) -> bool {
+        !self.all().is_empty() || !self.0.retired.lock().is_empty()
+    }
+
     /// The indexes, sorted by name.
     pub fn all(&self) -> Vec<Arc<LiveIndex>> {
         self.0.all.read().iter().map(|(_, index)| Arc::clone(index)).collect()

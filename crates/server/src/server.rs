@@ -34,7 +34,6 @@ use self::shutdown_state::Shutdown;
 use self::users::Accounts;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
-use crate::config::user_limits::UserLimits;
 use crate::config::{Config, RawConfig};
 use crate::durability::host::Durability;
 use crate::durability::journal::Mode;
@@ -254,12 +253,6 @@ impl Server {
                 .restrictions
                 .has(larder_engine::restrictions::Restriction::Unelectable);
         self.cluster.configure(&self.node.config(), is_unfit);
-    }
-
-    /// Replaces the limits of one user, also on its open connections. Like every change of the configuration, it belongs
-    /// into the exclusive section.
-    pub fn set_user_limits(&self, name: &[u8], limits: UserLimits) {
-        self.configure(self.node.config().with_user_limits(name, limits));
     }
 
     /// Bytes of output above which a connection is closed: known of ordinary ones only, whose replies grow.

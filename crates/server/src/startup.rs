@@ -1,6 +1,7 @@
 //! From arguments and configuration file to a running server: reads them, opens the listeners, starts
 //! the workers, says what it does, and waits for the end.
 
+mod features;
 pub mod launcher;
 pub mod memcached;
 pub mod registry;
@@ -34,6 +35,7 @@ use crate::server::{Server, acl_file, held_settings, shutdown};
 use crate::system::descriptors::clients_possible;
 use crate::system::log::{notice, warning};
 use crate::system::supervisor::Supervisor;
+use crate::system::threads;
 use crate::system::{arguments, daemon, memory_limit};
 use crate::worker::Worker;
 
@@ -112,7 +114,10 @@ fn run(
     crate::tier::start(&server)?;
     // The first figure is `used_memory_startup`, which must not include data.
     server.note_memory();
-    start_chores(&server).map_err(|error| format!("No thread to tend the memory: {error}"))?;
+    let mut features = features::Features::new();
+    features
+        .start_used(&server)
+        .map_err(|error| format!("No thread to tend the memory: {error}"))?;
     server.durability.load_progress.begin(0);
     server.node.engine.restrictions.set(Restriction::Loading, true);
     lifecycle::prepare(&*server);
@@ -142,7 +147,7 @@ fn run(
         workers.start(&server)?;
         announce(&server);
         crate::startup::launcher::start_reports(&server)?;
-        keep_running(&server, &signalled, supervisor, memcached);
+        keep_running(&server, &signalled, supervisor, memcached, features);
     }
     supervisor.stopping();
     workers.join()?;
@@ -219,18 +224,6 @@ fn without_tls(reason: &str) -> String {
     format!("TLS cannot be offered: {reason}")
 }
 
-fn start_chores(server: &Arc<Server>) -> std::io::Result<()> {
-    crate::node::defragmentation::start(server)?;
-    crate::node::reclaiming::start(server)?;
-    crate::node::compression::start(server)?;
-    crate::search::upkeep::start(
-        server,
-        crate::control::search::definitions::drop_abandoned,
-        Server::make_room_in_background,
-    )?;
-    crate::observe::sizing::start(server)
-}
-
 /// Gives the process the memory and the score that are configured.
 fn settle(node: &Node, supervisor: Supervisor) {
     let config = node.config();
@@ -270,8 +263,6 @@ impl Workers {
         // Logins depend on the settings, also during a load.
         if !self.idle.is_empty() {
             settings::runtime::start(server)?;
-            let started = server.node.scheduler.start_threads();
-            started.map_err(|error| format!("No thread for long requests: {error}"))?;
         }
         for (number, reactor) in self.idle.drain(..).enumerate() {
             let worker = Worker::new(Arc::clone(server), number, reactor, random()?);
@@ -308,6 +299,7 @@ fn keep_running(
     signalled: &AtomicUsize,
     supervisor: Supervisor,
     mut memcached: Option<AsMemcached>,
+    mut features: features::Features,
 ) {
     /// Each round costs an idle server a waking.
     const ROUND: Duration = Duration::from_millis(100);
@@ -325,6 +317,11 @@ fn keep_running(
             save::tick(&**server);
             server.node.key_stats.tick(std::time::Instant::now());
             server.node.certificates.look(&server.node.config(), &server.listeners);
+        }
+        if let Err(error) = features.start_used(server)
+            && rounds.is_multiple_of(100)
+        {
+            warning(&format!("A background thread cannot be started: {error}"));
         }
         lifecycle::tick(&**server);
         crate::server::delayed_flush::tick(server);
@@ -360,9 +357,7 @@ fn load_unless_ended(
     let has_files = has_data_files(&server.node.config());
     let (done, result) = sync_channel(1);
     let theirs = Arc::clone(server);
-    let thread = std::thread::Builder::new().name("load".to_owned());
-    thread
-        .spawn(move || done.send(load(&theirs)))
+    threads::spawn("load", move || done.send(load(&theirs)))
         .map_err(|error| format!("No thread to load the data: {error}"))?;
     loop {
         match result.recv_timeout(LOOK) {

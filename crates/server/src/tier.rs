@@ -38,6 +38,7 @@ use crate::node::budget::Spilling;
 use crate::node::{Node, NodeHost};
 use crate::system::clock::uptime_nanos;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 use crate::telemetry::histogram::Histogram;
 
 /// Threads that read. Each has one read in flight.
@@ -250,8 +251,7 @@ pub fn start<S: TierHost>(server: &Arc<S>) -> Result<(), String> {
     runtime.plan_space(&config);
     let spawn = |name: String, work: fn(&Runtime, &Node)| {
         let (runtime, server) = (Arc::clone(&runtime), Arc::clone(server));
-        let thread =
-            std::thread::Builder::new().name(name).spawn(move || work(&runtime, server.node()));
+        let thread = threads::spawn(&name, move || work(&runtime, server.node()));
         let thread = thread.map_err(|error| format!("No thread for the storage tier: {error}"))?;
         Ok::<_, String>(thread.thread().clone())
     };

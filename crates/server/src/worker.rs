@@ -12,25 +12,29 @@ mod draining;
 mod execution;
 mod forwarding;
 mod gating;
+mod hangups;
 mod idling;
 pub mod limits;
 mod long_requests;
 mod memcached;
 mod memory;
 mod moving;
-mod over_rate;
+
 mod parking;
 pub mod placement;
-mod queueing;
+mod postponed;
 mod reading;
 mod reporting;
 mod shares;
 mod short_paths;
+#[cfg(test)]
+mod simulation_tests;
 mod stand_in;
 mod starting_over;
 mod sweeping;
 mod timers;
 mod trunks;
+mod waits;
 mod writing;
 
 use std::io;
@@ -46,7 +50,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use self::batch::Batch;
 use crate::blocking::Waiter;
-use crate::client::connection::{Client, Departure, Hold};
+use crate::client::connection::{Client, Departure};
 use crate::client::trunk::Multiplexed;
 use crate::control::table;
 use crate::dispatch::recorder::CommandRecorder;
@@ -73,24 +77,6 @@ const TIME_AGE_MAX_NANOS: u64 = 250_000;
 /// Tokens of listeners start here.
 const LISTENERS: u64 = 1 << 63;
 
-/// Connections whose next request needs a slot, a thread or the exclusive section that long work keeps from it.
-#[derive(Default)]
-struct Barred {
-    tokens: Vec<u64>,
-    /// The request that was just tried is one of them.
-    is_last: bool,
-    /// It has only paused its own work, and goes on in the next turn.
-    is_last_unfinished: bool,
-    /// How long it took since to find out that they wait on.
-    took: Duration,
-    /// When they are tried again.
-    again: Option<Instant>,
-    /// That is later than usual, because writes wait for memory to return. The end of that wait wakes the worker.
-    is_put_off: bool,
-    /// Connections that wait for the reports of other workers instead, and since when.
-    for_reports: Vec<(u64, Instant)>,
-}
-
 /// The connections that a worker has to come back to, by reason.
 #[derive(Default)]
 struct Queues {
@@ -109,26 +95,16 @@ struct Queues {
     unfinished: Vec<(u64, bool)>,
     /// Connections that have had their share of a turn.
     shares: shares::Shares,
-    /// Connections whose requests run on other threads.
-    long: long_requests::LongRequests,
     /// Connections above a soft limit of output.
     above_soft: Vec<u64>,
     /// Connections that are not read for now, since they do not read.
     stalled: Vec<u64>,
-    /// Connections that wait for CLIENT PAUSE to end.
-    paused: Vec<u64>,
-    /// Connections that wait for slots which somebody holds for long.
-    barred: Barred,
-    /// Connections that wait for their user's `max-rate`.
-    over_rate: over_rate::OverRate,
     /// Connections that wait at the commit gate.
     awaiting_commit: gating::AwaitingCommit,
-    /// The request that was just tried waits for its connection's pending replies.
-    is_last_behind_replies: bool,
-    /// It waits for room for its reply.
-    is_last_short_of_memory: bool,
     /// Connections that wait for working memory.
     memory: memory::MemoryQueue,
+    /// Since when requests have waited for memory without any getting some.
+    short_since: Option<Instant>,
     /// Which share of the connections was looked at last for idle ones.
     idle_share: usize,
     /// Since when forwarding clients are being closed.
@@ -144,6 +120,10 @@ pub struct Worker {
     rng: Rng,
     accepting: accepting::Accepting,
     queues: Queues,
+    waits: waits::Waits,
+    postponed: postponed::Postponed,
+    hangups: hangups::Hangups,
+    long: long_requests::LongRequests,
     ready: Vec<Ready>,
     inbox: Vec<WorkerMessage>,
     now: Millis,
@@ -182,6 +162,10 @@ impl Worker {
             rng: Rng::new(seed),
             accepting: accepting::Accepting::new(),
             queues: Queues::default(),
+            waits: waits::Waits::default(),
+            postponed: postponed::Postponed::default(),
+            hangups: hangups::Hangups::default(),
+            long: long_requests::LongRequests::default(),
             ready: Vec::new(),
             inbox: Vec::new(),
             now: now(),
@@ -219,84 +203,99 @@ impl Worker {
     /// Turns the event loop until that `is_over`, once at least, or until the server stops.
     fn serve(&mut self, state: &Mutex<WorkerState>, is_over: &AtomicBool) -> io::Result<()> {
         let server = Arc::clone(&self.server);
-        let Some(handle) = server.node.workers.get(self.number) else { return Ok(()) };
         let mut events = Vec::new();
         let _worker = disk_wait::forbid();
         let mut next_tick = Instant::now() + self.period();
         while !server.node.is_stopping() {
             let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
             self.wait(&mut events, wake)?;
-            server.node.yield_to_exclusive();
-            let begun = Ticks::now();
-            self.begun = begun;
-            let mut state = state.lock();
-            self.take_time();
-            handle.note_turn(Some(self.now));
-            let is_limited = self.limits.has_budget;
-            if is_limited {
-                (server.node.memory.set_working)(true);
-            }
-            let commands = state.stats.commands;
-            self.heavy = 0;
-            self.queues.shares.begin_turn();
-            self.refresh_limits(&mut state);
-            self.pass_gate(&mut state);
-            let first = std::mem::take(&mut self.queues.first);
-            self.on_again(&mut state, first);
-            self.read_on(&mut state);
-            for event in &events {
-                self.on_event(&mut state, *event);
-            }
-            self.take_messages(&mut state);
-            if !self.trunks.is_empty() {
-                self.serve_trunks(&mut state);
-            }
-            let again = std::mem::take(&mut self.queues.again);
-            self.on_again(&mut state, again);
-            let left_over = self.queues.shares.left_over.len();
-            self.execute(&mut state);
-            if left_over > 0 {
-                self.serve_left_over(&mut state, left_over);
-            }
-            self.on_deadlines(&mut state);
-            if Instant::now() >= next_tick {
-                let ticked = Ticks::now();
-                self.tick(&mut state);
-                state.stats.tick_nanos += Ticks::now().nanos_since(ticked);
-                next_tick = Instant::now() + self.period();
-            } else if self.sweeper.again.is_some_and(|again| again <= Instant::now()) {
-                self.sweep(&mut state);
-            }
-            self.tell_waiting(&mut state);
-            // Own messages (a publisher that listens itself) belong to this turn.
-            self.take_messages(&mut state);
-            if !self.forwarder.is_idle() {
-                self.serve_links(&mut state);
-            }
-            if self.queues.memory.is_awaited() {
-                self.grant_memory(&mut state);
-            }
-            self.flush(&mut state);
-            if server.shutdown.drain.is_on() || self.queues.draining_since.is_some() {
-                self.drain_clients(&mut state);
-            }
-            self.give_back();
-            if is_limited {
-                self.end_limited_turn(&mut state);
-            }
-            state.note_turn(Ticks::now().nanos_since(begun), commands);
-            handle.note_turn(None);
-            drop(state);
-            server.node.wake_recipients();
-            server.node.engine.journal.wake_sleepers();
-            server.keep_pace();
-            self.evict_clients();
-            self.move_connections();
+            self.turn(&server, state, &events, &mut next_tick);
             if is_over.load(Ordering::Acquire) {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// One loop turn.
+    #[inline(always)]
+    fn turn(
+        &mut self,
+        server: &Server,
+        state: &Mutex<WorkerState>,
+        events: &[Event],
+        next_tick: &mut Instant,
+    ) {
+        let Some(handle) = server.node.workers.get(self.number) else { return };
+        server.node.yield_to_exclusive();
+        let begun = Ticks::now();
+        self.begun = begun;
+        let mut state = state.lock();
+        self.take_time();
+        handle.note_turn(Some(self.now));
+        let is_limited = self.limits.has_budget;
+        if is_limited {
+            (server.node.memory.set_working)(true);
+        }
+        let commands = state.stats.commands;
+        self.heavy = 0;
+        self.queues.shares.begin_turn();
+        self.refresh_limits(&mut state);
+        self.pass_gate(&mut state);
+        let first = std::mem::take(&mut self.queues.first);
+        self.on_again(&mut state, first);
+        self.read_on(&mut state);
+        for event in events {
+            self.on_event(&mut state, *event);
+        }
+        self.take_messages(&mut state);
+        if !self.trunks.is_empty() {
+            self.serve_trunks(&mut state);
+        }
+        let again = std::mem::take(&mut self.queues.again);
+        self.on_again(&mut state, again);
+        let left_over = self.queues.shares.left_over.len();
+        self.execute(&mut state);
+        if left_over > 0 {
+            self.serve_left_over(&mut state, left_over);
+        }
+        self.on_deadlines(&mut state);
+        if self.waits.has_woken() {
+            self.serve_woken(&mut state);
+        }
+        if Instant::now() >= *next_tick {
+            let ticked = Ticks::now();
+            self.tick(&mut state);
+            state.stats.tick_nanos += Ticks::now().nanos_since(ticked);
+            *next_tick = Instant::now() + self.period();
+        } else if self.sweeper.again.is_some_and(|again| again <= Instant::now()) {
+            self.sweep(&mut state);
+        }
+        self.tell_waiting(&mut state);
+        // Own messages (a publisher that listens itself) belong to this turn.
+        self.take_messages(&mut state);
+        if !self.forwarder.is_idle() {
+            self.serve_links(&mut state);
+        }
+        if self.queues.memory.is_awaited() {
+            self.grant_memory(&mut state);
+        }
+        self.flush(&mut state);
+        if server.shutdown.drain.is_on() || self.queues.draining_since.is_some() {
+            self.drain_clients(&mut state);
+        }
+        self.give_back();
+        if is_limited {
+            self.end_limited_turn(&mut state);
+        }
+        state.note_turn(Ticks::now().nanos_since(begun), commands);
+        handle.note_turn(None);
+        drop(state);
+        server.node.wake_recipients();
+        server.node.engine.journal.wake_sleepers();
+        server.keep_pace();
+        self.evict_clients();
+        self.move_connections();
     }
 
     /// What runs from here on happens now.
@@ -334,18 +333,10 @@ impl Worker {
         /// Looks before sleeping where several workers share the cores, half a microsecond each.
         const LOOKS: u32 = 8;
         let is_dormant = std::mem::take(&mut self.idling.is_dormant);
-        let is_done = self.queues.again.is_empty()
-            && self.queues.first.is_empty()
-            && self.queues.shares.left_over.is_empty()
-            && self.queues.unfinished.is_empty()
-            && !self.trunks.are_due();
-        let is_moving = self.placement.is_moving();
-        // A stand-in begins in the middle of a turn.
-        let is_mid_turn = !self.batch.pieces.is_empty() || !self.queues.dirty.is_empty();
-        if !is_done || is_mid_turn || is_moving || !self.mailbox_is_empty() {
+        if self.has_work() {
             return self.reactor.poll(Wait::Now, events).map(drop);
         }
-        if is_dormant {
+        if is_dormant && self.waits.rest().is_none() {
             return self.reactor.poll(Wait::Forever, events).map(drop);
         }
         if self.idling.load.lone && self.idling.load.missed < 8 {
@@ -384,6 +375,20 @@ impl Worker {
             self.idling.load.missed = self.idling.load.missed.saturating_sub(1);
         }
         Ok(())
+    }
+
+    /// Whether the next turn has something to do without an event.
+    #[inline]
+    fn has_work(&self) -> bool {
+        let is_done = self.queues.again.is_empty()
+            && self.queues.first.is_empty()
+            && self.queues.shares.left_over.is_empty()
+            && self.queues.unfinished.is_empty()
+            && !self.waits.has_woken()
+            && !self.trunks.are_due();
+        // A stand-in begins in the middle of a turn.
+        let is_mid_turn = !self.batch.pieces.is_empty() || !self.queues.dirty.is_empty();
+        !is_done || is_mid_turn || self.placement.is_moving() || !self.mailbox_is_empty()
     }
 
     fn mailbox_is_empty(&self) -> bool {
@@ -427,8 +432,8 @@ impl Worker {
             own.mailbox.drain(&mut inbox);
         }
         for mail in inbox.drain(..) {
-            match self.queues.long.mail_of(&mail) {
-                Some(kept) => kept.push(mail),
+            match mail.token().filter(|token| self.long.absent(*token).is_some()) {
+                Some(token) => self.keep_for_absent(token, mail),
                 None => self.on_message(state, mail),
             }
         }
@@ -458,7 +463,7 @@ impl Worker {
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),
             WorkerMessage::Fetched(token) => self.on_fetched(state, token),
             WorkerMessage::LongRequestEnded => self.end_long_request(state),
-            WorkerMessage::RetryParked => self.retry_barred(),
+            WorkerMessage::Wake(token) => self.waits.wake(token),
             WorkerMessage::Trunk(client) => self.adopt_trunk(state, client),
             WorkerMessage::Moved(token) => self.take_over(state, token),
             WorkerMessage::Attended(client) => {
@@ -541,14 +546,20 @@ impl Worker {
             if self.batch.is_full() {
                 self.execute(state);
             }
-            // Only its turn resumes a connection that is over its rate.
-            let may_run = |client: &&mut Client| client.connection.hold != Hold::OverRate;
-            if let Some(client) = state.client(token).filter(may_run) {
-                client.connection.pending = false;
-                if client.connection.awaiting_commit {
-                    continue;
-                }
+            let Some(client) = state.client(token) else { continue };
+            let flow = &mut client.connection.flow;
+            if flow.is_ready() {
+                flow.become_idle();
+            } else if !flow.is_reading() {
+                continue;
+            }
+            if !flow.awaits_commit() {
                 self.batch.resume(&self.server, client, token);
+            }
+            if !client.connection.flow.is_running() {
+                // Its output holds it back now, so it must not keep its turn in a queue.
+                self.unpark(client, token);
+                self.queues.dirty.push(token);
             }
         }
     }
@@ -598,8 +609,9 @@ impl Worker {
         if let Some(waiter) = &client.session.waiting {
             self.timers.cancel(waiter, token);
         }
-        self.queues.over_rate.end(token, &client);
-        if client.connection.awaiting_commit {
+        self.unpark(&mut client, token);
+        self.end_departure(token);
+        if client.connection.flow.awaits_commit() {
             self.server.durability.gate.unpark();
         }
         if client.connection.forwarding.profile.is_some() {

@@ -392,6 +392,13 @@ impl Keyspace {
         self.explorer.is_locked()
     }
 
+    /// Whether long work holds a slot.
+    pub fn is_held_long(&self, db: DbIndex, slot: u16) -> bool {
+        self.slots(db)
+            .and_then(|slots| slots.get(usize::from(slot)))
+            .is_some_and(crate::lock::is_held_long)
+    }
+
     /// Whether a slot is free, or will be as soon as a command has ended.
     pub fn is_free_soon(&self, db: DbIndex, slot: u16) -> bool {
         let place = self.slots(db).and_then(|slots| slots.get(usize::from(slot)));
@@ -438,11 +445,6 @@ impl Keyspace {
     #[inline]
     pub fn moment(&self, now: Millis) -> Moment<'_> {
         self.s3fifo.moment(now)
-    }
-
-    /// Bytes that the eviction policy holds beside the keys.
-    pub fn eviction_bytes(&self) -> usize {
-        self.s3fifo.memory_usage()
     }
 
     /// The logical database that a physical one is behind.

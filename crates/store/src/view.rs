@@ -124,7 +124,7 @@ pub struct View<'k> {
     /// How long it waits for a slot; `None` = for as long as it takes.
     patience: Option<fn() -> Duration>,
     /// It has waited in vain.
-    gave_up: bool,
+    missed: Option<(DbIndex, u16)>,
     /// See [`View::count_at_end`].
     uncounted: counts::Uncounted,
     expiry_mode: ExpiryMode,
@@ -224,7 +224,7 @@ impl<'k> View<'k> {
             unreadable: None,
             impact: Impact::Unchanged,
             patience: None,
-            gave_up: false,
+            missed: None,
             uncounted: counts::Uncounted::default(),
             expiry_mode: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
             hints: SmallVec::new(),

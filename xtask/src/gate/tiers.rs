@@ -289,6 +289,11 @@ pub const LONG: Tier = Tier {
             )],
         ),
         step(
+            "simulator-waits",
+            &[],
+            &[Cargo("LARDER_SIM_SEEDS=400|4000 test --lib -- worker::simulation")],
+        ),
+        step(
             "client-features",
             &[],
             &[

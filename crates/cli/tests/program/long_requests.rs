@@ -193,6 +193,71 @@ fn a_parked_pop_takes_nothing_after_its_client_has_left() {
 }
 
 #[test]
+fn the_writes_of_a_client_that_gave_up_run_before_newer_ones() {
+    for (offloads, is_own_request_long) in [("yes", false), ("yes", true), ("all", true)] {
+        let server = server(offloads);
+        let mut running = vec![hold(&server, "held")];
+        let mut leaving = if is_own_request_long { running.remove(0) } else { server.connect() };
+        leaving.send("GET held");
+        assert!(is_waiting(&mut leaving));
+        leaving.send("RPUSH log old");
+        leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
+        let (mut newer, mut releasing) = (server.connect(), server.connect());
+        newer.ask("PING");
+        newer.send("RPUSH log new");
+        assert!(is_waiting(&mut newer));
+        releasing.ask("SUBSCRIBE over");
+        assert_eq!(newer.read(), 2);
+    }
+}
+
+#[test]
+fn a_blocked_client_does_not_time_out_beside_its_element() {
+    let server = server("yes");
+    let mut blocked = server.connect();
+    blocked.send("BLMOVE jobs active LEFT LEFT 4");
+    until("it blocks", || server.figure("blocked_clients") == 1);
+    let running = hold(&server, "active");
+    server.ask("RPUSH jobs one");
+    assert!(blocked.is_silent_for(Duration::from_millis(4100)));
+    release(&server, &mut [running]);
+    assert_eq!(blocked.read(), "one");
+}
+
+#[test]
+fn a_script_that_only_reads_does_not_hold_up_a_promotion() {
+    let cluster = larder().option("workers", "2").cluster(1, 1).start();
+    let mut reading = cluster[1].connect();
+    reading.send(["EVAL_RO", "while true do end", "0"]);
+    until("it runs", || cluster[1].figure("long_requests_running") == 1);
+    cluster[1].ask("CLUSTER FAILOVER TAKEOVER");
+    assert!(reading.read_any().contains("TRYAGAIN"));
+    until("it is the primary", || cluster[1].field("role") == "master");
+}
+
+#[test]
+fn the_sentinel_port_keeps_its_rules_beside_a_slow_script() {
+    let port = larder_testing::free_port();
+    let options = ["--workers", "1", "--busy-reply-threshold", "20", "--cluster-enabled", "yes"];
+    let server = larder().args(&options).option("sentinel-port", port.to_string()).start();
+    let (mut running, mut sentinel) = (server.connect(), Client::to(port));
+    running.send(["EVAL", "while true do end", "0"]);
+    until("the server is busy", || server.ask_any("PING").contains("BUSY"));
+    assert!(sentinel.ask_error("SHUTDOWN NOSAVE").contains("unknown command"));
+    server.ask("SCRIPT KILL");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn an_idle_server_has_few_threads() {
+    let server = larder().option("workers", "2").start();
+    let tasks = format!("/proc/{}/task", server.field("process_id"));
+    until("the threads of the start have ended", || {
+        std::fs::read_dir(&tasks).unwrap().count() <= 12
+    });
+}
+
+#[test]
 fn long_reads_are_skipped_after_the_connection_has_broken_but_writes_run() {
     let server = server("yes");
     fill(&mut server.connect());

@@ -9,8 +9,10 @@ use super::Search;
 use crate::args::Args;
 use crate::cost::Operand;
 
-/// So many elements are looked at in advance.
+/// At least so many elements are looked at in advance.
 const NEAR: usize = 256;
+/// A search for a short element looks this far, which takes less than half the time of a long request.
+const FAR: usize = 16_384;
 const ELEMENT_BYTES_MAX: usize = 16 << 10;
 /// So many comparisons take as long as reading one element.
 const COMPARED_PER_READ: usize = 8;
@@ -44,7 +46,8 @@ fn reads(operand: Operand<'_>, element: &[u8], stop: Option<(End, usize)>) -> us
         (Stored::Value(ValueRef::List(list)), Some((end, matches)))
             if list.len() >= 16 * NEAR && element.len() <= ELEMENT_BYTES_MAX =>
         {
-            list.positions(element, end, NEAR).take(matches).count() == matches
+            let reach = (FAR / (1 + element.len() / 256)).max(NEAR);
+            list.positions(element, end, reach).take(matches).count() == matches
         }
         _ => false,
     };

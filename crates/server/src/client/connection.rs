@@ -3,18 +3,17 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
 
 use larder_base::time::Millis;
 use larder_forward::queue::Queue;
 use larder_net::{Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 
 use super::codec::{Codec, RespCodec};
+use super::flow::{Flow, Peer};
 use super::forwarding::Forwarding;
 use super::input::Input;
 use super::session::{Remote, Session};
 use super::trunk::Multiplexed;
-use crate::scheduler::queue::Demand;
 use crate::working_memory::charge::Charge;
 
 /// A session with the connection that it came over. Workers own these.
@@ -39,26 +38,12 @@ pub struct Connection {
     pub replies: Queue,
     /// What else forwarding remembers.
     pub forwarding: Forwarding,
-    /// Whether the peer still sends and reads.
-    pub peer: PeerState,
-    /// The system has reported the end of its input, which reading may not have reached yet.
-    pub has_hung_up: bool,
+    /// The states of its input and output.
+    pub flow: Flow,
     /// What the reactor watches for.
     pub interest: Interest,
-    /// The input is part of the batch that runs next.
-    pub batched: bool,
     /// So many requests in that batch are answered already, since a script held them up.
     pub answered: usize,
-    /// Whole requests wait for their turn: nothing more is read until they have run.
-    pub pending: bool,
-    /// What holds the next request back.
-    pub hold: Hold,
-    /// What that request waits for, if the scheduler knows.
-    pub parked: Option<Box<Parked>>,
-    /// Requests in `input` wait until the client has read more of its replies.
-    pub behind: bool,
-    /// The replies wait at the commit gate; until they leave nothing more is read or run.
-    pub awaiting_commit: bool,
     /// The client's part of the working memory.
     pub charge: Charge,
     /// When the unsent replies came above the soft limit.
@@ -71,42 +56,6 @@ pub struct Connection {
     pub shows_certificate: bool,
     /// The connection leaves the worker.
     pub departs: Option<Departure>,
-}
-
-/// A request that waits behind long work.
-pub struct Parked {
-    /// What it needs.
-    pub demand: Demand,
-    /// When it is tried again even if the scheduler expects a refusal.
-    pub retry_at: Instant,
-}
-
-/// What is left of the other end of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PeerState {
-    /// It sends and reads.
-    Present,
-    /// It has sent all that it will, and has replies to read before the rest of its requests runs.
-    Ended,
-    /// It cannot read any more. The requests that arrived still run, and their replies are dropped.
-    Gone,
-}
-
-/// Why the next request of a connection does not run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hold {
-    /// Nothing holds it back.
-    None,
-    /// A pause does. The request is dropped if the client leaves meanwhile.
-    Paused,
-    /// A script does. The request runs even if the client leaves meanwhile.
-    Barred,
-    /// The pending replies to earlier requests do. The request runs even if the client leaves meanwhile.
-    Replies,
-    /// Its user's `max-rate` does. The request runs although the client has closed its side, unless its replies cannot be sent.
-    OverRate,
-    /// A read from the storage tier does. The request runs even if the client leaves meanwhile.
-    Storage,
 }
 
 /// Why a connection leaves its worker.
@@ -188,16 +137,9 @@ impl Connection {
             input: Input::default(),
             replies: Queue::default(),
             forwarding: Forwarding::default(),
-            peer: PeerState::Present,
-            has_hung_up: false,
-            parked: None,
+            flow: Flow::default(),
             interest: Interest::Arrivals,
-            batched: false,
             answered: 0,
-            pending: false,
-            hold: Hold::None,
-            behind: false,
-            awaiting_commit: false,
             charge: Charge::default(),
             above_soft: None,
             accounted: 0,
@@ -285,24 +227,18 @@ impl Connection {
     /// Whether anything holds the next request back.
     #[inline]
     pub fn is_held(&self) -> bool {
-        self.hold != Hold::None
-    }
-
-    /// Whether a script does.
-    #[inline]
-    pub fn is_barred(&self) -> bool {
-        self.hold == Hold::Barred
+        self.flow.parked.is_some()
     }
 
     /// Whether the peer has sent all that it will, and still reads.
     #[inline]
     pub fn has_ended(&self) -> bool {
-        self.peer == PeerState::Ended
+        self.flow.peer() == Peer::Ended
     }
 
     /// Whether the peer cannot read its replies any more.
     #[inline]
     pub fn is_peer_gone(&self) -> bool {
-        self.peer == PeerState::Gone
+        self.flow.peer() == Peer::Gone
     }
 }

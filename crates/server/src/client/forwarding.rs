@@ -27,10 +27,6 @@ pub struct Forwarding {
     pub get_deadline: Option<Millis>,
     /// It moves to another worker as soon as no reply is pending.
     pub is_leaving: bool,
-    /// Input arrived while its next request waited for pending replies, and was left in the socket.
-    pub is_unread: bool,
-    /// The peer has closed its side, though that may not have been read yet.
-    pub peer_has_ended: bool,
     /// A shutdown waits for the clients that hold a copy of this pointer.
     pub presence: Option<Arc<()>>,
     /// How far the node has come in closing it, because the node is leaving.

@@ -42,7 +42,7 @@ impl Client {
             true => multi.bytes.min(ledger.queued_writes_max()),
             false => multi.bytes,
         });
-        let (requests, input_needed) = match connection.batched {
+        let (requests, input_needed) = match connection.flow.is_running() {
             // The batch has its input for the moment.
             true => (connection.charge.held().requests, connection.charge.held().input_needed),
             false => (
@@ -73,7 +73,6 @@ impl Client {
         size_of::<Client>()
             + 2 * names
             + session.name.capacity()
-            + connection.parked.as_ref().map_or(0, |_| larder_base::SlotSet::BYTES)
             + session.waiting.as_ref().map_or(0, |waiter| waiter.memory())
             + session.tracker.as_ref().map_or(0, |tracker| tracker.prefixes.memory())
             + if connection.is_stream() { 0 } else { connection.stream.state_bytes() }
@@ -129,8 +128,8 @@ impl Client {
         }
         let awaits_reply = charge.awaits(Need::Reply) || !connection.replies.is_empty();
         let waits_for_server = charge.awaits(Need::Input)
-            || connection.awaiting_commit
-            || (backlog.is_empty() && (awaits_reply || connection.pending || connection.batched));
+            || connection.flow.awaits_commit()
+            || (backlog.is_empty() && (awaits_reply || !connection.flow.is_reading()));
         let unread = session.unsent().min(session.delivery.heard);
         Some(Holder {
             token,

@@ -253,6 +253,8 @@ pub struct Running {
     pub place: Place,
     /// What it takes along to a thread for long requests.
     pub handover: Option<Box<Handover>>,
+    /// The expected size of its result, if it is long and has just been refused a thread.
+    pub result_bytes: Option<usize>,
     /// The kind under which the scheduler's history notes its time.
     pub timed_as: Option<NonZeroU64>,
 }

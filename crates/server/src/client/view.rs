@@ -7,7 +7,8 @@ use larder_base::time::Millis;
 use larder_net::Interest;
 use larder_protocol::reply::Version;
 
-use super::connection::{Client, Connection, Hold};
+use super::connection::{Client, Connection};
+use super::flow::Wait;
 use super::names::Names;
 use super::session::{FIRST_BUFFER, Role, Session};
 use crate::blocking::Waiter;
@@ -67,7 +68,8 @@ impl ClientView<'_> {
         let session = self.session;
         let waits = |waiter: &Arc<Waiter>| !waiter.ended.load(Ordering::Acquire);
         let is_held = |connection: &Connection| {
-            matches!(connection.hold, Hold::Paused | Hold::Barred) || connection.replies.blocks()
+            matches!(connection.flow.held_by(), Some(Wait::Pause | Wait::Throttle | Wait::For(_)))
+                || connection.replies.blocks()
         };
         session.waiting.as_ref().is_some_and(waits) || self.connection.is_some_and(is_held)
     }

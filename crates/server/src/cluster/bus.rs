@@ -37,6 +37,7 @@ use crate::replication::primary::Primary;
 use crate::replication::roles;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 
 /// Tokens below are listeners.
 const LISTENERS_MAX: u64 = 1 << 10;
@@ -164,8 +165,8 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
     bus.obey();
     held_settings::observe(&**server);
     notice(&format!("The cluster bus listens on port {port}"));
-    let thread = std::thread::Builder::new().name("cluster".to_owned());
-    thread.spawn(move || bus.run()).map_err(|error| format!("No thread for the cluster: {error}"))
+    threads::spawn("cluster", move || bus.run())
+        .map_err(|error| format!("No thread for the cluster: {error}"))
 }
 
 fn random_start() -> Result<Start, String> {
@@ -380,6 +381,20 @@ impl Bus {
     }
 
     fn execute(&mut self, action: Action) {
+        let may_change_role = matches!(
+            action,
+            Action::BecomePrimary | Action::Follow { .. } | Action::Obey(_) | Action::Route(_)
+        );
+        if !(may_change_role && self.server.is_replica()) {
+            return self.carry_out(action);
+        }
+        // Scripts that keep the exclusive section from a promotion end themselves.
+        *self.server.node().scheduler.role_change.lock() = Some(std::time::Instant::now());
+        self.carry_out(action);
+        *self.server.node().scheduler.role_change.lock() = None;
+    }
+
+    fn carry_out(&mut self, action: Action) {
         let server = Arc::clone(&self.server);
         self.next_table.install_before(&*server, &action);
         match action {

@@ -1,4 +1,4 @@
-//! Installs routing tables, which needs the exclusive section. While long work keeps that away, the bus must still answer pings,
+//! Installs routing tables, which needs the exclusive section. While long work or a script keeps that away, the bus must still answer pings,
 //! report failures and vote. So a table that only brings news of other nodes waits, and the bus goes on. Redirects and
 //! forwarding follow it meanwhile. Fencing does not depend on the installed table (`Cluster::fence`).
 
@@ -35,8 +35,6 @@ impl NextTable {
         {
             self.0 = None;
             node.wake_all();
-        } else if !node.scheduler.has_long_work() {
-            self.install(server);
         } else if table.state == ClusterState::Ok && server.engine().tracking.is_idle() {
             // Clients that cache keys would have to be told of the new owners first.
             server.cluster().redirect_by(table);

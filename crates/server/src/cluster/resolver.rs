@@ -11,6 +11,7 @@ use larder_cluster::membership::{Event, LinkId};
 use larder_net::{Mailbox, Waker};
 
 use crate::system::log::warning;
+use crate::system::threads;
 
 /// Most lookups that run at once. Further ones wait for their turn.
 const LOOKUPS_MAX: usize = 16;
@@ -125,8 +126,7 @@ impl Resolver {
                 continue;
             }
             let (name, finished) = (host.clone(), Arc::clone(&self.finished));
-            let thread = std::thread::Builder::new().name("resolver".to_owned());
-            let started = thread.spawn(move || {
+            let started = threads::spawn("resolver", move || {
                 let found = (name.as_str(), 0).to_socket_addrs();
                 let result = found.map(|found| found.map(|address| address.ip()).collect());
                 finished.push((name, result));

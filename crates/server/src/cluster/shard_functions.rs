@@ -17,6 +17,7 @@ use super::host::ClusterHost;
 use super::peer::{Peer, PeerError};
 use crate::blocking::Waiter;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 
 /// How long the target may take to connect, and to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -65,7 +66,7 @@ pub fn set_slot(
     let target = target.filter(|target| are_missed_by(server, *target));
     let Some((target, shared)) = target.zip(server.myself()) else { return send(server) };
     let send_later = send.clone();
-    let started = std::thread::Builder::new().name("functions".to_owned()).spawn(move || {
+    let started = threads::spawn("functions", move || {
         copy_if_missed(&*shared, target);
         send_later(&*shared);
     });

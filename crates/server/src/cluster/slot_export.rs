@@ -35,6 +35,7 @@ use crate::replication::lag::Lag;
 use crate::system::clock::now;
 use crate::system::log::notice;
 use crate::system::thread_priority::{Share, give_way};
+use crate::system::threads;
 
 /// For so long the target may take to connect, and to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -138,8 +139,7 @@ pub fn begin(
             .slot_jobs
             .add(Arc::clone(&job), server.node().config().cluster_slot_migration_log_max_len);
         let (server, own) = (Arc::clone(server), Arc::clone(&job));
-        let thread = std::thread::Builder::new().name("slot-export".to_owned());
-        if let Err(error) = thread.spawn(move || run(&server, &own)) {
+        if let Err(error) = threads::spawn("slot-export", move || run(&server, &own)) {
             job.end(Stage::Failed, format!("No thread for it: {error}"));
         }
         jobs.push(job);

@@ -37,6 +37,7 @@ use crate::request::Request;
 use crate::system::clock::{Ticks, now};
 use crate::system::log::notice;
 use crate::system::thread_priority::{Share, give_way};
+use crate::system::threads;
 
 /// How long the thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(50);
@@ -87,8 +88,7 @@ pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImpor
     let request: &[&[u8]] = &[b"CLUSTER", b"SYNCSLOTS", b"ESTABLISH"];
     let (client, buffered) = server.node().connected.handed_over.add(client, request);
     let theirs = Arc::clone(server);
-    let thread = std::thread::Builder::new().name("slot-import".to_owned());
-    let begun = thread.spawn(move || {
+    let begun = threads::spawn("slot-import", move || {
         give_way(Share::Quarter);
         Import::new(&theirs, client, about).serve(buffered);
         theirs.node().connected.open.fetch_sub(1, Ordering::AcqRel);

@@ -29,18 +29,18 @@ use crate::pubsub::Address;
 use crate::system::clock::now;
 use crate::system::log::warning;
 use crate::system::thread_priority::{Share, give_way};
+use crate::system::threads;
 
 /// Keys that are deleted at one go.
 const TOGETHER: usize = 64;
 
 /// Runs what may take long in a thread of its own: the bus must go on meanwhile.
 pub fn in_background(node: &Node, work: impl FnOnce() + Send + 'static) {
-    let thread = std::thread::Builder::new().name("slot-delete".to_owned());
     let work = || {
         give_way(Share::Quarter);
         work();
     };
-    if let Err(error) = thread.spawn(work)
+    if let Err(error) = threads::spawn("slot-delete", work)
         && !node.stopping.load(Ordering::Acquire)
     {
         warning(&format!("No thread to delete the keys of slots that have left: {error}"));

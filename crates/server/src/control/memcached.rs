@@ -21,6 +21,7 @@ use crate::observe;
 use crate::regions::setup::refuse_in_region;
 use crate::server::Server;
 use crate::system::clock::now;
+use crate::system::threads;
 
 /// Empties the database, now or at an expiration time.
 pub const FLUSH: &str = "mc.flush";
@@ -126,7 +127,7 @@ fn nodes(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         return Err(CommandError::text("ERR The server is shutting down"));
     };
     let waiter = super::waiter(call, entry, args, None);
-    let started = std::thread::Builder::new().name("discovery".to_owned()).spawn(move || {
+    let started = threads::spawn("discovery", move || {
         let mut reply = Vec::new();
         Reply::new(&mut reply, Version::Resp2).bulk(discover(&shared, &asker).as_bytes());
         if waiter.end() {

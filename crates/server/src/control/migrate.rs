@@ -12,6 +12,7 @@ use crate::cluster::peer::Auth;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
+use crate::system::threads;
 
 /// Milliseconds where none are given.
 const TIMEOUT_MS: i64 = 1000;
@@ -54,9 +55,8 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
     let db = call.session.db;
     let Some(shared) = server.myself() else { return Ok(()) };
     let waiter = super::waiter(call, entry, args, None);
-    let thread = std::thread::Builder::new().name("migrate".to_owned());
     let theirs = Arc::clone(&waiter);
-    let started = thread.spawn(move || {
+    let started = threads::spawn("migrate", move || {
         let reply = migrate::run(&*shared, db, &wanted);
         if theirs.end() {
             let address = theirs.address;

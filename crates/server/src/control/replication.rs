@@ -6,6 +6,7 @@ use larder_cluster::replication::{Answer, ReplicaState, SyncRequest};
 use larder_commands::rules::{Merge, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 
+use crate::client::flow::Wait;
 use crate::client::session::{PortRole, Role, Via};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -154,7 +155,7 @@ fn replica_of(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         if replication.is_replica() {
             // A transaction cannot wait, because the stream is not applied during the exclusive section.
             if !call.in_exec && !roles::drain_link(server) {
-                call.retry = Some(Retry::Barred);
+                call.retry = Some(Retry::After(Wait::Background));
                 return Ok(());
             }
             crate::regions::claim::note_promotion(server);

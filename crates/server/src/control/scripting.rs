@@ -2,7 +2,7 @@
 //!
 //! A script's effects are one unit: they reach the journal, watchers and waiters before its slots are unlocked.
 
-pub mod attendant;
+pub mod busy_replies;
 mod host;
 mod interpreter;
 mod memory;
@@ -26,6 +26,7 @@ use larder_script::{
 use super::named;
 use super::nested::Locked;
 use crate::client::codec;
+use crate::client::flow::Wait;
 use crate::client::session::PortRole;
 use crate::dispatch::gates::OUT_OF_MEMORY;
 use crate::dispatch::outcome::Retry;
@@ -34,6 +35,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::execution::Origin;
 use crate::node::functions::fault;
 use crate::node::slot_wait;
+use crate::scheduler::queues::Resource;
 use crate::server::Server;
 use host::ScriptHost;
 pub use interpreter::forget_old_libraries;
@@ -253,8 +255,7 @@ pub(super) fn explore<'w>(
     let server: &'w Server = call.runner.server;
     let right = server.node.engine.keyspace.explore(Some(slot_wait::patience()));
     if right.is_none() {
-        slot_wait::note_barred();
-        call.retry = Some(Retry::Barred);
+        call.retry = Some(Retry::After(slot_wait::give_up(Resource::Explorer)));
     }
     right.map(Some)
 }
@@ -297,7 +298,7 @@ impl Invocation {
 
     /// What the code can touch.
     pub(super) fn extent(&self, server: &Server) -> Extent {
-        self.code.reach().extent(|call| extent_of(&server.node.engine.registry, call))
+        self.code.extent(server)
     }
 
     /// The code's number in the scheduler's history.
@@ -338,6 +339,10 @@ pub enum Code {
 }
 
 impl Code {
+    fn extent(&self, server: &Server) -> Extent {
+        self.reach().extent(|call| extent_of(&server.node.engine.registry, call))
+    }
+
     fn flags(&self) -> ScriptFlags {
         match self {
             Code::Script(script) => script.flags(),
@@ -440,7 +445,7 @@ pub fn kill(call: &mut Call<'_, '_, '_>, functions: bool) -> Result<(), CommandE
     let scheduler = &call.runner.server.node.scheduler;
     let is_running = scheduler.rules().running().iter().any(|it| it.work.is_script);
     if is_running && scripts.slow.busy().is_none() && !call.in_exec {
-        call.retry = Some(Retry::Barred);
+        call.retry = Some(Retry::After(Wait::Background));
         return Ok(());
     }
     scripts.slow.kill(functions)?;

@@ -5,7 +5,7 @@
 //! their answers to the second. The short paths ask only the pass, so a new gate closes them without being known there.
 
 use larder_base::time::Millis;
-use larder_commands::{Args, Flags};
+use larder_commands::{Args, CommandError, Flags};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::{Restriction, RestrictionSet};
@@ -15,7 +15,9 @@ use super::gates::{self, OUT_OF_MEMORY};
 use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
-use super::{forwarding, limits, ports, rights};
+use super::{forwarding, limits, order, ports, rights};
+use crate::client::flow::Wait;
+use crate::client::rejection::Rejection;
 use crate::client::session::{PortRole, ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
@@ -31,6 +33,8 @@ pub(super) enum Attempt {
     First,
     /// It was admitted, and its worker has waited since, for the exclusive section or for metrics.
     Resumed,
+    /// A slow script holds it up. It may only end the script or change its own session.
+    BesideScript,
 }
 
 impl CommandRunner<'_> {
@@ -48,7 +52,9 @@ impl CommandRunner<'_> {
     ) -> Result<Verdict, Stop> {
         let mut verdict = Verdict::Served;
         for gate in Gate::ALL {
-            if attempt == Attempt::Resumed && !gate.can_close_meanwhile() {
+            if attempt == Attempt::Resumed && !gate.can_close_meanwhile()
+                || attempt == Attempt::BesideScript && gate.only_guards_data()
+            {
                 continue;
             }
             if gate == Gate::Limits && session.login.cleared.is_none() {
@@ -75,6 +81,24 @@ impl CommandRunner<'_> {
             }
         }
         Ok(verdict)
+    }
+
+    /// Admits a request that a slow script holds up. It cannot wait, and gets `busy` instead.
+    ///
+    /// # Errors
+    /// The answer of the first gate that is closed.
+    pub fn admit_beside_script(
+        &mut self,
+        session: &mut Session,
+        token: u64,
+        request: &Request<'_>,
+        busy: &CommandError,
+    ) -> Result<(), CommandError> {
+        match self.admit(session, token, request, Attempt::BesideScript) {
+            Ok(_) => Ok(()),
+            Err(Stop::Rejected(Rejection::Error(error))) => Err(error),
+            Err(Stop::Wait(_) | Stop::Rejected(_)) => Err(busy.clone()),
+        }
     }
 }
 
@@ -103,6 +127,8 @@ pub(super) enum Gate {
     Monitor,
     /// Some commands may not be queued.
     Transaction,
+    /// A client that has hung up has yet to write the same key.
+    Order,
     /// A value is in the storage tier. It comes last, so that a refused request reads nothing.
     Storage,
 }
@@ -124,7 +150,7 @@ impl Opening {
 
 impl Gate {
     /// The order decides which error a request gets if several gates are closed.
-    pub(super) const ALL: [Gate; 12] = [
+    pub(super) const ALL: [Gate; 13] = [
         Gate::Limits,
         Gate::Login,
         Gate::Pause,
@@ -136,6 +162,7 @@ impl Gate {
         Gate::State,
         Gate::Monitor,
         Gate::Transaction,
+        Gate::Order,
         Gate::Storage,
     ];
 
@@ -165,7 +192,7 @@ impl Gate {
                             .engine
                             .restrictions
                             .has_any([Restriction::Paused, Restriction::BrieflyComparing]);
-                    return Err(if is_routine { Stop::Barred } else { Stop::Paused });
+                    return Err(Stop::Wait(if is_routine { Wait::Throttle } else { Wait::Pause }));
                 }
             }
             Gate::Rights if session.login.is_limited && gates::is_public(session, entry, args) => {}
@@ -191,6 +218,11 @@ impl Gate {
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
             Gate::Transaction => gates::check_transaction(session, entry)?,
+            Gate::Order => {
+                if server.node.engine.restrictions.has(Restriction::Departed) {
+                    order::check(&server.node, session, request)?;
+                }
+            }
             // Passing it pins the keys, which `admit` has done.
             Gate::Storage => {}
         }
@@ -237,6 +269,7 @@ impl Gate {
             }
             Gate::Monitor => Opening::unless(session.modes.monitor),
             Gate::Transaction => Opening::unless(session.multi.is_some()),
+            Gate::Order => Opening::unless(restrictions.has_any([Restriction::Departed])),
             // Only the usual path releases what a parked request holds. A short path declines a cold key under its lock.
             Gate::Storage => Opening::unless(
                 session.running.claim.as_ref().is_some_and(|claim| claim.is_in_use()),
@@ -244,10 +277,18 @@ impl Gate {
         }
     }
 
+    /// Whether it concerns only requests that use data, none of which runs beside a slow script.
+    fn only_guards_data(self) -> bool {
+        matches!(
+            self,
+            Gate::Pause | Gate::Cluster | Gate::Memory | Gate::State | Gate::Order | Gate::Storage
+        )
+    }
+
     /// Whether another thread can close it for a request that it has admitted. An admitted request keeps its right to memory.
     fn can_close_meanwhile(self) -> bool {
         match self {
-            Gate::Pause | Gate::Rights | Gate::Cluster | Gate::State => true,
+            Gate::Pause | Gate::Rights | Gate::Cluster | Gate::State | Gate::Order => true,
             Gate::Limits
             | Gate::Login
             | Gate::Port
@@ -305,12 +346,14 @@ impl Pass {
             state,
             monitor,
             transaction,
+            order,
             storage,
         ] = Gate::ALL;
         let opening = Opening::unless(needs_usual_path(server, session, restrictions))
             .min(limits.opening(server, session, port, restrictions))
             .min(login.opening(server, session, port, restrictions))
             .min(pause.opening(server, session, port, restrictions))
+            .min(order.opening(server, session, port, restrictions))
             .min(rights.opening(server, session, port, restrictions))
             .min(role.opening(server, session, port, restrictions))
             .min(cluster.opening(server, session, port, restrictions))

@@ -1,5 +1,5 @@
 //! The gate of the storage tier. It pins the keys of a request, and starts the reads of their cold values. A request that
-//! must wait is parked with [`Retry::Fetch`], and passes all gates again once its values are in memory.
+//! must wait is parked with [`Wait::Storage`], and passes all gates again once its values are in memory.
 //!
 //! A request that needs no value, such as SET, still waits for a read that an earlier request of another client waits for.
 //! Requests on one key thus keep their order, while those on other keys overtake.
@@ -19,11 +19,13 @@ use larder_tier::{Claim, Location, Waiter};
 use super::outcome::{Outcome, Retry, Stop};
 use super::queue;
 use super::runner::{Call, CommandRunner};
+use crate::client::flow::Wait;
 use crate::client::session::Session;
 use crate::node::disk_wait;
 use crate::node::slot_wait;
 use crate::node::worker_messages::{WorkerHandle, WorkerMessage};
 use crate::request::Request;
+use crate::scheduler::queues::Resource;
 use crate::server::Server;
 use crate::tier::{self, Runtime};
 
@@ -159,8 +161,7 @@ impl<'f> Fetching<'f> {
                 Presence::Memory => return Ok(()),
                 Presence::Disk(location) => location,
                 Presence::Busy => {
-                    slot_wait::note_barred();
-                    return Err(Stop::Barred);
+                    return Err(Stop::Wait(slot_wait::give_up(Resource::Slot(db, at.slot))));
                 }
             };
         let read = match is_used {
@@ -171,7 +172,7 @@ impl<'f> Fetching<'f> {
                 return Err(if is_hopeless {
                     CommandError::from(Unreadable::Disk).into()
                 } else {
-                    Stop::Barred
+                    Stop::Wait(Wait::Background)
                 });
             }
             true => Some(self.claim.read(location, key, tier::micros())),
@@ -215,8 +216,8 @@ impl<'f> Fetching<'f> {
         }
         Ok(match self.verdict(found) {
             Ok(()) => None,
-            Err(Stop::Fetch) => Some(Retry::Fetch),
-            Err(_) => Some(Retry::Barred),
+            Err(Stop::Wait(wait)) => Some(Retry::After(wait)),
+            Err(_) => Some(Retry::After(Wait::Background)),
         })
     }
 
@@ -226,7 +227,7 @@ impl<'f> Fetching<'f> {
                 self.claim.waiter = None;
                 Err(stop)
             }
-            None if self.claim.waiter.is_some() => Err(Stop::Fetch),
+            None if self.claim.waiter.is_some() => Err(Stop::Wait(Wait::Storage)),
             None => Ok(()),
         }
     }
@@ -290,7 +291,7 @@ impl CommandRunner<'_> {
             unreachable!("there is no cold value without a tier")
         };
         let found = fetching.keys(keys.iter().map(|key| (session.db, &**key)));
-        Ok(fetching.retry(found)?.unwrap_or(Retry::Unfinished))
+        Ok(fetching.retry(found)?.unwrap_or(Retry::After(Wait::Turn)))
     }
 }
 
@@ -328,10 +329,12 @@ impl Call<'_, '_, '_> {
 pub(super) fn settle(session: &mut Session, outcome: &Outcome) {
     if let Some(claim) = &mut session.running.claim {
         match outcome {
+            // The departed client may be queued behind these pins.
+            Outcome::Retry(Retry::After(Wait::For(Resource::Departed(_)))) => claim.end_request(),
             Outcome::Retry(
-                Retry::Fetch
-                | Retry::Barred
-                | Retry::Unfinished
+                Retry::After(
+                    Wait::Storage | Wait::Background | Wait::Throttle | Wait::Turn | Wait::For(_),
+                )
                 | Retry::Exclusive
                 | Retry::Long
                 | Retry::Reports,

@@ -11,6 +11,7 @@ use larder_net::PeerAddr;
 use super::admission::{Attempt, Gate};
 use super::outcome::Stop;
 use crate::client::codec;
+use crate::client::flow::Wait;
 use crate::client::session::{Remote, Session};
 use crate::client::view::ClientView;
 use crate::server::Server;
@@ -38,12 +39,12 @@ pub fn write_refusal(server: &Server, now: Millis) -> Option<String> {
             Stop::Rejected(rejection) => {
                 Some(code_of(&codec::error_of(rejection, &session.remote)))
             }
-            Stop::Paused => {
+            Stop::Wait(Wait::Pause) => {
                 let is_long =
                     server.pause.lock().is_some_and(|(until, _)| until.since(now) > LONG_PAUSE_MS);
                 is_long.then(|| "PAUSED".to_owned())
             }
-            Stop::OverRate | Stop::Fetch | Stop::Barred => None,
+            Stop::Wait(_) => None,
         }
     })
 }

@@ -15,6 +15,7 @@ use larder_commands::{CommandError, Flags, Group};
 
 use super::gates::flags_of;
 use super::outcome::Stop;
+use crate::client::flow::Wait;
 use crate::client::reserve::Proof;
 use crate::client::session::{Session, Standing, Via};
 use crate::client::usage::Meter;
@@ -131,7 +132,7 @@ fn charge(server: &Server, session: &mut Session, purpose: Purpose) -> Result<bo
     if is_free || !meter.has_rate() {
         meter.waive();
     } else if !meter.charge(uptime_nanos()) {
-        return Err(Stop::OverRate);
+        return Err(Stop::Wait(Wait::Rate));
     }
     Ok(has_place && !meter.has_rate())
 }

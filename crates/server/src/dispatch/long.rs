@@ -10,10 +10,13 @@ use larder_store::{Keyspace, View};
 
 use super::outcome::Retry;
 use super::runner::Call;
+use crate::client::flow::Wait;
 use crate::client::session::{Handover, Place, Running, Session};
 use crate::request::Request;
 use crate::scheduler::Scheduler;
+use crate::scheduler::queues::Resource;
 use crate::server::Server;
+use crate::system::cpu_stopwatch;
 
 /// About the time that listing one key takes.
 pub const KEY_NANOS: usize = 250;
@@ -31,6 +34,9 @@ pub(super) fn leaves(
     }
     let estimate = estimate(view);
     running.timed_as = running.timed_as.or(estimate.uncertain.and_then(NonZeroU64::new));
+    if running.timed_as.is_some() {
+        cpu_stopwatch::start();
+    }
     let is_long = scheduler.is_long(estimate);
     if is_long {
         running.handover =
@@ -100,12 +106,10 @@ impl Call<'_, '_, '_> {
     /// without a reply, and parks.
     pub fn finds_free(&mut self, slot: Slot) -> bool {
         let keyspace = &self.runner.server.node.engine.keyspace;
-        let is_free = !self.can_leave()
-            || keyspace.stored_databases().all(|db| keyspace.is_free_soon(db, slot.get()));
-        if !is_free {
-            self.retry = Some(Retry::Barred);
-        }
-        is_free
+        let is_held = |db: &_| self.can_leave() && !keyspace.is_free_soon(*db, slot.get());
+        let Some(db) = keyspace.stored_databases().find(is_held) else { return true };
+        self.retry = Some(Retry::After(Wait::For(Resource::Slot(db, slot.get()))));
+        false
     }
 
     /// Whether the command runs by itself on an event loop, and may return [`Retry::Long`].
@@ -120,6 +124,10 @@ impl Call<'_, '_, '_> {
         // On a stand-in, another long script would delay the reply of the first.
         let is_risky = || scheduler.rules().has_script_outside_pool();
         let is_long = scheduler.history.was_long(kind).unwrap_or_else(is_risky);
-        Estimate { nanos: if is_long { usize::MAX } else { 0 }, ..Estimate::default() }
+        Estimate {
+            nanos: if is_long { usize::MAX } else { 0 },
+            bytes: scheduler.history.bytes(kind),
+            uncertain: None,
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use larder_commands::CommandError;
 
+use crate::client::flow::Wait;
 use crate::client::rejection::{Redirect, Rejection};
 
 /// What became of a request.
@@ -22,14 +23,8 @@ pub enum Outcome {
 
 /// Why a request does not run now.
 pub(super) enum Stop {
-    /// It waits for the end of a pause.
-    Paused,
-    /// It waits until its user's `max-rate` allows it.
-    OverRate,
-    /// It waits for values from the storage tier.
-    Fetch,
-    /// It lets other requests go first.
-    Barred,
+    /// It waits.
+    Wait(Wait),
     /// It is refused or redirected.
     Rejected(Rejection),
 }
@@ -55,18 +50,8 @@ pub enum Retry {
     Long,
     /// When the workers' reports are collected, because the command reads metrics.
     Reports,
-    /// After other requests: another thread holds one of its slots for long, or has work to finish first.
-    Barred,
-    /// In the worker's next turn. The command has done a part of its work, and left its state in the session.
-    Unfinished,
-    /// When the pause is over.
-    Paused,
-    /// When its user's `max-rate` allows it.
-    OverRate,
-    /// When the storage tier has read its values.
-    Fetch,
-    /// When there is room for its reply, whose size is in `Running::reply_room`.
-    Memory,
+    /// When this wait has ended.
+    After(Wait),
     /// On another node: the session forwards, and this node does not serve the request.
     Forward,
 }

@@ -51,6 +51,58 @@ pub struct CommandRunner<'w> {
     pub controls: &'static ControlTable,
 }
 
+/// What a runner borrows, for a thread that cannot lend it the state of a worker.
+pub struct Scratch {
+    /// Randomness.
+    pub rng: Rng,
+    /// Counters.
+    pub stats: Stats,
+    /// Counters per command.
+    pub commands: Vec<CommandStats>,
+    /// Keys that became ready.
+    pub ready: Vec<Ready>,
+    clock: Ticks,
+}
+
+impl Scratch {
+    /// Empty counters, and randomness from this seed.
+    pub fn new(seed: u64) -> Scratch {
+        Scratch {
+            rng: Rng::new(seed),
+            stats: Stats::default(),
+            commands: Vec::new(),
+            ready: Vec::new(),
+            clock: Ticks::now(),
+        }
+    }
+
+    /// A runner for a command that begins now.
+    pub fn runner<'w>(
+        &'w mut self,
+        server: &'w Server,
+        worker: usize,
+        controls: &'static ControlTable,
+        connection: Option<&'w mut Connection>,
+    ) -> CommandRunner<'w> {
+        let Scratch { rng, stats, commands, ready, clock } = self;
+        *clock = Ticks::now();
+        CommandRunner {
+            server,
+            worker,
+            now: now(),
+            rng,
+            stats,
+            commands,
+            ready,
+            clock,
+            neighbours: None,
+            read_ahead: None,
+            connection,
+            controls,
+        }
+    }
+}
+
 /// The other connections of a worker, for a script that takes long.
 pub trait Neighbours {
     /// Has another thread serve them until the script of this client is over, if there may be one. Once at most.
@@ -121,9 +173,8 @@ impl<'w> Call<'_, 'w, '_> {
             Some(handover) => view.take_over(handover.slots),
             None => view.lock_unordered(slots),
         }
-        if view.has_given_up() {
-            slot_wait::note_barred();
-            self.retry = Some(Retry::Barred);
+        if let Some(wait) = slot_wait::missed_by(&view) {
+            self.retry = Some(Retry::After(wait));
             return None;
         }
         self.runner.now = view.keep_time(now);

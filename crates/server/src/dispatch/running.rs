@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
+use larder_commands::cost::LONG_NANOS;
 use larder_commands::rules::Special;
-use larder_commands::{Args, Command, CommandError, Flags, Run, Wait};
+use larder_commands::{Args, Command, CommandError, Flags, Run};
 use larder_engine::Engine;
 use larder_engine::blocking::Departed;
 use larder_engine::registry::Entry;
@@ -22,16 +23,18 @@ use super::runner::{Call, CommandRunner, ControlTable};
 use super::{fetching, gates, limits, long, queue, routing, subcommands};
 use crate::blocking::Waiter;
 use crate::client::connection::Connection;
+use crate::client::flow::Wait;
 use crate::client::session::{ReplyMode, Running, Session};
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::client_slots::Others;
 use crate::node::disk_wait;
 use crate::node::script_flags::declares_writes;
-use crate::node::slot_wait::{note_barred, patience};
+use crate::node::slot_wait::{missed_by, patience};
 use crate::pubsub::Address;
 use crate::request::Request;
 use crate::server::Server;
 use crate::system::clock::{Ticks, now};
+use crate::system::cpu_stopwatch;
 use crate::telemetry::change_log;
 use crate::telemetry::monitor::is_shown;
 use crate::tier::Deferral;
@@ -120,10 +123,7 @@ impl CommandRunner<'_> {
         // The next request must not go on where this one paused.
         (session.running.unfinished, session.running.earlier_nanos) = (None, 0);
         match stop {
-            Stop::Paused => Outcome::Retry(Retry::Paused),
-            Stop::OverRate => Outcome::Retry(Retry::OverRate),
-            Stop::Fetch => Outcome::Retry(Retry::Fetch),
-            Stop::Barred => Outcome::Retry(Retry::Barred),
+            Stop::Wait(wait) => Outcome::Retry(Retry::After(wait)),
             Stop::Rejected(_) if gates::is_web_request(args) => {
                 self.dismiss_web_page(session);
                 Outcome::Done
@@ -165,6 +165,7 @@ impl CommandRunner<'_> {
         entry: Entry,
         args: Args<'_>,
     ) -> Outcome {
+        cpu_stopwatch::start();
         let keyspace = &self.server.node.engine.keyspace;
         let outcome =
             self.execute(session, token, &Request::resolve(keyspace, entry, args, None), None);
@@ -314,7 +315,10 @@ impl CommandRunner<'_> {
             now.nanos_since(*self.clock) + std::mem::take(&mut session.running.earlier_nanos);
         *self.clock = now;
         if let Some(kind) = session.running.timed_as.take() {
-            self.server.node.scheduler.history.note(kind.get(), nanos);
+            // A thread that has lost its core for a while must not make the request look long.
+            let cost =
+                if nanos < LONG_NANOS as u64 { nanos } else { nanos.min(cpu_stopwatch::nanos()) };
+            self.server.node.scheduler.history.note(kind.get(), cost);
         }
         if let Some(waiter) = &session.waiting {
             // It is not over: who ends its wait enters it.
@@ -356,9 +360,8 @@ impl CommandRunner<'_> {
                 keys.limit_wait(patience);
             }
             lock_keys(keys, request, &mut session.running);
-            if keys.has_given_up() {
-                note_barred();
-                return Err(Retry::Barred);
+            if let Some(wait) = missed_by(keys) {
+                return Err(Retry::After(wait));
             }
             let (scheduler, running) = (&server.node.scheduler, &mut session.running);
             if !exclusive
@@ -376,13 +379,13 @@ impl CommandRunner<'_> {
         let outcome = execution.call(request, self.ready);
         let cold_keys = deferral.map(Deferral::finish).filter(|keys| !keys.is_empty());
         // One that locks slots as it goes has come to one that is held: what it answers lacks that.
-        let is_cut_short = execution.keys().has_given_up();
+        let missed = missed_by(execution.keys());
         let size = execution.reply().len() - start;
         let is_too_large = session
             .running
             .reply_room
             .is_some_and(|room| size > room && !exclusive && can_run_twice(request.entry));
-        if is_cut_short || cold_keys.is_some() || is_too_large {
+        if missed.is_some() || cold_keys.is_some() || is_too_large {
             execution.reply().truncate(start);
             execution.keys().forget_reads();
         }
@@ -405,9 +408,8 @@ impl CommandRunner<'_> {
             session.waiting = Some(waiter);
         }
         execution.commit(self.stats, self.ready);
-        if is_cut_short {
-            note_barred();
-            return Err(Retry::Barred);
+        if let Some(wait) = missed {
+            return Err(Retry::After(wait));
         }
         if let Some(keys) = cold_keys {
             drop(execution);
@@ -421,7 +423,7 @@ impl CommandRunner<'_> {
             drop(execution);
             session.out.shrink_to_fit();
             session.running.reply_room = Some(size);
-            return Err(Retry::Memory);
+            return Err(Retry::After(Wait::Output));
         } else if outcome.is_err() {
             explain_refusal(&server.node.engine, request.entry.command, request.args);
         }
@@ -470,7 +472,7 @@ fn waiter(
     address: Address,
     connection: Option<&Connection>,
     request: &Request<'_>,
-    wait: &Wait,
+    wait: &larder_commands::Wait,
     now: Millis,
 ) -> Arc<Waiter> {
     let (entry, args) = (request.entry, request.args);

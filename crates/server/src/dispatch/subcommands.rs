@@ -5,6 +5,7 @@ use larder_commands::{Args, Command, CommandError};
 
 use super::outcome::Retry;
 use super::runner::{Call, ControlCommand};
+use crate::client::flow::Wait;
 use crate::telemetry::change_log;
 
 /// Runs a control command; what is wrong with the choice of a subcommand is found here, for all of them.
@@ -37,7 +38,9 @@ pub fn run(
     }
     (control.run)(call, args)?;
     // A request that has to wait comes here again.
-    if command.row(args).rules.has(Special::Logged) && call.retry != Some(Retry::Barred) {
+    if command.row(args).rules.has(Special::Logged)
+        && !matches!(call.retry, Some(Retry::After(Wait::For(_) | Wait::Background)))
+    {
         change_log::record_request(call.session, command, args);
     }
     Ok(())

@@ -15,14 +15,17 @@ use larder_store::DbIndex;
 use super::outcome::{Outcome, Retry};
 use super::runner::CommandRunner;
 use crate::client::codec;
+use crate::client::flow::Wait;
 use crate::client::rejection::Redirect;
 use crate::client::session::{Remote, Session};
 use crate::control::table;
+use crate::dispatch::runner::Scratch;
 use crate::durability::aof_state::LAG_BYTES_MAX;
 use crate::durability::apply::tests::{play, server};
 use crate::durability::journal::Mode;
 use crate::node::worker_messages::WorkerHandle;
 use crate::pubsub::{Address, Message};
+use crate::scheduler::queues::Resource;
 use crate::server::Server;
 use crate::system::clock::{Ticks, now};
 use crate::telemetry::stats::Stats;
@@ -57,7 +60,7 @@ pub(crate) fn run_as_sent(session: &mut Session, server: &Server, line: &str) ->
                 return answer(session, outcome);
             }
             // It comes again in a later turn.
-            Outcome::Retry(Retry::Barred) => {}
+            Outcome::Retry(Retry::After(Wait::For(_) | Wait::Background | Wait::Throttle)) => {}
             outcome => return answer(session, outcome),
         }
     }
@@ -85,20 +88,8 @@ fn with_runner<R>(
     line: &str,
     run: impl FnOnce(&mut CommandRunner<'_>, Args<'_>) -> R,
 ) -> R {
-    let mut runner = CommandRunner {
-        server,
-        worker: 0,
-        now: now(),
-        rng: &mut Rng::new(1),
-        stats: &mut Stats::default(),
-        commands: &mut Vec::new(),
-        ready: &mut Vec::new(),
-        clock: &mut Ticks::now(),
-        neighbours: None,
-        read_ahead: None,
-        connection: None,
-        controls: table::controls(),
-    };
+    let mut scratch = Scratch::new(1);
+    let mut runner = scratch.runner(server, 0, table::controls(), None);
     let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
     run(&mut runner, Args::new(&words))
 }
@@ -432,13 +423,16 @@ fn each_way_that_a_request_can_go_has_its_outcome() {
     assert_eq!(outcome("GET"), Outcome::Refused(CommandError::arity("get")));
     assert_eq!(outcome("FLUSHALL"), Outcome::Retry(Retry::Exclusive));
     server.set_pause(Some((Millis(i64::MAX), true)));
-    assert_eq!(outcome("SET key other"), Outcome::Retry(Retry::Paused));
+    assert_eq!(outcome("SET key other"), Outcome::Retry(Retry::After(Wait::Pause)));
     server.set_pause(None);
     let at = server.node.engine.keyspace.locate(b"key");
     let held =
         server.node.engine.keyspace.view(&server.node.engine.settings, DbIndex(0), &[at], now());
     let barred = std::thread::scope(|scope| scope.spawn(|| outcome("GET key")).join().unwrap());
-    assert_eq!(barred, Outcome::Retry(Retry::Barred));
+    assert_eq!(
+        barred,
+        Outcome::Retry(Retry::After(Wait::For(Resource::Slot(DbIndex(0), at.slot))))
+    );
     drop(held);
     assert_eq!(outcome("BLPOP list 0"), Outcome::Waits);
     assert_eq!(

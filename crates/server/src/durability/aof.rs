@@ -31,6 +31,7 @@ use crate::blocking::Waiter;
 use crate::client::depends::Depends;
 use crate::config::{AppendFsync, Config};
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 
 /// How long the thread sleeps at most before it looks whether anything was asked.
 const LOOK: Duration = Duration::from_millis(100);
@@ -136,7 +137,7 @@ pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::
         server.durability().gate.promise(Watermark::Disk, promise(&**server, log.begins, false));
     }
     let theirs = Arc::clone(server);
-    let thread = std::thread::Builder::new().name("aof".to_owned()).spawn(move || {
+    let thread = threads::spawn("aof", move || {
         let mut writer = Writer {
             log,
             server: theirs,

@@ -490,7 +490,7 @@ impl<'s> Applier<'s> {
         let mut execution =
             Execution::begin(server.engine(), Origin::Replay, Caller::NONE, reply, rng, view);
         execution.keys().count_at_end();
-        let _ticket = match slots {
+        let ticket = match slots {
             Slots::Declared => enter_if_long(server.node(), requests, execution.keys()),
             Slots::All => None,
         };
@@ -520,6 +520,10 @@ impl<'s> Applier<'s> {
         }
         execution.commit(&mut state.stats, ready);
         drop(execution);
+        if let Some(ticket) = ticket {
+            drop(ticket);
+            server.node().wake_waiters();
+        }
         // Nor may a huge one hold memory.
         out.shrink_to(OUT_KEPT_BYTES);
         result

@@ -24,6 +24,7 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
+use crate::system::threads;
 
 /// After so many failures in a row the automatic rewrites become rarer.
 const FAILURES_FREE: u64 = 3;
@@ -107,7 +108,7 @@ pub(super) fn spawn(
     let (theirs, shared, name) = (Arc::clone(server), Arc::clone(&state), temporary.clone());
     let handed = Arc::new(Mutex::new(Some(snapshot)));
     let taken = Arc::clone(&handed);
-    let thread = std::thread::Builder::new().name("rewrite".to_owned()).spawn(move || {
+    let thread = threads::spawn("rewrite", move || {
         thread_priority::give_way(Share::Quarter);
         let Some(mut snapshot) = taken.lock().take() else { return };
         let result = base(&*theirs, &config, &mut snapshot, &name, rdb, &shared.cancelled);

@@ -27,6 +27,7 @@ use crate::config::folder::sync_folder;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
+use crate::system::threads;
 
 /// Where the file is.
 fn path(config: &Config) -> PathBuf {
@@ -89,8 +90,7 @@ pub fn start(server: &Arc<dyn DurabilityHost>) -> io::Result<()> {
     let _ = server.durability().saves.queue.set(queue);
     // It must not keep the server alive: the queue's end, which is in the server, ends it.
     let theirs = Arc::downgrade(server);
-    let thread = std::thread::Builder::new().name("save".to_owned());
-    thread.spawn(move || {
+    threads::spawn("save", move || {
         thread_priority::give_way(Share::Quarter);
         for job in jobs {
             let Some(theirs) = theirs.upgrade() else { return };

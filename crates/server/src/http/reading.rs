@@ -8,18 +8,17 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use larder_acl::User;
-use larder_base::rng::Rng;
 use larder_commands::Args;
 use larder_net::PeerAddr;
 use larder_protocol::response::{self, Value};
 
 use crate::client::session::{Remote, Session};
 use crate::control::table;
-use crate::dispatch::runner::{Call, CommandRunner};
+use crate::dispatch::runner::Call;
+use crate::dispatch::runner::Scratch;
 use crate::server::Server;
 use crate::server::held_settings::needs_settings;
-use crate::system::clock::{Ticks, now};
-use crate::telemetry::stats::Stats;
+use crate::system::clock::now;
 
 /// The reply of a control command that only reads; `None` if it fails. The caller has checked the user's permission.
 pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) -> Option<Value> {
@@ -35,20 +34,8 @@ pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) 
     let remote = Remote { address: PeerAddr::Tcp(peer), is_tls: false };
     let mut session = Session::new(0, remote, true, now());
     session.log_in(Arc::clone(user));
-    let mut runner = CommandRunner {
-        server,
-        worker: 0,
-        now: now(),
-        rng: &mut Rng::new(0),
-        stats: &mut Stats::default(),
-        commands: &mut Vec::new(),
-        ready: &mut Vec::new(),
-        clock: &mut Ticks::now(),
-        neighbours: None,
-        read_ahead: None,
-        connection: None,
-        controls: table::controls(),
-    };
+    let mut scratch = Scratch::new(1);
+    let mut runner = scratch.runner(server, 0, table::controls(), None);
     (control.run)(&mut Call::new(&mut runner, &mut session, 0, None), args).ok()?;
     Some(response::parse(&session.out).ok()??.0)
 }

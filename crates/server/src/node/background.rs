@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use larder_store::{Record, Trash};
 
 use crate::system::thread_priority::{self, Share};
+use crate::system::threads;
 
 /// Batches that may wait.
 const QUEUE: usize = 4096;
@@ -59,8 +60,7 @@ impl Default for Background {
         let (queue, jobs) = sync_channel(QUEUE);
         let counters = Arc::new(Counters::default());
         let theirs = Arc::clone(&counters);
-        let thread = std::thread::Builder::new().name("free".to_owned());
-        match thread.spawn(move || work(&jobs, &theirs)) {
+        match threads::spawn("free", move || work(&jobs, &theirs)) {
             Ok(_) => Background { queue: Some(queue), counters },
             Err(error) => {
                 crate::system::log::warning(&format!("No thread to free big values: {error}"));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::NodeHost;
 use crate::system::thread_priority::{self, Share};
+use crate::system::threads;
 
 /// A chore keeps a slot locked for about this long at most.
 pub const HOLD: Duration = Duration::from_micros(100);
@@ -32,5 +33,5 @@ pub fn start<S: NodeHost>(
             std::thread::park_timeout(pause);
         }
     };
-    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+    threads::spawn(name, work).map(drop)
 }

@@ -110,6 +110,7 @@ impl Node {
             return None;
         }
         self.scheduler.rules().note_exclusive();
+        self.wake_waiters();
         Some(all)
     }
 

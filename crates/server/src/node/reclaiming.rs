@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use super::memory::AllocatorFigures;
 use super::{Node, NodeHost};
 use crate::system::resident;
+use crate::system::threads;
 
 /// Between two looks while memory changes or much of it is free, and otherwise.
 const LOOK_SOON: Duration = Duration::from_millis(5);
@@ -136,7 +137,7 @@ pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
             std::thread::park_timeout(if is_alert { LOOK_SOON } else { LOOK_LATER });
         }
     };
-    let thread = std::thread::Builder::new().name("reclaim".to_owned()).spawn(work)?;
+    let thread = threads::spawn("reclaim", work)?;
     server.node().budget.reclaiming.thread.get_or_init(|| thread.thread().clone());
     Ok(())
 }

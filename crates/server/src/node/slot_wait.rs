@@ -8,9 +8,14 @@
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
+use larder_store::View;
+
+use crate::client::flow::Wait;
+use crate::scheduler::queues::Resource;
+
 thread_local! {
     /// When a request of this worker last found a slot held for long.
-    static BARRED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static GAVE_UP: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// How long a request waits for a slot before it lets others go first.
@@ -19,12 +24,19 @@ pub const PATIENCE: Duration = Duration::from_millis(2);
 /// The same at this moment. While some slot is held for long, many requests may come
 /// that need it: not each of them may hold its worker up.
 pub fn patience() -> Duration {
-    let is_recent = |barred: Instant| barred.elapsed() < 20 * PATIENCE;
-    if BARRED.get().is_some_and(is_recent) { Duration::ZERO } else { PATIENCE }
+    let is_recent = |since: Instant| since.elapsed() < 20 * PATIENCE;
+    if GAVE_UP.get().is_some_and(is_recent) { Duration::ZERO } else { PATIENCE }
 }
 
-/// A request has waited in vain for a slot.
+/// Notes that a request has waited in vain for a lock, and returns its reason to park.
 #[cold]
-pub fn note_barred() {
-    BARRED.set(Some(Instant::now()));
+pub fn give_up(resource: Resource) -> Wait {
+    GAVE_UP.set(Some(Instant::now()));
+    Wait::For(resource)
+}
+
+/// The same for the slot that a view could not lock, if there is one.
+#[inline]
+pub fn missed_by(view: &View<'_>) -> Option<Wait> {
+    view.missed_slot().map(|(db, slot)| give_up(Resource::Slot(db, slot)))
 }

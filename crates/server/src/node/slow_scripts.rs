@@ -54,6 +54,8 @@ pub struct AllScripts {
     pub known: Scripts,
     /// Those that have run for long, and still do.
     pub slow: SlowScripts,
+    /// The script that may lock undeclared keys has become long work.
+    pub is_explorer_long: AtomicBool,
     /// `script-memory-limit`.
     pub memory_limit: AtomicUsize,
     /// What the interpreters of all threads hold.

@@ -50,8 +50,8 @@ pub enum WorkerMessage {
     Overrun(u64),
     /// A long request of this worker has ended.
     LongRequestEnded,
-    /// A thread or a slot has become free that one of its requests waits for.
-    RetryParked,
+    /// The turn of this request in the scheduler's queues has come. It is void if the request no longer waits.
+    Wake(u64),
     /// The worker takes this share of the slots over, and deletes what has been due in it since this tick.
     Sweep(usize, Tick),
     /// There are new listening sockets.
@@ -110,7 +110,7 @@ impl WorkerMessage {
             | Self::Trunk(_)
             | Self::Sweep(..)
             | Self::LongRequestEnded
-            | Self::RetryParked
+            | Self::Wake(_)
             | Self::BoundListeners => None,
         }
     }
@@ -132,7 +132,7 @@ impl WorkerMessage {
             | Self::Trunk(_)
             | Self::Sweep(..)
             | Self::LongRequestEnded
-            | Self::RetryParked
+            | Self::Wake(_)
             | Self::BoundListeners => {}
         }
         self

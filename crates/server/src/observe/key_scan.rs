@@ -15,6 +15,7 @@ use crate::observe::snapshot::TABLE_BYTES_PER_KEY;
 use crate::server::Server;
 use crate::system::clock::now;
 use crate::system::log::warning;
+use crate::system::threads;
 use crate::telemetry::big_keys::{Sample, Sizes};
 
 /// The scan ends when nobody has asked for this long.
@@ -37,8 +38,7 @@ pub fn read(server: &Server) -> Arc<Sizes> {
     if state.wanted.replace(Instant::now()).is_none()
         && let Some(server) = server.myself()
     {
-        let thread = std::thread::Builder::new().name("key-scan".to_owned());
-        if let Err(error) = thread.spawn(move || run(&server.node)) {
+        if let Err(error) = threads::spawn("key-scan", move || run(&server.node)) {
             warning(&format!("No thread to scan for big keys: {error}"));
             state.wanted = None;
         }

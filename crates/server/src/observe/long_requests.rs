@@ -1,10 +1,9 @@
 //! The metrics of long requests.
 
-use std::time::Instant;
-
 use crate::observe::metric::Unit::{Milliseconds, Number};
 use crate::observe::metric::Value::{Count, Word};
 use crate::observe::metric::{Column, Layout, Metric, Table};
+use crate::scheduler::queues::Resource;
 use crate::scheduler::rules::Running;
 
 /// How many there are.
@@ -15,17 +14,14 @@ pub const COUNTS: &[Metric] = &[
         "Requests that run apart from the event loops.",
         |s| Count(s.server.node.scheduler.rules().running().len() as u64),
     ),
-    Metric::gauge(
-        "long_requests_waiting",
-        Number,
-        "Long requests that wait to start, counted up to 64.",
-        |s| Count(s.server.node.scheduler.rules().waiting(Instant::now()) as u64),
-    ),
+    Metric::gauge("long_requests_waiting", Number, "Long requests that wait to start.", |s| {
+        Count(s.server.node.scheduler.rules().queue(Resource::Thread).count() as u64)
+    }),
     Metric::gauge(
         "requests_waiting_for_slots",
         Number,
-        "Requests that wait for the slots of long requests, counted up to 64.",
-        |s| Count(s.server.node.scheduler.rules().parked(Instant::now()) as u64),
+        "Requests that wait for the slots of long requests.",
+        |s| Count(s.server.node.scheduler.rules().parked() as u64),
     ),
     Metric::counter(
         "long_requests_started",

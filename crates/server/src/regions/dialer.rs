@@ -22,6 +22,7 @@ use super::outgoing::{self, Session};
 use super::wire::{HANDSHAKE, Wire, lost};
 use super::{rules, time};
 use crate::system::clock::uptime_ms;
+use crate::system::threads;
 
 const TICK: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts.
@@ -185,8 +186,7 @@ impl Dialer<'_> {
             receiver,
             stop: Arc::clone(&stop),
         };
-        let thread = std::thread::Builder::new().name("region-out".to_owned());
-        let thread = thread.spawn(move || link.run(&stream, session, start));
+        let thread = threads::spawn("region-out", move || link.run(&stream, session, start));
         let thread = thread.map_err(|error| LinkError(format!("no thread: {error}")))?;
         self.links.insert(receiver, Link { slots, stop, thread });
         Ok(())

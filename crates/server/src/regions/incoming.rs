@@ -18,6 +18,7 @@ use crate::client::connection::Client;
 use crate::node::handed_over::HandedOver;
 use crate::system::clock::now;
 use crate::system::log::warning;
+use crate::system::threads;
 
 /// A sender may be silent for this long while it reads a big slot.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -31,8 +32,7 @@ const REQUEST: &[&[u8]] = &[b"REGION", b"LINK", PROTOCOL.as_bytes()];
 pub fn take_over(server: &Arc<dyn RegionHost>, client: Client) {
     let (client, buffered) = server.node().connected.handed_over.add(client, REQUEST);
     let theirs = Arc::clone(server);
-    let thread = std::thread::Builder::new().name("region-in".to_owned());
-    let begun = thread.spawn(move || {
+    let begun = threads::spawn("region-in", move || {
         let mut wire = Wire::new(client.stream(), &buffered.input);
         let served =
             wire.send_raw(&buffered.output).and_then(|()| serve(&*theirs, &client, &mut wire));

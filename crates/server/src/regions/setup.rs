@@ -15,6 +15,7 @@ use crate::node::Node;
 use crate::replication::history::keep_history;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 
 /// Starts the runtime once the server has settings, which may also come from its primary or with a slot. The main thread
 /// calls this on its timer.
@@ -25,8 +26,7 @@ pub fn tick(server: &Arc<dyn RegionHost>) {
         return;
     }
     let theirs = Arc::clone(server);
-    let thread = std::thread::Builder::new().name("regions".to_owned());
-    if let Err(error) = thread.spawn(move || timekeeper::run(&theirs)) {
+    if let Err(error) = threads::spawn("regions", move || timekeeper::run(&theirs)) {
         warning(&format!("No thread for the links to other regions: {error}"));
         server.links().is_running.store(false, Ordering::Release);
     }

@@ -16,6 +16,7 @@ use super::{claim, dialer, file, rules, time};
 use crate::durability::region_state;
 use crate::system::clock::now;
 use crate::system::log::warning;
+use crate::system::threads;
 
 const TICK: Duration = Duration::from_millis(50);
 /// The share of a tick that collecting may take.
@@ -73,8 +74,7 @@ impl Timekeeper<'_> {
         for member in settings.peers().filter(|it| server.links().peer(&it.name).is_none()) {
             let peer = Arc::new(Peer::new(member.clone(), file::seen(&**server, &member.name)));
             let (theirs, own) = (Arc::clone(server), Arc::clone(&peer));
-            let thread = std::thread::Builder::new().name("region-dial".to_owned());
-            match thread.spawn(move || dialer::run(&theirs, &own)) {
+            match threads::spawn("region-dial", move || dialer::run(&theirs, &own)) {
                 Ok(_) => server.links().peers.lock().push(peer),
                 Err(error) => warning(&format!("No thread to dial '{}': {error}", member.name)),
             }

@@ -34,6 +34,7 @@ use crate::durability::save_state::SaveError;
 use crate::node::budget::Transfer;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 use sharing::Waiting;
 
 /// How long a thread sleeps before it looks around.
@@ -97,13 +98,11 @@ pub fn take_over(server: &Arc<dyn ReplicationHost>, mut client: Client, request:
     server.replication().replicas.add(Arc::clone(&replica));
     let hearing = {
         let (server, replica) = (Arc::clone(server), Arc::clone(&replica));
-        let thread = std::thread::Builder::new().name("replica-in".to_owned());
-        thread.spawn(move || listen(&*server, &replica, input))
+        threads::spawn("replica-in", move || listen(&*server, &replica, input))
     };
     let feeding = {
         let (server, replica) = (Arc::clone(server), Arc::clone(&replica));
-        let thread = std::thread::Builder::new().name("replica-out".to_owned());
-        thread.spawn(move || {
+        threads::spawn("replica-out", move || {
             let end = ReplicaSender::new(&server, &replica).run(&request, &before);
             let peer = replica.client.connection.stream.peer().to_string();
             notice(&format!("Connection with replica {peer} ends: {end}"));

@@ -30,6 +30,7 @@ use crate::client::session::Role;
 use crate::durability::apply::{Applier, ApplyError};
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 use copying::Copying;
 use deferred_ack::DeferredAck;
 
@@ -79,7 +80,7 @@ enum End {
 /// If there is no thread to be had.
 pub fn start(server: &Arc<dyn ReplicationHost>) -> io::Result<()> {
     let server = Arc::clone(server);
-    std::thread::Builder::new().name("follow".to_owned()).spawn(move || follow(&*server))?;
+    threads::spawn("follow", move || follow(&*server))?;
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use larder_commands::cost::LONG_NANOS;
 
 const ENTRIES: usize = 1024;
+const LITTLE_BYTES: usize = 1 << 20;
 /// After a long run, a kind counts as long until it has had so many short runs in a row. This is also the mask of that count.
 const SHORT_RUNS: u64 = 7;
 
@@ -21,12 +22,12 @@ impl Default for History {
 impl History {
     /// Whether the kind counts as long; `None` if it is not known.
     pub fn was_long(&self, kind: u64) -> Option<bool> {
-        self.missing_runs(kind).map(|missing| missing > 0)
+        self.low_bits(kind).map(|missing| missing > 0)
     }
 
     /// Notes the time of a run.
     pub fn note(&self, kind: u64, nanos: u64) {
-        let before = self.missing_runs(kind);
+        let before = self.low_bits(kind);
         let missing = match nanos >= LONG_NANOS as u64 {
             true => SHORT_RUNS,
             false => before.unwrap_or(0).saturating_sub(1),
@@ -38,7 +39,19 @@ impl History {
         }
     }
 
-    fn missing_runs(&self, kind: u64) -> Option<u64> {
+    /// The memory that the last long run of a kind took, rounded up; 0 if that was little or is unknown.
+    pub fn bytes(&self, kind: u64) -> usize {
+        self.low_bits(!kind).filter(|class| *class > 0).map_or(0, |class| LITTLE_BYTES << class)
+    }
+
+    /// Notes that memory, in a second entry.
+    pub fn note_bytes(&self, kind: u64, bytes: usize) {
+        let class = bytes.div_ceil(LITTLE_BYTES).next_power_of_two().ilog2();
+        let (entry, tag) = self.place(!kind);
+        entry.store(tag | SHORT_RUNS.min(class.into()), Ordering::Relaxed);
+    }
+
+    fn low_bits(&self, kind: u64) -> Option<u64> {
         let (entry, tag) = self.place(kind);
         let word = entry.load(Ordering::Relaxed);
         (word & !SHORT_RUNS == tag).then_some(word & SHORT_RUNS)

@@ -1,25 +1,20 @@
-//! When long work may start. The rules have no threads, and are given the time.
+//! When long work may start, and which waiting request is woken. The rules have no threads, locks
+//! or clock.
 //!
-//! 1. Requests get the pool's threads in the order in which they first asked. A request that is refused holds nothing, and asks again.
-//! 2. The expected results of all running requests fit into the room for them. One request may always run.
-//! 3. Nothing starts while the exclusive section is wanted.
-//! 4. A request does not start on a slot for which an earlier one has been parked for a while. One that needs several slots would
-//!    otherwise never find them all free.
-//! 5. A waiting request is not tried again while it is certain to be refused. Attempts take slots and time from the one that is next.
+//! 1. Requests get the pool's threads in the order in which they began to wait.
+//! 2. The expected results of all running requests fit into the room for them. One may always run.
+//! 3. No long request overtakes a request that waits for one of its slots or for the exclusive
+//!    section. Short requests may use a slot while its waiter waits for something else.
 
 use std::time::{Duration, Instant};
 
-use larder_base::SlotSet;
-use larder_store::DbIndex;
+use larder_engine::pubsub::Address;
 
-use super::queue::{Demand, Queue};
+use super::departed::Departed;
+use super::queues::{Position, Queues, Resource};
 
-/// A request that has not asked again within this time has left, or waits for something else.
-const PLACE_KEPT: Duration = Duration::from_millis(10);
-/// The same for a thread that wants the exclusive section, and for a parked request.
+/// A background thread that has not asked for the exclusive section within this time has given up.
 const WISH_KEPT: Duration = Duration::from_millis(100);
-/// Later long requests may overtake a parked one for this long, which keeps a busy slot from being idle between its attempts.
-const OVERTAKEN_MAX: Duration = Duration::from_millis(10);
 
 /// A long request.
 #[derive(Clone, Copy, Debug)]
@@ -45,23 +40,29 @@ pub struct Running {
     bytes: usize,
 }
 
-/// The long work that runs or waits.
+/// What the rules need to know about the server.
+#[derive(Clone, Copy)]
+pub struct Conditions<'a> {
+    /// Whether long work has a slot or the explorer's right.
+    pub is_locked: &'a dyn Fn(Resource) -> bool,
+    /// The memory for the results of all long work.
+    pub room: usize,
+    /// The time.
+    pub now: Instant,
+}
+
+/// The long work that runs, and the requests that wait for it.
 #[derive(Default)]
 pub struct Rules {
     threads: usize,
     running: Vec<Running>,
-    /// The slots that running work is known to hold, by its number.
-    held: Vec<(u64, DbIndex, SlotSet)>,
-    /// The requests that wait for a thread.
-    line: Queue,
+    queues: Queues,
     exclusive_wanted: Option<Instant>,
-    /// Requests that wait for slots.
-    parked: Queue,
     started: u64,
-}
-
-fn is_within(moment: Option<Instant>, time: Duration, now: Instant) -> bool {
-    moment.is_some_and(|moment| now < moment + time)
+    /// The writes that go ahead of later ones.
+    pub departed: Departed,
+    /// The requests whose turn has come. The caller must pass this on to their workers.
+    pub woken: Vec<Address>,
 }
 
 impl Rules {
@@ -70,104 +71,138 @@ impl Rules {
         Rules { threads, ..Rules::default() }
     }
 
-    /// The size of the pool.
-    pub fn threads(&self) -> usize {
-        self.threads
+    /// The position of a request that arrives now.
+    pub fn next_position(&mut self) -> Position {
+        self.queues.next_position()
     }
 
-    /// Starts work on a thread of the pool and returns its number, or keeps its place in the line. `room` is the memory for the results of
-    /// all long work.
-    pub fn ask(&mut self, work: Work, demand: &Demand, room: usize, now: Instant) -> Option<u64> {
-        if !self.has_turn(demand, room, now) {
-            return None;
-        }
-        self.forget(demand.client);
-        let number = self.start(work, true, demand.bytes.unwrap_or(0), now);
-        self.held.push((number, demand.db, demand.slots.clone()));
-        Some(number)
+    /// What keeps a long request with these slots and this size of result from starting.
+    pub fn obstacle(
+        &self,
+        position: Position,
+        mut slots: impl Iterator<Item = Resource>,
+        bytes: usize,
+        conditions: Conditions<'_>,
+    ) -> Option<Resource> {
+        let claimed = slots.find(|slot| self.queues.before(*slot, position).next().is_some());
+        // A request that needs no room may pass those that wait for some.
+        let overtakes =
+            self.queues.before(Resource::Thread, position).any(|it| it.is_woken || bytes > 0);
+        let may_start =
+            !overtakes && self.has_thread(position, conditions) && self.fits(bytes, conditions);
+        claimed.or((!may_start).then_some(Resource::Thread))
     }
 
-    /// Whether another attempt of a waiting request could succeed. If not, it keeps its place.
-    pub fn may_succeed(&mut self, demand: &Demand, room: usize, now: Instant) -> bool {
-        if self.held.iter().any(|(_, db, slots)| *db == demand.db && demand.slots.intersects(slots))
-        {
-            self.park(demand, now);
-            return false;
-        }
-        demand.bytes.is_none() || self.has_turn(demand, room, now)
-    }
-
-    /// Queues a long request, and returns whether it may start.
-    fn has_turn(&mut self, demand: &Demand, room: usize, now: Instant) -> bool {
-        let is_overtaken =
-            |it: &Demand| now >= it.since + OVERTAKEN_MAX && demand.slots.intersects(&it.slots);
-        if self.parked.before(demand, now).any(is_overtaken) {
-            self.park(demand, now);
-            return false;
-        }
-        // It keeps its claim to the slots while it waits for a thread.
-        if self.parked.leave(demand.client) {
-            self.parked.enter(demand, WISH_KEPT, now);
-        }
-        self.line.enter(demand, PLACE_KEPT, now);
-        let place = self.line.before(demand, now).count();
-        let taken = self.running.iter().fold(0, |sum: usize, it| sum.saturating_add(it.bytes));
-        // Small results must not overtake a large one that waits for room, or it would never get any.
-        let is_next = place == 0 || room == usize::MAX;
-        let bytes = demand.bytes.unwrap_or(0);
-        let fits = taken == 0 || bytes == 0 || (is_next && bytes <= room.saturating_sub(taken));
-        place < self.free_threads() && fits && !is_within(self.exclusive_wanted, WISH_KEPT, now)
-    }
-
-    /// Enters work that runs on a thread of its own, and so cannot be refused. Returns its number.
-    pub fn enter(&mut self, work: Work, now: Instant) -> u64 {
-        self.start(work, false, 0, now)
-    }
-
-    fn start(&mut self, work: Work, is_in_pool: bool, bytes: usize, since: Instant) -> u64 {
+    /// Enters work that starts now, and returns its number. Work in the pool has a size of result.
+    pub(super) fn start(&mut self, work: Work, bytes: Option<usize>, since: Instant) -> u64 {
         self.started += 1;
+        let (is_in_pool, bytes) = (bytes.is_some(), bytes.unwrap_or(0));
         self.running.push(Running { work, since, number: self.started, is_in_pool, bytes });
         self.started
     }
 
-    fn free_threads(&self) -> usize {
-        self.threads - self.running.iter().filter(|it| it.is_in_pool).count()
-    }
-
-    /// The worker of the request that gets the next thread, if one is free.
-    pub fn next_for_thread(&self, now: Instant) -> Option<usize> {
-        self.line.iter(now).next().filter(|_| self.free_threads() > 0).map(|it| it.worker)
-    }
-
-    /// The worker of the request that has waited longest for any of these slots.
-    pub fn next_for_slots(&self, slots: &SlotSet, now: Instant) -> Option<usize> {
-        self.parked.iter(now).find(|it| slots.intersects(&it.slots)).map(|it| it.worker)
-    }
-
-    /// The work with this number has released its slots.
-    pub fn note_unlocked(&mut self, number: u64) {
-        self.held.retain(|(other, ..)| *other != number);
-    }
-
-    /// The work with this number is over.
-    pub fn end(&mut self, number: u64) {
-        self.note_unlocked(number);
+    pub(super) fn end(&mut self, number: u64) {
         self.running.retain(|it| it.number != number);
     }
 
-    /// A request waits for slots, and needs no thread for now.
-    pub fn park(&mut self, demand: &Demand, now: Instant) {
-        self.line.leave(demand.client);
-        self.parked.enter(demand, WISH_KEPT, now);
+    /// Queues a request; `bytes` is given for a long one that has met an [obstacle](Rules::obstacle).
+    /// Returns false if the request will not be woken, because short work has the resource.
+    pub fn wait(
+        &mut self,
+        position: Position,
+        address: Address,
+        resource: Resource,
+        bytes: Option<usize>,
+        conditions: Conditions<'_>,
+    ) -> bool {
+        let changed = self.queues.enter(position, address, resource, bytes);
+        let sleeps = bytes.is_some() || self.is_held(resource, conditions);
+        if !sleeps {
+            self.queues.wake(position);
+        }
+        self.advance(changed, conditions);
+        sleeps
     }
 
-    /// A client's request no longer waits.
-    pub fn forget(&mut self, client: u64) {
-        self.line.leave(client);
-        self.parked.leave(client);
+    /// A request has run, has lost its client, or waits outside the scheduler.
+    pub fn leave(&mut self, position: Position, conditions: Conditions<'_>) {
+        let changed = self.queues.leave(position);
+        self.advance(changed, conditions);
     }
 
-    /// A thread waits for long work to end. It must repeat this until it has the exclusive section.
+    /// Wakes the next waiter of every resource that is free.
+    pub fn advance_all(&mut self, conditions: Conditions<'_>) {
+        self.advance(self.queues.resources(), conditions);
+    }
+
+    fn advance(&mut self, mut resources: Vec<Resource>, conditions: Conditions<'_>) {
+        if resources.contains(&Resource::Exclusive) {
+            resources.push(Resource::Thread);
+        }
+        for resource in resources {
+            if let Some(position) = self.next_for(resource, conditions) {
+                self.woken.push(self.queues.wake(position));
+            }
+        }
+    }
+
+    fn next_for(&self, resource: Resource, conditions: Conditions<'_>) -> Option<Position> {
+        if self.is_held(resource, conditions) {
+            return None;
+        }
+        for (ahead, (position, waiter)) in self.queues.of(resource).enumerate() {
+            let may_run = match (resource, waiter.bytes) {
+                _ if waiter.awaits != resource => false,
+                _ if waiter.is_woken => return None,
+                (Resource::Thread, _) if !self.has_thread(position, conditions) => return None,
+                (Resource::Thread, Some(bytes)) => {
+                    bytes == 0 || ahead == 0 && self.fits(bytes, conditions)
+                }
+                (_, bytes) => ahead == 0 || bytes.is_none(),
+            };
+            if may_run {
+                return Some(position);
+            }
+        }
+        None
+    }
+
+    /// Whether a resource has a holder whose end will be announced.
+    fn is_held(&self, resource: Resource, conditions: Conditions<'_>) -> bool {
+        match resource {
+            Resource::Slot(..) | Resource::Explorer => {
+                !self.running.is_empty() && (conditions.is_locked)(resource)
+            }
+            Resource::Thread => self.free_threads() == 0,
+            Resource::Exclusive => !self.running.is_empty(),
+            Resource::Departed(client) => self.departed.contains(client),
+        }
+    }
+
+    fn has_thread(&self, position: Position, conditions: Conditions<'_>) -> bool {
+        self.free_threads() > 0
+            && !self.is_exclusive_wanted(conditions.now)
+            && self.queues.before(Resource::Exclusive, position).next().is_none()
+    }
+
+    fn fits(&self, bytes: usize, conditions: Conditions<'_>) -> bool {
+        let taken = self.running.iter().fold(0, |sum: usize, it| sum.saturating_add(it.bytes));
+        taken == 0 || bytes <= conditions.room.saturating_sub(taken)
+    }
+
+    fn free_threads(&self) -> usize {
+        self.threads - self.busy_threads()
+    }
+
+    pub(super) fn busy_threads(&self) -> usize {
+        self.running.iter().filter(|it| it.is_in_pool).count()
+    }
+
+    fn is_exclusive_wanted(&self, now: Instant) -> bool {
+        self.exclusive_wanted.is_some_and(|since| now < since + WISH_KEPT)
+    }
+
+    /// A background thread waits for long work to end. It repeats this until it has the exclusive section.
     pub fn want_exclusive(&mut self, now: Instant) {
         self.exclusive_wanted = Some(now);
     }
@@ -179,8 +214,10 @@ impl Rules {
 
     /// Whether work that can pause, such as a search, should do so for the sake of other work.
     pub fn is_contended(&self, now: Instant) -> bool {
-        is_within(self.exclusive_wanted, WISH_KEPT, now)
-            || (self.free_threads() == 0 && self.waiting(now) > 0)
+        let is_awaited = |resource| self.queue(resource).next().is_some();
+        self.is_exclusive_wanted(now)
+            || is_awaited(Resource::Exclusive)
+            || (self.free_threads() == 0 && is_awaited(Resource::Thread))
     }
 
     /// Whether a script has left its event loop to a stand-in.
@@ -193,14 +230,22 @@ impl Rules {
         &self.running
     }
 
-    /// How many requests have a place in the line.
-    pub fn waiting(&self, now: Instant) -> usize {
-        self.line.iter(now).count()
+    /// The requests in the queue of a resource.
+    pub fn queue(&self, resource: Resource) -> impl Iterator<Item = Address> {
+        self.queues.of(resource).map(|(_, it)| it.address)
     }
 
-    /// How many requests are known to wait for slots.
-    pub fn parked(&self, now: Instant) -> usize {
-        self.parked.iter(now).count()
+    /// Wakes all requests out of turn, so that they can be refused.
+    pub fn wake_all(&mut self) {
+        self.woken.extend(self.queues.waiters().map(|it| it.address));
+    }
+
+    /// How many requests wait for keys.
+    pub fn parked(&self) -> usize {
+        self.queues
+            .waiters()
+            .filter(|it| !matches!(it.awaits, Resource::Thread | Resource::Exclusive))
+            .count()
     }
 
     /// How often long work has started.
@@ -211,133 +256,60 @@ impl Rules {
 
 #[cfg(test)]
 mod tests {
-    use larder_base::Slot;
-
     use super::*;
-    use crate::scheduler::queue::PLACES;
 
-    const ANY: usize = usize::MAX;
     const WORK: Work = Work { client: 0, command: "hgetall", is_script: false };
 
-    /// A long request. Of two with the same age, the lower client counts as the older one.
-    fn demand(client: u64, slots: &[u16], since: Instant) -> Demand {
-        let worker = usize::try_from(client).unwrap();
-        let slots = slots.iter().copied().filter_map(Slot::new).collect();
-        Demand { client, worker, db: DbIndex::default(), slots, bytes: Some(0), since }
+    fn conditions() -> Conditions<'static> {
+        Conditions { is_locked: &|_| false, room: 100, now: Instant::now() }
     }
 
-    fn ask(rules: &mut Rules, client: u64, slots: &[u16], now: Instant) -> Option<u64> {
-        rules.ask(WORK, &demand(client, slots, now), ANY, now)
+    /// Starts a long request, or queues it with its size as its token.
+    fn ask(rules: &mut Rules, bytes: usize) -> Result<u64, Position> {
+        let position = rules.next_position();
+        let Some(resource) = rules.obstacle(position, [].into_iter(), bytes, conditions()) else {
+            return Ok(rules.start(WORK, Some(bytes), Instant::now()));
+        };
+        let address = Address { worker: 0, token: bytes as u64 };
+        assert!(rules.wait(position, address, resource, Some(bytes), conditions()));
+        Err(position)
     }
 
-    #[test]
-    fn the_worker_whose_turn_has_come_is_named() {
-        let (mut rules, now) = (Rules::new(1), Instant::now());
-        let [first, ..] = [1, 2, 3].map(|client| ask(&mut rules, client, &[], now));
-        rules.park(&demand(4, &[9], now), now);
-        rules.park(&demand(5, &[9, 10], now), now);
-        assert_eq!(rules.next_for_thread(now), None);
-        rules.end(first.unwrap());
-        assert_eq!(rules.next_for_thread(now), Some(2));
-        let next = [9, 10].map(|slot| rules.next_for_slots(&SlotSet::of_range(slot..=slot), now));
-        assert_eq!(next, [Some(4), Some(5)]);
+    fn woken(rules: &mut Rules) -> Vec<u64> {
+        rules.advance_all(conditions());
+        rules.woken.drain(..).map(|it| it.token).collect()
     }
 
     #[test]
     fn threads_are_given_in_the_order_of_asking() {
-        let (mut rules, now) = (Rules::new(1), Instant::now());
-        let [first, rest @ ..] = [1, 2, 3].map(|client| ask(&mut rules, client, &[], now));
-        assert_eq!(rest, [None; 2]);
-        assert!(rules.is_contended(now));
+        let mut rules = Rules::new(1);
+        rules.start(WORK, None, Instant::now());
+        let [first, second, _] = [1, 2, 3].map(|bytes| ask(&mut rules, bytes));
+        assert!(woken(&mut rules).is_empty() && rules.is_contended(Instant::now()));
         rules.end(first.unwrap());
-        assert_eq!(ask(&mut rules, 1, &[], now + PLACE_KEPT / 2), None);
-        assert_eq!(ask(&mut rules, 3, &[], now), None);
-        assert!(ask(&mut rules, 2, &[], now).is_some());
-        assert_eq!(rules.waiting(now), 2);
-    }
-
-    #[test]
-    fn the_line_is_bounded_and_forgets_clients_that_stop_asking() {
-        let (mut rules, now) = (Rules::new(1), Instant::now());
-        let first = ask(&mut rules, 1, &[], now).unwrap();
-        assert!((2..1000).all(|client| ask(&mut rules, client, &[], now).is_none()));
-        assert_eq!(rules.waiting(now), PLACES);
-        rules.end(first);
-        assert!(ask(&mut rules, 999, &[], now + PLACE_KEPT).is_some());
-    }
-
-    #[test]
-    fn a_crowd_on_one_slot_runs_in_its_order_with_one_attempt_each() {
-        let (mut rules, since) = (Rules::new(4), Instant::now());
-        let mut running = ask(&mut rules, 1, &[7], since).unwrap();
-        // The youngest always asks first, and all places lapse between two rounds.
-        let mut crowd: Vec<Demand> =
-            (2..200).rev().map(|client| demand(client, &[7], since)).collect();
-        for client in 2..200 {
-            let now = since + WISH_KEPT * client;
-            assert!(!crowd.iter().any(|it| rules.may_succeed(it, ANY, now)));
-            rules.end(running);
-            let tried = crowd.iter().filter(|it| rules.may_succeed(it, ANY, now));
-            assert!(tried.map(|it| it.client).eq([u64::from(client)]));
-            running = rules.ask(WORK, &crowd.pop().unwrap(), ANY, now).unwrap();
-        }
-    }
-
-    #[test]
-    fn a_short_request_waits_only_while_its_slot_is_held() {
-        let (mut rules, now) = (Rules::new(1), Instant::now());
-        let running = ask(&mut rules, 1, &[7], now).unwrap();
-        let short = |slot| Demand { bytes: None, ..demand(2, &[slot], now) };
-        assert_eq!([7, 8].map(|slot| rules.may_succeed(&short(slot), 0, now)), [false, true]);
-        rules.note_unlocked(running);
-        assert!(rules.may_succeed(&short(7), 0, now));
+        assert_eq!(woken(&mut rules), [2]);
+        assert!(ask(&mut rules, 0).is_err());
+        rules.leave(second.unwrap_err(), conditions());
+        assert_eq!(woken(&mut rules), [3]);
     }
 
     #[test]
     fn results_share_their_room_and_one_of_any_size_may_run() {
-        let (mut rules, now) = (Rules::new(4), Instant::now());
-        let sized = |client, bytes| Demand { bytes: Some(bytes), ..demand(client, &[], now) };
-        let small = [1, 2].map(|client| rules.ask(WORK, &sized(client, 40), 100, now).unwrap());
-        assert_eq!(rules.ask(WORK, &sized(3, 5000), 100, now), None);
-        assert_eq!(
-            rules.ask(WORK, &sized(4, 1), 100, now),
-            None,
-            "it would overtake the large one"
-        );
+        let mut rules = Rules::new(4);
+        let small = [40, 40].map(|bytes| ask(&mut rules, bytes).unwrap());
+        assert!(ask(&mut rules, 5000).is_err());
+        assert!(ask(&mut rules, 1).is_err(), "it would overtake the large one");
+        assert!(ask(&mut rules, 0).is_ok(), "it needs no room");
         small.into_iter().for_each(|number| rules.end(number));
-        assert!(rules.ask(WORK, &sized(3, 5000), 100, now).is_some());
-        assert!(rules.ask(WORK, &sized(5, 0), 100, now).is_some(), "it needs no room");
+        assert_eq!(woken(&mut rules), [5000]);
     }
 
     #[test]
     fn nothing_starts_while_the_exclusive_section_is_wanted() {
-        let (mut rules, now) = (Rules::new(4), Instant::now());
-        rules.want_exclusive(now);
-        assert_eq!(ask(&mut rules, 1, &[], now), None);
+        let mut rules = Rules::new(4);
+        rules.want_exclusive(Instant::now() + Duration::from_secs(600));
+        assert!(ask(&mut rules, 1).is_err() && woken(&mut rules).is_empty());
         rules.note_exclusive();
-        assert!(ask(&mut rules, 1, &[], now).is_some());
-        rules.want_exclusive(now);
-        assert!(ask(&mut rules, 2, &[], now + WISH_KEPT).is_some(), "the waiter has left");
-    }
-
-    #[test]
-    fn work_on_its_own_thread_leaves_the_pool_free() {
-        let (mut rules, now) = (Rules::new(1), Instant::now());
-        rules.enter(WORK, now);
-        assert!(ask(&mut rules, 1, &[], now).is_some());
-        assert_eq!(rules.running().len(), 2);
-    }
-
-    #[test]
-    fn a_parked_request_is_overtaken_only_briefly_or_on_other_slots() {
-        let (mut rules, now) = (Rules::new(8), Instant::now());
-        ask(&mut rules, 1, &[1], now).unwrap();
-        rules.park(&demand(2, &[1, 2, 3], now), now);
-        assert!(ask(&mut rules, 3, &[2], now).is_some());
-        let later = now + OVERTAKEN_MAX;
-        assert!(ask(&mut rules, 4, &[3], later).is_none());
-        assert!(ask(&mut rules, 5, &[4], later).is_some());
-        rules.forget(2);
-        assert!(ask(&mut rules, 4, &[3], later).is_some());
+        assert_eq!(woken(&mut rules), [1]);
     }
 }

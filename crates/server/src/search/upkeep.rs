@@ -11,6 +11,7 @@ use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 use super::{LiveIndex, Progress, SearchHost};
 use crate::system::clock::now;
 use crate::system::log::notice;
+use crate::system::threads;
 
 /// How long one index is worked on before the next gets its turn.
 const TURN: Duration = Duration::from_millis(10);
@@ -58,7 +59,7 @@ pub fn start<S: SearchHost>(
             }
         }
     };
-    let thread = std::thread::Builder::new().name("search".to_owned()).spawn(work)?;
+    let thread = threads::spawn("search", work)?;
     server.search().0.thread.get_or_init(|| thread.thread().clone());
     Ok(())
 }

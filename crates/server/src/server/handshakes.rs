@@ -21,6 +21,7 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::system::clock::now;
 use crate::system::log::warning;
 use crate::system::thread_priority::{Share, give_way};
+use crate::system::threads;
 use crate::working_memory::charge::{Charge, Holding};
 
 /// There is one thread for every two workers, up to this number.
@@ -182,7 +183,7 @@ impl HandshakeLoop {
         let mut own = HandshakeLoop { server, reactor: Reactor::new()?, pending: BTreeMap::new() };
         let queue = Arc::new(Mailbox::new(own.reactor.waker()));
         let arrivals = Arc::clone(&queue);
-        std::thread::Builder::new().name(format!("handshake-{number}")).spawn(move || {
+        threads::spawn(&format!("handshake-{number}"), move || {
             give_way(Share::Third);
             if let Err(error) = own.run(&arrivals) {
                 warning(&format!("The event loop for TLS handshakes failed: {error}"));

@@ -11,6 +11,7 @@ use larder_cluster::routing::ClusterState;
 
 use crate::replication::primary::LinkState;
 use crate::server::Server;
+use crate::system::threads;
 
 /// The environment variable that `larder up` sets for its nodes.
 pub const VARIABLE: &str = "LARDER_ENDS_WITH_PARENT";
@@ -115,7 +116,7 @@ pub fn start_reports(server: &Arc<Server>) -> Result<(), String> {
             std::thread::sleep(INTERVAL);
         }
     };
-    std::thread::Builder::new().name("reports".to_owned()).spawn(send).map(drop).map_err(failed)
+    threads::spawn("reports", send).map(drop).map_err(failed)
 }
 
 #[cfg(test)]

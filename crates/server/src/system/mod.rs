@@ -3,6 +3,7 @@
 
 pub mod arguments;
 pub mod clock;
+pub mod cpu_stopwatch;
 pub mod daemon;
 pub mod descriptors;
 pub mod log;
@@ -11,3 +12,4 @@ pub mod oom_score;
 pub mod resident;
 pub mod supervisor;
 pub mod thread_priority;
+pub mod threads;

@@ -27,6 +27,7 @@ use smallvec::SmallVec;
 use super::certificate;
 use crate::client::codec::{Codec, SplitRequest};
 use crate::client::connection::Client;
+use crate::client::flow::Wait;
 use crate::client::input::Input;
 use crate::client::usage::RESERVED_MAX;
 use crate::dispatch::runner::ReadAhead;
@@ -318,13 +319,17 @@ impl Batch {
                 return outcome;
             }
             let connection = &client.connection;
-            if connection.input.is_empty() && !connection.batched && !connection.codec.is_split() {
+            if connection.input.is_empty()
+                && !connection.flow.is_running()
+                && !connection.codec.is_split()
+            {
                 self.filled += count;
                 self.parse(server, client, token, Source::Arena(bytes));
             } else {
                 if client.connection.input.room() < count {
                     // Behind what waits any number of requests may follow.
-                    let waits = client.connection.behind || client.session.waiting.is_some();
+                    let waits =
+                        client.connection.flow.is_behind() || client.session.waiting.is_some();
                     let len = client.connection.input.len();
                     let ahead = if waits {
                         len / 2
@@ -342,7 +347,7 @@ impl Batch {
 
     /// Parses what a connection has left.
     pub fn resume(&mut self, server: &Server, client: &mut Client, token: u64) {
-        if !client.connection.batched && !client.connection.input.is_empty() {
+        if !client.connection.flow.is_running() && !client.connection.input.is_empty() {
             self.parse(server, client, token, Source::Own);
         }
     }
@@ -353,8 +358,9 @@ impl Batch {
             || !client.takes_replies(&server.node.ledger)
         {
             // Behind QUIT or an error nothing runs any more, whatever room there is.
-            client.connection.behind |=
-                client.session.waiting.is_none() && !client.session.is_closing();
+            if client.session.waiting.is_none() && !client.session.is_closing() {
+                client.connection.flow.suspend(Wait::Output);
+            }
             if let Source::Arena(range) = source {
                 client.connection.input.add(self.arena.get(range).unwrap_or(&[]));
             }
@@ -364,7 +370,7 @@ impl Batch {
             // Its buffer may have grown, and the requests of other clients run before it is charged again.
             client.charge(&server.node.ledger);
         }
-        client.connection.batched = true;
+        client.connection.flow.start_running();
         let own = match &source {
             Source::Own => std::mem::take(&mut client.connection.input),
             Source::Arena(_) => Input::default(),
@@ -589,7 +595,6 @@ impl Batch {
         client: &mut Client,
         used: usize,
     ) {
-        client.connection.batched = false;
         let Some(piece) = self.pieces.get_mut(number) else { return };
         client.connection.codec.resp().wanted = piece.wanted;
         if !piece.requests.is_empty() {

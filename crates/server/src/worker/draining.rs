@@ -60,7 +60,7 @@ impl Worker {
         let is_answered =
             connection.replies.is_empty() && session.waiting.is_none() && session.unsent() == 0;
         let has_more = !connection.input.is_empty()
-            || connection.forwarding.is_unread
+            || connection.flow.has_unread
             || connection.codec.is_mid_request()
             || session.multi.is_some();
         if connection.forwarding.parting.is_none()

@@ -1,7 +1,6 @@
 //! Running a turn's requests in order, and what becomes of their connections. It knows no command.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_commands::{Args, Flags};
@@ -14,13 +13,17 @@ use super::batch::{Batch, Parsed};
 use super::gating::{self, Before};
 use super::{HEAVY_MAX, Worker};
 use crate::client::codec;
-use crate::client::connection::{Client, Hold};
+use crate::client::connection::Client;
+use crate::client::connection::Connection;
+use crate::client::flow::Peer;
+use crate::client::flow::Wait;
 use crate::client::session::{Place, PortRole, Session, Via};
-use crate::control::scripting::attendant::answer_beside_script;
+use crate::control::scripting::busy_replies::answer_beside_script;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
 use crate::forwarding::must_wait;
 use crate::node::client_slots::WorkerState;
+use crate::scheduler::queues::Resource;
 use crate::server::leaving::Reason;
 use crate::system::clock::Ticks;
 use crate::working_memory::charge::Need;
@@ -33,16 +36,34 @@ pub(super) enum Ran {
     /// It went to another node, and its reply is pending.
     Forwarded,
     /// It has not begun, and must be tried again in a later turn.
-    Held,
+    Held(Wait),
     /// It is long, and has got a thread. Its client must follow at once, because its slots are locked.
     Long,
+}
+
+impl Ran {
+    pub fn wait(self) -> Option<Wait> {
+        if let Ran::Held(wait) = self { Some(wait) } else { None }
+    }
+}
+
+/// How far a connection's input has run in one go.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Advance {
+    /// At least one request has run.
+    pub has_run: bool,
+    /// Why the next one could not.
+    pub wait: Option<Wait>,
+    /// How many decoded requests are left.
+    pub left: usize,
+    /// Whole requests may be left.
+    pub has_more: bool,
 }
 
 /// The state before a request.
 #[derive(Clone, Copy)]
 pub(super) struct Start {
     before: Before,
-    pub begun: Ticks,
     /// Where its reply begins in the session's output.
     reply: usize,
 }
@@ -93,10 +114,10 @@ impl Worker {
             let batch = batch.detach(number, done, &mut client);
             return self.start_long_request(state, (client, token), batch);
         }
-        self.finish_piece(state, (batch, number), client, done, last == Ran::Held);
+        self.finish_piece(state, (batch, number), client, done, last.wait());
     }
 
-    /// Gives a connection its input back from the request `done` on, which may be `held`, and says when it goes on.
+    /// Gives a connection its input back from the request `done` on, which may have to `wait`, and says when it goes on.
     #[inline(always)]
     pub(super) fn finish_piece(
         &mut self,
@@ -104,7 +125,7 @@ impl Worker {
         (batch, number): (&mut Batch, usize),
         mut client: Box<Client>,
         done: usize,
-        held: bool,
+        wait: Option<Wait>,
     ) {
         let Some(piece) = batch.pieces.get(number) else { unreachable!("the piece has just run") };
         let (token, requests) = (piece.token, piece.requests.clone());
@@ -122,16 +143,17 @@ impl Worker {
                 .error_bytes(&error.reply_text());
             client.session.close();
         }
-        if held && client.session.must_park() {
+        if wait.is_some() && client.session.must_park() {
             self.read_ahead(&mut client.session, batch, number, done + 1..requests.end);
         }
         batch.give_back(&self.server.node.ledger, number, &mut client, used);
-        if held && client.connection.hold == Hold::OverRate {
-            self.await_turn(&mut client, token, requests.end - done);
-        } else {
-            self.look_again(&mut client, token, held, more, done > requests.start);
-        }
-        self.end_piece(state, client, token);
+        let advance = Advance {
+            has_run: done > requests.start,
+            wait,
+            left: requests.end - done,
+            has_more: more,
+        };
+        self.end_piece(state, client, token, advance);
     }
 
     /// Puts a connection back whose requests of this turn have run.
@@ -141,7 +163,9 @@ impl Worker {
         state: &mut MutexGuard<'_, WorkerState>,
         mut client: Box<Client>,
         token: u64,
+        advance: Advance,
     ) {
+        self.plan_next(&mut client, token, advance);
         self.greet(&mut client);
         let full = self.limits.input_exceeded(&client, client.connection.input.len());
         let follows = client.connection.departs.is_some();
@@ -199,6 +223,10 @@ impl Worker {
                 continue;
             }
             pass = None;
+            if done > requests.start {
+                // Only the request that has waited may use its position in a queue.
+                self.unpark(&mut client, token);
+            }
             // The request may log in, and those before it belong to the present user.
             client.session.totals.commands += (done - std::mem::replace(&mut counted, done)) as u64;
             client.session.running.offered = batch.long(number).cloned();
@@ -211,7 +239,7 @@ impl Worker {
             client = back;
             (client.session.running.offered, client.session.running.place) = (None, Place::Fixed);
             self.note_weight(batch.weight(number, done));
-            if matches!(ran, Ran::Held | Ran::Long) {
+            if matches!(ran, Ran::Held(_) | Ran::Long) {
                 last = ran;
                 break;
             }
@@ -228,86 +256,76 @@ impl Worker {
         Some((client, done, last))
     }
 
-    /// Says when a connection is looked at again that has not run all that it sent; whether it ran anything.
-    pub(super) fn look_again(
-        &mut self,
-        client: &mut Client,
-        token: u64,
-        held: bool,
-        more: bool,
-        ran: bool,
-    ) {
-        // A client that lacks room for a reply is treated like one that does not read: its further requests are still taken in.
-        let lacks_room = held && std::mem::take(&mut self.queues.is_last_short_of_memory);
-        let held = held && !lacks_room;
-        if ran && !lacks_room {
-            client.connection.charge.end_reply_grant();
-        }
-        let waits = held && std::mem::take(&mut self.queues.barred.is_last);
-        let is_unfinished = waits && std::mem::take(&mut self.queues.barred.is_last_unfinished);
-        let hold = match (held, waits) {
-            (false, _) => Hold::None,
-            _ if client.session.must_park() => Hold::Storage,
-            _ if std::mem::take(&mut self.queues.is_last_behind_replies) => Hold::Replies,
-            (true, false) => Hold::Paused,
-            (true, true) => Hold::Barred,
-        };
-        let before = std::mem::replace(&mut client.connection.hold, hold);
-        if client.connection.parked.is_some()
-            && (hold != Hold::Barred || (ran && before == Hold::Barred))
-        {
-            self.unpark(client);
-        }
-        if before != Hold::None && !held {
-            client.session.active = self.now;
-        }
-        if before == Hold::Barred
-            && !waits
-            && std::mem::take(&mut client.connection.forwarding.is_unread)
-        {
-            // What has arrived meanwhile was left in its socket. A read without cause could put its next request before earlier ones.
-            self.queues.unfinished.push((token, true));
-        }
-        if matches!(before, Hold::Replies | Hold::Storage) && hold != before {
-            let forwarding = &mut client.connection.forwarding;
-            if std::mem::take(&mut forwarding.is_unread) {
-                self.queues
-                    .unfinished
-                    .push((token, forwarding.peer_has_ended || before == Hold::Storage));
+    /// Decides when a connection goes on with the rest of its input.
+    #[inline(always)]
+    fn plan_next(&mut self, client: &mut Client, token: u64, advance: Advance) {
+        client.connection.flow.become_idle();
+        if advance.has_run {
+            self.unpark(client, token);
+            if !matches!(advance.wait, Some(Wait::Output)) {
+                client.connection.charge.end_reply_grant();
             }
         }
         if let Some(waiter) = &client.session.waiting {
             self.timers.start(waiter, token);
-        } else if matches!(hold, Hold::Replies | Hold::Storage) {
-            // The forwarder has it looked at again when replies have come, and the storage tier when values have.
-            client.connection.pending = true;
-        } else if waits && is_unfinished {
-            client.connection.pending = true;
-            self.queues.again.push(token);
-        } else if held {
-            client.connection.pending = true;
-            let held = if waits { &mut self.queues.barred.tokens } else { &mut self.queues.paused };
-            held.push(token);
-        } else if more
-            && !client.connection.input.is_empty()
-            && !client.session.is_closing()
-            && client.connection.departs.is_none()
-        {
-            client.connection.behind = !client.takes_replies(&self.server.node.ledger);
-            if !client.connection.behind {
-                client.connection.pending = true;
-                match ran {
-                    true => self.leave_over(token),
-                    false => self.queues.first.push(token),
-                }
-            }
+        } else if advance.has_more {
+            self.plan_rest(client, token, advance);
         }
+        let flow = &client.connection.flow;
         if let Some(claim) = &mut client.session.running.claim {
             // From now on only its reads put the wake-up off.
             claim.waiter = None;
-            if !client.connection.pending || hold == Hold::Paused {
+            if flow.is_reading() || flow.wait() == Some(Wait::Pause) {
                 claim.forget_ahead();
             }
+        }
+        if flow.peer() != Peer::Present {
+            self.review_departure(client, token);
+        }
+    }
+
+    #[inline(never)]
+    fn plan_rest(&mut self, client: &mut Client, token: u64, advance: Advance) {
+        let Client { connection, session } = &*client;
+        if let Some(wait) = advance.wait.filter(|wait| *wait != Wait::Output) {
+            let wait = if session.must_park() { Wait::Storage } else { wait };
+            self.suspend(client, token, wait, advance.left);
+        } else if connection.input.is_empty()
+            || session.is_closing()
+            || connection.departs.is_some()
+        {
+            self.unpark(client, token);
+        } else if !client.takes_replies(&self.server.node.ledger) {
+            self.unpark(client, token);
+            client.connection.flow.suspend(Wait::Output);
+        } else if client.connection.flow.wake() {
+            match advance.has_run {
+                true => self.leave_over(token),
+                false => self.queues.first.push(token),
+            }
+        }
+    }
+
+    /// Lends this worker's state to a command of this connection.
+    #[inline(always)]
+    pub(super) fn runner<'w>(
+        &'w mut self,
+        state: &'w mut WorkerState,
+        connection: &'w mut Connection,
+    ) -> CommandRunner<'w> {
+        CommandRunner {
+            server: &self.server,
+            worker: self.number,
+            now: self.now,
+            rng: &mut self.rng,
+            stats: &mut state.stats,
+            commands: &mut state.commands,
+            ready: &mut self.ready,
+            clock: &mut self.clock,
+            neighbours: None,
+            read_ahead: None,
+            connection: Some(connection),
+            controls: self.controls,
         }
     }
 
@@ -351,7 +369,7 @@ impl Worker {
         let pending = &client.connection.replies;
         if !pending.is_empty() && must_wait(&self.server, &client, (parsed.entry, parsed.at), args)
         {
-            return Some((client, self.hold_for_replies()));
+            return Some((client, Ran::Held(Wait::Forwarded)));
         }
         let start = self.start_of(&client);
         let runs_scripts = |entry: Entry| match &client.session.multi {
@@ -361,24 +379,10 @@ impl Worker {
         let outcome = if parsed.entry.is_some_and(runs_scripts) {
             self.run_script(state, (&mut client, token), (parsed, batch), args)
         } else {
-            let WorkerState { stats, commands, .. } = &mut **state;
-            let mut runner = CommandRunner {
-                server: &self.server,
-                worker: self.number,
-                now: self.now,
-                rng: &mut self.rng,
-                stats,
-                commands,
-                ready: &mut self.ready,
-                clock: &mut self.clock,
-                neighbours: None,
-                read_ahead: None,
-                connection: Some(&mut client.connection),
-                controls: self.controls,
-            };
+            let mut runner = self.runner(state, &mut client.connection);
             let outcome = runner.run(&mut client.session, token, parsed.entry, args, parsed.at);
             // It may have waited for its keys: the next one comes no earlier.
-            self.now = self.now.max(runner.now);
+            self.now = runner.now.max(self.now);
             outcome
         };
         self.conclude(state, (client, token), (parsed, batch), args, (outcome, start))
@@ -386,11 +390,7 @@ impl Worker {
 
     #[inline]
     pub(super) fn start_of(&self, client: &Client) -> Start {
-        Start {
-            before: Before::now(&self.server),
-            begun: self.clock,
-            reply: client.session.out.len(),
-        }
+        Start { before: Before::now(&self.server), reply: client.session.out.len() }
     }
 
     /// Does what follows from the outcome of a request.
@@ -401,15 +401,15 @@ impl Worker {
         (mut client, token): (Box<Client>, u64),
         (parsed, batch): (&Parsed, &Batch),
         args: Args<'_>,
-        (outcome, Start { before, begun, reply: start }): (Outcome, Start),
+        (outcome, Start { before, reply: start }): (Outcome, Start),
     ) -> Option<(Box<Client>, Ran)> {
         // A refusal shows no data, and must leave even while the commit gate is shut.
         let is_refused = matches!(outcome, Outcome::Refused(_) | Outcome::Elsewhere(_));
         if let Some(retry) = answer(&mut client.session, outcome) {
             let ran;
-            (client, ran) = self.retry(state, (client, token), (args, batch), retry, begun)?;
+            (client, ran) = self.retry(state, (client, token), (args, batch), retry)?;
             if ran != Ran::Here {
-                if let Some(meter) = client.session.meter_mut().filter(|_| ran == Ran::Held) {
+                if let Some(meter) = client.session.meter_mut().filter(|_| ran.wait().is_some()) {
                     meter.refund();
                 }
                 return Some((client, ran));
@@ -435,30 +435,23 @@ impl Worker {
         state: &mut MutexGuard<'_, WorkerState>,
         (mut client, token): (Box<Client>, u64),
         (args, batch): (Args<'_>, &Batch),
-        retry: Retry,
-        begun: Ticks,
+        mut retry: Retry,
     ) -> Option<(Box<Client>, Ran)> {
-        if self.ends_for_nobody(&mut client, args, retry) {
+        if self.drops_abandoned(&mut client, args, retry) {
             return Some((client, Ran::Here));
         }
-        if retry == Retry::Barred {
-            self.note_parked(&mut client, args);
-        } else if retry == Retry::Long && self.ask_for_thread(&mut client, args) {
-            return Some((client, Ran::Long));
-        } else if retry == Retry::Long && !client.connection.replies.is_empty() {
-            return Some((client, self.hold_for_replies()));
+        if retry == Retry::Long {
+            match self.ask_for_thread(&mut client, args) {
+                Ok(()) => return Some((client, Ran::Long)),
+                Err(wait) => retry = Retry::After(wait),
+            }
         }
         let may_be_busy = match retry {
-            Retry::Paused
-            | Retry::OverRate
-            | Retry::Reports
-            | Retry::Forward
-            | Retry::Fetch
-            | Retry::Memory
-            | Retry::Unfinished => false,
-            // At the first try any command of another worker may have had the slot.
-            Retry::Barred | Retry::Long => client.connection.is_barred(),
-            Retry::Exclusive => true,
+            // At the first attempt, any short command of another worker may have had the slot.
+            Retry::After(Wait::For(_) | Wait::Background | Wait::Throttle) => {
+                client.connection.is_held()
+            }
+            retry => retry == Retry::Exclusive,
         };
         if may_be_busy
             && answer_beside_script(
@@ -470,44 +463,30 @@ impl Worker {
                 args,
             )
         {
-            (client.session.running.claim, client.session.running.unfinished) = (None, None);
+            let running = &mut client.session.running;
+            (running.claim, running.unfinished, running.result_bytes) = (None, None, None);
             return Some((client, Ran::Here));
         }
-        match retry {
-            Retry::Exclusive => self.run_exclusive(state, client, token, (args, batch)),
-            Retry::Reports => {
-                let (client, ran) = self.run_with_reports(state, client, token, args)?;
-                Some((client, if ran { Ran::Here } else { Ran::Held }))
-            }
-            Retry::Paused | Retry::Fetch => Some((client, Ran::Held)),
-            Retry::Memory => {
-                let Some(size) = client.session.running.reply_room.take() else {
-                    unreachable!("a reply that was taken back has left its size")
-                };
-                client.connection.charge.ask(&self.server.node.ledger, Need::Reply, size);
-                Some((client, self.hold_for_memory()))
-            }
-            Retry::OverRate => {
-                client.connection.hold = Hold::OverRate;
-                Some((client, Ran::Held))
-            }
-            Retry::Unfinished => {
-                (self.queues.barred.is_last, self.queues.barred.is_last_unfinished) = (true, true);
-                self.clock = Ticks::now();
-                Some((client, Ran::Held))
-            }
+        let ran = match retry {
+            Retry::Exclusive => return self.run_exclusive(state, client, token, (args, batch)),
+            Retry::Reports => return self.run_with_reports(state, client, token, args),
+            Retry::Long => unreachable!("it has a thread or waits"),
             Retry::Forward => {
                 client.session.running.unfinished = None;
-                let ran = self.forward(state, (&mut client, token), args);
-                Some((client, ran))
+                self.forward(state, (&mut client, token), args)
             }
-            Retry::Barred | Retry::Long => {
-                self.queues.barred.is_last = true;
+            Retry::After(wait) => {
+                if wait == Wait::Output {
+                    let Some(size) = client.session.running.reply_room.take() else {
+                        unreachable!("a reply that was taken back has left its size")
+                    };
+                    client.connection.charge.ask(&self.server.node.ledger, Need::Reply, size);
+                }
                 self.clock = Ticks::now();
-                self.queues.barred.took += Duration::from_nanos(self.clock.nanos_since(begun));
-                Some((client, Ran::Held))
+                Ran::Held(wait)
             }
-        }
+        };
+        Some((client, ran))
     }
 
     /// Lets everybody leave their batch, runs one command, and goes on. Until its turn comes others run theirs, and see this
@@ -524,31 +503,21 @@ impl Worker {
         let mut retry = None;
         state.put_back(token, client);
         let begun = MutexGuard::unlocked(state, || {
-            server.node.exclusively_or_next(|others| {
+            server.node.exclusively_if_soon(|others| {
                 let Some(own) = others.get_mut(self.number) else {
                     unreachable!("the exclusive section has every worker's state")
                 };
                 let Some(mut client) = own.take(token) else { return };
-                let mut stats = std::mem::take(&mut own.stats);
-                let mut commands = std::mem::take(&mut own.commands);
+                let mut counts = WorkerState::of_counts(
+                    std::mem::take(&mut own.stats),
+                    std::mem::take(&mut own.commands),
+                );
                 // The thread that had the section before may have taken long.
                 self.take_time();
                 // First evict clients above `maxmemory-clients`, so that this command no longer sees them.
                 self.limits.evict(&server, others);
-                let mut runner = CommandRunner {
-                    server: &server,
-                    worker: self.number,
-                    now: self.now,
-                    rng: &mut self.rng,
-                    stats: &mut stats,
-                    commands: &mut commands,
-                    ready: &mut self.ready,
-                    clock: &mut self.clock,
-                    neighbours: None,
-                    read_ahead: Some(batch),
-                    connection: Some(&mut client.connection),
-                    controls: self.controls,
-                };
+                let mut runner = self.runner(&mut counts, &mut client.connection);
+                runner.read_ahead = Some(batch);
                 // The client that was told of its end must not see it do anything more.
                 if !client.session.is_closing() {
                     let outcome = runner.run_exclusive(&mut client.session, token, args, others);
@@ -561,20 +530,17 @@ impl Worker {
                 let Some(own) = others.get_mut(self.number) else {
                     unreachable!("the exclusive section has every worker's state")
                 };
-                own.stats.add(&stats);
-                own.commands = commands;
+                own.stats.add(&counts.stats);
+                own.commands = counts.commands;
                 own.put_back(token, client);
             })
         });
-        if begun.is_none() || matches!(retry, Some(Retry::Barred | Retry::Unfinished)) {
-            self.queues.barred.is_last_unfinished = retry == Some(Retry::Unfinished);
-            self.queues.barred.is_last = true;
-        }
         let mut client = state.take(token)?;
         let ran = match retry {
             Some(Retry::Forward) => self.forward(state, (&mut client, token), args),
             None if begun.is_some() => Ran::Here,
-            _ => Ran::Held,
+            Some(Retry::After(wait)) => Ran::Held(wait),
+            _ => Ran::Held(Wait::For(Resource::Exclusive)),
         };
         Some((client, ran))
     }

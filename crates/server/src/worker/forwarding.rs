@@ -16,7 +16,9 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use super::execution::Ran;
 use crate::blocking::Waiter;
-use crate::client::connection::{Client, Hold, PeerState};
+use crate::client::connection::Client;
+use crate::client::flow::Peer;
+use crate::client::flow::Wait;
 use crate::client::forwarding::Forwarding;
 use crate::client::session::{ReplyMode, Session, Via};
 use crate::forwarding::{Taken, Turn};
@@ -54,14 +56,8 @@ impl Worker {
         match self.forwarder.forward(turn!(self), (client, token), (entry, args), lent) {
             Taken::Pending => Ran::Forwarded,
             Taken::Answered => Ran::Here,
-            Taken::NotYet => self.hold_for_replies(),
+            Taken::NotYet => Ran::Held(Wait::Forwarded),
         }
-    }
-
-    /// The request that was just tried waits for its client's pending replies.
-    pub(super) fn hold_for_replies(&mut self) -> Ran {
-        self.queues.is_last_behind_replies = true;
-        Ran::Held
     }
 
     /// Follows up a command that a forwarding client or a link ran on this node, and whose reply begins at `start`.
@@ -110,7 +106,7 @@ impl Worker {
             let args = remaining_request(&waiter, self.now);
             let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let ran = self.forward(state, (&mut client, token), Args::new(&words));
-            debug_assert_ne!(ran, Ran::Held, "a client blocks only while no reply is pending");
+            debug_assert_eq!(ran.wait(), None, "a client blocks only while no reply is pending");
             self.queues.dirty.push(token);
             self.queues.again.push(token);
         }
@@ -130,21 +126,6 @@ impl Worker {
         self.forwarder.on_event(turn!(self), state, event);
     }
 
-    /// A client has closed its side of the connection.
-    #[cold]
-    pub(super) fn note_end(&mut self, state: &mut WorkerState, token: u64) {
-        let Some(client) = state.client(token) else { return };
-        client.connection.has_hung_up = true;
-        if let Some(parked) = &mut client.connection.parked {
-            // A blocking pop must learn of this before its slot is free.
-            parked.retry_at = parked.demand.since;
-        }
-        if client.session.via == Via::Forwarding {
-            client.connection.forwarding.peer_has_ended = true;
-            self.forwarder.touch(token);
-        }
-    }
-
     /// Sends the requests of this turn over the links, and moves the replies that are due to their connections.
     pub(super) fn serve_links(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let tokens = self.forwarder.begin_round(turn!(self), state);
@@ -152,8 +133,9 @@ impl Worker {
             let WorkerState { clients, stats, .. } = &mut **state;
             let Some(client) = client_slots::find(clients, token) else { continue };
             let connection = &client.connection;
-            let has_left =
-                connection.forwarding.peer_has_ended || connection.peer != PeerState::Present;
+            let left_from =
+                if client.session.via == Via::Forwarding { Peer::HungUp } else { Peer::Ended };
+            let has_left = connection.flow.peer() >= left_from;
             let is_gone = connection.is_peer_gone() && connection.replies.blocks();
             if is_gone || has_left && !connection.replies.may_outlive_input() {
                 self.close(state, token);
@@ -173,11 +155,11 @@ impl Worker {
             if client.connection.codec.is_memcached() {
                 client.connection.codec.memcached().take_counts(&mut stats.memcached);
             }
-            if client.connection.hold == Hold::Replies {
+            if client.connection.flow.wait() == Some(Wait::Forwarded) {
                 self.review_hold(client, token);
             }
             let connection = &client.connection;
-            if connection.peer != PeerState::Present && connection.replies.is_empty() {
+            if connection.flow.peer() >= Peer::Ended && connection.replies.is_empty() {
                 // The end of its stream was put off, and is read again.
                 self.queues.unfinished.push((token, true));
             }
@@ -192,13 +174,10 @@ impl Worker {
         if !client.takes_replies(&self.server.node.ledger) {
             // No more replies come until it reads, and it may be sending a long pipeline before it does. So it is treated like
             // any client that does not read, whose requests are taken in without being run.
-            let connection = &mut client.connection;
-            (connection.hold, connection.pending, connection.behind) = (Hold::None, false, true);
-            if std::mem::take(&mut connection.forwarding.is_unread) {
-                self.queues.unfinished.push((token, connection.forwarding.peer_has_ended));
-            }
+            self.unpark(client, token);
+            client.connection.flow.suspend(Wait::Output);
         } else if !client.connection.replies.is_full() {
-            self.queues.again.push(token);
+            self.wake(client, token);
         }
     }
 

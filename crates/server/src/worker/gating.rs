@@ -7,7 +7,6 @@ use larder_commands::{Args, Flags, Run};
 use larder_engine::Engine;
 use larder_engine::journal::Scope;
 use larder_engine::request::Request;
-use larder_net::Interest;
 use larder_store::keyspace::Located;
 use parking_lot::MutexGuard;
 
@@ -15,6 +14,7 @@ use super::Worker;
 use super::batch::Parsed;
 use crate::client::connection::Client;
 use crate::client::depends::Depends;
+use crate::client::flow::{Output, Peer};
 use crate::client::session::Session;
 use crate::dispatch::admission::OneKey;
 use crate::durability::gate::Passage;
@@ -187,7 +187,7 @@ impl Worker {
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return true };
-        if client.connection.awaiting_commit {
+        if client.connection.flow.awaits_commit() {
             return true;
         }
         if client.session.unsent() == 0 {
@@ -208,7 +208,12 @@ impl Worker {
             Passage::Open if client.session.waiting.is_some() => {}
             Passage::Open => client.session.delivery.depends = Depends::default(),
             Passage::Wait => {
-                client.connection.awaiting_commit = true;
+                client.connection.flow.output = Output::Commit;
+                if client.connection.flow.peer() != Peer::Present
+                    && !client.connection.flow.is_running()
+                {
+                    self.review_departure(client, token);
+                }
                 self.queues.awaiting_commit.tokens.push((token, Ticks::now()));
             }
             Passage::Failed => self.close(state, token),
@@ -229,7 +234,7 @@ impl Worker {
         tokens.retain(|(token, since)| {
             let WorkerState { clients, .. } = &mut **state;
             let client = client_slots::find(clients, *token)
-                .filter(|client| client.connection.awaiting_commit);
+                .filter(|client| client.connection.flow.awaits_commit());
             let Some(client) = client else { return false };
             match self.server.durability.gate.passage(client.session.delivery.depends, self.now) {
                 Passage::Open => {}
@@ -240,16 +245,10 @@ impl Worker {
                 }
             }
             (passed, nanos) = (passed + 1, nanos + now.nanos_since(*since));
-            client.connection.awaiting_commit = false;
+            client.connection.flow.output = Output::Flowing;
             self.server.durability.gate.unpark();
             self.queues.dirty.push(*token);
-            if !client.connection.input.is_empty()
-                && !client.connection.pending
-                && !client.connection.batched
-            {
-                client.connection.pending = true;
-                self.queues.again.push(*token);
-            }
+            self.resume_input(client, *token);
             false
         });
         self.server.durability.gate.count_waits(passed, nanos);
@@ -273,8 +272,9 @@ impl Worker {
     pub(super) fn look_away(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if client.connection.interest != Interest::Hangup
-            && client.connection.set_interest(&self.reactor, token, Interest::Hangup).is_err()
+        let wanted = client.connection.flow.interest(true, false);
+        if client.connection.interest != wanted
+            && client.connection.set_interest(&self.reactor, token, wanted).is_err()
         {
             self.close(state, token);
         }

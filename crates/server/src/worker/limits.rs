@@ -24,7 +24,7 @@ impl Worker {
             client.session.review_limits();
         }
         // A connection whose rate is the same as before keeps its turn.
-        self.resume_turns(state, u64::MAX);
+        self.waits.expire(|| u64::MAX);
     }
 
     /// Stops counting a client as unauthenticated once it has logged in.

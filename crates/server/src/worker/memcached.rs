@@ -16,8 +16,10 @@ use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
 use super::batch::{Batch, REQUESTS_MAX};
+use super::execution::Advance;
 use super::{HEAVY_MAX, Worker};
-use crate::client::connection::{Client, Hold};
+use crate::client::connection::Client;
+use crate::client::flow::Wait;
 use crate::dispatch::fetching::read_ahead;
 use crate::node::client_slots::WorkerState;
 use crate::server::Server;
@@ -42,8 +44,8 @@ struct Decoded<'a> {
 struct Run {
     used: usize,
     requests: usize,
-    /// A request could not begin.
-    is_held: bool,
+    /// Why a request could not begin.
+    wait: Option<Wait>,
     /// How many requests were decoded together with that one.
     decoded: usize,
     /// Whole requests may be left.
@@ -66,15 +68,15 @@ impl Worker {
         else {
             return;
         };
-        client.connection.batched = false;
         batch.return_input(piece, &mut client, run.used);
-        if run.is_held && client.connection.hold == Hold::OverRate {
-            self.await_turn(&mut client, token, run.decoded);
-        } else {
-            self.look_again(&mut client, token, run.is_held, run.has_more, run.requests > 0);
-        }
         client.session.count_commands(run.requests);
-        self.end_piece(state, client, token);
+        let advance = Advance {
+            has_run: run.requests > 0,
+            wait: run.wait,
+            left: run.decoded,
+            has_more: run.has_more,
+        };
+        self.end_piece(state, client, token, advance);
     }
 
     /// Returns the connection, unless it was closed.
@@ -110,13 +112,18 @@ impl Worker {
                     Progress::Done
                 } else {
                     pass = None;
+                    if run.requests > 0 {
+                        self.unpark(&mut client, token);
+                    }
                     let progress;
                     (client, progress) =
                         self.run_action(Lent { state, batch, token }, client, request, *at)?;
                     progress
                 };
-                if matches!(progress, Progress::Held | Progress::Unfinished) {
-                    (run.is_held, run.decoded) = (progress == Progress::Held, window.len());
+                if matches!(progress, Progress::Held(_) | Progress::Unfinished) {
+                    if let Progress::Held(wait) = progress {
+                        (run.wait, run.decoded) = (Some(wait), window.len());
+                    }
                     read_window_ahead(&self.server, &mut client, window.iter().skip(number + 1));
                     break 'windows;
                 }

@@ -13,6 +13,7 @@ use super::Worker;
 use super::batch::{Batch, Parsed};
 use super::execution::Ran;
 use crate::client::connection::Client;
+use crate::client::flow::Wait;
 use crate::dispatch::running::can_run_twice;
 use crate::node::client_slots::WorkerState;
 use crate::node::reclaiming;
@@ -100,7 +101,7 @@ impl Worker {
                 && !client.connection.charge.ask(ledger, Need::Reply, size.saturating_mul(commands))
             {
                 client.session.running.claim = None;
-                return Some((client, self.hold_for_memory()));
+                return Some((client, Ran::Held(Wait::Output)));
             }
             client.session.running.reply_room = Some(ledger.largest_reply());
         }
@@ -122,7 +123,7 @@ impl Worker {
         (size, commands): (usize, usize),
     ) {
         client.session.running.reply_room = None;
-        if ran != Ran::Held {
+        if ran.wait().is_none() {
             client.connection.charge.end_reply_grant();
         }
         if let Some((entry, args)) = request.filter(|(entry, _)| is_foreseen(entry))
@@ -136,19 +137,15 @@ impl Worker {
         }
     }
 
-    /// The request that was just tried runs again when its client takes replies.
-    pub(super) fn hold_for_memory(&mut self) -> Ran {
-        self.queues.is_last_short_of_memory = true;
-        Ran::Held
-    }
-
     /// Charges a client whose output was just written, and lets it wait if it was refused room. False if it must be closed.
     #[inline(never)]
     pub(super) fn settle(&mut self, client: &mut Client, token: u64) -> bool {
         let ledger = &self.server.node.ledger;
         client.charge(ledger);
         let charge = &mut client.connection.charge;
-        if client.connection.behind && self.now.since(client.session.active) >= DEADLOCK_MS {
+        if client.connection.flow.is_behind()
+            && self.now.since(client.session.active) >= DEADLOCK_MS
+        {
             charge.outgrow();
         }
         if charge.is_waiting() && !std::mem::replace(&mut charge.is_listed, true) {
@@ -172,7 +169,7 @@ impl Worker {
         queue.waiting.retain(|token| {
             let Some(Client { connection, session }) = state.client(*token) else { return false };
             if connection.charge.ask_again(ledger) {
-                session.active = self.now;
+                (session.active, self.queues.short_since) = (self.now, None);
                 self.queues.dirty.push(*token);
                 if !connection.forwarding.owed.is_empty() {
                     self.forwarder.touch(*token);

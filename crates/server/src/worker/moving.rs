@@ -13,7 +13,9 @@ use larder_net::Interest;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use crate::client::connection::{Client, Hold};
+use crate::client::connection::Client;
+use crate::client::flow::Peer;
+use crate::client::flow::Wait;
 use crate::client::session::Role;
 use crate::node::Node;
 use crate::node::client_slots::WorkerState;
@@ -52,7 +54,7 @@ impl Worker {
             for (token, _) in list {
                 let Some(Client { connection, .. }) = state.client(*token) else { continue };
                 connection.forwarding.is_leaving = is_leaving;
-                if connection.hold == Hold::Replies && !is_leaving {
+                if connection.flow.held_by() == Some(Wait::Forwarded) && !is_leaving {
                     self.forwarder.touch(*token);
                 }
             }
@@ -166,7 +168,7 @@ impl Worker {
         token: u64,
         to: usize,
     ) -> bool {
-        let node = &self.server.node;
+        let node = &Arc::clone(&self.server).node;
         let Some(own) = node.workers.get(self.number) else { return false };
         if !self.may_move(source, token) {
             return false;
@@ -175,7 +177,8 @@ impl Worker {
         client.connection.deregister(&self.reactor);
         self.forwarder.forget(token);
         client.connection.forwarding.leave_worker();
-        client.connection.pending = false;
+        self.unpark(&mut client, token);
+        client.connection.flow.become_idle();
         let new = Address { worker: to, token: target.add_client(client) };
         let Some(client) = target.client(new.token) else { unreachable!("it was just added") };
         // Other threads go on publishing. Their messages must not precede this one, and the old
@@ -221,15 +224,12 @@ impl Worker {
             // The socket does not tell of it.
             self.queues.unfinished.push((token, false));
         }
-        if !client.connection.input.is_empty() {
-            client.connection.pending = true;
-            self.queues.again.push(token);
-        }
+        self.resume_input(client, token);
         if client.connection.interest == Interest::Write {
             self.queues.stalled.push(token);
         }
         self.queues.dirty.push(token);
-        if client.connection.awaiting_commit {
+        if client.connection.flow.awaits_commit() {
             self.adopt_at_gate(state, token);
         }
     }
@@ -238,15 +238,12 @@ impl Worker {
 /// Whether a connection is between two requests, and waits for nothing that only its present worker would learn of.
 fn is_ready(Client { connection, session }: &Client) -> bool {
     let waits = session.waiting.is_some()
-        || !matches!(connection.hold, Hold::None | Hold::Replies)
+        || !matches!(connection.flow.held_by(), None | Some(Wait::Forwarded))
         || connection.charge.is_listed
         || !connection.replies.is_empty();
-    let ends = session.is_gone()
-        || session.is_closing()
-        || connection.is_peer_gone()
-        || connection.has_ended();
+    let ends = session.is_gone() || session.is_closing() || connection.flow.peer() != Peer::Present;
     let follows = connection.departs.is_some() || session.replication.role != Role::Client;
-    !(waits || ends || follows || connection.batched)
+    !(waits || ends || follows || connection.flow.is_running())
 }
 
 /// Whether others may have something to tell a connection.

@@ -8,7 +8,7 @@ use larder_engine::request::Request;
 
 use super::Worker;
 use super::batch::{Batch, Parsed};
-use crate::client::connection::{Client, Hold};
+use crate::client::flow::Wait;
 use crate::client::session::Session;
 use crate::dispatch::fetching::read_ahead;
 use crate::node::client_slots::WorkerState;
@@ -38,13 +38,10 @@ impl Worker {
 
     /// The values that a connection waits for are in memory, or have failed.
     pub(super) fn on_fetched(&mut self, state: &mut WorkerState, token: u64) {
-        let is_parked = |client: &&mut Client| client.connection.hold == Hold::Storage;
-        let Some(client) = state.client(token).filter(is_parked) else { return };
-        client.connection.hold = Hold::None;
-        if std::mem::take(&mut client.connection.forwarding.is_unread) {
-            // No event reports again what has arrived meanwhile.
-            self.queues.unfinished.push((token, true));
+        if let Some(client) = state.client(token)
+            && client.connection.flow.wait() == Some(Wait::Storage)
+        {
+            self.wake(client, token);
         }
-        self.queues.again.push(token);
     }
 }

@@ -5,7 +5,9 @@ use larder_net::{Event, Interest, ReadOutcome, Token};
 use parking_lot::MutexGuard;
 
 use super::{HEAVY_MAX, LISTENERS, Worker, trunks};
-use crate::client::connection::{Client, Hold, PeerState};
+use crate::client::connection::Client;
+use crate::client::flow::Wait;
+use crate::client::flow::{Output, Peer};
 use crate::client::session::Via;
 use crate::forwarding;
 use crate::node::client_slots::{self, WorkerState};
@@ -22,7 +24,7 @@ impl Worker {
             };
         }
         if event.ended {
-            self.note_end(state, token);
+            self.on_hangup(state, token);
         }
         if event.readable {
             self.idling.load.note(token);
@@ -33,7 +35,7 @@ impl Worker {
         }
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if !client.connection.awaiting_commit {
+        if !client.connection.flow.awaits_commit() {
             self.queues.dirty.push(token);
         } else if event.closed {
             // What it waits for cannot reach it any more.
@@ -73,10 +75,10 @@ impl Worker {
         }
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
-        if client.connection.awaiting_commit {
+        if client.connection.flow.awaits_commit() {
             return self.look_away(state, token);
         }
-        if client.connection.batched || client.connection.pending || client.connection.is_barred() {
+        if !client.connection.flow.is_reading() {
             return self.read_later(state, token, ended);
         }
         let takes_replies = client.takes_replies(&self.server.node.ledger);
@@ -90,7 +92,7 @@ impl Worker {
         if !(takes_replies || self.limits.may_ask_on(&self.server, client))
             || !client.has_room_for_input(&self.server.node.ledger)
         {
-            client.connection.charge.has_left_input = true;
+            client.connection.flow.has_unread = true;
             return self.queues.dirty.push(token);
         }
         let (len, capacity) = (client.connection.input.len(), client.connection.input.room());
@@ -101,7 +103,7 @@ impl Worker {
         let is_crowded = !self.queues.shares.left_over.is_empty();
         match self.batch.read(&self.server, (client, token), room, is_crowded) {
             ReadOutcome::Bytes(count) => {
-                if client.connection.pending {
+                if client.connection.flow.is_ready() {
                     self.queues.shares.left_over.push_back(token);
                 }
                 if len >= HEAVY_MAX && count > capacity {
@@ -143,17 +145,18 @@ impl Worker {
                 !client.session.delivery.backlog.is_empty() && client.session.waiting.is_none()
             }
         };
-        let is_behind = !takes_replies || client.connection.behind || has_rest;
+        let is_behind = !takes_replies || client.connection.flow.is_behind() || has_rest;
         if !is_behind && client.connection.replies.is_empty() {
             return self.close(state, token);
         }
-        if client.connection.peer == PeerState::Present {
-            client.connection.peer = PeerState::Ended;
+        client.connection.flow.note_peer(Peer::Ended);
+        if client.connection.input.is_empty() {
+            self.end_departure(token);
         }
         if !is_behind {
             // Its forwarded requests are completed first. Then its end is read again.
             if is_broken {
-                client.connection.peer = PeerState::Gone;
+                client.connection.flow.note_peer(Peer::Gone);
             }
             return self.forwarder.touch(token);
         }
@@ -168,11 +171,11 @@ impl Worker {
     /// A client that has sent more than has run yet is not read. One that waits for a script or for its rate is looked at when that is over.
     fn read_later(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64, ended: bool) {
         let Some(client) = state.client(token) else { return };
-        if client.connection.is_held() && client.connection.hold != Hold::Paused {
-            client.connection.forwarding.is_unread = true;
+        if client.connection.flow.held_by().is_some_and(|wait| wait != Wait::Pause) {
+            client.connection.flow.has_unread = true;
             return;
         }
-        if client.connection.interest == Interest::End && ended {
+        if client.connection.is_held() && client.connection.interest == Interest::End && ended {
             // The client left during a pause: its held-back commands are dropped.
             return self.close(state, token);
         }
@@ -182,21 +185,15 @@ impl Worker {
     /// The peer is gone, but the commands that arrived whole before that are run all the same; their replies are dropped. The
     /// connection is closed when its socket is empty.
     pub(super) fn lose_peer(&mut self, client: &mut Client, token: u64) {
-        client.connection.peer = PeerState::Gone;
+        client.connection.flow.note_peer(Peer::Gone);
         client.drop_output();
         if !client.connection.replies.is_empty() {
             self.forwarder.touch(token);
         }
-        if std::mem::take(&mut client.connection.awaiting_commit) {
+        if std::mem::take(&mut client.connection.flow.output) == Output::Commit {
             self.server.durability.gate.unpark();
         }
-        if !client.connection.input.is_empty()
-            && !client.connection.pending
-            && !client.connection.batched
-        {
-            client.connection.pending = true;
-            self.queues.again.push(token);
-        }
+        self.resume_input(client, token);
         self.queues.unfinished.push((token, true));
     }
 }

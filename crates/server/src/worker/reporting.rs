@@ -1,20 +1,20 @@
 //! Runs a request that reads metrics, such as INFO, after collecting the reports of all workers. It knows no command.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use larder_commands::Args;
 use parking_lot::MutexGuard;
 
 use super::Worker;
+use super::execution::Ran;
 use super::execution::answer;
+use super::waits::parked;
 use crate::client::connection::Client;
-use crate::dispatch::runner::CommandRunner;
+use crate::client::flow::Wait;
+use crate::dispatch::outcome::Retry;
 use crate::node::client_slots::WorkerState;
 use crate::observe::collect::Scope;
 use crate::system::clock::Ticks;
-
-/// A request that has not come back after this time belongs to a closed connection.
-const FORGOTTEN: Duration = Duration::from_secs(10);
 
 impl Worker {
     /// Returns the connection, unless it was closed, and whether the request ran. While another worker is in the middle of
@@ -26,15 +26,11 @@ impl Worker {
         client: Box<Client>,
         token: u64,
         args: Args<'_>,
-    ) -> Option<(Box<Client>, bool)> {
-        let waiting = &mut self.queues.barred.for_reports;
-        let earlier =
-            waiting.iter().find(|(other, _)| *other == token && client.connection.is_barred());
-        let (asked, scope) = match earlier {
-            Some((_, asked)) => (*asked, Scope::Counters),
-            None => (Instant::now(), Scope::All),
+    ) -> Option<(Box<Client>, Ran)> {
+        let (asked, scope) = match &client.connection.flow.parked {
+            Some(earlier) if earlier.wait == Wait::Background => (earlier.since, Scope::Counters),
+            _ => (Instant::now(), Scope::All),
         };
-        waiting.retain(|(other, asked)| *other != token && asked.elapsed() < FORGOTTEN);
         state.put_back(token, client);
         // The client must see its own earlier commands, whichever thread takes the state next.
         self.server.report(self.number, state, scope);
@@ -44,30 +40,19 @@ impl Worker {
         self.clock = Ticks::now();
         let mut client = state.take(token)?;
         if client.session.is_closing() {
-            return Some((client, true));
+            return Some((client, Ran::Here));
         }
         if !is_collected {
-            self.queues.barred.for_reports.push((token, asked));
-            self.queues.barred.is_last = true;
-            return Some((client, false));
+            parked(&mut client.connection.flow, Wait::Background).since = asked;
+            return Some((client, Ran::Held(Wait::Background)));
         }
-        let WorkerState { stats, commands, .. } = &mut **state;
-        let mut runner = CommandRunner {
-            server: &self.server,
-            worker: self.number,
-            now: self.now,
-            rng: &mut self.rng,
-            stats,
-            commands,
-            ready: &mut self.ready,
-            clock: &mut self.clock,
-            neighbours: None,
-            read_ahead: None,
-            connection: Some(&mut client.connection),
-            controls: self.controls,
-        };
+        let mut runner = self.runner(state, &mut client.connection);
         let outcome = runner.resume(&mut client.session, token, args, None);
-        let ran = answer(&mut client.session, outcome).is_none();
+        let ran = match answer(&mut client.session, outcome) {
+            None => Ran::Here,
+            Some(Retry::After(wait)) => Ran::Held(wait),
+            Some(_) => Ran::Held(Wait::Turn),
+        };
         Some((client, ran))
     }
 }

@@ -2,7 +2,6 @@
 //! requests left over take turns in the remaining time.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use larder_commands::Flags;
 use larder_engine::registry::Entry;
@@ -16,7 +15,7 @@ use crate::system::clock::{Ticks, thread_cpu_nanos};
 const SHARE_NANOS: u64 = 100_000;
 /// It may go on until the turn has used this much more CPU time. The wall clock would not do: a worker that has merely lost its core
 /// must still run a short pipeline before a later request of another connection.
-const TURN_NANOS: u64 = 300_000;
+pub(super) const TURN_NANOS: u64 = 300_000;
 
 /// The connections that have had their share, and how far the turn is.
 #[derive(Default)]
@@ -76,25 +75,14 @@ impl Worker {
         }
     }
 
-    /// Lets the parked requests try again.
-    pub(super) fn retry_barred(&mut self) {
-        // The timer rests for the last round only. Rounds that the end of long work has caused would add up to a long pause.
-        self.queues.barred.took = Duration::ZERO;
-        for token in std::mem::take(&mut self.queues.barred.tokens) {
-            self.leave_over(token);
-        }
-    }
-
     /// Serves up to so many connections with requests left over. They get at least as much time as the turn has taken so far.
     pub(super) fn serve_left_over(&mut self, state: &mut MutexGuard<'_, WorkerState>, most: usize) {
         let begun = Ticks::now();
         let nanos = begun.nanos_since(self.begun).max(TURN_NANOS);
         for _ in 0..most {
             let Some(token) = self.queues.shares.left_over.pop_front() else { return };
-            if !state.client(token).is_some_and(|client| self.stays_parked(client, token)) {
-                self.on_again(state, [token]);
-                self.execute(state);
-            }
+            self.on_again(state, [token]);
+            self.execute(state);
             if self.heavy >= HEAVY_MAX || Ticks::now().nanos_since(begun) >= nanos {
                 return;
             }

@@ -20,7 +20,7 @@ use crate::dispatch::runner::{CommandRunner, Neighbours};
 use crate::node::client_slots::{Away, ClientSlot, WorkerState};
 use crate::node::worker_messages::{StandInState, WorkerMessage};
 use crate::scheduler::Ticket;
-use crate::scheduler::rules::Work;
+use crate::scheduler::rules::{Rules, Work};
 use crate::server::Server;
 use crate::system::clock::Ticks;
 use crate::telemetry::reports::{Clients, Lent};
@@ -51,6 +51,7 @@ impl LongScripts {
 struct Post<'w> {
     worker: Mutex<(&'w mut Worker, &'w mut WorkerState)>,
     batch: &'w Batch,
+    request: &'w Parsed,
     /// The script's connection.
     token: u64,
     is_over: AtomicBool,
@@ -66,7 +67,7 @@ impl Post<'_> {
             // The turn was not through with its events, which are not reported again.
             for (token, client) in state.with_tokens() {
                 worker.queues.unfinished.push((token, true));
-                worker.queues.again.extend(client.connection.pending.then_some(token));
+                worker.queues.again.extend(client.connection.flow.is_ready().then_some(token));
             }
         }
         let server = Arc::clone(&worker.server);
@@ -95,9 +96,6 @@ struct StandIn<'scope, 'env, 'w> {
 
 impl Neighbours for StandIn<'_, '_, '_> {
     fn call_stand_in(&mut self, client: ClientView<'_>, stats: &Stats, commands: &[CommandStats]) {
-        let Some(connection) = client.connection else {
-            unreachable!("a worker's clients have connections")
-        };
         let post = self.post;
         let mut lock = post.worker.lock();
         let (worker, state) = &mut *lock;
@@ -112,7 +110,12 @@ impl Neighbours for StandIn<'_, '_, '_> {
         let Ok(thread) = thread.spawn_scoped(self.scope, move || post.serve(lent)) else { return };
         self.thread = Some(thread);
         // `lent` counts the client.
-        worker.note_away(state, connection, Away::new(post.token, Clients::default()));
+        worker.note_away(
+            state,
+            client,
+            post.batch.after(post.token, post.request),
+            Away::new(post.token, Clients::default()),
+        );
         let (client, command) = (client.session.id, client.session.last_command.0);
         let work = Work { client, command, is_script: true };
         worker.long_scripts.tickets.push(worker.server.node.scheduler.enter(work));
@@ -145,7 +148,7 @@ impl Worker {
         let (mut rng, mut ready) = (Rng::new(self.rng.next_u64()), std::mem::take(&mut self.ready));
         let (number, begun, mut now, mut clock) = (self.number, self.begun, self.now, self.clock);
         let worker = Mutex::new((&mut *self, &mut *state));
-        let post = Post { worker, batch, token, is_over: AtomicBool::new(false) };
+        let post = Post { worker, batch, request: parsed, token, is_over: AtomicBool::new(false) };
         let (outcome, ended) = thread::scope(|scope| {
             let mut stand_in = StandIn { scope, post: &post, thread: None };
             let mut runner = CommandRunner {
@@ -194,10 +197,9 @@ impl Worker {
         waited: Duration,
     ) {
         self.long_scripts.tickets.pop();
+        self.schedule(Rules::advance_all);
         self.long_scripts.is_back = true;
         let mail = self.note_back(state, client, token);
-        // A reply that the socket does not take changes the registration before the inbox is read. `take_over` handles a failure.
-        _ = client.connection.register(&self.reactor, token);
         self.inbox.push(WorkerMessage::Moved(token));
         self.inbox.extend(mail);
         if self.long_scripts.is_empty() {

@@ -34,7 +34,7 @@ impl Worker {
 }
 
 fn put_back(connection: &mut Connection, request: &[Vec<u8>]) {
-    assert!(!connection.batched, "nothing is parsed while a client waits");
+    assert!(!connection.flow.is_running(), "nothing is parsed while a client waits");
     let mut bytes = Vec::new();
     encode_command(&mut bytes, request);
     // The next request may be partly decoded. It is decoded again.

@@ -11,10 +11,10 @@ use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
 
 use super::Worker;
+use super::waits::backoff;
 use crate::blocking::Waiter;
 use crate::dispatch::recorder::CommandRecorder;
 use crate::node::client_slots::{self, WorkerState};
-use crate::node::slot_wait::PATIENCE;
 use crate::observe::collect::Scope;
 use crate::server::Server;
 use crate::system::clock::uptime_nanos;
@@ -23,12 +23,6 @@ use crate::telemetry::stats::Stats;
 
 /// Rates are means of tenths of a second, however often there is a tick.
 const BEAT: Duration = Duration::from_millis(90);
-/// Between two tries of requests whose slots somebody holds for long, at least.
-const BARRED_REST: Duration = Duration::from_millis(1);
-/// Between two checks whether throttled writes may go on.
-const THROTTLED_REST: Duration = Duration::from_millis(1);
-/// Others get so many times as long as such tries take.
-const BARRED_SHARE: u32 = 4;
 
 /// The deadlines of clients that wait, earliest first: one for each that waits, and for a moment some of waits that are
 /// over.
@@ -65,35 +59,29 @@ impl Worker {
     }
 
     /// How long nothing is due but the tick.
-    pub(super) fn until_deadline(&self) -> Duration {
+    pub(super) fn until_deadline(&mut self) -> Duration {
         let mut next = self.timers.next().map(|(when, _)| when);
-        if !self.queues.paused.is_empty()
+        if self.waits.has_restricted()
             && let Some((until, _)) = *self.server.pause.lock()
         {
             next = Some(next.map_or(until, |when| when.min(until)));
         }
-        let barred = match self.queues.barred.again {
-            _ if self.server.node.engine.blocked.has_postponed() => BARRED_REST,
-            _ if self.queues.barred.tokens.is_empty() => Duration::MAX,
-            Some(again) => again.saturating_duration_since(Instant::now()),
-            None => Duration::ZERO,
-        };
-        // Nothing announces that a snapshot or the AOF has released memory.
-        let is_throttled = !self.queues.paused.is_empty()
+        let mut rest = self.waits.rest().unwrap_or(Duration::MAX);
+        // Nothing announces that memory has been released, so the worker checks once for all its waiters.
+        let is_throttled = self.waits.has_restricted()
             && self.server.node.engine.restrictions.has(Restriction::Throttled);
-        let barred = if is_throttled || self.queues.memory.is_awaited() {
-            barred.min(THROTTLED_REST * self.rest_factor())
+        if is_throttled || self.queues.memory.is_awaited() {
+            let since = *self.queues.short_since.get_or_insert_with(Instant::now);
+            rest = rest.min(backoff(since) * self.rest_factor());
         } else {
-            barred
-        };
-        let over_rate = &self.queues.over_rate;
-        let barred = if over_rate.is_empty() { barred } else { barred.min(over_rate.rest()) };
+            self.queues.short_since = None;
+        }
         let eviction =
             self.queues.evict_again.map(|at| at.saturating_duration_since(Instant::now()));
-        let barred = eviction.map_or(barred, |rest| rest.min(barred));
-        let Some(when) = next else { return barred };
+        let rest = eviction.map_or(rest, |eviction| eviction.min(rest));
+        let Some(when) = next else { return rest };
         let left = when.since(crate::system::clock::now());
-        Duration::from_millis(u64::try_from(left).unwrap_or(0)).min(barred)
+        Duration::from_millis(u64::try_from(left).unwrap_or(0)).min(rest)
     }
 
     /// Ends the waits whose time is over, and looks at held connections when a pause has ended.
@@ -115,7 +103,9 @@ impl Worker {
                 continue;
             }
             // A thread that ended the wait before has sent a message.
-            if let Some(waiter) = client.session.waiting.take_if(|waiter| waiter.end()) {
+            if let Some(waiter) =
+                client.session.waiting.take_if(|waiter| !self.is_postponed(waiter) && waiter.end())
+            {
                 self.server.node.engine.blocked.remove(&waiter);
                 let start = client.session.out.len();
                 let mut reply = Reply::new(&mut client.session.out, client.session.version);
@@ -132,30 +122,13 @@ impl Worker {
                 self.timers.0.insert((now.saturating_add(5), token));
             }
         }
-        if !self.queues.paused.is_empty()
-            && !self.server.is_paused(true, self.now)
-            && !self.server.node.is_throttled()
-            && !self.server.node.engine.restrictions.has(Restriction::BrieflyComparing)
-        {
-            self.queues.again.append(&mut self.queues.paused);
+        if self.waits.has_restricted() {
+            self.review_restrictions(state);
         }
         if self.queues.evict_again.is_some_and(|at| at <= Instant::now()) {
             self.evict_unasked(state);
         }
-        if !self.queues.over_rate.is_empty() {
-            self.resume_turns(state, uptime_nanos());
-        }
-        if !self.queues.barred.tokens.is_empty()
-            && (self.queues.barred.again.is_none_or(|again| again <= Instant::now())
-                || self.queues.barred.is_put_off && self.rest_factor() == 1)
-        {
-            let factor = self.rest_factor();
-            self.queues.barred.is_put_off = factor > 1;
-            let took = self.queues.barred.took.saturating_sub(PATIENCE);
-            let rest = (BARRED_REST * factor).max(took * BARRED_SHARE);
-            self.queues.barred.again = Some(Instant::now() + rest);
-            self.retry_barred();
-        }
+        self.waits.expire(uptime_nanos);
     }
 
     /// What is due `hz` times a second: idle connections, expired keys.
@@ -175,8 +148,8 @@ impl Worker {
         if self.number == 0 {
             self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
         }
-        // A pause may have been weakened: they look again, and wait on if it holds them still.
-        self.queues.again.append(&mut self.queues.paused);
+        self.review_waits(state);
+        self.review_slow_departures(state);
         self.sweep(state);
         self.evict_unasked(state);
         if self.beaten.elapsed() >= BEAT {
@@ -206,13 +179,11 @@ impl Worker {
 
     /// Keys that expired or were evicted may be waited for: consumers of a stream that went are told.
     pub(super) fn tell_waiting(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        if self.server.node.engine.blocked.has_postponed() {
-            self.ready.append(&mut self.server.node.engine.blocked.take_postponed());
-        }
         if !self.ready.is_empty() {
             let mut ready = std::mem::take(&mut self.ready);
             self.server.node.serve_ready(&mut ready, self.now, &mut state.stats, &mut self.rng);
         }
+        self.queue_postponed();
     }
 
     /// Notes the recent past, for those who ask.

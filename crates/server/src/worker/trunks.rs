@@ -161,7 +161,12 @@ impl Worker {
     fn on_readiness(&mut self, state: &mut MutexGuard<'_, WorkerState>, readiness: Readiness) {
         let Readiness { token, has_input, has_ended, has_room, is_cancelled, unblock } = readiness;
         // A client that runs a slow script is watched again when it returns.
-        let Some(client) = state.client(token) else { return };
+        let Some(client) = state.client(token) else {
+            if has_ended || is_cancelled {
+                self.on_hangup_while_away(token, has_input);
+            }
+            return;
+        };
         if is_cancelled {
             return self.close(state, token);
         }
@@ -185,7 +190,7 @@ impl Worker {
     /// Holds a shutdown back while streams have replies to send, or requests behind those. Outside a drain, any trunk may.
     pub(super) fn review_owed_replies(&mut self, state: &WorkerState, is_draining: bool) {
         let owes = |Client { connection, session }: &Client| {
-            connection.is_stream() && (session.unsent() > 0 || connection.behind)
+            connection.is_stream() && (session.unsent() > 0 || connection.flow.is_behind())
         };
         let trunks = &mut self.trunks;
         if state.with_tokens().any(|(_, client)| owes(client))

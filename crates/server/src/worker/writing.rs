@@ -11,7 +11,7 @@ use larder_net::{Interest, WriteOutcome};
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use crate::client::connection::{Client, Hold};
+use crate::client::connection::Client;
 use crate::client::output;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::Server;
@@ -123,7 +123,8 @@ impl Worker {
         let WorkerState { clients, stats, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
         if client.connection.is_peer_gone() {
-            let is_held = matches!(client.connection.hold, Hold::Paused | Hold::OverRate);
+            let is_held =
+                client.connection.flow.wait().is_some_and(|wait| !wait.runs_after_hangup());
             if client.session.waiting.is_some() || is_held {
                 return self.close(state, token);
             }
@@ -156,12 +157,8 @@ impl Worker {
         if !self.watch(client, token, takes_replies) {
             return self.close(state, token);
         }
-        if client.connection.behind && takes_replies {
-            client.connection.behind = false;
-            if !client.connection.pending {
-                client.connection.pending = true;
-                self.queues.again.push(token);
-            }
+        if client.connection.flow.is_behind() && takes_replies {
+            self.wake(client, token);
         }
         self.limits.weigh(&self.server, client);
         // The client that asked for the end hears of it by the end of the process: only then is the port free, and all on disk.
@@ -233,21 +230,12 @@ impl Worker {
     fn watch(&mut self, client: &mut Client, token: u64, takes_replies: bool) -> bool {
         let reads_on = (takes_replies || self.limits.may_ask_on(&self.server, client))
             && !client.connection.charge.awaits(Need::Input);
-        if reads_on && client.connection.charge.has_left_input {
-            client.connection.charge.has_left_input = false;
+        let flow = &mut client.connection.flow;
+        if flow.has_unread && reads_on && flow.parked.is_none() {
+            flow.has_unread = false;
             self.queues.unfinished.push((token, true));
         }
-        let wanted = match (client.session.unsent() == 0, reads_on) {
-            // What it sends during a pause is read afterwards: its socket would be ready all the time.
-            (true, _) if client.connection.hold == Hold::Paused => Interest::End,
-            (true, _) => Interest::Arrivals,
-            // The end of a stream would be reported all the time.
-            (false, true) if !client.connection.is_held() && !client.connection.has_ended() => {
-                Interest::Both
-            }
-            // It is read again once it has taken its replies, or others have left it room.
-            (false, _) => Interest::Write,
-        };
+        let wanted = flow.interest(client.session.unsent() > 0, reads_on);
         if wanted != client.connection.interest {
             if wanted == Interest::Write {
                 self.queues.stalled.push(token);

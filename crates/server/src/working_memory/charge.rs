@@ -59,8 +59,6 @@ pub struct Charge {
     pub is_stale: bool,
     /// Its worker has it in the list of those that wait.
     pub is_listed: bool,
-    /// Input was left in its socket, and no event will report that again.
-    pub has_left_input: bool,
 }
 
 impl Charge {

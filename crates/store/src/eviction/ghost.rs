@@ -47,10 +47,6 @@ impl Ghost {
         self.set(hash).map(|set| std::ptr::from_ref(set).cast())
     }
 
-    pub fn memory_usage(&self) -> usize {
-        size_of_val(&*self.sets)
-    }
-
     fn set(&self, hash: u64) -> Option<&Set> {
         let mask = u64::try_from(self.sets.len()).ok()?.checked_sub(1)?;
         self.sets.get(usize::try_from(hash & mask).ok()?)

@@ -280,11 +280,4 @@ impl S3Fifo {
             }
         }
     }
-
-    /// Bytes held.
-    pub fn memory_usage(&self) -> usize {
-        let queued = self.small.lock().segments.len() * SEGMENT;
-        let times = self.times.get().map_or(0, |times| times.len() * size_of::<AtomicI64>());
-        queued * size_of::<Newborn>() + self.ghost.lock().memory_usage() + times
-    }
 }

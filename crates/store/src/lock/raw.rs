@@ -64,6 +64,12 @@ pub fn mark_as_long<T>(guard: &BriefGuard<'_, T>) {
     raw.state.store(HELD_LONG, Ordering::Relaxed);
 }
 
+/// Whether the lock is marked as long, or on its way to another thread.
+pub fn is_held_long<T>(lock: &Brief<T>) -> bool {
+    // SAFETY: the raw lock is only read.
+    unsafe { lock.raw() }.state.load(Ordering::Relaxed) >= HELD_LONG
+}
+
 /// Gives up the guard but not the lock, which stays held until some thread calls [`take_over`].
 pub fn hand_over<T>(guard: BriefGuard<'_, T>) {
     // SAFETY: the guard proves that this thread holds the lock, and it is forgotten before another can be made.

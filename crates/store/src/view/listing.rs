@@ -79,7 +79,7 @@ impl View<'_> {
         // Empty slots are locked too: a command that began before the subscription may be moving a key between two of them.
         for (slot, place) in (0..).zip(keyspace.slots(db).unwrap_or_default()) {
             let Some(data) = lock_patiently(place) else {
-                self.gave_up = true;
+                self.missed = Some((db, slot));
                 break;
             };
             if data.table.len() > BRIEF_KEYS_MAX {

@@ -88,14 +88,15 @@ impl<'k> View<'k> {
         let (keyspace, limit) = (self.keyspace, self.patience);
         let is_explored = keyspace.is_explored();
         let patience = limit.map_or(PATIENCE, |limit| limit());
-        if slots.clone().all(|(db, slot)| {
-            let Some(place) = keyspace.slot_for_command(db, slot) else { return true };
+        let missed = slots.clone().find(|&(db, slot)| {
+            let Some(place) = keyspace.slot_for_command(db, slot) else { return false };
             let free = place.try_lock().or_else(|| {
                 self.has_waited = true;
                 if is_explored { None } else { place.try_lock_for(patience) }
             });
-            free.map(|guard| self.guards.push((db, slot, guard))).is_some()
-        }) {
+            free.map(|guard| self.guards.push((db, slot, guard))).is_none()
+        });
+        if missed.is_none() {
             return;
         }
         self.guards.clear();
@@ -105,7 +106,7 @@ impl<'k> View<'k> {
             Some(_) => None,
         };
         if nobody_explores.is_none() {
-            self.gave_up = true;
+            self.missed = missed;
             return;
         }
         for (db, slot) in slots {
@@ -120,7 +121,7 @@ impl<'k> View<'k> {
             let Some(place) = self.keyspace.slot_for_command(self.db, *slot) else { continue };
             match place.try_lock() {
                 Some(guard) => self.guards.push((self.db, *slot, guard)),
-                None => self.gave_up = true,
+                None => self.missed = Some((self.db, *slot)),
             }
         }
     }
@@ -148,7 +149,13 @@ impl<'k> View<'k> {
     /// Whether a slot is missing, since somebody else holds it for long.
     #[inline]
     pub fn has_given_up(&self) -> bool {
-        self.gave_up
+        self.missed.is_some()
+    }
+
+    /// That slot, with its database.
+    #[inline]
+    pub fn missed_slot(&self) -> Option<(DbIndex, u16)> {
+        self.missed
     }
 
     /// Another command begins on the slots that are locked already. Its keys may lie where others did before.
@@ -269,7 +276,7 @@ impl<'k> View<'k> {
         let Some(place) = self.keyspace.slot_for_command(db, slot) else { return false };
         let guard = match place.try_lock() {
             Some(free) => free,
-            None => match self.wait(place) {
+            None => match self.wait(place, db, slot) {
                 Some(guard) => guard,
                 None => return false,
             },
@@ -279,11 +286,18 @@ impl<'k> View<'k> {
     }
 
     #[cold]
-    fn wait(&mut self, place: &'k Brief<SlotData>) -> Option<SlotGuard<'k>> {
+    fn wait(
+        &mut self,
+        place: &'k Brief<SlotData>,
+        db: DbIndex,
+        slot: u16,
+    ) -> Option<SlotGuard<'k>> {
         self.has_waited = true;
         let Some(patience) = self.patience else { return Some(place.lock()) };
-        let guard = if self.gave_up { None } else { place.try_lock_for(patience()) };
-        self.gave_up |= guard.is_none();
+        let guard = if self.has_given_up() { None } else { place.try_lock_for(patience()) };
+        if guard.is_none() {
+            self.missed.get_or_insert((db, slot));
+        }
         guard
     }
 }

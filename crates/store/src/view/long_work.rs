@@ -11,9 +11,9 @@ use crate::value::ValueRef;
 pub struct HeldSlots(Vec<(DbIndex, u16)>);
 
 impl HeldSlots {
-    /// Their numbers.
-    pub fn numbers(&self) -> impl Iterator<Item = u16> {
-        self.0.iter().map(|(_, slot)| *slot)
+    /// Their databases and numbers.
+    pub fn all(&self) -> &[(DbIndex, u16)] {
+        &self.0
     }
 
     /// Unlocks the slots, because their command does not run after all.
@@ -21,13 +21,22 @@ impl HeldSlots {
         self.guards(keyspace).for_each(drop);
     }
 
-    fn guards(self, keyspace: &Keyspace) -> impl Iterator<Item = super::Locked<'_>> {
-        self.0.into_iter().map(|(db, slot)| {
+    fn guards(mut self, keyspace: &Keyspace) -> impl Iterator<Item = super::Locked<'_>> {
+        std::mem::take(&mut self.0).into_iter().map(|(db, slot)| {
             let Some(guard) = keyspace.slot_for_command(db, slot).and_then(lock::take_over) else {
                 unreachable!("databases are not swapped while slots are held")
             };
             (db, slot, guard)
         })
+    }
+}
+
+impl Drop for HeldSlots {
+    fn drop(&mut self) {
+        assert!(
+            self.0.is_empty() || std::thread::panicking(),
+            "these slots would stay locked for ever"
+        );
     }
 }
 

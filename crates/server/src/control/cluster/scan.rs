@@ -151,9 +151,8 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
         list.bulk(key);
         found += 1;
     });
-    if view.has_given_up() {
-        slot_wait::note_barred();
-        call.retry = Some(Retry::Barred);
+    if let Some(wait) = slot_wait::missed_by(&view) {
+        call.retry = Some(Retry::After(wait));
         return Ok(());
     }
     drop(view);

@@ -13,10 +13,11 @@ use larder_engine::request::{self, may_write};
 use larder_forward::topology::needs_several_nodes;
 use larder_heap::Provisional;
 use larder_protocol::Reply;
+use larder_script::Extent;
 use larder_script::{Host, Interruption, LogLevel, ReplicationTargets, ScriptFlags, refusal};
 
 use super::Code;
-use super::attendant::Attendant;
+use super::busy_replies::BusyReplies;
 use super::memory::MemoryBudget;
 use crate::client::codec;
 use crate::client::rejection::{Rejection, Unserved};
@@ -32,10 +33,15 @@ use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::request::Request;
 use crate::system::clock::Ticks;
+use crate::system::cpu_stopwatch;
 use crate::telemetry::monitor;
 
-/// After so long a script on an event loop leaves its worker to a stand-in, whose start costs about a tenth of that.
+/// After so much CPU time a script on an event loop leaves its worker to a stand-in, whose start costs about a tenth of that.
 const LONG: Duration = Duration::from_millis(1);
+/// The same by the wall clock, for a script that waits for a disk.
+const STALLED: Duration = Duration::from_millis(20);
+/// A script that has written nothing may hold up a change of the node's role for this long.
+const ROLE_CHANGE_WAIT_MAX: Duration = Duration::from_millis(100);
 /// How much longer a script may run that has written.
 const PATIENCE_WITH_WRITERS: u32 = 10;
 
@@ -90,6 +96,8 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     slot: Option<u16>,
     keeps_to_slot: bool,
     has_written: bool,
+    /// It has set `AllScripts::is_explorer_long`.
+    is_long_explorer: bool,
     /// The cluster has served one of its calls with keys. Those without keys also run while it is down.
     has_used_keys: bool,
     memory: MemoryBudget,
@@ -105,7 +113,7 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// What other clients see of it, once they can.
     shown: Option<Arc<SlowScript>>,
     /// Answers other clients once the threshold has passed.
-    attendant: Option<Attendant>,
+    busy_replies: Option<BusyReplies>,
 }
 
 impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
@@ -144,6 +152,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
                 .then(|| server.node.engine.keyspace.locate(declared).slot),
             keeps_to_slot,
             has_written: false,
+            is_long_explorer: false,
             has_used_keys: false,
             memory,
             copies: Copies::All,
@@ -153,7 +162,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             limit: None,
             provisional: None,
             shown: None,
-            attendant: None,
+            busy_replies: None,
         }
     }
 
@@ -162,12 +171,18 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let call = self.call;
         let server = call.runner.server;
         // The client that ended the server in the middle of a script wants nothing of it.
-        let is_cut_off = self.attendant.is_some() && server.node.is_stopping();
+        let is_cut_off = self.busy_replies.is_some() && server.node.is_stopping();
+        if self.is_long_explorer {
+            server.node.scripts.is_explorer_long.store(false, Ordering::Release);
+        }
+        if let Some(kind) = call.session.running.timed_as.filter(|_| self.limit.is_some()) {
+            server.node.scheduler.history.note_bytes(kind.get(), self.memory.likely_peak());
+        }
         if let Some(shown) = &self.shown {
             server.node.scripts.slow.remove(shown);
         }
-        if let Some(attendant) = self.attendant {
-            attendant.end(server, call.runner.worker);
+        if let Some(busy_replies) = self.busy_replies {
+            busy_replies.end(server, call.runner.worker);
         }
         if let Some(locked) = self.locked {
             locked.is_cut_off |= is_cut_off;
@@ -305,11 +320,12 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
     fn be_slow(&mut self) -> Option<Interruption> {
         let (server, script) = (self.call.runner.server, self.shown());
         script.has_written.store(self.has_written, Ordering::Release);
-        let attendant = self.attendant.get_or_insert_with(|| {
+        let busy_replies = self.busy_replies.get_or_insert_with(|| {
             server.node.scripts.slow.add(&script);
-            Attendant::new()
+            server.node.schedule(None, |rules, _| rules.wake_all());
+            BusyReplies::new()
         });
-        attendant.look(self.call, &script);
+        busy_replies.serve(self.call, &script);
         let is_killed = script.is_killed.load(Ordering::Acquire);
         (is_killed || server.node.is_stopping()).then_some(Interruption::Killed)
     }
@@ -320,6 +336,9 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         self.provisional = Provisional::begin();
         if let Some(locked) = &mut self.locked {
             locked.execution.keys().mark_as_long();
+            let server = self.call.runner.server;
+            self.is_long_explorer = self.what.0.extent(server) == Extent::Named;
+            server.node.scripts.is_explorer_long.fetch_or(self.is_long_explorer, Ordering::AcqRel);
         }
         let Call { runner, session, .. } = &mut *self.call;
         let server = runner.server;
@@ -340,6 +359,10 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let patience = if self.has_written { PATIENCE_WITH_WRITERS } else { 1 };
         if took >= limit.saturating_mul(patience) {
             return Some(Interruption::TimeLimit);
+        }
+        let role_change = *self.call.runner.server.node.scheduler.role_change.lock();
+        if !self.has_written && role_change.is_some_and(|it| it.elapsed() >= ROLE_CHANGE_WAIT_MAX) {
+            return Some(Interruption::Failover);
         }
         let is_abandoned = &self.call.runner.server.node.scheduler.is_abandoned;
         if took >= self.threshold || is_abandoned.load(Ordering::Acquire) {
@@ -391,7 +414,8 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
         let begun = Ticks::now();
         while self.locked.as_mut().is_some_and(|locked| !locked.explore(&request)) {
             // Another script may hold it for long; this one then ends right after this call.
-            if self.interruption().is_some() {
+            let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
+            if took >= LONG && self.be_long(took).is_some() {
                 return reply.error_bytes(BUSY_WITH_SCRIPT.as_bytes());
             }
         }
@@ -453,7 +477,11 @@ impl Host for ScriptHost<'_, '_, '_, '_, '_> {
 
     fn interruption(&mut self) -> Option<Interruption> {
         let took = Duration::from_nanos(Ticks::now().nanos_since(self.began));
-        if took >= LONG { self.be_long(took) } else { None }
+        let is_long = took >= LONG
+            && (self.limit.is_some()
+                || took >= STALLED
+                || Duration::from_nanos(cpu_stopwatch::nanos()) >= LONG);
+        if is_long { self.be_long(took) } else { None }
     }
 
     fn memory_budget(&mut self) -> Option<usize> {

@@ -60,6 +60,11 @@ impl MemoryBudget {
         self.largest = self.largest.max(bytes);
     }
 
+    /// About the most that the script has held: its largest reply, as bytes, as Lua values and as a result.
+    pub(super) fn likely_peak(&self) -> usize {
+        self.largest.saturating_mul(3)
+    }
+
     /// Bytes that the script may take now.
     pub(super) fn bytes(&self, has_written: bool) -> usize {
         let own = self.own.saturating_mul(if has_written { WRITER_FACTOR } else { 1 });

@@ -11,6 +11,7 @@ use larder_search::{Change, shown};
 
 use super::cluster;
 use super::queries::{TURN, await_memory};
+use crate::client::flow::Wait;
 use crate::client::view::ClientView;
 use crate::control::nested::{self, Part};
 use crate::dispatch::outcome::Retry;
@@ -135,7 +136,7 @@ pub fn delete_keys(
     let earlier = call.session.running.take_unfinished::<Deletion>();
     let mut next = earlier.filter(|it| Arc::ptr_eq(&it.index, index)).map(|it| it.next);
     let may_pause = call.transaction.is_none();
-    let mut retry = Retry::Unfinished;
+    let mut retry = Retry::After(Wait::Turn);
     while !may_pause || begun.elapsed() < TURN {
         match index.catch_up(server, index.schema.fields.len(), call.runner.now, !may_pause) {
             Progress::Complete => {}
@@ -144,7 +145,7 @@ pub fn delete_keys(
                 break;
             }
             Progress::Barred if may_pause => {
-                retry = Retry::Barred;
+                retry = Retry::After(Wait::Background);
                 break;
             }
             Progress::Barred if begun.elapsed() > PATIENCE => {

@@ -22,6 +22,7 @@ use larder_store::keyspace::{Ahead, Located};
 use larder_store::{ExpiryMode, Keyspace, RecordRef};
 use smallvec::SmallVec;
 
+use crate::client::flow::Wait;
 use crate::client::session::{Place, Session};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
@@ -180,8 +181,8 @@ pub fn run_local(
             Stop::Pause(retry) => retry,
         };
         query.check_timeout(server)?;
-        query.is_long |= retry == Retry::Unfinished;
-        let goes_on = retry == Retry::Unfinished
+        query.is_long |= retry == Retry::After(Wait::Turn);
+        let goes_on = retry == Retry::After(Wait::Turn)
             && match call.session.running.place {
                 Place::Fixed => false,
                 Place::EventLoop => true,
@@ -221,7 +222,7 @@ impl Query {
             let Some((job, now)) = &mut self.job else {
                 match self.index.catch_up(server, self.fields, call.runner.now, !may_pause(call)) {
                     Progress::Partial => {}
-                    Progress::Barred => return Ok(Stop::Pause(Retry::Barred)),
+                    Progress::Barred => return Ok(Stop::Pause(Retry::After(Wait::Background))),
                     Progress::LacksMemory => {
                         return await_memory(call, may_pause(call)).map(Stop::Pause);
                     }
@@ -253,7 +254,7 @@ impl Query {
                 }
             }
         }
-        Ok(Stop::Pause(Retry::Unfinished))
+        Ok(Stop::Pause(Retry::After(Wait::Turn)))
     }
 
     fn check_timeout(&self, server: &Server) -> Result<(), CommandError> {
@@ -283,7 +284,7 @@ pub(super) fn await_memory(call: &Call<'_, '_, '_>, may_wait: bool) -> Result<Re
     let evicts =
         server.node.engine.settings.eviction.is_some() && !call.session.running.lacks_memory;
     match may_wait && (evicts || server.tier.makes_room(&server.node)) {
-        true => Ok(Retry::Barred),
+        true => Ok(Retry::After(Wait::Background)),
         false => Err(CommandError::text(
             "OOM The index is incomplete, because used memory > 'maxmemory'. Raise 'maxmemory', delete keys, or drop the index without DD",
         )),

@@ -20,6 +20,7 @@ use crate::cluster::conf_file::ConfFile;
 use crate::server::Server;
 use crate::server::held_settings::Input;
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The most threads that make a single call.
@@ -225,7 +226,7 @@ impl Peers {
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> bool {
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+    let thread = threads::spawn(name, run);
     thread.inspect_err(|error| warning(&format!("No thread to exchange settings: {error}"))).is_ok()
 }
 

@@ -28,6 +28,7 @@ use crate::server::held_settings::{Caller, Input, NO_SECRET, News, Request, Stat
 use crate::server::{Server, shutdown};
 use crate::system::clock::{now, uptime};
 use crate::system::log::{notice, warning};
+use crate::system::threads;
 use crate::telemetry::change_log;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -91,7 +92,6 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
         is_resetting: false,
     };
     runtime.step(&mut machine, news);
-    let thread = std::thread::Builder::new().name("settings".to_owned());
     let run = move || {
         while !runtime.server.node.is_stopping() {
             let is_busy = !machine.is_idle() || runtime.deferred.is_some();
@@ -99,7 +99,9 @@ pub fn start(server: &Arc<Server>) -> Result<(), String> {
             runtime.step(&mut machine, news);
         }
     };
-    thread.spawn(run).map(drop).map_err(|error| format!("No thread for the settings: {error}"))
+    threads::spawn("settings", run)
+        .map(drop)
+        .map_err(|error| format!("No thread for the settings: {error}"))
 }
 
 /// `cluster-secret`, if it is set.

@@ -29,6 +29,7 @@ use crate::replication::host::ReplicationHost;
 use crate::replication::lifecycle::mark_full_sync;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
+use crate::system::threads;
 
 /// Bytes of a piece.
 const PIECE: usize = 1 << 20;
@@ -124,7 +125,7 @@ pub(super) fn begin_due(server: &Arc<dyn ReplicationHost>) {
 fn spawn(server: &Arc<dyn ReplicationHost>, copy: Copy, snapshot: Snapshot) {
     let handed = Arc::new(Mutex::new(Some((copy, snapshot))));
     let taken = Arc::clone(&handed);
-    let thread = std::thread::Builder::new().name("copy".to_owned()).spawn(move || {
+    let thread = threads::spawn("copy", move || {
         thread_priority::give_way(Share::Quarter);
         if let Some((copy, snapshot)) = taken.lock().take() {
             copy.run(snapshot);

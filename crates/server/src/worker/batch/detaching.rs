@@ -2,11 +2,20 @@
 
 use larder_protocol::request::RequestParser;
 
-use super::{Batch, Piece, Source};
+use super::{Batch, Parsed, Piece, Source};
 use crate::client::connection::Client;
 use crate::client::input::Input;
 
 impl Batch {
+    /// The input of a connection that follows one of its requests.
+    pub fn after(&self, token: u64, request: &Parsed) -> &[u8] {
+        let Some(piece) = self.pieces.iter().find(|piece| piece.token == token) else {
+            unreachable!("the request is in the batch")
+        };
+        let end = request.end - piece.long.as_ref().map_or(0, |long| long.len());
+        piece.source.bytes(&piece.own, &self.arena).get(end..).unwrap_or_default()
+    }
+
     /// Moves a piece into a batch of its own, which ends with this request. What follows the request is parsed again later.
     pub fn detach(&mut self, piece: usize, request: usize, client: &mut Client) -> Batch {
         let is_last = piece + 1 == self.pieces.len();

@@ -49,7 +49,7 @@ impl Batch {
             && bytes.iter().take(1024).filter(|byte| **byte == b'\n').count() >= LINES_MIN;
         if defers {
             client.connection.input.add(bytes);
-            client.connection.pending = true;
+            client.connection.flow.wake();
             client.charge(&server.node.ledger);
         }
         defers

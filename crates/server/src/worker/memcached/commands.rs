@@ -8,6 +8,7 @@ use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
 use crate::client::connection::Client;
+use crate::client::flow::Wait;
 use crate::client::memcached::{Expected, content_of, translate};
 use crate::control::memcached::{FLUSH, NODES, STATS};
 use crate::node::client_slots::WorkerState;
@@ -24,7 +25,7 @@ pub enum Progress {
     /// It is answered with an error.
     Failed,
     /// It has not begun, and must wait.
-    Held,
+    Held(Wait),
     /// A part of its reply is written, and it runs again for the next part.
     Unfinished,
 }
@@ -174,8 +175,8 @@ impl Worker {
         let start = client.session.out.len();
         let (mut client, ran) = self.dispatch(&mut lent, client, &words, None)?;
         debug_assert_ne!(ran, Ran::Forwarded, "a listing covers this node only");
-        if ran == Ran::Held {
-            return Some((client, Progress::Held));
+        if let Ran::Held(wait) = ran {
+            return Some((client, Progress::Held(wait)));
         }
         let (out, codec) = (&mut client.session.out, client.connection.codec.memcached());
         let reply = out.split_off(start.min(out.len()));
@@ -210,7 +211,7 @@ impl Worker {
         match ran {
             Ran::Here => {}
             Ran::Long => unreachable!("only a RESP request is allowed to leave the event loop"),
-            Ran::Held => return Some((client, Progress::Held)),
+            Ran::Held(wait) => return Some((client, Progress::Held(wait))),
             Ran::Forwarded => {
                 client.connection.codec.memcached().await_forwarded(form, expected);
                 if form.is_quiet() {

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::limits::KIB;
-use larder_base::rng::Rng;
 use larder_commands::rules::{Forwarding, Special};
 use larder_commands::{Args, CommandError};
 use larder_engine::registry::Entry;
@@ -18,8 +17,9 @@ use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
 use crate::client::connection::Client;
 use crate::client::session::{ReplyMode, Role, Session};
 use crate::client::trunk::Multiplexed;
-use crate::dispatch::runner::{Call, CommandRunner, ControlTable, ReadAhead};
-use crate::dispatch::{gates, queue, rights};
+use crate::dispatch::runner::Scratch;
+use crate::dispatch::runner::{Call, ControlTable, ReadAhead};
+use crate::dispatch::{gates, queue};
 use crate::durability::gate::Passage;
 use crate::node::client_slots::ClientSlot;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
@@ -27,12 +27,11 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
 use crate::server::shutdown_state::ShutdownOptions;
 use crate::server::{Server, shutdown};
-use crate::system::clock::{Ticks, now};
-use crate::telemetry::stats::Stats;
+use crate::system::clock::now;
 
-/// Between two looks at the connections, at least.
+/// Between two rounds over the connections, at least.
 const REST: Duration = Duration::from_millis(5);
-/// The script gets so many times as long as a look takes.
+/// The script gets so many times as long as a round takes.
 const SHARE: u32 = 10;
 /// How long the first worker may be busy before its new connections are let in here.
 const STANDSTILL_MS: i64 = 500;
@@ -41,7 +40,7 @@ const READ_MAX: usize = 16 * KIB;
 const INPUT_MAX: usize = 1024 * KIB;
 
 /// Answers the connections that a slow script holds up.
-pub(super) struct Attendant {
+pub(super) struct BusyReplies {
     next: Instant,
     /// Connections that came meanwhile.
     arrived: Vec<Client>,
@@ -49,20 +48,20 @@ pub(super) struct Attendant {
     streams: Vec<(usize, Client)>,
 }
 
-impl Attendant {
-    pub(super) fn new() -> Attendant {
-        Attendant { next: Instant::now(), arrived: Vec::new(), streams: Vec::new() }
+impl BusyReplies {
+    pub(super) fn new() -> BusyReplies {
+        BusyReplies { next: Instant::now(), arrived: Vec::new(), streams: Vec::new() }
     }
 
     /// Serves everybody once, if it is time.
-    pub(super) fn look(&mut self, call: &mut Call<'_, '_, '_>, script: &SlowScript) {
+    pub(super) fn serve(&mut self, call: &mut Call<'_, '_, '_>, script: &SlowScript) {
         let begun = Instant::now();
         if begun < self.next {
             return;
         }
         let (server, own) = (call.runner.server, call.runner.worker);
         let (batch, controls) = (call.runner.read_ahead, call.runner.controls);
-        let counter = |worker| Counter {
+        let responder = |worker| Responder {
             server,
             worker,
             busy: script.busy(),
@@ -70,10 +69,10 @@ impl Attendant {
             controls,
         };
         for (worker, state) in call.others.iter_mut().flat_map(|all| all.iter_mut()).enumerate() {
-            counter(worker).serve_all(&mut state.clients, &mut self.streams);
+            responder(worker).serve_all(&mut state.clients, &mut self.streams);
         }
         let holds_up = call.runner.neighbours.as_mut().is_none_or(|neighbours| {
-            neighbours.visit_held_up(&mut |all| counter(own).serve_all(all, &mut self.streams))
+            neighbours.visit_held_up(&mut |all| responder(own).serve_all(all, &mut self.streams))
         });
         // The first worker, which accepts, may be in a command that cannot wait aside for the script.
         let long_ago = now().saturating_add(-STANDSTILL_MS);
@@ -96,7 +95,7 @@ impl Attendant {
             }
         }
         for client in self.arrived.iter_mut().chain(self.streams.iter_mut().map(|(_, it)| it)) {
-            counter(own).serve(client, 0);
+            responder(own).serve(client, 0);
         }
         self.next = Instant::now() + REST.max(begun.elapsed() * SHARE);
     }
@@ -137,7 +136,11 @@ pub fn answer_beside_script(
 ) -> bool {
     let abandons = || abandons_long_work(server, &client.session, args).then_some(BUSY_WITH_SCRIPT);
     let Some(busy) = server.node.scripts.slow.busy().or_else(abandons) else { return false };
-    Counter { server, worker, busy, batch: None, controls }.answer(client, token, args);
+    if let Some(meter) = client.session.meter_mut() {
+        // It passes the gates a second time.
+        meter.refund();
+    }
+    Responder { server, worker, busy, batch: None, controls }.answer(client, token, args);
     true
 }
 
@@ -158,7 +161,7 @@ fn abandons_long_work(server: &Server, session: &Session, args: Args<'_>) -> boo
 }
 
 /// Where the connections of one worker are served meanwhile.
-struct Counter<'s> {
+struct Responder<'s> {
     server: &'s Server,
     worker: usize,
     busy: CommandError,
@@ -167,7 +170,7 @@ struct Counter<'s> {
     controls: &'static ControlTable,
 }
 
-impl Counter<'_> {
+impl Responder<'_> {
     fn serve_all(&self, client_slots: &mut [ClientSlot], streams: &mut Vec<(usize, Client)>) {
         for (at, client_slot) in client_slots.iter_mut().enumerate() {
             let token = u64::from(client_slot.generation()) << 32 | at as u64;
@@ -204,9 +207,9 @@ impl Counter<'_> {
         let waits = client.session.waiting.is_some()
             || client.connection.is_held()
             || !client.connection.replies.is_empty()
-            || client.connection.awaiting_commit;
-        let has_sent = client.connection.pending
-            || client.connection.behind
+            || client.connection.flow.awaits_commit();
+        let has_sent = client.connection.flow.is_ready()
+            || client.connection.flow.is_behind()
             || client.connection.codec.is_mid_request();
         let ends = client.session.is_gone()
             || client.session.is_closing()
@@ -224,7 +227,7 @@ impl Counter<'_> {
         {
             return;
         }
-        if client.connection.batched {
+        if client.connection.flow.is_running() {
             let goes_on = self.answer_batch(client, token);
             if !self.send(client) || !goes_on {
                 return;
@@ -295,9 +298,11 @@ impl Counter<'_> {
         let reply_mode = client.session.modes.reply_mode;
         let entry = server.node.engine.registry.find(args.at(0));
         let done = gates::recognize(&client.session, entry, args).and_then(|entry| {
-            gates::check_login(&client.session, entry, args)?;
             let request = Request::resolve(&server.node.engine.keyspace, entry, args, None);
-            rights::check_request(server, client.view(), &request, now())?;
+            let mut scratch = Scratch::new(client.session.id);
+            let mut runner =
+                scratch.runner(server, self.worker, self.controls, Some(&mut client.connection));
+            runner.admit_beside_script(&mut client.session, token, &request, &self.busy)?;
             if entry.command.rules.forwarding == Forwarding::Watch && client.session.multi.is_none()
             {
                 // The script may change the keys. After an error, a pipelined transaction would run without its guard.
@@ -309,7 +314,7 @@ impl Counter<'_> {
             if !is_served(&client.session, entry, args) {
                 return Err(self.busy.clone());
             }
-            self.run(client, token, entry, args)
+            self.run(&mut Call::new(&mut runner, &mut client.session, token, None), entry, args)
         });
         if let Err(mut fault) = done {
             if entry.is_some_and(|entry| entry.is_exec) && client.session.multi.is_some() {
@@ -332,8 +337,7 @@ impl Counter<'_> {
 
     fn run(
         &self,
-        client: &mut Client,
-        token: u64,
+        call: &mut Call<'_, '_, '_>,
         entry: Entry,
         args: Args<'_>,
     ) -> Result<(), CommandError> {
@@ -344,25 +348,9 @@ impl Counter<'_> {
             return shutdown::ask(self.server, wish, 0)
                 .map_err(|_| CommandError::text(shutdown::REFUSAL));
         }
-        let (mut stats, mut ready, mut clock) = (Stats::default(), Vec::new(), Ticks::now());
-        let mut runner = CommandRunner {
-            server: self.server,
-            worker: self.worker,
-            now: now(),
-            rng: &mut Rng::new(client.session.id),
-            stats: &mut stats,
-            commands: &mut Vec::new(),
-            ready: &mut ready,
-            clock: &mut clock,
-            neighbours: None,
-            read_ahead: None,
-            connection: Some(&mut client.connection),
-            controls: self.controls,
-        };
-        let mut call = Call::new(&mut runner, &mut client.session, token, None);
         self.controls
             .of(entry)
-            .map_or(Ok(()), |control| crate::dispatch::subcommands::run(&mut call, control, args))
+            .map_or(Ok(()), |control| crate::dispatch::subcommands::run(call, control, args))
     }
 }
 

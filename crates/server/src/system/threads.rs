@@ -1,0 +1,17 @@
+//! Starts the server's threads. ARCHITECTURE.md lists their names.
+
+use std::io;
+use std::thread::{Builder, JoinHandle};
+
+/// Starts a thread with the name that `top -H` shows.
+///
+/// # Errors
+/// If the system has no thread.
+pub fn spawn<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<JoinHandle<T>> {
+    // The box lets all callers share one copy of the standard library's generic code.
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+    Builder::new().name(name.to_owned()).spawn(work)
+}
