@@ -34,9 +34,9 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("rdbcompression", Kind::Bool, "yes", "Compresses strings in RDB files."),
     Row::new(
         "rdb-field-ttl-format",
-        Kind::Choice(&["redis", "valkey"]),
-        "redis",
-        "Format of hash field TTLs in RDB files and DUMP payloads: that of Redis 7.4 and later, or of Valkey 9.",
+        Kind::Choice(&["auto", "redis", "valkey"]),
+        "auto",
+        "Format of hash field TTLs in RDB files and DUMP payloads: that of Redis 7.4 and later, or of Valkey 9. With auto, files keep the format that the server found at its start, and all else uses that of Redis.",
     ),
     Row::new(
         "rdb-version-check",

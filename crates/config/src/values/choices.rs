@@ -97,6 +97,8 @@ choice! {
 choice! {
     /// `rdb-field-ttl-format`.
     FieldTtlFormat {
+        /// That of the server whose data files were loaded, or else that of Redis.
+        Auto = "auto",
         /// Redis 7.4 and later read it.
         Redis = "redis",
         /// Valkey 9 and later read it.

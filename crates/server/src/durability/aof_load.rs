@@ -14,7 +14,7 @@ use larder_persist::aof::Place;
 use larder_persist::aof::load::{Loaded, Repeat, load as repeat_all};
 use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_persist::disk::{Disk, DiskWriter};
-use larder_persist::rdb::{Options, WriteError};
+use larder_persist::rdb::WriteError;
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
 
@@ -231,14 +231,9 @@ fn first(
     };
     let temporary = format!("{TEMPORARY}first-{}.aof", std::process::id());
     let attempt = |snapshot: &mut _| -> Result<u64, SaveError> {
-        let options = Options {
-            version: server.durability().saves.version(config),
-            compress: config.rdbcompression,
-            checksum: config.rdbchecksum,
-        };
         let mut file = set.disk().create(&temporary)?;
         let none = |_, _| Ok(());
-        rdb_file::write(server, snapshot, options, &[("aof-base", "1")], &mut file, none)?;
+        rdb_file::write_data_file(server, config, snapshot, &[("aof-base", "1")], &mut file, none)?;
         file.sync()?;
         Ok(set.disk().read(&temporary)?.metadata()?.len())
     };
@@ -298,6 +293,7 @@ impl Repeat for Repeater<'_, '_, '_> {
         let load = || rdb_file::load(server, source, Due::Keep);
         let loaded =
             if self.shares { MutexGuard::unlocked(self.applier_state, load) } else { load() }?;
+        loaded.keep_format(server);
         Ok(loaded.bytes)
     }
 

@@ -18,6 +18,7 @@ pub mod last_backup;
 pub mod leftovers;
 mod pace;
 pub mod point;
+mod predecessor;
 pub mod progress;
 pub mod rdb_file;
 pub mod region_state;

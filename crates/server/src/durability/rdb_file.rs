@@ -30,6 +30,7 @@ use super::point::Point;
 use super::region_state;
 use super::save_state::SaveError;
 use super::staged::{Held, Staged};
+use crate::config::Config;
 use crate::node::Node;
 use crate::node::compression::Arrivals;
 use crate::search::stored;
@@ -80,6 +81,27 @@ pub fn write(
     progress: impl FnMut(usize, usize) -> io::Result<()>,
 ) -> Result<(), SaveError> {
     write_keys(server, snapshot, None, options, notes, sink, progress)
+}
+
+/// As [`write()`], for a file of the data folder, whose format follows the options and the files that were found there.
+pub(super) fn write_data_file(
+    server: &dyn DurabilityHost,
+    config: &Config,
+    snapshot: &mut Snapshot,
+    notes: &[(&str, &str)],
+    sink: &mut dyn Write,
+    progress: impl FnMut(usize, usize) -> io::Result<()>,
+) -> Result<(), SaveError> {
+    let saves = &server.durability().saves;
+    let version = saves.version(config);
+    let options =
+        Options { version, compress: config.rdbcompression, checksum: config.rdbchecksum };
+    let origin = saves.predecessor.note();
+    let mut notes = notes.to_vec();
+    notes.extend(origin.iter().map(|(name, text)| (*name, text.as_str())));
+    write(server, snapshot, options, &notes, sink, progress)?;
+    saves.predecessor.check(version);
+    Ok(())
 }
 
 /// As [`write()`], of some keys only, which are named first, whether they are still there or not: a replica that has the
@@ -252,6 +274,8 @@ pub enum Due {
 /// What was loaded.
 #[derive(Clone, Debug, Default)]
 pub struct Loaded {
+    /// The version of its format.
+    version: Option<rdb::Version>,
     /// The file says that it is the base of an AOF.
     pub is_aof_base: bool,
     /// Members that had a TTL in KeyDB, and have none here.
@@ -275,6 +299,17 @@ impl Loaded {
     pub fn note(&self, name: &str) -> Option<&[u8]> {
         let found = self.notes.iter().find(|(of, _)| of == name.as_bytes());
         found.map(|(_, text)| text.as_slice())
+    }
+
+    /// Makes later files of the data folder readable for the server that wrote this one.
+    pub(super) fn keep_format(&self, server: &dyn DurabilityHost) {
+        if let Some(version) = self.version {
+            server
+                .durability()
+                .saves
+                .predecessor
+                .learn(version, self.is_aof_base, |name| self.note(name));
+        }
     }
 
     /// The settings and marks of the region that wrote the data.
@@ -402,6 +437,7 @@ fn read(
     let refuse = |error: rdb::Error| error.to_string();
     let mut reader = Reader::new(source, &server.engine().settings.thresholds).map_err(refuse)?;
     let (moment, mut loaded, mut told) = (now(), Loaded::default(), Instant::now());
+    loaded.version = Some(reader.version());
     let mut batch: Vec<Entry> = Vec::with_capacity(BATCH);
     let mut batch_bytes = 0;
     let is_served = std::ptr::eq(putting.keyspace, &server.engine().keyspace);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use larder_engine::restrictions::Restriction;
 use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_persist::disk::{Disk, DiskWriter};
-use larder_persist::rdb::{Options, WriteError};
+use larder_persist::rdb::WriteError;
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
@@ -170,12 +170,14 @@ fn base(
             false => Ok(()),
         };
         if rdb {
-            let options = Options {
-                version: server.durability().saves.version(config),
-                compress: config.rdbcompression,
-                checksum: config.rdbchecksum,
-            };
-            rdb_file::write(server, snapshot, options, &[("aof-base", "1")], &mut file, progress)?;
+            rdb_file::write_data_file(
+                server,
+                config,
+                snapshot,
+                &[("aof-base", "1")],
+                &mut file,
+                progress,
+            )?;
         } else {
             aof_base::write(server, snapshot, &mut file, progress)?;
         }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use larder_engine::restrictions::Restriction;
 use larder_persist::aof::halves;
-use larder_persist::rdb::{self, WriteError};
+use larder_persist::rdb::WriteError;
 use larder_regions::{Origin, Settings};
 use larder_store::DbIndex;
 use larder_store::snapshot::{self, Snapshot};
@@ -293,14 +293,11 @@ fn write(
     point: Option<Point>,
 ) -> Result<(), SaveError> {
     let mut file = leftovers::create(path)?;
-    let version = server.durability().saves.version(config);
-    let options =
-        rdb::Options { version, compress: config.rdbcompression, checksum: config.rdbchecksum };
     let mut told = Instant::now();
     let named = point.map(|point| point.notes());
     let mut notes = vec![("aof-base", "0")];
     notes.extend(named.iter().flatten().map(|(name, text)| (*name, text.as_str())));
-    rdb_file::write(server, snapshot, options, &notes, &mut file, |seen, all| {
+    rdb_file::write_data_file(server, config, snapshot, &notes, &mut file, |seen, all| {
         for (place, count) in server.durability().saves.progress.iter().zip([seen, all]) {
             place.store(count, Ordering::Relaxed);
         }
@@ -388,6 +385,7 @@ fn load(server: &dyn DurabilityHost, due: Due) -> Result<Option<Loaded>, String>
     let loaded = rdb_file::load(server, &mut source, due)
         .and_then(|loaded| check_whole(&path, source, &loaded).map(|()| loaded))
         .map_err(|error| format!("{}: {error}", path.display()))?;
+    loaded.keep_format(server);
     for (place, count) in server.durability().saves.loaded.iter().zip([loaded.keys, loaded.expired])
     {
         place.store(count, Ordering::Relaxed);

@@ -12,6 +12,7 @@ use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
 use super::point::Point;
+use super::predecessor::Predecessor;
 use crate::config::{Config, FieldTtlFormat};
 use crate::system::clock::now;
 
@@ -28,6 +29,7 @@ pub struct Saves {
     /// How often the usual version could not hold the data, since hashes had fields with deadlines; and how many of
     /// these times are over, since all data was written later and had none.
     refusals: [AtomicU64; 2],
+    pub(super) predecessor: Predecessor,
     /// Keys saved, and keys there are, of the one that runs.
     pub(super) progress: [AtomicUsize; 2],
     pub(super) last: Mutex<Last>,
@@ -83,6 +85,7 @@ impl Saves {
             scheduled: AtomicBool::new(false),
             restrictions,
             refusals: [AtomicU64::new(0), AtomicU64::new(0)],
+            predecessor: Predecessor::new(),
             progress: [AtomicUsize::new(0), AtomicUsize::new(0)],
             last: Mutex::new(last),
             queue: OnceLock::new(),
@@ -161,7 +164,8 @@ impl Saves {
     pub fn version(&self, config: &Config) -> Version {
         match config.rdb_field_ttl_format {
             _ if !self.needs_newer_version() => Version::DEFAULT,
-            FieldTtlFormat::Redis => Version::REDIS_FIELD_TTL,
+            FieldTtlFormat::Auto if self.predecessor.is_valkey() => Version::VALKEY_FIELD_TTL,
+            FieldTtlFormat::Auto | FieldTtlFormat::Redis => Version::REDIS_FIELD_TTL,
             FieldTtlFormat::Valkey => Version::VALKEY_FIELD_TTL,
         }
     }
