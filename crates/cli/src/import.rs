@@ -22,8 +22,12 @@ use crate::up::plural;
 use crate::{complain, finish};
 use sides::Logins;
 
+/// The exit status of an import that is complete apart from what its options allow.
+const AS_ALLOWED: u8 = 3;
+const STATUSES: &str = "Exit status: 0 if the target has every write of the source, 1 if not, 2 for wrong arguments, and 3 if it lacks only what --allow-stale or --allow-eviction allows.";
+
 #[derive(clap::Args)]
-#[command(after_help = sides::HELP)]
+#[command(after_help = format!("{}\n\n{STATUSES}", sides::HELP))]
 pub struct ImportArguments {
     /// The server, or any node of the cluster, that is read
     source: String,
@@ -49,6 +53,12 @@ pub struct ImportArguments {
     /// Delete the target's keys too if the source is flushed
     #[arg(long)]
     allow_flush: bool,
+    /// Accept a copy that lacks the source's latest writes, as a cache can
+    #[arg(long)]
+    allow_stale: bool,
+    /// Let --replace empty the target if the source has no keys
+    #[arg(long, requires = "replace")]
+    allow_empty_source: bool,
     #[command(flatten)]
     conduct: Conduct,
     #[command(flatten)]
@@ -125,19 +135,23 @@ pub fn import(arguments: &ImportArguments) -> ExitCode {
             },
             allows_eviction: arguments.allow_eviction,
             allows_flush: arguments.allow_flush,
+            allows_stale: arguments.allow_stale,
+            allows_empty_source: arguments.allow_empty_source,
             state_folder: state_folder(),
             commands: CommandTable::new(larder_server::control::table::table()),
         };
         let (options, mut operator) = arguments.conduct.operator();
-        if larder_import::import(request, &options, &mut *operator, stop_on_signals)
-            .map_err(explain)?
-            == Ending::DryRun
-        {
+        let ending = larder_import::import(request, &options, &mut *operator, stop_on_signals)
+            .map_err(explain)?;
+        if ending == Ending::DryRun {
             operator.note("This was a dry run: nothing was changed.");
         }
-        Ok(())
+        Ok(ending)
     };
-    finish(run())
+    match run() {
+        Ok(Ending::DoneAsAllowed) => ExitCode::from(AS_ALLOWED),
+        result => finish(result.map(drop)),
+    }
 }
 
 /// Exits with 0 if nothing differs, with 1 if something does, and with 2 if that is unknown.

@@ -40,8 +40,29 @@ pub struct Activity {
     /// Writes of other regions or active replicas are not counted as calls.
     has_peers: bool,
     evictions: u64,
+    changes: Option<ChangeCount>,
     /// The keys in each selected database.
     keys: BTreeMap<u64, u64>,
+}
+
+/// A node's count of the changes that commands have made. Larder's includes the expiries and evictions that they cause.
+#[derive(Clone, Copy, Debug)]
+struct ChangeCount {
+    count: u64,
+    /// A save lowers the count, so two counts can be compared only if these are equal.
+    saves: [Option<u64>; 3],
+}
+
+impl ChangeCount {
+    fn of(info: &Info) -> Option<ChangeCount> {
+        // A service that only imitates these fields has no time of a save.
+        info.number("rdb_last_save_time").filter(|time| *time > 0 && !side::is_dragonfly(info))?;
+        Some(ChangeCount {
+            count: info.number("rdb_changes_since_last_save")?,
+            saves: ["rdb_last_save_time", "rdb_saves", "rdb_bgsave_in_progress"]
+                .map(|it| info.number(it)),
+        })
+    }
 }
 
 /// What has happened to a shard between two looks.
@@ -53,6 +74,8 @@ pub struct Events {
     pub is_rearranged: bool,
     pub allowance: Allowance,
     pub evictions: u64,
+    /// Whether a command has changed any data. `None` if the counters do not tell.
+    pub has_changed: Option<bool>,
     /// The calls of each command that may write.
     pub writes: BTreeMap<String, u64>,
 }
@@ -98,6 +121,7 @@ impl Activity {
                 .unwrap_or(0),
             has_peers: info.is_region() || side::is_active_replica(info),
             evictions: info.number("evicted_keys").unwrap_or(0),
+            changes: ChangeCount::of(info),
             keys: databases::listed(info).into_iter().filter(|(db, _)| is_selected(*db)).collect(),
         }
     }
@@ -147,6 +171,11 @@ impl Activity {
                     || self.writes.is_none()
                     || self.deletions != earlier.deletions,
             },
+            has_changed: self
+                .changes
+                .zip(earlier.changes)
+                .filter(|(now, before)| now.saves == before.saves && !self.has_peers)
+                .map(|(now, before)| now.count != before.count),
             evictions: self.evictions.saturating_sub(earlier.evictions),
             writes: writes
                 .map(|(name, count)| (name.clone(), count.saturating_sub(before(name))))

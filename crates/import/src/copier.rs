@@ -1,4 +1,4 @@
-//! Turns the values that are read into the commands that replace their keys on the target. It must never know the source.
+//! Turns the values that are read into the commands that replace their keys on the target. It must never read from the source.
 
 use larder_admin::Info;
 use larder_base::{Millis, number};
@@ -9,8 +9,9 @@ use larder_store::Note;
 use crate::changes::{KeyFilter, KeySet};
 use crate::merging::Merge;
 use crate::piece::{KeyRef, Piece, Sink, Whole};
+use crate::room::Room;
 use crate::selection::Key;
-use crate::side::{self, Shape};
+use crate::side::{self, Shape, Shard};
 use crate::staging::{Stage, time_of};
 use crate::stop::{Result, Stop};
 use crate::unpack;
@@ -44,17 +45,11 @@ pub struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub fn new(
-        job: &'a Job,
-        status: &'a Status,
-        source: Option<&Info>,
-        target: &Shape,
-    ) -> Copier<'a> {
-        let reads_all = |info: &Info| {
-            side::is_larder(info) || source.is_some_and(|it| it.product() == info.product())
-        };
+    pub fn new(job: &'a Job, status: &'a Status, source: &Shard, target: &Shape) -> Copier<'a> {
+        let reads_all =
+            |info: &Info| side::is_larder(info) || source.info.product() == info.product();
         Copier {
-            writer: Writer::new(job, target),
+            writer: Writer::new(job, target, Room::new(job, status, source)),
             streams: KeySet::new(job.key_bytes / 4),
             volatile_hashes: KeyFilter::default(),
             is_walking: false,

@@ -10,8 +10,10 @@ use crate::worker::{Assignment, Job, Leftovers, Status};
 
 pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let target = job.target_view.lock().shape.clone();
-    let (mut items, mut copier) =
-        (Items::open(&job.source, job.piece_bytes)?, Copier::new(job, status, None, &target));
+    let (mut items, mut copier) = (
+        Items::open(&job.source, job.piece_bytes)?,
+        Copier::new(job, status, &assignment.shard, &target),
+    );
     let mut listing = Listing::open(&job.source, &job.selection)?;
     copier.is_walking = true;
     while let Some(page) = listing.next_page()? {

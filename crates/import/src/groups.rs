@@ -1,10 +1,13 @@
 //! Reads the counters, groups, consumers and pending entries of a stream without DUMP. It must never write to the node.
 
+use std::hash::{Hash, Hasher};
+
 use larder_admin::Value;
 use larder_admin::replies::{field, items};
 use larder_base::Millis;
 use larder_store::Stream;
 use larder_store::value::stream::{Group, Pending, StreamId};
+use twox_hash::XxHash3_64;
 
 use crate::piece::{id_text, parse_id};
 use crate::side::now;
@@ -29,6 +32,36 @@ pub fn read_state(wire: &mut Wire, key: &[u8]) -> Result<Option<Stream>> {
             result => return result.map(Some),
         }
     }
+}
+
+/// A hash of the group that a row of XINFO GROUPS describes, with its consumers and pending entries. It leaves out the lag and the
+/// idle times, which change without a write to the group. A group that vanishes meanwhile just gets another hash.
+pub fn digest(wire: &mut Wire, key: &[u8], about: &Value) -> Result<u64> {
+    let mut hasher = XxHash3_64::new();
+    let name = bytes(about, "name").unwrap_or_default();
+    (name, bytes(about, "last-delivered-id")).hash(&mut hasher);
+    ["entries-read", "consumers", "pending"].map(|it| count(about, it)).hash(&mut hasher);
+    let mut ask = |words: &[&[u8]]| -> Result<Value> {
+        Ok(wire.connection.pipeline(&[words.to_vec()])?.pop().unwrap_or(Value::Null))
+    };
+    if count(about, "consumers") != Some(0) {
+        for consumer in items(&ask(&[b"XINFO", b"CONSUMERS", key, name])?) {
+            bytes(consumer, "name").hash(&mut hasher);
+        }
+    }
+    let page = PENDING_PER_PAGE.to_string();
+    let mut next = (count(about, "pending") != Some(0)).then_some(StreamId::MIN);
+    while let Some(start) = next.take() {
+        let reply = ask(&[b"XPENDING", key, name, &id_text(start), b"+", page.as_bytes()])?;
+        for row in items(&reply) {
+            if let [id, owner, _, deliveries] = items(row) {
+                (id.as_bytes(), owner.as_bytes(), deliveries.as_integer()).hash(&mut hasher);
+                next = id.as_bytes().and_then(parse_id).and_then(StreamId::next);
+            }
+        }
+        next = next.filter(|_| items(&reply).len() == PENDING_PER_PAGE);
+    }
+    Ok(hasher.finish())
 }
 
 fn read_once(wire: &mut Wire, key: &[u8]) -> Result<Stream> {

@@ -6,14 +6,12 @@ use std::collections::BTreeSet;
 use larder_admin::operation::Failure;
 use larder_admin::restore::values::shown;
 use larder_admin::{Connection, Error, Info, Value, replies};
-use larder_config::{RawConfig, Support, options};
-use larder_store::value::module;
 
 use crate::abilities::Abilities;
+use crate::compatibility::FIELD_TTLS;
 use crate::pages::Pager;
 use crate::piece::KeyRef;
 use crate::plan::{self, Amount, Lacks, Method, Offers};
-use crate::replay::CommandTable;
 use crate::selection::Selection;
 use crate::side::{self, Endpoint, Shape, Shard, Side};
 use crate::stop::Result;
@@ -23,6 +21,8 @@ use crate::{databases, notifications, writer};
 
 /// The keys of each shard whose names and types stand for all.
 const SAMPLE_KEYS: usize = 2000;
+/// The same for the fields of each of these hashes.
+const SAMPLE_FIELDS: &[u8] = b"16";
 /// The classes of keyspace events that `A` stands for.
 const EVENT_CLASSES: &str = "g$lshzxet";
 
@@ -139,7 +139,7 @@ fn events(mut connection: Connection, selection: &Selection) -> Result<Option<Re
     }))
 }
 
-/// Estimates the selected data from the first keys of each database, and notes their types if Larder lacks them.
+/// Estimates the selected data from the first keys of each database, and notes the types that not every server has.
 pub fn sample(
     source: &Endpoint,
     shape: &Shape,
@@ -191,6 +191,7 @@ fn first_keys(source: &Endpoint, shard: &Shard, db: u64) -> Result<Vec<Vec<u8>>>
 fn note_types(mut wire: Wire, db: u64, keys: &[Vec<u8>], lacks: &mut Lacks) -> Result<()> {
     wire.select(db)?;
     let questions: Vec<_> = keys.iter().map(|key| vec![b"TYPE".as_slice(), key]).collect();
+    let mut hashes = Vec::new();
     for (name, reply) in keys.iter().zip(wire.connection.pipeline(&questions)?) {
         if let Err(error) = wire.connection.checked(reply.clone()) {
             // A key may be on its way to another shard.
@@ -201,60 +202,37 @@ fn note_types(mut wire: Wire, db: u64, keys: &[Vec<u8>], lacks: &mut Lacks) -> R
             }
         }
         let type_name = replies::text(&reply);
-        let is_known = type_name == "none"
-            || Pager::new(KeyRef { db, name }, type_name).is_some()
-            || module::TYPES.iter().any(|row| row.name == type_name);
-        if !is_known {
+        let is_common = type_name == "none" || Pager::new(KeyRef { db, name }, type_name).is_some();
+        if type_name == "hash" {
+            hashes.push(name.as_slice());
+        } else if !is_common {
             lacks.types.entry(type_name.to_owned()).or_insert_with(|| shown(name));
         }
     }
-    Ok(())
+    note_field_ttls(&mut wire.connection, &hashes, lacks)
 }
 
-/// Notes the commands and options of the source that Larder lacks.
-pub fn features(
-    source: &mut Side,
-    shape: &Shape,
-    commands: &CommandTable,
-    lacks: &mut Lacks,
-) -> Result<()> {
-    let (mut served, mut refused) = (BTreeSet::new(), BTreeSet::new());
-    let (mut has_statistics, mut has_options) = (false, false);
-    for shard in &shape.shards {
-        for (name, _) in
-            source.statistics(shard)?.figures("cmdstat_", "calls").filter(|(_, calls)| *calls > 0)
-        {
-            has_statistics = true;
-            served.extend(
-                commands.find(name).is_none().then(|| name.replace('|', " ").to_uppercase()),
-            );
-        }
-        let reply = source
-            .connection(shard)?
-            .pipeline(&[vec!["CONFIG", "GET", "*"]])?
-            .pop()
-            .unwrap_or(Value::Null);
-        for [name, value] in replies::items(&reply).as_chunks::<2>().0 {
-            has_options = true;
-            let (name, value) = (replies::text(name), replies::text(value));
-            // Only the name is shown, because a value may be a secret.
-            refused.extend(is_refused(name, value).then(|| name.to_owned()));
+/// A source that does not know these commands has no TTLs of fields to copy.
+fn note_field_ttls(connection: &mut Connection, hashes: &[&[u8]], lacks: &mut Lacks) -> Result<()> {
+    let questions: Vec<_> =
+        hashes.iter().map(|key| vec![b"HRANDFIELD".as_slice(), key, SAMPLE_FIELDS]).collect();
+    let samples = connection.pipeline(&questions)?;
+    let questions: Vec<_> = hashes
+        .iter()
+        .zip(samples)
+        .map(|(key, fields)| {
+            let fields = wire::into_strings(fields).unwrap_or_default();
+            let count = fields.len().to_string();
+            let head = [b"HPEXPIRETIME".as_slice(), key, b"FIELDS", count.as_bytes()];
+            head.map(<[u8]>::to_vec).into_iter().chain(fields).collect::<Vec<_>>()
+        })
+        .collect();
+    for (key, times) in hashes.iter().zip(connection.pipeline(&questions)?) {
+        if replies::items(&times).iter().any(|time| time.as_integer() > Some(0)) {
+            lacks.types.entry(FIELD_TTLS.to_owned()).or_insert_with(|| shown(key));
         }
     }
-    (lacks.commands, lacks.options) = (served.into_iter().collect(), refused.into_iter().collect());
-    lacks.unchecked.extend((!has_statistics).then_some("the commands that the source has served"));
-    lacks.unchecked.extend((!has_options).then_some("the source's options"));
     Ok(())
-}
-
-fn is_refused(name: &str, value: &str) -> bool {
-    let is_missing_feature =
-        options::find(name).is_some_and(|(_, row, _)| matches!(row.support, Support::Later(_)));
-    is_missing_feature
-        && !value.is_empty()
-        && RawConfig::from_arguments(&[format!("--{name}"), value.to_owned()])
-            .and_then(|raw| raw.parse())
-            .is_err()
 }
 
 /// The names of a side's users, unless the list is forbidden.

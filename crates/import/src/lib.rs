@@ -7,17 +7,19 @@
 //!
 //! | Job | Modules | I/O |
 //! |---|---|---|
-//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `activity`, `signs`, `piece`, `fingerprint` | None |
+//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `clearance`, `activity`, `signs`, `piece`, `fingerprint` | None |
 //! | Read | `side`, `sentinel`, `databases`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
-//! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `functions`, `indexes` | Blocking |
-//! | Run | `inspect`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
+//! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `room`, `functions`, `indexes` | Blocking |
+//! | Run | `inspect`, `compatibility`, `surplus`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
 //!
 //! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
 
 mod abilities;
 mod activity;
 mod changes;
+mod clearance;
 mod compare;
+mod compatibility;
 mod copier;
 mod crawling;
 mod databases;
@@ -41,6 +43,7 @@ mod reader;
 mod replay;
 mod replica;
 mod resume;
+mod room;
 mod run;
 mod scanning;
 mod selection;
@@ -51,6 +54,7 @@ mod spool;
 mod staging;
 mod stop;
 mod supervisor;
+mod surplus;
 mod sweep;
 mod unpack;
 mod walk;
@@ -62,7 +66,8 @@ pub use compare::{Comparison, Finding, compare};
 pub use memcached::parse_listed_key;
 pub use plan::{Existing, Method};
 pub use replay::CommandTable;
-pub use run::{Ending, Request, import};
+pub use run::{Request, import};
 pub use selection::Patterns;
 pub use sentinel::SentinelOptions;
 pub use side::{Endpoint, Protocol};
+pub use supervisor::Ending;

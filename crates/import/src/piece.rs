@@ -8,6 +8,13 @@ use larder_store::{
 
 use crate::stop::Result;
 
+/// Part of the name under which the pieces of a large key are gathered on the target.
+pub const STAGING_MARK: &str = ":larder-import";
+
+pub fn is_staging_name(name: &[u8]) -> bool {
+    name.windows(STAGING_MARK.len()).any(|part| part == STAGING_MARK.as_bytes())
+}
+
 /// A key in a database of the source.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyRef<'a> {

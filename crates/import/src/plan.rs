@@ -1,6 +1,6 @@
 //! Turns what was found out about both sides into a plan, or into a refusal with its cure. It must never do I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_admin::Info;
 use larder_admin::operation::Failure;
@@ -68,11 +68,13 @@ pub struct Offers {
 pub struct Lacks {
     /// Each type among the sampled keys, with one of its keys.
     pub types: BTreeMap<String, String>,
-    pub commands: Vec<String>,
-    pub options: Vec<String>,
-    pub users: Vec<String>,
+    pub commands: BTreeSet<String>,
+    pub options: BTreeSet<String>,
+    /// The options that matter and have other values, with both values.
+    pub differences: BTreeSet<String>,
+    pub users: BTreeSet<String>,
     /// What could not be looked at.
-    pub unchecked: Vec<&'static str>,
+    unchecked: BTreeSet<String>,
 }
 
 /// An estimate of the selected data.
@@ -254,6 +256,11 @@ pub fn fit(
 }
 
 impl Lacks {
+    /// Records a check that could not be made.
+    pub fn skip(&mut self, subject: &str) {
+        self.unchecked.insert(subject.to_owned());
+    }
+
     /// Refuses data that the target cannot hold.
     pub fn require_types(&self) -> Result<(), Failure> {
         let named: Vec<_> = self
@@ -264,7 +271,7 @@ impl Lacks {
         match named.is_empty() {
             true => Ok(()),
             false => Err(Failure::new(format!(
-                "The source has values of types that Larder lacks: {}.",
+                "The source has values of types that the target lacks: {}.",
                 named.join(", ")
             ))
             .advise("Leave such keys out with --exclude PATTERN, or convert them on the source.")),
@@ -275,13 +282,18 @@ impl Lacks {
         let lists = [
             (
                 &self.commands,
-                "The source has served commands that Larder lacks",
+                "The source has served commands that the target lacks",
                 "Check that no client needs them.",
             ),
             (
                 &self.options,
-                "The source uses options that Larder refuses",
+                "The source uses options that the target lacks",
                 "See docs/configuration.md.",
+            ),
+            (
+                &self.differences,
+                "These options differ",
+                "An import copies no options; set them before the switch.",
             ),
             (
                 &self.users,
@@ -290,12 +302,15 @@ impl Lacks {
             ),
         ];
         let lists = lists.into_iter().filter(|(names, ..)| !names.is_empty());
-        let mut warnings: Vec<_> =
-            lists.map(|(names, head, cure)| format!("{head}: {}. {cure}", listed(names))).collect();
+        let mut warnings: Vec<_> = lists
+            .map(|(names, head, cure)| {
+                format!("{head}: {}. {cure}", listed(&Vec::from_iter(names.clone())))
+            })
+            .collect();
         if !self.unchecked.is_empty() {
             warnings.push(format!(
                 "These could not be checked, for lack of a command or a right: {}.",
-                self.unchecked.join(", ")
+                listed(&Vec::from_iter(self.unchecked.clone()))
             ));
         }
         warnings

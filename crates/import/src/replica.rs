@@ -64,7 +64,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
     let shard = &assignment.shard;
     let (selection, target) =
         (job.selection.within(&shard.slots), job.target_view.lock().shape.clone());
-    let mut copier = Copier::new(job, status, Some(&shard.info), &target);
+    let mut copier = Copier::new(job, status, shard, &target);
     let mut link = Link::open(&job.source, &shard.read_from().address, status)?;
     let db = copy_snapshot(&mut link, &selection, job.piece_bytes, &mut copier)?;
     // Only now, because the node may close a connection that is idle for as long as the snapshot takes.

@@ -12,6 +12,7 @@ use larder_admin::operation::{Failure, Operator, Options};
 use larder_admin::restore::values::shown;
 use parking_lot::Mutex;
 
+use crate::clearance::Clearance;
 use crate::compare::{self, Party};
 use crate::fence::{self, Fence};
 use crate::functions::{Librarian, Libraries};
@@ -22,9 +23,10 @@ use crate::resume::Record;
 use crate::selection::{Patterns, Selection};
 use crate::side::{self, Endpoint, Protocol, Shape, Side};
 use crate::stop::{Result, Stop};
-use crate::supervisor::{self, Definitions, Start};
+use crate::supervisor::{self, Definitions, Ending, Start};
+use crate::surplus::{Census, SWAP_ADVICE};
 use crate::worker::{Job, Leftovers, Rate, View};
-use crate::{databases, inspect};
+use crate::{compatibility, databases, inspect};
 
 /// The workers of all shards share these amounts of memory: for values on their way, and for names of changed keys.
 const PIECES_BYTES: usize = 4 << 20;
@@ -52,19 +54,14 @@ pub struct Request {
     pub allows_eviction: bool,
     /// Whether a flush of the source is repeated on the target. Otherwise it ends the import.
     pub allows_flush: bool,
+    /// Whether the target may lack the source's latest writes.
+    pub allows_stale: bool,
+    /// Whether a source without keys may empty the target.
+    pub allows_empty_source: bool,
     /// Where the record for a restart is kept.
     pub state_folder: PathBuf,
     /// Larder's commands.
     pub commands: CommandTable,
-}
-
-/// How an import has ended without a failure.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
-    /// Only the plan was shown.
-    DryRun,
-    /// The target has the data.
-    Done,
 }
 
 /// Both sides, and what has been found out about them.
@@ -76,6 +73,7 @@ struct Inspection<'a> {
     source_shape: Shape,
     target_shape: Shape,
     lacks: Lacks,
+    census: Census,
     warnings: Vec<String>,
     are_events_confirmed: bool,
 }
@@ -110,6 +108,7 @@ pub fn import(
         source_shape,
         target_shape,
         lacks,
+        census: Census::default(),
         warnings,
         are_events_confirmed: false,
     };
@@ -128,12 +127,13 @@ pub fn import(
         workers: shards,
         key_bytes: KEYS_BYTES / shards,
         merges: request.existing == Existing::Merge,
+        clearance: (start.leftovers == Leftovers::Deleted).then(Clearance::default),
         target_view: Mutex::new(View { at: Instant::now(), shape: start.target_shape.clone() }),
         source: request.source,
         target: request.target,
         commands: request.commands,
     };
-    supervisor::run(&job, start, operator, &listen()).map(|()| Ending::Done)
+    supervisor::run(&job, start, operator, &listen())
 }
 
 fn require_sense(request: &Request) -> Result<(), Failure> {
@@ -192,13 +192,7 @@ impl Inspection<'_> {
             &self.source_shape,
             self.selection,
         )?;
-        let reuses_memory = request.existing != Existing::Merge && self.selection.is_everything();
-        let fit = plan::fit(amount, &self.target_shape, reuses_memory, wishes)?;
-        operator.note(&format!(
-            "Data:   about {} and {}. {fit}",
-            plan::keys(amount.keys),
-            plan::size(amount.bytes)
-        ));
+        self.measure(amount, wishes, operator)?;
         self.name_omissions(operator);
         self.find_lacks(operator)?;
 
@@ -213,6 +207,9 @@ impl Inspection<'_> {
         } else if request.existing == Existing::Refuse {
             self.require_nothing_else(libraries.as_ref(), &held_libraries, operator)?;
         }
+        if request.existing == Existing::Replace || (is_resumed && !request.allows_flush) {
+            self.require_source_keys()?;
+        }
         let mut steps = self.steps(amount, libraries.as_ref(), is_resumed);
         let indexer = self.plan_indexes(is_resumed, &mut steps)?;
         operator.show_plan(&steps.iter().map(String::as_str).collect::<Vec<_>>(), &self.warnings);
@@ -221,7 +218,10 @@ impl Inspection<'_> {
         }
         if request.existing == Existing::Replace
             && held > 0
-            && !operator.confirm("Replace the target's keys?")
+            && !operator.confirm(&format!(
+                "Replace the target's keys, and delete about {} of them?",
+                self.census.surplus
+            ))
         {
             return Err(Failure::new("The plan was not confirmed.")
                 .advise("Answer y, or add --yes.")
@@ -253,8 +253,48 @@ impl Inspection<'_> {
             record,
             guard,
             allows_flush: request.allows_flush,
+            allows_stale: request.allows_stale,
             timeout: options.timeout,
         }))
+    }
+
+    /// Counts the target's keys, and says whether the source's fit.
+    fn measure(
+        &mut self,
+        amount: Amount,
+        wishes: Wishes,
+        operator: &mut dyn Operator,
+    ) -> Result<()> {
+        let replaces = self.request.existing != Existing::Merge;
+        if replaces {
+            let source = Party { endpoint: &self.request.source, shape: &self.source_shape };
+            let target = Party { endpoint: &self.request.target, shape: &self.target_shape };
+            self.census = Census::take(source, target, self.selection, amount.keys, operator)?;
+        }
+        let reuses_memory = replaces && self.selection.is_everything();
+        let released = if reuses_memory { 0 } else { self.census.held.bytes };
+        let added = Amount { bytes: amount.bytes.saturating_sub(released), ..amount };
+        let fit = plan::fit(added, &self.target_shape, reuses_memory, wishes)?;
+        operator.note(&format!(
+            "Data:   about {} and {}. {fit}",
+            plan::keys(amount.keys),
+            plan::size(amount.bytes)
+        ));
+        Ok(())
+    }
+
+    /// Refuses to empty the target, and warns before most of it is deleted.
+    fn require_source_keys(&mut self) -> Result<()> {
+        let Some(counts) = self.census.suspicion() else { return Ok(()) };
+        if self.census.empties_target() && !self.request.allows_empty_source {
+            return Err(Failure::new(format!("{counts} The import would delete all of them."))
+                .advise(format!(
+                    "{SWAP_ADVICE} To empty the target on purpose, add --allow-empty-source."
+                ))
+                .into());
+        }
+        self.warnings.push(format!("{counts} {SWAP_ADVICE}"));
+        Ok(())
     }
 
     fn introduce_sides(&mut self, operator: &mut dyn Operator) -> Result<()> {
@@ -337,9 +377,10 @@ impl Inspection<'_> {
             && !is_resumed
         {
             let name = other.name.escape_ascii();
-            return Err(Failure::new(format!("The target holds other data: its search index {name} differs from the source's."))
-                .advise("Add --replace to make the target equal to the source, or --merge to overwrite only what has the same name.")
-                .into());
+            return Err(self.census.refusal(
+                &format!("The target holds other data: its search index {name} differs from the source's."),
+                "Add --replace to make the target equal to the source, or --merge to overwrite only what has the same name.",
+            ));
         }
         if !wanted.is_empty() {
             let names = plan::listed(&indexes::names(&wanted));
@@ -390,13 +431,16 @@ impl Inspection<'_> {
             return Ok(());
         }
         let Inspection { source, target, source_shape, target_shape, lacks, .. } = self;
-        if target_shape.shards.iter().all(|shard| side::is_larder(&shard.info)) {
-            lacks.require_types()?;
-            inspect::features(source, source_shape, &self.request.commands, lacks)?;
-        }
+        compatibility::check(
+            (source, source_shape),
+            (target, target_shape),
+            &self.request.commands,
+            lacks,
+        )?;
+        lacks.require_types()?;
         match (inspect::users(source, source_shape)?, inspect::users(target, target_shape)?) {
             (Some(wanted), Some(held)) => lacks.users = wanted.difference(&held).cloned().collect(),
-            _ => lacks.unchecked.push("the users"),
+            _ => lacks.skip("the users"),
         }
         if Libraries::of(source, source_shape)?.is_none() {
             self.warnings.push(
@@ -405,7 +449,7 @@ impl Inspection<'_> {
         }
         let warnings = lacks.warnings();
         if warnings.is_empty() {
-            operator.note("Checks: nothing was found that the source uses and the target lacks.");
+            operator.note("Checks: nothing was found that the target lacks among the source's sampled types, commands, options and users.");
         }
         self.warnings.extend(warnings);
         let clocks = inspect::clock_offset(source, source_shape)?
@@ -454,9 +498,10 @@ impl Inspection<'_> {
             "The source has only {}, and the target has {held} from an earlier run. The source may have been flushed.",
             plan::keys(left)
         );
-        Err(Failure::new(problem)
-            .advise("Add --replace to make the target equal to the source all the same.")
-            .into())
+        Err(self.census.refusal(
+            &problem,
+            "Add --replace to make the target equal to the source all the same.",
+        ))
     }
 
     fn require_nothing_else(
@@ -484,9 +529,10 @@ impl Inspection<'_> {
                 .map(|key| format!("key '{}'", shown(&key)));
         }
         let Some(foreign) = foreign else { return Ok(()) };
-        Err(Failure::new(format!("The target holds other data: its {foreign} is missing or different on the source."))
-            .advise("Add --replace to make the target equal to the source, or --merge to overwrite only keys of the same name. --match limits the import to some keys.")
-            .into())
+        Err(self.census.refusal(
+            &format!("The target holds other data: its {foreign} is missing or different on the source."),
+            "Add --replace to make the target equal to the source, or --merge to overwrite only keys of the same name. --match limits the import to some keys.",
+        ))
     }
 
     fn steps(
@@ -506,7 +552,8 @@ impl Inspection<'_> {
         steps.push(format!("Copy about {}{again}{pace}", plan::keys(amount.keys)));
         if self.request.existing != Existing::Merge && self.held_keys() > 0 {
             let which = if self.selection.is_everything() { "" } else { " selected" };
-            steps.push(format!("Delete the{which} keys of the target that the source lacks"));
+            let Census { surplus, held, .. } = self.census;
+            steps.push(format!("Delete the{which} keys of the target that the source lacks: about {surplus} of {}, earlier if room is needed", held.keys));
         }
         steps.extend(self.request.follows.then(|| "Follow the changes until Ctrl-C".to_owned()));
         steps

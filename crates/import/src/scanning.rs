@@ -68,7 +68,7 @@ pub fn run(job: &Job, assignment: &Assignment, status: &Status) -> Result<()> {
         selection,
         feed: reports.is_some().then_some(feed),
         reader,
-        copier: Copier::new(job, status, Some(&shard.info), &target),
+        copier: Copier::new(job, status, shard, &target),
         attribution: Attribution::new(job, shard),
         // This one is walked whatever the node says of its size.
         databases: [selection.only_db.map_or(0, |it| it.source)].into(),

@@ -10,7 +10,7 @@ use larder_commands::with_item_restore;
 use larder_store::value::stream::{Counters, StreamId};
 use larder_store::{Stream, Typed};
 
-use crate::piece::{Field, KeyRef, Piece, id_text};
+use crate::piece::{Field, KeyRef, Piece, STAGING_MARK, id_text};
 use crate::stop::{Result, Stop};
 use crate::unpack;
 use crate::writer::Writer;
@@ -49,7 +49,7 @@ pub struct Stage {
 fn staging_name(key: &[u8]) -> Vec<u8> {
     let slot = Slot::of_key(key);
     let tag = TAGS.get(slot.index()).unwrap_or_else(|| unreachable!("each slot has a tag"));
-    let mark = format!(":larder-import{{{tag}}}");
+    let mark = format!("{STAGING_MARK}{{{tag}}}");
     let name = [key, mark.as_bytes()].concat();
     if Slot::of_key(&name) == slot { name } else { [mark.as_bytes(), key].concat() }
 }

@@ -32,7 +32,7 @@ impl Stop {
         match self {
             Stop::Gap(reason) | Stop::NoStream(reason) => Failure::passing(format!("{reason}.")),
             Stop::Flushed => Failure::new("The source was flushed. The target keeps the keys from before.").advise(
-                "If that was intended, run the command again with --replace. Add --allow-flush if it happens regularly.",
+                "If that was intended, run the command again with --replace, and with --allow-empty-source if it is still empty. Add --allow-flush if it happens regularly.",
             ),
             Stop::Failed(failure) => failure,
             Stop::Cancelled => Failure::passing("Stopped before the end."),

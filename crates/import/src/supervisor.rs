@@ -5,6 +5,7 @@
 //! finds both sides unchanged.
 
 mod definitions;
+mod ending;
 mod evidence;
 mod watch;
 
@@ -24,6 +25,7 @@ use crate::stop::{Result, Stop};
 use crate::worker::{Assignment, Job, Leftovers, Status, View};
 use crate::{crawling, databases, headroom, replica, scanning};
 pub use definitions::Definitions;
+pub use ending::Ending;
 use evidence::Evidence;
 use watch::{Change, Watch};
 
@@ -36,8 +38,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 const REPLICA_ATTEMPTS: u32 = 3;
 /// An import that does not follow gives up after so many.
 const ATTEMPTS: u32 = 8;
-/// After Ctrl-C, the workers have so long to confirm that the source has stayed quiet.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 const AFTER_SWITCH: &str = "The target's keys were left as they are. `larder compare` lists the keys that differ. Run the import again with --replace only if no client's writes to the target need to be kept.";
 
 /// What the plan has settled.
@@ -56,6 +56,7 @@ pub struct Start {
     /// The name of the guard on a Larder target.
     pub guard: Option<String>,
     pub allows_flush: bool,
+    pub allows_stale: bool,
     /// An import that does not follow gives up after so long without progress.
     pub timeout: Duration,
 }
@@ -80,6 +81,8 @@ struct Supervisor<'scope, 'env> {
     verdict: Verdict,
     evidence: Evidence,
     changes: u64,
+    /// The keys that the target has evicted before its clients took over.
+    evictions: u64,
     /// The write commands that the last look found on the source.
     writers: Vec<String>,
     /// The fence was closed before the last look at the source.
@@ -96,7 +99,7 @@ pub fn run(
     plan: Start,
     operator: &mut dyn Operator,
     is_stopped: &AtomicBool,
-) -> Result<(), Failure> {
+) -> Result<Ending, Failure> {
     std::thread::scope(|scope| {
         let mut supervisor = Supervisor {
             scope,
@@ -111,15 +114,19 @@ pub fn run(
             writers: Vec::new(),
             has_told_of_loss: false,
             changes: 0,
+            evictions: 0,
             is_target_in_use: false,
             has_told_of_evictions: false,
             failures: 0,
             starts_at: Instant::now(),
             last_note: String::new(),
         };
-        let result = supervisor.supervise(is_stopped);
+        let result = match supervisor.supervise(is_stopped) {
+            Err(_) if supervisor.has_switched_early() => Ok(supervisor.sum_up(None, true)),
+            result => result,
+        };
         supervisor.workers.iter().for_each(|worker| worker.status.cancel());
-        if matches!(result, Ok(()) | Err(Stop::Flushed)) {
+        if matches!(result, Ok(_) | Err(Stop::Flushed)) {
             supervisor.plan.record.forget();
         }
         // The usual advice, to run the command again, could undo the writes of the target's clients.
@@ -135,7 +142,7 @@ pub fn run(
 }
 
 impl Supervisor<'_, '_> {
-    fn supervise(&mut self, is_stopped: &AtomicBool) -> Result<()> {
+    fn supervise(&mut self, is_stopped: &AtomicBool) -> Result<Ending> {
         let begun = Instant::now();
         let (mut work, mut progressed) = (0, begun);
         loop {
@@ -159,7 +166,7 @@ impl Supervisor<'_, '_> {
                 && reached.is_some()
                 && self.workers.iter().all(|worker| worker.thread.is_none())
             {
-                return self.report_end(begun);
+                return self.conclude_copy(begun);
             } else if is_last {
                 return Err(stopped_early());
             }
@@ -182,39 +189,6 @@ impl Supervisor<'_, '_> {
                 std::thread::sleep(TICK);
             }
         }
-    }
-
-    /// Ends an import that follows. A success needs a checkpoint from after the signal.
-    fn conclude(&mut self) -> Result<()> {
-        // This look also waits for a replica that is read, so the checkpoint has to be later.
-        let mut reached = self.round(true)?;
-        let method = self.plan.choice.method;
-        let is_in_doubt = self.evidence.needs_comparison(method) && !self.evidence.is_unchanged();
-        if self.verdict == Verdict::Safe && is_in_doubt && !self.job.fence.is_closed() {
-            self.compare()?;
-        }
-        let compared = Instant::now();
-        loop {
-            if let Some(write) = &self.evidence.lost {
-                return Err(Failure::new(format!("The source was written to after the switch, and the target lacks that: {write}.")).into());
-            } else if self.verdict != Verdict::Safe && !self.is_target_in_use {
-                return Err(stopped_early());
-            } else if reached.is_none() || compared.elapsed() > CONFIRMATION_TIMEOUT {
-                return Err(Failure::passing(
-                    "The source does not confirm that it has had no further writes.",
-                )
-                .into());
-            } else if reached >= Some(compared) {
-                break;
-            }
-            std::thread::sleep(10 * TICK);
-            reached = self.round(true)?;
-        }
-        if self.is_target_in_use && method == Method::Events && !self.plan.are_events_confirmed {
-            self.evidence.require_working_events()?;
-        }
-        self.operator.note("Done. The target has every write of the source.");
-        Ok(())
     }
 
     fn compare(&mut self) -> Result<()> {
@@ -438,7 +412,13 @@ impl Supervisor<'_, '_> {
                 return Ok(());
             }
         }
-        let evictions: u64 = look.changes.iter().map(|change| change.events.evictions).sum();
+        let mut evictions: u64 = look.changes.iter().map(|change| change.events.evictions).sum();
+        if let Some(clearance) = &job.clearance {
+            let shards = look.shape.shards.iter();
+            evictions =
+                evictions.min(shards.map(|it| clearance.evictions_since_first_write(it)).sum());
+        }
+        self.evictions += evictions;
         if evictions > 0 && !job.allows_eviction {
             return Err(headroom::too_small(&format!("it has evicted {}", plan::keys(evictions))));
         }
@@ -563,6 +543,11 @@ impl Supervisor<'_, '_> {
             self.tell("The copy is complete, and the import follows the changes.".to_owned());
         }
         self.tell(match (before, verdict) {
+            (_, Verdict::Safe) if self.evictions > 0 => format!(
+                "Safe to switch, apart from up to {} that the target has evicted. Point the clients at the target, and end the import with Ctrl-C.",
+                plan::keys(self.evictions)
+            ),
+            (_, Verdict::InSync) if self.plan.allows_stale => "In sync. End the import with Ctrl-C, and point the clients at the target.".to_owned(),
             (_, Verdict::Safe) => format!(
                 "Safe to switch: the source has had no writes for {} s, and the target has all earlier ones. Point the clients at the target, and end the import with Ctrl-C.",
                 QUIET.as_secs()
@@ -598,6 +583,12 @@ impl Supervisor<'_, '_> {
                     elapsed.as_secs()
                 )
             }
+            Some(_) if self.verdict == Verdict::Safe && self.evictions > 0 => {
+                format!(
+                    "Lag 0 s: the source is quiet. The target has evicted {}.",
+                    plan::keys(self.evictions)
+                )
+            }
             Some(_) if self.verdict == Verdict::Safe => {
                 "Lag 0 s: the source is quiet, and the target has all its writes.".to_owned()
             }
@@ -612,27 +603,6 @@ impl Supervisor<'_, '_> {
             }
         };
         self.operator.progress(&text);
-    }
-
-    fn report_end(&mut self, begun: Instant) -> Result<()> {
-        if !self.evidence.has_writes && self.evidence.needs_comparison(self.plan.choice.method) {
-            self.compare()?;
-            self.evidence.is_equal(Instant::now())?;
-        }
-        if self.evidence.has_writes {
-            let cure = if self.plan.choice.method == Method::Memcached {
-                ""
-            } else {
-                " Use --follow to get them."
-            };
-            self.operator.note(&format!("The source was written to during the copy, so the target may lack its latest writes.{cure}"));
-        }
-        self.operator.note(&format!(
-            "Done. Copied {} in {:.1} s.",
-            plan::keys(self.copied()),
-            begun.elapsed().as_secs_f64()
-        ));
-        Ok(())
     }
 }
 

@@ -84,7 +84,7 @@ impl<'a> Sweep<'a> {
             if view.at < ended_at {
                 self.status.sleep(LOOK_WAIT)?;
             } else if view.shape.continues(&self.began_with) {
-                return Ok(true);
+                return copier.writer.settle_sweep().map(|()| true);
             } else {
                 *self = Sweep::new(self.job, self.status, &self.selection);
             }

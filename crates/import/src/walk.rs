@@ -29,7 +29,7 @@ pub struct Walk {
     /// The size of the present database before its first page, and the keys that SCAN has listed since.
     size: Option<u64>,
     listed: u64,
-    /// Whether the node leaves out keys on request.
+    /// Whether keys may be left out, so that their number says nothing.
     is_filtered: bool,
 }
 
@@ -62,6 +62,12 @@ impl Walk {
 
     pub fn only_streams(mut self) -> Walk {
         self.options.extend([b"TYPE".to_vec(), b"stream".to_vec()]);
+        self.is_filtered = true;
+        self
+    }
+
+    /// For a walk that may miss keys, for example because others delete them meanwhile.
+    pub fn unchecked(mut self) -> Walk {
         self.is_filtered = true;
         self
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::clearance::Clearance;
 use crate::fence::Fence;
 use crate::plan::Method;
 use crate::replay::CommandTable;
@@ -35,6 +36,8 @@ pub struct Job {
     pub key_bytes: usize,
     /// The target's own keys must be kept.
     pub merges: bool,
+    /// `None` unless the target holds old keys that may be deleted to make room.
+    pub clearance: Option<Clearance>,
     pub fence: Fence,
     pub target_view: Mutex<View>,
 }

@@ -16,7 +16,8 @@ use larder_persist::rdb::{self, DumpError, Reason};
 use larder_protocol::{encode_command, response};
 
 use crate::fence::{Closure, Fence, GUARDED, Permit};
-use crate::headroom::{self, Headroom};
+use crate::headroom::{self, Headroom, WhenFull};
+use crate::room::Room;
 use crate::selection::Key;
 use crate::side::{Endpoint, Shape};
 use crate::stop::{Result, Stop};
@@ -85,17 +86,27 @@ pub struct Writer<'a> {
     batch_bytes: usize,
     batch_bytes_max: usize,
     uses_databases: bool,
-    /// The number of workers that may send a batch at the same time. `None` if the target's memory is not checked.
-    headroom_shares: Option<usize>,
+    /// The number of workers that may send a batch at the same time.
+    headroom_shares: usize,
+    when_full: WhenFull,
+    room: Option<Room<'a>>,
 }
 
 impl<'a> Writer<'a> {
-    pub fn new(job: &'a Job, shape: &Shape) -> Writer<'a> {
+    pub fn new(job: &'a Job, shape: &Shape, room: Option<Room<'a>>) -> Writer<'a> {
         // With a storage tier, full memory is the usual state.
         let has_tier = shape.shards.iter().any(|shard| shard.info.storage().is_some());
         Writer {
             dialer: Dialer { endpoint: &job.target, fence: Some(&job.fence) },
-            headroom_shares: (!job.allows_eviction && !has_tier).then_some(job.workers),
+            headroom_shares: job.workers,
+            when_full: if job.allows_eviction || has_tier {
+                WhenFull::Proceed
+            } else if room.is_some() && job.selection.is_everything() {
+                WhenFull::Overwrite
+            } else {
+                WhenFull::Stop
+            },
+            room,
             permit: None,
             is_cluster: shape.is_cluster,
             lanes: shape.shards.iter().map(|shard| Lane::to(shard.address.clone())).collect(),
@@ -119,6 +130,13 @@ impl<'a> Writer<'a> {
     pub fn settle(&mut self) -> Result<()> {
         self.advance()?;
         self.collect()
+    }
+
+    /// The same at the end of a sweep, after which no old key is left to make room.
+    pub fn settle_sweep(&mut self) -> Result<()> {
+        self.settle()?;
+        self.room.iter_mut().for_each(Room::finish);
+        Ok(())
     }
 
     /// Runs one such command after all others, and returns its reply. `None` if it was dropped.
@@ -264,13 +282,18 @@ impl<'a> Writer<'a> {
 
     fn require_headroom(&mut self) -> Result<()> {
         self.batch_bytes = self.batch_bytes_max;
-        let Some(shares) = self.headroom_shares else { return Ok(()) };
+        let shares = self.headroom_shares;
         for lane in self.lanes.iter_mut().filter(|lane| !lane.queued.items.is_empty()) {
             let bytes =
                 shares * headroom::estimate(lane.queued.bytes.len(), lane.queued.items.len());
             lane.connection(self.dialer)?;
             if let Some(connection) = &mut lane.connection {
-                lane.headroom.spend(connection, bytes as u64)?;
+                lane.headroom.spend(
+                    connection,
+                    bytes as u64,
+                    self.room.as_mut(),
+                    self.when_full,
+                )?;
             }
         }
         let limits = self.lanes.iter().filter_map(|lane| lane.headroom.batch_bytes_max());

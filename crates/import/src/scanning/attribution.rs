@@ -5,11 +5,11 @@ use std::collections::HashMap;
 
 use larder_admin::replies;
 use larder_base::sort::CompactSort;
-use twox_hash::XxHash3_64;
 
 use crate::changes::{KeyFilter, KeySet};
 use crate::compare::{Pair, Party};
 use crate::fingerprint::Fingerprint;
+use crate::groups;
 use crate::selection::Key;
 use crate::side::{self, Shape, Shard};
 use crate::signs::{Sign, Signs};
@@ -52,7 +52,9 @@ impl<'a> Attribution<'a> {
         volatile_hashes: &KeyFilter,
     ) {
         // Then every expiry that the source counts is of a selected key, and the counts alone tell the writes.
-        if self.job.selection.is_everything() || !self.job.follows {
+        if self.job.selection.is_everything()
+            || (!self.job.follows && self.job.selection.only_db.is_none())
+        {
             return names.iter().for_each(|name| self.signs.note(Sign::KeyRemoved, name));
         }
         let (first, rest) = names.split_at(FIRST_KEYS.min(names.len()));
@@ -119,8 +121,11 @@ impl<'a> Attribution<'a> {
             let questions: Vec<_> =
                 batch.iter().map(|key| vec![b"XINFO".as_slice(), b"GROUPS", &key.name]).collect();
             for (key, reply) in batch.iter().zip(wire.connection.pipeline(&questions)?) {
-                let digest =
-                    replies::items(&reply).iter().map(digest_of_group).reduce(u64::wrapping_add);
+                let mut digest = None::<u64>;
+                for group in replies::items(&reply) {
+                    let own = groups::digest(wire, &key.name, group)?;
+                    digest = Some(digest.unwrap_or(0).wrapping_add(own));
+                }
                 // An error means that the stream is gone, which is reported like any other change.
                 if !reply.is_error() && before.get(*key) != digest.as_ref() {
                     self.signs.note(Sign::Written, &key.name);
@@ -130,11 +135,4 @@ impl<'a> Attribution<'a> {
         }
         Ok(())
     }
-}
-
-/// The group's lag is left out, because it changes with the entries.
-fn digest_of_group(group: &larder_admin::Value) -> u64 {
-    let fields = ["name", "consumers", "pending", "last-delivered-id"]
-        .map(|name| replies::field(group, name));
-    XxHash3_64::oneshot(format!("{fields:?}").as_bytes())
 }

@@ -26,6 +26,8 @@ pub struct Evidence {
     pub written: Instant,
     /// Whether any look has found that.
     pub has_writes: bool,
+    /// The latest key or commands among those writes.
+    pub example: Option<String>,
     /// The first write that the target did not get because its clients had taken over.
     pub lost: Option<String>,
     /// The workers' reports from before the next look.
@@ -52,6 +54,7 @@ impl Evidence {
         Evidence {
             written: now,
             has_writes: false,
+            example: None,
             lost: None,
             reports: Reports::default(),
             allowances: Allowances::default(),
@@ -81,6 +84,7 @@ impl Evidence {
         let Reports { applied, dropped } = std::mem::take(&mut self.reports);
         let is_reported = !self.allowances.explain(&applied);
         if is_reported {
+            self.example = applied.example.map(|key| format!("key '{}'", shown(&key)));
             self.note_write(None);
         }
         if !self.allowances.explain(&dropped) {
@@ -106,7 +110,16 @@ impl Evidence {
         reached.into_iter().for_each(|time| self.allowances.retire(time));
         // The counters do not tell which keys were written.
         let has_no_reports = matches!(method, Method::Scan | Method::Memcached);
-        if look.has_writes() && (job.selection.is_everything() || has_no_reports) {
+        // Reports that work show whether the calls changed anything, unless a change could pass for an expiry.
+        let are_reports_enough = job.follows
+            && !self.allowances.has_removals()
+            && (method == Method::Replica || (method == Method::Tracking && self.has_reports))
+            && !look.has_counted_change();
+        if look.has_writes()
+            && (job.selection.is_everything() || has_no_reports)
+            && !are_reports_enough
+        {
+            self.example = Some(plan::listed(&look.writers()));
             self.note_write(None);
             let is_late = was_closed
                 || (job.fence.is_closed() && !is_reported && self.needs_comparison(method));

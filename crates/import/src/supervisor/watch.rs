@@ -1,6 +1,6 @@
 //! Looks at one side again and again, and says what has happened there since the last look. It must never act on that.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_admin::operation::Remedy;
 use larder_cluster::SlotSet;
@@ -20,6 +20,9 @@ pub struct Watch {
 struct Seen {
     shard: Shard,
     activity: Activity,
+    /// The calls that this look took to have changed nothing. Changes are counted a moment before calls, so the next look may
+    /// find otherwise.
+    idle_calls: BTreeMap<String, u64>,
     /// The look before found the same.
     is_at_rest: bool,
 }
@@ -41,7 +44,7 @@ pub struct Change {
 }
 
 impl Look {
-    /// The write commands that have run since the last look.
+    /// The write commands that have run since the last look, unless they are known to have changed nothing.
     pub fn writers(&self) -> Vec<String> {
         let names: BTreeSet<&String> =
             self.changes.iter().flat_map(|change| change.events.writes.keys()).collect();
@@ -56,6 +59,13 @@ impl Look {
             may_have_writes: self.is_first_of_some || all().any(|it| it.may_have_writes),
             may_have_deletions: self.is_first_of_some || all().any(|it| it.may_have_deletions),
         }
+    }
+
+    /// Whether a node has counted a change by these commands. Some count each XREADGROUP that asks for pending entries.
+    pub fn has_counted_change(&self) -> bool {
+        self.changes.iter().any(|Change { events, .. }| {
+            events.has_changed == Some(true) && events.writes.keys().any(|it| it != "xreadgroup")
+        })
     }
 
     pub fn has_writes(&self) -> bool {
@@ -82,11 +92,20 @@ impl Watch {
             let same_process = self.seen.iter().find(|it| it.shard.term == shard.term);
             let earlier =
                 same_process.or_else(|| self.seen.iter().find(|it| it.shard.slots == shard.slots));
-            let events = earlier.map(|it| activity.since(&it.activity, &job.selection));
+            let mut idle_calls = BTreeMap::new();
+            let events = earlier.map(|earlier| {
+                let mut events = activity.since(&earlier.activity, &job.selection);
+                if events.has_changed == Some(false) {
+                    idle_calls = std::mem::take(&mut events.writes);
+                } else if events.writes.is_empty() {
+                    events.writes.clone_from(&earlier.idle_calls);
+                }
+                events
+            });
             changes.extend(events.map(|events| Change { slots: shard.slots.clone(), events }));
             let is_at_rest = earlier
                 .map_or(self.seen.is_empty() && !shard.is_moving, |it| shard.continues(&it.shard));
-            seen.push(Seen { shard: shard.clone(), activity, is_at_rest });
+            seen.push(Seen { shard: shard.clone(), activity, idle_calls, is_at_rest });
         }
         let lacks_some = |all: &[Seen], of: &[Seen]| {
             of.iter().any(|a| !all.iter().any(|b| a.shard.term == b.shard.term))

@@ -7,29 +7,29 @@ use larder_testing::{Folder, Relay, Server, signal, until};
 use super::{Tool, server, write};
 use crate::harness::larder;
 
-const SAFE: &str = "Safe to switch";
-const WATCHING: &str = "only watches the source";
+pub const SAFE: &str = "Safe to switch";
+pub const WATCHING: &str = "only watches the source";
 
 impl Tool {
-    fn says(&mut self, words: &str) {
+    pub fn says(&mut self, words: &str) {
         self.until(words, |output| output.contains(words));
     }
 
-    fn interrupted(self, code: i32, phrases: &[&str]) -> String {
+    pub fn interrupted(self, code: i32, phrases: &[&str]) -> String {
         signal(self.child.id(), "-INT").unwrap();
         self.ends(code, phrases)
     }
 }
 
 /// Runs the cases at the same time, because each mostly waits.
-fn each<T: Send>(cases: impl IntoIterator<Item = T>, play: impl Fn(T) + Sync) {
+pub fn each<T: Send>(cases: impl IntoIterator<Item = T>, play: impl Fn(T) + Sync) {
     let play = &play;
     std::thread::scope(|scope| {
         cases.into_iter().for_each(|case| drop(scope.spawn(move || play(case))))
     });
 }
 
-fn folder_of(source: &Server) -> Folder {
+pub fn folder_of(source: &Server) -> Folder {
     Folder::new(&format!("import-{}", source.port))
 }
 
@@ -194,7 +194,7 @@ fn a_merge_keeps_keys_whose_names_change_in_another_database() {
     let tool = Tool::start(
         &folder,
         &format!(
-            "import redis://{}/1 redis://{}/0 --merge --rate 100",
+            "import redis://{}/1 redis://{}/0 --merge --rate 100 --allow-stale",
             source.address(),
             target.address()
         ),
