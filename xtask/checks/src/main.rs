@@ -49,6 +49,8 @@ enum Task {
     Import(check::import::Args),
     /// `larder import` from imitated services, with a switch of clients.
     ImportServices(check::import_services::Args),
+    /// An application moves in and back out by the commands of the migration guide.
+    Migrating(check::migrating::Args),
     /// The README's install command gives a program that counts its memory correctly.
     Installed,
     /// Random JSON commands get the same replies as from $LARDER_REFERENCE.
@@ -121,6 +123,7 @@ fn main() -> Result<()> {
         Task::Forwarding(args) => check::forwarding::run(&args),
         Task::Import(args) => check::import::run(&args),
         Task::ImportServices(args) => check::import_services::run(&args),
+        Task::Migrating(args) => check::migrating::run(&args),
         Task::Installed => check::installed::run(),
         Task::JsonDifferential(args) => check::json_differential::run(&args),
         Task::KeyPrefixes(args) => check::key_prefixes::run(&args),

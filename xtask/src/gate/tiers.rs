@@ -213,6 +213,7 @@ pub const LONG: Tier = Tier {
         step("search", &[], &[Check("search --queries 50000|200000")]),
         step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
         step("import-services", &[VALKEY_91], &[Check("import-services --rounds 8")]),
+        step("migrating", &[REDIS_88, VALKEY_91], &[Check("migrating")]),
         step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
         step("manifests", &[Need::Namespaces], &[Check("manifests")]),
         step("helm", &[Need::Namespaces, Need::Kubernetes], &[Check("helm")]),

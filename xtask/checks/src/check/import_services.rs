@@ -1,7 +1,7 @@
 //! `cargo xtask check import-services`: follows docs/migrating.md for each imitated source, under an application that switches
 //! over and goes on writing. Status 0 must mean that the application has lost nothing, whenever the import ends.
 
-mod application;
+pub mod application;
 mod front;
 mod services;
 

@@ -26,6 +26,7 @@ pub mod manifests;
 pub mod manual;
 pub mod memcached;
 pub mod memory;
+pub mod migrating;
 pub mod modules;
 pub mod monitoring;
 pub mod object_store;

@@ -84,6 +84,20 @@ impl Tool {
         Ok(output)
     }
 
+    /// Calls `meanwhile` again and again until it has ended. Returns its exit status and its output.
+    pub fn finish(
+        &mut self,
+        mut meanwhile: impl FnMut() -> Result<()>,
+    ) -> Result<(Option<i32>, String)> {
+        let begun = Instant::now();
+        while self.child.try_wait()?.is_none() && begun.elapsed() < PATIENCE {
+            meanwhile()?;
+            std::thread::sleep(NAP);
+        }
+        let code = self.child.try_wait()?.and_then(|status| status.code());
+        Ok((code, fs::read_to_string(&self.log)?))
+    }
+
     /// Sends it Ctrl-C unless it has ended. Returns whether its status is 0, and its output.
     pub fn stop(&mut self) -> Result<(bool, String)> {
         if self.child.try_wait()?.is_none() {
