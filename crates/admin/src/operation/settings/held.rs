@@ -109,5 +109,12 @@ pub(super) fn newest(survey: &Survey) -> Option<NodeId> {
     let members = members.filter(|id| survey.settings_state(*id) != Some(SettingsState::NoSecret));
     let versions =
         members.filter_map(|id| Some((survey.info(id)?.number("settings_version")?, id)));
-    versions.filter(|(version, _)| *version > 0).max().map(|(_, id)| id)
+    // A node refuses most of SETTINGS while it loads, which a replica without a link may do at any moment.
+    let is_steady = |id| {
+        survey.info(id).is_some_and(|info| {
+            info.text("loading") != "1" && info.text("master_link_status") != "down"
+        })
+    };
+    let holders = versions.filter(|(version, _)| *version > 0);
+    holders.max_by_key(|(version, id)| (*version, is_steady(*id), *id)).map(|(_, id)| id)
 }
