@@ -32,6 +32,7 @@ use crate::node::worker_messages::WorkerHandle;
 use crate::regions;
 use crate::replication::lifecycle;
 use crate::server::{Server, acl_file, held_settings, shutdown};
+use crate::system::delays::{Passing, stretch};
 use crate::system::descriptors::clients_possible;
 use crate::system::log::{notice, warning};
 use crate::system::supervisor::Supervisor;
@@ -390,6 +391,7 @@ fn has_data_files(config: &Config) -> bool {
 
 /// Fills the keyspace from the log or the snapshot, as configured, and lets the log be written on.
 fn load(server: &Arc<Server>) -> Result<(), String> {
+    stretch(Passing::Load);
     let loaded = match server.node.config().appendonly {
         true => aof_load::start(&**server).map(Some),
         false => save::load_at_start(&**server).map(|()| None),

@@ -7,10 +7,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use crate::info::Info;
-use crate::or_fail;
 use crate::reply::{Reply, decode};
 use crate::request::{Request, blame};
 use crate::wait::PATIENCE;
+use crate::{or_fail, or_retry, passing};
 
 /// A connection to one server.
 ///
@@ -85,7 +85,7 @@ impl Client {
     /// Sends a command that must succeed, and returns its reply.
     #[track_caller]
     pub fn ask(&mut self, request: impl Request) -> Reply {
-        or_fail(self.try_ask(request))
+        or_retry(self.try_ask(request))
     }
 
     /// Sends a command that must be refused, and returns the error.
@@ -122,7 +122,7 @@ impl Client {
     /// Sends commands that must succeed in one write, and returns their replies.
     #[track_caller]
     pub fn pipeline(&mut self, requests: impl IntoIterator<Item: Request>) -> Vec<Reply> {
-        or_fail(self.try_pipeline(requests))
+        or_retry(self.try_pipeline(requests))
     }
 
     /// Sends commands in one write, and returns their replies, errors included.
@@ -374,7 +374,9 @@ impl Transport for UnixStream {
 
 pub(crate) fn accepted(reply: Reply) -> io::Result<Reply> {
     match reply.first_error() {
-        Some(error) => Err(io::Error::other(format!("unexpected error reply: {error}"))),
+        Some(error) => {
+            Err(io::Error::new(passing::kind_of(error), format!("unexpected error reply: {error}")))
+        }
         None => Ok(reply),
     }
 }
@@ -422,6 +424,19 @@ mod tests {
         assert_eq!(client.ask_error("GET"), "ERR c");
         assert!(client.try_ask_error("PING").is_err());
         assert!(client.ask_any("GET").is_error("ERR d"));
+    }
+
+    #[test]
+    fn only_a_poll_outlasts_an_error_and_only_a_passing_one() {
+        use std::panic::{AssertUnwindSafe, catch_unwind};
+        let (mut client, _far) =
+            with_replies("-LOADING a\r\n:0\r\n-CLUSTERDOWN b\r\n:1\r\n-ERR c\r\n-LOADING d\r\n");
+        let mut poll = || crate::until("a key arrives", || client.ask("DBSIZE") == 1);
+        poll();
+        let inside = catch_unwind(AssertUnwindSafe(poll)).unwrap_err();
+        assert!(inside.downcast::<String>().unwrap().ends_with("ERR c"));
+        let outside = catch_unwind(AssertUnwindSafe(|| client.ask("DBSIZE"))).unwrap_err();
+        assert!(outside.downcast::<String>().unwrap().ends_with("LOADING d"));
     }
 
     #[test]

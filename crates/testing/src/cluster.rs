@@ -80,8 +80,6 @@ impl ClusterSetup {
         let mut nodes = launched.collect::<io::Result<Vec<Server>>>()?;
         for (epoch, node) in (1..).zip(&mut nodes) {
             node.wait_until_serving()?;
-            // With a password, NOAUTH has hidden whether the node is still loading.
-            try_until("the node has loaded", || node.try_ask("PING"))?;
             // Equal epochs would be resolved at some later time, in the middle of the test.
             node.try_ask(format!("CLUSTER SET-CONFIG-EPOCH {epoch}"))?;
         }

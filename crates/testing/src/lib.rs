@@ -14,6 +14,7 @@ mod cluster;
 mod failure;
 mod folder;
 mod info;
+mod passing;
 mod patience;
 mod peer;
 mod ports;
@@ -31,6 +32,7 @@ pub use client::{Client, Transport};
 pub use cluster::{Cluster, ClusterSetup};
 pub use folder::Folder;
 pub use info::Info;
+pub use passing::is_passing;
 pub use patience::Patience;
 pub use peer::{Peer, is_ci};
 pub use ports::{free_port, free_ports};
@@ -42,6 +44,12 @@ pub use server::{Probe, Server, probe, signal};
 pub use settle::{settled, try_settled, try_settled_at};
 pub use setup::Setup;
 pub use wait::{PATIENCE, TIMING_VARIABLE, checks_timing, try_until, until};
+
+/// As [`or_fail`], but within [`until`] the error reply of a passing state only ends the present attempt.
+#[track_caller]
+fn or_retry<T>(result: std::io::Result<T>) -> T {
+    or_fail(result.inspect_err(passing::end_attempt_on))
+}
 
 /// Turns an error into the failure of the calling test.
 #[track_caller]

@@ -5,9 +5,9 @@ use std::io;
 use std::time::Duration;
 
 use crate::client::{Client, accepted};
-use crate::or_fail;
 use crate::reply::Reply;
 use crate::request::{Request, blame};
+use crate::{or_fail, or_retry};
 
 /// A command that is redirected or postponed more often than this has failed.
 const ATTEMPTS_MAX: usize = 100;
@@ -46,7 +46,7 @@ impl ClusterClient {
     /// Sends a command that must succeed, and returns its reply.
     #[track_caller]
     pub fn ask(&mut self, request: impl Request) -> Reply {
-        or_fail(self.try_ask(request))
+        or_retry(self.try_ask(request))
     }
 
     /// Sends a command, and returns its last reply even if that is an error.

@@ -89,7 +89,7 @@ impl Server {
                 if !matches!(exit, Ok(None)) {
                     return true;
                 }
-                found = probe(self.port);
+                found = self.probe();
                 found == Probe::Serving
             });
             if is_over || found != Probe::Loading {
@@ -101,6 +101,18 @@ impl Server {
             None if found == Probe::Serving => Ok(()),
             None if found == Probe::Loading => Err(self.error("is still loading")),
             None => Err(self.error("does not answer")),
+        }
+    }
+
+    /// With a password, NOAUTH hides whether the server is still loading.
+    fn probe(&self) -> Probe {
+        let is_loading = || {
+            let reply = self.try_connect().and_then(|mut client| client.try_ask_any("PING"));
+            reply.is_ok_and(|reply| reply.is_error("LOADING"))
+        };
+        match probe(self.port) {
+            Probe::Serving if !self.login.is_empty() && is_loading() => Probe::Loading,
+            found => found,
         }
     }
 

@@ -60,11 +60,15 @@ pub fn wait_until_whole(nodes: &[Server]) -> Result<()> {
     Ok(larder_testing::try_settled(nodes)?)
 }
 
-/// Waits until the reply to a command contains some words. An error reply fails at once.
+/// Waits until the reply to a command contains some words. An error reply fails at once, unless its cause passes.
 pub fn wait_for(server: &Server, command: &str, words: &str) -> Result<()> {
     let (mut client, mut patience) =
         (server.try_connect()?, larder_testing::Patience::of(PATIENCE));
-    while !client.try_ask(command)?.contains(words) {
+    let mut shows = || match client.try_ask(command) {
+        Err(error) if larder_testing::is_passing(&error) => Ok(false),
+        reply => reply.map(|reply| reply.contains(words)),
+    };
+    while !shows()? {
         ensure!(
             patience.nap(Duration::from_millis(20)),
             "{command} on port {} never shows {words:?}",

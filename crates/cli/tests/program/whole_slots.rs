@@ -22,7 +22,7 @@ pub fn begin(from: u16, slots: &str, to: u16) {
 }
 
 pub fn wait_for_end(port: u16) -> (String, String) {
-    let mut last = newest(port);
+    let mut last = <(String, String)>::default();
     // A node without slots becomes a replica then, and loads for a moment.
     until("the move ends", || {
         last = newest(port);
@@ -55,8 +55,7 @@ fn slots_move_whole_under_load() {
     ends.store(true, Ordering::Release);
     assert!(load.join().unwrap() > 0);
     until("what has left is deleted", || {
-        let sizes =
-            [first, first + 1].map(|port| ask_any(port, "DBSIZE").text().parse::<usize>().unwrap());
+        let sizes = [first, first + 1].map(|port| ask(port, "DBSIZE").number::<usize>());
         sizes.iter().sum::<usize>() == KEYS
     });
     until("the replica has the same", || {

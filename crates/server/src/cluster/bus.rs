@@ -36,6 +36,7 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
 use crate::replication::roles;
 use crate::system::clock::now;
+use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 
@@ -397,6 +398,9 @@ impl Bus {
     fn carry_out(&mut self, action: Action) {
         let server = Arc::clone(&self.server);
         self.next_table.install_before(&*server, &action);
+        if matches!(action, Action::Follow { .. } | Action::BecomePrimary) {
+            stretch(Passing::RoleChange);
+        }
         match action {
             Action::Persist { text, lasting } => self.persist(&text, lasting),
             Action::Connect { link, host, port } => {

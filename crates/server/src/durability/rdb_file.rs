@@ -35,6 +35,7 @@ use crate::node::Node;
 use crate::node::compression::Arrivals;
 use crate::search::stored;
 use crate::system::clock::now;
+use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::tier::Loading;
 
@@ -367,6 +368,7 @@ fn load_keys(
     due: Due,
     changes: bool,
 ) -> Result<Loaded, String> {
+    stretch(Passing::Load);
     let helpers = server.node().workers.len().clamp(1, HELPERS_MAX + 1) - 1;
     let putting =
         Putting { server, keyspace, failed: Mutex::default(), expected: AtomicUsize::new(0) };

@@ -29,6 +29,7 @@ use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::apply::{Applier, ApplyError};
 use crate::system::clock::now;
+use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 use copying::Copying;
@@ -102,6 +103,7 @@ fn follow(server: &dyn ReplicationHost) {
         if let Some(database) = database {
             applier = Applier::new(server, database);
         }
+        stretch(Passing::Sync);
         let begun = Instant::now();
         let mut call = Call { refusals, ..Call::new(server, &primary, generation, &mut applier) };
         let end = call.run();

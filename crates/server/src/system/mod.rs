@@ -5,6 +5,7 @@ pub mod arguments;
 pub mod clock;
 pub mod cpu_stopwatch;
 pub mod daemon;
+pub mod delays;
 pub mod descriptors;
 pub mod log;
 pub mod memory_limit;

@@ -27,6 +27,7 @@ use crate::durability::{databases, leftovers};
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
 use crate::system::clock::now;
+use crate::system::delays::{Passing, stretch};
 use crate::system::log::notice;
 
 /// Between two signs of life to a primary that hears nothing else.
@@ -133,6 +134,7 @@ impl<'s> Call<'s, '_> {
             None => "Full resync from a primary that knows no history",
         });
         self.copying = Some(Copying { position, place, changes: false });
+        stretch(Passing::Sync);
         Ok(())
     }
 
