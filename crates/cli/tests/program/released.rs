@@ -45,10 +45,14 @@ pub fn content(client: &mut Client, databases: u16) -> Vec<String> {
     lines
 }
 
-/// A line for each index, with the keys that a query of its tag and its vectors finds.
+/// A line for each index, with the keys that a query finds: of its GEO field, or of its tag and its vectors.
 fn indexes(server: &Server) -> Vec<String> {
     let line = |index: &Reply| {
-        let query = format!("'@kind:{{odd}}=>[KNN 50 @place $to]' PARAMS 2 to {}", "\0".repeat(8));
+        let query = if *index == "places" {
+            "'@at:[13.4 52.5 5 km]'".to_owned()
+        } else {
+            format!("'@kind:{{odd}}=>[KNN 50 @place $to]' PARAMS 2 to {}", "\0".repeat(8))
+        };
         let found = server.ask(format!("FT.SEARCH {index} {query} NOCONTENT LIMIT 0 50 DIALECT 2"));
         let mut keys = found.texts().split_off(1);
         keys.sort();
@@ -162,18 +166,20 @@ fn what_earlier_releases_stored_opens_whole() {
             count += 1;
         }
     }
-    assert!(count >= 6, "a release was not looked at");
+    assert!(count >= 8, "a release was not looked at");
 }
 
 #[test]
-fn memcached_items_of_version_0_2_keep_their_flags() {
-    let release = releases().find(|release| release.ends_with("f8d9da3")).unwrap();
-    for appendonly in ["no", "yes"] {
+fn memcached_items_of_earlier_releases_keep_their_flags() {
+    for (commit, appendonly) in
+        ["f8d9da3", "6ad5efd6"].into_iter().flat_map(|it| [(it, "no"), (it, "yes")])
+    {
+        let release = releases().find(|release| release.ends_with(commit)).unwrap();
         let folder = Folder::new("released-flags");
         copy(&release, &folder.0);
         let server = larder().dir(&folder).option("appendonly", appendonly).start();
         let items = Memcached::of(&server).ask("mg item:base f s|mg item:later f s");
-        assert_eq!(items, "HD f17 s600|HD f4294967295 s600", "appendonly {appendonly}");
+        assert_eq!(items, "HD f17 s600|HD f4294967295 s600", "{commit}, appendonly {appendonly}");
     }
 }
 
@@ -214,7 +220,7 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
             assert!(own.starts_with(&id_of(first + node)), "{own}");
             let mut client = Client::to(first + node);
             assert_eq!(client.ask("READONLY"), "OK");
-            if stored.ends_with("f8d9da3/cluster") {
+            if stored.join(format!("{STORED_PORT}/settings.larder")).exists() {
                 // These options, like the user in `expected.tsv`, are only in the stored settings.
                 assert_eq!(client.ask("CONFIG GET user-limits")[1], "shop max-rate=500");
                 assert_eq!(client.figure("maxmemory"), 1 << 30);
@@ -229,5 +235,5 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 2, "a cluster was not looked at");
+    assert!(count >= 3, "a cluster was not looked at");
 }

@@ -23,6 +23,8 @@ enum Release {
     V0_1,
     #[value(name = "0.2")]
     V0_2,
+    #[value(name = "0.3")]
+    V0_3,
 }
 
 impl Release {
@@ -30,6 +32,7 @@ impl Release {
         match self {
             Release::V0_1 => "0.1",
             Release::V0_2 => "0.2",
+            Release::V0_3 => "0.3",
         }
     }
 
@@ -37,6 +40,7 @@ impl Release {
         match self {
             Release::V0_1 => "0a3d442bfdd44b55171f23c92733c19ca3e738c8",
             Release::V0_2 => "f8d9da3759609fd3bfdef37269c856c9126e97f6",
+            Release::V0_3 => "6ad5efd6660ce935287f2ad9d3a9452fd2eb67be",
         }
     }
 }
@@ -55,7 +59,7 @@ pub struct Args {
     #[command(flatten)]
     subject: Subject,
     /// The release to start from, which is built from the Git history once.
-    #[arg(long, default_value = "0.2")]
+    #[arg(long, default_value = "0.3")]
     release: Release,
     /// A program of that release that is already built.
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
