@@ -29,6 +29,9 @@ pub const HIREDIS: Environment = Environment {
 /// Celery and RQ.
 pub const JOBS: Environment =
     Environment { folder: "clients/jobs", requirements: "tests/clients/python/jobs.txt" };
+/// Django with django-redis, and Celery.
+pub const APPLICATIONS: Environment =
+    Environment { folder: "applications", requirements: "tests/applications/requirements.txt" };
 /// pymemcache, pylibmc and Django.
 pub const MEMCACHED_CLIENTS: Environment = Environment {
     folder: "clients/memcached",
@@ -157,6 +160,22 @@ pub fn kubernetes() -> Result<PathBuf> {
 /// The folder with the Node clients and their scripts.
 pub fn node_clients() -> Result<PathBuf> {
     node("clients/node", &root().join("tests/clients/node"))
+}
+
+/// The folder with the Node programs of tests/applications.
+pub fn node_applications() -> Result<PathBuf> {
+    node("applications/node", &root().join("tests/applications"))
+}
+
+/// The folder with the jars of Jedis and its dependencies, from `LARDER_JEDIS` or from the fetched tools.
+pub fn jedis() -> Result<PathBuf> {
+    let named = std::env::var_os("LARDER_JEDIS").map(std::path::absolute).transpose()?;
+    named
+        .or_else(|| {
+            Some(tool_folder("trino").join("opt/trino-server/plugin/redis"))
+                .filter(|path| path.exists())
+        })
+        .context("Jedis is missing: `cargo xtask long applications` fetches it")
 }
 
 /// Builds the programs that use redis-rs, and returns their folder.

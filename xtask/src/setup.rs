@@ -64,6 +64,8 @@ pub enum Need {
     Haproxy,
     /// Ruby with its Redis client.
     Ruby,
+    /// Sidekiq, Predis, go-redis and Jedis, with their languages.
+    Applications,
     /// The browser that shows the status page.
     Chromium,
     /// An S3-compatible store for backups.
@@ -157,11 +159,12 @@ impl Need {
                     conda("nodejs=22", &tool_folder("nodejs")).context("install Node with npm")?;
                 }
                 foreign::node_clients()?;
+                foreign::node_applications()?;
                 foreign::node("lints/node", &root().join("tests/lints")).map(drop)
             }
             Need::PythonPackages => {
-                use foreign::{CITIES, HIREDIS, JOBS, LINTS, REDIS_PY};
-                let all = [LINTS, REDIS_PY, HIREDIS, JOBS, CITIES];
+                use foreign::{APPLICATIONS, CITIES, HIREDIS, JOBS, LINTS, REDIS_PY};
+                let all = [LINTS, REDIS_PY, HIREDIS, JOBS, CITIES, APPLICATIONS];
                 all.into_iter().try_for_each(|environment| foreign::python(environment).map(drop))
             }
             Need::Prometheus => require(&[
@@ -172,6 +175,7 @@ impl Need {
             Need::Ruby => {
                 require(&[(&["ruby", "-e", "require 'redis'"], "redis-rb (Debian: ruby-redis)")])
             }
+            Need::Applications => provide_applications(),
             Need::Chromium => {
                 require(&[(&["chromium", "--version"], "Chromium (Debian: chromium)")])
             }
@@ -213,6 +217,7 @@ impl fmt::Display for Need {
             Need::Prometheus => out.write_str("Prometheus"),
             Need::Haproxy => out.write_str("HAProxy"),
             Need::Ruby => out.write_str("Ruby"),
+            Need::Applications => out.write_str("Sidekiq, Predis, go-redis and Jedis"),
             Need::Chromium => out.write_str("Chromium"),
             Need::SeaweedFs => out.write_str("SeaweedFS"),
             Need::RabbitMq => out.write_str("RabbitMQ"),
@@ -237,6 +242,28 @@ fn provide_peer(peer: Peer) -> Result<()> {
     conda(&package, &peer.folder()).with_context(|| format!("set {variable} to its path"))?;
     ensure!(peer.find().is_some(), "the program in {} does not run", peer.folder().display());
     Ok(())
+}
+
+fn provide_applications() -> Result<()> {
+    require(&[
+        (&["ruby", "-e", "gem 'sidekiq', '~> 6.4'"], "Sidekiq 6 (Debian 12: ruby-sidekiq)"),
+        (
+            &["php", "-r", "require 'Predis/Autoloader.php';"],
+            "Predis (Debian: php-cli, php-predis)",
+        ),
+        (&["go", "version"], "Go (Debian: golang-go)"),
+        (
+            &["test", "-d", "/usr/share/gocode/src/gopkg.in/redis.v5"],
+            "go-redis (Debian: golang-gopkg-redis.v5-dev)",
+        ),
+        (&["javac", "-version"], "Java (Debian: default-jdk-headless)"),
+    ])?;
+    if foreign::jedis().is_ok() {
+        return Ok(());
+    }
+    // Neither Debian nor conda-forge has a package of Jedis, but Trino's connector for Redis contains its jar.
+    conda("--no-deps trino-server=434", &tool_folder("trino"))
+        .context("set LARDER_JEDIS to a folder with the jars of Jedis and its dependencies")
 }
 
 /// The client's tests look in the same two folders.

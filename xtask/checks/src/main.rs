@@ -13,6 +13,8 @@ use xtask::foreign;
 enum Task {
     /// Larder and Redis load each other's append-only files.
     AofMatrix(check::aof_matrix::Args),
+    /// Real applications meet faults on the recommended set-up, and on Valkey with Sentinels.
+    Applications(check::applications::Args),
     /// Broken and hostile clients do no harm.
     BadInput(check::bad_input::Args),
     /// The code of docs/caching.md, with 200 callers in three languages.
@@ -105,6 +107,7 @@ enum Task {
 fn main() -> Result<()> {
     match Task::parse() {
         Task::AofMatrix(args) => check::aof_matrix::run(&args),
+        Task::Applications(args) => check::applications::run(&args),
         Task::BadInput(args) => check::bad_input::run(&args),
         Task::Caching(args) => check::caching::run(&args),
         Task::Cities(args) => check::cities::run(&args),

@@ -103,6 +103,11 @@ pub const CI: Tier = Tier {
                 "SERVER=redis-7.0 test --test servers -- --skip regions:: --skip mock:: --skip api::",
             )],
         ),
+        step(
+            "applications",
+            &[PythonPackages, Node, Need::Haproxy],
+            &[Check("applications --without-valkey --only django,bullmq rolling-restart")],
+        ),
         step("operate", &[], &[Check("operate --kills --keys 2000")]),
         step(
             "crashes",
@@ -322,6 +327,11 @@ pub const LONG: Tier = Tier {
             "storage",
             &[],
             &[Call(foreign::build_measurements), Measure("storage memory copies")],
+        )),
+        timed(step(
+            "applications",
+            &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
+            &[Check("applications --rounds 1|3")],
         )),
         timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
         timed(step("memory-pressure", &[VALKEY_91], &[Check("memory")])),

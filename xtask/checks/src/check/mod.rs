@@ -1,6 +1,7 @@
 //! Checks of the real program: beside real servers and clients, under load, after crashes and on failing disks.
 
 pub mod aof_matrix;
+pub mod applications;
 pub mod bad_input;
 pub mod caching;
 pub mod cities;

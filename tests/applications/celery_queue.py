@@ -1,0 +1,39 @@
+"""Celery's producer, or with the argument `worker` its worker."""
+
+import os
+import re
+import socket
+import sys
+
+import celery
+from driven import PASSWORD, PORTS, SERVICE, serve
+
+IS_WORKER = sys.argv[1:] == ["worker"]
+scheme = "sentinel" if SERVICE else "redis"
+app = celery.Celery(broker=";".join(f"{scheme}://:{PASSWORD}@127.0.0.1:{port}/0" for port in PORTS))
+if SERVICE:
+    app.conf.broker_transport_options = {"master_name": SERVICE}
+
+
+def record(event, job):
+    with open(os.environ["APP_JOURNAL"], "a") as journal:
+        journal.write(f"{event} {job}\n")
+
+
+def observed_sendall(self, data, sendall=socket.socket.sendall):
+    sendall(self, data)
+    for job in re.findall(rb"[LR]PUSH\r\n.*?(job-\d+)", bytes(data), re.DOTALL):
+        record("requeued" if IS_WORKER else "sent", job.decode())
+
+
+@app.task(name="work")
+def work(job):
+    record("ran", job)
+
+
+socket.socket.sendall = observed_sendall
+if IS_WORKER:
+    # The default is one process per core.
+    app.worker_main(["worker", "--concurrency", "2"])
+else:
+    serve(f"Celery {celery.__version__}", push=work.delay)

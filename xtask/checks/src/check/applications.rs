@@ -1,0 +1,120 @@
+//! `cargo xtask check applications`: real software runs on the recommended set-up and on Valkey with Sentinels, in a full cache
+//! and through the same faults. tests/applications/README.md describes the method, and how to add to it.
+
+mod catalog;
+mod load;
+mod process;
+mod scenes;
+mod site;
+mod tally;
+mod verdict;
+mod workloads;
+
+use std::sync::Once;
+
+use anyhow::{Context, Result, ensure};
+use clap::builder::PossibleValuesParser;
+use larder_checks::{Subject, is_chosen, positive};
+
+use catalog::{APPLICATIONS, Application, Programs};
+use load::{Load, side_by_side};
+use scenes::{SCENES, Scene};
+use site::{Route, Site};
+use tally::{COLUMNS, Tally};
+use verdict::{Excess, Round, excesses};
+
+/// A difference that may be chance gets up to so many further rounds.
+const FURTHER_ROUNDS: usize = 2;
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+    /// How often each scene is played, each time on new servers.
+    #[arg(long, default_value_t = 1, value_parser = positive::<usize>())]
+    rounds: usize,
+    /// The applications to run; all by default.
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(APPLICATIONS.iter().map(|it| it.name)))]
+    only: Vec<String>,
+    /// Requires that nothing is lost, stale or delivered twice, and compares no count that depends on the machine's speed.
+    #[arg(long)]
+    without_valkey: bool,
+    /// The scenes to play; all by default.
+    #[arg(value_parser = PossibleValuesParser::new(SCENES.iter().map(|it| it.name)))]
+    scenes: Vec<String>,
+}
+
+/// Plays the scenes, and prints a table in Markdown.
+pub fn run(args: &Args) -> Result<()> {
+    let chosen = APPLICATIONS.iter().filter(|it| is_chosen(&args.only, it.name));
+    let installed =
+        chosen.map(|it| Ok((it, (it.install)().context(it.name)?))).collect::<Result<Vec<_>>>()?;
+    let (mut table, mut failures) = (Vec::new(), Vec::new());
+    for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name)) {
+        let is_open =
+            |excess: &Excess| !excess.is_proven && excess.known_cause(scene.name).is_none();
+        let mut rounds = Vec::new();
+        while rounds.len() < args.rounds
+            || rounds.len() < args.rounds + FURTHER_ROUNDS && excesses(&rounds).iter().any(is_open)
+        {
+            println!("{}, round {}", scene.name, rounds.len() + 1);
+            rounds.push(play(args, scene, &installed).context(scene.name)?);
+        }
+        for excess in excesses(&rounds) {
+            match excess.known_cause(scene.name) {
+                Some(cause) => println!("known fault: {}. {cause}", excess.text),
+                None if excess.is_proven => {
+                    failures.push(format!("{}: {}", scene.name, excess.text))
+                }
+                None => println!("taken for chance: {}", excess.text),
+            }
+        }
+        table.extend(rounds[0].keys().map(|route| row(scene, *route, &rounds)));
+    }
+    let titles = COLUMNS.map(|(_, title)| title).join(" | ");
+    println!("\n| Scene | Set-up | Rounds | {titles} | Slowest request |");
+    println!("|---|---|{}\n{}\n", "--:|".repeat(COLUMNS.len() + 2), table.join("\n"));
+    ensure!(failures.is_empty(), "Larder does worse than it may:\n  {}", failures.join("\n  "));
+    Ok(())
+}
+
+/// All sites play at the same time, so that they meet the same load on the machine.
+fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> Result<Round> {
+    static VERSIONS: Once = Once::new();
+    let valkey = (!args.without_valkey).then_some(Route::Valkey);
+    let routes = [Route::Haproxy, Route::SentinelPort].into_iter().chain(valkey);
+    let sites = side_by_side(routes, |route| {
+        Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
+    })?;
+    let stages = side_by_side(sites, |(route, site)| {
+        Ok((route, Load::start(installed, &site.endpoint()).context(route.title())?, site))
+    })?;
+    VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));
+    let counted = side_by_side(stages, |(route, mut load, mut site)| {
+        let played = (scene.play)(&mut site, &mut load).and_then(|()| load.advance(20));
+        let tallies = played.and_then(|()| load.audit()).context(route.title())?;
+        if let cut @ 1.. = site.cut_by_proxy() {
+            println!("  HAProxy closed {cut} connections to a node that it took for down");
+        }
+        Ok((route, tallies))
+    })?;
+    for (route, tallies) in &counted {
+        for (name, tally) in tallies {
+            for (count, case) in &tally.examples {
+                println!(
+                    "  {}, {name}: {} {count:?}, first: {case}",
+                    route.title(),
+                    tally.get(*count)
+                );
+            }
+        }
+    }
+    Ok(Round::from_iter(counted))
+}
+
+fn row(scene: &Scene, route: Route, rounds: &[Round]) -> String {
+    let sum = Tally::sum(rounds.iter().flat_map(|round| round[&route].values()));
+    let counts = COLUMNS.map(|(count, _)| sum.get(count).to_string()).join(" | ");
+    let (name, slowest) = (scene.name.replace('-', " "), sum.slowest.as_secs_f64());
+    format!("| {name} | {} | {} | {counts} | {slowest:.1} s |", route.title(), rounds.len())
+}

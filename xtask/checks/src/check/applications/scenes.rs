@@ -1,0 +1,73 @@
+//! What happens to a site while its applications work. A scene is the same for Larder and for Valkey.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::load::Load;
+use super::site::{MAXMEMORY, NODES, Site};
+
+pub struct Scene {
+    pub name: &'static str,
+    pub play: fn(&mut Site, &mut Load<'_>) -> Result<()>,
+}
+
+pub const SCENES: &[Scene] = &[
+    Scene { name: "crash", play: crash },
+    Scene { name: "silent-primary", play: |site, load| silence(site.primary()?, site, load) },
+    Scene {
+        name: "silent-replica",
+        play: |site, load| silence((site.primary()? + 1) % NODES, site, load),
+    },
+    Scene { name: "rolling-restart", play: rolling_restart },
+    Scene { name: "burst", play: burst },
+];
+
+/// How long a failed node stays away after the others have settled without it.
+const ABSENCE: Duration = Duration::from_secs(10);
+/// The time that the load balancer and the clients get to find a node that has returned.
+const RETURN: Duration = Duration::from_secs(2);
+
+fn crash(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    load.during(|| {
+        let node = site.primary()?;
+        site.signal(node, "-KILL")?;
+        site.settle_without(Some(node))?;
+        sleep(ABSENCE);
+        site.start_again(node)
+    })
+}
+
+/// The node's connections stay open, and nothing answers on them.
+fn silence(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    load.during(|| {
+        site.signal(node, "-STOP")?;
+        let settled = site.settle_without(Some(node)).map(|()| sleep(ABSENCE));
+        site.signal(node, "-CONT")?;
+        settled.and_then(|()| site.settle_without(None))
+    })
+}
+
+/// The replicas restart first, so that the primary changes once.
+fn rolling_restart(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    load.during(|| {
+        let primary = site.primary()?;
+        for node in (1..=NODES).map(|distance| (primary + distance) % NODES) {
+            site.shut_down(node)?;
+            site.start_again(node)?;
+            sleep(RETURN);
+        }
+        Ok(())
+    })
+}
+
+/// Twice `maxmemory` of keys that nobody reads. They alternate with the applications' steps, so that all sites see the
+/// same order of accesses.
+fn burst(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    const PARTS: usize = 80;
+    (0..PARTS).try_for_each(|_| {
+        site.add_keys(2 * MAXMEMORY / PARTS)?;
+        load.advance(4)
+    })
+}

@@ -1,0 +1,283 @@
+//! Three nodes with a full cache: the set-up of packaging/recommended, or Valkey with a Sentinel beside each server.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use larder_checks::servers::eventually;
+use larder_testing::{Client, Folder, Peer, Server, Setup, free_port, free_ports, try_settled};
+
+use crate::foreign;
+
+pub const NODES: usize = 3;
+pub const MAXMEMORY: usize = 32 << 20;
+/// The applications' password.
+pub const PASSWORD: &str = "for-applications";
+const ADMIN_PASSWORD: &str = "for-administrators";
+const SERVICE: &str = "mymaster";
+/// The ports of a Larder node, which follow each other in this order.
+const PORTS: [&str; 5] = ["port", "sentinel-port", "forward-port", "reader-port", "http-port"];
+
+/// A kind of server, and how applications find it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Route {
+    Haproxy,
+    SentinelPort,
+    Valkey,
+}
+
+impl Route {
+    pub fn title(self) -> &'static str {
+        match self {
+            Route::Haproxy => "Larder, HAProxy",
+            Route::SentinelPort => "Larder, Sentinel port",
+            Route::Valkey => "Valkey, Sentinels",
+        }
+    }
+}
+
+/// The port of a server, or the ports of Sentinels with the name to ask them for.
+#[derive(Clone)]
+pub struct Endpoint {
+    pub ports: Vec<u16>,
+    pub service: Option<&'static str>,
+}
+
+pub struct Site {
+    nodes: Vec<Server>,
+    /// Each shares the fate of the node with its number. Larder has none.
+    sentinels: Vec<Server>,
+    proxy: Option<Server>,
+    added_keys: usize,
+    folder: Folder,
+}
+
+impl Site {
+    pub fn start(route: Route, larder: &str) -> Result<Site> {
+        let folder = Folder::new("applications");
+        let mut site =
+            Site { nodes: Vec::new(), sentinels: Vec::new(), proxy: None, added_keys: 0, folder };
+        match route {
+            Route::Haproxy => site.start_larder(larder).and_then(|()| site.start_proxy())?,
+            Route::SentinelPort => site.start_larder(larder)?,
+            Route::Valkey => site.start_valkey()?,
+        }
+        site.settle_without(None)?;
+        site.add_keys(MAXMEMORY)?;
+        let evicted: u64 = site.nodes[site.primary()?].try_connect()?.try_field("evicted_keys")?;
+        ensure!(evicted > 0, "the cache is not full");
+        site.settle_without(None)?;
+        Ok(site)
+    }
+
+    pub fn endpoint(&self) -> Endpoint {
+        match &self.proxy {
+            Some(proxy) => Endpoint { ports: vec![proxy.port], service: None },
+            None => Endpoint {
+                ports: self.nodes.iter().map(sentinel_port).collect(),
+                service: Some(SERVICE),
+            },
+        }
+    }
+
+    pub fn primary(&self) -> Result<usize> {
+        self.primary_without(None)
+    }
+
+    /// Writes new keys with a TTL, whose values have so many bytes in all.
+    pub fn add_keys(&mut self, bytes: usize) -> Result<()> {
+        const BATCH: usize = 100;
+        // With values of one size, the allocators' size classes would decide which server holds more.
+        let set = |key: usize| {
+            [
+                "SETEX".to_owned(),
+                format!("filler:{key}"),
+                "3600".to_owned(),
+                "x".repeat(500 + key * 37 % 1000),
+            ]
+        };
+        let mut client = self.nodes[self.primary()?].try_connect()?;
+        for _ in 0..bytes.div_ceil(BATCH * 1000) {
+            client.try_pipeline((self.added_keys..).take(BATCH).map(set))?;
+            // A backlog for the replicas would evict keys, and leave the cache less than full.
+            client.try_ask("WAIT 2 1000")?;
+            self.added_keys += BATCH;
+        }
+        Ok(())
+    }
+
+    pub fn signal(&self, node: usize, name: &str) -> Result<()> {
+        self.nodes[node].signal(name)?;
+        Ok(self.sentinels.get(node).map_or(Ok(()), |sentinel| sentinel.signal(name))?)
+    }
+
+    /// Stops a node in the most careful way that its kind offers. Larder hands over by itself.
+    pub fn shut_down(&self, node: usize) -> Result<()> {
+        if let Some(sentinel) = self.sentinels.get(node)
+            && self.primary()? == node
+        {
+            eventually(|| {
+                Ok(sentinel.try_ask(["SENTINEL", "FAILOVER", SERVICE, "COORDINATED"]).map(drop)?)
+            })?;
+            self.settle_without(Some(node))?;
+        }
+        self.signal(node, "-TERM")
+    }
+
+    /// Starts a node that has ended, and waits until all have settled.
+    pub fn start_again(&mut self, node: usize) -> Result<()> {
+        self.nodes[node].start_again()?;
+        self.sentinels.get_mut(node).map_or(Ok(()), Server::start_again)?;
+        self.settle_without(None)
+    }
+
+    /// Waits until the other nodes have one primary, and their Sentinels know it and each other.
+    pub fn settle_without(&self, absent: Option<usize>) -> Result<()> {
+        let present = || (0..NODES).filter(|node| Some(*node) != absent);
+        eventually(|| {
+            let port = self.nodes[self.primary_without(absent)?].port;
+            let wanted = format!("status=ok,address=127.0.0.1:{port},slaves=2,sentinels=3");
+            for sentinel in present().filter_map(|node| self.sentinels.get(node)) {
+                let view = sentinel.try_ask("INFO sentinel")?;
+                ensure!(view.contains(&wanted), "a Sentinel reports {view}");
+            }
+            Ok(())
+        })?;
+        Ok(try_settled(present().map(|node| &self.nodes[node]))?)
+    }
+
+    /// The number of connections that HAProxy has closed because it took their node for down.
+    pub fn cut_by_proxy(&self) -> usize {
+        let log = fs::read_to_string(self.folder.path("log")).unwrap_or_default();
+        log.lines().filter(|line| line.starts_with("ended:D")).count()
+    }
+
+    fn primary_without(&self, absent: Option<usize>) -> Result<usize> {
+        let mut primaries = Vec::new();
+        for node in (0..NODES).filter(|node| Some(*node) != absent) {
+            if self.nodes[node].try_ask("ROLE")?.starts_with("master") {
+                primaries.push(node);
+            }
+        }
+        ensure!(primaries.len() == 1, "the primaries are {primaries:?}");
+        Ok(primaries[0])
+    }
+
+    /// Only paths, addresses, passwords and the amount of memory differ from the files.
+    fn start_larder(&mut self, program: &str) -> Result<()> {
+        let users = recommended("users.acl")?
+            .replace("APP_PASSWORD", &format!(">{PASSWORD}"))
+            .replace("LARDER_PASSWORD", &format!(">{ADMIN_PASSWORD}"))
+            .replace("MONITOR_PASSWORD", ">for-monitoring");
+        let file = recommended("larder.conf")?;
+        let lines: Vec<&str> = file
+            .lines()
+            .filter(|line| !line.starts_with("dir ") && !line.starts_with("bind "))
+            .collect();
+        let common = Setup::new(program)
+            .config(&lines.join("\n"))
+            .option("aclfile", self.folder.file("users.acl", &users))
+            .option("masterauth", ADMIN_PASSWORD)
+            .option("cluster-secret", "the-secret-of-the-applications-cluster")
+            .option("maxmemory", MAXMEMORY)
+            .login("larder", ADMIN_PASSWORD);
+        for zone in 0..NODES {
+            let first = free_ports(PORTS.len().try_into()?);
+            let mut setup = common.clone().port(first).option("availability-zone", zone);
+            for (option, port) in PORTS.iter().zip(first..) {
+                recommended_option(option)?;
+                setup = setup.option(option, port);
+            }
+            self.nodes.push(setup.try_start()?);
+        }
+        let mut apply = Command::new(program);
+        apply.args("cluster apply --user larder --shards 1 --replicas 2 --yes".split(' '));
+        apply.args(self.nodes.iter().map(Server::address)).env("LARDER_PASSWORD", ADMIN_PASSWORD);
+        let output = apply.output()?;
+        let said = [output.stdout, output.stderr].concat();
+        ensure!(output.status.success(), "cluster apply: {}", String::from_utf8_lossy(&said));
+        Ok(())
+    }
+
+    fn start_proxy(&mut self) -> Result<()> {
+        let (port, mut nodes) = (free_port(), self.nodes.iter());
+        let mut lines =
+            vec!["defaults\nlog stdout format raw daemon\nlog-format ended:%ts".to_owned()];
+        for line in recommended("haproxy.cfg")?.lines() {
+            lines.push(match line.split_whitespace().collect::<Vec<_>>()[..] {
+                ["bind", ..] => format!("bind 127.0.0.1:{port}"),
+                ["server", name, address, ref options @ ..] => {
+                    let node = nodes.next().context("haproxy.cfg has too many servers")?;
+                    let (_, target) = address.split_once(':').context("a server has no port")?;
+                    let mut line = format!("server {name} 127.0.0.1:{}", own_port(node, target)?);
+                    for word in options {
+                        let word = if line.ends_with(" port") {
+                            &own_port(node, word)?.to_string()
+                        } else {
+                            *word
+                        };
+                        line.extend([" ", word]);
+                    }
+                    line
+                }
+                _ => line.to_owned(),
+            });
+        }
+        let file = self.folder.file("haproxy.cfg", &(lines.join("\n") + "\n"));
+        let (mut command, log) = (Command::new("haproxy"), File::create(self.folder.path("log"))?);
+        command.args(["-db", "-n", "400", "-f", &file]).current_dir(&self.folder);
+        command.stdout(log.try_clone()?).stderr(log);
+        self.proxy = Some(Server::start(command, port)?);
+        eventually(|| Ok(Client::try_to(port)?.try_ask(["AUTH", PASSWORD]).map(drop)?))
+    }
+
+    /// Valkey gets the same memory, persistence and timeout.
+    fn start_valkey(&mut self) -> Result<()> {
+        let valkey = Setup::new(foreign::peer(Peer::Valkey91)?);
+        let server = valkey
+            .clone()
+            .password(PASSWORD)
+            .config("maxmemory-policy volatile-lru")
+            .option("maxmemory", MAXMEMORY)
+            .option("appendonly", recommended_option("appendonly")?);
+        self.nodes.push(server.clone().port(free_ports(2)).try_start()?);
+        for _ in 1..NODES {
+            self.nodes
+                .push(server.clone().port(free_ports(2)).try_start_replica_of(&self.nodes[0])?);
+        }
+        let timeout = recommended_option("cluster-node-timeout")?;
+        let sentinel = valkey
+            .config(&format!("sentinel monitor {SERVICE} 127.0.0.1 {} 2", self.nodes[0].port))
+            .config(&format!("sentinel auth-pass {SERVICE} {PASSWORD}"))
+            .config(&format!("sentinel down-after-milliseconds {SERVICE} {timeout}"))
+            // By default, a split vote is repeated after six minutes.
+            .config(&format!("sentinel failover-timeout {SERVICE} 10000"))
+            .args(&["--sentinel"]);
+        for node in &self.nodes {
+            self.sentinels.push(sentinel.clone().port(sentinel_port(node)).try_start()?);
+        }
+        Ok(())
+    }
+}
+
+fn sentinel_port(node: &Server) -> u16 {
+    node.port + 1
+}
+
+/// The port that a node has in place of one of larder.conf.
+fn own_port(node: &Server, published: &str) -> Result<u16> {
+    let is_meant = |option| recommended_option(option).is_ok_and(|port| port == published);
+    let found = PORTS.into_iter().zip(node.port..).find(|(option, _)| is_meant(*option));
+    Ok(found.with_context(|| format!("larder.conf opens no port {published}"))?.1)
+}
+
+fn recommended(file: &str) -> Result<String> {
+    let path = foreign::root().join("packaging/recommended").join(file);
+    fs::read_to_string(&path).with_context(|| path.display().to_string())
+}
+
+fn recommended_option(name: &str) -> Result<String> {
+    let file = recommended("larder.conf")?;
+    let value = file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(value.with_context(|| format!("larder.conf does not set {name}"))?.to_owned())
+}
