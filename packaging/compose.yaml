@@ -12,7 +12,7 @@ x-node: &node
     - --cluster-enabled
     - "yes"
     - --cluster-node-timeout
-    - "5000"
+    - "3000"
     - --cluster-seeds
     - larder-nodes
     - --cluster-secret

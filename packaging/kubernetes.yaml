@@ -83,7 +83,7 @@ spec:
             - --cluster-enabled
             - "yes"
             - --cluster-node-timeout
-            - "5000"
+            - "3000"
             - --cluster-seeds
             - larder-nodes
             - --cluster-secret

@@ -22,7 +22,7 @@ auth:
 users: {}
 
 # Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy volatile-lru`,
-# `appendonly yes` and `cluster-node-timeout 5000`.
+# `appendonly yes` and `cluster-node-timeout 3000`.
 options: {}
 
 image:

@@ -137,6 +137,7 @@ groups:
         expr: >-
           redis_rdb_last_bgsave_status{job=~"larder.*"} == 0
           or redis_aof_last_write_status{job=~"larder.*"} == 0
+          or redis_aof_disk_hangs{job=~"larder.*"} == 1
           or redis_aof_last_bgrewrite_status{job=~"larder.*"} == 0
         for: 1m
         labels:

@@ -201,6 +201,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         node.zone = info.zone();
         node.is_full = info.is_full();
         node.write_refusal = info.write_refusal();
+        node.slow_replicas = info.slow_replicas();
         node.storage_fault = info.storage_fault();
         node.has_never_synced = info.has_never_synced();
     }

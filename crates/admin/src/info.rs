@@ -194,6 +194,14 @@ impl Info {
             && (!self.is_replica() || self.text("master_link_status") == "up")
     }
 
+    /// The replicas that the node has repeatedly dropped for their lag.
+    #[must_use]
+    pub fn slow_replicas(&self) -> Option<String> {
+        Some(self.text("replicas_too_slow"))
+            .filter(|it| !matches!(*it, "" | "none"))
+            .map(str::to_owned)
+    }
+
     /// Whether the server is a replica whose link to its primary has never been up.
     #[must_use]
     pub fn has_never_synced(&self) -> bool {

@@ -91,6 +91,7 @@ fn assign_roles(survey: &mut Survey, ids: &BTreeMap<Address, NodeId>) {
             node.zone = info.zone();
             node.is_full = info.is_full();
             node.write_refusal = info.write_refusal();
+            node.slow_replicas = info.slow_replicas();
             node.storage_fault = info.storage_fault();
             node.has_never_synced = info.has_never_synced();
         }

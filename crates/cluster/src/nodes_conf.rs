@@ -18,6 +18,7 @@
 //! | `syncedHistory ID` | the replication ID under which this replica was last in sync with its primary |
 //! | `departed SLOTS` | slots that have left the shard, and whose keys are to be deleted |
 //! | `roster TEXT` | the state of keepers and no-loss mode, with a checksum: see [`Saved`] |
+//! | `inSync ID,ID...` | on a keeper: the nodes that had the data of their shards |
 //! | `leftCluster 1` | this node was reset, and does not join its seeds |
 //! | `removedNodes ID,ID...` | nodes that an operator has removed |
 
@@ -55,6 +56,8 @@ pub struct NodesConf {
     pub synced_history: Option<ReplicationId>,
     /// The state of keepers and no-loss mode, if they were ever on.
     pub roster: Option<Saved>,
+    /// On a keeper: the nodes that had the data of their shards.
+    pub in_sync: Vec<NodeId>,
     /// This node was reset, and has not been added to a cluster since.
     pub left_cluster: bool,
     /// Nodes that an operator has removed, oldest first.
@@ -194,6 +197,10 @@ impl NodesConf {
         while let Some(name) = words.next() {
             let value = words.next().ok_or("a variable without a value")?;
             let number = || number::parse_u64(value.as_bytes()).ok_or("a bad number");
+            let nodes = || {
+                let ids = value.split(',').map(|id| NodeId::parse(id.as_bytes()));
+                ids.collect::<Option<Vec<_>>>().ok_or("a bad list of nodes")
+            };
             if name.eq_ignore_ascii_case("currentEpoch") {
                 self.current_epoch = number()?;
             } else if name.eq_ignore_ascii_case("lastVoteEpoch") {
@@ -213,8 +220,9 @@ impl NodesConf {
             } else if name == "leftCluster" {
                 self.left_cluster = number()? != 0;
             } else if name == "removedNodes" {
-                let ids = value.split(',').map(|id| NodeId::parse(id.as_bytes()));
-                self.removed_nodes = ids.collect::<Option<_>>().ok_or("a bad list of nodes")?;
+                self.removed_nodes = nodes()?;
+            } else if name == "inSync" {
+                self.in_sync = nodes()?;
             } else if name == "nodeFields" {
                 let mut parts = value.split(',');
                 let id = parts.next().and_then(|id| NodeId::parse(id.as_bytes()));
@@ -257,6 +265,9 @@ impl NodesConf {
         }
         if let Some(saved) = &self.roster {
             let _ = write!(text, " roster {saved}");
+        }
+        for (at, id) in self.in_sync.iter().enumerate() {
+            let _ = write!(text, "{}{id}", if at == 0 { " inSync " } else { "," });
         }
         for import in &self.imports {
             let _ = write!(text, " import {import}");

@@ -487,6 +487,8 @@ config! {
     replica_announce_port: u16 = "replica-announce-port",
     /// 0 = it is never promoted.
     replica_priority: u32 = "replica-priority",
+    /// Writes wait for a replica whose lag has used up its memory.
+    repl_throttle_writes: bool = "repl-throttle-writes",
     /// Packets to replicas are gathered.
     repl_disable_tcp_nodelay: bool = "repl-disable-tcp-nodelay",
     /// Full copies go straight to the socket.

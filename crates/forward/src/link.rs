@@ -326,6 +326,17 @@ impl Link {
         self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
     }
 
+    /// Queues PING if the link has had nothing to do for so long, and drops its reply.
+    pub fn probe_after(&mut self, idle_ms: i64, now: Millis) -> bool {
+        let is_due =
+            self.is_ready() && self.flights.is_empty() && now.since(self.active) >= idle_ms;
+        if is_due {
+            encode_command(self.output.end(), &["PING"]);
+            self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
+        }
+        is_due
+    }
+
     fn expect(&mut self, flight: Flight, now: Millis) {
         if self.flights.is_empty() {
             self.active = now;

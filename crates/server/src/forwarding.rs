@@ -202,6 +202,7 @@ impl Forwarder {
         };
         self.links.take_resolved(turn);
         if is_due(&mut self.kept_up, UPKEEP_MS) {
+            self.links.probe_promises(turn, &self.view, self.worker);
             self.links.keep_up(turn.now, self.view.patience_ms);
             if std::mem::take(&mut self.are_listeners_stale) {
                 self.refresh_listeners(turn, state);

@@ -8,6 +8,7 @@
 mod accepting;
 mod batch;
 pub mod certificate;
+mod doubt;
 mod draining;
 mod execution;
 mod forwarding;
@@ -123,6 +124,7 @@ pub struct Worker {
     waits: waits::Waits,
     postponed: postponed::Postponed,
     hangups: hangups::Hangups,
+    doubt: Option<doubt::Doubt>,
     long: long_requests::LongRequests,
     ready: Vec<Ready>,
     inbox: Vec<WorkerMessage>,
@@ -165,6 +167,7 @@ impl Worker {
             waits: waits::Waits::default(),
             postponed: postponed::Postponed::default(),
             hangups: hangups::Hangups::default(),
+            doubt: None,
             long: long_requests::LongRequests::default(),
             ready: Vec::new(),
             inbox: Vec::new(),

@@ -23,7 +23,7 @@ sentinel-anonymous {{ ternary "yes" "no" .Values.sentinel.anonymous }}
 cluster-enabled yes
 cluster-port 17000
 cluster-databases 16
-cluster-node-timeout 5000
+cluster-node-timeout 3000
 cluster-seeds {{ include "larder.domain" . }}
 cluster-preferred-endpoint-type hostname
 # Otherwise one dead shard would make all pods unready, and empty the Service.

@@ -97,7 +97,7 @@ pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let risks = findings.filter(|finding| match finding {
         Finding::Disagreement(_) => false,
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
-        Finding::RefusesWrites(_, code) => code == "MISCONF",
+        Finding::RefusesWrites(_, code) => code == "MISCONF" || code == "DISKHANG",
         _ => finding.verdict() != Verdict::Healthy,
     });
     let is_first_split = before.owners().count() == 1

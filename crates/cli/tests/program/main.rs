@@ -76,6 +76,7 @@ mod search;
 mod settings_guards;
 mod settings_recovery;
 mod shared_settings;
+mod sick_nodes;
 mod slot_failures;
 mod snapshot_memory;
 mod startup;

@@ -45,9 +45,10 @@ fn writes_wait_for_a_stalled_save_and_reads_go_on() {
 }
 
 #[test]
-fn a_stalled_full_sync_is_dropped_and_writes_go_on() {
+fn a_stalled_full_sync_that_may_throttle_writes_is_dropped() {
     let folder = Folder::new("stalled-sync");
     let server = full_cache(&folder);
+    server.ask("CONFIG SET repl-throttle-writes yes");
     let mut replica = server.connect();
     assert_eq!(replica.ask("REPLCONF capa eof capa psync2"), "OK");
     replica.send("PSYNC ? -1");

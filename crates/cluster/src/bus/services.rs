@@ -15,6 +15,8 @@ const SHORT_LEASE: u16 = 2;
 const PRIMARY_CRASHED: u16 = 4;
 const HIDDEN: u16 = 8;
 const NEVER_PROMOTED: u16 = 16;
+const DISK_WORKS: u16 = 32;
+const DISK_FAILS: u16 = 64;
 
 /// What a node announces about its services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub struct ServiceNotice {
     pub has_short_lease: bool,
     /// It is a replica that was in sync until its primary's links closed and its port began to refuse connections.
     pub saw_crash: bool,
+    /// Whether its disk has worked for a while. Releases before 0.4 do not say.
+    pub disk_works: Option<bool>,
 }
 
 impl ServiceNotice {
@@ -36,6 +40,8 @@ impl ServiceNotice {
             (SERVES_COPY, self.serves_copy),
             (SHORT_LEASE, self.has_short_lease),
             (PRIMARY_CRASHED, self.saw_crash),
+            (DISK_WORKS, self.disk_works == Some(true)),
+            (DISK_FAILS, self.disk_works == Some(false)),
             (HIDDEN, listing.is_hidden),
             (NEVER_PROMOTED, listing.is_never_promoted),
         ];
@@ -57,6 +63,7 @@ impl ServiceNotice {
             serves_copy: flags & SERVES_COPY != 0,
             has_short_lease: flags & SHORT_LEASE != 0,
             saw_crash: flags & PRIMARY_CRASHED != 0,
+            disk_works: (flags & (DISK_WORKS | DISK_FAILS) != 0).then_some(flags & DISK_FAILS == 0),
         })
     }
 }

@@ -38,6 +38,10 @@ pub enum Finding {
     Full(NodeId),
     /// This primary refuses all writes with this error code.
     RefusesWrites(NodeId, String),
+    /// The replicas at these addresses cannot keep up with this node.
+    SlowReplicas(NodeId, String),
+    /// The disk of this node, which owns no slots, does not answer.
+    DiskHangs(NodeId),
     /// This node's storage tier needs attention.
     Storage(NodeId, StorageFault),
     /// These nodes name other owners for some slots.
@@ -85,6 +89,12 @@ impl Layout {
         let refusal =
             |node: &Node| Some(Finding::RefusesWrites(node.id, node.write_refusal.clone()?));
         findings.extend(self.owners().filter(|node| node.health == Health::Up).filter_map(refusal));
+        let hangs = |node: &&Node| {
+            node.slots.is_empty() && node.write_refusal.as_deref() == Some("DISKHANG")
+        };
+        findings.extend(self.nodes.iter().filter(hangs).map(|node| Finding::DiskHangs(node.id)));
+        let slow = |node: &Node| Some(Finding::SlowReplicas(node.id, node.slow_replicas.clone()?));
+        findings.extend(self.nodes.iter().filter_map(slow));
         let storage = |node: &Node| Some(Finding::Storage(node.id, node.storage_fault?));
         findings.extend(self.nodes.iter().filter_map(storage));
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
@@ -168,6 +178,8 @@ impl Finding {
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
             | Finding::RefusesWrites(..)
+            | Finding::SlowReplicas(..)
+            | Finding::DiskHangs(_)
             | Finding::Storage(..)
             | Finding::Disagreement(_)
             | Finding::Differs(_)
@@ -191,6 +203,8 @@ impl Finding {
             Finding::NodeUnknown(_) => "node_unknown",
             Finding::Full(_) => "node_full",
             Finding::RefusesWrites(..) => "writes_refused",
+            Finding::SlowReplicas(..) => "replica_too_slow",
+            Finding::DiskHangs(_) => "disk_hangs",
             Finding::Storage(_, StorageFault::Failing) => "storage_failing",
             Finding::Storage(_, StorageFault::Full) => "storage_full",
             Finding::Storage(_, StorageFault::Damaged(_)) => "storage_damaged",
@@ -221,6 +235,14 @@ impl Finding {
                 format!("Primary {} has reached maxmemory and refuses writes.", name(id))
             }
             Finding::RefusesWrites(id, code) => refuses_writes(&name(id), code),
+            Finding::SlowReplicas(id, replicas) => format!(
+                "Replica {} cannot keep up with {}, and was dropped repeatedly. Give it a faster link or machine, add shards, or set repl-throttle-writes.",
+                replicas.escape_debug(),
+                name(id)
+            ),
+            Finding::DiskHangs(id) => {
+                format!("The disk of {} hangs. Repair or replace it.", name(id))
+            }
             Finding::Storage(id, fault) => fault.sentence(&name(id)),
             Finding::Disagreement(ids) => {
                 format!("Some slots have other owners in the view of {}.", layout.names(ids))
@@ -260,6 +282,7 @@ fn refuses_writes(primary: &str, code: &str) -> String {
             "It cannot write its AOF or its snapshot. Free space on its disk, or promote a replica."
         }
         "NOREPLICAS" => "Start or add replicas, or lower min-replicas-to-write or no-loss-copies.",
+        "DISKHANG" => "Its disk hangs. Repair the disk, or promote a replica.",
         "PAUSED" => "CLIENT UNPAUSE ends the pause.",
         _ => "The reply to a write has the reason.",
     };

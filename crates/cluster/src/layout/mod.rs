@@ -60,6 +60,8 @@ pub struct Node {
     pub is_full: bool,
     /// The error code with which it refuses all writes for another reason, such as `MISCONF`.
     pub write_refusal: Option<String>,
+    /// The addresses of the replicas that it has repeatedly dropped for their lag.
+    pub slow_replicas: Option<String>,
     /// What is wrong with its storage tier.
     pub storage_fault: Option<StorageFault>,
     /// Its own table of slot owners differs from this layout.
@@ -225,6 +227,7 @@ impl Node {
             may_fail_over: true,
             is_full: false,
             write_refusal: None,
+            slow_replicas: None,
             storage_fault: None,
             disagrees: false,
             is_keeper: false,

@@ -59,6 +59,10 @@ impl Core {
             if node.health == Health::Suspected || (node.is_failed() && node.owns_slots()) {
                 return None;
             }
+            // Balancing must not undo the handover of a primary whose disk has failed.
+            if node.services.is_some_and(|notice| notice.disk_works == Some(false)) {
+                return None;
+            }
             let barrier = self.notice_of(node).map(|notice| notice.barrier);
             (node.key, node.primary(), node.no_failover, barrier).hash(&mut hasher);
         }

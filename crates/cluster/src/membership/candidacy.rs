@@ -34,7 +34,7 @@ impl Core {
             (!self.keeping.agent.is_member()).then_some(Abstention::NotMember)
         } else if self.outranks_primary() {
             None
-        } else if !self.has_recent_data() {
+        } else if !self.has_recent_data() && !self.may_revive_shard() {
             Some(Abstention::OldData)
         } else if self.is_empty_beside_better() {
             Some(Abstention::NoData)

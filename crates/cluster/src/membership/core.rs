@@ -12,7 +12,7 @@ use super::election::{Abstention, Election};
 use super::event::{Command, DataReport, Event};
 use super::faults::Faults;
 use super::following::{Following, Lag};
-use super::keeping::Keeping;
+use super::keeping::{Keeping, Revival};
 use super::links::Links;
 use super::manual_failover::{Handover, ManualFailover};
 use super::members::Members;
@@ -45,6 +45,15 @@ pub struct Start {
 pub(super) struct Presumed {
     /// Since when it serves some that another node claims without an epoch, too.
     pub contested: Option<Millis>,
+}
+
+/// What `disk` remembers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Disk {
+    /// When a fault was last reported.
+    pub faulty_at: Option<Millis>,
+    /// When this primary asked a replica to take over because of it.
+    pub asked_at: Option<Millis>,
 }
 
 /// A node's part in the cluster. See [the module](super) for how to drive it.
@@ -101,6 +110,8 @@ pub struct Core {
     pub(super) orphans: BTreeMap<NodeKey, Millis>,
     pub(super) upkeep: Upkeep,
     pub(super) keeping: Keeping,
+    pub(super) disk: Disk,
+    pub(super) revival: Revival,
 }
 
 impl Core {
@@ -148,6 +159,8 @@ impl Core {
             orphans: BTreeMap::new(),
             upkeep: Upkeep::new(start.nonce_key),
             keeping: Keeping::new(my_id, now),
+            disk: Disk::default(),
+            revival: Revival::default(),
         };
         let saved = conf.as_ref().and_then(|conf| conf.roster.clone());
         match conf {

@@ -31,15 +31,21 @@ const TIMEOUT_MS_MAX: i64 = 15_000;
 impl Core {
     /// Whether this node promises the short lease.
     ///
-    /// A primary with an AOF does not, because it may restart with writes that no replica has. No-loss mode has leases of its own.
+    /// A primary with `appendfsync always` does not, because it may restart with writes that no replica has. No-loss mode has leases of its own.
     /// In a large cluster, the replicas' reports would delay the many elections after the loss of a zone.
     pub(super) fn offers_short_lease(&self) -> bool {
         let saves_time = self.ended_from(Millis(0)) > Millis(SUSPECT_MS);
         saves_time
             && self.timeout() <= TIMEOUT_MS_MAX
-            && !self.data.has_aof
+            && !self.data.syncs
             && !self.is_guarded()
             && self.is_small()
+    }
+
+    /// Whether this node announces the short lease. While a replica lags, an AOF may have writes that
+    /// a failover would discard. The node still obeys the lease then, because the news takes time.
+    pub(super) fn allows_quick_failover(&self) -> bool {
+        self.offers_short_lease() && (!self.data.has_aof || self.data.replicas_keep_up)
     }
 
     /// Whether the short lease is in force: a replica may be reporting the crash of this node.

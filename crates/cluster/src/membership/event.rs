@@ -161,6 +161,10 @@ pub struct DataReport {
     pub syncs: bool,
     /// Whether the AOF is on and has its base.
     pub has_aof: bool,
+    /// For how many milliseconds a disk that hangs, fails or is full has kept writes from being acknowledged.
+    pub disk_fault_ms: Option<i64>,
+    /// On a primary: whether it has replicas, and all have lately been given each write before its reply.
+    pub replicas_keep_up: bool,
 }
 
 /// A subcommand of CLUSTER that changes something. Node ids are as the user typed them.

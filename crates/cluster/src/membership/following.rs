@@ -131,6 +131,11 @@ impl Core {
         self.following.offset_max.is_none()
     }
 
+    /// Whether this replica's data is known to be a state of its shard.
+    pub(super) fn has_comparable_data(&self) -> bool {
+        self.shard_offset() > SOME_DATA
+    }
+
     fn has_data_to_keep(&self) -> bool {
         self.shard_offset() > 0 && !self.data.slots_with_keys.is_empty()
     }

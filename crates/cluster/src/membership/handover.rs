@@ -119,7 +119,15 @@ impl Core {
         let replicas =
             self.members.replicas_of(self.members.me.key).filter(is_running).filter(may_lead);
         replicas.filter(|node| !node.no_failover && !node.reports(status::ENDING)).max_by_key(
-            |node| (Some(node.key) == asked, node.reports(status::REPLICATING), node.offset),
+            |node| {
+                let disk_works = node.services.is_none_or(|it| it.disk_works != Some(false));
+                (
+                    Some(node.key) == asked,
+                    node.reports(status::REPLICATING),
+                    disk_works,
+                    node.offset,
+                )
+            },
         )
     }
 

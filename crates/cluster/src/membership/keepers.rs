@@ -113,7 +113,7 @@ impl Core {
         }
     }
 
-    fn send_roster_message(&mut self, links: &[LinkId], message: &Message) {
+    pub(super) fn send_roster_message(&mut self, links: &[LinkId], message: &Message) {
         if links.is_empty() {
             return;
         }
@@ -151,6 +151,7 @@ impl Core {
                 let verdict = self.readiness_for_keepers(layout);
                 self.keeping.agent.bind(header.sender, founding, verdict);
             }
+            Message::WasInSync { term } => self.vouched_for(header.sender, term),
             Message::Chosen(roster) if !self.is_own_cluster(&roster) => {}
             message => self.keeping.agent.receive(self.now, header.sender, header.roster, message),
         }

@@ -1,5 +1,6 @@
 //! What the core holds for keepers and no-loss mode. The module `keepers` works on it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use larder_base::time::Millis;
@@ -78,4 +79,14 @@ pub struct RosterStatus {
     pub members: Vec<NodeId>,
     /// This node holds every acknowledged write of its shard.
     pub is_member: bool,
+}
+
+/// What `revival` remembers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Revival {
+    /// On a keeper: the nodes that have their shard's data, and when that was last seen.
+    pub in_sync: BTreeMap<NodeId, Millis>,
+    pub is_unsaved: bool,
+    /// On a replica: the keepers that vouch for it, and until when.
+    pub vouchers: BTreeMap<NodeId, Millis>,
 }

@@ -43,6 +43,7 @@ impl Core {
             left_cluster: self.upkeep.removals.has_left,
             removed_nodes: self.upkeep.removals.removed.iter().copied().collect(),
             roster: self.keeping.agent.saved().cloned(),
+            in_sync: self.revival.in_sync.keys().copied().collect(),
             skipped: Vec::new(),
         }
     }
@@ -115,6 +116,7 @@ impl Core {
         self.current_epoch = conf.current_epoch.max(self.members.epoch_max());
         self.last_vote_epoch = conf.last_vote_epoch;
         self.following.history = conf.synced_history;
+        self.revival.in_sync = conf.in_sync.iter().map(|id| (*id, self.now)).collect();
         let import = |about: SlotImport| match conf.complete_imports.contains(&about.name) {
             true => Import::new(about, Stage::Complete),
             false => Import::new(about, Stage::Arriving),

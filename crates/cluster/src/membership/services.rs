@@ -66,7 +66,8 @@ impl Core {
         let notice = ServiceNotice {
             ports: self.settings.services,
             serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
-            has_short_lease: self.offers_short_lease(),
+            has_short_lease: self.allows_quick_failover(),
+            disk_works: Some(self.has_reliable_disk()),
             saw_crash: primary.is_some_and(|it| self.sees_crash(it)),
         };
         let before = self.members.me.services.replace(notice);

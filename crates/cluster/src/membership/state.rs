@@ -77,6 +77,7 @@ impl Core {
     #[must_use]
     pub fn deadline(&self) -> Millis {
         match self.availability.state {
+            _ if self.is_stepping_aside() => return Millis(i64::MIN),
             // What ran before a slot lost its owner was right to run.
             ClusterState::Ok | ClusterState::Down(DownReason::SlotsUncovered) => {}
             ClusterState::Down(_) => return Millis(i64::MIN),

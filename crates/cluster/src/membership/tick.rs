@@ -47,6 +47,8 @@ impl Core {
         self.tick_recovery();
         self.tick_manual_failover();
         self.pursue_handover();
+        self.tick_disk();
+        self.tick_revival();
         self.explain_abstention();
         self.pursue_election();
         self.take_abandoned_slots();

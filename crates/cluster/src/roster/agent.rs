@@ -163,7 +163,7 @@ impl Agent {
             Message::Bound { founding, epoch } => self.node_bound(from, founding, epoch),
             Message::Objects { founding, objection } => self.objected(from, founding, objection),
             Message::Unbind { founding } => self.unbind(founding),
-            Message::Behind | Message::Bind { .. } => {}
+            Message::Behind | Message::Bind { .. } | Message::WasInSync { .. } => {}
             _ if self.roster().is_none_or(|own| own.founding != theirs.founding) => {}
             Message::Beat { term, sent, resigns } => self.beat_heard(from, term, sent, resigns),
             Message::Echo { term, sent, life } => {

@@ -62,6 +62,8 @@ pub enum Message {
     Objects { founding: u64, objection: Objection },
     /// The founder has given up.
     Unbind { founding: u64 },
+    /// From a keeper to a replica whose primary of this term stays away.
+    WasInSync { term: u64 },
 }
 
 impl Message {
@@ -106,6 +108,9 @@ impl Message {
             }
             Message::Objects { founding, objection } => {
                 out.word("objects").word(founding).word(*objection as u8);
+            }
+            Message::WasInSync { term } => {
+                out.word("insync").word(term);
             }
             Message::Unbind { founding } => {
                 out.word("unbind").word(founding);
@@ -163,6 +168,7 @@ impl Message {
                     _ => return None,
                 },
             },
+            "insync" => Message::WasInSync { term: words.number()? },
             "unbind" => Message::Unbind { founding: words.number()? },
             _ => return None,
         })

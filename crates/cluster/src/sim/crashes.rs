@@ -7,13 +7,14 @@ use super::world::World;
 use crate::fence::Access;
 use crate::membership::{Command, Event, Settings};
 
-const PRIMARY: usize = 0;
+pub const PRIMARY: usize = 0;
 
 /// By the seed: three shards with one or two replicas for the first, or one or three shards with keepers.
-fn cluster(seed: u64, print: bool) -> World {
+pub fn cluster(seed: u64, print: bool) -> World {
     let shapes = [(3, 6, false), (1, 3, true), (3, 7, false), (3, 6, true)];
     let (primaries, count, has_keepers) = shapes[usize::try_from(seed % 4).unwrap()];
     let mut world = form(seed, primaries, count, print);
+    world.nodes.iter_mut().for_each(|node| node.has_aof = seed % 3 == 1);
     if has_keepers {
         world.command(count - 1, Command::Keepers(true));
     }
@@ -24,23 +25,23 @@ fn cluster(seed: u64, print: bool) -> World {
     world
 }
 
-fn set_timeout(world: &mut World, node_timeout_ms: u64) {
+pub fn set_timeout(world: &mut World, node_timeout_ms: u64) {
     for node in 0..world.nodes.len() {
         world.nodes[node].settings.node_timeout_ms = node_timeout_ms;
         world.handle(node, Event::Configure(Box::new(world.nodes[node].settings.clone())));
     }
 }
 
-fn replicas(world: &World) -> Vec<usize> {
+pub fn replicas(world: &World) -> Vec<usize> {
     (1..world.nodes.len()).filter(|node| world.nodes[*node].shard == PRIMARY).collect()
 }
 
-fn successor(world: &World) -> Option<usize> {
+pub fn successor(world: &World) -> Option<usize> {
     (1..world.nodes.len()).find(|node| world.serves(*node, 0))
 }
 
 /// Runs for some time, in which two nodes must never serve the shard at once.
-fn watch(world: &mut World, ms: i64) -> Result<(), String> {
+pub fn watch(world: &mut World, ms: i64) -> Result<(), String> {
     for _ in 0..ms / 5 {
         world.run_until(world.now + 5);
         if (0..world.nodes.len()).filter(|node| world.answers(*node, 0, Access::Read)).count() > 1 {
@@ -51,7 +52,7 @@ fn watch(world: &mut World, ms: i64) -> Result<(), String> {
 }
 
 /// Kills the primary, and forgets the writes that it had not replicated.
-fn crash(world: &mut World) {
+pub fn crash(world: &mut World) {
     world.stop(PRIMARY, false);
     forget_unreplicated_writes(world);
 }
@@ -61,7 +62,7 @@ fn forget_unreplicated_writes(world: &mut World) {
     world.account.pending.retain(|write| data.holds(write));
 }
 
-fn check_no_loss(world: &mut World) -> Result<(), String> {
+pub fn check_no_loss(world: &mut World) -> Result<(), String> {
     eventually(world, world.now + 10_000, World::check_coverage)?;
     world.account.safe.append(&mut world.account.pending);
     world.check_account()
@@ -199,7 +200,9 @@ fn the_longer_wait_stays_if_a_condition_is_missing() {
         ("an old primary", |world| world.nodes[PRIMARY].is_old = true),
         ("an old replica", |world| world.nodes[3].is_old = true),
         ("an old voter", |world| world.nodes[1].is_old = true),
-        ("an AOF", |world| world.nodes[PRIMARY].has_aof = true),
+        ("an AOF and a lagging replica", |world| {
+            (world.nodes[PRIMARY].has_aof, world.nodes[PRIMARY].replicas_keep_up) = (true, false);
+        }),
         ("a replica without a stream", |world| {
             (world.nodes[3].link_up, world.nodes[3].connect_from) = (false, i64::MAX);
         }),

@@ -22,6 +22,7 @@ mod replication;
 mod restarts;
 mod scenarios;
 mod services;
+mod sickness;
 mod stories;
 mod succession;
 mod upkeep;

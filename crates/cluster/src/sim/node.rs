@@ -46,6 +46,9 @@ pub struct SimNode {
     /// Like release 0.2, it neither sends nor reads service notices.
     pub is_old: bool,
     pub has_aof: bool,
+    pub replicas_keep_up: bool,
+    /// Since when its AOF has failed, if it does until `disk_full_until`.
+    pub disk_fault_since: Option<i64>,
     pub data: Data,
     /// The position of the data when the process started.
     pub loaded: Option<Position>,
@@ -93,6 +96,8 @@ impl SimNode {
             refuses: false,
             is_old: false,
             has_aof: false,
+            replicas_keep_up: true,
+            disk_fault_since: None,
             data: Data::empty(rng),
             loaded: None,
             written: false,
@@ -155,6 +160,11 @@ impl SimNode {
             operator_present: self.operator_present,
             syncs: false,
             has_aof: self.has_aof,
+            replicas_keep_up: self.replicas_keep_up,
+            disk_fault_ms: self
+                .disk_fault_since
+                .filter(|_| now < self.disk_full_until)
+                .map(|since| now - since),
         }
     }
 

@@ -92,6 +92,12 @@ pub(super) static ROWS: &[Row] = &[
         "Number of key changes remembered (8 bytes each), so that a Larder replica beyond the backlog needs only the changed keys; 0 = none.",
     ),
     Row::new(
+        "repl-throttle-writes",
+        Kind::Bool,
+        "no",
+        "Slows writes down for a lagging replica, instead of buffering its stream on disk.",
+    ),
+    Row::new(
         "repl-backlog-ttl",
         Kind::Integer(0, i64::MAX),
         "3600",

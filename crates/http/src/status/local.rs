@@ -89,6 +89,7 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
         own.health = if info.is_ready() { Health::Up } else { Health::Unready };
         (own.zone, own.is_full) = (info.zone(), info.is_full());
         own.write_refusal = info.write_refusal();
+        own.slow_replicas = info.slow_replicas();
         own.storage_fault = info.storage_fault();
         own.has_never_synced = info.has_never_synced();
     }

@@ -402,7 +402,9 @@ impl Bus {
             stretch(Passing::RoleChange);
         }
         match action {
-            Action::Persist { text, lasting } => self.persist(&text, lasting),
+            Action::Persist { text, lasting } => {
+                server.cluster().saving.during(true, || self.persist(&text, lasting))
+            }
             Action::Connect { link, host, port } => {
                 if let Some(attempt) = self.resolver.resolve(link, host, port) {
                     self.connect(attempt);

@@ -24,6 +24,7 @@ pub mod bus;
 pub mod conf_file;
 pub mod connections;
 pub mod coverage;
+pub mod disk;
 pub mod handover;
 mod held_settings;
 pub mod host;
@@ -78,6 +79,7 @@ use self::slot_jobs::SlotJobs;
 use crate::blocking::Waiter;
 use crate::client::session::PortRole;
 use crate::system::clock::{now, uptime};
+use crate::system::watchdog::Watchdog;
 
 /// What workers ask of the bus thread.
 pub enum Request {
@@ -133,6 +135,10 @@ pub struct Cluster {
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
     links: AtomicUsize,
+    /// The bus thread is saving nodes.conf, and does nothing else meanwhile.
+    saving: Watchdog,
+    /// Writes are refused because the AOF or the last snapshot has failed.
+    disk_error: Watchdog,
     /// The bus thread wants to hear of acknowledgements.
     awaits_replicas: AtomicBool,
     /// When the core's clock began.
@@ -165,6 +171,8 @@ impl Cluster {
             line: Arc::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
+            saving: Watchdog::default(),
+            disk_error: Watchdog::default(),
             awaits_replicas: AtomicBool::new(false),
             began: (now(), uptime()),
         }

@@ -114,6 +114,8 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         syncs: syncs_every_write(&server.node().config())
             && (is_replica || server.durability().durable().is_some()),
         has_aof: server.durability().durable().is_some(),
+        disk_fault_ms: super::disk::fault_ms(server),
+        replicas_keep_up: server.replication().replicas.all_keep_up(),
     }
 }
 

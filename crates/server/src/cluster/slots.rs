@@ -21,6 +21,7 @@ use crate::blocking::Waiter;
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::rejection::Rejection;
+use crate::client::session::PortRole;
 use crate::client::session::Via;
 use crate::node::Node;
 use crate::node::client_slots::Others;
@@ -197,11 +198,14 @@ fn flush_forwarded_caches(server: &dyn ClusterHost, states: &Others<'_>, table: 
     // While a slot migrates key by key, new keys are created on the target.
     let gives_away = !before.own_slots.difference(&table.own_slots).is_empty()
         || table.migrating.keys().any(|slot| !before.migrating.contains_key(slot));
+    let has_copy = |table: &RoutingTable| table.myself().is_some_and(|it| it.serves_copy);
+    let has_lost_copy = has_copy(&before) && !has_copy(table);
     let owner = |table: &RoutingTable, slot| table.owner(slot).map(|node| node.id);
     let has_moved =
         (0..).map_while(Slot::new).any(|slot| owner(&before, slot) != owner(table, slot));
     for (_, Client { session, .. }) in states.iter().flat_map(|state| state.with_tokens()) {
         let is_concerned = match session.via {
+            _ if has_lost_copy && session.port == PortRole::Reader => true,
             Via::Direct => false,
             Via::Link => gives_away,
             Via::Forwarding => gives_away || has_moved,

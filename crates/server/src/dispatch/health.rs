@@ -19,8 +19,11 @@ use crate::server::Server;
 /// Failovers and slot moves pause writes for less than this, and need no operator.
 const LONG_PAUSE_MS: i64 = 10_000;
 
-/// The error code that a SET by an unlimited user would get, or `PAUSED`.
+/// The error code that a SET by an unlimited user would get, or `PAUSED` or `DISKHANG` if it would wait.
 pub fn write_refusal(server: &Server, now: Millis) -> Option<String> {
+    if server.durability.aof.hangs_ms().is_some() {
+        return Some("DISKHANG".to_owned());
+    }
     let engine = &server.node.engine;
     let words: [&[u8]; 3] = [b"SET", b"", b""];
     let request = Request::resolve(

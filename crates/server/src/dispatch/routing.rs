@@ -72,7 +72,7 @@ pub fn of_request(
             verdict => verdict,
         }
     };
-    // Writes without keys run in any state. A FUNCTION LOAD at start-up must not keep a replica from restoring the shard's keys.
+    // Writes without keys also run while the node starts. A FUNCTION LOAD at start-up must not keep a replica from restoring the shard's keys.
     if request.entry.command.flags.has(Flags::WRITE)
         && (!request.keys.is_empty() || !server.cluster.is_recovering())
     {
@@ -241,6 +241,9 @@ fn look_closer(
     let queued = queue::resolve(&server.node.engine, &words);
     let wanted = Wanted::of(server, session, request, &queued);
     let Some((slot, ..)) = wanted.slots.first().copied() else {
+        if wanted.writes || request.entry.command.row(request.args).flags.has(Flags::WRITE) {
+            check_not_fenced(server, now)?;
+        }
         return of_keyless(server, request);
     };
     let table = server.cluster.table_for(slot);
@@ -293,7 +296,16 @@ fn look_closer(
     Err(Rejection::moved(slot, owner))
 }
 
-/// A request without keys runs in any state, unless its reply would wait at a commit gate that cannot open.
+/// A primary that may have been replaced refuses writes without keys too, because the failover would undo them.
+fn check_not_fenced(server: &Server, now: Millis) -> Result<(), Rejection> {
+    let cluster = &server.cluster;
+    let is_fenced = !cluster.is_before_deadline(now)
+        && !cluster.table().own_slots.is_empty()
+        && !cluster.is_recovering();
+    if is_fenced { Err(DOWN) } else { Ok(()) }
+}
+
+/// Any other request without keys runs in any state, unless its reply would wait at a commit gate that cannot open.
 fn of_keyless(server: &Server, request: &Request<'_>) -> Result<Verdict, Rejection> {
     let flags = request.entry.command.flags;
     let is_shut = server.durability.gate.awaits_replicas()

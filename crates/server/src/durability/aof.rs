@@ -45,6 +45,8 @@ const SYNC_AFTER: Duration = Duration::from_millis(500);
 const SYNC_BYTES: u64 = 4 << 20;
 /// How long it waits before it tries again to begin a log.
 const AGAIN: Duration = Duration::from_secs(1);
+/// A disk that takes this long for one round counts as hanging.
+const HANG_MS_MIN: i64 = 1500;
 /// An error that stays is logged once in this time.
 const REPEAT_ERROR: Duration = Duration::from_secs(30);
 
@@ -80,6 +82,11 @@ impl Aof {
             }
         }
         self.ring(server);
+    }
+
+    /// For how many milliseconds the disk has not answered, if that is unusually long.
+    pub fn hangs_ms(&self) -> Option<i64> {
+        self.round.lasts(HANG_MS_MIN)
     }
 
     /// Whether a rewrite runs, or is about to begin.
@@ -226,11 +233,14 @@ impl Writer {
             if on && self.log.is_none() && may_begin {
                 self.begin();
             }
-            self.rewrites();
+            let round = &server.durability().aof.round;
+            round.during(true, || self.rewrites());
             self.note_state();
             self.reload();
             let config = server.node().config();
+            round.set(self.log.is_some());
             let worked = self.turn(&config);
+            round.set(false);
             match worked {
                 Ok(()) => {}
                 Err(Trouble::Disk(error)) => self.fail(&error),
@@ -419,6 +429,7 @@ impl Writer {
             }
             return Err(reason);
         }
+        server.durability().aof.round.set(false);
         let made = server.node().exclusively(|states| {
             // What output depends on may be places in a journal that is no more. The base will have all of it.
             let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
@@ -606,14 +617,18 @@ impl Writer {
             },
             // It is to be begun, by which it is as good as rewritten.
             None if server.durability().aof.status().on => return,
-            None => rewrite::alone(&server),
+            None => server.durability().aof.round.during(false, || rewrite::alone(&server)),
         };
     }
 }
 
 /// Cuts: the snapshot is to be the base, the next increment begins where it was taken.
 fn roll(server: &Arc<dyn DurabilityHost>, log: &mut Log) -> Result<Option<Rewrite>, Trouble> {
-    let made = server.node().exclusively(|_| cut(server.node()));
+    let made = server
+        .durability()
+        .aof
+        .round
+        .during(false, || server.node().exclusively(|_| cut(server.node())));
     // Another one will be at an end.
     let Ok(Cut { snapshot, offset, database, reader }) = made else { return Ok(None) };
     drop(reader);

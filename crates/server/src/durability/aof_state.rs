@@ -7,6 +7,7 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex};
 
 use crate::blocking::Waiter;
+use crate::system::watchdog::Watchdog;
 
 /// Bytes that the AOF may lag behind before commands are held back.
 pub const LAG_BYTES_MAX: u64 = 64 << 20;
@@ -56,6 +57,8 @@ pub struct Status {
 pub struct Aof {
     pub(super) wish: Mutex<Requests>,
     pub(super) bell: Condvar,
+    /// The present round of its thread, apart from waits for anything but the disk.
+    pub(super) round: Watchdog,
     pub(super) status: Mutex<Status>,
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -79,6 +82,7 @@ impl Default for Aof {
         };
         Aof {
             wish: Mutex::default(),
+            round: Watchdog::default(),
             bell: Condvar::new(),
             status: Mutex::new(status),
             thread: Mutex::default(),

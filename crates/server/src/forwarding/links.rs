@@ -7,6 +7,7 @@
 //! A node also has links to itself. The local parts of a split request, a migrating slot and a redirect back to this node then
 //! need no second way to run a command.
 
+mod probing;
 mod socket;
 mod trunks;
 
@@ -63,6 +64,8 @@ pub struct Channel {
     pub watch: Weak<AtomicBool>,
     /// When the attempt to reach its node began.
     pub opened: Millis,
+    /// When its node's silence last flushed the tracker's cache.
+    flushed: Millis,
     endpoint: Endpoint,
     carrier: Carrier,
 }
@@ -492,6 +495,7 @@ impl Channel {
             has_gap: false,
             watch: Weak::new(),
             opened,
+            flushed: opened,
             endpoint,
             carrier,
         }

@@ -22,6 +22,14 @@ pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
     if server.node.engine.restrictions.has(Restriction::Comparing) {
         return Err("This node may lack the newest users and options of its cluster or primary.");
     }
+    if crate::cluster::disk::has_dropped_out(server) {
+        return Err(
+            "This node cannot save its cluster configuration: its disk hangs, fails or is full.",
+        );
+    }
+    if duty == Duty::Data && server.durability.aof.hangs_ms().is_some() {
+        return Err("The disk of this node hangs.");
+    }
     if server.cluster.awaits_copy() {
         return Err("This node is looking for its shard, and has no copy of the data yet.");
     }

@@ -3,7 +3,8 @@
 //! Three things count: the old values that snapshots have yet to save, flushed data that they keep beyond `maxmemory`, and the
 //! part of the journal that waits for the AOF or for the end of a [`Transfer`]. Near the bound, `Restriction::Throttled` makes
 //! writes wait until some of that is gone. Reads go on. A disk is always waited for. A transfer to another server is dropped
-//! instead if it keeps writes waiting for long, because that server can try again.
+//! instead if it keeps writes waiting for long, because that server can try again. Replicas keep
+//! clear of the bound by themselves (`replication::feeding::relief`), unless `repl-throttle-writes` is on.
 //!
 //! Writes also wait while a cache fills faster than its first compression dictionary is trained (`node::compression`), or
 //! than the storage tier can write (`tier`), or than freed memory returns to the system (`node::reclaiming`).
@@ -206,7 +207,7 @@ impl Node {
 
     /// Where writes begin to wait for snapshots. The rest of the bound is for the snapshots' buffers, for the free memory that
     /// both allocators keep, and for writes that have already begun.
-    fn snapshot_threshold(&self) -> usize {
+    pub fn snapshot_threshold(&self) -> usize {
         let own = self.budget.limit.load(Relaxed) / 8 * 5;
         match self.budget.bounds_snapshots.load(Relaxed) {
             true => own.min(self.ledger.journal_room()),
@@ -254,6 +255,11 @@ impl Node {
         let drops = stalled >= STALL || (keeps_much && since.elapsed() >= PATIENCE);
         self.budget.dropped.fetch_add(u64::from(drops), Relaxed);
         drops
+    }
+
+    /// Whether writes wait for the bound on snapshots.
+    pub fn are_writes_waiting(&self) -> bool {
+        self.budget.waits.lock().since.is_some()
     }
 
     #[inline]

@@ -178,6 +178,11 @@ pub const CLIENTS: &[Metric] = &[
             )
         },
     ),
+    Metric::text(
+        "replicas_too_slow",
+        "The replicas that were repeatedly dropped for their lag, or none.",
+        |s| Text(s.server.replication.replicas.drops.describe().unwrap_or_else(|| "none".into())),
+    ),
     Metric::text("paused_reason", "Why commands are held back, if they are.", |s| {
         Word(Paused::now(s).reason)
     }),

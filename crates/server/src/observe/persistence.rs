@@ -231,6 +231,12 @@ pub const PERSISTENCE: &[Metric] = &[
         |s| Word(if s.server.durability.gate.is_failing() { "err" } else { "ok" }),
     ),
     Metric::gauge(
+        "aof_disk_hangs",
+        Flag,
+        "1 while the disk has not answered a write or an fsync of the AOF for 1.5 seconds.",
+        |s| Count(s.server.durability.aof.hangs_ms().is_some().into()),
+    ),
+    Metric::gauge(
         "aof_last_cow_size",
         Bytes,
         "The most bytes that the last AOF rewrite kept at one time.",

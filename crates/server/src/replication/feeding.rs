@@ -3,6 +3,7 @@
 //! (`outlet`). The other reads its acknowledgements. They know no command but REPLCONF.
 
 mod changes;
+mod relief;
 mod sharing;
 
 use std::fs::File;
@@ -39,6 +40,8 @@ use sharing::Waiting;
 
 /// How long a thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(100);
+/// The same while the journal grows for a replica that takes nothing.
+const LOOK_SOON: Duration = Duration::from_millis(3);
 /// What threads other than the workers record within this time is sent together.
 const PAUSE: Duration = Duration::from_micros(500);
 /// Between two signs of life to one who waits.
@@ -57,6 +60,10 @@ enum End {
     OverBudget,
     #[error("it does not keep up, and its lag has used up its working memory (memory-headroom)")]
     OutOfMemory,
+    #[error("it was dropped repeatedly for its lag, and must wait before its next sync")]
+    TooSlow,
+    #[error("its buffered data cannot be read: {0}")]
+    Spool(io::Error),
     #[error("the history began anew")]
     OutOfReach,
     #[error("this server has lost its own primary")]
@@ -135,6 +142,7 @@ struct ReplicaSender<'s> {
     server: &'s Arc<dyn ReplicationHost>,
     replica: &'s Replica,
     lag: Lag,
+    relief: relief::Relief,
     /// When something could be sent last.
     moved: Instant,
     field_ttls: FieldTtlWarning,
@@ -154,6 +162,7 @@ impl<'s> ReplicaSender<'s> {
             server,
             replica,
             lag: Lag::default(),
+            relief: relief::Relief::default(),
             moved: Instant::now(),
             field_ttls,
             module_types,
@@ -170,6 +179,11 @@ impl<'s> ReplicaSender<'s> {
             return self.turn_away(End::OtherTerm);
         }
         let Err(end) = self.serve(request, before);
+        if matches!(end, End::Behind | End::OverBudget | End::OutOfMemory)
+            && !self.replica.replica_state.lock().snapshot_only
+        {
+            replication.replicas.drops.note(self.address());
+        }
         if let Some(link) = link {
             replication.no_loss.with_ledger(|ledger| ledger.detach(&link));
         }
@@ -195,11 +209,17 @@ impl<'s> ReplicaSender<'s> {
                 self.server.replication().no_loss.with_ledger(|it| it.note_needs_copy(&link));
                 return Err(self.turn_away(End::StillMember));
             }
+            (None, None) if self.server.replication().replicas.drops.must_wait(&self.address()) => {
+                return Err(self.turn_away(End::TooSlow));
+            }
             (None, None) => match self.changes(request)? {
                 Some(reader) => reader,
                 None => self.full_sync(request)?,
             },
         };
+        if self.relief.has_gap {
+            return Err(End::OutOfMemory);
+        }
         reader.set_budgeted(false);
         reader.set_paced();
         self.transfer = None;
@@ -290,6 +310,7 @@ impl<'s> ReplicaSender<'s> {
             true => self.send_pieces(&pieces, &reader)?,
             false => self.send_file(&pieces, &reader)?,
         }
+        self.drain(|it| &mut it.snapshot, &reader)?;
         notice(&format!("Synchronization with replica {peer} succeeded"));
         drop(waiting);
         if replica_state.snapshot_only {
@@ -381,7 +402,7 @@ impl<'s> ReplicaSender<'s> {
         pieces: &Receiver<Piece>,
         reader: &Reader,
     ) -> Result<Option<Piece>, End> {
-        match pieces.recv_timeout(LOOK) {
+        match pieces.recv_timeout(LOOK_SOON) {
             Ok(piece) => Ok(Some(piece)),
             Err(RecvTimeoutError::Timeout) => {
                 // It is not the replica that holds things up.
@@ -408,6 +429,7 @@ impl<'s> ReplicaSender<'s> {
         let (outlet, stream) = (&self.replica.outlet, &self.replica.client.connection.stream);
         let mut looked = Instant::now();
         while !self.replica.is_gone() {
+            self.drain(|it| &mut it.stream, reader)?;
             let before = reader.position();
             match outlet.push(journal, stream, &replication.counts.sent) {
                 Pushed::All if reader.position() == before => {
@@ -419,10 +441,11 @@ impl<'s> ReplicaSender<'s> {
                 }
                 // In no-loss mode, replies may be waiting for the next bytes.
                 Pushed::All if self.replica.credentials.is_none() => std::thread::sleep(PAUSE),
-                Pushed::All | Pushed::Some => {}
+                Pushed::All => {}
+                Pushed::Some => self.judge(Some(reader))?,
                 Pushed::Full => {
                     self.judge(Some(reader))?;
-                    stream.wait(Until::Writable, LOOK);
+                    stream.wait(Until::Writable, LOOK_SOON);
                 }
                 Pushed::Broken => break,
                 Pushed::OutOfReach => return Err(End::OutOfReach),
@@ -436,36 +459,46 @@ impl<'s> ReplicaSender<'s> {
     }
 
     fn send(&mut self, bytes: &[u8], reader: Option<&Reader>) -> Result<(), End> {
-        let stream = &self.replica.client.connection.stream;
         let mut rest = bytes;
         while !rest.is_empty() {
-            if self.replica.is_gone() {
-                return Err(End::Gone);
+            let count = match self.relief.snapshot.len() {
+                0 => self.write(rest)?,
+                _ => self.send_spooled(|it| &mut it.snapshot).map(|_| 0)?,
+            };
+            rest = rest.split_at(count).1;
+            // The receiver of a backup hangs up as soon as it has the last byte.
+            if count == 0 || !self.may_throttle() {
+                self.judge(reader)?;
             }
-            match stream.write(rest) {
-                WriteOutcome::Bytes(0) => {
-                    stream.wait(Until::Writable, LOOK);
-                    self.judge(reader)?;
-                    self.check_budget(self.moved.elapsed())?;
+            if count == 0 {
+                if self.spool_snapshot(rest)? {
+                    break;
                 }
-                WriteOutcome::Bytes(count) => {
-                    rest = rest.get(count..).unwrap_or(&[]);
-                    self.moved = Instant::now();
-                    self.server
-                        .replication()
-                        .counts
-                        .sent
-                        .fetch_add(count as u64, Ordering::Relaxed);
-                }
-                WriteOutcome::Failed(_) => return Err(End::Gone),
+                self.replica.client.connection.stream.wait(Until::Writable, LOOK_SOON);
+                self.check_budget(self.moved.elapsed())?;
             }
         }
         Ok(())
     }
 
+    /// Gives the socket what it takes at once.
+    fn write(&mut self, bytes: &[u8]) -> Result<usize, End> {
+        let WriteOutcome::Bytes(count) = self.replica.client.connection.stream.write(bytes) else {
+            return Err(End::Gone);
+        };
+        if count > 0 {
+            self.moved = Instant::now();
+            self.server.replication().counts.sent.fetch_add(count as u64, Ordering::Relaxed);
+        }
+        Ok(count)
+    }
+
     /// Ends a sync that keeps writes waiting. The replica has taken nothing for `stalled`.
     fn check_budget(&self, stalled: Duration) -> Result<(), End> {
-        match self.transfer.is_some() && self.server.node().drops_transfer(stalled) {
+        match self.transfer.is_some()
+            && self.may_throttle()
+            && self.server.node().drops_transfer(stalled)
+        {
             true => Err(End::OverBudget),
             false => Ok(()),
         }
@@ -479,11 +512,15 @@ impl<'s> ReplicaSender<'s> {
         self.check_budget(Duration::ZERO)?;
         let (config, moment) = (self.server.node().config(), now());
         if let Some(reader) = reader {
-            let behind = self.server.engine().journal.end().since(reader.position());
+            let behind = self.server.engine().journal.end().since(reader.position())
+                + self.relief.stream.len();
             if self.lag.is_too_long(&config, behind, moment) {
                 return Err(End::Behind);
             }
-            if self.transfer.is_none()
+            self.review_pace();
+            if !self.may_throttle() {
+                self.relieve(reader)?;
+            } else if self.transfer.is_none()
                 && self.lag.exceeds_budget(self.server.node(), reader.position())
             {
                 return Err(End::OutOfMemory);

@@ -3,6 +3,7 @@
 //!
 //! The part that a server plays changes in the exclusive section only. The locks here are leaves.
 
+pub mod drops;
 pub mod failover;
 pub mod failover_state;
 pub mod feeding;
@@ -19,6 +20,7 @@ pub mod primary_link;
 pub mod replicas;
 pub mod roles;
 pub mod show;
+mod spool;
 pub mod waiting;
 pub mod waits;
 

@@ -9,10 +9,12 @@ use larder_cluster::replication::{Offset, ReplicaState, Stage};
 use larder_cluster::roster::Credentials;
 use parking_lot::{Mutex, RwLock};
 
+use super::drops::Drops;
 use super::outlet::{Outlet, Pushed};
 use crate::client::connection::Client;
 use crate::durability::journal::Journal;
 use crate::system::clock::now;
+use crate::system::watchdog::Watchdog;
 
 /// One replica.
 pub struct Replica {
@@ -26,6 +28,8 @@ pub struct Replica {
     pub outlet: Outlet,
     /// It acknowledged something since its snapshot was sent.
     pub acknowledged: AtomicBool,
+    /// Since when it has taken each write at once, and acknowledged it soon.
+    pub(super) keeping_up: Watchdog,
     gone: AtomicBool,
     heard: AtomicI64,
 }
@@ -39,6 +43,7 @@ impl Replica {
             replica_state: Mutex::new(replica_state),
             outlet: Outlet::default(),
             acknowledged: AtomicBool::new(false),
+            keeping_up: Watchdog::default(),
             gone: AtomicBool::new(false),
             heard: AtomicI64::new(now().0),
         }
@@ -92,6 +97,8 @@ pub struct Replicas {
     count: AtomicUsize,
     /// The end of the journal at the last complete [`Replicas::push`].
     pushed: AtomicU64,
+    /// Those that were too slow.
+    pub drops: Drops,
 }
 
 impl Replicas {
@@ -184,6 +191,17 @@ impl Replicas {
     /// How many have everything up to here on their disks.
     pub fn have_on_disk(&self, offset: Offset) -> usize {
         self.count(|replica_state| replica_state.durable.is_some_and(|durable| durable >= offset))
+    }
+
+    /// Whether some replicas follow the stream, and none of those has lagged lately.
+    pub fn all_keep_up(&self) -> bool {
+        const STEADY_MS: i64 = 500;
+        let mut online = self.all();
+        online.retain(|it| it.replica_state.lock().stage == Stage::Online);
+        !online.is_empty()
+            && online
+                .iter()
+                .all(|it| it.outlet.keeps_up() && it.keeping_up.lasts(STEADY_MS).is_some())
     }
 
     /// Whether some follow the stream and do not have all of it.

@@ -232,7 +232,8 @@ fn review_drain(server: &Server) {
     let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
     let is_on = server.cluster.is_on()
         && (matches!(phase, Some(Phase::Clients | Phase::Replicas))
-            || server.cluster.table().is_removed());
+            || server.cluster.table().is_removed()
+            || crate::cluster::disk::has_dropped_out(server));
     if is_on {
         server.listeners.close_forwarding();
     }

@@ -14,3 +14,4 @@ pub mod resident;
 pub mod supervisor;
 pub mod thread_priority;
 pub mod threads;
+pub mod watchdog;

@@ -141,6 +141,7 @@ impl Worker {
             self.watch_listeners_or_later();
         }
         self.follow_cluster();
+        self.review_doubt(state);
         self.close_overdue(state);
         self.relieve_stalled(state);
         self.review_memory(state);

@@ -31,6 +31,8 @@ pub(super) struct Trunk {
     stalled: Vec<LinkId>,
     /// When the node last sent anything.
     active: Millis,
+    /// When it was probed, if it has sent nothing since.
+    probed: Option<Millis>,
     /// It is in [`Links::dirty_trunks`].
     is_dirty: bool,
     /// See [`Link::stands_by`].
@@ -59,6 +61,22 @@ impl Key {
 }
 
 impl Trunk {
+    /// Sends a ping once the node has been silent for so long. Returns for how long a ping has gone unanswered.
+    pub(super) fn probe_after(
+        &mut self,
+        idle_ms: i64,
+        now: Millis,
+        own: LinkId,
+        stream: LinkId,
+        dirty: &mut Vec<LinkId>,
+    ) -> i64 {
+        if self.probed.is_none() && now.since(self.active).abs() >= idle_ms {
+            self.probed = Some(now);
+            self.put(own, stream, Frame::Ping, dirty);
+        }
+        self.probed.map_or(0, |at| now.since(at))
+    }
+
     fn put(&mut self, id: LinkId, stream: LinkId, frame: Frame<'_>, dirty: &mut Vec<LinkId>) {
         frame.encode(stream.0, &mut self.output);
         self.mark_dirty(id, dirty);
@@ -159,6 +177,7 @@ impl Links {
             streams: 0,
             stalled,
             active: now,
+            probed: None,
             is_dirty: false,
             stands_by: link.stands_by(),
         };
@@ -197,9 +216,9 @@ impl Links {
     ) {
         let Links { trunks, channels, dirty, dirty_trunks, broken, buffer, .. } = self;
         let Some(trunk) = trunks.get_mut(&id) else { return };
-        let Trunk { socket, decoder, output, active, .. } = trunk;
+        let Trunk { socket, decoder, output, active, probed, .. } = trunk;
         let read = socket.read(buffer, event, &mut |mut bytes| {
-            *active = now;
+            (*active, *probed) = (now, None);
             while let Some((number, frame)) = decoder.next(&mut bytes)? {
                 // Frames may cross the one with which this side closed the stream.
                 let link = LinkId(number);

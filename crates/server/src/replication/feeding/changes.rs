@@ -57,6 +57,7 @@ impl ReplicaSender<'_> {
         };
         rdb_file::finish(server.engine(), snapshot);
         let reader = sent?;
+        self.drain(|it| &mut it.snapshot, &reader)?;
         self.wait_until_loaded(&reader)?;
         Ok(Some(reader))
     }

@@ -1,0 +1,132 @@
+//! Primaries with bad disks, and shards that restart without their primary.
+
+use super::crashes::{
+    PRIMARY, check_no_loss, cluster, crash, replicas, set_timeout, successor, watch,
+};
+use super::data::Data;
+use super::scenarios::for_each_seed;
+use super::world::World;
+
+const TIMEOUT: i64 = 3000;
+
+fn with_aof(seed: u64, print: bool) -> World {
+    let mut world = cluster(seed, print);
+    set_timeout(&mut world, TIMEOUT.unsigned_abs());
+    world.nodes.iter_mut().for_each(|node| node.has_aof = true);
+    world.run_until(world.now + 2000);
+    world
+}
+
+fn break_disk(world: &mut World, node: usize, ms: i64) {
+    (world.nodes[node].disk_fault_since, world.nodes[node].disk_full_until) =
+        (Some(world.now), world.now + ms);
+}
+
+#[test]
+fn a_primary_with_a_bad_disk_hands_over_once() {
+    for_each_seed(8, |seed, print| {
+        let mut world = with_aof(seed, print);
+        break_disk(&mut world, PRIMARY, 8000);
+        watch(&mut world, TIMEOUT)?;
+        let heir = successor(&world).ok_or("no replica has taken over")?;
+        watch(&mut world, 10_000)?;
+        break_disk(&mut world, heir, 5000);
+        for _ in 0..50 {
+            watch(&mut world, 100)?;
+            assert!(!world.serves(PRIMARY, 0), "its disk has only just recovered");
+        }
+        check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn a_restart_or_a_recovery_during_the_handover_loses_no_write() {
+    for_each_seed(24, |seed, print| {
+        let mut world = with_aof(seed, print);
+        let ms = 1950 + world.rng.below(500).cast_signed();
+        break_disk(&mut world, PRIMARY, ms);
+        world.nodes[1].is_old = seed % 5 == 0;
+        watch(&mut world, ms - 5)?;
+        if seed % 3 > 0 {
+            crash(&mut world);
+            let downtime = 10 + world.rng.below(300).cast_signed();
+            watch(&mut world, downtime)?;
+            world.start(PRIMARY);
+        }
+        watch(&mut world, 7000)?;
+        check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn nothing_changes_hands_unless_a_replica_is_known_to_be_better_off() {
+    for_each_seed(8, |seed, print| {
+        let mut world = with_aof(seed, print);
+        break_disk(&mut world, PRIMARY, 20_000);
+        for node in 1..world.nodes.len() {
+            match seed % 8 < 4 {
+                true => break_disk(&mut world, node, 20_000),
+                false => world.nodes[node].is_old = true,
+            }
+        }
+        for _ in 0..150 {
+            watch(&mut world, 100)?;
+            world.serves(PRIMARY, 0).then_some(()).ok_or("the primary has stopped")?;
+        }
+        Ok(())
+    });
+}
+
+fn restart_all_but_the_primary(world: &mut World) {
+    crash(world);
+    (1..world.nodes.len()).for_each(|node| world.stop(node, true));
+    world.run_until(world.now + 60_000);
+    for node in 1..world.nodes.len() {
+        world.nodes[node].last_heard = None;
+        world.start(node);
+    }
+}
+
+#[test]
+fn a_restarted_shard_comes_back_without_its_primary() {
+    for_each_seed(6, |seed, print| {
+        // The odd seeds have keepers.
+        let mut world = with_aof(2 * seed + 1, print);
+        restart_all_but_the_primary(&mut world);
+        watch(&mut world, 4 * TIMEOUT)?;
+        assert_eq!(successor(&world), None);
+        watch(&mut world, 2 * TIMEOUT)?;
+        successor(&world).ok_or("no replica has taken over")?;
+        world.start(PRIMARY);
+        watch(&mut world, TIMEOUT)?;
+        check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn an_unfit_replica_never_revives_its_shard() {
+    type Hindrance = fn(&mut World, usize);
+    let hindrances: [(&str, Hindrance); 5] = [
+        ("it stopped earlier", |world, node| world.stop(node, true)),
+        ("its link was down", |world, node| {
+            (world.nodes[node].link_up, world.nodes[node].connect_from) = (false, i64::MAX)
+        }),
+        ("it has only a snapshot", |world, node| world.nodes[node].has_aof = false),
+        ("it may not fail over", |world, node| {
+            world.nodes[node].settings.replica_no_failover = true
+        }),
+        ("it is empty", |_, _| {}),
+    ];
+    let healthy = with_aof(3, false);
+    for (name, hinder) in hindrances {
+        let (mut world, replica) = (healthy.clone(), replicas(&healthy)[0]);
+        hinder(&mut world, replica);
+        world.run_until(world.now + 2 * TIMEOUT);
+        if name == "it is empty" {
+            world.nodes[replica].data = Data::empty(&mut world.rng);
+        }
+        restart_all_but_the_primary(&mut world);
+        world.run_until(world.now + 10 * TIMEOUT);
+        assert_eq!(successor(&world), None, "{name}");
+    }
+}

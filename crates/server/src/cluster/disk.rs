@@ -1,0 +1,27 @@
+//! What the state of this node's disk means for its part in the cluster.
+
+use super::host::ClusterHost;
+use crate::system::clock::now;
+
+/// For how many milliseconds the disk has kept writes from being acknowledged.
+pub(super) fn fault_ms(server: &dyn ClusterHost) -> Option<i64> {
+    let (durability, config) = (server.durability(), server.node().config());
+    let needs_snapshot = config.stop_writes_on_bgsave_error && !config.save.is_empty();
+    let error = &server.cluster().disk_error;
+    error.set(durability.gate.is_failing() || needs_snapshot && durability.saves.have_failed());
+    error.lasts(0).max(durability.aof.hangs_ms())
+}
+
+/// Whether this node has dropped out of its cluster because it cannot save nodes.conf. It learns of
+/// no failover meanwhile, so its clients must go to another node.
+pub fn has_dropped_out(server: &dyn ClusterHost) -> bool {
+    /// A disk without another sign of a fault may only be slow.
+    const SLOW_MS_MAX: i64 = 3000;
+    const FAULTY_MS_MAX: i64 = 200;
+    let cluster = server.cluster();
+    cluster
+        .saving
+        .lasts(FAULTY_MS_MAX)
+        .is_some_and(|ms| ms >= SLOW_MS_MAX || fault_ms(server).is_some())
+        && !cluster.is_before_deadline(now())
+}
