@@ -6,6 +6,7 @@
 #![allow(unsafe_code, clippy::unwrap_used, reason = "it replaces unsafe functions, in a test")]
 
 #[path = "../src/lock/raw.rs"]
+#[expect(dead_code, reason = "the model does not ask who holds a lock")]
 mod raw;
 
 use std::cell::{Cell, OnceCell};

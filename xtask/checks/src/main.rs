@@ -15,6 +15,8 @@ enum Task {
     AofMatrix(check::aof_matrix::Args),
     /// Real applications meet faults on the recommended set-up, and on Valkey with Sentinels.
     Applications(check::applications::Args),
+    /// The seconds without writes after partial failures, beside Valkey with Sentinels.
+    Outages(check::applications::outages::Args),
     /// Broken and hostile clients do no harm.
     BadInput(check::bad_input::Args),
     /// The code of docs/caching.md, with 200 callers in three languages.
@@ -108,6 +110,7 @@ fn main() -> Result<()> {
     match Task::parse() {
         Task::AofMatrix(args) => check::aof_matrix::run(&args),
         Task::Applications(args) => check::applications::run(&args),
+        Task::Outages(args) => check::applications::outages::run(&args),
         Task::BadInput(args) => check::bad_input::run(&args),
         Task::Caching(args) => check::caching::run(&args),
         Task::Cities(args) => check::cities::run(&args),

@@ -54,6 +54,11 @@ fn a_killed_primary_with_four_busy_workers_has_sent_every_acknowledged_write() {
     crash_under_load(&setup, [1, 1, 4, 4, 16, 16, 16, 16]);
 }
 
+#[test]
+fn a_killed_primary_with_an_aof_has_sent_every_acknowledged_write() {
+    crash_under_load(&larder().option("appendonly", "yes"), [1, 1, 4, 16]);
+}
+
 /// Kills primaries while clients write with these pipeline depths. `LARDER_CRASH_ROUNDS` sets the number of rounds.
 fn crash_under_load<const CLIENTS: usize>(primary: &Setup, depths: [usize; CLIENTS]) {
     let rounds = std::env::var("LARDER_CRASH_ROUNDS").map_or(6, |text| text.parse().unwrap());

@@ -2,6 +2,7 @@
 
 use larder_cluster::replication::Offset;
 use larder_engine::restrictions::Restriction;
+use larder_persist::rdb;
 use larder_persist::rdb::Version;
 
 use super::*;

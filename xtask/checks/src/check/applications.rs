@@ -3,6 +3,7 @@
 
 mod catalog;
 mod load;
+pub mod outages;
 mod process;
 mod scenes;
 mod site;

@@ -2,7 +2,7 @@
 //! that persistence makes. Whatever fails and whenever it ends, what is owed is there after the next start, nothing
 //! panics, writes are refused while they could not be kept, and all of it ends by itself when the disk works again.
 
-mod control;
+pub mod control;
 mod plan;
 mod subject;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::Result;
 
 use super::load::Load;
-use super::site::{MAXMEMORY, NODES, Site};
+use super::site::{FULL, HANGS, MAXMEMORY, NODES, Site};
+use crate::check::faults::control::{CHANGES, WRITE};
 
 pub struct Scene {
     pub name: &'static str,
@@ -20,6 +21,8 @@ pub const SCENES: &[Scene] = &[
         name: "silent-replica",
         play: |site, load| silence((site.primary()? + 1) % NODES, site, load),
     },
+    Scene { name: "hung-disk", play: |site, load| bad_disk(CHANGES, HANGS, site, load) },
+    Scene { name: "full-disk", play: |site, load| bad_disk(WRITE, FULL, site, load) },
     Scene { name: "rolling-restart", play: rolling_restart },
     Scene { name: "burst", play: burst },
 ];
@@ -45,6 +48,16 @@ fn silence(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
         site.signal(node, "-STOP")?;
         let settled = site.settle_without(Some(node)).map(|()| sleep(ABSENCE));
         site.signal(node, "-CONT")?;
+        settled.and_then(|()| site.settle_without(None))
+    })
+}
+
+fn bad_disk(mask: u64, error: u64, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    load.during(|| {
+        let node = site.primary()?;
+        site.break_disk(node, mask, error)?;
+        let settled = site.settle_without(Some(node)).map(|()| sleep(ABSENCE));
+        site.repair_disk(node)?;
         settled.and_then(|()| site.settle_without(None))
     })
 }

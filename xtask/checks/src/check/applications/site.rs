@@ -1,12 +1,15 @@
 //! Three nodes with a full cache: the set-up of packaging/recommended, or Valkey with a Sentinel beside each server.
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::servers::eventually;
 use larder_testing::{Client, Folder, Peer, Server, Setup, free_port, free_ports, try_settled};
 
+use crate::check::faults::control::{self, Control, Fault};
 use crate::foreign;
 
 pub const NODES: usize = 3;
@@ -14,7 +17,11 @@ pub const MAXMEMORY: usize = 32 << 20;
 /// The applications' password.
 pub const PASSWORD: &str = "for-applications";
 const ADMIN_PASSWORD: &str = "for-administrators";
-const SERVICE: &str = "mymaster";
+/// The error numbers for [`Site::break_disk`].
+pub const HANGS: u64 = 0;
+pub const BROKEN: u64 = 5;
+pub const FULL: u64 = 28;
+pub const SERVICE: &str = "mymaster";
 /// The ports of a Larder node, which follow each other in this order.
 const PORTS: [&str; 5] = ["port", "sentinel-port", "forward-port", "reader-port", "http-port"];
 
@@ -48,6 +55,7 @@ pub struct Site {
     /// Each shares the fate of the node with its number. Larder has none.
     sentinels: Vec<Server>,
     proxy: Option<Server>,
+    disks: Vec<Control>,
     added_keys: usize,
     folder: Folder,
 }
@@ -55,8 +63,14 @@ pub struct Site {
 impl Site {
     pub fn start(route: Route, larder: &str) -> Result<Site> {
         let folder = Folder::new("applications");
-        let mut site =
-            Site { nodes: Vec::new(), sentinels: Vec::new(), proxy: None, added_keys: 0, folder };
+        let mut site = Site {
+            nodes: Vec::new(),
+            sentinels: Vec::new(),
+            proxy: None,
+            disks: Vec::new(),
+            added_keys: 0,
+            folder,
+        };
         match route {
             Route::Haproxy => site.start_larder(larder).and_then(|()| site.start_proxy())?,
             Route::SentinelPort => site.start_larder(larder)?,
@@ -109,6 +123,34 @@ impl Site {
     pub fn signal(&self, node: usize, name: &str) -> Result<()> {
         self.nodes[node].signal(name)?;
         Ok(self.sentinels.get(node).map_or(Ok(()), |sentinel| sentinel.signal(name))?)
+    }
+
+    /// Lets these operations on a node's data fail with an error number, or hang with 0. Its log and its Sentinel are spared.
+    pub fn break_disk(&self, node: usize, mask: u64, error: u64) -> Result<()> {
+        self.disks[node].arm(&Fault {
+            mask,
+            first: 1,
+            count: control::LASTING,
+            error,
+            cut: false,
+            part: "!/log",
+        })
+    }
+
+    pub fn repair_disk(&self, node: usize) -> Result<()> {
+        ensure!(self.disks[node].hits()? > 0, "the node has not met the bad disk");
+        self.disks[node].disarm()
+    }
+
+    fn with_disk(&mut self, setup: Setup) -> Result<Setup> {
+        static SHIM: LazyLock<Result<PathBuf>> = LazyLock::new(control::build_shim);
+        let shim = SHIM.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+        let folder = self.folder.0.canonicalize()?.join(format!("node-{}", self.disks.len()));
+        fs::create_dir(&folder)?;
+        let disk = Control::create(&folder.with_extension("faults"))?;
+        let setup = disk.put_setup_under(setup, shim, &folder);
+        self.disks.push(disk);
+        Ok(setup)
     }
 
     /// Stops a node in the most careful way that its kind offers. Larder hands over by itself.
@@ -188,7 +230,8 @@ impl Site {
                 recommended_option(option)?;
                 setup = setup.option(option, port);
             }
-            self.nodes.push(setup.try_start()?);
+            let node = self.with_disk(setup)?.try_start()?;
+            self.nodes.push(node);
         }
         let mut apply = Command::new(program);
         apply.args("cluster apply --user larder --shards 1 --replicas 2 --yes".split(' '));
@@ -240,10 +283,11 @@ impl Site {
             .config("maxmemory-policy volatile-lru")
             .option("maxmemory", MAXMEMORY)
             .option("appendonly", recommended_option("appendonly")?);
-        self.nodes.push(server.clone().port(free_ports(2)).try_start()?);
+        let primary = self.with_disk(server.clone().port(free_ports(2)))?.try_start()?;
+        self.nodes.push(primary);
         for _ in 1..NODES {
-            self.nodes
-                .push(server.clone().port(free_ports(2)).try_start_replica_of(&self.nodes[0])?);
+            let setup = self.with_disk(server.clone().port(free_ports(2)))?;
+            self.nodes.push(setup.try_start_replica_of(&self.nodes[0])?);
         }
         let timeout = recommended_option("cluster-node-timeout")?;
         let sentinel = valkey

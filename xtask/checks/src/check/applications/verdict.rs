@@ -9,12 +9,7 @@ use super::tally::{COLUMNS, Count, Tallies, Tally};
 pub type Round = BTreeMap<Route, Tallies>;
 
 /// Faults of Larder that are reported without failing the check: scene, route, count and cause. A fix removes its line.
-const KNOWN: &[(&str, Route, Count, &str)] = &[(
-    "rolling-restart",
-    Route::Haproxy,
-    Count::StuckWorkers,
-    "A starting node answers LOADING instead of forwarding, which ends a Celery worker.",
-)];
+const KNOWN: &[(&str, Route, Count, &str)] = &[];
 
 /// A count in which Larder did worse than it may.
 pub struct Excess {

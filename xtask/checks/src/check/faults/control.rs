@@ -35,11 +35,11 @@ pub struct Fault {
     pub first: u64,
     /// And how many fail.
     pub count: u64,
-    /// The system's number of the error.
+    /// The system's number of the error. With 0, the operations hang until the fault is taken back.
     pub error: u64,
     /// Every other of the writes is cut short instead.
     pub cut: bool,
-    /// Only where the path has this in it.
+    /// Only where the path has this in it, or after `!` where it does not.
     pub part: &'static str,
 }
 
@@ -70,6 +70,20 @@ impl Control {
     pub fn put_under(&self, command: &mut Command, shim: &Path, folder: &Path) {
         command.env("LD_PRELOAD", shim);
         command.env("LARDER_FAULTS_CONTROL", &self.path).env("LARDER_FAULTS_FOLDER", folder);
+    }
+
+    /// The same for a server of the test kit.
+    pub fn put_setup_under(
+        &self,
+        setup: larder_testing::Setup,
+        shim: &Path,
+        folder: &Path,
+    ) -> larder_testing::Setup {
+        setup
+            .dir(folder)
+            .env("LD_PRELOAD", shim.display())
+            .env("LARDER_FAULTS_CONTROL", self.path.display())
+            .env("LARDER_FAULTS_FOLDER", folder.display())
     }
 
     /// From now on this fails.

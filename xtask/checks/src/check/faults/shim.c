@@ -50,11 +50,15 @@ __attribute__((constructor)) static void begin(void) {
 static int fails(unsigned kind, const char *path, int *shorter) {
     size_t len = strlen(folder);
     if (strncmp(path, folder, len) != 0 || (path[len] && path[len] != '/')) return 0;
-    if (control->part[0] && !strstr(path, control->part)) return 0;
+    if (control->part[0] == '!' ? strstr(path, control->part + 1) != NULL : !strstr(path, control->part)) return 0;
     if (!(control->mask & kind)) return 0;
     uint64_t number = __atomic_add_fetch(&control->seen, 1, __ATOMIC_SEQ_CST);
     if (number < control->first || number - control->first >= control->count) return 0;
     uint64_t hit = __atomic_fetch_add(&control->hits, 1, __ATOMIC_SEQ_CST);
+    if (!control->error) {
+        while (__atomic_load_n(&control->armed, __ATOMIC_SEQ_CST)) usleep(10000);
+        return 0;
+    }
     if (shorter && control->cut && hit % 2 == 0) {
         *shorter = 1;
         return 0;

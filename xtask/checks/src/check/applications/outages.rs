@@ -1,0 +1,86 @@
+//! `cargo xtask check outages`: the seconds without writes after partial failures, beside Valkey with Sentinels.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use larder_testing::Client;
+
+use super::site::{BROKEN, FULL, HANGS, NODES, PASSWORD, Route, SERVICE, Site};
+use super::{Subject, side_by_side};
+use crate::check::faults::control::{CHANGES, SYNC, WRITE};
+
+/// How long the client writes after the failure has begun.
+const SPAN: Duration = Duration::from_secs(12);
+/// After this long without a reply, the client asks the next Sentinel.
+const TIMEOUT: Duration = Duration::from_millis(250);
+
+type Failure = fn(&Site, usize) -> Result<()>;
+
+const FAILURES: [(&str, Failure); 6] = [
+    ("crashes", |site, node| site.signal(node, "-KILL")),
+    ("is silent", |site, node| site.signal(node, "-STOP")),
+    ("has a disk that hangs", |site, node| site.break_disk(node, CHANGES, HANGS)),
+    ("has an fsync that hangs", |site, node| site.break_disk(node, SYNC, HANGS)),
+    ("has a full disk", |site, node| site.break_disk(node, WRITE, FULL)),
+    ("gets I/O errors", |site, node| site.break_disk(node, CHANGES, BROKEN)),
+];
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    subject: Subject,
+}
+
+/// Prints a table in Markdown. Fails if Larder does not accept writes again.
+pub fn run(args: &Args) -> Result<()> {
+    println!("| Failure | Larder | Valkey 9.1 |\n|---|--:|--:|");
+    for (who, distance) in [("The primary", 0), ("A replica", 1)] {
+        for (what, fail) in FAILURES {
+            let sites = side_by_side([Route::SentinelPort, Route::Valkey], |route| {
+                Site::start(route, &args.subject.tested())
+            })?;
+            let gaps = side_by_side(sites, |site| {
+                let node = (site.primary()? + distance) % NODES;
+                longest_gap(&site.endpoint().ports, || fail(&site, node))
+            })?;
+            let cell = |gap: Option<Duration>| {
+                gap.map_or("no recovery".to_owned(), |it| format!("{:.1}", it.as_secs_f64()))
+            };
+            println!("| {who} {what} | {} | {} |", cell(gaps[0]), cell(gaps[1]));
+            ensure!(gaps[0].is_some(), "Larder accepts no writes after {SPAN:?}");
+        }
+    }
+    Ok(())
+}
+
+/// The longest time between two acknowledged writes; `None` if writes still fail at the end.
+fn longest_gap(sentinels: &[u16], fail: impl FnOnce() -> Result<()>) -> Result<Option<Duration>> {
+    let (mut client, mut sentinels) = (Some(find_primary(sentinels[0])?), sentinels.iter().cycle());
+    fail()?;
+    let began = Instant::now();
+    let (mut last, mut longest) = (began, Duration::ZERO);
+    while began.elapsed() < SPAN {
+        if client.as_mut().is_some_and(|it| it.try_ask("INCR writes").is_ok()) {
+            longest = longest.max(last.elapsed());
+            last = Instant::now();
+        } else {
+            client = sentinels.next().and_then(|port| find_primary(*port).ok());
+        }
+        sleep(Duration::from_millis(5));
+    }
+    Ok((last.elapsed() < 4 * TIMEOUT).then_some(longest))
+}
+
+fn find_primary(sentinel: u16) -> Result<Client> {
+    let connect = |port| -> Result<Client> {
+        let mut client = Client::try_to(port)?;
+        client.set_timeout(TIMEOUT)?;
+        Ok(client)
+    };
+    let address =
+        connect(sentinel)?.try_ask(["SENTINEL", "GET-MASTER-ADDR-BY-NAME", SERVICE])?.text();
+    let mut client = connect(address.split_once(' ').context("no address")?.1.parse()?)?;
+    client.try_ask(["AUTH", PASSWORD])?;
+    Ok(client)
+}
