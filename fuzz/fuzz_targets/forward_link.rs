@@ -16,7 +16,7 @@ fuzz_target!(|bytes: &[u8]| {
         let profile = Profile { user: Some(b"app".to_vec()), ..Profile::default() };
         let node = NodeId::random(&mut Rng::new(1));
         let mut link = Link::new(node, &Login::default(), &profile, Millis(0));
-        (0..3).for_each(|_| link.unwatch(Millis(0)));
+        (0..3).for_each(|_| link.tell(&[b"UNWATCH"], Millis(0)));
         let mut pushes = Vec::new();
         let report = &mut |event: Event<'_>| {
             if let Event::Push(push) = event {

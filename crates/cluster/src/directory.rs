@@ -2,6 +2,7 @@
 //! routing table, and events are the difference between two directories. Nothing here takes part in a failover.
 
 use larder_base::Slot;
+use std::collections::BTreeMap;
 
 use crate::routing::{ClusterState, DownReason, Ports, RoutingNode, RoutingTable, ServicePorts};
 
@@ -119,6 +120,35 @@ impl<'t> Directory<'t> {
         }
         events
     }
+}
+
+/// The working replicas of the shard that has the fewest, since WAIT counts those. Each has a port that answers no redirects,
+/// if it offers one.
+pub fn fewest_replicas<'t>(
+    table: &'t RoutingTable,
+    approach: &'t Approach,
+    is_linked: impl Fn(&RoutingNode) -> bool,
+) -> Vec<Instance<'t>> {
+    let instance = |node: &'t RoutingNode| {
+        let offered = node
+            .services
+            .into_iter()
+            .flat_map(|it| [it.reader, it.forward])
+            .find(|it| *it != Ports::default());
+        let port = offered.unwrap_or(node.client_ports).choose(approach.is_tls);
+        Instance { node, host: host_of(node, approach).unwrap_or(&approach.local_ip), port }
+    };
+    let next_run = |slot: &Slot| Slot::new(table.end_of_run(*slot).get() + 1);
+    let owners = std::iter::successors(Slot::new(0), next_run).filter_map(|slot| table.owner(slot));
+    let primaries: BTreeMap<_, _> = owners.map(|node| (node.id, node)).collect();
+    let replicas = primaries.values().map(|primary| {
+        let nodes = table.nodes.iter().map(|node| &**node);
+        nodes
+            .filter(|it| follows(table, it, primary) && !it.is_failed && is_linked(it))
+            .map(instance)
+            .collect()
+    });
+    replicas.min_by_key(Vec::len).unwrap_or_default()
 }
 
 impl Instance<'_> {

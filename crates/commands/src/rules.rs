@@ -273,8 +273,23 @@ pub enum Forwarding {
     SumKeyspace,
     /// A new setting for keyspace notifications is sent to the other nodes.
     SpreadEvents,
+    /// One node publishes the messages of all forwarding ports, so that they have one order.
+    Publish,
+    /// The reply also covers clients of other nodes. Read from the subcommand's row.
+    Clients(ClientsForm),
     /// The entry node gathers a result from every slot.
     Search(SearchForm),
+}
+
+/// How a command chooses among the clients of all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientsForm {
+    /// It lists those that pass its filters.
+    List,
+    /// It closes those that pass its filters.
+    Kill,
+    /// Its first argument is an ID.
+    ById,
 }
 
 /// A command that combines its keys and stores nothing.

@@ -38,6 +38,18 @@ fn write_id(reply: &mut Reply<'_>, id: StreamId) {
 /// Writes an entry: its id, then names and values by turns.
 fn write_entry(reply: &mut Reply<'_>, entry: &Entry<'_>) {
     reply.array(2);
+    write_id_and_fields(reply, entry);
+}
+
+/// Writes an entry for XREADGROUP with CLAIM, which adds how long it was idle and how often it was delivered before.
+fn write_delivery(reply: &mut Reply<'_>, entry: &Entry<'_>, idle_ms: i64, deliveries: u64) {
+    reply.array(4);
+    write_id_and_fields(reply, entry);
+    reply.integer(idle_ms);
+    reply.integer(i64::try_from(deliveries).unwrap_or(i64::MAX));
+}
+
+fn write_id_and_fields(reply: &mut Reply<'_>, entry: &Entry<'_>) {
     write_id(reply, entry.id);
     reply.array(entry.len().saturating_mul(2));
     for (name, value) in entry.fields() {

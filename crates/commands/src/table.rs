@@ -387,7 +387,7 @@ fn first_stream(args: Args<'_>) -> Option<i32> {
     let mut at = 1;
     while at < args.len() {
         at += match args.at(at).to_ascii_uppercase().as_slice() {
-            b"BLOCK" | b"COUNT" => 2,
+            b"BLOCK" | b"COUNT" | b"CLAIM" => 2,
             b"GROUP" => 3,
             b"NOACK" => 1,
             b"STREAMS" => return Some(to_i32(at + 1)),

@@ -98,6 +98,8 @@ pub enum Message {
     Invalidate(Option<Vec<Box<[u8]>>>),
     /// The connection of this number, to which invalidations were redirected, is gone.
     RedirectBroken(u64),
+    /// An invalidation that the connection passes on to a client of another node.
+    Relayed(Arc<Message>),
     /// A line for MONITOR, encoded already.
     Raw(Vec<u8>),
 }
@@ -119,6 +121,7 @@ impl Message {
                 keys.iter().flatten().map(|key| size_of::<Box<[u8]>>() + key.len()).sum()
             }
             Message::RedirectBroken(_) => 0,
+            Message::Relayed(inner) => inner.weight(),
             Message::Raw(line) => line.len(),
         };
         size_of::<Message>() + parts
@@ -150,6 +153,7 @@ impl Message {
                 }
                 return;
             }
+            Message::Relayed(inner) => return inner.encode(reply),
             Message::RedirectBroken(id) => {
                 reply.push(2);
                 reply.bulk(b"tracking-redir-broken");
@@ -176,6 +180,11 @@ pub struct Broadcast {
 }
 
 impl Broadcast {
+    /// The same message for a client of another node.
+    pub(crate) fn relayed(&self) -> Broadcast {
+        Broadcast::new(Message::Relayed(Arc::clone(&self.message)))
+    }
+
     /// One that nobody was sent yet.
     pub fn new(message: Message) -> Broadcast {
         Broadcast { message: Arc::new(message), reached: [0; 1024 / 64] }
@@ -253,6 +262,15 @@ impl PubSub {
             .take(1)
             .flatten()
             .map(|(n, l)| (n.as_slice(), l.len()))
+    }
+
+    /// The number of this node's clients that a message to a channel reaches.
+    pub fn receivers(&self, channel: &[u8]) -> usize {
+        let patterns =
+            self.names(Space::Pattern).filter(|(pattern, _)| glob::matches(pattern, channel));
+        let counts =
+            patterns.map(|(pattern, _)| self.listeners(Space::Pattern, pattern, Counted::Clients));
+        self.listeners(Space::Channel, channel, Counted::Clients) + counts.sum::<usize>()
     }
 
     /// Number of listeners of one name.

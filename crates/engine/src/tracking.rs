@@ -75,6 +75,8 @@ pub struct Reader {
 pub struct Way {
     /// The connection that is told.
     pub to: Address,
+    /// That is the tracking connection itself, which passes the news on to another node.
+    pub is_relayed: bool,
     /// The number of the connection whose changes are no news.
     pub but_by: Option<u64>,
 }
@@ -103,7 +105,10 @@ impl Reader {
         // The lock is held while sending, so that the message cannot go to an address that the connection has left.
         let way = self.way.lock();
         if !self.has_ended() && way.but_by != Some(by) {
-            news.send(engine, way.to);
+            match way.is_relayed {
+                true => news.relayed().send(engine, way.to),
+                false => news.send(engine, way.to),
+            }
         }
     }
 }
@@ -489,8 +494,9 @@ impl Tracking {
     pub fn readdress(&self, own: Option<&Tracker>, id: u64, to: Address) {
         if let Some(own) = own {
             *own.owner.lock() = to;
-            if own.redirect.is_none() {
-                own.reader.way.lock().to = to;
+            let mut way = own.reader.way.lock();
+            if own.redirect.is_none() || way.is_relayed {
+                way.to = to;
             }
         }
         if self.redirects.load(Ordering::Acquire) == 0 {
@@ -527,7 +533,10 @@ mod tests {
     use super::*;
 
     fn reader(id: u64) -> Arc<Reader> {
-        Reader::of(None, Way { to: Address { worker: 0, token: id }, but_by: None })
+        Reader::of(
+            None,
+            Way { to: Address { worker: 0, token: id }, is_relayed: false, but_by: None },
+        )
     }
 
     #[test]

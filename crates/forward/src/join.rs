@@ -80,6 +80,16 @@ impl Plan {
         Plan { parts: parts.into_iter().collect(), join, is_alone: true }
     }
 
+    /// Adds parts whose replies the plan only waits for.
+    pub fn wait_for(&mut self, parts: Vec<Part>) {
+        self.parts.extend(parts);
+    }
+
+    /// A pipelined plan that keeps its order with all other requests of its client.
+    pub(crate) fn spanning(part: Part, join: Join) -> Plan {
+        Plan { is_alone: false, ..Plan::alone([Part { spans_slots: true, ..part }], join) }
+    }
+
     /// Keeps the parts that run scripts from nodes that would let a script see only their own shard.
     pub fn require_whole_scripts(&mut self) {
         for part in self.parts.iter_mut().filter(|part| part.kind == Kind::Script) {
@@ -98,6 +108,12 @@ pub enum Join {
     Nothing,
     /// The replies of several nodes, with a random number for [`Merge::AnyValue`].
     All(Merge, u64),
+    /// The replies of other nodes, after this one of the entry node.
+    WithOwn(Merge, Vec<u8>),
+    /// OK if some node has found the client that invalidations are redirected to.
+    Listener,
+    /// The lists of clients of other nodes, after this one of the entry node.
+    Clients(Version, Vec<u8>),
     /// The replies of a split request, with the position of each key's part.
     Split(Merge, Vec<usize>),
     /// The reply to keys of several slots from the only shard. If the cluster has grown meanwhile, this split plan follows.
@@ -194,6 +210,14 @@ impl Join {
                     replies.iter().copied().filter(|one| !one.is_empty()).collect();
                 merged(merge, &given, random)
             }
+            Join::WithOwn(merge, own) => merged(merge, &with_own(&own, replies), 0),
+            Join::Clients(version, own) => {
+                crate::clients::joined_lists(&with_own(&own, replies), version)
+            }
+            Join::Listener => replies
+                .iter()
+                .find(|reply| **reply == b"+OK\r\n")
+                .map_or_else(|| error(crate::clients::NO_LISTENER), |reply| reply.to_vec()),
             Join::Cursor => {
                 match replies.iter().filter(|one| !one.is_empty()).min_by_key(|one| is_error(one)) {
                     Some(reply) => reply.to_vec(),
@@ -220,6 +244,10 @@ impl Join {
 /// The reply to a transaction that a watched key has aborted.
 pub(crate) fn null_array(version: Version) -> Vec<u8> {
     if version == Version::Resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() }
+}
+
+fn with_own<'r>(own: &'r [u8], replies: &[&'r [u8]]) -> Vec<&'r [u8]> {
+    std::iter::once(own).chain(replies.iter().copied()).filter(|one| !one.is_empty()).collect()
 }
 
 fn merged(merge: Merge, replies: &[&[u8]], random: u64) -> Vec<u8> {

@@ -8,6 +8,7 @@
 //! The crate knows no sockets, clock or keys. The server's workers feed it bytes and time.
 
 pub mod buffer;
+pub mod clients;
 mod combine;
 pub mod copies;
 pub mod frame;

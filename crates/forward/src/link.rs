@@ -320,9 +320,9 @@ impl Link {
         self.expect(Flight { ticket: Some(ticket), replies_left, blocks }, since);
     }
 
-    /// Queues UNWATCH, and drops its reply.
-    pub fn unwatch(&mut self, now: Millis) {
-        encode_command(self.output.end(), &["UNWATCH"]);
+    /// Queues a command, and drops its reply.
+    pub fn tell(&mut self, words: &[&[u8]], now: Millis) {
+        encode_command(self.output.end(), words);
         self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
     }
 
@@ -331,8 +331,7 @@ impl Link {
         let is_due =
             self.is_ready() && self.flights.is_empty() && now.since(self.active) >= idle_ms;
         if is_due {
-            encode_command(self.output.end(), &["PING"]);
-            self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
+            self.tell(&[b"PING"], now);
         }
         is_due
     }

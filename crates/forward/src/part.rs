@@ -49,6 +49,8 @@ pub enum Lane {
     Urgent,
     /// The private link that carries the client's subscriptions.
     Subscriptions,
+    /// The private link that carries invalidations to the client that they are redirected to.
+    Redirect,
     /// One of the private links on which a client waits for several keys at once.
     Waiting(u16),
     /// The connection that becomes a trunk. It carries no part itself.
@@ -76,6 +78,8 @@ pub(crate) enum Kind {
     Plain,
     /// It may come from a script.
     Script,
+    /// It counts the receivers of a message.
+    Message,
     /// It may take any time to come.
     Blocking,
     /// The link watches keys from now on.
@@ -113,6 +117,8 @@ pub struct Part {
     pub(crate) keys: SmallVec<[u32; 4]>,
     /// The hash of the digest by which it calls a script.
     pub(crate) script: Option<u32>,
+    /// It keeps its order with the requests for every slot, and not only for that of its target. It is the only part of its plan.
+    pub(crate) spans_slots: bool,
 }
 
 impl Part {
@@ -131,6 +137,7 @@ impl Part {
             pause_ms: 0,
             keys: SmallVec::new(),
             script: None,
+            spans_slots: false,
         }
     }
 
@@ -194,11 +201,21 @@ impl Part {
         }
     }
 
+    /// The slot within which it keeps its order; `None` stands for all slots.
+    pub(crate) fn scope(&self) -> Option<Slot> {
+        self.slot().filter(|_| !self.spans_slots)
+    }
+
     /// Whether the order of two parts for one slot can be observed.
     pub(crate) fn conflicts_with(&self, other: &Part) -> bool {
         let are_many = self.keys.len().min(other.keys.len()) > COMPARED_MAX;
+        // With one shard, a script may use keys that it has not declared.
+        let uses_any = |part: &Part| part.spans_slots && part.kind == Kind::Script;
         (self.writes || other.writes)
-            && (are_many || self.keys.iter().any(|key| other.keys.contains(key)))
+            && (are_many
+                || uses_any(self)
+                || uses_any(other)
+                || self.keys.iter().any(|key| other.keys.contains(key)))
     }
 
     /// Whether it is known to name every key of another part.

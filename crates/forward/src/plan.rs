@@ -28,6 +28,11 @@ pub(crate) fn cross_slot_without(option: &str) -> CommandError {
 
 pub(crate) const NO_SHARD: CommandError = CommandError::text("CLUSTERDOWN Hash slot not served");
 
+/// The owner of this slot publishes all messages. One node per channel would reorder a client's messages to different channels.
+pub fn message_slot() -> Slot {
+    Slot::of_key(b"")
+}
+
 /// The options that give up atomicity.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
@@ -88,6 +93,12 @@ impl Planner<'_> {
         Ok(self.finish(plan))
     }
 
+    /// The plan for PUBLISH. The entry node itself has `receivers` for the message.
+    pub fn message(&self, request: &Request<'_>, receivers: usize) -> Plan {
+        let part = Part { kind: Kind::Message, ..whole(message_slot(), request) };
+        Plan::spanning(part, Join::WithOwn(Merge::Sum, format!(":{receivers}\r\n").into_bytes()))
+    }
+
     /// Adds what depends on the client.
     pub(crate) fn finish(&self, mut plan: Plan) -> Plan {
         for part in &mut plan.parts {
@@ -118,6 +129,9 @@ impl Planner<'_> {
             },
             _ => merge.map(|merge| split(request, merge)).transpose()?,
         };
+        if self.topology.is_one_shard && split.is_none() && request.is_pipelined() {
+            return Ok(Plan::spanning(whole(slot, request), Join::Only));
+        }
         if self.topology.is_one_shard {
             let or_else = |split| Join::OrElse(Box::new(self.finish(split)));
             return Ok(Plan::alone([whole(slot, request)], split.map_or(Join::Only, or_else)));

@@ -240,7 +240,12 @@ impl Queue {
 
     /// Whether a request for this slot has yet to run elsewhere.
     pub fn is_busy_with(&self, slot: Slot) -> bool {
-        self.places.iter().any(|place| place.unfinished(slot).is_some())
+        self.places.iter().any(|place| place.unfinished(Some(slot)).next().is_some())
+    }
+
+    /// Whether all pending requests publish a message.
+    pub fn only_publishes(&self) -> bool {
+        self.places.iter().flat_map(|place| &place.parts).all(|it| it.part.kind == Kind::Message)
     }
 
     /// Whether [`Queue::advance`] has something to do as time passes.
@@ -509,13 +514,10 @@ impl Queue {
         let Some((own, at)) = self.progress(ticket).zip(self.position(ticket)) else { return };
         let mut overtaken = Vec::new();
         for (place, number) in self.places.range(..at).zip(self.first..) {
-            let Some(part) = own.part.slot().and_then(|slot| place.position(slot)) else {
-                continue;
-            };
-            let conflicts =
-                |earlier: &&Progress| earlier.is_unsent() && earlier.part.conflicts_with(&own.part);
-            if let Some(earlier) = place.parts.get(part).filter(conflicts) {
-                overtaken.push((Ticket { place: number, part }, earlier.refusal_or(OVERTAKEN)));
+            for (part, earlier) in place.unfinished(own.part.scope()) {
+                if earlier.is_unsent() && earlier.part.conflicts_with(&own.part) {
+                    overtaken.push((Ticket { place: number, part }, earlier.refusal_or(OVERTAKEN)));
+                }
             }
         }
         for (ticket, reply) in overtaken {
@@ -630,13 +632,19 @@ impl Queue {
 }
 
 impl Place {
-    /// The position of the part for a slot.
-    fn position(&self, slot: Slot) -> Option<usize> {
-        self.parts.binary_search_by_key(&Some(slot), |progress| progress.part.slot()).ok()
-    }
-
-    fn unfinished(&self, slot: Slot) -> Option<&Progress> {
-        self.parts.get(self.position(slot)?).filter(|progress| progress.state != State::Done)
+    /// The open parts that concern one slot or any, with their positions.
+    fn unfinished(&self, slot: Option<Slot>) -> impl Iterator<Item = (usize, &Progress)> {
+        let positions =
+            match slot.is_none() || self.parts.first().is_some_and(|it| it.part.spans_slots) {
+                true => 0..self.parts.len(),
+                false => self
+                    .parts
+                    .binary_search_by_key(&slot, |it| it.part.slot())
+                    .map_or(0..0, |at| at..at + 1),
+            };
+        positions
+            .filter_map(|at| Some((at, self.parts.get(at)?)))
+            .filter(|(_, it)| it.state != State::Done)
     }
 
     fn bytes(&self) -> usize {

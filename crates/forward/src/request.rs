@@ -67,6 +67,11 @@ impl<'a> Request<'a> {
         Timeout::of(self.row.rules.forwarding, self.args)
     }
 
+    /// Whether it is PUBLISH.
+    pub fn publishes(&self) -> bool {
+        self.row.rules.forwarding == Forwarding::Publish
+    }
+
     /// Whether it is WATCH.
     pub fn watches(&self) -> bool {
         self.row.rules.forwarding == Forwarding::Watch

@@ -72,6 +72,8 @@ pub enum Push {
     Shard(Vec<u8>, Vec<u8>),
     /// Keys that the client caches have changed; `None` means all of them.
     Invalidate(Option<Vec<Box<[u8]>>>),
+    /// The client with this ID, to which invalidations are redirected, has left.
+    RedirectBroken(u64),
 }
 
 impl Push {
@@ -97,6 +99,9 @@ impl Push {
             }
             (b"invalidate", [Array(keys)]) => {
                 Push::Invalidate(keys.iter().map(|key| key.as_bytes().map(Box::from)).collect())
+            }
+            (b"tracking-redir-broken", [Value::Integer(id)]) => {
+                Push::RedirectBroken(u64::try_from(*id).ok()?)
             }
             (b"invalidate", _) => Push::Invalidate(None),
             _ => return None,

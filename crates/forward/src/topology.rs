@@ -23,7 +23,7 @@ pub struct Topology {
     /// A slot of this node's own shard, or else of any shard.
     pub(crate) home: Option<Slot>,
     /// One shard owns all slots, and none of them is migrating.
-    pub(crate) is_one_shard: bool,
+    pub is_one_shard: bool,
 }
 
 impl Topology {

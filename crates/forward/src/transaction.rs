@@ -27,11 +27,14 @@ pub(crate) fn aborted_by(error: &[u8]) -> Vec<u8> {
     [b"-EXECABORT Transaction discarded because of: ", cause].concat()
 }
 
-/// The slot of a transaction without WATCH that may be under way together with other requests of its client.
-pub fn pipelined_slot(requests: &[Request<'_>]) -> Option<Slot> {
-    let mut slots = requests.iter().flat_map(Request::slots);
-    let slot = slots.next()?;
-    (requests.iter().all(Request::is_pipelined) && slots.all(|other| other == slot)).then_some(slot)
+/// Whether a transaction without WATCH may be under way together with other requests of its client, unless it is split.
+pub fn is_pipelined(requests: &[Request<'_>]) -> bool {
+    !requests.is_empty() && requests.iter().all(Request::is_pipelined)
+}
+
+/// Whether a transaction consists of messages, and so belongs on the node that orders them.
+pub fn only_publishes(requests: &[Request<'_>]) -> bool {
+    !requests.is_empty() && requests.iter().all(Request::publishes)
 }
 
 impl Planner<'_> {
@@ -46,8 +49,10 @@ impl Planner<'_> {
     ) -> Result<Option<Plan>, CommandError> {
         requests.iter().try_for_each(|request| self.check(request))?;
         let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
-        let slot = slots.next().or(self.topology.home).ok_or(NO_SHARD)?;
-        if !self.topology.is_one_shard && slots.any(|other| other != slot) {
+        let home = only_publishes(requests).then(crate::plan::message_slot).or(self.topology.home);
+        let slot = slots.next().or(home).ok_or(NO_SHARD)?;
+        let spans_slots = slots.any(|other| other != slot);
+        if spans_slots && !self.topology.is_one_shard {
             if !watch.slots.is_empty() {
                 return Err(CROSS_SLOT);
             }
@@ -62,10 +67,10 @@ impl Planner<'_> {
             Some(place) => (Target::Watched(place), Join::Watched(self.version)),
             None => return Ok(None),
         };
-        let mut part = Part::of_words(target, &[b"MULTI"]);
+        let mut part = Part { spans_slots, ..Part::of_words(target, &[b"MULTI"]) };
         requests.iter().for_each(|request| self.add(&mut part, request));
         part.add_words(&[b"EXEC"]);
-        let is_alone = !watch.slots.is_empty() || pipelined_slot(requests).is_none();
+        let is_alone = !watch.slots.is_empty() || !is_pipelined(requests);
         Ok(Some(self.finish(Plan { is_alone, ..Plan::alone([part], join) })))
     }
 

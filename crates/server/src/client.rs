@@ -13,6 +13,7 @@ pub mod names;
 pub mod output;
 pub mod queued;
 pub mod rejection;
+pub mod relay;
 pub mod reserve;
 pub mod session;
 pub mod trunk;

@@ -6,11 +6,13 @@
 //! - `search`: does the same for the commands of search, on the usual port too;
 //! - `links`: the connections to other nodes, and the streams on them;
 //! - `network`: chooses the link for a part;
+//! - `redirects`: brings invalidations to a client of another node;
 //! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
 
 mod links;
 mod mirroring;
 mod network;
+mod redirects;
 mod requests;
 mod search;
 mod view;
@@ -70,6 +72,8 @@ pub struct Forwarder {
     waiting: BTreeSet<u64>,
     /// Clients that need links although they send nothing: for keyspace events, shard channels or broadcast tracking.
     listening: BTreeSet<u64>,
+    /// Clients that redirect their invalidations to another node.
+    relaying: BTreeSet<u64>,
     /// Their links must be checked against the routing table.
     are_listeners_stale: bool,
     retried: Millis,
@@ -86,6 +90,7 @@ impl Forwarder {
             touched: Vec::new(),
             waiting: BTreeSet::new(),
             listening: BTreeSet::new(),
+            relaying: BTreeSet::new(),
             are_listeners_stale: false,
             retried: Millis(0),
             kept_up: Millis(0),
@@ -98,6 +103,7 @@ impl Forwarder {
         self.touched.is_empty()
             && self.waiting.is_empty()
             && self.listening.is_empty()
+            && self.relaying.is_empty()
             && self.links.is_empty()
     }
 
@@ -137,6 +143,7 @@ impl Forwarder {
             Arrival::Link(id, LinkEvent::Reply(token, ticket, reply)) => {
                 let Some(client) = client_slots::find(clients, token) else { return };
                 touch(touched, token);
+                redirects::note_reply(&mut client.session, id, reply);
                 match client.connection.replies.answer(ticket, reply, &known, clock) {
                     Answered::Done => {}
                     Answered::Repeats => stats.forward_retries += 1,
@@ -204,6 +211,7 @@ impl Forwarder {
         if is_due(&mut self.kept_up, UPKEEP_MS) {
             self.links.probe_promises(turn, &self.view, self.worker);
             self.links.keep_up(turn.now, self.view.patience_ms);
+            self.review_relays(turn, state);
             if std::mem::take(&mut self.are_listeners_stale) {
                 self.refresh_listeners(turn, state);
             }
@@ -256,6 +264,7 @@ impl Forwarder {
             self.grant_credit(turn, client);
             self.rescue_replies(turn, client);
         }
+        self.serve_relay(turn, client);
         given_up
     }
 
@@ -320,12 +329,15 @@ impl Forwarder {
 
     /// Whether other nodes hold subscriptions, tracked keys or watches of a client, which would be lost with its links.
     pub fn has_state_for(&self, token: u64) -> bool {
-        self.listening.contains(&token) || self.links.has_state_for(token)
+        self.listening.contains(&token)
+            || self.relaying.contains(&token)
+            || self.links.has_state_for(token)
     }
 
     /// Closes the links of a client that has left this worker. Its blocked command must not take another client's element.
     pub fn forget(&mut self, token: u64) {
         self.listening.remove(&token);
+        self.relaying.remove(&token);
         for id in self.links.of_client(token) {
             self.links.remove(id);
         }
@@ -401,6 +413,10 @@ fn relay(engine: &Engine, state: &mut WorkerState, channel: &Channel, push: Push
         Push::Event(None, name, payload) => Message::Channel(name, payload),
         Push::Event(Some(pattern), name, payload) => Message::Pattern(pattern, name, payload),
         Push::Shard(name, payload) => Message::Shard(name, payload),
+        Push::RedirectBroken(id) => {
+            engine.tracking.closed(engine, id);
+            return None;
+        }
         Push::Invalidate(keys) => {
             channel.tracker.as_ref()?.invalidate(engine, keys);
             return None;

@@ -372,6 +372,11 @@ pub struct ConnectionCounts {
 }
 
 impl ConnectionCounts {
+    /// Numbers the clients from above `id`.
+    pub fn count_from(&self, id: u64) {
+        self.last_id.store(id, Ordering::Relaxed);
+    }
+
     /// The number of a new client.
     pub fn next_id(&self) -> u64 {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1

@@ -146,6 +146,7 @@ fn run(
         lifecycle::begin(&(Arc::clone(&server) as _))
             .map_err(|error| format!("No thread to follow a primary: {error}"))?;
         workers.start(&server)?;
+        shutdown::review_drain(&server);
         announce(&server);
         crate::startup::launcher::start_reports(&server)?;
         keep_running(&server, &signalled, supervisor, memcached, features);
@@ -213,6 +214,9 @@ fn open(
     let commands = table::command_set(&config.renamed_commands);
     let server = Server::new(config, raw.clone(), commands, listeners, workers, memory, seed);
     server.node.certificates.set(&mut server.node.certificates.hold(), stamps, tls);
+    if server.cluster.is_on() {
+        server.node.connected.count_from(larder_forward::clients::first_id(random()?));
+    }
     Ok((server.share(), reactors))
 }
 
@@ -378,6 +382,7 @@ fn load_unless_ended(
             return Ok(false);
         }
         if has_files {
+            shutdown::review_drain(server);
             workers.start(server)?;
         }
     }

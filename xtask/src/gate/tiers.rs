@@ -121,7 +121,15 @@ pub const CI: Tier = Tier {
         ),
         step("caching", &[PythonPackages, Node], &[Check("caching --expiries 10")]),
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
-        step("forwarding", &[REDIS_74], &[Check("forwarding")]),
+        step(
+            "forwarding",
+            &[REDIS_74],
+            &[
+                Check("forwarding"),
+                Check("forwarding --one-shard"),
+                Check("differential --across-nodes --commands 30000"),
+            ],
+        ),
         step("propagation", &[REDIS_74], &[Check("propagation")]),
         step("memcached", &[Need::Memcached], &[Check("memcached-differential --replies 200000")]),
         step("search", &[], &[Check("search")]),
@@ -331,7 +339,7 @@ pub const LONG: Tier = Tier {
         timed(step(
             "applications",
             &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
-            &[Check("applications --rounds 1|3")],
+            &[Check("applications --rounds 1|3"), Check("outages")],
         )),
         timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
         timed(step("memory-pressure", &[VALKEY_91], &[Check("memory")])),

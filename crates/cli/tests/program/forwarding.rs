@@ -8,6 +8,7 @@ mod json;
 mod leaving;
 mod listening;
 mod neighbours;
+mod one_server;
 mod outages;
 mod searching;
 mod users;

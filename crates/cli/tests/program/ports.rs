@@ -63,10 +63,13 @@ fn up_opens_both_ports_with_tls_and_can_fail_over() {
         until(&text, || fs::read_to_string(folder.path("out")).unwrap().contains(&text));
     }
     let connect = |port| connect_tls(port, &folder.0.join("up/tls"), "ca", Some("client")).unwrap();
-    let mut directory = connect(sentinel + 1);
     until("the primary is named", || {
-        directory.ask(ADDRESS).text() == format!("127.0.0.1 {forward}")
+        let asked = connect_tls(sentinel + 1, &folder.0.join("up/tls"), "ca", Some("client"))
+            .ok()
+            .and_then(|mut it| it.try_ask(ADDRESS).ok());
+        asked.is_some_and(|address| address.text() == format!("127.0.0.1 {forward}"))
     });
+    let mut directory = connect(sentinel + 1);
     assert!(directory.ask("SENTINEL CKQUORUM mymaster").starts_with("OK 3 usable"));
     assert_eq!(replies(&mut connect(forward), "MSET a 1 b 2; WAIT 2 0"), "OK; 2");
     assert_eq!(replies(&mut connect(reader + 2), "MGET a b; DBSIZE"), "[1 2]; 2");

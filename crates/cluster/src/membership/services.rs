@@ -25,6 +25,8 @@ pub struct Contact {
     pub offset: u64,
     /// The epoch of its slots.
     pub config_epoch: u64,
+    /// It is this node, or this node has a connection to it.
+    pub is_linked: bool,
 }
 
 /// The nodes that decide a failover: the keepers, or else the primaries with slots.
@@ -49,6 +51,7 @@ impl Core {
             known_ms: self.since(node.created),
             offset: if id == self.my_id() { self.data.offset } else { node.offset.unwrap_or(0) },
             config_epoch: node.config_epoch,
+            is_linked: id == self.my_id() || self.is_linked(node),
         })
     }
 

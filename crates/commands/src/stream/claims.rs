@@ -3,6 +3,7 @@
 use larder_base::number;
 use larder_base::time::Millis;
 use larder_store::value::stream::{Pending, RELEASED, Stream, StreamId};
+use std::collections::BinaryHeap;
 
 use super::{CLASS, ids, write_entry, write_id};
 use crate::args::Args;
@@ -124,6 +125,48 @@ impl Claim<'_> {
             super::changed(ctx, key, "xgroup-createconsumer");
         }
         Ok(())
+    }
+
+    /// The pending entries that have been idle for so long and still exist.
+    pub fn idle<'s>(
+        &self,
+        stream: &'s Stream,
+        now: Millis,
+        min_idle: i64,
+    ) -> impl Iterator<Item = &'s Pending> + use<'s> {
+        let all = stream
+            .group(self.group)
+            .into_iter()
+            .flat_map(|group| group.pending_from(StreamId::MIN));
+        all.filter(move |it| it.is_released() || now.since(it.delivered).max(0) >= min_idle)
+            .filter(|it| stream.get(it.id).is_some())
+    }
+
+    /// Claims and writes up to `count` of those, the longest idle first. Returns their number.
+    pub fn take_idle(
+        self,
+        ctx: &mut Context<'_>,
+        min_idle: i64,
+        count: usize,
+    ) -> Result<usize, CommandError> {
+        let now = ctx.keys.now();
+        let stream = ctx.keys.write_quietly::<Stream>(self.key)?.ok_or_else(|| self.no_group())?;
+        let mut oldest = BinaryHeap::new();
+        for pending in self.idle(stream, now, min_idle) {
+            oldest.push((pending.delivered, pending.id, pending.count));
+            if oldest.len() > count {
+                oldest.pop();
+            }
+        }
+        let (mut claiming, taken) = (Claiming::of(self, now, 0), oldest.len());
+        for (delivered, id, deliveries) in oldest.into_sorted_vec() {
+            claiming.take(stream, &mut ctx.effects, id, &ids::text(id));
+            let Some(entry) = stream.get(id) else {
+                unreachable!("only existing entries were chosen")
+            };
+            super::write_delivery(&mut ctx.reply, &entry, now.since(delivered).max(0), deliveries);
+        }
+        claiming.finish(ctx).map(|_| taken)
     }
 
     /// Replicates that an entry is pending for this consumer. `last`: the last id that the group has delivered.

@@ -19,6 +19,8 @@ struct Reading<'a> {
     reader: Option<(&'a [u8], &'a [u8])>,
     /// Delivered entries are not added to the PEL.
     no_ack: bool,
+    /// Pending entries that have been idle for so many milliseconds are delivered before new ones.
+    claim: Option<i64>,
     /// Entries of one stream; `None` = all.
     count: Option<usize>,
     /// Whether it waits, and for how many milliseconds; 0 = for ever.
@@ -73,10 +75,9 @@ impl<'a> Reading<'a> {
                 }
                 reading.reader = Some((args.at(at + 1), args.at(at + 2)));
                 at += 2;
-            } else if grouped && args.is(at, "CLAIM") && more > 0 {
-                return Err(CommandError::text(
-                    "ERR XREADGROUP CLAIM is not supported: use XAUTOCLAIM before XREADGROUP",
-                ));
+            } else if args.is(at, "CLAIM") && more > 0 {
+                reading.claim = Some(min_idle(args, at + 1, grouped)?);
+                at += 1;
             } else if args.is(at, "NOACK") {
                 if !grouped {
                     return Err(CommandError::text(
@@ -147,7 +148,13 @@ impl<'a> Reading<'a> {
 
     /// Whether there is something to answer for a key that was named so many times before: each time takes its share of what is new.
     fn has_any(&self, ctx: &mut Context<'_>, key: &[u8], from: From, before: usize) -> bool {
+        let now = ctx.keys.now();
         let Ok(Some(stream)) = ctx.keys.peek::<Stream>(key) else { return false };
+        if let (Some(min_idle), Some((group, consumer)), 0) = (self.claim, self.reader, before)
+            && (Claim { key, group, consumer }).idle(stream, now, min_idle).next().is_some()
+        {
+            return true;
+        }
         let taken = before.saturating_mul(self.count.unwrap_or(0));
         let behind = match (from, self.reader) {
             // The history of a consumer is answered, and be it empty.
@@ -166,6 +173,18 @@ impl<'a> Reading<'a> {
     }
 }
 
+/// The argument of CLAIM.
+fn min_idle(args: Args<'_>, at: usize, grouped: bool) -> Result<i64, CommandError> {
+    Err(CommandError::text(match args.i64(at) {
+        _ if !grouped => {
+            "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead."
+        }
+        Ok(ms @ 0..) => return Ok(ms),
+        Ok(_) => "ERR min-idle-time must be a positive integer",
+        Err(_) => "ERR min-idle-time is not an integer or out of range",
+    }))
+}
+
 /// About how many entries a request reads from one of its streams.
 pub(super) fn selected<const GROUPED: bool>(args: Args<'_>, value: Operand<'_>) -> usize {
     let (Ok(reading), Stored::Value(ValueRef::Stream(stream))) =
@@ -173,14 +192,16 @@ pub(super) fn selected<const GROUPED: bool>(args: Args<'_>, value: Operand<'_>) 
     else {
         return 0;
     };
+    let claimed = reading.claim.and(reading.reader).and_then(|(group, _)| stream.group(group));
+    let pending = claimed.map_or(0, |group| group.pending());
     if let Some(count @ ..COUNTED_MAX) = reading.count {
-        return count;
+        return pending + count;
     }
     let start = match (args.at(reading.keys_at + reading.keys + value.index), reading.reader) {
         (b">", Some((group, _))) => stream.group(group).map(|group| group.last_id),
         (id, _) => ids::parse(id, 0).ok(),
     };
-    start.map_or(0, |start| super::count_between(value, start, StreamId::MAX))
+    pending + start.map_or(0, |start| super::count_between(value, start, StreamId::MAX))
 }
 
 pub(super) fn xread(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -281,7 +302,10 @@ fn wait(
         wants: Kind::Stream,
         timeout_ms: Some(ms).filter(|ms| *ms > 0),
         args: resolved,
-        group: reading.reader.map(|(group, _)| group.to_vec()),
+        // Consumers of one group find the same entries only if they claim alike.
+        group: reading
+            .reader
+            .map(|(group, _)| [group, &reading.claim.unwrap_or(-1).to_be_bytes()].concat()),
         starts_over: false,
     })
 }
@@ -293,19 +317,28 @@ fn deliver(
     (name, consumer): (&[u8], &[u8]),
     reading: &Reading<'_>,
 ) -> Result<(), CommandError> {
-    let now = ctx.keys.now();
+    let (now, mark, count) =
+        (ctx.keys.now(), ctx.reply.defer(), reading.count.unwrap_or(usize::MAX));
+    let claim = Claim { key, group: name, consumer };
+    let claimed = reading.claim.map_or(Ok(0), |min_idle| claim.take_idle(ctx, min_idle, count))?;
     let stream = ctx.keys.write_quietly::<Stream>(key)?.ok_or(WrongType)?;
     let (last, place) =
         stream.group(name).map_or((StreamId::MAX, None), |group| (group.last_id, group.place));
-    let (mark, mut delivered) = (ctx.reply.defer(), SmallVec::<[StreamId; 4]>::new());
+    let mut delivered = SmallVec::<[StreamId; 4]>::new();
     let mut entries = stream.range_behind(last, place);
-    for entry in entries.by_ref().take(reading.count.unwrap_or(usize::MAX)) {
-        write_entry(&mut ctx.reply, &entry);
+    for entry in entries.by_ref().take(count - claimed) {
+        match reading.claim {
+            Some(_) => super::write_delivery(&mut ctx.reply, &entry, 0, 0),
+            None => write_entry(&mut ctx.reply, &entry),
+        }
         delivered.push(entry.id);
     }
     let place = delivered.last().and_then(|last| entries.place(*last));
     drop(entries);
-    ctx.reply.close_array(mark, delivered.len());
+    ctx.reply.close_array(mark, claimed + delivered.len());
+    if delivered.is_empty() {
+        return Ok(());
+    }
     let read = stream.entries_read_after(name, &delivered);
     let Some(group) = stream.group_mut(name) else { return Ok(()) };
     let is_new = group.add_consumer(consumer, now);
@@ -326,7 +359,6 @@ fn deliver(
             ctx.effects.replicate_as(&[b"XGROUP", b"CREATECONSUMER", key, name, consumer]);
         }
         if !reading.no_ack {
-            let claim = Claim { key, group: name, consumer };
             for id in &delivered {
                 claim.repeat(&mut ctx.effects, &ids::text(*id), now, 1, *id);
             }

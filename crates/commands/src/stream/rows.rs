@@ -216,7 +216,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(N) where N is the number of entries shown",
         cost: Some(Cost::part(super::read::selected::<true>).rebuilding()),
         summary: "Delivers entries to a consumer of a group, new ones or again those pending for it.",
-        usage: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]",
+        usage: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]",
         ..Command::data(STREAM, read::xreadgroup, Rules::SEQUENCE.waits(TimeoutForm::Block))
     },
     Command {

@@ -90,11 +90,7 @@ impl Queue {
             for dropped in place.parts.iter().filter(|progress| !progress.is_unsent()) {
                 let conflicts = |earlier: &Progress| earlier.part.conflicts_with(&dropped.part);
                 let is_overtaken = |earlier: &Place| {
-                    dropped
-                        .part
-                        .slot()
-                        .and_then(|slot| earlier.unfinished(slot))
-                        .is_some_and(conflicts)
+                    earlier.unfinished(dropped.part.scope()).any(|(_, it)| conflicts(it))
                 };
                 position = self.places.range(..position).position(is_overtaken).unwrap_or(position);
             }

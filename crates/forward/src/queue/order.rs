@@ -104,7 +104,7 @@ impl Queue {
 
     /// Whether a part can go over `link` without changing the order of its client's requests for the slot.
     pub(super) fn is_in_turn(&self, ticket: Ticket, own: &Progress, link: LinkId) -> bool {
-        let Some(slot) = own.part.slot().filter(|_| self.places.len() > 1) else { return true };
+        let slot = own.part.scope();
         let at = self.position(ticket).unwrap_or(0);
         let is_ahead = |earlier: &Progress| {
             matches!(earlier.state, State::Sent(other, _) if other == link)
@@ -113,14 +113,16 @@ impl Queue {
         };
         // A later part that is still under way may yet run on the node that refused this one.
         let later = self.places.range(at + 1..).take_while(|_| own.failures > 0);
-        self.places.range(..at).filter_map(|place| place.unfinished(slot)).all(is_ahead)
-            && later.filter_map(|place| place.unfinished(slot)).all(Progress::is_unsent)
+        self.places.range(..at).flat_map(|place| place.unfinished(slot)).all(|(_, it)| is_ahead(it))
+            && later.flat_map(|place| place.unfinished(slot)).all(|(_, it)| it.is_unsent())
     }
 
     /// Whether a healthy node may refuse `earlier`, with NOSCRIPT or TRYAGAIN, and then run `later`.
     fn may_be_refused_alone(&self, earlier: &Progress, later: &Part, link: LinkId) -> bool {
         // Keys only leave the source of a migration. Once it lacks one, it refuses every later request that names that key.
-        earlier.part.keys.len() > 1 && (earlier.asks || !later.has_keys_of(&earlier.part))
+        earlier.part.keys.len() > 1
+            && !earlier.part.spans_slots
+            && (earlier.asks || !later.has_keys_of(&earlier.part))
             || earlier.part.script.is_some_and(|script| !self.loaded.contains(&(link, script)))
     }
 

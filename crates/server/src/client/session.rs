@@ -21,6 +21,7 @@ use larder_store::view::HeldSlots;
 use super::depends::Depends;
 use super::names::Names;
 use super::queued::Queued;
+use super::relay::Relay;
 use super::reserve::Guest;
 use super::usage::Meter;
 use crate::blocking::Waiter;
@@ -69,6 +70,8 @@ pub struct Session {
     pub subscriptions: [Names; 3],
     /// CLIENT TRACKING.
     pub tracker: Option<Arc<Tracker>>,
+    /// Set while its invalidations are redirected to a client of another node.
+    pub relay: Option<Box<Relay>>,
     /// What the client has switched on for itself.
     pub modes: Modes,
     /// The client's part in replication.
@@ -399,6 +402,7 @@ impl Session {
             waiting: None,
             subscriptions: Default::default(),
             tracker: None,
+            relay: None,
             modes: Modes::default(),
             replication: ReplicationPart::default(),
             out: Vec::new(),
@@ -551,6 +555,9 @@ impl Session {
             Message::Shard(channel, _) => shards.contains(channel),
             Message::Invalidate(_) => resp3 || channels.contains(crate::pubsub::INVALIDATIONS),
             Message::RedirectBroken(_) => resp3,
+            Message::Relayed(inner) => {
+                return self.relay.as_mut().map(|relay| relay.push(inner)).is_some();
+            }
             // Behind the answer to QUIT nothing may come: clients count replies.
             Message::Raw(_) => self.modes.monitor && !self.is_closing(),
         };
@@ -560,6 +567,11 @@ impl Session {
             self.delivery.heard += self.out.len() - before;
         }
         heard
+    }
+
+    /// The tracker through which this link brings another node's invalidations to a client here.
+    pub fn relaying_tracker(&self) -> Option<&Arc<Tracker>> {
+        self.tracker.as_ref().filter(|it| self.via == Via::Link && it.redirect.is_some())
     }
 
     /// How many channels, patterns and shard channels it listens to.

@@ -24,6 +24,12 @@ impl Cluster {
         self.core.lock().as_ref().and_then(|core| core.contact(node)).unwrap_or_default()
     }
 
+    /// Whether Sentinel clients must ask another node. Some do that only if their greeting fails.
+    pub fn lacks_directory(&self) -> bool {
+        let table = self.table();
+        !self.is_started() || table.nodes.len() > 1 && is_in_doubt(&table)
+    }
+
     /// The nodes that decide a failover; none while this node loads its data.
     pub fn voters(&self) -> Voters {
         self.core.lock().as_ref().map(Core::voters).unwrap_or_default()

@@ -342,6 +342,7 @@ fn reset(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
     session.modes.no_evict = false;
     session.modes.reads_here = false;
     session.modes.caching = None;
+    session.relay = None;
     if let Some(tracker) = session.tracker.take() {
         server.node.engine.tracking.end(&tracker);
         server.node.observe();

@@ -300,11 +300,20 @@ fn object(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
     // What is due shows as well, as long as it is there.
     view.set_expiry_mode(ExpiryMode::Keep);
     let describe = |record: Readable<'_>| {
+        /// The type, the version and the checksum around the value in a dump.
+        const FRAME_BYTES: usize = 11;
         let bits = record.eviction_bits();
+        // FAST leaves out what needs a walk over the value.
+        let dump = (args.len() < 4)
+            .then(|| larder_commands::dump_record(record, &server.node.engine.settings));
+        let length = dump
+            .and_then(Result::ok)
+            .map(|it| format!(" serializedlength:{}", it.len() - FRAME_BYTES));
         format!(
-            "Value at:{:p} refcount:1 encoding:{} memory:{} lru:{} lru_seconds_idle:{}",
+            "Value at:{:p} refcount:1 encoding:{}{} memory:{} lru:{} lru_seconds_idle:{}",
             record.key().as_ptr(),
             record.encoding_name(),
+            length.unwrap_or_default(),
             record.memory_usage(),
             bits,
             server

@@ -13,6 +13,7 @@ mod forwarding;
 mod functions;
 pub mod key_stats;
 pub mod latency;
+mod lone_primary;
 pub mod memcached;
 pub mod memory;
 mod migrate;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::glob;
-use larder_commands::rules::{Merge, Replay, Route, Rules, Special, Touches};
+use larder_commands::rules::{Forwarding, Merge, Replay, Route, Rules, Special, Touches};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group, KeySpec};
 use larder_engine::Engine;
 use larder_protocol::encode::encode_command;
@@ -137,6 +137,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 Rules::LOCAL
                     .touches(Touches::Channel)
                     .replay(Replay::Publish)
+                    .forwarding(Forwarding::Publish)
                     .and(Special::SelfContained),
             )
         },
@@ -339,7 +340,11 @@ fn publish(call: &mut Call<'_, '_, '_>, args: Args<'_>, sharded: bool) -> Result
         // They lie behind what the disk does not take, and memory would fill up with them.
         return Err(gates::log_fails(server));
     }
-    let count = tell(&server.node.engine, args.at(1), args.at(2));
+    let mut count = tell(&server.node.engine, args.at(1), args.at(2));
+    if call.session.via == Via::Link && !sharded && !call.in_exec {
+        // The entry node adds its own clients, so their relays must not count.
+        count = server.node.engine.pubsub.read().receivers(args.at(1));
+    }
     if server.cluster.is_on() {
         let (channel, message) = (args.at(1).to_vec(), args.at(2).to_vec());
         server.cluster.publish(Published { channel, message, sharded });

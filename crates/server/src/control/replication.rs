@@ -54,9 +54,11 @@ pub const COMMANDS: &[ControlCommand] = &[
         },
         |call, _| {
             let server = call.runner.server;
-            let as_primary = call.session.via == Via::Forwarding;
             match call.session.port {
-                PortRole::General => show::role(server, &mut call.reply(), as_primary),
+                PortRole::General if call.session.via == Via::Forwarding => {
+                    super::lone_primary::role(call)
+                }
+                PortRole::General => show::role(server, &mut call.reply()),
                 PortRole::Reader => super::reader::role(call),
                 PortRole::Sentinel => super::sentinel::role(call),
             }

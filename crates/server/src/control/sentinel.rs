@@ -79,16 +79,23 @@ fn sentinel(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandEr
         let found = services.find(|service| service.name.as_bytes() == args.at(2));
         found.ok_or(CommandError::text("ERR No such master with that name"))
     };
+    let subcommand = super::named(args, SUBCOMMANDS);
+    // Clients take null or an error for a final answer. After a closed connection they ask the next node.
+    if (directory.is_none() || is_in_doubt && subcommand.ends_with("addr-by-name"))
+        && config.sentinel_names.split_whitespace().any(|name| name.as_bytes() == args.at(2))
+    {
+        call.session.close();
+        return Ok(());
+    }
     let reply = &mut call.reply();
-    match super::named(args, SUBCOMMANDS) {
+    match subcommand {
         "get-master-addr-by-name" | "get-primary-addr-by-name" => match named() {
-            Ok(Service { directory, is_in_doubt: false, .. }) => {
+            Ok(Service { directory, .. }) => {
                 reply.array(2);
                 reply.bulk(directory.primary.host.as_bytes());
                 reply.bulk_integer(directory.primary.port.into());
             }
-            // The client then asks another node.
-            Ok(_) | Err(_) => reply.null_array(),
+            Err(_) => reply.null_array(),
         },
         "master" | "primary" => write(reply, &named()?.primary()),
         "masters" | "primaries" => {

@@ -307,7 +307,7 @@ fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
     }
     let mut text = info::text(&observe::snapshot(call), args);
     if call.session.via == Via::Forwarding {
-        text = larder_forward::info::as_lone_server(&text);
+        text = super::lone_primary::info(call, &text);
     }
     if call.session.port == PortRole::Reader {
         text = super::reader::as_replica(call, &text);

@@ -10,8 +10,10 @@ use larder_commands::rules::Forwarding;
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::Restriction;
+use larder_forward::plan::message_slot;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
+use larder_forward::transaction::only_publishes;
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
 
@@ -64,9 +66,22 @@ pub(super) fn of_request(
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
         Some(_) => return Site::Undecided,
+        None if entry.command.rules.forwarding == Forwarding::Publish => {
+            publishes_here(server, session.port)
+        }
         None => here.runs(&Request::new(entry.command, args)),
     };
     if is_here { Site::Here } else { Site::Elsewhere }
+}
+
+/// Whether a message is published here instead of on the node that orders all messages. Messages need no data, so they go on
+/// while that node is known to be gone.
+pub fn publishes_here(server: &Server, port: PortRole) -> bool {
+    let slot = message_slot();
+    port == PortRole::Reader || server.cluster.is_open(slot.get()) || {
+        let table = server.cluster.table();
+        table.is_own(slot) || table.owner(slot).is_none_or(|owner| owner.is_failed)
+    }
 }
 
 /// This node, at one moment.
@@ -133,6 +148,9 @@ impl Here<'_> {
         }
         let words = queue::words_of(multi);
         let requests = requests_of(&self.server.node.engine, &words);
+        if only_publishes(&requests) && session.watches.keys.is_empty() {
+            return publishes_here(self.server, session.port);
+        }
         let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
         self.has_together(requests.iter().flat_map(Request::slots).chain(watched))
             && requests.iter().all(|request| self.runs(request))

@@ -8,9 +8,10 @@ use std::sync::{Arc, Weak};
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
-use larder_commands::rules::{Forwarding, Special};
+use larder_commands::rules::{ClientsForm, Forwarding, Special};
 use larder_commands::{Args, Flags, Group};
 use larder_engine::registry::Entry;
+use larder_forward::clients;
 use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Part, Target, Watched};
@@ -67,7 +68,16 @@ impl Forwarder {
         self.refresh(turn);
         self.set_profile(turn, client, token);
         let glance = turn.now.saturating_add(GLANCE_MS.min(self.view.patience_ms));
-        let (plan, deadline) = match row.rules.forwarding {
+        if let Some(mut plan) = self.seek_listener(&mut client.session, token, start) {
+            plan.wait_for(self.listen(turn, client, token).pings);
+            client.connection.replies.push_before(plan, start, glance);
+            return self.touch(token);
+        }
+        let own = Some(row.rules.forwarding).filter(|it| *it != Forwarding::Plain);
+        let (plan, deadline) = match own.unwrap_or(row.row(args).rules.forwarding) {
+            Forwarding::Clients(form) => {
+                (self.reach_clients(&mut client.session, form, args, start), glance)
+            }
             Forwarding::SumKeyspace => (self.sum_keyspace(&mut client.session, start), glance),
             Forwarding::SpreadEvents => {
                 (self.spread_events(&mut client.session, args, start), self.view.deadline(turn.now))
@@ -90,6 +100,7 @@ impl Forwarder {
         let is_current = |profile: &Arc<Profile>| {
             profile.user.as_deref() == Some(session.username())
                 && profile.is_resp3 == (session.version == Version::Resp3)
+                && (profile.tracking.is_none() || session.tracker.is_some())
                 && profile.no_touch == session.modes.no_touch
         };
         if !client.connection.forwarding.profile.as_ref().is_some_and(is_current) {
@@ -104,8 +115,10 @@ impl Forwarder {
             return;
         }
         for id in self.links.of_client(token) {
-            let is_stale = |channel: &mut Channel| {
-                channel.key.lane != Lane::Subscriptions || channel.key.profile.user != profile.user
+            let is_stale = |channel: &mut Channel| match channel.key.lane {
+                Lane::Redirect => false,
+                Lane::Subscriptions => channel.key.profile.user != profile.user,
+                _ => true,
             };
             if self.links.get(id).is_some_and(is_stale)
                 && let Some(channel) = self.links.remove(id)
@@ -126,7 +139,7 @@ impl Forwarder {
             client.connection.forwarding.watch.take().iter().flat_map(|watch| &watch.places)
         {
             if let Some(link) = self.links.for_sending(place.link) {
-                link.unwatch(turn.now);
+                link.tell(&[b"UNWATCH"], turn.now);
             }
         }
     }
@@ -239,6 +252,26 @@ impl Forwarder {
         primaries.filter(|node| !self.view.is_myself(*node))
     }
 
+    pub(super) fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.view.table.nodes.iter().map(|node| node.id).filter(|node| !self.view.is_myself(*node))
+    }
+
+    /// Takes the reply of a subcommand of CLIENT back, if it concerns the clients of other nodes too.
+    fn reach_clients(
+        &self,
+        session: &mut Session,
+        form: ClientsForm,
+        args: Args<'_>,
+        start: usize,
+    ) -> Option<Plan> {
+        let join = clients::join(form, args, session.out.get(start..)?, session.version)?;
+        session.out.truncate(start);
+        Some(Plan::alone(
+            self.other_nodes().map(|node| Part::of_words(Target::Node(node), args.all())),
+            join,
+        ))
+    }
+
     /// Takes the reply of INFO back, if it lacks the keys of other shards.
     fn sum_keyspace(&self, session: &mut Session, start: usize) -> Option<Plan> {
         let ask = |node| Part::of_words(Target::Node(node), &[b"INFO", b"keyspace"]);
@@ -266,8 +299,10 @@ impl Forwarder {
             _ => Join::Nothing,
         };
         let words = [args.at(0), args.at(1), args.at(at), args.at(at + 1)];
-        let nodes = self.view.table.nodes.iter().filter(|node| !self.view.is_myself(node.id));
-        Some(Plan::alone(nodes.map(|node| Part::of_words(Target::Node(node.id), &words)), join))
+        Some(Plan::alone(
+            self.other_nodes().map(|node| Part::of_words(Target::Node(node), &words)),
+            join,
+        ))
     }
 }
 

@@ -47,7 +47,7 @@ impl ClientNetwork<'_> {
             Lane::Urgent => {
                 (lane, Arc::new(Profile { is_resp3: own.is_resp3, ..Profile::default() }))
             }
-            Lane::Subscriptions => (
+            Lane::Subscriptions | Lane::Redirect => (
                 lane,
                 Arc::new(Profile { user: own.user.clone(), is_resp3: true, ..Profile::default() }),
             ),

@@ -10,7 +10,7 @@ use larder_forward::join::Plan;
 use larder_forward::line::Caller;
 use larder_forward::plan::Planner;
 use larder_forward::request::Request;
-use larder_forward::transaction::{Watch, pipelined_slot};
+use larder_forward::transaction::{Watch, is_pipelined};
 use larder_protocol::Reply;
 use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
@@ -21,6 +21,7 @@ use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::session::PortRole;
 use crate::control::scripting::{Code, may_need_several_nodes};
+use crate::dispatch::forwarding::publishes_here;
 use crate::dispatch::forwarding::requests_of;
 use crate::dispatch::queue::{self, words_of};
 use crate::server::Server;
@@ -52,11 +53,19 @@ pub fn must_wait(
             let words = words_of(multi);
             let requests = requests_of(&server.node.engine, &words);
             let runs_script = requests.iter().any(Request::runs_script);
-            return pipelined_slot(&requests).is_none_or(|slot| is_early(slot, runs_script));
+            return !is_pipelined(&requests)
+                || requests
+                    .iter()
+                    .flat_map(Request::slots)
+                    .any(|slot| is_early(slot, runs_script));
         }
         Some(_) => return !is_queued,
         // MULTI changes nothing but the session.
         None if matches!(row.rules.replay, Replay::Begin) => return false,
+        // A message must not overtake a write that is refused and repeated.
+        None if row.rules.forwarding == Forwarding::Publish => {
+            return !pending.only_publishes() || publishes_here(server, session.port);
+        }
         None => {}
     }
     match at.and_then(|at| Slot::new(at.slot)) {
@@ -92,6 +101,13 @@ impl Forwarder {
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
         let session = &client.session;
+        // Planning ends the transaction, so one that may be split must wait before that.
+        if !self.view.topology.is_one_shard
+            && !client.connection.replies.is_empty()
+            && spans_slots(turn.server, client)
+        {
+            return Taken::NotYet;
+        }
         let planner = Planner {
             topology: &self.view.topology,
             options: self.view.options(),
@@ -107,6 +123,10 @@ impl Forwarder {
             _ if entry.is_exec => plan_transaction(turn.server, &planner, client),
             Forwarding::Search(form) => {
                 search::plan(turn, &planner, client, form, &request(), &mut deadline).map(Some)
+            }
+            Forwarding::Publish => {
+                let receivers = turn.server.node.engine.pubsub.read().receivers(args.at(1));
+                Ok(Some(planner.message(&request(), receivers)))
             }
             _ => plan_request(turn.server, &planner, client, &request()),
         };
@@ -157,6 +177,14 @@ impl Forwarder {
         self.end_watch(turn, client);
         taken
     }
+}
+
+/// Whether a client has a transaction with keys of several slots.
+fn spans_slots(server: &Server, client: &Client) -> bool {
+    let words = client.session.multi.as_ref().map(words_of).unwrap_or_default();
+    let requests = requests_of(&server.node.engine, &words);
+    let mut slots = requests.iter().flat_map(Request::slots);
+    slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
 fn plan_request(

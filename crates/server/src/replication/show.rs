@@ -6,14 +6,14 @@ use larder_protocol::reply::Reply;
 use super::host::ReplicationHost;
 use super::primary::LinkState;
 
-/// The answer to ROLE. With `as_primary` a replica answers like a primary, because it accepts the client's writes.
-pub fn role(server: &dyn ReplicationHost, reply: &mut Reply<'_>, as_primary: bool) {
+/// The answer to ROLE.
+pub fn role(server: &dyn ReplicationHost, reply: &mut Reply<'_>) {
     let replication = server.replication();
     let (primary, link) = {
         let state = replication.state();
         (state.primary.clone(), state.link)
     };
-    if let Some(primary) = primary.filter(|_| !as_primary) {
+    if let Some(primary) = primary {
         let offset = i64::try_from(server.engine().journal.end().0).unwrap_or(i64::MAX);
         reply.array(5);
         reply.bulk(b"slave");

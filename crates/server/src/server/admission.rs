@@ -64,6 +64,9 @@ impl Server {
 
     /// Whether a connection may stay: answers and drops it if not.
     pub fn admit(&self, stream: &Stream, service: Service) -> Option<Admitted> {
+        if service == Service::Sentinel && self.cluster.lacks_directory() {
+            return None;
+        }
         let config = self.node.config();
         let unauthenticated = self.protected.load(Ordering::Relaxed);
         let is_denied = config.protected_mode && !unauthenticated && !stream.peer().is_local();

@@ -109,6 +109,11 @@ pub(crate) fn forget(node: &Node, at: Address, session: &mut Session) {
     node.engine.import_guards.leave(session.id, &node.engine.restrictions);
     session.set_standing(Standing::Exempt);
     session.login.guest = None;
+    // Invalidations may have been lost with the link.
+    if let Some(tracker) = session.relaying_tracker() {
+        tracker.invalidate(&node.engine, None);
+    }
+    session.relay = None;
     if let Some(tracker) = session.tracker.take() {
         node.engine.tracking.end(&tracker);
         node.observe();

@@ -228,10 +228,12 @@ fn go_on(
 }
 
 /// Begins or ends the drain. Its ports are closed, because a load balancer tries another node after a refused connection.
-fn review_drain(server: &Server) {
+/// A node that loads its files counts as draining: it hears neither of failovers nor of messages yet.
+pub fn review_drain(server: &Server) {
     let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
     let is_on = server.cluster.is_on()
         && (matches!(phase, Some(Phase::Clients | Phase::Replicas))
+            || !server.cluster.is_started()
             || server.cluster.table().is_removed()
             || crate::cluster::disk::has_dropped_out(server));
     if is_on {

@@ -20,6 +20,25 @@ pub(super) struct Doubt {
 }
 
 impl Worker {
+    /// Flushes the caches whose invalidations come from a node that has stopped its heartbeats. See `forwarding::redirects`.
+    pub(super) fn review_relayed_caches(&self, state: &mut WorkerState) {
+        let node = &self.server.node;
+        if node.engine.tracking.is_idle() {
+            return;
+        }
+        let period = node.config().cluster_node_timeout / 2;
+        for Client { session, .. } in
+            state.clients.iter_mut().filter_map(|it| it.client.as_deref_mut())
+        {
+            if let Some(tracker) = session.relaying_tracker()
+                && self.now.since(session.active).unsigned_abs() >= period
+            {
+                tracker.invalidate(&node.engine, None);
+                session.active = self.now;
+            }
+        }
+    }
+
     pub(super) fn review_doubt(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         let (server, now) = (&*self.server, self.now);
         if server.cluster.is_before_deadline(now) {

@@ -188,7 +188,11 @@ impl Worker {
         state: &mut MutexGuard<'_, WorkerState>,
         token: u64,
     ) -> bool {
-        let Some(Client { connection, session }) = state.client(token) else { return false };
+        let Some(client) = state.client(token) else { return false };
+        if client.session.relay.is_some() {
+            self.forwarder.serve_relay(turn!(self), client);
+        }
+        let Client { connection, session } = client;
         if connection.replies.is_empty() {
             return true;
         }

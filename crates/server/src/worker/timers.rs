@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use larder_base::time::Millis;
+use larder_engine::reporting::Ready;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
@@ -142,6 +143,7 @@ impl Worker {
         }
         self.follow_cluster();
         self.review_doubt(state);
+        self.review_relayed_caches(state);
         self.close_overdue(state);
         self.relieve_stalled(state);
         self.review_memory(state);
@@ -150,6 +152,7 @@ impl Worker {
             self.server.node.engine.tracking.keep_limit(&self.server.node.engine);
         }
         self.review_waits(state);
+        self.offer_idle_entries(state);
         self.review_slow_departures(state);
         self.sweep(state);
         self.evict_unasked(state);
@@ -161,6 +164,25 @@ impl Worker {
         if self.long_scripts.is_empty() && self.placement.is_older_than(BEAT) {
             self.place_connections(state);
             self.review_idling(state);
+        }
+    }
+
+    /// Consumers that wait with CLAIM look again, since no write announces that an entry has become idle.
+    fn offer_idle_entries(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        if self.server.is_paused(true, self.now)
+            || !self.server.cluster.is_before_deadline(self.now)
+        {
+            return;
+        }
+        let waiters = state.with_tokens().filter_map(|(_, client)| client.session.waiting.as_ref());
+        let claiming = waiters.filter(|it| {
+            it.group.is_some() && it.args.iter().any(|word| word.eq_ignore_ascii_case(b"CLAIM"))
+        });
+        let keys: BTreeSet<_> =
+            claiming.flat_map(|it| it.keys.iter().map(|key| (it.db, key.clone()))).collect();
+        if !keys.is_empty() {
+            self.ready.extend(keys.into_iter().map(|(db, key)| Ready { db, key }));
+            self.tell_waiting(state);
         }
     }
 

@@ -60,6 +60,11 @@ pub trait Observer {
     fn played(&mut self, place: &str, command: &str) -> Result<()>;
     /// A line has been played on Larder alone, or more often on one of the servers.
     fn played_alone(&mut self) -> Result<()>;
+    /// Opens a further connection of a script to Larder.
+    fn connect(&mut self, ours: &Server) -> Result<Client> {
+        Ok(ours.try_connect()?)
+    }
+
     /// Both servers have met a command that waits.
     fn began_waiting(&mut self) -> Result<()> {
         Ok(())
@@ -196,8 +201,8 @@ struct Pair {
 }
 
 impl Pair {
-    fn open(ours: &Server, oracle: &Server, version: &str) -> Result<Pair> {
-        let mut pair = Pair { ours: ours.try_connect()?, oracle: oracle.try_connect()? };
+    fn open(ours: Client, oracle: &Server, version: &str) -> Result<Pair> {
+        let mut pair = Pair { ours, oracle: oracle.try_connect()? };
         pair.ours.try_ask(["HELLO", version])?;
         pair.oracle.try_ask(["HELLO", version])?;
         Ok(pair)
@@ -282,7 +287,7 @@ pub fn play(
     let text = fs::read_to_string(path)?;
     let mut pairs: HashMap<String, Pair> = HashMap::new();
     let mut current = "main".to_owned();
-    pairs.insert(current.clone(), Pair::open(ours, oracle, version)?);
+    pairs.insert(current.clone(), Pair::open(ours.try_connect()?, oracle, version)?);
     for server in [ours, oracle] {
         server.try_ask("FLUSHALL")?;
     }
@@ -300,7 +305,8 @@ pub fn play(
         if directive == "conn" {
             current = rest.to_owned();
             if !pairs.contains_key(rest) {
-                pairs.insert(current.clone(), Pair::open(ours, oracle, version)?);
+                pairs
+                    .insert(current.clone(), Pair::open(observer.connect(ours)?, oracle, version)?);
             }
             continue;
         }

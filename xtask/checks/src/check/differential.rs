@@ -127,6 +127,9 @@ pub struct Args {
     /// Treat every request as long.
     #[arg(long)]
     all_long: bool,
+    /// Use one shard, with each connection on the forwarding port of another node.
+    #[arg(long)]
+    across_nodes: bool,
     /// Play only scripts and functions.
     #[arg(long, group = "subjects")]
     scripts: bool,
@@ -159,9 +162,11 @@ pub fn run(args: &Args) -> Result<()> {
     own.extend(tiny);
     own.extend(["--offload-long-requests", if args.all_long { "all" } else { "auto" }]);
     own.extend(if args.storage { STORAGE } else { &[] });
+    let (ours, others) = start_larder(args, &own)?;
     let servers = Servers {
         spills: args.storage,
-        ours: servers::start(&args.subject.tested(), &own)?,
+        ours,
+        others,
         // It looks at the deadlines of those who wait by its tick only.
         oracle: servers::start(&peer, &[tiny, &["--hz", "500"]].concat())?,
     };
@@ -210,6 +215,33 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// The server, and the further nodes of its shard.
+fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> {
+    if !args.across_nodes {
+        return Ok((servers::start(&args.subject.tested(), options)?, Vec::new()));
+    }
+    let mut nodes = servers::forwarding_setup(&args.subject.tested())
+        .args(options)
+        .cluster(1, 2)
+        .try_start()?
+        .nodes;
+    for node in &mut nodes {
+        node.port = servers::open_forwarding_port(node)?;
+    }
+    Ok((nodes.remove(0), nodes))
+}
+
+/// Whether an event has one right outcome across nodes. Waits and messages would race with the next connection's turn, so
+/// `check forwarding --one-shard` plays those. docs/forwarding.md lists how these commands differ.
+fn is_comparable_across_nodes(event: &Event) -> bool {
+    const DIFFERENT: &str =
+        "AUTH CLIENT CONFIG DEBUG HELLO PUBSUB RESET SELECT SWAPDB WAIT WAITAOF";
+    let is_different =
+        |name: &Vec<u8>| DIFFERENT.split(' ').any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
+    matches!(event.kind, event::Kind::Plain | event::Kind::Pause)
+        && !event.words.first().is_some_and(is_different)
+}
+
 /// A run with the tier proves something only if commands have read values from it.
 fn check_storage(server: &Server) -> Result<()> {
     let info = server.try_connect()?.try_info("storage")?;
@@ -234,7 +266,8 @@ impl Search<'_> {
     fn epoch(&mut self, number: u64) -> Result<()> {
         let version = if number & 1 == 0 { "2" } else { "3" };
         let lanes = if number & 2 == 0 { 1 } else { LANES };
-        let events = self.generator.events(lanes, if lanes == 1 { SOLO } else { CROWD });
+        let mut events = self.generator.events(lanes, if lanes == 1 { SOLO } else { CROWD });
+        events.retain(|event| self.servers.others.is_empty() || is_comparable_across_nodes(event));
         let mut stage = Stage::open(self.servers, self.waivers, version, lanes, WAIT)?;
         self.generator.announce(&mut stage.coverage);
         let found = stage.play(&events);

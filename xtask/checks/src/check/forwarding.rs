@@ -22,6 +22,9 @@ const OF_ONE_NODE: [&str; 6] =
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
+    /// Uses one shard, and opens each connection of a script on another node.
+    #[arg(long)]
+    one_shard: bool,
     /// The scripts to play, such as `string`; all by default.
     families: Vec<String>,
 }
@@ -29,20 +32,31 @@ pub struct Args {
 /// Plays the named families, or all.
 pub fn run(args: &Args) -> Result<()> {
     let (subject, families) = (args.subject.tested(), &args.families);
-    let mut cluster = servers::forwarding_setup(&subject).cluster(3, 1).try_start()?;
+    let (shards, replicas) = if args.one_shard { (1, 2) } else { (3, 1) };
+    let mut cluster = servers::forwarding_setup(&subject).cluster(shards, replicas).try_start()?;
     let mut entry = cluster.nodes.pop().context("a replica")?;
     entry.port = servers::open_forwarding_port(&entry)?;
     let oracle = servers::start(&foreign::peer(Peer::Redis74)?, &[])?;
     let others = cluster.nodes.iter().map(Server::try_connect).collect::<Result<_, _>>()?;
-    let mut operator = Operator { others, oracle: oracle.try_connect()? };
+    let ports = cluster
+        .nodes
+        .iter()
+        .filter(|_| args.one_shard)
+        .map(servers::open_forwarding_port)
+        .collect::<Result<_>>()?;
+    let mut operator = Operator { others, ports, oracle: oracle.try_connect()? };
     let (folder, mut tally) = (Folder::new("forwarding"), Tally::default());
     let of_modules = conformance::play_modules(&entry, families, &mut tally)?;
     let mut scripts = conformance::scripts(families)?;
     scripts.retain(|(family, _)| !OF_ONE_NODE.contains(&family.as_str()));
     conformance::require_all(families, &[of_modules, scripts.clone()].concat())?;
     for (family, path) in scripts {
-        let (text, left_out) =
-            script::reduced(&family, &std::fs::read_to_string(path)?, &mut operator.oracle)?;
+        let (text, left_out) = script::reduced(
+            &family,
+            &std::fs::read_to_string(path)?,
+            args.one_shard,
+            &mut operator.oracle,
+        )?;
         let (reduced, before) =
             (folder.file(&format!("{family}.resp"), &text), (tally.passed, tally.failed));
         for version in ["2", "3"] {
@@ -65,10 +79,17 @@ pub fn run(args: &Args) -> Result<()> {
 /// Repeats on the other nodes what a script configures on the entry node.
 struct Operator {
     others: Vec<Client>,
+    /// The forwarding ports that further connections use in turn.
+    ports: Vec<u16>,
     oracle: Client,
 }
 
 impl Observer for Operator {
+    fn connect(&mut self, ours: &Server) -> Result<Client> {
+        self.ports.reverse();
+        Ok(Client::try_to(*self.ports.first().unwrap_or(&ours.port))?)
+    }
+
     fn played(&mut self, _: &str, command: &str) -> Result<()> {
         if ["CONFIG SET", "DEBUG SET-ACTIVE-EXPIRE"].iter().any(|start| command.starts_with(start))
         {

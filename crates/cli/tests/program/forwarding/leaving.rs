@@ -78,19 +78,19 @@ fn a_former_primary_delivers_unread_replies_before_it_ends() {
 }
 
 #[test]
-fn a_node_that_loads_its_files_says_so() {
+fn a_node_that_loads_its_files_sends_clients_to_other_nodes() {
     let (folder, port) = (Folder::new("forward-loading"), free_port());
     let mut first = larder().dir(&folder).start();
     first.connect().pipeline(["SET a 1", "SAVE"]);
     first.kill().unwrap();
     // Ten minutes a key.
     let slow = larder().dir(&folder).cluster_enabled().option("key-load-delay", 600_000_000);
-    let _node = slow.option("forward-port", port).try_launch().unwrap();
-    until("it listens", || Client::try_to(port).is_ok());
-    let mut client = Plain::to(port);
-    for line in ["PING", "GET a", "SET a 2", "DBSIZE", "EVAL_RO return 0", "SCRIPT LOAD return"] {
-        client.expect_in_last(line, "LOADING");
-    }
+    let sentinel = free_port();
+    let node =
+        slow.option("forward-port", port).option("sentinel-port", sentinel).try_launch().unwrap();
+    until("it loads", || node.try_ask("INFO").is_ok_and(|info| info.contains("loading:1")));
+    assert!(Client::try_to(port).is_err());
+    assert!(Client::to(sentinel).try_ask_any("PING").is_err());
 }
 
 #[test]

@@ -13,9 +13,11 @@ fn address_of(node: &Server) -> String {
 
 /// Connects, and waits until the Sentinel knows so many working replicas and as many other Sentinels.
 fn informed(port: u16, others: usize) -> Client {
-    let mut client = Client::to(port);
     let counts = format!("slaves={others},sentinels={}", others + 1);
-    until(&counts, || client.ask("INFO sentinel").contains(&counts));
+    until(&counts, || {
+        Client::to(port).try_ask("INFO sentinel").is_ok_and(|it| it.contains(&counts))
+    });
+    let mut client = Client::to(port);
     until("the replicas are in sync", || {
         let replicas = client.ask("SENTINEL REPLICAS mymaster");
         replicas.array().iter().all(|replica| replica["master-link-status"] == "ok")
@@ -83,7 +85,11 @@ fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
         until("the failover begins", || clients[0].ask_any("SENTINEL FAILOVER mymaster") == "OK");
         let (old, new) = (address_of(&nodes[old]), address_of(&nodes[new]));
         assert_eq!(listener.read()[3], format!("mymaster {old} {new}"));
-        until("both name it", || clients.iter_mut().all(|it| it.ask(ADDRESS).text() == new));
+        until("both name it", || {
+            nodes.iter().all(|node| {
+                Client::to(node.port + SENTINEL).try_ask(ADDRESS).is_ok_and(|it| it.text() == new)
+            })
+        });
     }
 }
 
@@ -107,9 +113,16 @@ fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary(
     let sibling = (nodes[3 - new].port + READER).to_string();
     assert!(replicas.array().iter().any(|it| it["port"] == sibling), "{replicas}");
 
+    let [mut client, mut asking] = [0, 1].map(|_| Client::to(nodes[new].port + SENTINEL));
     nodes[3 - new].kill().unwrap();
-    let mut client = Client::to(nodes[new].port + SENTINEL);
-    until("it is in doubt", || client.ask(ADDRESS).is_nil());
+    until("no replica is offered", || {
+        client
+            .ask("SENTINEL REPLICAS mymaster")
+            .array()
+            .iter()
+            .all(|it| it["flags"].contains("disconnected"))
+    });
+    until("it is in doubt, and closes who asks", || asking.try_ask_any(ADDRESS).is_err());
     assert_eq!(client.ask("SENTINEL MASTER mymaster")["flags"], "s_down,master");
 }
 
@@ -155,6 +168,9 @@ fn a_login_is_needed_unless_look_ups_are_anonymous() {
     nodes[0].ask(["CONFIG", "SET", "sentinel-anonymous", "yes", "sentinel-names", "one two"]);
     let mut client = connect();
     assert_eq!(client.ask("HELLO 3")["mode"], "sentinel");
+    // No invalidation may follow, since it would show the name of a key.
+    assert_eq!(client.ask("CLIENT TRACKING ON BCAST"), "OK");
+    nodes[0].ask("SET private 1");
     assert_eq!(
         replies(&mut client, "ROLE; SENTINEL GET-MASTER-ADDR-BY-NAME two"),
         "[sentinel [one two]]; [127.0.0.1 7]"

@@ -7,6 +7,7 @@ use larder_commands::{Args, CommandError};
 
 use super::filter::Filter;
 use crate::client::connection::Client;
+use crate::client::session::Via;
 use crate::client::view::ClientView;
 use crate::control::valkey_fields::client_line;
 use crate::dispatch::runner::Call;
@@ -33,6 +34,11 @@ pub(super) fn list(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
         .chain(others.chain(links).map(Client::view))
         .filter(|client| filter.has(*client, now))
         .collect();
+    if call.session.via != Via::Direct {
+        // The lists of all nodes are joined, and each of these connections is listed by its other end.
+        chosen
+            .retain(|client| client.session.via != Via::Link && client.session.kind() != "master");
+    }
     chosen.compact_sort_by_key(|client| client.session.id);
     let mut text = String::new();
     for client in chosen {

@@ -85,19 +85,27 @@ impl Service<'_> {
     /// The fields that all records begin with.
     fn begin(&self, name: String, instance: &Instance<'_>, flags: &str) -> (Record, Contact) {
         let contact = self.server.cluster.contact(instance.node.id);
-        let record = vec![
+        // Clients stay with a primary until it is replaced, but skip other nodes at once.
+        let link =
+            if contact.is_linked || flags.ends_with("master") { "" } else { ",disconnected" };
+        let mut record = vec![
             ("name", name),
             ("ip", instance.host.to_owned()),
             ("port", instance.port.to_string()),
             ("runid", instance.node.id.to_string()),
-            ("flags", flags.to_owned()),
+            ("flags", [flags, link].concat()),
             ("link-pending-commands", u8::from(contact.ping_ms > 0).to_string()),
             ("link-refcount", "1".to_owned()),
             ("last-ping-sent", contact.ping_ms.to_string()),
             ("last-ok-ping-reply", contact.silent_ms.to_string()),
             ("last-ping-reply", contact.silent_ms.to_string()),
-            ("down-after-milliseconds", self.server.node.config().cluster_node_timeout.to_string()),
         ];
+        let timeout = self.server.node.config().cluster_node_timeout;
+        let down_ms = contact.silent_ms.unsigned_abs().saturating_sub(timeout);
+        for (flag, field) in [("s_down", "s-down-time"), ("o_down", "o-down-time")] {
+            record.extend(flags.contains(flag).then(|| (field, down_ms.to_string())));
+        }
+        record.push(("down-after-milliseconds", timeout.to_string()));
         (record, contact)
     }
 }

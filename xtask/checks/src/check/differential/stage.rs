@@ -29,6 +29,8 @@ const FENCE: &[u8] = b"~fence~";
 pub struct Servers {
     /// Larder.
     pub ours: Server,
+    /// Further nodes, each of which gets one of the connections.
+    pub others: Vec<Server>,
     /// redis-server.
     pub oracle: Server,
     /// Whether Larder has a storage tier.
@@ -114,7 +116,10 @@ impl<'s> Stage<'s> {
     }
 
     fn connect(&self) -> Result<Lane> {
-        let (ours, oracle) = (&self.servers.ours, &self.servers.oracle);
+        let (ours, oracle) = (
+            self.servers.others.get(self.lanes.len()).unwrap_or(&self.servers.ours),
+            &self.servers.oracle,
+        );
         let mut wires = [open(ours, self.wait)?, open(oracle, self.wait)?];
         let mut ids = [String::new(), String::new()];
         for (wire, id) in wires.iter_mut().zip(&mut ids) {

@@ -44,13 +44,14 @@ impl<'s> Episode<'s> {
         &mut self,
         connection: &'s str,
         words: &[Vec<u8>],
+        is_one_shard: bool,
         oracle: &mut Client,
     ) -> Result<()> {
         let name = String::from_utf8_lossy(words.first().context("a command")?).to_uppercase();
         let slots: BTreeSet<Slot> = match oracle
             .try_ask_any([&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()], words].concat())?
         {
-            Reply::Array(keys) => {
+            Reply::Array(keys) if !is_one_shard => {
                 keys.iter().filter_map(Reply::as_bytes).map(Slot::of_key).collect()
             }
             _ => BTreeSet::new(),
@@ -72,7 +73,12 @@ impl<'s> Episode<'s> {
 }
 
 /// The reduced script, whose lines keep their numbers, and how many lines were left out.
-pub fn reduced(family: &str, script: &str, oracle: &mut Client) -> Result<(String, usize)> {
+pub fn reduced(
+    family: &str,
+    script: &str,
+    is_one_shard: bool,
+    oracle: &mut Client,
+) -> Result<(String, usize)> {
     let (mut text, mut left_out) = (String::new(), 0);
     let (mut episode, mut connection) = (Episode::default(), "main");
     let mut lines = script.lines().map(str::trim).peekable();
@@ -85,11 +91,13 @@ pub fn reduced(family: &str, script: &str, oracle: &mut Client) -> Result<(Strin
             None => ("call", line),
         };
         let is_named = |text: &str| {
-            listed("[lines]").any(|one| {
-                one.split_once(": ").is_some_and(|(of, start)| {
-                    (of == family || of == "*") && text.starts_with(start)
-                })
-            })
+            listed("[lines]").chain(listed("[lines across nodes]").filter(|_| is_one_shard)).any(
+                |one| {
+                    one.split_once(": ").is_some_and(|(of, start)| {
+                        (of == family || of == "*") && text.starts_with(start)
+                    })
+                },
+            )
         };
         match directive {
             "comment" if !line.is_empty() => is_section_left_out = is_named(line),
@@ -105,7 +113,7 @@ pub fn reduced(family: &str, script: &str, oracle: &mut Client) -> Result<(Strin
                     .unwrap_or_default()
                     .split(|word| has_operand && word == b";")
                 {
-                    episode.add_command(connection, command, oracle)?;
+                    episode.add_command(connection, command, is_one_shard, oracle)?;
                 }
                 episode.waiting.extend((directive == "wait").then_some(connection));
             }

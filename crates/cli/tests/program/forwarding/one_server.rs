@@ -1,0 +1,131 @@
+//! The connections of one application reach different nodes, as they do behind a load balancer.
+
+use larder_testing::{settled, until};
+
+use super::{Cluster, PATIENT, Plain};
+
+fn one_shard(options: &[&str]) -> (Cluster, [Plain; 3]) {
+    let cluster = Cluster::start(&["0 16383"], 2, options);
+    settled(&cluster.nodes);
+    let pool = [0, 1, 2].map(|at| cluster.connect(at));
+    (cluster, pool)
+}
+
+/// Subscribes to invalidations, and returns the command that redirects them there.
+fn listen(listener: &mut Plain) -> String {
+    let id = listener.ask("CLIENT ID");
+    listener.ask("SUBSCRIBE __redis__:invalidate");
+    format!("CLIENT TRACKING ON REDIRECT {id}")
+}
+
+#[test]
+fn invalidations_reach_a_listener_on_any_node() {
+    let (cluster, [mut writer, ..]) = one_shard(PATIENT);
+    for (reads_at, listens_at, mode) in [(0, 1, ""), (1, 0, ""), (1, 2, ""), (2, 1, " BCAST")] {
+        let (mut reader, mut listener) = (cluster.connect(reads_at), cluster.connect(listens_at));
+        reader.ask("HELLO 3");
+        reader.expect_in_last("CLIENT TRACKING ON REDIRECT 9007199254740991", "does not exist");
+        reader.expect("CLIENT GETREDIR", "-1");
+        reader.ask(format!("{}{mode}; GET a", listen(&mut listener)));
+        writer.ask("INCR a");
+        assert_eq!(listener.next(), "[message __redis__:invalidate [a]]");
+        drop(listener);
+        assert!(reader.next().contains("tracking-redir-broken"));
+    }
+}
+
+#[test]
+fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_dead() {
+    let (cluster, [_, mut reader, mut listener]) = one_shard(&[]);
+    reader.ask(listen(&mut listener));
+    for signal in ["-STOP", "-KILL"] {
+        cluster[1].signal(signal).unwrap();
+        assert!(listener.0.read()[2].is_nil());
+    }
+}
+
+#[test]
+fn messages_from_a_pool_keep_their_order_across_channels_and_shards() {
+    let cluster = Cluster::of_two(1, PATIENT);
+    let (mut pool, mut listener) = ([0, 1, 2].map(|at| cluster.connect(at)), cluster.connect(2));
+    listener.ask("PSUBSCRIBE c*");
+    for number in 0..300 {
+        let both = format!("PUBLISH ca {number}; PUBLISH cb {number}");
+        pool[number % 3].ask(if number % 2 == 0 { both } else { format!("MULTI; {both}; EXEC") });
+    }
+    for (number, channel) in (0..300).flat_map(|number| [(number, "ca"), (number, "cb")]) {
+        assert_eq!(listener.next(), format!("[pmessage c* {channel} {number}]"));
+    }
+    pool[2].expect("PUBLISH ca last", "1");
+}
+
+#[test]
+fn clients_are_listed_everywhere_and_killed_elsewhere_only_by_id_or_address() {
+    let (cluster, mut pool) = one_shard(PATIENT);
+    pool.iter_mut().for_each(|client| client.expect("CLIENT SETNAME worker; DEL a", "OK; 0"));
+    for client in &mut pool {
+        assert_eq!(client.ask("CLIENT LIST").matches("name=worker").count(), 3);
+        client.expect("CLIENT KILL NAME worker", "0");
+    }
+    let id = pool[2].ask("CLIENT ID");
+    assert!(id.parse::<u64>().unwrap() < 1 << 53);
+    pool[2].send("BLPOP jobs 0");
+    cluster.until_blocked(0, 1);
+    pool[1].expect(&format!("CLIENT UNBLOCK {id} ERROR"), "1");
+    assert!(pool[2].next().contains("UNBLOCKED"));
+    for (filter, field, reply) in
+        [("ID ", "id=", "1"), ("ADDR ", "addr=", "1"), ("", "addr=", "OK")]
+    {
+        let mut victim = cluster.connect(2);
+        let info = victim.ask("CLIENT INFO");
+        let value = info.split(' ').find_map(|it| it.strip_prefix(field)).unwrap();
+        pool[1].expect(&format!("CLIENT KILL {filter}{value}"), reply);
+        assert!(victim.0.try_read_any().is_err());
+    }
+}
+
+#[test]
+fn every_node_shows_the_replicas_that_wait_counts() {
+    let (cluster, mut pool) = one_shard(PATIENT);
+    let port = (cluster.first + cluster.count + 2).to_string();
+    for client in &mut pool {
+        until("both are shown", || client.ask("INFO replication").contains("connected_slaves:2"));
+        until("with a port that forwards", || client.ask("ROLE").contains(&port));
+    }
+    cluster[2].signal("-KILL").unwrap();
+    until("one is left", || pool[1].ask("INFO replication").contains("connected_slaves:1"));
+}
+
+#[test]
+fn requests_with_keys_of_two_slots_are_pipelined_and_keep_their_order_in_a_failover() {
+    let (cluster, [_, mut client, _]) = one_shard(PATIENT);
+    let digest = client.ask("SCRIPT LOAD return(redis.call([[INCR]],KEYS[2]))");
+    cluster[0].ask("CLIENT PAUSE 60000 WRITE");
+    let round = format!("EVALSHA {digest} 2 a b; INCR b; MULTI; DEL c; INCR b; EXEC");
+    let mut sent = 0;
+    cluster.forward(1, 6, || sent = client.send(&vec![round; 100].join("; ")));
+    cluster.promote(2);
+    cluster[0].ask("CLIENT UNPAUSE");
+    for last in (3..).step_by(3).take(sent / 6) {
+        let replies = [(); 6].map(|()| client.next()).join(" ");
+        assert_eq!(replies, format!("{} {} OK QUEUED QUEUED [0 {last}]", last - 2, last - 1));
+    }
+}
+
+#[test]
+fn a_waiting_consumer_claims_idle_entries_and_replicas_follow() {
+    let (cluster, [_, mut client, _]) = one_shard(PATIENT);
+    client.ask("XADD s 1 f 1; XADD s 2 f 2; XADD s 3 f 3; XGROUP CREATE s g 0");
+    client.expect("XREADGROUP GROUP g a COUNT 1 CLAIM 0 STREAMS s >", "[[s [[1-0 [f 1] 0 0]]]]");
+    client.ask("XREADGROUP GROUP g a STREAMS s >; XDEL s 1; XCLAIM s g a 0 3 TIME 1");
+    for (id, deliveries) in [("3-0", 2), ("2-0", 1)] {
+        let reply = client.0.ask("XREADGROUP GROUP g b COUNT 1 BLOCK 0 CLAIM 300 STREAMS s >");
+        let entry = &reply[0][1][0];
+        assert!(
+            entry[0] == id && entry[2].number::<u64>() >= 300 && entry[3] == deliveries,
+            "{reply}"
+        );
+    }
+    client.ask("WAIT 2 0");
+    Plain(cluster[2].connect()).expect("READONLY; XPENDING s g", "OK; [3 1-0 3-0 [[a 1] [b 2]]]");
+}
