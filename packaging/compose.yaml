@@ -31,7 +31,7 @@ x-node: &node
     - --maxmemory
     - 70%
     - --maxmemory-policy
-    - volatile-lru
+    - volatile-adaptive
     - --forward-port
     - "6380"
     - --http-port

@@ -105,7 +105,7 @@ spec:
             - --maxmemory
             - 70%
             - --maxmemory-policy
-            - allkeys-lru
+            - allkeys-adaptive
             - --http-port
             - "8080"
           env:

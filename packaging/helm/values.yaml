@@ -21,7 +21,7 @@ auth:
 #   shop: {rules: "on ~shop:* +@all -@dangerous +info +role max-rate=5000", existingSecret: shop-login}
 users: {}
 
-# Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy volatile-lru`,
+# Options that can change while the nodes run. They override the chart's own: `maxmemory 70%`, `maxmemory-policy volatile-adaptive`,
 # `appendonly yes` and `cluster-node-timeout 3000`.
 options: {}
 

@@ -274,8 +274,10 @@ impl Info {
     pub fn can_evict(&self) -> bool {
         match self.evicts() {
             Evicts::Nothing => false,
-            Evicts::KeysWithTtl => self.keys_with_ttl() > 0,
-            Evicts::AnyKey => self.keys() > 0,
+            Evicts::KeysWithTtl => {
+                self.keys_with_ttl() > self.number("kept_keys_with_ttl").unwrap_or(0)
+            }
+            Evicts::AnyKey => self.keys() > self.number("kept_keys").unwrap_or(0),
         }
     }
 

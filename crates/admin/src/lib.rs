@@ -16,6 +16,7 @@ mod definitions;
 mod discovery;
 pub mod indexes;
 mod info;
+mod kept;
 pub mod keys;
 mod memory;
 mod module_types;
@@ -32,6 +33,7 @@ mod survey;
 
 pub use definitions::is_secret_option;
 pub use info::Info;
+pub use kept::KeptFigures;
 pub use larder_cluster::layout::Address;
 pub use larder_protocol::response::Value;
 pub use larder_remote::{Access, Cause, Connection, Error};

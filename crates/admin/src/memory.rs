@@ -25,6 +25,9 @@ pub struct Amount {
     pub without_ttl: u64,
     /// The part that a storage tier can take.
     pub movable: u64,
+    /// The part that `key-groups` keeps, and the part of that with a TTL.
+    pub kept: u64,
+    pub kept_with_ttl: u64,
 }
 
 /// The share `part / whole` of some bytes.
@@ -39,13 +42,21 @@ impl Amount {
             all: self.all + other.all,
             without_ttl: self.without_ttl + other.without_ttl,
             movable: self.movable + other.movable,
+            kept: self.kept + other.kept,
+            kept_with_ttl: self.kept_with_ttl + other.kept_with_ttl,
         }
     }
 
     /// The share `part / whole` of these keys.
     pub fn share(self, part: usize, whole: usize) -> Amount {
         let of = |bytes| share(bytes, part as u64, whole as u64);
-        Amount { all: of(self.all), without_ttl: of(self.without_ttl), movable: of(self.movable) }
+        Amount {
+            all: of(self.all),
+            without_ttl: of(self.without_ttl),
+            movable: of(self.movable),
+            kept: of(self.kept),
+            kept_with_ttl: of(self.kept_with_ttl),
+        }
     }
 
     /// Divides `all` bytes of a node's keys by a random sample of its database 0, as far as that matters to a node with `room`.
@@ -55,13 +66,16 @@ impl Amount {
         info: &Info,
         connection: &mut Connection,
     ) -> Result<Amount, Error> {
+        let data = data_bytes(info, info.memory_limit().unwrap_or(room.limit));
+        let [kept, kept_with_ttl] = ["kept_data", "kept_data_with_ttl"]
+            .map(|name| share(all, info.number(name).unwrap_or(0), data).min(all));
         let without_ttl = match info.keys_with_ttl() {
             count if count == 0 || room.evicts != Evicts::KeysWithTtl => Some(all),
             count if count == info.keys() => Some(0),
             _ => None,
         };
         if let Some(without_ttl) = without_ttl.filter(|_| room.disk == 0 || all == 0) {
-            return Ok(Amount { all, without_ttl, movable: 0 });
+            return Ok(Amount { all, without_ttl, movable: 0, kept, kept_with_ttl });
         }
         let keys = connection.pipeline(&vec![vec!["RANDOMKEY"]; SAMPLE])?;
         let keys = keys.iter().filter(|key| !key.is_error()).filter_map(|key| key.as_bytes());
@@ -78,10 +92,13 @@ impl Amount {
                 all: size,
                 without_ttl: if ttl.as_integer() == Some(-1) { size } else { 0 },
                 movable: movable_bytes(replies::text(kind), value_bytes),
+                ..Amount::default()
             });
         }
         Ok(Amount {
             all,
+            kept,
+            kept_with_ttl,
             without_ttl: without_ttl.unwrap_or(share(all, seen.without_ttl, seen.all)),
             // The values that are on disk may be in other databases.
             movable: share(all, seen.movable, seen.all).max(share(
@@ -91,6 +108,25 @@ impl Amount {
             )),
         })
     }
+}
+
+/// The memory that a node with this limit needs without keys and backlog.
+pub fn own_bytes(info: &Info, limit: u64) -> u64 {
+    let bytes = |name| info.number(name).unwrap_or(0);
+    let counted_max = match info.number("mem_working_workers") {
+        Some(_) => WORKER_BYTES + WORKER_BYTES.max(limit / WORKING_SHARE),
+        None => u64::MAX,
+    };
+    let of_workers = |count: u64| TABLE_BYTES + counted_max.min(count * WORKER_BYTES);
+    let buffers = info.number("workers").map_or(0, of_workers);
+    bytes("used_memory_startup") + bytes("mem_clients_normal") + buffers
+}
+
+/// The size of a node's keys in both tiers.
+fn data_bytes(info: &Info, limit: u64) -> u64 {
+    let other = own_bytes(info, limit) + info.number("mem_replication_backlog").unwrap_or(0);
+    let in_memory = if info.keys() == 0 { 0 } else { info.counted_memory().saturating_sub(other) };
+    in_memory + info.cold_bytes()
 }
 
 /// A node's limit, and what counts against it.
@@ -113,22 +149,12 @@ impl Room {
         info: &Info,
         connection: &mut Connection,
     ) -> Result<Room, Error> {
-        let bytes = |name| info.number(name).unwrap_or(0);
-        let counted_max = match info.number("mem_working_workers") {
-            Some(_) => WORKER_BYTES + WORKER_BYTES.max(limit / WORKING_SHARE),
-            None => u64::MAX,
-        };
-        let of_workers = |count: u64| TABLE_BYTES + counted_max.min(count * WORKER_BYTES);
-        let buffers = info.number("workers").map_or(0, of_workers);
-        let own = bytes("used_memory_startup") + bytes("mem_clients_normal") + buffers;
-        let data = match info.keys() {
-            0 => 0,
-            _ => info.counted_memory().saturating_sub(own + bytes("mem_replication_backlog")),
-        };
-        let (fixed, disk) =
-            (own + info.backlog_bytes(), info.storage().map_or(0, |it| it.capacity()));
+        let (fixed, disk) = (
+            own_bytes(info, limit) + info.backlog_bytes(),
+            info.storage().map_or(0, |it| it.capacity()),
+        );
         let empty = Room { limit, evicts, fixed, disk, held: Amount::default() };
-        let held = Amount::sampled(data + info.cold_bytes(), &empty, info, connection)?;
+        let held = Amount::sampled(data_bytes(info, limit), &empty, info, connection)?;
         Ok(Room { held, ..empty })
     }
 
@@ -142,8 +168,8 @@ impl Room {
     pub fn unevictable(&self, amount: Amount) -> u64 {
         match self.evicts {
             Evicts::Nothing => amount.all,
-            Evicts::KeysWithTtl => amount.without_ttl,
-            Evicts::AnyKey => 0,
+            Evicts::KeysWithTtl => (amount.without_ttl + amount.kept_with_ttl).min(amount.all),
+            Evicts::AnyKey => amount.kept.min(amount.all),
         }
     }
 
@@ -204,10 +230,10 @@ mod tests {
 
     #[test]
     fn a_policy_makes_room_only_with_the_keys_that_it_may_evict() {
-        let held = Amount { all: 900, without_ttl: 600, movable: 800 };
+        let held = Amount { all: 900, without_ttl: 600, movable: 800, ..Amount::default() };
         let outcome = |evicts, without_ttl, at_once| {
             let room = Room { limit: 1000, evicts, fixed: 100, disk: 0, held };
-            let incoming = Amount { all: 400, without_ttl, movable: 300 };
+            let incoming = Amount { all: 400, without_ttl, movable: 300, ..Amount::default() };
             room.limit_needed(incoming, at_once).map_or(Ok(room.evicted(incoming)), Err)
         };
         assert_eq!(outcome(Evicts::AnyKey, 400, 0), Ok(400));
@@ -222,7 +248,7 @@ mod tests {
         let outcome = |evicts, all, movable| {
             let room =
                 Room { limit: 1100, evicts, fixed: 100, disk: 9000, held: Amount::default() };
-            let incoming = Amount { all, without_ttl: all, movable };
+            let incoming = Amount { all, without_ttl: all, movable, ..Amount::default() };
             let refusal = |needed| room.advice(needed, incoming).contains("maxstorage");
             room.limit_needed(incoming, 0).map_or(Ok(room.evicted(incoming)), |it| Err(refusal(it)))
         };

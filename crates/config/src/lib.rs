@@ -3,6 +3,7 @@
 
 pub mod file;
 pub mod folder;
+pub mod key_groups;
 mod lacking;
 pub mod machine;
 pub mod meant;

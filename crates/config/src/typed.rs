@@ -6,6 +6,7 @@ mod setting;
 use larder_base::glob;
 
 pub use self::setting::SetError;
+use super::key_groups::{self, KeyGroups};
 use super::options::{self, Kind, OptionId, Row, Support};
 use super::split::split_words;
 use super::user_limits::{self, LimitsByUser, UserLimits};
@@ -135,6 +136,8 @@ config! {
     maxmemory: u64 = "maxmemory",
     /// Which keys go first.
     maxmemory_policy: EvictionPolicy = "maxmemory-policy",
+    /// Groups of keys, which may be exempt from eviction.
+    key_groups: KeyGroups = "key-groups",
     /// Keys looked at for each eviction.
     maxmemory_samples: u32 = "maxmemory-samples",
     /// 0 to 100.
@@ -546,6 +549,13 @@ impl Default for Config {
 impl Config {
     /// An option whose value the other options do not allow, and the reason.
     pub(super) fn conflict(&self) -> Option<(&'static str, &'static str)> {
+        let last_db = self.key_groups.rules().into_iter().filter_map(|(_, db, _)| db).max();
+        if last_db.is_some_and(|db| usize::from(db) >= self.databases_in_use()) {
+            return Some((
+                key_groups::OPTION,
+                "db= names a database that this server lacks. Raise databases, or cluster-databases in a cluster",
+            ));
+        }
         (!self.cluster_seeds.is_empty() && self.cluster_secret.is_empty()).then_some((
             "cluster-seeds",
             "cluster-seeds needs a cluster-secret, so that only your own nodes join. Set the same secret on all nodes",

@@ -152,7 +152,7 @@ pub fn escape(name: &[u8]) -> String {
     escaped.collect()
 }
 
-fn unescape(word: &str) -> Option<Vec<u8>> {
+pub(crate) fn unescape(word: &str) -> Option<Vec<u8>> {
     let mut name = Vec::new();
     let mut bytes = word.bytes();
     while let Some(byte) = bytes.next() {

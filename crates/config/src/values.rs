@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 pub use self::choices::*;
 use super::options::{Announced, Kind};
+use crate::key_groups::KeyGroups;
 use crate::storage::StorageProvider;
 use crate::user_limits::LimitsByUser;
 use crate::{machine, seeds};
@@ -133,6 +134,7 @@ pub(super) enum Value {
     Save(Vec<(u64, u64)>),
     Bind(Vec<String>),
     Output(OutputLimits),
+    KeyGroups(KeyGroups),
     UserLimits(LimitsByUser),
     Oom([i64; 3]),
     Events(KeyspaceEvents),
@@ -169,6 +171,7 @@ from_value! {
     Secret: Value::Secret(secret) => Some(secret.clone());
     Vec<String>: Value::Bind(addresses) => Some(addresses.clone());
     OutputLimits: Value::Output(limits) => Some(*limits);
+    KeyGroups: Value::KeyGroups(groups) => Some(groups.clone());
     LimitsByUser: Value::UserLimits(limits) => Some(limits.clone());
     KeyspaceEvents: Value::Events(events) => Some(*events);
     Vec<(u64, u64)>: Value::Save(points) => Some(points.clone());
@@ -200,6 +203,10 @@ pub(super) fn parse(kind: Kind, base: &Value, words: &[&str]) -> Result<Value, R
         Kind::Save => parse_save(base, words),
         Kind::Bind => parse_bind(words),
         Kind::Seeds => seeds::parse_list(words).map(Value::Bind).map_err(Reason::from),
+        Kind::KeyGroups => {
+            let before = KeyGroups::from_value(base).unwrap_or_default();
+            before.extended(words).map(Value::KeyGroups).map_err(Reason::from)
+        }
         Kind::UserLimits => {
             let before = LimitsByUser::from_value(base).unwrap_or_default();
             before.extended(words).map(Value::UserLimits).map_err(Reason::from)
@@ -541,6 +548,7 @@ impl Value {
                 join(classes.map(|(name, limit)| class(name, &limit)))
             }
             Value::UserLimits(limits) => limits.to_string(),
+            Value::KeyGroups(groups) => groups.to_string(),
             Value::Oom(scores) => join(scores.iter().map(i64::to_string)),
             Value::Events(events) => events.render(),
             Value::Percentiles(list) => join(list.iter().map(f64::to_string)),
@@ -571,6 +579,7 @@ impl Value {
                 classes.map(line).collect()
             }
             Value::UserLimits(limits) => limits.lines(),
+            Value::KeyGroups(groups) => groups.lines(),
             Value::Events(events) => vec![super::split::quote(&events.render())],
             Value::Storage(provider) => vec![provider.render(super::split::quote)],
             Value::ReplicaOf(None) => vec!["no one".to_owned()],

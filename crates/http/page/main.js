@@ -8,6 +8,7 @@ import { bigKeys, hotKeys } from "./panels/keys.js";
 import { noLoss } from "./panels/no_loss.js";
 import { prefixes } from "./panels/prefixes.js";
 import { regions } from "./panels/regions.js";
+import { kept } from "./panels/kept.js";
 import { sizing } from "./panels/sizing.js";
 import { slots } from "./panels/slots.js";
 import { slowCommands } from "./panels/slow.js";
@@ -21,7 +22,7 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, timeline, noLoss, regions, storage, users, slots, sizing, prefixes, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, timeline, noLoss, regions, storage, users, slots, kept, sizing, prefixes, hotKeys, bigKeys, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;

@@ -22,6 +22,7 @@ const FILES: &[(&str, &str, &str)] = files! {
     "main.js": SCRIPT,
     "shards.js": SCRIPT,
     "panels/charts.js": SCRIPT,
+    "panels/kept.js": SCRIPT,
     "panels/keys.js": SCRIPT,
     "panels/no_loss.js": SCRIPT,
     "panels/prefixes.js": SCRIPT,

@@ -14,6 +14,7 @@ pub mod evictions;
 mod exclusive;
 pub mod functions;
 pub mod handed_over;
+pub mod held_victims;
 pub mod listening;
 pub mod memcached;
 pub mod memory;

@@ -229,8 +229,11 @@ impl Ledger {
 
     /// True for one caller in each millisecond, which then enters the figures of the single holders.
     pub fn is_review_due(&self, now: Millis) -> bool {
-        self.reviewed_at.load(Relaxed) != now.get()
-            && self.reviewed_at.swap(now.get(), Relaxed) != now.get()
+        /// Each worker reads the clock once a turn, so a time that lies this far back is no sign of a clock that was set back.
+        const LAG_MS: i64 = 20;
+        let last = self.reviewed_at.load(Relaxed);
+        !(last - LAG_MS..=last).contains(&now.get())
+            && self.reviewed_at.swap(now.get(), Relaxed) == last
     }
 
     /// Clients leave room for freed memory that is still resident. For example, their buffers cannot use the holes that the old

@@ -42,7 +42,7 @@ impl Keyspace {
                 other.count(db, slot, -keys, -i64::from(ours.volatile), true);
             }
         }
-        self.s3fifo().adopt(other.s3fifo(), |db| self.physical(db));
+        self.adaptive().adopt(other.adaptive());
     }
 }
 

@@ -6,6 +6,7 @@
 //! take them in any order, since nobody else takes any.
 
 mod counting;
+mod evictable;
 pub mod subscribers;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
@@ -20,12 +21,13 @@ use larder_base::{AtomicSlotSet, SlotSet};
 use parking_lot::Mutex;
 
 use self::subscribers::{BulkChange, Subscriber};
+use crate::eviction::adaptive::Adaptive;
 use crate::eviction::bits::Moment;
-use crate::eviction::s3fifo::S3Fifo;
+use crate::eviction::giants::Giants;
 use crate::eviction::sampling::Sampler;
 use crate::expiry::{Calendar, Tick};
 use crate::lock::{Brief, BriefGuard};
-use crate::per_thread::PerThread;
+use crate::per_thread::{Padded, PerThread};
 use crate::record::RecordRef;
 use crate::sharded::ReadMostly;
 use crate::snapshot::{Aside, Lanes, Snapshots};
@@ -116,6 +118,8 @@ struct Database {
     due: OnceLock<Box<[AtomicI64]>>,
     /// Something in it has had a deadline. Until then the timer need not read `due`.
     has_had_deadlines: AtomicBool,
+    /// The giants by all keys, and by the keys with a deadline.
+    giants: Padded<[Brief<Option<Arc<Giants>>>; 2]>,
 }
 
 impl Database {
@@ -160,7 +164,7 @@ pub struct Keyspace {
     /// Spares DBSIZE and INFO a search through `hidden` on a server that never imported a slot.
     has_ever_hidden: AtomicBool,
     snapshots: Snapshots,
-    s3fifo: S3Fifo,
+    adaptive: Adaptive,
     sampler: Sampler,
     /// The heat of an encoded record has risen.
     heated: AtomicBool,
@@ -190,7 +194,7 @@ impl Keyspace {
             hidden: AtomicSlotSet::default(),
             has_ever_hidden: AtomicBool::new(false),
             snapshots: Snapshots::default(),
-            s3fifo: S3Fifo::default(),
+            adaptive: Adaptive::default(),
             sampler: Sampler::default(),
             heated: AtomicBool::new(false),
         }
@@ -418,8 +422,9 @@ impl Keyspace {
         slots.get(usize::from(slot))
     }
 
-    pub(crate) fn s3fifo(&self) -> &S3Fifo {
-        &self.s3fifo
+    #[inline]
+    pub(crate) fn adaptive(&self) -> &Adaptive {
+        &self.adaptive
     }
 
     /// The sample of keys from which the hit ratio at other sizes is estimated.
@@ -444,14 +449,7 @@ impl Keyspace {
     /// The present, as eviction bits hold it.
     #[inline]
     pub fn moment(&self, now: Millis) -> Moment<'_> {
-        self.s3fifo.moment(now)
-    }
-
-    /// The logical database that a physical one is behind.
-    pub(crate) fn logical(&self, physical: DbIndex) -> Option<DbIndex> {
-        let is_it = |order: &AtomicU8| order.load(Ordering::Relaxed) == physical.0;
-        let at = self.order.iter().position(is_it)?;
-        u8::try_from(at).ok().map(DbIndex)
+        Moment { now, adaptive: &self.adaptive }
     }
 
     pub(crate) fn snapshots(&self) -> &Snapshots {

@@ -9,6 +9,7 @@ pub mod defragment;
 pub mod eviction;
 pub mod expiry;
 mod flushed;
+pub mod kept;
 pub mod keyspace;
 mod lock;
 mod note;

@@ -1,9 +1,14 @@
 //! The part of the configuration that the data itself depends on. Who reads configuration files, and
 //! how the values got here, is not known here.
 
+use std::sync::Arc;
+
 use larder_compression::Method;
 
 use crate::eviction::Eviction;
+use crate::kept::Kept;
+use crate::keyspace::DbIndex;
+use crate::record::RecordRef;
 use crate::value::Thresholds;
 use crate::value::module::bloom;
 
@@ -15,8 +20,8 @@ pub enum EvictionBits {
     LastAccess,
     /// Minutes of the last decrement (16 bits) and a logarithmic counter (8 bits), as Redis's LFU.
     Frequency,
-    /// Two bits of uses, one of the queue and 21 bits of logical time, for S3-FIFO.
-    Small,
+    /// Three bits of uses and 21 bits of logical time, for the adaptive policy.
+    Usage,
 }
 
 /// Which values copies of the data are to free off the hot path, as it is always done here: they hear of the end of
@@ -47,6 +52,8 @@ pub struct Settings {
     pub thresholds: Thresholds,
     /// Which keys go when memory is full; `None` = none.
     pub eviction: Option<Eviction>,
+    /// The keys that no policy may evict (`key-groups`).
+    pub kept: Option<Arc<Kept>>,
     /// What the eviction bits mean.
     pub eviction_bits: EvictionBits,
     /// Larger grows the frequency counter more slowly (`lfu-log-factor`).
@@ -71,11 +78,23 @@ pub struct Settings {
     pub in_cluster: bool,
 }
 
+impl Settings {
+    #[inline]
+    pub(crate) fn keeps(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.has(db.0, record.key()))
+    }
+
+    pub(crate) fn keeps_all_of(&self, db: DbIndex) -> bool {
+        self.kept.as_ref().is_some_and(|kept| kept.has_all_of(db.0))
+    }
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
             thresholds: Thresholds::default(),
             eviction: None,
+            kept: None,
             eviction_bits: EvictionBits::LastAccess,
             lfu_log_factor: 10,
             lfu_decay_minutes: 1,

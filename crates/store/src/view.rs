@@ -19,6 +19,7 @@ mod locking;
 mod long_work;
 mod payload;
 mod sweep;
+mod usage;
 mod walk;
 mod writing;
 
@@ -47,7 +48,7 @@ use crate::expiry;
 use crate::keyspace::subscribers::KeyChange;
 use crate::keyspace::{DbIndex, Interest, Keyspace, Located, SlotData, SlotGuard};
 use crate::record::{Readable, Record, RecordMut, RecordRef};
-use crate::settings::{EvictionBits, Settings};
+use crate::settings::Settings;
 use crate::table::Place;
 pub use crate::value::Text;
 use crate::value::{Kind, List, Typed, ValueRef};
@@ -505,7 +506,7 @@ impl<'k> View<'k> {
             && usize::from(self.db.0) < self.keyspace.databases()
             && let Some(access) = access()
         {
-            sampler.note(self.db.0, hash, self.now, access);
+            sampler.note(self.settings, self.db, hash, self.now, access);
         }
     }
 
@@ -573,6 +574,8 @@ impl<'k> View<'k> {
         let old = data.table.replace(spot.place, record, expiry::mark(wake, now));
         if when.is_some() != old.deadline().is_some() {
             keyspace.count(db, *slot, 0, data.count_deadline(when.is_some()), false);
+            let slot = *slot;
+            self.note_redated(spot, slot);
         }
         self.count_hash(old.as_ref(), -1);
         self.discard(old);
@@ -591,7 +594,7 @@ impl<'k> View<'k> {
             record = compression.on_write(record, None);
         }
         self.sample(at.hash, || Some(Access::Write(record.as_ref())));
-        let bits = self.fresh_bits(at, record.deadline().is_some());
+        let bits = self.fresh_bits(at, record.as_ref());
         record.as_mut().set_eviction_bits(bits);
         record.as_mut().set_lanes(self.keyspace.lanes().saved());
         if self.keyspace.observed() {
@@ -616,6 +619,7 @@ impl<'k> View<'k> {
 
     fn remove_at(&mut self, spot: Spot) {
         let record = self.take_at(spot);
+        self.note_departure(spot, record.as_ref(), false);
         self.discard(record);
     }
 
@@ -735,29 +739,6 @@ impl<'k> View<'k> {
             fast_get::touch(record, draws, self.now, self.keyspace, self.settings);
         }
         true
-    }
-
-    #[inline]
-    fn fresh_bits(&self, at: Located, volatile: bool) -> u32 {
-        let meaning = self.settings.eviction_bits;
-        let queues = self.settings.eviction.is_some_and(|e| volatile || !e.volatile_only);
-        let remembered = meaning == EvictionBits::Small && queues && self.queue_newborn(at);
-        meaning.fresh(self.keyspace.moment(self.now), remembered)
-    }
-
-    /// Tells S3-FIFO of a new key; true if it remembers it.
-    #[cold]
-    fn queue_newborn(&self, at: Located) -> bool {
-        let keyspace = self.keyspace;
-        if usize::from(self.db.0) >= keyspace.databases() {
-            // Nothing is evicted from the shadow database.
-            return false;
-        }
-        let keys = || {
-            let dbs = (0..keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
-            dbs.map(|db| keyspace.len(DbIndex(db))).sum()
-        };
-        keyspace.s3fifo().born(keyspace.physical(self.db), at, self.now, keys)
     }
 }
 

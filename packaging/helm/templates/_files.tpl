@@ -39,7 +39,7 @@ maxmemory 70%
 {{- if contains "maxmemory-policy allkeys-lru" (get $present "larder.conf") }}
 maxmemory-policy allkeys-lru
 {{- else }}
-maxmemory-policy volatile-lru
+maxmemory-policy volatile-adaptive
 {{- end }}
 {{- if .Values.tier.enabled }}
 storage-provider flash /tier

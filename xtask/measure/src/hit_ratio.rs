@@ -110,7 +110,7 @@ pub fn run(options: &Args) -> Result<()> {
 }
 
 fn ours(subject: &str, trace: &Trace, share: &str, room: Room) -> Result<()> {
-    for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-s3fifo"] {
+    for policy in ["allkeys-lru", "allkeys-lfu", "allkeys-adaptive"] {
         let outcome = replay(subject, policy, trace, room)?;
         show(trace, share, "larder", policy, &outcome);
     }

@@ -19,8 +19,8 @@ const POLICIES: [&str; 10] = [
     "volatile-lfu",
     "volatile-random",
     "volatile-ttl",
-    "allkeys-s3fifo",
-    "volatile-s3fifo",
+    "allkeys-adaptive",
+    "volatile-adaptive",
 ];
 const LIMIT: u64 = 100 << 20;
 

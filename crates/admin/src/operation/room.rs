@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use larder_base::number::parse_memory;
 use larder_cluster::{NodeId, SlotSet};
+use larder_config::key_groups;
 
 use super::failure::Failure;
 use super::measure;
 use super::session::Session;
 use crate::info::{Evicts, Info};
+use crate::kept;
 use crate::memory::{Amount, Room, mib};
 
 /// One atomic move brings at most this part of what an evicting target can hold, because arriving keys cannot be evicted.
@@ -51,7 +53,7 @@ pub(super) fn check_move(
             Some(info) => {
                 Amount::sampled(all, &room, info, session.pool.connection(&owner.address)?)?
             }
-            None => Amount { all, without_ttl: all, movable: 0 },
+            None => Amount { all, without_ttl: all, ..Amount::default() },
         });
     }
     let is_whole =
@@ -64,11 +66,25 @@ pub(super) fn check_move(
         false => 0,
     };
     let name = survey.layout.name(to);
+    if incoming.kept > 0
+        && room.evicts != Evicts::Nothing
+        && session.option(to, key_groups::OPTION)?.as_deref().and_then(kept::rules).is_none()
+    {
+        let problem = format!(
+            "Node {name} lacks the key-groups of its new slots, and would evict their kept keys."
+        );
+        let advice =
+            "Set key-groups on all nodes with `larder cluster config set`. That needs Larder 0.4.";
+        return Err(Failure::new(problem).advise(advice));
+    }
     if let Some(needed) = room.limit_needed(incoming, at_once) {
         let is_for_whole = room.limit_needed(incoming, 0).is_none();
         let reason = match (is_for_whole, is_old) {
             (true, true) => "Larder 0.1 evicts no keys for an atomic move",
             (true, false) => "the largest slot does not fit at once",
+            (false, _) if room.held.kept + incoming.kept > 0 => {
+                "key-groups leaves too little to evict"
+            }
             (false, _) => "its maxmemory-policy cannot evict enough",
         };
         let mut advice = room.advice(needed, incoming);

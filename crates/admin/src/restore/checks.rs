@@ -1,16 +1,19 @@
 //! Whether a target can take the data, and whether a restore would destroy anything there. It must never write.
 
+use larder_base::SlotTable;
 use larder_cluster::layout::Node;
+use larder_config::key_groups;
 use larder_persist::rdb;
 use larder_remote::Connection;
 use larder_store::Thresholds;
 
 use super::source::Source;
-use super::{Existing, in_batches, primaries, values};
+use super::{Existing, in_batches, now, primaries, values};
 use crate::backup::{counted, total};
+use crate::info::Evicts;
 use crate::memory::{Amount, Room, mib};
 use crate::operation::{Failure, Session};
-use crate::replies;
+use crate::{kept, replies};
 
 /// Refuses a target that would reject some of the keys. Returns a warning for each primary that will evict keys.
 pub fn require_fit(
@@ -19,6 +22,13 @@ pub fn require_fit(
     existing: Existing,
 ) -> Result<Vec<String>, Failure> {
     let (survey, mut warnings) = (session.survey().clone(), Vec::new());
+    // A server that refuses CONFIG still refuses kept keys that do not fit.
+    let groups = session.option(survey.seed, key_groups::OPTION).ok().flatten();
+    let rules = groups.as_deref().and_then(kept::rules);
+    let kept = match &rules {
+        Some(rules) => source.kept_bytes(rules, now())?,
+        None => SlotTable::default(),
+    };
     for owner in survey.layout.owners() {
         let address = &owner.address;
         if survey.layout.is_standalone && survey.seed != owner.id {
@@ -28,24 +38,41 @@ pub fn require_fit(
                 failure.advise("Name the primary, or promote the replica with REPLICAOF NO ONE.")
             );
         }
-        warnings.extend(require_room(session, source, owner, existing)?);
+        warnings.extend(require_room(session, source, &kept, owner, existing)?);
         require_lengths(session, source, owner)?;
         require_features(session.pool.connection(address)?, source)?;
     }
+    if rules.is_none()
+        && !warnings.is_empty()
+        && total(&survey, |info| Some((info.evicts() != Evicts::Nothing).into())) > 0
+    {
+        require_no_kept_keys(source)?;
+    }
     Ok(warnings)
+}
+
+/// Refuses a backup with kept keys, for a target that will evict and keeps nothing.
+fn require_no_kept_keys(source: &Source) -> Result<(), Failure> {
+    let options = source.backups.iter().filter_map(|it| it.manifest.settings.options.as_ref());
+    let mut saved = options.filter_map(|options| options.get(key_groups::OPTION));
+    let Some(groups) = saved.find(|groups| kept::rules(groups).is_some()) else { return Ok(()) };
+    let problem = "The target would evict keys that the backup's key-groups keeps.";
+    Err(Failure::new(problem)
+        .advise(format!("Raise its maxmemory, or first set its key-groups to \"{groups}\".")))
 }
 
 fn require_room(
     session: &mut Session,
     source: &Source,
+    kept: &SlotTable<Amount>,
     owner: &Node,
     existing: Existing,
 ) -> Result<Option<String>, Failure> {
     let address = &owner.address;
     let Some(info) = session.survey().info(owner.id).cloned() else { return Ok(None) };
     let Some(room) = Room::of(&info, session.pool.connection(address)?)? else { return Ok(None) };
-    let sizes = owner.slots.iter().map(|slot| &source.slot_bytes[slot]);
-    let incoming = sizes.copied().fold(Amount::default(), Amount::plus);
+    let sizes = owner.slots.iter().map(|slot| source.slot_bytes[slot].plus(kept[slot]));
+    let incoming = sizes.fold(Amount::default(), Amount::plus);
     let (size, limit) = (mib(incoming.all), mib(room.limit));
     let tier = match room.disk {
         0 => String::new(),

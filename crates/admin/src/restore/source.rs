@@ -7,6 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 use larder_base::{Millis, Slot, SlotTable};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
+use larder_store::kept::Kept;
 
 use super::{values, whole};
 use crate::backup::files::{Checksum, Content, Snapshot};
@@ -188,6 +189,23 @@ impl Source {
         self.snapshots.len()
     }
 
+    /// For each slot, only the parts of [`Source::slot_bytes`] that these rules keep. It reads all keys again.
+    pub fn kept_bytes(&self, rules: &Kept, now: Millis) -> Result<SlotTable<Amount>, Failure> {
+        let mut slots = SlotTable::<Amount>::default();
+        self.each_key(|entry| {
+            let is_kept = u8::try_from(entry.db).is_ok_and(|db| rules.has(db, &entry.key));
+            if is_kept && !values::has_expired(&entry, now) {
+                let size = values::Size::of(&entry).map_err(Failure::new)?;
+                let bytes = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
+                let amount = &mut slots[Slot::of_key(&entry.key)];
+                amount.kept += bytes;
+                amount.kept_with_ttl += entry.deadline.map_or(0, |_| bytes);
+            }
+            Ok(())
+        })?;
+        Ok(slots)
+    }
+
     /// Reads all keys again.
     pub fn each_key(
         &self,
@@ -252,7 +270,7 @@ impl Source {
         let all = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
         let without_ttl = if entry.deadline.is_none() { all } else { 0 };
         let movable = movable_bytes(entry.value.as_ref().type_name(), size.bytes as u64);
-        *bytes = bytes.plus(Amount { all, without_ttl, movable });
+        *bytes = bytes.plus(Amount { all, without_ttl, movable, ..Amount::default() });
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);
         if size.longest > self.longest.0 {

@@ -36,6 +36,7 @@ mod histories;
 mod http;
 mod import;
 mod json;
+mod key_groups;
 mod key_prefixes;
 mod large_values;
 mod long_requests;

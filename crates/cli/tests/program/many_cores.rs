@@ -39,7 +39,7 @@ fn write_from_four_clients(server: &Server, commands: impl Fn(usize, usize) -> V
 
 #[test]
 fn a_replica_equals_a_full_primary_with_four_workers() {
-    for policy in ["allkeys-lru", "allkeys-s3fifo"] {
+    for policy in ["allkeys-lru", "allkeys-adaptive"] {
         let setup =
             larder().option("enable-debug-command", "yes").option("repl-backlog-size", "1mb");
         let primary =

@@ -36,6 +36,8 @@ pub enum Finding {
     NodeUnknown(NodeId),
     /// This node refuses writes for lack of memory.
     Full(NodeId),
+    /// Kept keys will soon fill this node.
+    MostlyKept(NodeId),
     /// This primary refuses all writes with this error code.
     RefusesWrites(NodeId, String),
     /// The replicas at these addresses cannot keep up with this node.
@@ -152,6 +154,7 @@ impl Finding {
             Health::Suspected | Health::Failed => Finding::NodeDown,
             Health::Unknown => Finding::NodeUnknown,
             Health::Up if node.is_full && node.owns_slots() => Finding::Full,
+            Health::Up if node.is_mostly_kept && node.owns_slots() => Finding::MostlyKept,
             Health::Up | Health::Unready if node.is_primary() && node.slots.is_empty() => {
                 Finding::Idle
             }
@@ -177,6 +180,7 @@ impl Finding {
             | Finding::NodeDown(_)
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
+            | Finding::MostlyKept(_)
             | Finding::RefusesWrites(..)
             | Finding::SlowReplicas(..)
             | Finding::DiskHangs(_)
@@ -202,6 +206,7 @@ impl Finding {
             Finding::NodeDown(_) => "node_down",
             Finding::NodeUnknown(_) => "node_unknown",
             Finding::Full(_) => "node_full",
+            Finding::MostlyKept(_) => "mostly_kept",
             Finding::RefusesWrites(..) => "writes_refused",
             Finding::SlowReplicas(..) => "replica_too_slow",
             Finding::DiskHangs(_) => "disk_hangs",
@@ -234,6 +239,10 @@ impl Finding {
             Finding::Full(id) => {
                 format!("Primary {} has reached maxmemory and refuses writes.", name(id))
             }
+            Finding::MostlyKept(id) => format!(
+                "Kept keys take over 80 % of the room on primary {}, which refuses writes once they fill it. Raise maxmemory, or narrow key-groups.",
+                name(id)
+            ),
             Finding::RefusesWrites(id, code) => refuses_writes(&name(id), code),
             Finding::SlowReplicas(id, replicas) => format!(
                 "Replica {} cannot keep up with {}, and was dropped repeatedly. Give it a faster link or machine, add shards, or set repl-throttle-writes.",

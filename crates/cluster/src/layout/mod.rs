@@ -58,6 +58,8 @@ pub struct Node {
     pub may_fail_over: bool,
     /// It is at `maxmemory` and has nothing to evict, so it refuses writes.
     pub is_full: bool,
+    /// Keys that `key-groups` keeps take most of its room for data.
+    pub is_mostly_kept: bool,
     /// The error code with which it refuses all writes for another reason, such as `MISCONF`.
     pub write_refusal: Option<String>,
     /// The addresses of the replicas that it has repeatedly dropped for their lag.
@@ -226,6 +228,7 @@ impl Node {
             health: Health::Up,
             may_fail_over: true,
             is_full: false,
+            is_mostly_kept: false,
             write_refusal: None,
             slow_replicas: None,
             storage_fault: None,

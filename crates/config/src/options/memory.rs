@@ -20,6 +20,12 @@ pub(super) static ROWS: &[Row] = &[
         "Which keys are evicted at maxmemory.",
     ),
     Row::new(
+        "key-groups",
+        Kind::KeyGroups,
+        "",
+        "Groups of keys, one on each line. Those with `keep` are never evicted. CONFIG SET replaces all lines.",
+    ),
+    Row::new(
         "maxmemory-samples",
         Kind::Integer(1, INT),
         "5",

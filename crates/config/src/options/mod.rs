@@ -65,6 +65,8 @@ pub enum Kind {
     Seeds,
     /// Names of users, each followed by its limits.
     UserLimits,
+    /// Names of groups of keys, each followed by its rules.
+    KeyGroups,
     /// Three numbers for a class of clients.
     OutputLimits,
     /// Three numbers from -2000 to 2000.
@@ -203,6 +205,7 @@ impl Row {
             | Kind::Bind
             | Kind::Seeds
             | Kind::UserLimits
+            | Kind::KeyGroups
             | Kind::OutputLimits
             | Kind::OomScores
             | Kind::Percentiles

@@ -51,9 +51,13 @@ choice! {
         AllKeysRandom = "allkeys-random",
         /// None: writes that need memory are refused.
         NoEviction = "noeviction",
-        /// Three queues, first in first out, over all keys.
+        /// The key with the fewest expected hits for its size.
+        AllKeysAdaptive = "allkeys-adaptive",
+        /// The same among the keys with a time to live.
+        VolatileAdaptive = "volatile-adaptive",
+        /// An older name that selects `allkeys-adaptive`.
         AllKeysS3Fifo = "allkeys-s3fifo",
-        /// The same over the keys with a time to live.
+        /// An older name that selects `volatile-adaptive`.
         VolatileS3Fifo = "volatile-s3fifo",
     }
 }

@@ -37,6 +37,7 @@ pub struct Details {
     errors: Option<u64>,
     /// The errors that were refusals for lack of memory.
     oom_errors: u64,
+    kept: larder_admin::KeptFigures,
     /// Requests by the upper bound of their run time in microseconds.
     latency: Option<BTreeMap<u64, u64>>,
     keys: Option<KeyStats>,
@@ -120,6 +121,7 @@ impl Details {
             clients: info.number("connected_clients"),
             hits: info.number("keyspace_hits"),
             misses: info.number("keyspace_misses"),
+            kept: info.kept(),
             evictions: info.number("evicted_keys"),
             errors: info
                 .number("total_error_replies")

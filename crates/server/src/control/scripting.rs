@@ -28,7 +28,7 @@ use super::nested::Locked;
 use crate::client::codec;
 use crate::client::flow::Wait;
 use crate::client::session::PortRole;
-use crate::dispatch::gates::OUT_OF_MEMORY;
+use crate::dispatch::gates::out_of_memory;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::routing;
 use crate::dispatch::runner::{Call, ControlCommand};
@@ -423,7 +423,7 @@ fn check(
             .map_err(|rejection| codec::error_of(rejection, &call.session.remote))?;
     }
     if writes && !flags.has(ScriptFlags::ALLOW_OOM) && call.session.running.lacks_memory {
-        return Err(OUT_OF_MEMORY);
+        return Err(out_of_memory(server));
     }
     server.replication.admit(!flags.has(ScriptFlags::ALLOW_STALE), writes)?;
     if flags.has(ScriptFlags::NO_CLUSTER) && server.cluster.is_on() {

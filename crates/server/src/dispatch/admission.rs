@@ -11,7 +11,7 @@ use larder_engine::registry::Entry;
 use larder_engine::restrictions::{Restriction, RestrictionSet};
 use larder_store::keyspace::Located;
 
-use super::gates::{self, OUT_OF_MEMORY};
+use super::gates;
 use super::outcome::Stop;
 use super::routing::{self, Verdict};
 use super::runner::CommandRunner;
@@ -209,7 +209,7 @@ impl Gate {
             Gate::Subscription => gates::check_subscription(session, entry, args)?,
             Gate::Memory => {
                 if session.running.lacks_memory && gates::needs_memory(session, entry, args) {
-                    return Err(OUT_OF_MEMORY.into());
+                    return Err(gates::out_of_memory(server).into());
                 }
             }
             Gate::State => {

@@ -31,8 +31,20 @@ const NOT_SAVED: CommandError = CommandError::text(
      errors during writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check \
      the Redis logs for details about the RDB error.",
 );
+const FULL_OF_KEPT_KEYS: CommandError = CommandError::text(
+    "OOM command not allowed when used memory > 'maxmemory'. Nothing is left to evict but the keys that 'key-groups' keeps: \
+     raise 'maxmemory', delete keys, or narrow the groups.",
+);
+
 /// Memory is short, and the command would take more.
-pub const OUT_OF_MEMORY: CommandError = CommandError::OUT_OF_MEMORY;
+#[cold]
+pub fn out_of_memory(server: &Server) -> CommandError {
+    let settings = &server.node.engine.settings;
+    match settings.eviction.is_some() && settings.kept.is_some() {
+        true => FULL_OF_KEPT_KEYS,
+        false => CommandError::OUT_OF_MEMORY,
+    }
+}
 
 /// The restrictions under which reads may be refused, as well as writes.
 pub(super) const REFUSING_READS: [Restriction; 4] =

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 
 use super::Node;
 use super::compression::FirstTraining;
+use super::held_victims::HeldVictims;
 use super::reclaiming::Reclaiming;
 use crate::config::{Config, MemoryLimit};
 
@@ -63,6 +64,8 @@ pub struct Budget {
     pub first_training: FirstTraining,
     /// Whether freed memory must return to the system before more data arrives.
     pub reclaiming: Reclaiming,
+    /// Whether eviction waits for a slot.
+    pub held_victims: HeldVictims,
     /// The storage tier, once it has started.
     pub spilling: OnceLock<Arc<dyn Spilling>>,
     transfers: Mutex<Vec<Weak<Transfer>>>,
@@ -281,7 +284,7 @@ impl Node {
     }
 
     /// Starts or ends the throttle. Returns whether the bound is a reason for it.
-    pub(super) fn review_budget(&self) -> bool {
+    pub(crate) fn review_budget(&self) -> bool {
         let was_throttled = self.engine.restrictions.has(Restriction::Throttled);
         if was_throttled {
             // Only writes release what the journal's readers have taken.
@@ -292,6 +295,7 @@ impl Node {
             || self.waits_for_replicas()
             || self.is_too_much_mail(self.mail_bytes())
             || self.budget.reclaiming.holds_writes()
+            || self.budget.held_victims.holds_writes(&self.engine.keyspace)
             || self.budget.first_training.holds_writes(self)
             || self.waits_for_spilling()
         {

@@ -1,8 +1,9 @@
 //! The statistics of eviction: how many keys each policy evicted, and how long they had been idle.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use larder_store::eviction::census::KeptTotals;
 use larder_store::eviction::{Eviction, Policy, Pool};
 use larder_store::per_thread::PerThread;
 use parking_lot::Mutex;
@@ -12,12 +13,15 @@ use crate::config::EvictionPolicy;
 /// Powers of two of milliseconds.
 const AGES: usize = 40;
 
-const POLICIES: usize = 10;
+const POLICIES: usize = 12;
 
 /// What was evicted, by policy.
 pub struct Evictions {
     /// The estimated hit ratios with other amounts of memory.
     pub hit_ratios: Mutex<Option<[f64; larder_store::eviction::estimate::SIZES.len()]>>,
+    /// What `key-groups` keeps.
+    pub kept: Mutex<KeptTotals>,
+    has_old_name: AtomicBool,
     pub(crate) evictors: PerThread<Mutex<Option<Box<Evictor>>>>,
     pub(crate) by_policy: [Book; POLICIES],
     excess: Mutex<Excess>,
@@ -70,6 +74,8 @@ impl Default for Evictions {
         let by_policy = std::array::from_fn(|_| book());
         Evictions {
             hit_ratios: Mutex::default(),
+            kept: Mutex::default(),
+            has_old_name: AtomicBool::new(false),
             evictors: PerThread::default(),
             by_policy,
             excess: Mutex::default(),
@@ -86,8 +92,10 @@ pub(crate) const NAMED: [(EvictionPolicy, Policy, bool); POLICIES - 1] = [
     (EvictionPolicy::AllKeysLru, Policy::LeastRecent, false),
     (EvictionPolicy::AllKeysLfu, Policy::LeastFrequent, false),
     (EvictionPolicy::AllKeysRandom, Policy::Random, false),
-    (EvictionPolicy::AllKeysS3Fifo, Policy::S3Fifo, false),
-    (EvictionPolicy::VolatileS3Fifo, Policy::S3Fifo, true),
+    (EvictionPolicy::AllKeysAdaptive, Policy::Adaptive, false),
+    (EvictionPolicy::VolatileAdaptive, Policy::Adaptive, true),
+    (EvictionPolicy::AllKeysS3Fifo, Policy::Adaptive, false),
+    (EvictionPolicy::VolatileS3Fifo, Policy::Adaptive, true),
 ];
 
 /// What the data must know of a policy.
@@ -114,10 +122,25 @@ impl Evictions {
         kept.and_then(|kept| Some(kept.as_ref()?.pool.memory())).unwrap_or(0)
     }
 
-    pub(crate) fn note(&self, eviction: Eviction, ages: &Ages) {
-        let at = NAMED.iter().position(|(_, policy, volatile)| {
-            *policy == eviction.policy && *volatile == eviction.volatile_only
-        });
+    /// Logs what an old name of a policy selects, when that name comes into use.
+    pub(crate) fn configure(&self, policy: EvictionPolicy) {
+        let successor = match policy {
+            EvictionPolicy::AllKeysS3Fifo => Some(EvictionPolicy::AllKeysAdaptive),
+            EvictionPolicy::VolatileS3Fifo => Some(EvictionPolicy::VolatileAdaptive),
+            _ => None,
+        };
+        if !self.has_old_name.swap(successor.is_some(), Ordering::Relaxed)
+            && let Some(successor) = successor
+        {
+            let (old, new) = (policy.name(), successor.name());
+            crate::system::log::notice(&format!(
+                "maxmemory-policy {old} selects {new}, which has replaced S3-FIFO"
+            ));
+        }
+    }
+
+    pub(crate) fn note(&self, policy: EvictionPolicy, ages: &Ages) {
+        let at = NAMED.iter().position(|(named, ..)| *named == policy);
         let Some(book) = at.and_then(|at| self.by_policy.get(at)) else { return };
         for (sum, count) in book.ages.iter().zip(ages.0).filter(|(_, count)| *count > 0) {
             book.count.fetch_add(count, Ordering::Relaxed);
@@ -192,10 +215,9 @@ mod tests {
     #[test]
     fn ages_are_told_by_powers_of_two() {
         let evictions = Evictions::default();
-        let eviction = eviction_of(EvictionPolicy::AllKeysLru, 5).expect("it evicts");
         let mut ages = Ages::NONE;
         (0..100).for_each(|idle| ages.add(idle * 10));
-        evictions.note(eviction, &ages);
+        evictions.note(EvictionPolicy::AllKeysLru, &ages);
         let told = evictions.by_policy();
         let [only] = told.as_slice() else { panic!("one policy") };
         assert_eq!((only.policy, only.count, only.ages_ms), ("allkeys-lru", 100, [511, 1023]));

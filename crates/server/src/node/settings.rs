@@ -1,9 +1,12 @@
 //! The part of the configuration that the store reads.
 
+use std::sync::Arc;
+
 use larder_base::hash::KeyHasher;
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_store::compression::Method;
 use larder_store::eviction::Eviction;
+use larder_store::kept::Kept;
 use larder_store::settings::{Compression, EvictionBits, Lazily};
 use larder_store::value::{HASH_PACKED_BYTES, SHARDED_ENTRIES};
 use larder_store::{Settings, Thresholds};
@@ -37,6 +40,7 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
             hasher,
         },
         eviction,
+        kept: Kept::new(config.key_groups.rules()).map(Arc::new),
         eviction_bits: eviction.map_or(EvictionBits::LastAccess, Eviction::bits),
         lfu_log_factor: config.lfu_log_factor,
         lfu_decay_minutes: config.lfu_decay_time,

@@ -8,6 +8,7 @@ pub mod collect;
 mod definitions;
 mod forwarding;
 pub mod info;
+pub mod key_groups;
 mod key_sample;
 pub mod key_scan;
 pub mod lists;

@@ -3,9 +3,9 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, forwarding, lists, long_requests, memcached, memory, metrics, modules,
-    no_loss, persistence, regions, replication, search, settings, sizing, storage, turns, users,
-    working_memory,
+    caching, definitions, forwarding, key_groups, lists, long_requests, memcached, memory, metrics,
+    modules, no_loss, persistence, regions, replication, search, settings, sizing, storage, turns,
+    users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -55,7 +55,12 @@ pub const SECTIONS: &[Section] = &[
     section(
         "Memory",
         Shown::Usually,
-        &[&memory::MEMORY, &sizing::COMPRESSION, &working_memory::WORKING_MEMORY],
+        &[
+            &memory::MEMORY,
+            &key_groups::KEPT,
+            &sizing::COMPRESSION,
+            &working_memory::WORKING_MEMORY,
+        ],
     ),
     section("Storage", Shown::Usually, &[&storage::STORAGE]),
     section("Persistence", Shown::Usually, &[&persistence::PERSISTENCE]),

@@ -2,6 +2,7 @@
 //! keys, `store::eviction` decides.
 
 mod backlog;
+mod credit;
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
@@ -13,18 +14,20 @@ use larder_engine::counts::Counts;
 use larder_engine::reporting::{self, Ready};
 use larder_engine::restrictions::Restriction;
 use larder_store::RecordRef;
-use larder_store::eviction::{Choice, SLOT_WAIT};
+use larder_store::eviction::{Choice, NoVictim, SLOT_WAIT};
 
 use self::backlog::{BACKLOG, Backlog};
 use crate::node::evictions::{Ages, Evictor};
-use crate::node::reclaiming;
+use crate::node::{held_victims, reclaiming};
 use crate::search::documents;
 use crate::server::Server;
 use crate::telemetry::stats::Stats;
 use crate::tier::{ColdVictims, Runtime};
 
-/// While all victims are in locked slots, writes go on until memory exceeds `maxmemory` by this fraction of it.
+/// While all victims are in locked slots or not found yet, writes go on until memory exceeds `maxmemory` by this fraction of it.
 const LOCKED_EXCESS_SHARE: usize = 32;
+/// Beyond that, a request searches among kept keys for this long before it is refused.
+const SEARCH_MAX: Duration = Duration::from_millis(50);
 
 /// How long one command may be held up by eviction, as Redis reads `maxmemory-eviction-tenacity`.
 fn patience(tenacity: u32) -> Duration {
@@ -76,17 +79,34 @@ impl Server {
             return true;
         }
         let Some(eviction) = self.node.engine.settings.eviction else { return false };
+        if self.leaves_eviction_to_others(now) {
+            return true;
+        }
         let choice = Choice {
             keyspace: &self.node.engine.keyspace,
             settings: &self.node.engine.settings,
             eviction,
             now,
             spares: None,
+            is_urgent: false,
         };
         match self.tier.get() {
             None => self.evict(&choice, rng, stats, ready),
             Some(tier) => self.evict_beside_tier(tier, choice, rng, stats, ready),
         }
+    }
+
+    /// Whether the excess is small, and this thread has done more than its share of the eviction (`credit`).
+    fn leaves_eviction_to_others(&self, now: Millis) -> bool {
+        const HEADROOMS_MAX: usize = 4;
+        if self.node.workers.len() < 2 {
+            return false;
+        }
+        let limit = self.node.maxmemory.load(Ordering::Relaxed);
+        let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
+        let credit = credit::of_thread(larder_heap::own_balance(), now).saturating_sub(headroom);
+        credit > 0
+            && !self.node.seems_above(limit.saturating_add(credit.min(HEADROOMS_MAX * headroom)))
     }
 
     /// When a worker that has just called [`Server::make_room`] should call it again, even if no request comes.
@@ -98,6 +118,7 @@ impl Server {
     /// Lets the calling thread's next eviction begin at once. This is for threads that serve no clients.
     pub(super) fn skip_eviction_rest() {
         BACKLOG.set(None);
+        credit::forget();
     }
 
     /// Evicts for a thread that is no worker, and that holds no lock. Returns whether a key was evicted.
@@ -160,8 +181,9 @@ impl Server {
         stats: &mut Stats,
         ready: &mut Vec<Ready>,
     ) -> bool {
-        let (Choice { eviction, now, .. }, begun) = (*choice, Instant::now());
-        let patience = patience(self.node.config().maxmemory_eviction_tenacity);
+        let (mut choice, now, begun) = (*choice, choice.now, Instant::now());
+        let (config, held) = (self.node.config(), &self.node.budget.held_victims);
+        let patience = patience(config.maxmemory_eviction_tenacity);
         // A thread that shares its shard may have the pool; fresh samples alone do nearly as well.
         let (mut kept, mut fresh) = (self.node.evictions.evictors.own().try_lock(), None);
         let Evictor { pool, usual_bytes } =
@@ -178,11 +200,26 @@ impl Server {
         let (mut gone, mut ages) = (0usize, Ages::NONE);
         while gone < wanted && self.node.seems_above(goal) && !self.tier.makes_room(&self.node) {
             let expected = (wanted - gone).div_ceil((*usual_bytes).max(1));
-            let Some(victim) = pool.victim(choice, expected, rng) else {
-                found = pool.has_skipped()
-                    && choice.spares.is_none()
-                    && self.node.memory_excess() < limit / LOCKED_EXCESS_SHARE;
-                break;
+            let is_within = |share: usize| self.node.memory_excess() < limit / share;
+            let victim = match pool.victim(&choice, expected, rng) {
+                Ok(victim) => victim,
+                Err(NoVictim::Held(..)) if is_within(held_victims::EXCESS_SHARE) => break,
+                Err(NoVictim::Held(db, slot)) if held.wait_for(db, slot) => {
+                    self.node.review_budget();
+                    break;
+                }
+                Err(NoVictim::Held(..)) => {
+                    choice.is_urgent = true;
+                    continue;
+                }
+                Err(NoVictim::Unfinished) if is_within(LOCKED_EXCESS_SHARE) => break,
+                Err(NoVictim::Unfinished) if begun.elapsed() < SEARCH_MAX => continue,
+                Err(reason) => {
+                    found = reason == NoVictim::Skipped
+                        && choice.spares.is_none()
+                        && is_within(LOCKED_EXCESS_SHARE);
+                    break;
+                }
             };
             let (keyspace, at) = (&self.node.engine.keyspace, victim.at);
             let mut view = keyspace.view_none(&self.node.engine.settings, victim.db, now);
@@ -213,7 +250,10 @@ impl Server {
                 break;
             }
         }
-        self.node.evictions.note(eviction, &ages);
+        if gone > 0 {
+            held.end_if_free(choice.keyspace);
+        }
+        self.node.evictions.note(config.maxmemory_policy, &ages);
         self.node.budget.reclaiming.note_freed(gone);
         let took = i64::try_from(begun.elapsed().as_millis()).unwrap_or(i64::MAX);
         self.node.latency.note("eviction-cycle", took, now);

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::control::search::definitions::drop_abandoned;
 use crate::node::{compression, defragmentation, reclaiming};
-use crate::observe::sizing;
+use crate::observe::{key_groups, sizing};
 use crate::search::upkeep;
 use crate::server::Server;
 
@@ -25,6 +25,10 @@ impl Features {
             Feature { is_used: |_| true, start: defragmentation::start },
             Feature { is_used: has_limit, start: reclaiming::start },
             Feature { is_used: has_limit, start: sizing::start },
+            Feature {
+                is_used: |server| server.node.engine.settings.kept.is_some(),
+                start: key_groups::start,
+            },
             Feature {
                 is_used: |server| server.node.engine.settings.compression.is_some(),
                 start: compression::start,

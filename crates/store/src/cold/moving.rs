@@ -80,9 +80,10 @@ impl Sweep {
         let policy = match settings.eviction_bits {
             EvictionBits::LastAccess => Policy::LeastRecent,
             EvictionBits::Frequency => Policy::LeastFrequent,
-            EvictionBits::Small => Policy::S3Fifo,
+            EvictionBits::Usage => Policy::Adaptive,
         };
         let moment = keyspace.moment(now);
+        let keys = keyspace.stored_databases().map(|db| keyspace.len(db)).sum();
         while batch.len() < bytes {
             // The shadow database lies behind the others, and stays in memory.
             if cursor.database() >= keyspace.databases() {
@@ -122,6 +123,9 @@ impl Sweep {
                     // A bucket of large values must not make a batch of any size.
                     if is_due && batch.len() < 2 * bytes {
                         batch.push(record.key(), &record.flat()?.parts());
+                        if policy == Policy::Adaptive {
+                            keyspace.adaptive().spilled(now, keys);
+                        }
                     }
                     None
                 })

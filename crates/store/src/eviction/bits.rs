@@ -4,53 +4,27 @@
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 
+use super::adaptive::Adaptive;
 use crate::settings::{EvictionBits, Settings};
 
-/// The present, as the bits can hold it: the clock, and the logical time of S3-FIFO.
-#[derive(Clone, Copy, Debug)]
+/// The present, as the bits can hold it: the clock, and the logical time of the adaptive policy.
+#[derive(Clone, Copy)]
 pub struct Moment<'k> {
     /// The clock.
     pub now: Millis,
-    /// The logical time, which counts keys that were born.
-    pub tick: u32,
-    /// When recent ticks began.
-    pub times: Times<'k>,
-}
-
-/// When recent ticks of the logical time began, by the clock.
-#[derive(Clone, Copy, Debug)]
-pub struct Times<'k>(pub(crate) &'k [std::sync::atomic::AtomicI64]);
-
-impl Times<'_> {
-    /// When a tick began that lies `age` ticks back; the oldest known one if it is forgotten.
-    fn began(self, tick: u32, age: u32) -> Option<Millis> {
-        let len = u32::try_from(self.0.len()).unwrap_or(1).max(1);
-        let back = age.min(len - 1);
-        let at = usize::try_from(tick.wrapping_sub(back) % len).unwrap_or(0);
-        let when = self.0.get(at)?.load(std::sync::atomic::Ordering::Relaxed);
-        (when > 0).then_some(Millis(when))
-    }
+    pub(crate) adaptive: &'k Adaptive,
 }
 
 /// The counter that a new key starts with under LFU, so that it is not evicted at once.
 const LFU_START: u32 = 5;
-/// Bits of S3-FIFO's logical time.
-const TICK_WIDTH: u32 = 21;
-const TICK_MASK: u32 = (1 << TICK_WIDTH) - 1;
-/// The record has left S3-FIFO's small queue.
-const MAIN: u32 = 1 << TICK_WIDTH;
-const USES_SHIFT: u32 = 22;
 
 impl EvictionBits {
-    /// The bits of a key created now. `remembered`: S3-FIFO evicted it not long ago.
-    pub fn fresh(self, moment: Moment<'_>, remembered: bool) -> u32 {
+    /// The bits of a key created now.
+    pub fn fresh(self, moment: Moment<'_>) -> u32 {
         match self {
             EvictionBits::LastAccess => clock(moment.now, 24),
             EvictionBits::Frequency => minutes(moment.now) << 8 | LFU_START,
-            EvictionBits::Small => {
-                let class = if remembered { MAIN } else { 0 };
-                class | moment.tick & TICK_MASK
-            }
+            EvictionBits::Usage => moment.adaptive.fresh(),
         }
     }
 
@@ -63,8 +37,8 @@ impl EvictionBits {
         draws: &mut u16,
     ) -> u32 {
         match self {
-            EvictionBits::LastAccess => self.fresh(moment, false),
-            EvictionBits::Frequency | EvictionBits::Small => {
+            EvictionBits::LastAccess => self.fresh(moment),
+            EvictionBits::Frequency | EvictionBits::Usage => {
                 self.touched(old, moment, settings, draws)
             }
         }
@@ -90,16 +64,17 @@ impl EvictionBits {
                     if counter < 255 && rng.unit_f64() < odds { counter + 1 } else { counter };
                 minutes(moment.now) << 8 | counter
             }
-            EvictionBits::Small => {
-                let uses = (uses(bits) + 1).min(3);
-                uses << USES_SHIFT | bits & MAIN | moment.tick & TICK_MASK
-            }
+            EvictionBits::Usage => moment.adaptive.used(bits),
         }
     }
 
     /// Whether the record seems to be in constant use. A new one counts as busy for less than a second.
     pub(crate) fn is_busy(self, bits: u32, moment: Moment<'_>, settings: &Settings) -> bool {
         const IDLE_MS_MAX: u64 = 500;
+        if self == EvictionBits::Usage {
+            let Moment { now, adaptive } = moment;
+            return adaptive.ms_since(adaptive.usage(bits).age, now) < IDLE_MS_MAX;
+        }
         // The time of LFU has whole minutes, so its counter must show some hundred uses too.
         self.idle_ms(bits, moment) < IDLE_MS_MAX
             && (self != EvictionBits::Frequency
@@ -111,28 +86,14 @@ impl EvictionBits {
     pub fn idle_ms(self, bits: u32, moment: Moment<'_>) -> u64 {
         match self {
             EvictionBits::LastAccess => u64::from(elapsed(clock(moment.now, 24), bits, 24)) << 7,
-            EvictionBits::Small => {
-                let began = moment.times.began(moment.tick, age_ticks(bits, moment));
-                began.map_or(0, |began| u64::try_from(moment.now.since(began)).unwrap_or(0))
+            EvictionBits::Usage => {
+                // It counts from the end of the use's tick, so that a key in use never seems idle.
+                let next = moment.adaptive.usage(bits).age.checked_sub(1);
+                next.map_or(0, |age| moment.adaptive.ms_since(age, moment.now))
             }
             EvictionBits::Frequency => u64::from(elapsed_minutes(bits, moment.now)) * 60_000,
         }
     }
-}
-
-/// Uses since birth or promotion, 0 to 3, as S3-FIFO counts.
-pub(crate) fn uses(bits: u32) -> u32 {
-    bits >> USES_SHIFT & 3
-}
-
-/// Whether the record is still in S3-FIFO's small queue.
-pub(crate) fn is_small(bits: u32) -> bool {
-    bits & MAIN == 0
-}
-
-/// The bits of a record that leaves the small queue for the main one.
-pub(crate) fn promoted(tick: u32) -> u32 {
-    MAIN | tick & TICK_MASK
 }
 
 /// LRU bits of a key that was used then.
@@ -143,15 +104,6 @@ pub fn last_access(when: Millis) -> u32 {
 /// LFU bits of a key with this counter now.
 pub fn frequency(now: Millis, counter: u8) -> u32 {
     minutes(now) << 8 | u32::from(counter)
-}
-
-fn age_ticks(bits: u32, moment: Moment<'_>) -> u32 {
-    moment.tick.wrapping_sub(bits) & TICK_MASK
-}
-
-/// S3-FIFO's main queue, sampled: the age halves with each use.
-pub(crate) fn worth_keeping(bits: u32, moment: Moment<'_>) -> u64 {
-    u64::from(age_ticks(bits, moment)) << 3 >> uses(bits)
 }
 
 /// The LFU counter after the decay that is due by now.

@@ -10,9 +10,11 @@ use std::ops::Range;
 use larder_base::rng::Rng;
 use smallvec::SmallVec;
 
-use super::Choice;
+use super::adaptive::{KeyId, Samples};
+use super::giants::Giants;
 use super::patience::Patience;
-use crate::keyspace::{DbIndex, SlotData, SlotGuard};
+use super::{Choice, Policy, weight};
+use crate::keyspace::{DbIndex, SlotGuard};
 use crate::table::{Identity, Table};
 
 /// Records that a visit to an average slot takes.
@@ -34,34 +36,8 @@ pub(super) struct Candidate {
     pub db: DbIndex,
     pub slot: u16,
     pub record: Identity,
-}
-
-/// Slots that a hash tag swells far beyond the others. A draw by slots would hardly ever meet their keys.
-#[derive(Debug, Default)]
-pub(super) struct Giants(Vec<Giant>);
-
-#[derive(Clone, Copy, Debug)]
-struct Giant {
-    db: DbIndex,
-    slot: u16,
-    keys: usize,
-}
-
-impl Giants {
-    const MOST: usize = 16;
-
-    fn has(&self, db: DbIndex, slot: u16) -> bool {
-        self.0.iter().any(|giant| giant.db == db && giant.slot == slot)
-    }
-
-    /// Remembers the largest ones. Any other is met by chance, like an ordinary slot.
-    fn note(&mut self, giant: Giant) {
-        self.0.push(giant);
-        if self.0.len() > Giants::MOST {
-            self.0.sort_unstable_by_key(|known| std::cmp::Reverse(known.keys));
-            self.0.pop();
-        }
-    }
+    /// Its eviction bits when it was scored.
+    pub bits: u32,
 }
 
 /// Some neighbouring buckets of a slot. The first bucket follows the last.
@@ -70,30 +46,35 @@ struct Visit {
     buckets: Range<usize>,
 }
 
-/// One round's samples from one database.
+/// One round's samples. `db` is the database that it reads at present.
 pub(super) struct Draw<'a> {
     pub choice: &'a Choice<'a>,
     pub db: DbIndex,
-    pub giants: &'a mut Giants,
+    pub patience: &'a mut Patience,
+    pub samples: Samples,
     pub rng: &'a mut Rng,
     pub found: &'a mut Vec<Candidate>,
 }
 
 impl<'a> Draw<'a> {
-    /// Adds about `wanted` candidates, of the `keys` that the policy may take. It adds fewer where those are rare or their
-    /// slots are locked.
-    pub fn sample(&mut self, wanted: usize, keys: usize) {
+    /// The records that were drawn. Kept ones count, so that the other keys of their database are not drawn more often.
+    pub fn drawn(&self) -> usize {
+        self.found.len() + self.samples.sizes.kept
+    }
+
+    /// Draws about `wanted` records. It draws fewer where those in the policy's scope are rare or their slots are locked.
+    pub fn sample(&mut self, wanted: usize, giants: &Giants) {
         let (keyspace, db) = (self.choice.keyspace, self.db);
         let slots = keyspace.occupied_count(db).max(1);
-        let giant_min = 16 + 8 * (keys / slots);
-        let in_giants = self.sample_giants(wanted, keys, giant_min);
-        let ordinary = keys.saturating_sub(in_giants);
-        let goal = self.found.len() + self.share(wanted, ordinary, keys);
+        let from_giants = self.share(wanted, giants.keys(), giants.all_keys);
+        self.sample_giants(from_giants, giants);
+        let ordinary = giants.all_keys - giants.keys();
+        let goal = self.drawn() + wanted - from_giants;
         let per_visit = (ordinary / slots).clamp(1, RUN);
         let effort = self.choice.spares.map_or(1, |_| SPARING_EFFORT);
         let mut visits_left = 2 * effort * (VISITS_TOGETHER + wanted);
-        while self.found.len() < goal && visits_left > 0 {
-            let count = (goal - self.found.len()).div_ceil(per_visit).min(VISITS_TOGETHER);
+        while self.drawn() < goal && visits_left > 0 {
+            let count = (goal - self.drawn()).div_ceil(per_visit).min(VISITS_TOGETHER);
             visits_left = visits_left.saturating_sub(count);
             let drawn: SmallVec<[u16; VISITS_TOGETHER]> = (0..count)
                 .filter_map(|_| keyspace.random_occupied(db, self.rng))
@@ -101,15 +82,13 @@ impl<'a> Draw<'a> {
                 .collect();
             let mut visits = SmallVec::<[Visit; VISITS_TOGETHER]>::new();
             for slot in drawn {
-                let Some(data) = self.try_lock(slot).filter(|_| !self.giants.has(db, slot)) else {
+                let Some(data) = self.try_lock(slot).filter(|_| !giants.has(slot)) else {
                     continue;
                 };
-                let in_slot = self.in_scope(&data);
-                if in_slot > giant_min {
-                    self.giants.note(Giant { db, slot, keys: in_slot });
-                }
+                let in_slot = data.in_scope(self.choice.eviction.volatile_only);
+                giants.note_other(in_slot);
                 if in_slot > 0 {
-                    // A giant gives no more than the largest ordinary slot.
+                    // A new giant gives no more than the largest ordinary slot.
                     let whole = ordinary.max(in_slot * slots / 8);
                     visits.push(self.plan(slot, &data.table, RUN * slots, whole));
                 }
@@ -118,26 +97,49 @@ impl<'a> Draw<'a> {
         }
     }
 
-    /// Gives each giant its share of the samples, and returns how many keys they hold.
-    fn sample_giants(&mut self, wanted: usize, keys: usize, giant_min: usize) -> usize {
-        let (mut giants, mut in_giants) = (std::mem::take(&mut self.giants.0), 0);
-        let mut visits = SmallVec::<[Visit; VISITS_TOGETHER]>::new();
-        giants.retain_mut(|giant| {
-            if giant.db != self.db {
-                return true;
+    fn sample_giants(&mut self, mut wanted: usize, giants: &Giants) {
+        while wanted > 0 {
+            let run = wanted.min(2 * RUN);
+            wanted -= run;
+            let Some(slot) = giants.slot_of(self.rng.below_usize(giants.keys())) else { return };
+            let Some(data) = self.lock(slot) else { continue };
+            let keys = data.in_scope(self.choice.eviction.volatile_only);
+            if keys > 0 {
+                let Visit { buckets, .. } = self.plan(slot, &data.table, run, keys);
+                self.read_locked(slot, buckets, &data.table);
             }
-            // A script may hold it for long, and other keys will do meanwhile.
-            let Some(data) = self.try_lock(giant.slot) else { return true };
-            giant.keys = self.in_scope(&data);
-            if giant.keys > giant_min {
-                in_giants += giant.keys;
-                visits.push(self.plan(giant.slot, &data.table, wanted, keys));
-            }
-            giant.keys > giant_min
-        });
-        self.giants.0 = giants;
-        self.read(&visits);
-        in_giants
+        }
+    }
+
+    /// A slot with more than so many keys that is held for long. Without its keys, the samples would be no fair choice.
+    pub fn held_giant(&mut self, giants: &Giants, keys_min: usize) -> Option<u16> {
+        let large = giants.dominant.iter().filter(|(_, keys)| *keys > keys_min);
+        large
+            .map(|(slot, _)| *slot)
+            .find(|slot| !self.choice.keyspace.is_hidden(*slot) && self.lock(*slot).is_none())
+    }
+
+    /// Adds one of the adaptive policy's large keys. Returns whether it may still exist.
+    pub fn offer(&mut self, KeyId { hash, slot, db }: KeyId) -> bool {
+        let (choice, db) = (self.choice, DbIndex(db));
+        self.db = db;
+        let Some(data) = self.try_lock(slot) else { return true };
+        let place = data.table.find_by_hash(hash, choice.keyspace.hasher());
+        let Some((record, identity)) = place.and_then(|it| data.table.identify(it)) else {
+            return false;
+        };
+        if choice.may_take(db, record) {
+            let (adaptive, bits) = (choice.keyspace.adaptive(), record.eviction_bits());
+            let score = adaptive.score(adaptive.usage(bits), weight(record));
+            self.found.push(Candidate { score, db, slot, record: identity, bits });
+        }
+        true
+    }
+
+    /// Scores some buckets of a slot that the caller holds.
+    pub fn read_locked(&mut self, slot: u16, buckets: Range<usize>, table: &Table) {
+        table.prefetch_heads(buckets.clone(), self.choice.eviction.volatile_only);
+        self.score(&Visit { slot, buckets }, table);
     }
 
     /// Chooses the fraction `part / whole` of a table's buckets, and prefetches them.
@@ -170,31 +172,39 @@ impl<'a> Draw<'a> {
     }
 
     fn score(&mut self, visit: &Visit, table: &Table) {
-        let Draw { choice, db, rng, found, .. } = self;
+        let Draw { choice, db, rng, found, samples, .. } = self;
         let moment = choice.keyspace.moment(choice.now);
         // Only records with a deadline, or with fields that have one, bear a mark.
         table.sample(visit.buckets.clone(), choice.eviction.volatile_only, |record, identity| {
-            if choice.may_take(record) {
-                let score = choice.score(record, moment).unwrap_or_else(|| rng.next_u64());
-                found.push(Candidate { score, db: *db, slot: visit.slot, record: identity });
+            if !choice.may_take(*db, record) {
+                samples.sizes.kept += usize::from(choice.settings.keeps(*db, record));
+                return;
             }
+            let bits = record.eviction_bits();
+            let score = if choice.eviction.policy == Policy::Adaptive {
+                let (usage, bytes) = (moment.adaptive.usage(bits), weight(record));
+                samples.count(usage.class(), bytes);
+                moment.adaptive.score(usage, bytes)
+            } else {
+                choice.score(record, moment).unwrap_or_else(|| rng.next_u64())
+            };
+            found.push(Candidate { score, db: *db, slot: visit.slot, record: identity, bits });
         });
     }
 
     /// Looks through the slots in order until one has candidates, for when chance has found none.
-    pub fn search(&mut self, patience: &mut Patience) {
+    pub fn search(&mut self) {
+        let volatile_only = self.choice.eviction.volatile_only;
         let (keyspace, before) = (self.choice.keyspace, self.found.len());
         let mut slots = keyspace.occupied_slots(self.db);
         let start = self.rng.below_usize(slots.len());
         slots.rotate_left(start);
         let mut allowed = self.choice.spares.map_or(usize::MAX, |_| SPARING_BUCKETS_MAX);
-        for slot in slots.into_iter().filter(|slot| !keyspace.is_hidden(*slot)) {
-            let (db, now) = (self.db, self.choice.now);
-            let mut lock = || patience.lock(keyspace.slot_for_command(db, slot)?, now);
-            let Some(mut data) = lock() else { continue };
+        for slot in slots {
+            let Some(mut data) = self.lock(slot) else { continue };
             let mut left = data.table.buckets();
             let mut from = self.rng.below_usize(left);
-            while left > 0 && self.in_scope(&data) > 0 && self.found.len() == before {
+            while left > 0 && data.in_scope(volatile_only) > 0 && self.found.len() == before {
                 let step = left.min(BUCKETS_MAX);
                 let Some(rest) = allowed.checked_sub(step) else { return };
                 allowed = rest;
@@ -202,7 +212,7 @@ impl<'a> Draw<'a> {
                 (from, left) = (from + step, left - step);
                 // The thread that gets its turn here may keep the slot.
                 SlotGuard::unlock_fair(data);
-                let Some(again) = lock() else { break };
+                let Some(again) = self.lock(slot) else { break };
                 data = again;
             }
             if self.found.len() > before {
@@ -217,11 +227,10 @@ impl<'a> Draw<'a> {
         if keyspace.is_hidden(slot) { None } else { keyspace.try_lock(self.db, slot) }
     }
 
-    /// How many keys of a slot the policy may take.
-    fn in_scope(&self, data: &SlotData) -> usize {
-        match self.choice.eviction.volatile_only {
-            true => usize::try_from(data.volatile).unwrap_or(usize::MAX),
-            false => data.table.len(),
-        }
+    /// As [`Draw::try_lock`], but it waits for a short command.
+    pub fn lock(&mut self, slot: u16) -> Option<SlotGuard<'a>> {
+        let Choice { keyspace, now, .. } = *self.choice;
+        let place = keyspace.slot_for_command(self.db, slot).filter(|_| !keyspace.is_hidden(slot));
+        self.patience.lock(place?, now)
     }
 }

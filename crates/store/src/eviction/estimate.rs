@@ -6,6 +6,7 @@ use larder_base::time::Millis;
 
 use super::miniature::Miniature;
 use super::sampling::{ALL, Access, Held, Sampled, Sampler, lot_of};
+use crate::keyspace::DbIndex;
 use crate::record::RecordRef;
 use crate::settings::Settings;
 
@@ -63,6 +64,30 @@ impl Default for Estimator {
 }
 
 impl Sampler {
+    /// Queues an access to a key of the sample.
+    #[cold]
+    pub(crate) fn note(
+        &self,
+        settings: &Settings,
+        db: DbIndex,
+        hash: u64,
+        now: Millis,
+        access: Access<RecordRef<'_>>,
+    ) {
+        let held = |record: RecordRef<'_>| Held {
+            bytes: u32::try_from(Held::footprint(record)).unwrap_or(u32::MAX),
+            deadline: record.deadline().unwrap_or(Millis(i64::MAX)),
+            is_kept: settings.keeps(db, record),
+        };
+        let access = match access {
+            Access::Hit(record) => Access::Hit(held(record)),
+            Access::Write(record) => Access::Write(held(record)),
+            Access::Miss => Access::Miss,
+            Access::Delete => Access::Delete,
+        };
+        self.push(db.0, hash, now, access);
+    }
+
     /// Ends the sampling, when its estimator goes.
     pub fn stop(&self) {
         self.threshold.store(0, Relaxed);
@@ -145,7 +170,7 @@ impl Estimator {
                     *misses += if cache.read(hash, now, settings) { 0.0 } else { weight }
                 }
                 Access::Write(held) => cache.write(hash, held, now, settings),
-                Access::Delete => drop(cache.remove(hash)),
+                Access::Delete => drop(cache.depart(hash, false, settings)),
             }
         }
     }
@@ -167,15 +192,11 @@ impl Estimator {
     }
 }
 
-impl From<RecordRef<'_>> for Held {
-    fn from(record: RecordRef<'_>) -> Held {
-        /// A key's share of its table.
-        const TABLE_BYTES: usize = 12;
+impl Held {
+    /// The bytes of a key in both tiers, with the allocator's rounding and its share of its table.
+    pub(super) fn footprint(record: RecordRef<'_>) -> usize {
         let shallow = record.shallow_size();
-        let bytes = larder_heap::footprint(shallow) + record.memory_usage() - shallow + TABLE_BYTES;
-        let bytes = bytes + record.cold_bytes();
-        let deadline = record.deadline().unwrap_or(Millis(i64::MAX));
-        Held { bytes: u32::try_from(bytes).unwrap_or(u32::MAX), deadline }
+        larder_heap::footprint(shallow) - shallow + super::weight(record)
     }
 }
 
@@ -187,12 +208,13 @@ mod tests {
 
     use super::*;
     use crate::eviction::{Eviction, Policy};
-    use crate::{DbIndex, Deadline, Keyspace};
+    use crate::{Deadline, Keyspace};
 
     /// Even reads of 8,000 keys hit as often as the share of them that fits, under every policy.
     #[test]
     fn even_reads_hit_in_proportion_to_the_memory() {
-        for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::Random, Policy::S3Fifo] {
+        for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::Random, Policy::Adaptive]
+        {
             let eviction = Eviction { policy, volatile_only: false, samples: 5 };
             let settings = Settings {
                 eviction: Some(eviction),

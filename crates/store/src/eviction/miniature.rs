@@ -3,17 +3,17 @@
 //! using Miniature Simulations", USENIX ATC 2017).
 #![expect(clippy::indexing_slicing, reason = "the index holds the positions of the entries")]
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use smallvec::SmallVec;
 
-use super::bits::{self, Moment, Times};
-use super::ghost::Ghost;
-use super::s3fifo::{SMALL_SHARE, TICKS_A_ROUND, USES_MIN};
+use super::adaptive::{Adaptive, KeyId, Samples};
+use super::bits::Moment;
 use super::sampling::Held;
 use super::{Eviction, POOL, Policy, score};
-use crate::settings::Settings;
+use crate::settings::{EvictionBits, Settings};
 
 #[derive(Clone, Copy)]
 struct Entry {
@@ -23,6 +23,10 @@ struct Entry {
 }
 
 impl Entry {
+    fn may_go(&self, eviction: Eviction) -> bool {
+        !self.held.is_kept && (!eviction.volatile_only || self.deadline().is_some())
+    }
+
     fn deadline(&self) -> Option<Millis> {
         Some(self.held.deadline).filter(|when| when.0 < i64::MAX)
     }
@@ -35,11 +39,8 @@ pub(super) struct Miniature {
     entries: Vec<Entry>,
     index: HashMap<u64, usize>,
     /// The best candidates with their scores, the best one last.
-    pool: Vec<(u64, u64)>,
-    /// S3-FIFO's queues, and its logical time in 65,536ths of a tick.
-    small: VecDeque<u64>,
-    ghost: Ghost,
-    clock: u64,
+    pool: Vec<(u64, Entry)>,
+    adaptive: Adaptive,
     rng: Rng,
     draws: u16,
 }
@@ -52,9 +53,7 @@ impl Miniature {
             entries: Vec::new(),
             index: HashMap::new(),
             pool: Vec::new(),
-            small: VecDeque::new(),
-            ghost: Ghost::default(),
-            clock: 0,
+            adaptive: Adaptive::default(),
             rng: Rng::new(1),
             draws: 0,
         }
@@ -68,9 +67,8 @@ impl Miniature {
         self.bytes >= self.capacity / 8 * 7
     }
 
-    fn moment(&self, now: Millis) -> Moment<'static> {
-        let tick = u32::try_from(self.clock >> 16 & u64::from(u32::MAX)).unwrap_or(0);
-        Moment { now, tick, times: Times(&[]) }
+    fn moment(&self, now: Millis) -> Moment<'_> {
+        Moment { now, adaptive: &self.adaptive }
     }
 
     pub fn contains(&self, hash: u64, now: Millis) -> bool {
@@ -81,10 +79,10 @@ impl Miniature {
     pub fn read(&mut self, hash: u64, now: Millis, settings: &Settings) -> bool {
         let Some(&at) = self.index.get(&hash) else { return false };
         if self.entries[at].held.deadline <= now {
-            self.remove(hash);
+            self.depart(hash, false, settings);
             return false;
         }
-        let (moment, entry) = (self.moment(now), &mut self.entries[at]);
+        let (moment, entry) = (Moment { now, adaptive: &self.adaptive }, &mut self.entries[at]);
         entry.bits = settings.eviction_bits.touched(entry.bits, moment, settings, &mut self.draws);
         true
     }
@@ -102,7 +100,7 @@ impl Miniature {
             // Where nothing may be evicted, the write is refused.
             let victim =
                 settings.eviction.and_then(|eviction| self.victim(eviction, now, settings));
-            if !self.remove(victim.unwrap_or(hash)) {
+            if !self.depart(victim.unwrap_or(hash), true, settings) {
                 break;
             }
         }
@@ -112,25 +110,34 @@ impl Miniature {
         // The real cache removes what has expired without waiting for a read.
         for _ in 0..2 {
             if let Some(due) = self.draw().filter(|entry| entry.held.deadline <= now) {
-                self.remove(due.hash);
+                self.depart(due.hash, false, settings);
             }
         }
-        let has_queues = settings.eviction.is_some_and(|it| it.policy == Policy::S3Fifo);
-        let remembered = has_queues && self.ghost.take(hash);
-        self.clock += (TICKS_A_ROUND << 16) / self.len().max(64) as u64;
-        if has_queues && !remembered {
-            self.small.push_back(hash);
-            if self.small.len() > 2 * self.len() / SMALL_SHARE + 8 {
-                self.small.pop_front();
-            }
+        let mut entry = Entry { hash, held, bits: settings.eviction_bits.fresh(self.moment(now)) };
+        if settings.eviction.is_some_and(|it| it.policy == Policy::Adaptive && entry.may_go(it)) {
+            let key = KeyId { hash, slot: 0, db: 0 };
+            entry.bits = self.adaptive.born(key, held.bytes as usize, None, || self.len());
         }
-        let bits = settings.eviction_bits.fresh(self.moment(now), remembered);
         self.index.insert(hash, self.entries.len());
-        self.entries.push(Entry { hash, held, bits });
+        self.entries.push(entry);
+    }
+
+    fn get(&self, hash: u64) -> Option<Entry> {
+        self.index.get(&hash).map(|at| self.entries[*at])
+    }
+
+    /// Removes a key and tells the policy. Returns whether it was there.
+    pub fn depart(&mut self, hash: u64, is_evicted: bool, settings: &Settings) -> bool {
+        if settings.eviction_bits == EvictionBits::Usage
+            && let Some(entry) = self.get(hash).filter(|entry| !entry.held.is_kept)
+        {
+            self.adaptive.departed(hash, entry.bits, is_evicted);
+        }
+        self.remove(hash)
     }
 
     /// Whether it was there.
-    pub fn remove(&mut self, hash: u64) -> bool {
+    fn remove(&mut self, hash: u64) -> bool {
         let Some(at) = self.index.remove(&hash) else { return false };
         self.bytes -= self.entries.swap_remove(at).held.bytes as usize;
         if let Some(moved) = self.entries.get(at) {
@@ -145,7 +152,6 @@ impl Miniature {
         for hash in gone.collect::<Vec<_>>() {
             self.remove(hash);
         }
-        self.small.retain(|hash| is_sampled(*hash));
         self.entries.shrink_to(2 * self.len());
         self.index.shrink_to(2 * self.len());
     }
@@ -155,48 +161,48 @@ impl Miniature {
     }
 
     fn victim(&mut self, eviction: Eviction, now: Millis, settings: &Settings) -> Option<u64> {
-        /// Draws for each sample, where only keys with a deadline count.
+        /// Draws for each sample, where only some keys may go.
         const TRIES: usize = 16;
-        let may_go = |entry: &Entry| !eviction.volatile_only || entry.deadline().is_some();
-        if let Some(unused) = self.take_unused(may_go, now) {
-            return Some(unused);
-        }
-        for _ in 0..eviction.samples {
-            let Some(entry) = (0..TRIES).find_map(|_| self.draw().filter(may_go)) else { break };
-            if eviction.policy == Policy::Random {
-                return Some(entry.hash);
+        let (mut samples, mut drawn) = (Samples::default(), SmallVec::<[Entry; 8]>::new());
+        for _ in 0..TRIES * eviction.samples {
+            let entry = self.draw()?;
+            if !entry.may_go(eviction) {
+                samples.sizes.kept += 1;
+                continue;
             }
-            let score =
-                score(eviction.policy, entry.bits, entry.deadline(), self.moment(now), settings);
-            if self.pool.iter().all(|(_, hash)| *hash != entry.hash) {
+            samples.count(self.adaptive.usage(entry.bits).class(), entry.held.bytes as usize);
+            drawn.push(entry);
+            if drawn.len() == eviction.samples {
+                break;
+            }
+        }
+        match eviction.policy {
+            Policy::Random => return drawn.first().map(|entry| entry.hash),
+            Policy::Adaptive => self.adaptive.end_round(&samples, self.len(), 1, |key| {
+                let large = self.get(key.hash).filter(|entry| entry.may_go(eviction));
+                drawn.extend(large);
+                large.is_some()
+            }),
+            _ => {}
+        }
+        for entry in drawn {
+            let score = match eviction.policy {
+                Policy::Adaptive => {
+                    self.adaptive.score(self.adaptive.usage(entry.bits), entry.held.bytes as usize)
+                }
+                policy => score(policy, entry.bits, entry.deadline(), self.moment(now), settings),
+            };
+            if self.pool.iter().all(|(_, other)| other.hash != entry.hash) {
                 let at = self.pool.partition_point(|(other, _)| *other <= score);
-                self.pool.insert(at, (score, entry.hash));
+                self.pool.insert(at, (score, entry));
                 self.pool.drain(..self.pool.len().saturating_sub(POOL));
             }
         }
-        let mut best_first = std::iter::from_fn(|| self.pool.pop()).map(|(_, hash)| hash);
-        best_first.find(|hash| self.index.contains_key(hash))
-    }
-
-    /// The oldest key of S3-FIFO's small queue that was not used, while that queue is over its share.
-    fn take_unused(&mut self, may_go: impl Fn(&Entry) -> bool, now: Millis) -> Option<u64> {
-        while self.small.len() > self.len() / SMALL_SHARE {
-            let (hash, tick, keys) = (self.small.pop_front()?, self.moment(now).tick, self.len());
-            let Some(entry) = self.index.get(&hash).map(|at| &mut self.entries[*at]) else {
-                continue;
-            };
-            if !bits::is_small(entry.bits) || !may_go(entry) {
-                continue;
+        loop {
+            let (_, best) = self.pool.pop()?;
+            if self.get(best.hash).is_some_and(|entry| entry.bits == best.bits) {
+                return Some(best.hash);
             }
-            if bits::uses(entry.bits) < USES_MIN {
-                if let Some(resized) = self.ghost.resized(keys) {
-                    self.ghost = resized;
-                }
-                self.ghost.add(hash);
-                return Some(hash);
-            }
-            entry.bits = bits::promoted(tick);
         }
-        None
     }
 }

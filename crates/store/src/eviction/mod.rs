@@ -1,27 +1,31 @@
-//! Which key goes when memory is full: the policies by samples, and S3-FIFO with a sampled main queue. It
+//! Which key goes when memory is full, by Redis's policies or the adaptive one. It
 //! decides and does not delete: the caller evicts the victim through a view, so that everybody hears of it.
 //!
 //! It holds no lock but that of one slot at a time. Victims are chosen in rounds: a round draws some samples for each
 //! victim that is wanted (`draw`), takes the best, and keeps the next best for the following round.
 
+pub(crate) mod adaptive;
 pub mod bits;
+pub mod census;
 mod draw;
 pub mod estimate;
-mod ghost;
+pub(crate) mod giants;
 mod miniature;
 mod patience;
-pub(crate) mod s3fifo;
 pub mod sampling;
+mod sifting;
+mod walk;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use smallvec::SmallVec;
 
+use self::adaptive::Samples;
 use self::bits::Moment;
-use self::draw::{Candidate, Draw, Giants};
+use self::draw::{Candidate, Draw};
 use self::patience::Patience;
 pub use self::patience::SLOT_WAIT;
-use self::s3fifo::Newborn;
+use self::sifting::Sifting;
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::record::RecordRef;
 use crate::settings::{EvictionBits, Settings};
@@ -37,8 +41,8 @@ pub enum Policy {
     Random,
     /// The earliest deadline.
     NextToExpire,
-    /// S3-FIFO (Yang et al., SOSP 2023), its main queue sampled.
-    S3Fifo,
+    /// The most bytes and time for each expected hit.
+    Adaptive,
 }
 
 /// A policy with its scope.
@@ -58,8 +62,26 @@ impl Eviction {
         match self.policy {
             Policy::LeastRecent | Policy::Random | Policy::NextToExpire => EvictionBits::LastAccess,
             Policy::LeastFrequent => EvictionBits::Frequency,
-            Policy::S3Fifo => EvictionBits::Small,
+            Policy::Adaptive => EvictionBits::Usage,
         }
+    }
+
+    /// Whether a record is in its scope.
+    #[inline]
+    pub(crate) fn covers(self, record: RecordRef<'_>) -> bool {
+        !self.volatile_only || record.deadline().is_some()
+    }
+
+    /// The databases that have keys in its scope, and how many. Wholly kept databases are left out.
+    pub(crate) fn databases(
+        self,
+        keyspace: &Keyspace,
+        settings: &Settings,
+    ) -> impl Iterator<Item = (DbIndex, usize)> {
+        let len = if self.volatile_only { Keyspace::volatile_len } else { Keyspace::len };
+        let all = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
+        all.map(move |db| (db, len(keyspace, db)))
+            .filter(move |(db, keys)| *keys > 0 && !settings.keeps_all_of(*db))
     }
 }
 
@@ -76,6 +98,19 @@ pub struct Victim {
     pub idle_ms: u64,
 }
 
+/// Why a search has ended without a victim.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoVictim {
+    /// The policy may take no key.
+    Exhausted,
+    /// A locked slot was passed over, and may have victims later.
+    Skipped,
+    /// This slot has a large share of the keys, and is locked. Other victims would probably be worse ones.
+    Held(DbIndex, u16),
+    /// Nearly all keys are kept. The next call continues the search.
+    Unfinished,
+}
+
 /// What the last round has left.
 #[derive(Debug, Default)]
 pub struct Pool {
@@ -85,9 +120,7 @@ pub struct Pool {
     chosen: usize,
     /// The policy that scored them: another one's scores mean something else.
     scored_by: Option<Eviction>,
-    /// Keys that have left the small queue of S3-FIFO and are yet to be judged. The oldest one is last.
-    newborns: Vec<Newborn>,
-    giants: Giants,
+    sifting: Sifting,
     patience: Patience,
 }
 
@@ -96,6 +129,9 @@ const POOL: usize = 16;
 /// Bounds the time and the memory of a round.
 const ROUND_VICTIMS_MAX: usize = 64;
 const ROUND_SAMPLES_MAX: usize = 512;
+/// A round repeats its draw while it has too few candidates, within these bounds.
+const ROUND_DRAWS_MAX: usize = 32;
+const ROUND_RECORDS_MAX: usize = 2048;
 
 /// Everything that a choice depends on.
 #[derive(Clone, Copy)]
@@ -111,28 +147,31 @@ pub struct Choice<'a> {
     /// Selects the records that must stay, because evicting them would not free what is short. With it, the search for a
     /// victim is bounded, and may miss a rare one.
     pub spares: Option<&'a dyn Fn(RecordRef<'_>) -> bool>,
+    /// Takes victims from other slots instead of reporting [`NoVictim::Held`].
+    pub is_urgent: bool,
 }
 
 impl Pool {
-    /// The next key to go; `None` if the policy finds none. The caller expects to ask for `wanted` of them. It holds no slot,
+    /// The next key to go. The caller expects to ask for `wanted` of them. It holds no slot,
     /// and may find the key gone.
-    pub fn victim(&mut self, choice: &Choice<'_>, wanted: usize, rng: &mut Rng) -> Option<Victim> {
+    ///
+    /// # Errors
+    /// If the policy finds none.
+    pub fn victim(
+        &mut self,
+        choice: &Choice<'_>,
+        wanted: usize,
+        rng: &mut Rng,
+    ) -> Result<Victim, NoVictim> {
         /// Other workers may use or delete all victims of a round first.
         const ROUNDS_MAX: usize = 8;
         let wanted = wanted.clamp(1, ROUND_VICTIMS_MAX);
         self.patience.has_skipped = false;
         if self.scored_by.replace(choice.eviction) != Some(choice.eviction) {
-            (self.candidates, self.chosen, self.newborns) = Default::default();
+            (self.candidates, self.chosen, self.sifting) = Default::default();
         }
-        if choice.eviction.policy == Policy::S3Fifo
-            && let Some(victim) = choice.keyspace.s3fifo().take_unused(
-                choice,
-                &mut self.newborns,
-                wanted,
-                &mut self.patience,
-            )
-        {
-            return Some(victim);
+        if self.sifting.rests(choice) {
+            return Err(self.failure());
         }
         for _ in 0..ROUNDS_MAX {
             if self.chosen == 0 {
@@ -143,49 +182,74 @@ impl Pool {
                 if let Some(victim) =
                     self.candidates.pop().and_then(|best| choice.confirm(best, &mut self.patience))
                 {
-                    return Some(victim);
+                    return Ok(victim);
                 }
             }
             // What was kept is likely to be as stale.
             self.candidates.clear();
         }
-        None
+        Err(self.failure())
     }
 
     /// The bytes of its lists.
     pub fn memory(&self) -> usize {
         self.candidates.capacity() * size_of::<Candidate>()
-            + self.newborns.capacity() * size_of::<Newborn>()
     }
 
-    /// Whether the last search passed over a locked slot, which may have victims later.
-    pub fn has_skipped(&self) -> bool {
-        self.patience.has_skipped
+    fn failure(&self) -> NoVictim {
+        match self.patience.has_skipped || self.sifting.has_skipped {
+            true => NoVictim::Skipped,
+            false => NoVictim::Exhausted,
+        }
     }
 
-    /// Runs one round. `None` if there is no candidate.
-    fn choose(&mut self, choice: &Choice<'_>, wanted: usize, rng: &mut Rng) -> Option<()> {
-        let Pool { candidates: found, giants, patience, .. } = self;
+    /// Runs one round.
+    fn choose(
+        &mut self,
+        choice: &Choice<'_>,
+        wanted: usize,
+        rng: &mut Rng,
+    ) -> Result<(), NoVictim> {
+        let Pool { candidates: found, sifting, patience, .. } = self;
         let per_victim = match choice.eviction.policy {
             Policy::Random => 1,
             _ => choice.eviction.samples.max(1),
         };
-        let (samples, kept) = ((wanted * per_victim).min(ROUND_SAMPLES_MAX), found.len());
+        let (samples, before) = ((wanted * per_victim).min(ROUND_SAMPLES_MAX), found.len());
         let databases: SmallVec<[(DbIndex, usize); 16]> = choice.databases().collect();
-        let all: usize = databases.iter().map(|(_, keys)| keys).sum();
-        for (db, keys) in databases.iter().copied() {
-            let share = (samples * keys + rng.below_usize(all)) / all;
-            if share > 0 {
-                Draw { choice, db, giants, rng, found }.sample(share, keys);
+        let has_kept =
+            |db: DbIndex| choice.settings.kept.as_ref().is_some_and(|it| it.has_some_of(db.0));
+        let sifts = choice.spares.is_none() && databases.iter().any(|(db, _)| has_kept(*db));
+        let mut draw =
+            Draw { choice, db: DbIndex(0), patience, samples: Samples::default(), rng, found };
+        if let Err(held) = sample_databases(&mut draw, &databases, samples) {
+            draw.found.truncate(before);
+            return Err(held);
+        }
+        if sifts && draw.found.len() < before + per_victim {
+            sifting.step(&mut draw, before + per_victim);
+        }
+        for (db, _) in &databases {
+            if !sifts && draw.found.is_empty() {
+                draw.db = *db;
+                draw.search();
             }
         }
-        for (db, _) in databases {
-            if found.is_empty() {
-                Draw { choice, db, giants, rng, found }.search(patience);
-            }
+        if draw.found.is_empty() {
+            let goes_on = sifts && !sifting.has_failed();
+            return Err(if goes_on { NoVictim::Unfinished } else { self.failure() });
         }
+        sifting.reset();
         // With fewer samples than it asked for, it takes fewer victims rather than worse ones.
-        let victims = ((found.len() - kept) / per_victim).clamp(1, wanted);
+        let victims = ((draw.found.len() - before) / per_victim).clamp(1, wanted);
+        if choice.eviction.policy == Policy::Adaptive {
+            let (samples, keys) =
+                (std::mem::take(&mut draw.samples), databases.iter().map(|it| it.1));
+            choice
+                .keyspace
+                .adaptive()
+                .end_round(&samples, keys.sum(), victims, |key| draw.offer(*key));
+        }
         let worse = found.len().saturating_sub(victims + POOL);
         if worse > 0 {
             found.select_nth_unstable_by_key(worse, |candidate| candidate.score);
@@ -193,21 +257,54 @@ impl Pool {
         }
         found.sort_unstable_by_key(|candidate| candidate.score);
         self.chosen = victims.min(found.len());
-        (self.chosen > 0).then_some(())
+        Ok(())
     }
+}
+
+/// Draws about `wanted` candidates, from each database by its number of keys.
+fn sample_databases(
+    draw: &mut Draw<'_>,
+    databases: &[(DbIndex, usize)],
+    wanted: usize,
+) -> Result<(), NoVictim> {
+    let Choice { keyspace, eviction, is_urgent, .. } = *draw.choice;
+    let all: usize = databases.iter().map(|(_, keys)| keys).sum();
+    let goal = draw.found.len() + wanted - wanted / 4;
+    for _ in 0..ROUND_DRAWS_MAX {
+        let before = draw.drawn();
+        for (db, keys) in databases.iter().copied() {
+            let share = (wanted * keys + draw.rng.below_usize(all)) / all;
+            if share == 0 {
+                continue;
+            }
+            let giants = keyspace.giants(db, eviction.volatile_only, keys);
+            draw.db = db;
+            draw.sample(share, &giants);
+            if !is_urgent
+                && draw.patience.has_skipped
+                && let Some(slot) = draw.held_giant(&giants, all / 8)
+            {
+                return Err(NoVictim::Held(db, slot));
+            }
+        }
+        let is_futile = draw.drawn() == before || draw.drawn() > ROUND_RECORDS_MAX;
+        if draw.found.len() >= goal || is_futile || draw.choice.spares.is_some() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 impl Choice<'_> {
     /// The databases that have keys which the policy may take, and how many.
     fn databases(&self) -> impl Iterator<Item = (DbIndex, usize)> {
-        let len = if self.eviction.volatile_only { Keyspace::volatile_len } else { Keyspace::len };
-        let all = (0..=u8::MAX).take(self.keyspace.databases()).map(DbIndex);
-        all.map(move |db| (db, len(self.keyspace, db))).filter(|(_, keys)| *keys > 0)
+        self.eviction.databases(self.keyspace, self.settings)
     }
 
     #[inline]
-    fn may_take(&self, record: RecordRef<'_>) -> bool {
-        (!self.eviction.volatile_only || record.deadline().is_some())
+    fn may_take(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
+        self.eviction.covers(record)
+            && !self.settings.keeps(db, record)
             && self.spares.is_none_or(|spares| !spares(record))
     }
 
@@ -222,7 +319,7 @@ impl Choice<'_> {
     /// The victim, unless the record has been used, changed or hidden since it was scored.
     fn confirm(
         &self,
-        Candidate { score, db, slot, record }: Candidate,
+        Candidate { score, db, slot, record, bits }: Candidate,
         patience: &mut Patience,
     ) -> Option<Victim> {
         let data = patience.lock(self.keyspace.slot_for_command(db, slot)?, self.now)?;
@@ -230,9 +327,17 @@ impl Choice<'_> {
         let moment = self.keyspace.moment(self.now);
         // Workers read the clock apart, so an unused record may seem a little younger than before.
         let least = score - if self.eviction.policy == Policy::LeastRecent { score / 8 } else { 0 };
-        let is_due = self.score(record, moment).is_none_or(|now| now >= least);
-        (is_due && self.may_take(record) && !self.keyspace.is_hidden(slot)).then(|| {
+        let is_adaptive = self.eviction.policy == Policy::Adaptive;
+        let is_due = match is_adaptive {
+            // Its scores can fall with age, too.
+            true => record.eviction_bits() == bits,
+            false => self.score(record, moment).is_none_or(|now| now >= least),
+        };
+        (is_due && self.may_take(db, record) && !self.keyspace.is_hidden(slot)).then(|| {
             let at = Located { slot, hash: self.keyspace.hasher().hash(record.key()) };
+            if is_adaptive && let Some(address) = moment.adaptive.ghost_address(at.hash) {
+                crate::table::prefetch(address);
+            }
             self.victim(db, at, record)
         })
     }
@@ -242,6 +347,13 @@ impl Choice<'_> {
         let idle_ms = self.settings.eviction_bits.idle_ms(record.eviction_bits(), moment);
         Victim { db, at, key: SmallVec::from_slice(record.key()), idle_ms }
     }
+}
+
+/// The bytes of a key in both tiers, with its share of its table. Large collections estimate theirs.
+#[inline]
+pub(crate) fn weight(record: RecordRef<'_>) -> usize {
+    const TABLE_BYTES: usize = 12;
+    record.total_usage() + TABLE_BYTES
 }
 
 /// The higher, the sooner a record with these eviction bits and this deadline goes.
@@ -262,7 +374,11 @@ pub(crate) fn score(
         Policy::NextToExpire => {
             u64::MAX - u64::try_from(deadline.map_or(i64::MAX, |when| when.0)).unwrap_or(0)
         }
-        Policy::S3Fifo => bits::worth_keeping(bits, moment),
+        // This is for the storage tier. The model learns only from evictions, so here the age halves with each use.
+        Policy::Adaptive => {
+            let usage = moment.adaptive.usage(bits);
+            u64::from(usage.age) << 3 >> usage.uses.min(3)
+        }
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) struct Held {
     pub bytes: u32,
     /// `i64::MAX` if it has none.
     pub deadline: Millis,
+    pub is_kept: bool,
 }
 
 /// What happened to a key.
@@ -58,14 +59,7 @@ impl Sampler {
         lot_of(hash) < self.threshold.load(Relaxed)
     }
 
-    #[cold]
-    pub(crate) fn note(&self, db: u8, hash: u64, now: Millis, access: Access<impl Into<Held>>) {
-        let access = match access {
-            Access::Hit(record) => Access::Hit(record.into()),
-            Access::Write(record) => Access::Write(record.into()),
-            Access::Miss => Access::Miss,
-            Access::Delete => Access::Delete,
-        };
+    pub(super) fn push(&self, db: u8, hash: u64, now: Millis, access: Access<Held>) {
         let mut queue = self.queue.lock();
         if queue.len() < QUEUE_MAX {
             queue.push(Sampled { hash: hash ^ u64::from(db), now, access });

@@ -4,6 +4,7 @@ use larder_base::hash::KeyHasher;
 use larder_base::slot::Slot;
 
 use super::*;
+use crate::kept::Kept;
 use crate::value::Hash;
 use crate::view::Deadline;
 
@@ -48,13 +49,21 @@ impl Cache {
         self.view().read_string(key.as_bytes()).is_ok_and(|text| text.is_some())
     }
 
+    fn keep(&mut self, rules: &[(&str, Option<u8>, bool)]) {
+        let rules = rules.iter().map(|(prefix, db, keeps)| (prefix.as_bytes(), *db, *keeps));
+        self.settings.kept = Kept::new(rules.collect()).map(Into::into);
+    }
+
     /// Evicts one key and says which.
     fn evict(&mut self) -> Option<String> {
         let eviction = self.settings.eviction.expect("a policy");
         let (keyspace, settings, now) = (&self.keyspace, &self.settings, self.now);
-        let choice = Choice { keyspace, settings, eviction, now, spares: None };
-        for _ in 0..10 {
-            let victim = self.pool.victim(&choice, self.batch, &mut self.rng)?;
+        let choice = Choice { keyspace, settings, eviction, now, spares: None, is_urgent: false };
+        for _ in 0..1000 {
+            let victim = match self.pool.victim(&choice, self.batch, &mut self.rng) {
+                Err(NoVictim::Unfinished) => continue,
+                other => other.ok()?,
+            };
             let mut view = keyspace.view_slots(settings, victim.db, &[victim.at.slot], now);
             if view.evict(&victim.key).is_some() {
                 return Some(String::from_utf8_lossy(&victim.key).into_owned());
@@ -140,7 +149,7 @@ fn check_use_ahead(ahead_ms: i64) {
     let behind = cache.keyspace.moment(cache.now);
     let ahead = Moment { now: Millis(cache.now.0 + ahead_ms), ..behind };
     for (meaning, unit) in [(EvictionBits::LastAccess, 128), (EvictionBits::Frequency, 60_000)] {
-        let bits = meaning.fresh(ahead, false);
+        let bits = meaning.fresh(ahead);
         assert_eq!(meaning.idle_ms(bits, behind), 0, "{meaning:?}");
         let later = Moment { now: Millis(ahead.now.0 + 86_400_000), ..behind };
         assert!(meaning.idle_ms(bits, later).abs_diff(86_400_000) <= unit, "{meaning:?}");
@@ -163,7 +172,7 @@ fn uses_at_one_moment_count_as_others_do() {
 
 #[test]
 fn volatile_policies_take_keys_with_a_deadline_only() {
-    for policy in [Policy::LeastRecent, Policy::Random, Policy::NextToExpire, Policy::S3Fifo] {
+    for policy in [Policy::LeastRecent, Policy::Random, Policy::NextToExpire, Policy::Adaptive] {
         let mut cache = Cache::new(policy, true);
         for key in 0..3000 {
             cache.set(&key.to_string(), (key % 300 == 7).then_some(100_000 + key));
@@ -260,21 +269,21 @@ fn nothing_to_take_is_said() {
     let mut cache = Cache::new(Policy::LeastRecent, true);
     cache.set("a", None);
     assert_eq!(cache.evict(), None);
-    assert_eq!(Cache::new(Policy::S3Fifo, false).evict(), None);
+    assert_eq!(Cache::new(Policy::Adaptive, false).evict(), None);
 }
 
 #[test]
-fn s3fifo_misses_less_than_lru_where_many_keys_come_once() {
+fn adaptive_misses_less_than_lru_where_many_keys_come_once() {
     let requests = requests(60_000);
     let lru = Cache::new(Policy::LeastRecent, false).misses(&requests, 1000);
-    let s3 = Cache::new(Policy::S3Fifo, false).misses(&requests, 1000);
-    assert!(s3 < lru - 0.03, "s3fifo {s3:.3}, lru {lru:.3}");
+    let adaptive = Cache::new(Policy::Adaptive, false).misses(&requests, 1000);
+    assert!(adaptive < lru - 0.03, "adaptive {adaptive:.3}, lru {lru:.3}");
 }
 
 #[test]
 fn no_policy_takes_keys_of_hidden_slots() {
-    use Policy::{LeastFrequent, LeastRecent, NextToExpire, Random, S3Fifo};
-    for policy in [Random, LeastRecent, LeastFrequent, NextToExpire, S3Fifo] {
+    use Policy::{Adaptive, LeastFrequent, LeastRecent, NextToExpire, Random};
+    for policy in [Random, LeastRecent, LeastFrequent, NextToExpire, Adaptive] {
         for volatile_only in [false, true] {
             let mut cache = Cache::new(policy, volatile_only);
             (0..100).for_each(|number| cache.set(&format!("{{arriving}}{number}"), Some(1000)));
@@ -290,7 +299,7 @@ fn no_policy_takes_keys_of_hidden_slots() {
 #[test]
 fn rounds_of_many_victims_miss_no_more_than_single_ones() {
     let requests = requests(60_000);
-    for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::S3Fifo] {
+    for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::Adaptive] {
         let [single, batched] = [1, 64]
             .map(|batch| Cache { batch, ..Cache::new(policy, false) }.misses(&requests, 2000));
         assert!(batched < single + 0.005, "{policy:?}: {batched:.4} against {single:.4}");
@@ -326,15 +335,78 @@ fn slots_of_different_sizes_lose_keys_in_proportion() {
 
 #[test]
 fn a_locked_slot_is_passed_over_and_reported() {
-    for policy in [Policy::LeastRecent, Policy::S3Fifo] {
+    for policy in [Policy::LeastRecent, Policy::Adaptive] {
         let mut cache = Cache::new(policy, false);
         (0..100).for_each(|number| cache.set(&format!("{{held}}{number}"), None));
         let Cache { keyspace, settings, pool, rng, now, .. } = &mut cache;
         let eviction = settings.eviction.expect("a policy");
-        let choice = Choice { keyspace, settings, eviction, now: *now, spares: None };
+        let choice =
+            Choice { keyspace, settings, eviction, now: *now, spares: None, is_urgent: false };
         let _held = keyspace.view_slots(settings, DbIndex(0), &[Slot::of_key(b"held").get()], *now);
-        assert!(pool.victim(&choice, 8, rng).is_none() && pool.has_skipped());
+        assert!(matches!(pool.victim(&choice, 8, rng), Err(NoVictim::Held(..))));
+        let choice = Choice { is_urgent: true, ..choice };
+        assert_eq!(pool.victim(&choice, 8, rng).err(), Some(NoVictim::Skipped));
         keyspace.view_all(settings, DbIndex(0), *now).set_string(b"free", b"v", Deadline::None);
         assert_eq!(pool.victim(&choice, 8, rng).expect("a victim").key.as_slice(), b"free");
     }
+}
+
+#[test]
+fn cold_keys_under_hash_tags_go_before_hot_keys_without() {
+    for policy in [Policy::LeastRecent, Policy::LeastFrequent, Policy::Adaptive] {
+        for (tags, batch) in [(1, 1), (1, 32), (60, 1), (400, 4)] {
+            let mut cache = Cache { batch, ..Cache::new(policy, false) };
+            (0..9000).for_each(|key| cache.set(&format!("{{{}}}{key}", key % tags), None));
+            cache.now.0 += 600_000;
+            (0..3000).for_each(|key| cache.set(&format!("hot{key}"), None));
+            let lost = (0..2000).filter(|_| cache.evict().unwrap().starts_with("hot")).count();
+            assert!(lost <= 5, "{policy:?} with {tags} tags lost {lost}");
+        }
+    }
+}
+
+/// The delay is longer than the grace period, so the policy must learn it. Keys get their TTL in a second step.
+/// Keys that were just read have their grace too, so not all fit: LRU misses two thirds, and the initial guess nearly all.
+#[test]
+fn adaptive_learns_that_keys_are_read_once_after_a_delay() {
+    let (mut cache, mut missed) = (Cache::new(Policy::Adaptive, true), 0);
+    for key in 100_000..130_000 {
+        cache.set(&key.to_string(), None);
+        cache.view().set_deadline(key.to_string().as_bytes(), Some(Millis(cache.now.0 + 9000)));
+        missed += usize::from(!cache.get(&(key - 1100).to_string()) && key >= 120_000);
+        if key >= 102_000 {
+            cache.evict().expect("a victim");
+        }
+    }
+    assert!(missed < 5000, "{missed} of 10,000");
+}
+
+#[test]
+fn no_policy_takes_kept_keys_and_each_finds_the_rare_others() {
+    use Policy::{Adaptive, LeastFrequent, LeastRecent, NextToExpire, Random};
+    for policy in [Random, LeastRecent, LeastFrequent, NextToExpire, Adaptive] {
+        let mut cache = Cache::new(policy, policy == NextToExpire);
+        cache.keep(&[("", Some(0), true), ("page:", None, false), ("page:home", None, true)]);
+        (0..10_000).for_each(|key| cache.set(&format!("job:{key}"), Some(1000)));
+        (0..10_000).for_each(|key| cache.set(&format!("{{queue}}{key}"), Some(1000)));
+        for key in ["page:1", "page:home", "page:{queue}"] {
+            cache.set(key, Some(9000));
+        }
+        let mut evicted: Vec<String> = std::iter::from_fn(|| cache.evict()).collect();
+        evicted.sort_unstable();
+        assert_eq!(evicted, ["page:1", "page:{queue}"], "{policy:?}");
+        cache.set("page:2", Some(9000));
+        assert_eq!(cache.evict().as_deref(), Some("page:2"), "{policy:?}");
+    }
+}
+
+#[test]
+fn a_new_rule_saves_the_victims_that_were_chosen_before() {
+    let mut cache = Cache { batch: 16, ..Cache::new(Policy::Adaptive, false) };
+    (0..200).for_each(|key| cache.set(&key.to_string(), None));
+    cache.keep(&[("", Some(1), true)]);
+    cache.evict().expect("a victim");
+    cache.keep(&[("", Some(0), true)]);
+    assert_eq!(cache.evict(), None);
+    assert!((0..200).all(|key| cache.view().evict(key.to_string().as_bytes()).is_none()));
 }

@@ -16,6 +16,12 @@ pub struct Part {
 }
 
 impl Part {
+    /// All additions and all removals so far.
+    #[cfg_attr(test, allow(dead_code, reason = "the loom model does not call it"))]
+    pub fn turnover(&self) -> (u64, u64) {
+        (self.added.load(Acquire), self.removed.load(Acquire))
+    }
+
     #[inline]
     pub fn add(&self, change: i64) {
         if change != 0 {

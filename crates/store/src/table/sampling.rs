@@ -58,6 +58,12 @@ impl Table {
         }
     }
 
+    /// The record at a place, and the means to find it again.
+    pub(crate) fn identify(&self, place: Place) -> Option<(RecordRef<'_>, Identity)> {
+        let word = self.bucket(place.bucket).iter().nth(place.word)?;
+        Some((self.at(place), Identity { bucket: place.bucket, word }))
+    }
+
     /// The record, unless it has gone or moved since.
     #[inline]
     pub(crate) fn recognize(&self, Identity { bucket, word }: Identity) -> Option<RecordRef<'_>> {

@@ -76,7 +76,7 @@ impl FastReads<'_> {
         };
         let seen = see(text, shared);
         if keyspace.sampler().has(at.hash) {
-            keyspace.sampler().note(db.0, at.hash, now, Access::Hit(record));
+            keyspace.sampler().note(settings, db, at.hash, now, Access::Hit(record));
         }
         touch(found, draws, now, keyspace, settings);
         Some(seen)
@@ -91,14 +91,14 @@ impl FastReads<'_> {
         let SlotData { table, draws, .. } = &mut *data;
         for _ in 0..times {
             let Some(found) = table.find_mut(at.hash, key) else { return };
-            let counts_uses = settings.eviction_bits != EvictionBits::LastAccess
+            let counts_uses = settings.eviction_bits == EvictionBits::Frequency
                 || is_sampled
                 || found.as_ref().encoded().is_some();
             if !counts_uses || found.as_ref().is_cold() {
                 return;
             }
             if is_sampled {
-                keyspace.sampler().note(db.0, at.hash, now, Access::Hit(found.as_ref()));
+                keyspace.sampler().note(settings, db, at.hash, now, Access::Hit(found.as_ref()));
             }
             touch(found, draws, now, keyspace, settings);
         }
@@ -121,6 +121,7 @@ pub(super) fn touch(
     let old = record.as_ref().eviction_bits();
     let bits = match settings.eviction_bits {
         EvictionBits::LastAccess => last_access(now),
+        EvictionBits::Usage => keyspace.adaptive().used(old),
         meaning => meaning.touched(old, keyspace.moment(now), settings, draws),
     };
     if bits != old {

@@ -51,7 +51,7 @@ impl Keyspace {
             return FastRead::Declined;
         }
         if self.sampler().has(at.hash) {
-            self.sampler().note(db.0, at.hash, now, Access::Hit(record));
+            self.sampler().note(settings, db, at.hash, now, Access::Hit(record));
         }
         add_marks(data.table.at_mut(place), Note::FETCHED);
         let SlotData { table, draws, .. } = &mut *data;

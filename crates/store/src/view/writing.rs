@@ -321,13 +321,15 @@ impl View<'_> {
             self.expire_now(key);
             return None;
         };
-        // It was chosen a while ago: its deadline may have been removed since.
-        if self.settings.eviction.is_some_and(|eviction| eviction.volatile_only)
-            && self.at(spot)?.deadline().is_none()
+        // It was chosen a while ago: its deadline or the groups may have changed since.
+        let chosen = self.at(spot)?;
+        if self.settings.eviction.is_some_and(|eviction| !eviction.covers(chosen))
+            || self.settings.keeps(self.db, chosen)
         {
             return None;
         }
         let record = self.take_at(spot);
+        self.note_departure(spot, record.as_ref(), true);
         let bytes = record.as_ref().memory_usage();
         self.discard(record);
         self.tally.evicted += 1;
@@ -361,6 +363,8 @@ impl View<'_> {
         }
         // In place was not possible, so the deadline appeared or went.
         keyspace.count(db, *slot, 0, data.count_deadline(when.is_some()), false);
+        let slot = *slot;
+        self.note_redated(spot, slot);
         true
     }
 

@@ -48,8 +48,11 @@ pub fn run(args: &Args) -> Result<()> {
     println!(
         "CPU ns per request of two servers and of two workers, and the workers' rate in millions a second."
     );
+    println!(
+        "The share is the workers' rate divided by the servers'. Unlike the cost, it shows waiting and uneven work."
+    );
     println!("A cost with ? includes disturbed bursts. The baseline, if any, is on the right.");
-    println!("{:<14}{}", "load", " | servers workers  rate  cost ".repeat(programs.len()));
+    println!("{:<14}{}", "load", " | servers workers  rate share  cost ".repeat(programs.len()));
     for row in ROWS.iter().filter(|row| is_chosen(&args.rows, row.name)) {
         print_costs(row, &programs, &cores[..2], args.pairs)?;
     }
@@ -88,7 +91,8 @@ impl Contest {
         let [servers, workers] = [0, 1].map(|side| median(pairs.iter().map(|it| it[side].nanos)));
         let rate = median(pairs.iter().map(|[_, workers]| workers.rate)) / 1e6;
         let cost = median(pairs.iter().map(|[servers, workers]| workers.nanos / servers.nanos));
-        format!(" | {servers:>7.0} {workers:>7.0} {rate:>5.2} {cost:>5.2}{mark}")
+        let share = median(pairs.iter().map(|[servers, workers]| workers.rate / servers.rate));
+        format!(" | {servers:>7.0} {workers:>7.0} {rate:>5.2} {share:>5.2} {cost:>5.2}{mark}")
     }
 }
 

@@ -112,9 +112,9 @@ fn serves(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
 /// A server in the row's setting, and its replica if it has one.
 fn start(row: &Row, program: &str, scale: u64) -> Result<(Server, Option<Server>)> {
     let full = |policy: &str| {
-        // The peers have no S3-FIFO.
+        // The peers have no adaptive policy.
         let policy = if program.ends_with("-server") {
-            policy.replace("s3fifo", "lru")
+            policy.replace("adaptive", "lru")
         } else {
             policy.into()
         };

@@ -14,7 +14,7 @@ const PERCENTS: [usize; 5] = [25, 50, 100, 200, 400];
 /// Prints both hit ratios for each size, where the real size has room for this share of the trace's keys.
 pub fn run(subject: &str, trace: &Trace, share: f64) -> Result<()> {
     let value = vec![b'v'; (MAXMEMORY as f64 / (trace.distinct as f64 * share)) as usize];
-    for policy in ["allkeys-lru", "allkeys-s3fifo"] {
+    for policy in ["allkeys-lru", "allkeys-adaptive"] {
         let (mut measured, mut estimated) = (Vec::new(), Vec::new());
         for percent in PERCENTS {
             let maxmemory = (MAXMEMORY / 100 * percent).to_string();

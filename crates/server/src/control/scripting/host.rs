@@ -24,7 +24,7 @@ use crate::client::rejection::{Rejection, Unserved};
 use crate::client::session::{PortRole, Via};
 use crate::client::view::ClientView;
 use crate::control::nested::{self, Locked, Part};
-use crate::dispatch::gates::{self, OUT_OF_MEMORY};
+use crate::dispatch::gates;
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::Call;
 use crate::dispatch::{rights, routing};
@@ -225,7 +225,7 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         // What has begun to write is not cut short by a state of the server: that would leave half of it.
         let goes_on = flags.has(Flags::WRITE) && self.has_written;
         if flags.has(Flags::DENYOOM) && self.is_short && !goes_on {
-            return Err(OUT_OF_MEMORY);
+            return Err(gates::out_of_memory(self.call.runner.server));
         }
         let at_hard_times = sub.map_or(command.flags, |sub| sub.flags);
         if self.call.session.port == PortRole::Reader && at_hard_times.has(Flags::WRITE) {

@@ -69,7 +69,7 @@ pub const ROWS: &[Row] = &[
     },
     full("lru", "allkeys-lru"),
     Row { replica: Replica::Gone, ..full("lru-journal", "allkeys-lru") },
-    full("s3fifo", "allkeys-s3fifo"),
+    full("adaptive", "allkeys-adaptive"),
     row("hot-get", &["GET key:000000000000"], 3000),
     row("half-hot-get", &["GET key:000000000000", "GET key:"], 1500),
     Row { subscribers: 2, ..row("publish", &["PUBLISH news VALUE"], 500) },

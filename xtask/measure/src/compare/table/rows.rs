@@ -82,7 +82,7 @@ pub const ROWS: &[Row] = &[
     full("SET into a full cache, `allkeys-lru`", "allkeys-lru"),
     full("SET into a full cache, `allkeys-lfu`", "allkeys-lfu"),
     full("SET into a full cache, `volatile-lru`", "volatile-lru"),
-    full("SET into a full cache, `allkeys-s3fifo`", "allkeys-s3fifo"),
+    full("SET into a full cache, `allkeys-adaptive`", "allkeys-adaptive"),
     Row {
         setting: Setting::Deployed,
         traffic: Traffic::CacheAside,

@@ -37,6 +37,8 @@ pub const TLS: &str = "tls";
 pub const USERS: &str = "users";
 pub const ALLKEYS_LRU: &str = "allkeys-lru";
 pub const VOLATILE_LRU: &str = "volatile-lru";
+/// The adaptive policy, which may evict only the filler.
+pub const KEPT_KEYS: &str = "kept-keys";
 pub const NOEVICTION: &str = "noeviction";
 /// A storage tier that takes every value at once, so that all clients work on cold keys.
 pub const ALL_COLD: &str = "all-values-on-disk";
@@ -47,7 +49,7 @@ pub const STORAGE: &[&str] = &[ALL_COLD, OVERFLOW];
 pub const CLUSTER: &[&str] = &[ONE_SHARD, THREE_SHARDS];
 pub const AOF: &[&str] = &[AOF_EVERYSEC, AOF_ALWAYS];
 /// The features with which a client keeps the memory full.
-pub const FULL: &[&str] = &[ALLKEYS_LRU, VOLATILE_LRU, NOEVICTION];
+pub const FULL: &[&str] = &[ALLKEYS_LRU, VOLATILE_LRU, KEPT_KEYS, NOEVICTION];
 /// `maxmemory` with those features.
 pub const MAXMEMORY: &str = "14mb";
 
@@ -69,6 +71,12 @@ pub const FEATURES: &[Feature] = &[
     feature("user-limits", "limits", "user-limits default max-rate=5000 app max-rate=5000"),
     feature(ALLKEYS_LRU, "memory", "maxmemory-policy allkeys-lru"),
     feature(VOLATILE_LRU, "memory", "maxmemory-policy volatile-lru"),
+    feature(
+        KEPT_KEYS,
+        "memory",
+        "maxmemory-policy allkeys-adaptive\nkey-groups data db=0 keep \
+         filler prefix=l:{b}ballast prefix=l:{c}ballast prefix=l:{a}ballast prefix=l:{f}ballast prefix=l:{g}ballast prefix=l:{d}ballast",
+    ),
     feature(NOEVICTION, "memory", "maxmemory-policy noeviction"),
     feature(
         ALL_COLD,

@@ -1,0 +1,109 @@
+//! Keys that `key-groups` keeps, and the adaptive policy, on real servers.
+
+use larder_testing::{Folder, Server, until};
+
+use crate::harness::{PROGRAM, larder};
+
+fn cache(policy: &str) -> larder_testing::Setup {
+    larder().option("maxmemory", "24mb").option("maxmemory-policy", policy).option("workers", 2)
+}
+
+/// Writes keys of 10 kB with a TTL.
+fn fill(server: &Server, prefix: &str, count: usize) {
+    let (mut client, value) = (server.connect(), "x".repeat(10_000));
+    for number in 0..count {
+        assert_eq!(client.ask(["SET", &format!("{prefix}{number}"), &value, "EX", "9000"]), "OK");
+    }
+}
+
+/// Whether the tool succeeds, and all that it prints.
+fn tool(line: &str) -> (bool, String) {
+    let mut command = std::process::Command::new(PROGRAM);
+    let output = command.args(line.split(' ')).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn kept_keys_outlast_a_flood_and_then_fill_the_memory() {
+    let server = cache("allkeys-adaptive").option("key-groups", "jobs prefix=job: keep").start();
+    fill(&server, "job:", 300);
+    fill(&server, "page:", 4000);
+    assert!(server.figure("evicted_keys") > 1000);
+    assert_eq!(server.ask("KEYS job:*").texts().len(), 300);
+    until("they are counted", || server.figure("kept_keys") == 300);
+    assert!((3_000_000..3_500_000).contains(&server.figure("kept_data")));
+
+    let mut client = server.connect();
+    let mut add = |number| client.try_ask(format!("SETRANGE job:more:{number} 10000 x")).err();
+    let refusal = (0..4000).find_map(&mut add).unwrap().to_string();
+    assert!(refusal.contains("OOM") && refusal.contains("key-groups"), "{refusal}");
+    assert_eq!(server.ask("KEYS page:*").texts().len(), 0);
+    server.ask("CONFIG SET maxmemory 26mb");
+    let status = format!("cluster status {}", server.address());
+    until("status warns", || tool(&status).1.contains("Kept keys take over 80 %"));
+
+    server.ask(["CONFIG", "SET", "key-groups", ""]);
+    fill(&server, "page:", 500);
+}
+
+#[test]
+fn a_wrong_rule_is_refused_with_its_cause() {
+    let server = larder().option("key-groups", "jobs prefix=job: keep").start();
+    let many: String = (0..65).map(|number| format!(" prefix={number}")).collect();
+    for (rule, cause) in [
+        ("a keep", "neither prefix= nor db="),
+        ("a db=1 kep", "'kep' has neither"),
+        ("prefix=a keep", "is not a name"),
+        ("a prefix=job:* keep", "not a pattern"),
+        ("a prefix= keep", "at least one byte"),
+        ("a db=1 keep=no", "is not a rule"),
+        ("a db=16 keep", "database that this server lacks"),
+        ("a db=1 keep b db=1", "the same keys"),
+        ("a db=1 a db=2", "defined twice"),
+        (format!("a{many}").as_str(), "at most"),
+    ] {
+        let error = server.ask_error(["CONFIG", "SET", "key-groups", rule]);
+        assert!(error.contains(cause), "{rule}: {error}");
+    }
+    assert_eq!(server.ask("CONFIG GET key-groups")[1], "jobs prefix=job: keep");
+}
+
+#[test]
+fn an_old_name_of_the_policy_reads_back_and_is_logged() {
+    let server = cache("volatile-s3fifo").start();
+    fill(&server, "page:", 2500);
+    assert_eq!(server.ask("CONFIG GET maxmemory-policy")[1], "volatile-s3fifo");
+    assert!(server.ask("INFO eviction").contains("evicted_volatile_s3fifo"));
+    assert!(server.log().contains("volatile-s3fifo selects volatile-adaptive"));
+}
+
+#[test]
+fn plans_refuse_targets_that_cannot_keep_the_keys() {
+    const GROUPS: &str = "jobs prefix=job: keep";
+    let start = || cache("allkeys-adaptive").option("cluster-enabled", "yes").start();
+    let (source, target) = (start(), start());
+    let (from, to) = (source.address(), target.address());
+    let succeeds = |line: String| assert!(matches!(tool(&line), (true, _)), "{line}");
+    let refuses = |line: &str, cause: &str| {
+        let (has_succeeded, text) = tool(line);
+        assert!(!has_succeeded && text.contains(cause), "{line}: {text}");
+    };
+    succeeds(format!("cluster create {from} --replicas 0 --yes --allow-risk"));
+    source.ask(["CONFIG", "SET", "key-groups", GROUPS, "maxmemory", "100mb"]);
+    fill(&source, "job:", 2400);
+    until("they are counted", || source.figure("kept_keys") == 2400);
+
+    let (folder, lone) = (Folder::new("kept-backup"), cache("allkeys-lru").start());
+    let backup = folder.path("backup").display().to_string();
+    succeeds(format!("cluster backup {from} {backup} --yes"));
+    let restore = format!("cluster restore {} {backup} --yes", lone.address());
+    refuses(&restore, "the backup's key-groups");
+    lone.ask(["CONFIG", "SET", "key-groups", GROUPS]);
+    refuses(&restore, "do not fit");
+
+    let add = format!("cluster add {from} {to} --yes");
+    refuses(&add, "key-groups");
+    target.ask(["CONFIG", "SET", "key-groups", GROUPS, "maxmemory", "12mb"]);
+    refuses(&add, "key-groups leaves too little to evict");
+    assert_eq!(source.ask("DBSIZE"), 2400);
+}

@@ -1,0 +1,24 @@
+// The keys that `key-groups` exempts from eviction. Hidden while no node has any.
+
+import { bar, scrolling, table } from "../dom.js";
+import * as format from "../format.js";
+
+/** @import { Panel } from "../types" */
+
+/** @type {[string, string][]} */
+const COLUMNS = [["Node", ""], ["Keys", "number"], ["Size", "number"], ["Share of the room for data", "wide"]];
+
+/** @type {Panel} */
+export const kept = {
+  id: "kept",
+  title: "Keys that are never evicted",
+  width: "full",
+  render({ status }) {
+    const rows = status.survey.nodes.flatMap(({ id, address }) => {
+      const { keys = 0, bytes = 0, share = null } = status.details[id]?.kept ?? {};
+      const filled = share === null ? "No limit" : [format.percent(share), bar(Math.min(1, share))];
+      return keys > 0 ? [[address, format.count(keys), format.bytes(bytes), filled]] : [];
+    });
+    return rows.length > 0 ? scrolling("Kept keys by node", table(COLUMNS, rows)) : null;
+  },
+};

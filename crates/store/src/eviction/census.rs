@@ -1,0 +1,58 @@
+//! Measures the kept keys. It walks through all keys in small steps, because samples would miss the one queue that fills the
+//! memory.
+
+use super::sampling::Held;
+use super::walk::Walk;
+use crate::kept::Kept;
+use crate::keyspace::{Keyspace, SlotGuard};
+
+/// The buckets of one step, which takes a millisecond or two.
+const STEP_BUCKETS: usize = 4096;
+
+/// What one walk has found.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeptTotals {
+    /// The number of kept keys.
+    pub keys: u64,
+    /// How many of them have a deadline.
+    pub volatile_keys: u64,
+    /// Their bytes, in memory and in the storage tier.
+    pub bytes: u64,
+    /// The bytes of those with a deadline.
+    pub volatile_bytes: u64,
+}
+
+/// A walk in progress.
+#[derive(Default)]
+pub struct Census {
+    walk: Walk,
+    totals: KeptTotals,
+}
+
+impl Census {
+    /// Takes one step. Returns the totals if that ends the walk; the next step then begins another.
+    pub fn step(&mut self, keyspace: &Keyspace, kept: &Kept) -> Option<KeptTotals> {
+        let (Census { walk, totals }, mut read) = (self, 0);
+        while read < STEP_BUCKETS {
+            let Some((db, slot)) = walk.slot(keyspace, |db| kept.has_some_of(db.0)) else {
+                return Some(std::mem::take(totals));
+            };
+            let data = keyspace.lock_physical_soon(keyspace.physical(db), slot)?;
+            let buckets = walk.buckets(&data.table);
+            read += buckets.len().max(1);
+            data.table.prefetch_heads(buckets.clone(), false);
+            data.table.sample(buckets, false, |record, _| {
+                if kept.has(db.0, record.key()) {
+                    let bytes = Held::footprint(record) as u64;
+                    let volatile = u64::from(record.deadline().is_some());
+                    totals.keys += 1;
+                    totals.volatile_keys += volatile;
+                    totals.bytes += bytes;
+                    totals.volatile_bytes += volatile * bytes;
+                }
+            });
+            SlotGuard::unlock_fair(data);
+        }
+        None
+    }
+}

@@ -1,0 +1,44 @@
+//! Counts the keys in the scope of an eviction policy: all keys, or with `volatile_only` those that have a deadline.
+
+use std::sync::Arc;
+
+use super::{DbIndex, Keyspace, SlotData};
+use crate::eviction::giants::Giants;
+
+impl SlotData {
+    pub(crate) fn in_scope(&self, volatile_only: bool) -> usize {
+        if volatile_only { self.volatile as usize } else { self.table.len() }
+    }
+}
+
+impl Keyspace {
+    /// How many keys have ever entered the scope, and how many have left it.
+    pub(crate) fn turnover(&self, db: DbIndex, volatile_only: bool) -> (u64, u64) {
+        let counters = self.database(db).and_then(|database| database.counters.get());
+        let threads = counters.into_iter().flat_map(|counters| counters.used());
+        threads
+            .map(|own| if volatile_only { own.volatile.turnover() } else { own.keys.turnover() })
+            .fold((0, 0), |sum, own| (sum.0 + own.0, sum.1 + own.1))
+    }
+
+    /// The giants of a database with so many keys in scope. Now and then this looks at every slot.
+    pub(crate) fn giants(&self, db: DbIndex, volatile_only: bool, keys: usize) -> Arc<Giants> {
+        let shared = self.database(db).and_then(|it| it.giants.get(usize::from(volatile_only)));
+        let Some(shared) = shared else { return Arc::default() };
+        let known = shared.lock().clone();
+        let (added, removed) = self.turnover(db, volatile_only);
+        known.filter(|known| !known.claim_renewal(added + removed)).unwrap_or_else(|| {
+            let size = |slot| self.try_lock(db, slot).map(|data| data.in_scope(volatile_only));
+            let slots = self.occupied(db).into_iter().flat_map(|slots| slots.iter());
+            let sizes = slots.map(|slot| (slot, size(slot)));
+            let found = Giants::find(sizes, self.occupied_count(db), keys, added + removed);
+            Arc::clone(shared.lock().insert(Arc::new(found)))
+        })
+    }
+
+    /// Whether any thread holds a slot at this moment.
+    pub fn is_held(&self, db: DbIndex, slot: u16) -> bool {
+        let slot = self.slots(db).and_then(|slots| slots.get(usize::from(slot)));
+        slot.is_some_and(|slot| slot.is_locked())
+    }
+}

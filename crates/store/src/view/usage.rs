@@ -1,0 +1,57 @@
+//! Tells the adaptive eviction policy which keys enter and leave its scope.
+
+use super::{Spot, View};
+use crate::eviction::adaptive::KeyId;
+use crate::eviction::{Eviction, weight};
+use crate::keyspace::Located;
+use crate::record::RecordRef;
+use crate::settings::EvictionBits;
+
+impl View<'_> {
+    /// The eviction bits of a new key.
+    #[inline]
+    pub(super) fn fresh_bits(&self, at: Located, record: RecordRef<'_>) -> u32 {
+        let meaning = self.settings.eviction_bits;
+        if meaning == EvictionBits::Usage
+            && let Some(bits) = self.note_birth(at, record)
+        {
+            return bits;
+        }
+        meaning.fresh(self.keyspace.moment(self.now))
+    }
+
+    /// A key has gained or lost its deadline. For `volatile-adaptive` it is born with the deadline, as in HSET and then EXPIRE.
+    pub(super) fn note_redated(&mut self, spot: Spot, slot: u16) {
+        if self.settings.eviction_bits == EvictionBits::Usage
+            && self.settings.eviction.is_some_and(|eviction| eviction.volatile_only)
+            && let Some(record) = self.at(spot)
+            && let Some(bits) = self.note_birth(Located { slot, hash: spot.hash }, record)
+        {
+            self.at_mut(spot).set_eviction_bits(bits);
+        }
+    }
+
+    #[inline]
+    pub(super) fn note_departure(&self, spot: Spot, record: RecordRef<'_>, is_evicted: bool) {
+        if self.settings.eviction_bits == EvictionBits::Usage && self.policy_for(record).is_some() {
+            self.keyspace.adaptive().departed(spot.hash, record.eviction_bits(), is_evicted);
+        }
+    }
+
+    #[inline(never)]
+    fn note_birth(&self, at: Located, record: RecordRef<'_>) -> Option<u32> {
+        let (eviction, keyspace) = (self.policy_for(record)?, self.keyspace);
+        let in_scope = || eviction.databases(keyspace, self.settings).map(|(_, keys)| keys).sum();
+        let key = KeyId { hash: at.hash, slot: at.slot, db: self.db.0 };
+        Some(keyspace.adaptive().born(key, weight(record), Some(self.now), in_scope))
+    }
+
+    /// The policy, if it may evict this record. Nothing is evicted from the shadow database.
+    fn policy_for(&self, record: RecordRef<'_>) -> Option<Eviction> {
+        self.settings.eviction.filter(|eviction| {
+            eviction.covers(record)
+                && usize::from(self.db.0) < self.keyspace.databases()
+                && !self.settings.keeps(self.db, record)
+        })
+    }
+}
