@@ -82,13 +82,17 @@ pub fn run(args: &Args) -> Result<()> {
 /// All sites play at the same time, so that they meet the same load on the machine.
 fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> Result<Round> {
     static VERSIONS: Once = Once::new();
-    let valkey = (!args.without_valkey).then_some(Route::Valkey);
+    let valkey = (!args.without_valkey && !scene.is_sharded()).then_some(Route::Valkey);
     let routes = [Route::Haproxy, Route::SentinelPort].into_iter().chain(valkey);
     let sites = side_by_side(routes, |route| {
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;
     let stages = side_by_side(sites, |(route, site)| {
-        Ok((route, Load::start(installed, &site.endpoint()).context(route.title())?, site))
+        Ok((
+            route,
+            Load::start(installed, &site.endpoint(scene.is_sharded())).context(route.title())?,
+            site,
+        ))
     })?;
     VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));
     let counted = side_by_side(stages, |(route, mut load, mut site)| {

@@ -13,6 +13,8 @@ use super::workloads::Workload;
 
 /// The pause of an application between two steps.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Their transactions span slots.
+const NEED_ONE_SHARD: [&str; 2] = ["celery", "sidekiq"];
 
 pub struct Load<'p>(Vec<Driven<'p>>);
 
@@ -30,7 +32,10 @@ impl<'p> Load<'p> {
             driven.process.tally = Tally::default();
             Ok(driven)
         };
-        side_by_side(installed, start).map(Load)
+        let fits = |it: &&(&Application, Programs)| {
+            !endpoint.is_sharded || !NEED_ONE_SHARD.contains(&it.0.name)
+        };
+        side_by_side(installed.iter().filter(fits), start).map(Load)
     }
 
     pub fn versions(&self) -> Vec<&str> {

@@ -108,6 +108,7 @@ impl<'p> Process<'p> {
         command
             .env("PATH", foreign::path())
             .env("APP_PORTS", ports.join(","))
+            .env("APP_QUEUE", if self.endpoint.is_sharded { "{work}" } else { "work" })
             .env("APP_SERVICE", self.endpoint.service.unwrap_or_default())
             .env("APP_PASSWORD", PASSWORD)
             .env("APP_JOURNAL", self.folder.path("journal"));

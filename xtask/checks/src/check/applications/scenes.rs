@@ -14,6 +14,15 @@ pub struct Scene {
     pub play: fn(&mut Site, &mut Load<'_>) -> Result<()>,
 }
 
+impl Scene {
+    /// Whether it adds a shard. Valkey with Sentinels cannot, and is left out.
+    pub fn is_sharded(&self) -> bool {
+        self.name == FLOOD
+    }
+}
+
+const FLOOD: &str = "flood";
+
 pub const SCENES: &[Scene] = &[
     Scene { name: "crash", play: crash },
     Scene { name: "silent-primary", play: |site, load| silence(site.primary()?, site, load) },
@@ -25,6 +34,7 @@ pub const SCENES: &[Scene] = &[
     Scene { name: "full-disk", play: |site, load| bad_disk(WRITE, FULL, site, load) },
     Scene { name: "rolling-restart", play: rolling_restart },
     Scene { name: "burst", play: burst },
+    Scene { name: FLOOD, play: flood },
 ];
 
 /// How long a failed node stays away after the others have settled without it.
@@ -83,4 +93,21 @@ fn burst(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
         site.add_keys(2 * MAXMEMORY / PARTS)?;
         load.advance(4)
     })
+}
+
+/// Ten times `maxmemory` of new keys, through a failover and a slot move. The cache turns over several times before a session
+/// is read, so only `key-groups` can save it.
+fn flood(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    let pour = |site: &mut Site, load: &mut Load<'_>, times: usize| {
+        (0..4 * times).try_for_each(|_| site.add_keys(MAXMEMORY / 4).and_then(|()| load.advance(1)))
+    };
+    pour(site, load, 3)?;
+    load.during(|| {
+        let primary = site.primary()?;
+        site.shut_down(primary)?;
+        site.start_again(primary)
+    })?;
+    pour(site, load, 3)?;
+    site.add_shard_during(|site| pour(site, load, 1))?;
+    pour(site, load, 3)
 }

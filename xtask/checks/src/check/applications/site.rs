@@ -48,6 +48,8 @@ impl Route {
 pub struct Endpoint {
     pub ports: Vec<u16>,
     pub service: Option<&'static str>,
+    /// The site will get a second shard, so keys that are used together need a hash tag.
+    pub is_sharded: bool,
 }
 
 pub struct Site {
@@ -57,6 +59,9 @@ pub struct Site {
     proxy: Option<Server>,
     disks: Vec<Control>,
     added_keys: usize,
+    /// The program and the options of a Larder node.
+    larder: Option<(String, Setup)>,
+    second_shard: Option<Server>,
     folder: Folder,
 }
 
@@ -69,6 +74,8 @@ impl Site {
             proxy: None,
             disks: Vec::new(),
             added_keys: 0,
+            larder: None,
+            second_shard: None,
             folder,
         };
         match route {
@@ -84,12 +91,13 @@ impl Site {
         Ok(site)
     }
 
-    pub fn endpoint(&self) -> Endpoint {
+    pub fn endpoint(&self, is_sharded: bool) -> Endpoint {
         match &self.proxy {
-            Some(proxy) => Endpoint { ports: vec![proxy.port], service: None },
+            Some(proxy) => Endpoint { ports: vec![proxy.port], service: None, is_sharded },
             None => Endpoint {
                 ports: self.nodes.iter().map(sentinel_port).collect(),
                 service: Some(SERVICE),
+                is_sharded,
             },
         }
     }
@@ -111,13 +119,30 @@ impl Site {
             ]
         };
         let mut client = self.nodes[self.primary()?].try_connect()?;
+        if let Some(node) = self.second_shard.as_ref().and(self.nodes.first()) {
+            client = Client::try_to(own_port(node, &recommended_option("forward-port")?)?)?;
+            client.try_ask(["AUTH", PASSWORD])?;
+        }
         for _ in 0..bytes.div_ceil(BATCH * 1000) {
             client.try_pipeline((self.added_keys..).take(BATCH).map(set))?;
             // A backlog for the replicas would evict keys, and leave the cache less than full.
-            client.try_ask("WAIT 2 1000")?;
+            if self.second_shard.is_none() {
+                client.try_ask("WAIT 2 1000")?;
+            }
             self.added_keys += BATCH;
         }
         Ok(())
+    }
+
+    /// Moves half of the slots to a new node while something else happens.
+    pub fn add_shard_during(&mut self, work: impl FnOnce(&mut Site) -> Result<()>) -> Result<()> {
+        let (program, common) = self.larder.clone().context("only Larder has shards here")?;
+        let new = self.second_shard.insert(start_node(&common, 0)?).address();
+        let line = format!("add {} {new} --replicas 0", self.nodes[0].address());
+        std::thread::scope(|scope| {
+            let tool = scope.spawn(|| change_cluster(&program, &line));
+            work(self).and(tool.join().ok().context("the tool's thread panicked")?)
+        })
     }
 
     pub fn signal(&self, node: usize, name: &str) -> Result<()> {
@@ -224,22 +249,12 @@ impl Site {
             .option("maxmemory", MAXMEMORY)
             .login("larder", ADMIN_PASSWORD);
         for zone in 0..NODES {
-            let first = free_ports(PORTS.len().try_into()?);
-            let mut setup = common.clone().port(first).option("availability-zone", zone);
-            for (option, port) in PORTS.iter().zip(first..) {
-                recommended_option(option)?;
-                setup = setup.option(option, port);
-            }
-            let node = self.with_disk(setup)?.try_start()?;
-            self.nodes.push(node);
+            let setup = self.with_disk(common.clone())?;
+            self.nodes.push(start_node(&setup, zone)?);
         }
-        let mut apply = Command::new(program);
-        apply.args("cluster apply --user larder --shards 1 --replicas 2 --yes".split(' '));
-        apply.args(self.nodes.iter().map(Server::address)).env("LARDER_PASSWORD", ADMIN_PASSWORD);
-        let output = apply.output()?;
-        let said = [output.stdout, output.stderr].concat();
-        ensure!(output.status.success(), "cluster apply: {}", String::from_utf8_lossy(&said));
-        Ok(())
+        self.larder = Some((program.to_owned(), common));
+        let addresses: Vec<String> = self.nodes.iter().map(Server::address).collect();
+        change_cluster(program, &format!("apply --shards 1 --replicas 2 {}", addresses.join(" ")))
     }
 
     fn start_proxy(&mut self) -> Result<()> {
@@ -302,6 +317,25 @@ impl Site {
         }
         Ok(())
     }
+}
+
+fn start_node(common: &Setup, zone: usize) -> Result<Server> {
+    let first = free_ports(PORTS.len().try_into()?);
+    let mut setup = common.clone().port(first).option("availability-zone", zone);
+    for (option, port) in PORTS.iter().zip(first..) {
+        recommended_option(option)?;
+        setup = setup.option(option, port);
+    }
+    Ok(setup.try_start()?)
+}
+
+fn change_cluster(program: &str, line: &str) -> Result<()> {
+    let mut tool = Command::new(program);
+    tool.arg("cluster").args(line.split(' ')).args(["--user", "larder", "--yes"]);
+    let output = tool.env("LARDER_PASSWORD", ADMIN_PASSWORD).output()?;
+    let said = [output.stdout, output.stderr].concat();
+    ensure!(output.status.success(), "cluster {line}: {}", String::from_utf8_lossy(&said));
+    Ok(())
 }
 
 fn sentinel_port(node: &Server) -> u16 {
