@@ -41,6 +41,8 @@ pub(crate) struct Owed {
     /// The beginning that all keys of its cache, or all tags of its scope, share.
     pub(crate) prefix: Vec<u8>,
     pub(crate) delete: bool,
+    /// For the key of a tag's stamp: the name under which the server indexes that tag.
+    pub(crate) tag: Option<String>,
     pub(crate) tombstone: Option<Tombstone>,
     /// Keys to delete afterwards, since they are loaded from this one.
     pub(crate) copies: Vec<Vec<u8>>,
@@ -158,7 +160,8 @@ impl State {
 }
 
 fn weight(key: &[u8], owed: &Owed) -> usize {
-    OVERHEAD + key.len() + owed.prefix.len() + owed.copies.iter().map(Vec::len).sum::<usize>()
+    let tag = owed.tag.as_ref().map_or(0, String::len);
+    OVERHEAD + key.len() + tag + owed.prefix.len() + owed.copies.iter().map(Vec::len).sum::<usize>()
 }
 
 #[cfg(test)]

@@ -96,6 +96,22 @@ methods! {
 }
 
 impl Client {
+    /// Deletes the keys that match a pattern on all shards, and returns their number. It needs Larder, and its time grows with
+    /// the number of all keys, so it waits for up to `timeout`. Repeat it after an error.
+    pub async fn invalidate_matching(&self, pattern: impl ToArg, timeout: Duration) -> Result<u64> {
+        let command = cmd("CACHE.INVALIDATE").arg("MATCH").arg(pattern);
+        self.query(command.repeatable().timeout(timeout)).await
+    }
+
+    /// Deletes the entries that CACHE.SET has stored with any of these tags, on all shards, and returns their number. It needs
+    /// Larder with `cache-tags yes`. Repeat it after an error.
+    pub async fn invalidate_tags<T: ToArg>(
+        &self,
+        tags: impl IntoIterator<Item = T>,
+    ) -> Result<u64> {
+        self.query(cmd("CACHE.INVALIDATE").arg("TAGS").args(tags).repeatable()).await
+    }
+
     /// Sets a value without TTL.
     pub async fn set(&self, key: impl ToArg, value: impl ToArg) -> Result<()> {
         self.run(&Command::write("SET", key).arg(value)).await?.into()

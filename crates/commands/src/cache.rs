@@ -1,17 +1,20 @@
-//! CACHE.GET, CACHE.SET and CACHE.RELEASE: cache-aside for any client, on the entries and leases of `larder-client`.
+//! CACHE.GET, CACHE.SET, CACHE.EXTEND and CACHE.RELEASE: cache-aside for any client, on the entries and leases of `larder-client`.
 //!
 //! The lease is stored in the entry. Whatever deletes or replaces the key therefore ends the lease, and the value of a
 //! load that began earlier is refused.
 
 pub mod body;
 mod options;
+pub mod selection;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
-use larder_store::{Deadline, Kind, Text};
+use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
+use larder_store::{Deadline, Keyspace, Kind, Text};
 
 use self::options::{GetOptions, SetOptions, Token};
+use self::selection::{BAD_TAGS, TAGS_OFF};
 use crate::args::Args;
 use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE, VALUE};
 use crate::context::{Context, Outcome, Wait};
@@ -24,6 +27,20 @@ use crate::table::{Command, Flags, Group};
 
 /// The commands. They are Larder's own, and `since` is its version.
 pub const COMMANDS: &[Command] = &[
+    Command {
+        name: "cache.extend",
+        arity: 4,
+        flags: Flags::WRITE.or(Flags::FAST),
+        keys: ENTRY,
+        since: "0.4.0",
+        summary: "Prolongs a lease that has not ended.",
+        usage: "key token milliseconds",
+        ..Command::data(
+            Group::String,
+            extend,
+            Rules::LEASE.invalidates(Invalidates::Never).stands_for(&["set"]),
+        )
+    },
     Command {
         name: "cache.get",
         arity: -2,
@@ -63,7 +80,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Caches a value, unless the lease under which it was loaded has ended.",
-        usage: "key value TTL milliseconds [TOKEN token] [STALE milliseconds] [JITTER percent] [ABSENT]",
+        usage: "key value TTL milliseconds [TOKEN token] [STALE milliseconds] [JITTER percent] [ABSENT] [TAGS count tag [tag ...]]",
         ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
 ];
@@ -72,7 +89,7 @@ const NOT_AN_ENTRY: CommandError = CommandError::text(
     "ERR the key holds a plain string, not a cache entry: read it with GET, or delete it",
 );
 const TAGGED: CommandError = CommandError::text(
-    "ERR the entry has tags, which the server cannot check: read it with larder-client",
+    "ERR the entry has tags of larder-client, which the server cannot check: read it with that crate",
 );
 const IN_CHUNKS: CommandError = CommandError::text(
     "ERR the entry is stored in chunks under other keys: read it with larder-client",
@@ -110,10 +127,11 @@ fn head_at(ctx: &mut Context<'_>, key: &[u8]) -> Result<Option<Head>, CommandErr
 impl Head {
     /// Whether there is something to answer: a value, or the knowledge that there is none.
     #[inline]
-    fn is_servable(&self, now: u64) -> Result<bool, CommandError> {
+    fn is_servable(&self, now: u64, keyspace: &Keyspace) -> Result<bool, CommandError> {
         match self.kind {
             _ if self.tags != 0 => Err(TAGGED),
-            VALUE | ABSENT => Ok(now < self.until),
+            TAGGED_VALUE | TAGGED_ABSENT if !keyspace.tags().is_on() => Err(TAGS_OFF),
+            VALUE | ABSENT | TAGGED_VALUE | TAGGED_ABSENT => Ok(now < self.until),
             LOADING | TOMBSTONE => Ok(false),
             CHUNKED => Err(IN_CHUNKS),
             _ => Err(UNREADABLE),
@@ -125,7 +143,7 @@ impl Head {
     }
 
     fn is_leased_to(&self, token: Token, now: u64) -> bool {
-        self.token == token.0 && self.is_leased(now)
+        self.token == token.id && self.is_leased(now)
     }
 
     /// Whether this caller should load a new value. Before the value is stale, that follows XFetch (Vattani, Chierichetti
@@ -150,7 +168,11 @@ fn begin_answer(
     now: u64,
     limit: usize,
 ) -> Result<(), CommandError> {
-    if head.kind == ABSENT {
+    let body = match head.kind {
+        TAGGED_VALUE | TAGGED_ABSENT => names::skip(body).ok_or(UNREADABLE)?,
+        _ => body,
+    };
+    if matches!(head.kind, ABSENT | TAGGED_ABSENT) {
         begin_without_value(reply, b"absent");
         return Ok(());
     }
@@ -173,12 +195,18 @@ fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
 /// Answers a CACHE.GET if that changes nothing and the value is not compressed. Otherwise it writes nothing and returns false.
 // Inlined, it would take the registers of the loop that also answers GET.
 #[inline(never)]
-pub fn answer_hit(reply: &mut Reply<'_>, args: Args<'_>, text: Text<'_>, now: Millis) -> bool {
+pub fn answer_hit(
+    reply: &mut Reply<'_>,
+    args: Args<'_>,
+    text: Text<'_>,
+    now: Millis,
+    keyspace: &Keyspace,
+) -> bool {
     let now = unsigned(now);
     let Ok((head, body)) = parts(text) else { return false };
     let left = head.fresh_until.saturating_sub(now);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
-        && head.is_servable(now) == Ok(true)
+        && head.is_servable(now, keyspace) == Ok(true)
         && GetOptions::parse(args, now).is_ok()
         // No compressed value is within a limit of 0.
         && begin_answer(reply, (head, body), now, 0).is_ok();
@@ -191,16 +219,23 @@ pub fn answer_hit(reply: &mut Reply<'_>, args: Args<'_>, text: Text<'_>, now: Mi
 fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
     let options = GetOptions::parse(args, now)?;
+    let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
     match (entry, &ctx.write_refusal) {
-        (Some(entry @ (head, _)), refusal) if head.is_servable(now)? => {
+        (Some(entry @ (head, _)), refusal) if head.is_servable(now, keyspace)? => {
             begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max)?;
-            if refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
+            if only_reads || refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
                 count(&mut ctx.cache_counts.loads_saved);
                 ctx.reply.null();
                 return Ok(Outcome::Done);
             }
+        }
+        _ if only_reads => {
+            recount_as_miss(ctx, head.is_some());
+            begin_without_value(&mut ctx.reply, b"miss");
+            ctx.reply.null();
+            return Ok(Outcome::Done);
         }
         // Waiting would be in vain too, because the holder of the lease cannot store its value.
         (_, Some(refusal)) => {
@@ -219,12 +254,12 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
             begin_without_value(&mut ctx.reply, b"miss");
         }
     }
-    let (token, lease_until) = (Token::draw(ctx.rng, now), now + options.lease_ms);
+    let token = Token::draw(ctx.rng, now, keyspace.tags().ticket());
+    let lease_until = now + options.lease_ms;
     if head.is_some() {
-        let lease = [token.0.to_be_bytes(), lease_until.to_be_bytes()];
-        write_lease(ctx, key, lease.as_flattened(), moment(lease_until))?;
+        lease_to(ctx, key, token, lease_until)?;
     } else {
-        let (token, stored, until) = (token.0, now, NEVER);
+        let (token, stored, until) = (token.id, now, NEVER);
         let head = Head { kind: LOADING, token, lease_until, stored, until, ..Head::default() };
         store(ctx, key, &head.with_body(b""), Deadline::At(moment(lease_until)));
     }
@@ -265,17 +300,31 @@ fn wait(ctx: &mut Context<'_>, args: Args<'_>, options: &GetOptions, head: &Head
 fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (key, now) = (args.at(1), unsigned(ctx.keys.now()));
     let options = SetOptions::parse(args)?;
+    let (tags, has_tags) = (ctx.keys.keyspace().tags(), !options.tags.is_empty());
+    let names = match has_tags {
+        true if !tags.is_on() => return Err(TAGS_OFF),
+        true => names::encode(options.tags).ok_or(BAD_TAGS)?,
+        false => Vec::new(),
+    };
     let old = head_at(ctx, key)?;
     if options.token.is_some_and(|token| !old.is_some_and(|old| old.is_leased_to(token, now))) {
-        count(&mut ctx.cache_counts.refused_writes);
-        ctx.reply.integer(0);
-        return Ok(Outcome::Done);
+        return Ok(refuse_value(ctx));
     }
-    let (kind, value) = if options.absent { (ABSENT, &b""[..]) } else { (VALUE, args.at(2)) };
-    if HEAD + value.len() > ctx.settings.text_max {
+    let (kind, value) = match options.absent {
+        true => (if has_tags { TAGGED_ABSENT } else { ABSENT }, &b""[..]),
+        false => (if has_tags { TAGGED_VALUE } else { VALUE }, args.at(2)),
+    };
+    if HEAD + names.len() + value.len() > ctx.settings.text_max {
         return Err(CommandError::text(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
         ));
+    }
+    if let Some((token, old)) = options.token.zip(old).filter(|_| has_tags) {
+        let (db, at) = (ctx.keys.db(), ctx.keys.locate(key));
+        if !token.ticket.is_some_and(|ticket| tags.admit(db, at, ticket, options.tags)) {
+            end_lease(ctx, key, &old)?;
+            return Ok(refuse_value(ctx));
+        }
     }
     let jitter = ctx.rng.below(options.ttl_ms * options.jitter_percent / 100 + 1);
     let fresh_until = now + (options.ttl_ms - jitter).max(1);
@@ -293,18 +342,53 @@ fn set(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         until: fresh_until + options.stale_ms,
         ..Head::default()
     };
-    store(ctx, key, &head.with_body(value), Deadline::At(moment(head.until)));
+    store(ctx, key, &head.with_names_and_value(&names, value), Deadline::At(moment(head.until)));
     ctx.reply.integer(1);
+    Ok(Outcome::Done)
+}
+
+fn refuse_value(ctx: &mut Context<'_>) -> Outcome {
+    count(&mut ctx.cache_counts.refused_writes);
+    ctx.reply.integer(0);
+    Outcome::Done
+}
+
+fn lease_to(
+    ctx: &mut Context<'_>,
+    key: &[u8],
+    token: Token,
+    until: u64,
+) -> Result<(), CommandError> {
+    let lease = [token.id.to_be_bytes(), until.to_be_bytes()];
+    write_lease(ctx, key, lease.as_flattened(), moment(until))
+}
+
+fn end_lease(ctx: &mut Context<'_>, key: &[u8], head: &Head) -> Result<(), CommandError> {
+    if head.kind == LOADING {
+        remove_entry(ctx, key);
+        return Ok(());
+    }
+    let now = ctx.keys.now();
+    write_lease(ctx, key, &[0; 16], now)
+}
+
+/// The token keeps its ticket, so an invalidation since the start of the load still counts.
+fn extend(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
+    let (key, token, now) = (args.at(1), Token::parse(args.at(2))?, unsigned(ctx.keys.now()));
+    let until = now + options::extension_ms(args)?;
+    let held = head_at(ctx, key)?.filter(|head| head.is_leased_to(token, now));
+    if held.is_some_and(|head| head.lease_until < until) {
+        lease_to(ctx, key, token, until)?;
+    }
+    ctx.reply.integer(i64::from(held.is_some()));
     Ok(Outcome::Done)
 }
 
 fn release(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (key, token, now) = (args.at(1), Token::parse(args.at(2))?, ctx.keys.now());
     let held = head_at(ctx, key)?.filter(|head| head.is_leased_to(token, unsigned(now)));
-    match held {
-        Some(Head { kind: LOADING, .. }) => remove_entry(ctx, key),
-        Some(_) => write_lease(ctx, key, &[0; 16], now)?,
-        None => {}
+    if let Some(head) = &held {
+        end_lease(ctx, key, head)?;
     }
     ctx.reply.integer(i64::from(held.is_some()));
     Ok(Outcome::Done)

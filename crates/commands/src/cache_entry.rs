@@ -3,7 +3,7 @@
 /// The first bytes of every entry: a letter and the format's version.
 pub(crate) const MAGIC: &[u8] = b"L\x01";
 /// Bytes of a head.
-pub(crate) const HEAD: usize = 56;
+pub(crate) const HEAD: usize = larder_store::keyspace::tags::names::HEAD;
 /// Where the lease stands: its token, and then its end.
 pub(crate) const LEASE_AT: usize = 4;
 pub(crate) const VERSION_AT: usize = 20;
@@ -68,7 +68,12 @@ impl Head {
 
     /// A whole entry with this head.
     pub(crate) fn with_body(&self, body: &[u8]) -> Vec<u8> {
-        let mut entry = Vec::with_capacity(HEAD + body.len());
+        self.with_names_and_value(b"", body)
+    }
+
+    /// The same for a body that begins with the encoded names of tags.
+    pub(crate) fn with_names_and_value(&self, names: &[u8], value: &[u8]) -> Vec<u8> {
+        let mut entry = Vec::with_capacity(HEAD + names.len() + value.len());
         entry.extend_from_slice(MAGIC);
         entry.extend_from_slice(&[self.kind, self.packing]);
         for word in [self.token, self.lease_until, self.version, self.stored, self.fresh_until] {
@@ -77,7 +82,8 @@ impl Head {
         entry.extend_from_slice(&self.load_ms.to_be_bytes());
         let last = u64::from(self.tags) << 48 | self.until.min(NEVER);
         entry.extend_from_slice(&last.to_be_bytes());
-        entry.extend_from_slice(body);
+        entry.extend_from_slice(names);
+        entry.extend_from_slice(value);
         entry
     }
 }

@@ -3,7 +3,7 @@
 
 use larder_base::KeyHasher;
 use larder_store::ValueRef;
-use larder_store::view::Stored;
+use larder_store::view::{ScanLimits, Stored};
 
 use crate::args::{Args, rank_range};
 
@@ -266,6 +266,12 @@ pub(crate) fn magnitude(args: Args<'_>, at: usize) -> usize {
 /// The value of the last option COUNT, or 0.
 pub(crate) fn count_option(args: Args<'_>) -> usize {
     (2..args.len()).rfind(|at| args.is(at - 1, "COUNT")).map_or(0, |at| magnitude(args, at))
+}
+
+/// The most keys that a step of SCAN examines.
+pub(crate) fn scanned_keys(args: Args<'_>) -> usize {
+    let has_filter = (2..args.len()).step_by(2).any(|at| !args.is(at, "COUNT"));
+    ScanLimits::new(count_option(args), has_filter).examined
 }
 
 /// The length of the range of indexes in the second and third arguments.

@@ -5,6 +5,7 @@ use larder_base::glob;
 use larder_protocol::reply::Reply;
 use larder_store::eviction::bits::decayed;
 use larder_store::settings::EvictionBits;
+use larder_store::view::ScanLimits;
 use larder_store::{DbIndex, EventClass, RecordRef};
 
 use crate::args::Args;
@@ -148,7 +149,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for all N keys",
-        cost: Some(Cost::steps(cost::count_option)),
+        cost: Some(Cost::steps(cost::scanned_keys)),
         summary: "Lists the keys of the database in steps, led by a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
@@ -446,7 +447,9 @@ fn scan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
         pattern.is_none_or(|pattern| glob::matches(pattern, record.key()))
             && wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(kind()))
     };
-    let next = ctx.keys.scan(cursor, count, wants, |key| {
+    // Scripts and transactions, which may not block, keep other clients waiting.
+    let limits = ScanLimits::new(count, ctx.may_block && (pattern.is_some() || wanted.is_some()));
+    let next = ctx.keys.scan_within(None, cursor, limits, wants, |key| {
         list.bulk(key);
         found += 1;
     });

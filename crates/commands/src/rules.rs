@@ -203,7 +203,7 @@ pub enum Route {
     Nodes(Merge),
     /// On the owner of the slot in its cursor.
     Scan,
-    /// On the owners of all slots, also from the usual port. [`Forwarding::Search`] says what they compute.
+    /// On the owners of all slots, also from the usual port. Its [`Forwarding`] says what they compute.
     EverySlot,
 }
 
@@ -279,6 +279,8 @@ pub enum Forwarding {
     Clients(ClientsForm),
     /// The entry node gathers a result from every slot.
     Search(SearchForm),
+    /// The entry node has the selected keys deleted in every slot.
+    Invalidate,
 }
 
 /// How a command chooses among the clients of all nodes.

@@ -340,6 +340,8 @@ config! {
     forward_close_on_unknown: bool = "forward-close-on-unknown",
     /// A forwarded MULTI without WATCH may be split by slot.
     forward_split_transactions: bool = "forward-split-transactions",
+    /// The tags of cache entries are indexed.
+    cache_tags: bool = "cache-tags",
     /// A forwarded RENAME may cross slots.
     forward_rename_across_slots: bool = "forward-rename-across-slots",
     /// The cluster cures risks of losing a zone or machine by itself.

@@ -22,6 +22,7 @@ const RESULT_BYTES_MAX: usize = 256 * MIB;
 const PAUSE_MS: i64 = 10;
 /// The reply of a node that does not know what a part asks it to compute.
 const UNKNOWN_TASK: &[u8] = b"-ERR syntax error\r\n";
+const UNKNOWN_COMMAND: &[u8] = b"-ERR unknown command";
 
 /// What a part asks of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,6 +132,9 @@ pub(crate) enum Next {
 /// The state of such a request between two rounds.
 pub struct Gather {
     command: &'static [u8],
+    needs: Needs,
+    /// The last round has covered further slots.
+    has_advanced: bool,
     words: Vec<Vec<u8>>,
     /// What the parts of the running round have asked, in their order.
     questions: Vec<Question>,
@@ -168,24 +172,39 @@ impl Gather {
     /// The state and the parts of the first round, which are `command` with these words.
     pub(crate) fn begin(
         command: &'static [u8],
+        needs: Needs,
         words: Vec<Vec<u8>>,
         topology: &Topology,
     ) -> (Gather, Vec<Part>) {
-        let mut gather = Gather { command, words, questions: Vec::new(), results: Vec::new() };
+        let mut gather = Gather {
+            command,
+            needs,
+            has_advanced: false,
+            words,
+            questions: Vec::new(),
+            results: Vec::new(),
+        };
         let remainder = Remainder { missing: SlotSet::all(), ..Remainder::default() };
         let parts = gather.next_round(remainder, topology);
         (gather, parts)
     }
 
+    /// Whether the next round gets a new deadline. An invalidation may take any time while it makes progress.
+    pub(crate) fn renews_deadline(&self) -> bool {
+        self.needs == Needs::Invalidation && self.has_advanced
+    }
+
     /// Takes the replies of a round.
     pub(crate) fn after(&mut self, replies: &[&[u8]], topology: &Topology) -> Next {
         if let Some(failure) = replies.iter().find(|reply| is_error(reply)) {
-            return Next::Failed(match *failure {
-                UNKNOWN_TASK => error(
-                    "MIXED A primary runs an earlier release of Larder, which lacks this command. Finish the upgrade of the cluster",
-                ),
-                other => other.to_vec(),
-            });
+            return Next::Failed(
+                match *failure == UNKNOWN_TASK || failure.starts_with(UNKNOWN_COMMAND) {
+                    true => error(
+                        "MIXED A primary runs an earlier release of Larder, which lacks this command. Finish the upgrade of the cluster",
+                    ),
+                    false => failure.to_vec(),
+                },
+            );
         }
         let held = self.results.iter().map(Vec::len).chain(replies.iter().map(|it| it.len()));
         if held.sum::<usize>() > RESULT_BYTES_MAX {
@@ -194,9 +213,11 @@ impl Gather {
                 RESULT_BYTES_MAX / MIB
             )));
         }
+        let covered = self.results.len();
         let Some(remainder) = self.take_answers(replies) else {
             return Next::Failed(unexpected());
         };
+        self.has_advanced = self.results.len() > covered;
         if !remainder.missing.is_empty() || !remainder.questions.is_empty() {
             return Next::Send(self.next_round(remainder, topology));
         }
@@ -269,7 +290,7 @@ impl Gather {
         let bitmap = slots.to_bitmap();
         let mut words = vec![self.command, step.word(), &bitmap];
         words.extend(self.words.iter().map(Vec::as_slice));
-        Part { needs: Needs::Search, ..Part::of_words(Target::Slot(first), &words) }
+        Part { needs: self.needs, ..Part::of_words(Target::Slot(first), &words) }
     }
 }
 
@@ -393,7 +414,8 @@ mod tests {
                 stamp: 0,
             };
             (0..10).for_each(|_| model.change());
-            let (mut gather, mut parts) = Gather::begin(b"PART", Vec::new(), &topology);
+            let (mut gather, mut parts) =
+                Gather::begin(b"PART", Needs::Search, Vec::new(), &topology);
             let mut keys = loop {
                 let mut ask = |part| {
                     model.change();

@@ -54,11 +54,12 @@ impl Plan {
     #[must_use]
     pub fn gather(
         command: &'static [u8],
+        needs: Needs,
         words: Vec<Vec<u8>>,
         ending: Ending,
         topology: &Topology,
     ) -> Plan {
-        let (gather, parts) = Gather::begin(command, words, topology);
+        let (gather, parts) = Gather::begin(command, needs, words, topology);
         Plan::alone(parts, Join::Gather(Box::new((gather, ending))))
     }
 

@@ -283,6 +283,10 @@ impl Link {
                  the same hash tag",
                 self.node
             )),
+            Needs::Invalidation if !self.is_stream => Err(format!(
+                "MIXED Node {} is Redis, Valkey or Larder 0.1, which lack CACHE.INVALIDATE. Upgrade it, or move its slots away",
+                self.node
+            )),
             Needs::Search if !self.is_stream => Err(format!(
                 "ERR Node {} is Redis, Valkey or Larder 0.1, so its slots cannot be searched. Upgrade it, or move its slots away",
                 self.node
@@ -291,6 +295,7 @@ impl Link {
             | Needs::Forwarding(_)
             | Needs::Streams(_)
             | Needs::SlotCursors
+            | Needs::Invalidation
             | Needs::Search => Ok(()),
         }
     }

@@ -70,6 +70,8 @@ pub enum Needs {
     SlotCursors,
     /// A trunk and the internal commands of search.
     Search,
+    /// A trunk and the internal command of CACHE.INVALIDATE.
+    Invalidation,
 }
 
 /// What the reply of a part means beyond itself.

@@ -551,12 +551,12 @@ impl Queue {
     }
 
     /// Moves the replies that are due to the output, each through `write`. Returns true if a request has a further step. That keeps
-    /// the request's deadline, unless the request blocks: it then gets `deadline`.
+    /// the request's deadline, unless the request blocks or is an invalidation that has advanced: it then gets `renewed`.
     pub fn release(
         &mut self,
         out: &mut Vec<u8>,
         topology: &Topology,
-        deadline: Millis,
+        renewed: Millis,
         write: &mut dyn FnMut(&[u8], &mut Vec<u8>),
     ) -> bool {
         self.hold_back(out);
@@ -565,7 +565,7 @@ impl Queue {
             self.bytes -= place.bytes();
             let deadline = match place.parts.first() {
                 Some(first) if first.part.timeout.is_none() => first.deadline,
-                _ => deadline,
+                _ => renewed,
             };
             let Place { mut parts, join, is_wanted, after, until, interrupt, .. } = place;
             let joined = match (join, parts.as_mut_slice()) {
@@ -581,6 +581,10 @@ impl Queue {
                 Joined::Then(plan) => {
                     assert!(self.is_empty(), "a request with several steps runs alone");
                     self.bytes += after.len();
+                    let deadline = match &plan.join {
+                        Join::Gather(state) if state.0.renews_deadline() => renewed,
+                        _ => deadline,
+                    };
                     let next = self.place_of(plan, is_wanted, deadline);
                     self.places.push_back(Place { after, until, interrupt, ..next });
                     self.ordered = out.len();

@@ -3,12 +3,13 @@
 //!
 //! - `view`: the routing table and the options, as planning needs them;
 //! - `requests`: turns a request into a pending reply;
-//! - `search`: does the same for the commands of search, on the usual port too;
+//! - `search`, `invalidation`: do the same for the commands that need every slot, on the usual port too;
 //! - `links`: the connections to other nodes, and the streams on them;
 //! - `network`: chooses the link for a part;
 //! - `redirects`: brings invalidations to a client of another node;
 //! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
 
+mod invalidation;
 mod links;
 mod mirroring;
 mod network;

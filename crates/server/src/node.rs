@@ -25,6 +25,7 @@ pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
+mod tags;
 mod waking;
 pub mod worker_messages;
 

@@ -18,7 +18,7 @@ use std::thread::Thread;
 
 use larder_commands::CommandError;
 use larder_search::{Cursor, Cursors, Definition, Index};
-use larder_store::keyspace::subscribers::{BulkChange, KeyChange, Subscriber};
+use larder_store::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
 use larder_store::sharded::ReadMostly;
 use larder_store::{DbIndex, Keyspace, Readable, RecordRef};
 use parking_lot::Mutex;
@@ -156,6 +156,10 @@ impl Catalog {
 }
 
 impl Subscriber for Catalog {
+    fn filter(&self) -> Filter {
+        Filter::NonStrings
+    }
+
     fn key_changed(
         &self,
         db: DbIndex,

@@ -335,6 +335,7 @@ fn keep_running(
             memcached.tick(server);
         }
         regions::tick(&(Arc::clone(server) as _));
+        server.node.engine.keyspace.tags().free_retired();
         server.sample_applier_rates();
         std::thread::sleep(ROUND);
         if server.node.stopping.load(Ordering::Acquire) {

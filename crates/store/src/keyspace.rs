@@ -8,6 +8,7 @@
 mod counting;
 mod evictable;
 pub mod subscribers;
+pub mod tags;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -21,6 +22,7 @@ use larder_base::{AtomicSlotSet, SlotSet};
 use parking_lot::Mutex;
 
 use self::subscribers::{BulkChange, Subscriber};
+use self::tags::Tags;
 use crate::eviction::adaptive::Adaptive;
 use crate::eviction::bits::Moment;
 use crate::eviction::giants::Giants;
@@ -57,8 +59,12 @@ impl Interest {
     pub const BLOCKED: Interest = Interest(4);
     /// Keyspace notifications or broadcast tracking are on.
     pub(crate) const OBSERVED: Interest = Interest(8);
-    /// The keyspace has a [`Subscriber`].
+    /// A [`Subscriber`] wants the change, whatever the key holds.
     pub(crate) const SUBSCRIBED: Interest = Interest(16);
+    /// A subscriber wants all types but strings.
+    pub(crate) const NON_STRINGS: Interest = Interest(32);
+    /// A subscriber wants cache entries with tags.
+    pub(crate) const TAGGED_ENTRIES: Interest = Interest(64);
 
     #[inline]
     pub(crate) fn is_any(self) -> bool {
@@ -152,6 +158,7 @@ pub struct Keyspace {
     /// The [`Interest`] in all slots.
     interest: AtomicU8,
     pub(crate) subscribers: ReadMostly<Vec<Arc<dyn Subscriber>>>,
+    pub(crate) tags: Arc<Tags>,
     /// Copies of the data are told what goes of itself.
     journaled: AtomicBool,
     /// Nothing expires by itself: see [`Keyspace::suspend_expiry`].
@@ -187,6 +194,7 @@ impl Keyspace {
             visible,
             interest: AtomicU8::new(0),
             subscribers: ReadMostly::default(),
+            tags: Arc::new(Tags::new(hasher)),
             journaled: AtomicBool::new(false),
             passive: AtomicBool::new(false),
             expiry_guard: OnceLock::new(),

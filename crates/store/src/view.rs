@@ -41,7 +41,7 @@ pub use self::items::FastRead;
 use self::locking::locked;
 pub use self::long_work::{HeldSlots, Stored};
 pub use self::sweep::{SWEPT_TOGETHER, Stop};
-pub use self::walk::SLOT_BITS;
+pub use self::walk::{SLOT_BITS, ScanLimits};
 use crate::cold::Unreadable;
 use crate::eviction::sampling::Access;
 use crate::expiry;
@@ -552,7 +552,9 @@ impl<'k> View<'k> {
 
     fn replace(&mut self, spot: Spot, mut record: Record, impact: Impact) {
         self.preserve(spot);
-        self.raise(spot.guard, spot.place, KeyChange::Changed, impact);
+        self.raise_with(spot.guard, spot.place, KeyChange::Changed, impact, |it| {
+            it.needs(record.as_ref())
+        });
         if let Some(compression) = self.settings.compression {
             record = compression.on_write(record, self.at(spot));
         }
@@ -726,15 +728,21 @@ impl<'k> View<'k> {
         let interest = self.keyspace.interest_in(data);
         let SlotData { table, draws, .. } = &mut **data;
         let mut record = table.at_mut(spot.place);
-        if !write(&mut record) {
+        // As `raise`, without a second look-up of the slot: most SETs end here.
+        if interest.is_any() {
+            let old_passes = interest.needs(record.as_ref());
+            if !write(&mut record) {
+                return false;
+            }
+            let interest = interest.filtered(old_passes || interest.needs(record.as_ref()));
+            if interest.is_any() {
+                let key = record.as_ref().key();
+                self.events.raise(interest, *db, key, KeyChange::Changed, Impact::Changed);
+            }
+        } else if !write(&mut record) {
             return false;
         }
-        // As `raise`, without a second look-up of the slot: most SETs end here.
         self.impact = Impact::Changed;
-        if interest.is_any() {
-            let key = record.as_ref().key();
-            self.events.raise(interest, *db, key, KeyChange::Changed, Impact::Changed);
-        }
         if !self.no_touch {
             fast_get::touch(record, draws, self.now, self.keyspace, self.settings);
         }

@@ -45,6 +45,7 @@ impl Options {
         let mut defaults: Settings = vec![
             ("port", FIRST_PORT.to_string()),
             ("cluster-enabled", "yes".to_owned()),
+            ("cache-tags", "yes".to_owned()),
             // Many nodes share this machine, and a failover should be quick enough to watch.
             ("workers", "1".to_owned()),
             ("offload-long-requests", "yes".to_owned()),

@@ -80,6 +80,10 @@ fn folder(wanted: &Arguments, index: u16) -> PathBuf {
 fn prepare(wanted: &Arguments, index: u16, first: Option<&Options>) -> Result<Region, String> {
     let mut own = Arguments { folder: folder(wanted, index), ..wanted.clone() };
     let mut set = |option: &str, value: String| own.options.extend([format!("--{option}"), value]);
+    // Regions do not support the default of `larder up`.
+    if !wanted.options.iter().any(|it| it == "--cache-tags") {
+        set("cache-tags", "no".to_owned());
+    }
     if wanted.tls {
         set("tls-regions", "yes".to_owned());
     }

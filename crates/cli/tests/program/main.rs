@@ -35,6 +35,7 @@ mod held_settings;
 mod histories;
 mod http;
 mod import;
+mod invalidation;
 mod json;
 mod key_groups;
 mod key_prefixes;

@@ -32,7 +32,17 @@ pub(super) enum Kind {
     Chunked,
 }
 
-const KINDS: [Kind; 5] = [Kind::Value, Kind::Absent, Kind::Loading, Kind::Buried, Kind::Chunked];
+const KINDS: [Kind; 7] = [
+    Kind::Value,
+    Kind::Absent,
+    Kind::Loading,
+    Kind::Buried,
+    Kind::Chunked,
+    Kind::Value,
+    Kind::Absent,
+];
+/// From this kind on, the body begins with the names of tags that the server indexes. Only CACHE.SET writes those.
+const NAMED_KINDS: u8 = 5;
 
 /// The head of an entry. Times are milliseconds since 1970, by the clock of who wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +71,8 @@ pub(super) type TagStamp = (u64, u64);
 pub(super) struct Entry {
     pub(super) head: Head,
     pub(super) tags: Vec<TagStamp>,
+    /// The tags that the server indexes.
+    pub(super) names: Vec<Bytes>,
     pub(super) body: Bytes,
 }
 
@@ -142,8 +154,22 @@ impl Entry {
             let (name, stamp) = tag.split_at_checked(8)?;
             Some((word(name)?, word(stamp)?))
         });
-        Some(Self { head, tags: tags.collect::<Option<_>>()?, body: bytes.slice(end..) })
+        let mut body = bytes.slice(end..);
+        let has_names = *bytes.get(MAGIC.len())? >= NAMED_KINDS;
+        let names = if has_names { take_names(&mut body)? } else { Vec::new() };
+        Some(Self { head, tags: tags.collect::<Option<_>>()?, names, body })
     }
+}
+
+/// Removes the count and the names of tags from the start of a body.
+fn take_names(body: &mut Bytes) -> Option<Vec<Bytes>> {
+    let mut take = |len: usize| (len <= body.len()).then(|| body.split_to(len));
+    let count = u16::from_be_bytes(*take(2)?.first_chunk()?);
+    let name = |_| {
+        let len = *take(1)?.first()?;
+        take(len.into())
+    };
+    (0..count).map(name).collect()
 }
 
 /// Compresses a body if that saves a tenth. Gives also the mark for the head.
@@ -245,7 +271,7 @@ mod tests {
             until: 1_800_000_090_000,
             ..Head::new(Kind::Chunked)
         };
-        Entry { head, tags: vec![(1, 2), (3, u64::MAX)], body: "body".into() }
+        Entry { head, tags: vec![(1, 2), (3, u64::MAX)], names: Vec::new(), body: "body".into() }
     }
 
     #[test]

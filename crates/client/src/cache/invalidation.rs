@@ -9,7 +9,7 @@ use larder_base::Slot;
 use crate::backlog::{Owed, Slots, Tombstone};
 use crate::client::{Client, Inner};
 use crate::command::Command;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::join::join_all;
 use crate::routing::Join;
 
@@ -88,6 +88,25 @@ impl Store {
         deleted.map(|_| ())
     }
 
+    /// Deletes the entries that CACHE.SET has stored with a tag. Stamps must keep working where the server refuses that.
+    pub(super) async fn invalidate_indexed(&self, name: &str) -> Result<()> {
+        const UNSUPPORTED: [&str; 3] = ["unknown command", "unsupported command", "tags are off"];
+        // No entry has a longer tag.
+        if name.len() > usize::from(u8::MAX) {
+            return Ok(());
+        }
+        match self.client.invalidate_tags([name]).await {
+            Err(Error::Server(it)) if UNSUPPORTED.iter().any(|text| it.text().contains(text)) => {
+                Ok(())
+            }
+            Err(error) if error.has_code("NOPERM") || error.has_code("MIXED") => {
+                tracing::warn!(%error, "entries that CACHE.SET has tagged were not invalidated");
+                Ok(())
+            }
+            outcome => outcome.map(drop),
+        }
+    }
+
     /// Replaces a value that is older than the tombstone.
     pub(super) async fn bury(&self, key: &[u8], tombstone: Tombstone) -> Result<()> {
         let entry = marker(tombstone);
@@ -146,6 +165,9 @@ impl Store {
     async fn repeat(&self, key: &[u8], owed: &Owed) -> Result<()> {
         if owed.delete {
             self.run(&Command::write("DEL", key).repeatable()).await?;
+            if let Some(name) = &owed.tag {
+                self.invalidate_indexed(name).await?;
+            }
             self.forget(key);
         }
         if let Some(tombstone) = owed.tombstone {

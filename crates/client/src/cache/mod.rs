@@ -379,6 +379,11 @@ impl<V> Shared<V> {
         (1..self.copies).map(|copy| self.key(key, copy)).collect()
     }
 
+    /// The name under which the server indexes a tag. It has the form of a key, so that the same ACL pattern covers both.
+    fn tag_name(&self, tag: &str) -> String {
+        format!("{}:{tag}", self.tag_scope)
+    }
+
     fn tag_key(&self, tag: &str) -> Vec<u8> {
         format!("{}\0tag:{tag}", self.tag_scope).into_bytes()
     }

@@ -111,11 +111,18 @@ impl<V: Cached> Cache<V> {
             );
             return Seen::nothing(true, true);
         };
+        if entry.names.iter().any(|name| shared.is_name_invalidated(name)) {
+            return Seen::nothing(true, true);
+        }
         let current = policy.tags.iter().zip(stamps).all(|(tag, stamp)| {
             stamp.is_some_and(|stamp| entry.tags.contains(&(name_hash(tag), stamp)))
+                || entry.names.contains(&Bytes::from(shared.tag_name(tag)))
         });
         let mut seen = self.judge(&entry, policy, current).await;
-        self.keep(key, policy, &mut seen, answer.guards, bytes.len());
+        // `invalidate_tag` reaches the near cache at once only through the tags of the policy.
+        if entry.names.len() <= policy.tags.len() {
+            self.keep(key, policy, &mut seen, answer.guards, bytes.len());
+        }
         seen
     }
 
@@ -262,6 +269,13 @@ impl<V> Shared<V> {
         let backlog = &self.store.client.inner.backlog;
         backlog.is_used()
             && (backlog.holds(key) || policy.tags.iter().any(|it| backlog.holds(&self.tag_key(it))))
+    }
+
+    /// The same for a tag that an entry of CACHE.SET names.
+    fn is_name_invalidated(&self, name: &[u8]) -> bool {
+        let backlog = &self.store.client.inner.backlog;
+        let tag = || std::str::from_utf8(name).ok()?.strip_prefix(self.tag_name("").as_str());
+        backlog.is_used() && tag().is_some_and(|tag| backlog.holds(&self.tag_key(tag)))
     }
 
     /// The stamps of the policy's tags, from their primaries. A tag without one gets a new one, which was never used.

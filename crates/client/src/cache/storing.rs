@@ -85,7 +85,7 @@ impl<V: Cached> Cache<V> {
             body = self.shared.store.scatter(body, policy.chunk, ttl).await?;
             head.kind = Kind::Chunked;
         }
-        Ok((Entry { head, tags, body: body.into() }.encode(), ttl))
+        Ok((Entry { head, tags, names: Vec::new(), body: body.into() }.encode(), ttl))
     }
 
     /// Stores a loaded entry under its lease, and counts the outcome. Tells whether it was stored.

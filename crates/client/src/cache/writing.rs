@@ -77,13 +77,15 @@ impl<V: Cached> Cache<V> {
     }
 
     /// Ends everything that bears a tag, at once: in this cache, and in all that share its
-    /// [`tag_scope`](super::CacheOptions::tag_scope).
+    /// [`tag_scope`](super::CacheOptions::tag_scope). That includes the entries that CACHE.SET has stored with the tag `SCOPE:tag`.
     pub async fn invalidate_tag(&self, tag: &str) -> Result<(), CacheError> {
         let (store, key) = (&self.shared.store, self.shared.tag_key(tag));
         // A tag without a stamp matches no entry. Unlike a new stamp, a deletion also reaches other regions.
-        let owed = Owed { prefix: self.shared.tag_key(""), delete: true, ..Owed::default() };
+        let (prefix, name) = (self.shared.tag_key(""), self.shared.tag_name(tag));
+        let owed = Owed { prefix, delete: true, tag: Some(name.clone()), ..Owed::default() };
         let duty = Duty::keys(&store.client, vec![(key.clone(), owed)]);
         store.client.run(&Command::write("DEL", &key).repeatable()).await?;
+        store.invalidate_indexed(&name).await?;
         store.forget(&key);
         duty.done();
         Ok(())
@@ -186,7 +188,8 @@ impl<V: Cached> Cache<V> {
         let shared = &*self.shared;
         let owed = keys.iter().map(AsRef::as_ref).map(|key| {
             let (prefix, copies) = (shared.key(b"", 0), shared.copy_keys(key));
-            let owed = Owed { prefix, delete: tombstone.is_none(), tombstone, copies, serial: 0 };
+            let owed =
+                Owed { prefix, delete: tombstone.is_none(), tombstone, copies, ..Owed::default() };
             (shared.key(key, 0), owed)
         });
         Duty::keys(&shared.store.client, owed.collect())

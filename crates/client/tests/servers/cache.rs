@@ -303,3 +303,30 @@ async fn without_its_server_the_loader_serves() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn one_invalidation_reaches_stamped_and_indexed_tags() {
+    let server = Setup::subject().option("cache-tags", "yes").start();
+    let client = server.client().await;
+    let (cache, loads) = (cache(&client, "c", true), Arc::new(AtomicU64::new(0)));
+    let tagged = policy().tags(&["all"]);
+    server.ask([
+        "CACHE.SET",
+        "c:indexed",
+        "\"theirs\"",
+        "TTL",
+        "600000",
+        "TAGS",
+        "2",
+        "x",
+        "c:all",
+    ]);
+    for expected in [["theirs", "load 1"], ["load 2", "load 3"]] {
+        for (key, expected) in ["indexed", "stamped"].into_iter().zip(expected) {
+            let value = cache.get_or_load(key, &tagged, counting(&loads, 0)).await.unwrap();
+            assert_eq!(*value.unwrap(), expected);
+        }
+        cache.invalidate_tag("all").await.unwrap();
+    }
+    assert_eq!(client.invalidate_matching("c:*", Duration::from_secs(600)).await.unwrap(), 2);
+}

@@ -1,6 +1,7 @@
 //! The options of the CACHE commands, and their tokens.
 
 use larder_base::rng::Rng;
+use larder_store::keyspace::tags::names::TAGS_MAX;
 
 use crate::args::Args;
 use crate::error::CommandError;
@@ -14,6 +15,7 @@ const LIFETIME_MAX_MS: u64 = 100 * 365 * 86_400_000;
 
 /// The options of CACHE.GET.
 pub(super) struct GetOptions {
+    /// With 0, the caller only reads.
     pub(super) lease_ms: u64,
     /// The moment at which the caller stops waiting.
     pub(super) wait_until: u64,
@@ -28,7 +30,7 @@ impl GetOptions {
             GetOptions { lease_ms: LEASE_DEFAULT_MS, wait_until: 0, is_repeated: false };
         for at in (2..args.len()).step_by(2) {
             if args.is(at, "LEASE") {
-                options.lease_ms = number(args, at, "LEASE", 1, LEASE_MAX_MS)?;
+                options.lease_ms = number(args, at, "LEASE", 0, LEASE_MAX_MS)?;
             } else if args.is(at, "WAIT") {
                 options.wait_until = now + number(args, at, "WAIT", 0, WAIT_MAX_MS)?;
             } else if args.is(at, "WAITUNTIL") {
@@ -52,16 +54,17 @@ impl GetOptions {
 
 /// The options of CACHE.SET.
 #[derive(Default)]
-pub(super) struct SetOptions {
+pub(super) struct SetOptions<'b> {
     pub(super) ttl_ms: u64,
     pub(super) token: Option<Token>,
     pub(super) stale_ms: u64,
     pub(super) jitter_percent: u64,
     pub(super) absent: bool,
+    pub(super) tags: &'b [&'b [u8]],
 }
 
-impl SetOptions {
-    pub(super) fn parse(args: Args<'_>) -> Result<SetOptions, CommandError> {
+impl<'b> SetOptions<'b> {
+    pub(super) fn parse(args: Args<'b>) -> Result<SetOptions<'b>, CommandError> {
         let mut options = SetOptions::default();
         let mut at = 3;
         while at < args.len() {
@@ -76,6 +79,12 @@ impl SetOptions {
                 options.stale_ms = number(args, at, "STALE", 0, LIFETIME_MAX_MS)?;
             } else if args.is(at, "JITTER") {
                 options.jitter_percent = number(args, at, "JITTER", 0, 100)?;
+            } else if args.is(at, "TAGS") && options.tags.is_empty() {
+                let count = number(args, at, "the count of TAGS", 0, TAGS_MAX as u64)?;
+                let tags = usize::try_from(count).ok().and_then(|it| args.from(at + 2).get(..it));
+                options.tags =
+                    tags.ok_or(CommandError::text("ERR TAGS has fewer tags than its count"))?;
+                at += options.tags.len();
             } else if args.is(at, "TOKEN") {
                 options.token = Some(Token::parse(args.get(at + 1).ok_or(CommandError::SYNTAX)?)?);
             } else {
@@ -90,6 +99,11 @@ impl SetOptions {
     }
 }
 
+/// The last argument of CACHE.EXTEND.
+pub(super) fn extension_ms(args: Args<'_>) -> Result<u64, CommandError> {
+    number(args, 2, "milliseconds", 1, LEASE_MAX_MS)
+}
+
 /// The value of the option at a position.
 #[inline]
 fn number(args: Args<'_>, at: usize, name: &str, min: u64, max: u64) -> Result<u64, CommandError> {
@@ -100,33 +114,46 @@ fn number(args: Args<'_>, at: usize, name: &str, min: u64, max: u64) -> Result<u
     })
 }
 
-/// The right to store a loaded value. It is random but for its low bits, which hold the time at which the lease began: the
+/// The right to store a loaded value. Its ID is random but for its low bits, which hold the time at which the lease began: the
 /// head of an entry has no other room for that, and early refresh needs to know how long a load takes.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Token(pub(super) u64);
+pub(super) struct Token {
+    /// What the entry stores.
+    pub(super) id: u64,
+    /// With tags on, the position in this node's log of invalidations when the lease began. Only the client keeps it.
+    pub(super) ticket: Option<u64>,
+}
 
 impl Token {
     const CLOCK_BITS: u64 = (1 << 22) - 1;
 
     /// Never 0, which means no lease, nor all ones, with which `larder-client` marks a failed load.
-    pub(super) fn draw(rng: &mut Rng, now: u64) -> Token {
+    pub(super) fn draw(rng: &mut Rng, now: u64, ticket: Option<u64>) -> Token {
         let random = rng.next_u64() >> 2 | 1 << 62;
-        Token(random & !Token::CLOCK_BITS | now & Token::CLOCK_BITS)
+        Token { id: random & !Token::CLOCK_BITS | now & Token::CLOCK_BITS, ticket }
     }
 
     pub(super) fn age_ms(self, now: u64) -> u32 {
-        u32::try_from(now.wrapping_sub(self.0) & Token::CLOCK_BITS).unwrap_or(u32::MAX)
+        u32::try_from(now.wrapping_sub(self.id) & Token::CLOCK_BITS).unwrap_or(u32::MAX)
     }
 
     /// Tokens travel as text, since JavaScript's numbers have too few bits.
     pub(super) fn text(self) -> String {
-        format!("{:016x}", self.0)
+        match self.ticket {
+            Some(ticket) => format!("{:016x}{ticket:016x}", self.id),
+            None => format!("{:016x}", self.id),
+        }
     }
 
     pub(super) fn parse(text: &[u8]) -> Result<Token, CommandError> {
-        let number = str::from_utf8(text).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
-        number
-            .map(Token)
-            .ok_or(CommandError::text("ERR invalid token: pass the one that CACHE.GET returned"))
+        const DIGITS: usize = 16;
+        let hex = |text: &[u8]| u64::from_str_radix(str::from_utf8(text).ok()?, 16).ok();
+        let token = match text.split_at_checked(DIGITS).filter(|(_, rest)| rest.len() == DIGITS) {
+            Some((id, ticket)) => {
+                hex(id).zip(hex(ticket)).map(|(id, it)| Token { id, ticket: Some(it) })
+            }
+            None => hex(text).map(|id| Token { id, ticket: None }),
+        };
+        token.ok_or(CommandError::text("ERR invalid token: pass the one that CACHE.GET returned"))
     }
 }

@@ -151,7 +151,7 @@ fn what_the_server_cannot_check_is_never_served() {
         let (mut out, entry) = (Vec::new(), head.with_body(b"v"));
         let mut reply = Reply::new(&mut out, harness.version);
         let args = Args::new(&[b"CACHE.GET", b"k"]);
-        assert!(!answer_hit(&mut reply, args, Text::Bytes(&entry), harness.now));
+        assert!(!answer_hit(&mut reply, args, Text::Bytes(&entry), harness.now, &harness.keyspace));
         assert_eq!(out, b"");
     }
 }
@@ -169,7 +169,7 @@ fn bad_input_is_refused_and_changes_nothing() {
         ("CACHE.RELEASE set 1", "-WRONGTYPE"),
         ("CACHE.GET k LEASE", "-ERR syntax error"),
         ("CACHE.GET k TTL 1", "-ERR syntax error"),
-        ("CACHE.GET k LEASE 0", "-ERR LEASE must be an integer from 1 to 3600000"),
+        ("CACHE.GET k LEASE -1", "-ERR LEASE must be an integer from 0 to 3600000"),
         ("CACHE.GET k WAIT -1", "-ERR WAIT must be"),
         ("CACHE.SET k v", "-ERR CACHE.SET needs the option TTL"),
         ("CACHE.SET k v TTL 18446744073709551615", "-ERR TTL must be"),
@@ -184,4 +184,28 @@ fn bad_input_is_refused_and_changes_nothing() {
         assert_eq!(harness.effects, "");
     }
     harness.script(&[("EXISTS k", ":0"), ("GET text", "$2 12")]);
+}
+
+#[test]
+fn only_a_running_lease_is_extended_and_none_is_shortened() {
+    let mut harness = CommandHarness::new();
+    let token = token_of(&mut harness, "CACHE.GET k LEASE 500", "miss");
+    let extend = |ms: u32| format!("CACHE.EXTEND k {token} {ms}");
+    harness.script(&[(&extend(900), ":1"), (&extend(1), ":1"), ("PTTL k", ":900")]);
+    harness.now.0 += 899;
+    harness.script(&[("CACHE.GET k", BUSY), ("CACHE.EXTEND k 1 900", ":0")]);
+    harness.now.0 += 1;
+    harness.script(&[(&extend(900), ":0")]);
+}
+
+#[test]
+fn a_read_without_a_lease_changes_nothing() {
+    const MISS: &str = "*3 $4 miss $-1 $-1";
+    let mut harness = CommandHarness::new();
+    harness.script(&[("CACHE.GET k LEASE 0", MISS), ("EXISTS k", ":0")]);
+    token_of(&mut harness, "CACHE.GET k", "miss");
+    harness.script(&[("CACHE.GET k LEASE 0 WAIT 9", MISS), ("CACHE.SET k v TTL 1 STALE 9", ":1")]);
+    harness.now.0 += 1;
+    harness.script(&[("CACHE.GET k LEASE 0", "*3 $5 stale $1 v $-1")]);
+    assert_eq!(harness.effects, "");
 }

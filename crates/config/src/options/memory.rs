@@ -7,6 +7,7 @@ use super::{INT, Kind, LONG, MEBI, Row};
 const LAZY: &str = "large values are always freed in the background";
 
 pub(super) static ROWS: &[Row] = &[
+    Row::new("cache-tags", Kind::Bool, "no", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS. Regions do not support it."),
     Row::new(
         "maxmemory",
         Kind::MemoryOrShare,

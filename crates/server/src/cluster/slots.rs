@@ -169,6 +169,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
             .for_each(|slot| server.node().key_stats.slots.forget(slot));
     }
     flush_forwarded_caches(server, states, &table);
+    server.engine().keyspace.tags().refuse_loads_in(&gained(&server.cluster().table(), &table));
     server.cluster().install(table);
     // Dormant workers must also learn when an outage began.
     server.node().workers.iter().for_each(|worker| worker.mailbox.wake());
@@ -184,6 +185,13 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
         }
     }
     end_shard_subscriptions(server, states);
+}
+
+/// The slots in which this node begins to take writes, as their owner or as the target of single keys.
+fn gained(before: &RoutingTable, table: &RoutingTable) -> SlotSet {
+    let importing = table.importing.keys().filter(|slot| !before.importing.contains_key(*slot));
+    let importing: SlotSet = importing.copied().filter_map(Slot::new).collect();
+    table.own_slots.difference(&before.own_slots).union(&importing)
 }
 
 /// A slot's new owner does not know what clients have cached, and a forwarding client sees no redirect from which it could

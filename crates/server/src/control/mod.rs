@@ -2,6 +2,7 @@
 //! the file of their theme; `table` lists them. They see the caller's session and, in the exclusive section, all clients.
 
 pub mod acl;
+mod all_slots;
 pub mod client;
 pub mod cluster;
 pub mod command;
@@ -11,6 +12,7 @@ pub mod debug;
 mod docs;
 mod forwarding;
 mod functions;
+pub mod invalidation;
 pub mod key_stats;
 pub mod latency;
 mod lone_primary;

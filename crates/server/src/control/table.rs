@@ -9,9 +9,9 @@ use larder_commands::list::across_slots;
 use larder_engine::registry::Registry;
 
 use super::{
-    acl, client, cluster, command, connection, debug, functions, key_stats, latency, memory,
-    migrate, modules, observe, persistence, pubsub, regions, replication, scripting, search,
-    sentinel, server, settings, transactions,
+    acl, client, cluster, command, connection, debug, functions, invalidation, key_stats, latency,
+    memory, migrate, modules, observe, persistence, pubsub, regions, replication, scripting,
+    search, sentinel, server, settings, transactions,
 };
 use crate::dispatch::runner::{ControlCommand, ControlTable};
 use crate::server::CommandSet;
@@ -28,6 +28,7 @@ pub fn commands() -> impl Iterator<Item = &'static ControlCommand> {
         debug::COMMANDS,
         modules::COMMANDS,
         functions::COMMANDS,
+        invalidation::COMMANDS,
         key_stats::COMMANDS,
         latency::COMMANDS,
         memory::COMMANDS,

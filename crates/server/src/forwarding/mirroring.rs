@@ -94,13 +94,14 @@ impl Forwarder {
         }
     }
 
-    /// Gives a client its profile, or renews one that a command beside a slow script has outdated.
+    /// Gives a client its profile, or renews one that a command beside a slow script or on the usual port has outdated.
     pub(super) fn update_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
         let session = &client.session;
         let is_current = |profile: &Arc<Profile>| {
             profile.user.as_deref() == Some(session.username())
                 && profile.is_resp3 == (session.version == Version::Resp3)
                 && (profile.tracking.is_none() || session.tracker.is_some())
+                && profile.db == session.db.0
                 && profile.no_touch == session.modes.no_touch
         };
         if !client.connection.forwarding.profile.as_ref().is_some_and(is_current) {
@@ -331,9 +332,9 @@ fn broadcasts(session: &Session) -> bool {
 fn profile_of(session: &Session) -> Profile {
     let (user, is_resp3) = (Some(session.username().to_vec()), session.version == Version::Resp3);
     let no_touch = session.modes.no_touch;
-    // On the usual port only searches use links, and they need nothing else of the session.
+    // On the usual port only searches and invalidations use links, and they need nothing else of the session.
     if session.via == Via::Direct {
-        return Profile { user, is_resp3, no_touch, ..Profile::default() };
+        return Profile { user, db: session.db.0, is_resp3, no_touch, ..Profile::default() };
     }
     Profile {
         user,

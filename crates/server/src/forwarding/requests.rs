@@ -16,7 +16,7 @@ use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
 
 use super::view::Known;
-use super::{Forwarder, Turn, search};
+use super::{Forwarder, Turn, invalidation, search};
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::session::PortRole;
@@ -128,6 +128,7 @@ impl Forwarder {
                 let receivers = turn.server.node.engine.pubsub.read().receivers(args.at(1));
                 Ok(Some(planner.message(&request(), receivers)))
             }
+            Forwarding::Invalidate => invalidation::plan(turn, &planner, client, args).map(Some),
             _ => plan_request(turn.server, &planner, client, &request()),
         };
         let Client { connection, session } = client;

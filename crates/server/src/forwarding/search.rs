@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 use larder_commands::rules::{Replay, SearchForm};
 use larder_commands::{Args, CommandError};
 use larder_forward::join::{Combiner, Ending, Plan};
+use larder_forward::part::Needs;
 use larder_forward::plan::Planner;
 use larder_forward::request::Request;
 use larder_protocol::{Reply, Version};
@@ -93,7 +94,7 @@ pub fn plan(
             [b"DIALECT".to_vec(), dialect.to_string().into_bytes()],
         );
     }
-    Ok(Plan::gather(command, words, ending, planner.topology))
+    Ok(Plan::gather(command, Needs::Search, words, ending, planner.topology))
 }
 
 fn merge_results(

@@ -1,7 +1,7 @@
 //! The counters of the CACHE commands.
 
 use crate::observe::metric::Metric;
-use crate::observe::metric::Unit::Number;
+use crate::observe::metric::Unit::{Bytes, Number};
 use crate::observe::metric::Value::Count;
 
 /// They are part of `INFO stats`.
@@ -27,7 +27,25 @@ pub const CACHING: &[Metric] = &[
     Metric::counter(
         "cache_refused_writes",
         Number,
-        "Values that CACHE.SET refused because their lease had ended.",
+        "Values that CACHE.SET refused because their lease had ended or a tag was invalidated.",
         |s| Count(s.stats.cache_refused_writes),
+    ),
+    Metric::counter(
+        "cache_invalidations",
+        Number,
+        "CACHE.INVALIDATE calls that ran on this node's keys. Each call counts on every primary.",
+        |s| Count(s.stats.cache_invalidations),
+    ),
+    Metric::counter(
+        "cache_invalidated_keys",
+        Number,
+        "Keys that CACHE.INVALIDATE deleted on this node.",
+        |s| Count(s.stats.cache_invalidated_keys),
+    ),
+    Metric::gauge(
+        "cache_tag_index_bytes",
+        Bytes,
+        "Estimated memory of the index from tags to cache entries.",
+        |s| Count(s.server.node.engine.keyspace.tags().index_bytes() as u64),
     ),
 ];

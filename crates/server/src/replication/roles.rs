@@ -234,6 +234,8 @@ fn enact(server: &dyn ReplicationHost) {
         warning(&format!("Unable to write oom_score_adj: {error}"));
     }
     server.configure(config);
+    // A replica does not learn which tags its primary invalidates.
+    server.engine().keyspace.tags().refuse_all_loads();
     replication.ring();
 }
 

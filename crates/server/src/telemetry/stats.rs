@@ -48,6 +48,8 @@ counters! {
     cache_loads_saved: "CACHE.GET calls that were answered from an entry without a token.",
     cache_waits: "CACHE.GET calls that waited.",
     cache_refused_writes: "CACHE.SET calls whose lease had ended.",
+    cache_invalidations: "Invalidations that finished on this node's slots.",
+    cache_invalidated_keys: "Keys that CACHE.INVALIDATE deleted.",
     dirty: "Modifications of keys.",
     errors: "Error replies.",
     refused_passwords: "AUTH and HELLO AUTH with a wrong password.",

@@ -264,7 +264,7 @@ fn read_hit(
         // A write command on a shared key is the engine's business, even where it would change nothing.
         let is_shared = engine.restrictions.has(Restriction::Region)
             && engine.regions.is_shared(db, args.at(1));
-        !is_shared && cache::answer_hit(reply, args, text, now)
+        !is_shared && cache::answer_hit(reply, args, text, now, &engine.keyspace)
     };
     reads.get(at, args.at(1), see) == Some(true)
 }

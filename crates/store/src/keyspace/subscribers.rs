@@ -9,7 +9,9 @@ use std::sync::Arc;
 use larder_base::SlotSet;
 
 use super::{DbIndex, Interest, Keyspace};
+use crate::keyspace::tags::names::is_tagged;
 use crate::record::{Readable, RecordRef};
+use crate::{Kind, Text};
 
 /// What happened to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,8 +42,47 @@ pub enum BulkChange<'a> {
     Hidden(&'a SlotSet),
 }
 
+/// The keys that a subscriber needs, by what they hold before or after a change. A change that no subscriber needs is dropped
+/// before its key is copied. Any other reaches all subscribers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Filter {
+    /// Every key.
+    All,
+    /// All types but strings.
+    NonStrings,
+    /// Cache entries with tags.
+    TaggedEntries,
+}
+
+impl Interest {
+    const FILTERED: Interest = Interest(Interest::NON_STRINGS.0 | Interest::TAGGED_ENTRIES.0);
+
+    /// Whether a change from or to this record passes a subscriber's filter.
+    #[inline(always)]
+    pub(crate) fn needs(self, record: RecordRef<'_>) -> bool {
+        match record.uncompressed().map(Readable::text_value) {
+            Some(Some(Text::Bytes(text))) => is_tagged(text) && self.has(Interest::TAGGED_ENTRIES),
+            Some(Some(Text::Int(_))) => false,
+            // A compressed or cold string may be an entry.
+            None if record.kind() == Kind::String => self.has(Interest::TAGGED_ENTRIES),
+            None | Some(None) => self.has(Interest::NON_STRINGS),
+        }
+    }
+
+    /// The readers of one change, given whether it passes a filter.
+    #[inline(always)]
+    pub(crate) fn filtered(self, passes: bool) -> Interest {
+        Interest(self.0 & !Interest::FILTERED.0 | if passes { Interest::SUBSCRIBED.0 } else { 0 })
+    }
+}
+
 /// A reader of the stream of changes. The stream includes [`DbIndex::SHADOW`].
 pub trait Subscriber: Send + Sync {
+    /// The keys that it needs. The answer must never change.
+    fn filter(&self) -> Filter {
+        Filter::All
+    }
+
     /// A key changed, and its slot is still locked. `record` is what the key holds after all changes that are delivered
     /// together, even if it is due.
     fn key_changed(&self, db: DbIndex, key: &[u8], change: KeyChange, record: Option<Readable<'_>>);
@@ -58,14 +99,24 @@ impl Keyspace {
     pub(crate) fn subscribe_to_changes(&self, subscriber: Arc<dyn Subscriber>) {
         let mut all = self.subscribers.write();
         all.push(subscriber);
-        self.set_interest(Interest::SUBSCRIBED, true);
+        self.set_filters(&all);
     }
 
     /// Removes a subscriber. Without one, a write costs one branch again.
     pub fn unsubscribe(&self, subscriber: &Arc<dyn Subscriber>) {
         let mut all = self.subscribers.write();
         all.retain(|it| !Arc::ptr_eq(it, subscriber));
-        self.set_interest(Interest::SUBSCRIBED, !all.is_empty());
+        self.set_filters(&all);
+    }
+
+    fn set_filters(&self, all: &[Arc<dyn Subscriber>]) {
+        for (filter, interest) in [
+            (Filter::All, Interest::SUBSCRIBED),
+            (Filter::NonStrings, Interest::NON_STRINGS),
+            (Filter::TaggedEntries, Interest::TAGGED_ENTRIES),
+        ] {
+            self.set_interest(interest, all.iter().any(|it| it.filter() == filter));
+        }
     }
 
     pub(crate) fn raise(&self, change: BulkChange<'_>) {

@@ -16,6 +16,12 @@ use crate::value::{Text, Typed, ValueRef};
 pub struct Readable<'a>(RecordRef<'a>);
 
 impl<'a> RecordRef<'a> {
+    /// The value, unless it is stored in an encoded form or is cold.
+    #[inline]
+    pub(crate) fn uncompressed(self) -> Option<Readable<'a>> {
+        (self.raw.meta() & FORM_MASK != FORM_ENCODED).then_some(Readable(self))
+    }
+
     /// Makes a value that is in memory readable. A compressed value is decompressed into `copy`.
     #[inline]
     pub(crate) fn readable(self, copy: &'a mut Option<Record>) -> Readable<'a> {

@@ -287,11 +287,28 @@ impl View<'_> {
     /// Reports a change of the record at a place. It costs one branch while no reader wants it.
     #[inline(always)]
     pub(super) fn raise(&mut self, guard: usize, place: Place, change: KeyChange, impact: Impact) {
+        self.raise_with(guard, place, change, impact, |_| false);
+    }
+
+    /// The same for a change of the value. `other_passes` applies the filters to the value on the other side of the change.
+    #[inline(always)]
+    pub(super) fn raise_with(
+        &mut self,
+        guard: usize,
+        place: Place,
+        change: KeyChange,
+        impact: Impact,
+        other_passes: impl FnOnce(Interest) -> bool,
+    ) {
         self.impact = self.impact.max(impact);
         let (db, _, data) = locked(&mut self.guards, guard);
         let interest = self.keyspace.interest_in(data);
         if interest.is_any() {
-            self.events.raise(interest, *db, data.table.at(place).key(), change, impact);
+            let record = data.table.at(place);
+            let interest = interest.filtered(interest.needs(record) || other_passes(interest));
+            if interest.is_any() {
+                self.events.raise(interest, *db, record.key(), change, impact);
+            }
         }
     }
 

@@ -54,8 +54,9 @@ impl<'v, T> Edit<'v, T> {
     #[inline(always)]
     pub fn set_impact(&mut self, impact: Impact) {
         if self.interest.is_any() {
-            self.events.retract(self.interest, self.impact);
-            self.events.raise(self.interest, self.db, self.key, KeyChange::Changed, impact);
+            let interest = self.interest.filtered(self.interest.has(Interest::NON_STRINGS));
+            self.events.retract(interest, self.impact);
+            self.events.raise(interest, self.db, self.key, KeyChange::Changed, impact);
         }
         self.impact = impact;
         *self.total = self.earlier.max(impact);

@@ -6,6 +6,7 @@ use larder_base::slot::Slot;
 use larder_base::time::Millis;
 
 use super::{ExpiryMode, View, is_due};
+use crate::keyspace::Located;
 use crate::record::RecordRef;
 
 /// So many low bits of a cursor are its slot.
@@ -13,7 +14,30 @@ pub const SLOT_BITS: u32 = 14;
 const LAST: u16 = 16_383;
 const _: () = assert!(LAST as usize + 1 == Slot::COUNT && Slot::COUNT == 1 << SLOT_BITS);
 
+/// When a step of SCAN ends: after it has found or examined about so many records.
+#[derive(Clone, Copy)]
+pub struct ScanLimits {
+    found: usize,
+    /// The limit on examined records.
+    pub examined: usize,
+}
+
+impl ScanLimits {
+    /// The limits for a client's COUNT. A step with a filter may look further, which saves round trips when few keys match.
+    pub fn new(count: usize, looks_further: bool) -> ScanLimits {
+        const EXAMINED_MIN: usize = 1024;
+        let examined = if looks_further { count.max(EXAMINED_MIN) } else { count };
+        ScanLimits { found: count, examined }
+    }
+}
+
 impl View<'_> {
+    /// The key with this hash in a locked slot, even if it is due.
+    pub fn key_at(&self, at: Located) -> Option<&[u8]> {
+        let table = &self.guards.get(self.held(self.db, at.slot)?)?.2.table;
+        Some(table.at(table.find_by_hash(at.hash, self.keyspace.hasher())?).key())
+    }
+
     /// Visits every live key of the selected database.
     pub fn for_each_key(&mut self, mut visit: impl FnMut(&[u8], RecordRef<'_>)) {
         let (db, now) = (self.db, self.gone_by());
@@ -49,13 +73,29 @@ impl View<'_> {
         cursor: u64,
         count: usize,
         wants: impl Fn(RecordRef<'_>) -> bool,
+        visit: impl FnMut(&[u8]),
+    ) -> u64 {
+        self.scan_within(Some(last), cursor, ScanLimits::new(count, false), wants, visit)
+    }
+
+    /// The same with separate limits, and without `last` as far as the last slot.
+    pub fn scan_within(
+        &mut self,
+        last: Option<u16>,
+        cursor: u64,
+        limits: ScanLimits,
+        wants: impl Fn(RecordRef<'_>) -> bool,
         mut visit: impl FnMut(&[u8]),
     ) -> u64 {
+        let last = last.unwrap_or(LAST);
         let (db, now) = (self.db, self.gone_by());
         let mut slot = u16::try_from(cursor & u64::from(LAST)).unwrap_or(0);
         let mut inner = cursor >> SLOT_BITS;
-        let (mut seen, mut steps) = (0usize, 0usize);
-        let budget = count.saturating_mul(10);
+        let (mut found, mut seen, mut steps) = (0usize, 0usize, 0usize);
+        let budget = limits.examined.saturating_mul(10);
+        let is_over = |found, seen, steps| {
+            found >= limits.found || seen >= limits.examined || steps >= budget
+        };
         let mut gone: Vec<Vec<u8>> = Vec::new();
         loop {
             if inner == 0 || self.keyspace.is_hidden(slot) {
@@ -70,6 +110,7 @@ impl View<'_> {
                     inner = data.table.scan(inner, |record| {
                         seen += 1;
                         if wants(record) {
+                            found += 1;
                             if is_due(record, now) {
                                 gone.push(record.key().to_vec());
                             } else {
@@ -79,7 +120,7 @@ impl View<'_> {
                     });
                     // The low bits of a cursor are its bucket: it must fit beside the slot.
                     steps += 1;
-                    if inner == 0 || seen >= count || steps >= budget {
+                    if inner == 0 || is_over(found, seen, steps) {
                         break;
                     }
                 }
@@ -97,7 +138,7 @@ impl View<'_> {
                 return 0;
             }
             slot += 1;
-            if seen >= count || steps >= budget {
+            if is_over(found, seen, steps) {
                 let next = self.keyspace.visible_from(db, slot).filter(|next| *next <= last);
                 return next.map_or(0, u64::from);
             }

@@ -13,6 +13,7 @@ use super::{
 use crate::eviction::sampling::Access;
 use crate::expiry;
 use crate::keyspace::subscribers::KeyChange;
+use crate::keyspace::tags::names::is_tagged;
 use crate::note::Note;
 use crate::record::{Record, RecordRef};
 use crate::value::module::json::{self, Document};
@@ -198,8 +199,9 @@ impl View<'_> {
             self.at_mut(spot).overwrite_note(note);
         }
         if let Some(ValueMut::Text(text)) = self.at_mut(spot).into_value() {
+            let was_tagged = is_tagged(text);
             let (result, impact) = edit(Arc::make_mut(text));
-            self.raise(spot.guard, spot.place, KeyChange::Changed, impact);
+            self.raise_with(spot.guard, spot.place, KeyChange::Changed, impact, |_| was_tagged);
             return Ok(result);
         }
         let mut text = self.text_at(spot)?.to_vec();

@@ -3,16 +3,17 @@
 
 use std::sync::LazyLock;
 
-use larder_base::slot::hash_tag;
 use larder_base::{Slot, glob};
 use larder_commands::rules::{Rules, Touches};
 use larder_commands::{Args, Command, CommandError, Flags, Group, KeySpec};
 use larder_protocol::reply::Reply;
 use larder_store::value::type_names;
+use larder_store::view::ScanLimits;
 use larder_store::{ExpiryMode, RecordRef, SLOT_BITS};
 
 use super::DISABLED;
 use crate::cluster::slot_words;
+use crate::control::all_slots::slot_of_pattern;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::slot_wait;
@@ -79,15 +80,6 @@ impl<'b> Wanted<'b> {
     }
 }
 
-/// The one slot in which all keys lie that fit a pattern, if there is one.
-fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
-    let tag = hash_tag(pattern);
-    let is_whole = tag.len() == pattern.len();
-    let before = pattern.split(|byte| *byte == b'{').next().filter(|_| !is_whole);
-    let fixed = glob::is_literal(tag) && before.is_none_or(glob::is_literal);
-    fixed.then(|| Slot::of_key(pattern))
-}
-
 /// Where a scan goes on.
 struct Cursor<'b> {
     /// Which server's tables the position is for: it means nothing to another one.
@@ -143,11 +135,14 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
     // What is due is not shown. It goes when a command meets it that tells the replicas.
     view.set_expiry_mode(ExpiryMode::Hide);
     view.roam();
-    if call.others.is_none() && !call.in_exec {
+    let is_alone = call.others.is_none() && !call.in_exec;
+    if is_alone {
         view.limit_wait(slot_wait::patience);
     }
     let takes = |record: RecordRef<'_>| wanted.takes(record);
-    let next = view.scan_until(last.get(), start, wanted.count, takes, |key| {
+    let has_filter = wanted.pattern.is_some() || wanted.kind.is_some();
+    let limits = ScanLimits::new(wanted.count, is_alone && has_filter);
+    let next = view.scan_within(Some(last.get()), start, limits, takes, |key| {
         list.bulk(key);
         found += 1;
     });

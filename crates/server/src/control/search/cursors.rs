@@ -4,6 +4,7 @@ use larder_cluster::NodeId;
 use larder_commands::{Args, CommandError};
 
 use crate::client::session::Via;
+use crate::control::all_slots;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 use crate::search::cursors::{Owner, may_hold};
@@ -47,7 +48,7 @@ pub(super) fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Com
         return found;
     }
     if call.in_exec {
-        return Err(super::cluster::not_nested(args, "needs the cursor of another node"));
+        return Err(all_slots::not_nested(args, "needs the cursor of another node"));
     }
     call.retry = Some(Retry::Forward);
     Ok(())

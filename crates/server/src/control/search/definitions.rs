@@ -13,6 +13,7 @@ use super::cluster;
 use super::queries::{TURN, await_memory};
 use crate::client::flow::Wait;
 use crate::client::view::ClientView;
+use crate::control::all_slots;
 use crate::control::nested::{self, Part};
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::rights;
@@ -100,7 +101,7 @@ fn change(
     }
     if let Change::Drop { name, deletes_keys: true } = change
         && let Some(index) = server.search.find(name)
-        && !(cluster::has_all_keys(call, args)? && delete_keys(call, &index)?)
+        && !(all_slots::has_all_keys(call, args)? && delete_keys(call, &index)?)
     {
         return Ok(());
     }

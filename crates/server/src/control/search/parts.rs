@@ -16,10 +16,8 @@ use larder_search::Kind;
 use super::definitions::delete_keys;
 use super::queries::{no_such_index, result_bytes_max, run_local};
 use super::{SEARCH, visible_summary};
-use crate::client::codec;
-use crate::client::session::Via;
-use crate::cluster::coverage::Coverage;
 use crate::cluster::judge::TRY_AGAIN;
+use crate::control::all_slots::{answer_part, read_part, reply};
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::server::Server;
 use crate::server::held_settings::indexes;
@@ -105,45 +103,16 @@ pub fn split_summary(result: &[u8]) -> (&[u8], &[u8]) {
 
 fn answer(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
-    if call.session.via != Via::Link {
-        return Err(CommandError::text(
-            "ERR Only the nodes of a cluster send each other this command",
-        ));
-    }
+    let (step, asked) = read_part(call, args)?;
     let is_exclusive = call.others.is_some();
     let is_task = |task: &Task| task.word() == args.at(3) && (*task == Task::Purge) == is_exclusive;
-    let (Some(step), Some(asked), Some(task)) = (
-        Step::parse(args.at(1)),
-        SlotSet::from_bitmap(args.at(2)),
-        Task::ALL.into_iter().find(is_task),
-    ) else {
-        return Err(CommandError::SYNTAX);
-    };
+    let task = Task::ALL.into_iter().find(is_task).ok_or(CommandError::SYNTAX)?;
     // Work in several turns is judged before each, and starts over if its slots have changed.
     let coverage = match indexes::version(server, args.at(4)) < args.i64(5)?.unsigned_abs() {
         true => Err(TRY_AGAIN),
         false => server.cluster.cover(step, asked, call.runner.now),
     };
-    // The count means nothing on another node, or after a restart.
-    let stamp = |count: u64| format!("{}:{count}", server.run_id).into_bytes();
-    let result = match coverage {
-        Ok(Coverage::Slots(slots)) => resume(call, (step, task), args, slots),
-        Ok(Coverage::Migrating(transfer, count)) => {
-            reply(call, &Answer::Migrating(transfer, &stamp(count)))
-        }
-        Ok(Coverage::Stamp(count)) => reply(call, &Answer::Stamp(&stamp(count))),
-        Ok(Coverage::Outdated) => reply(call, &Answer::Outdated),
-        Err(rejection) => Err(codec::error_of(rejection, &call.session.remote)),
-    };
-    if call.retry.is_none() {
-        call.session.running.unfinished = None;
-    }
-    result
-}
-
-fn reply(call: &mut Call<'_, '_, '_>, answer: &Answer<'_>) -> Result<(), CommandError> {
-    answer.write(&mut call.reply());
-    Ok(())
+    answer_part(call, coverage, |call, slots| resume(call, (step, task), args, slots))
 }
 
 /// Goes on with a part for some of the slots that it may cover, and replies if it has finished.

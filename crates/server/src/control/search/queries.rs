@@ -24,6 +24,7 @@ use smallvec::SmallVec;
 
 use crate::client::flow::Wait;
 use crate::client::session::{Place, Session};
+use crate::control::all_slots;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::Call;
 use crate::node::disk_wait;
@@ -72,7 +73,7 @@ pub(super) fn answer(
     kind: Kind,
     args: Args<'_>,
 ) -> Result<(), CommandError> {
-    if !super::cluster::has_all_keys(call, args)? {
+    if !all_slots::has_all_keys(call, args)? {
         return Ok(());
     }
     match run_local(call, kind, args.at(1), args.from(1), None)? {

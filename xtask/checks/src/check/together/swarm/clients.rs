@@ -9,12 +9,13 @@ mod ports;
 mod probes;
 mod queues;
 mod search;
+mod tags;
 mod values;
 
 use anyhow::Result;
 
 use super::app::App;
-use super::features::{CLUSTER, REGIONS, Row};
+use super::features::{CACHE_TAGS, CLUSTER, REGIONS, Row};
 use super::ledger::Promise;
 
 pub use careless::Filler;
@@ -68,6 +69,10 @@ pub const CLIENTS: &[ClientRow] = &[
     client("leaderboard", one::<counters::Leaderboard>),
     client("keys-with-ttls", one::<expiring::Sessions>),
     client("leases", one::<expiring::Leases>),
+    ClientRow {
+        row: Row { name: "tags-and-patterns", needs: &[&[CACHE_TAGS]] },
+        make: tags::threads,
+    },
     client("searches", one::<search::Searches>),
     client("stops-reading", || {
         vec![Box::<careless::Deaf>::default(), Box::<careless::SlowScripts>::default()]

@@ -59,6 +59,9 @@ const LINES: &[(&str, Check, &str)] = &[
     ("fcall", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FCALL read 1 $K0"),
     ("fcall_ro", Exact, "FUNCTION LOAD REPLACE $LIBRARY ; FCALL_RO read 1 $K0"),
     // Definitions belong to the whole server, so these leave none behind for other cases.
+    ("cache.invalidate", Exact, "CACHE.INVALIDATE MATCH {none}*"),
+    ("cache.invalidate", Answered, "CACHE.INVALIDATE TAGS none"),
+    ("cache._part", Answered, "CACHE._PART OWNED slots CHECK"),
     ("ft.create", Answered, "FT.CREATE sweep PREFIX 1 sweep: SCHEMA g TAG ; FT.DROPINDEX sweep DD"),
     ("ft._createifnx", Answered, "FT._CREATEIFNX sweep PREFIX 1 sweep: SCHEMA g TAG ; FT._DROPINDEXIFX sweep"),
     ("ft.search", Answered, "FT.CREATE sweep PREFIX 1 sweep: SCHEMA g TAG ; FT.SEARCH sweep * ; FT.DROPINDEX sweep"),

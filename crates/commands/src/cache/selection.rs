@@ -1,0 +1,52 @@
+//! The arguments of CACHE.INVALIDATE, and the limits of tags. The server runs that command, because it concerns all slots.
+
+use larder_store::keyspace::tags::names;
+
+use crate::error::CommandError;
+
+/// The reply to any use of tags on a node that does not index them.
+pub const TAGS_OFF: CommandError = CommandError::text(
+    "ERR tags are off: set 'cache-tags yes' on every node. Regions do not support that option",
+);
+pub(super) const BAD_TAGS: CommandError =
+    CommandError::text("ERR TAGS takes at most 1024 tags of 1 to 255 bytes each");
+
+/// The keys that an invalidation deletes.
+#[derive(Clone, Copy)]
+pub enum Selection<'b> {
+    /// Those whose names match.
+    Pattern(&'b [u8]),
+    /// The entries with any of these tags.
+    Tags(&'b [&'b [u8]]),
+}
+
+impl<'b> Selection<'b> {
+    /// Reads the words after the command's name.
+    ///
+    /// # Errors
+    /// They have neither form, or exceed a limit.
+    pub fn parse(words: &'b [&'b [u8]]) -> Result<Selection<'b>, CommandError> {
+        match words {
+            [option, pattern] if option.eq_ignore_ascii_case(b"MATCH") => {
+                Ok(Selection::Pattern(pattern))
+            }
+            [option, tags @ ..] if option.eq_ignore_ascii_case(b"TAGS") && !tags.is_empty() => {
+                names::encode(tags).map(|_| Selection::Tags(tags)).ok_or(BAD_TAGS)
+            }
+            _ => Err(CommandError::text(
+                "ERR CACHE.INVALIDATE takes either MATCH pattern, or TAGS tag [tag ...]",
+            )),
+        }
+    }
+}
+
+/// The bytes with which every key begins that matches a pattern.
+pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
+    let mut bytes = pattern.iter().copied();
+    let next = || match bytes.next()? {
+        b'*' | b'?' | b'[' => None,
+        b'\\' => bytes.next(),
+        byte => Some(byte),
+    };
+    std::iter::from_fn(next).collect()
+}

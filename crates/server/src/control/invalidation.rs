@@ -1,0 +1,119 @@
+//! CACHE.INVALIDATE, and the part of it that another node asks for. `forwarding::invalidation` sends the parts.
+//!
+//! A part is `step slots word...`, where the words are the client's arguments or [`CHECK`]. Its result is the number of deleted
+//! keys in eight bytes. Both commands are writes, so their replies also wait for the deletions of an overlapping invalidation.
+
+mod rights;
+mod sweep;
+
+use std::time::Duration;
+
+use larder_base::time::Millis;
+use larder_cluster::SlotSet;
+use larder_commands::cache::selection::{Selection, TAGS_OFF};
+use larder_commands::rules::{Forwarding, Route, Rules, Special};
+use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
+use larder_forward::gather::{Answer, Step};
+
+use self::sweep::Sweep;
+use super::all_slots;
+use crate::client::view::ClientView;
+use crate::dispatch::runner::{Call, ControlCommand};
+use crate::server::Server;
+
+/// The command for a part.
+pub const PART: &[u8] = b"CACHE._PART";
+/// The only word of a part that deletes nothing, and shows that the node knows the command.
+pub const CHECK: &[u8] = b"CHECK";
+
+/// A part then answers with the slots that it has finished, so that `forward-timeout` does not limit the size of a database.
+const PART_TIME: Duration = Duration::from_millis(250);
+
+const DELETES: Draft = Command {
+    flags: Flags::WRITE.or(Flags::NOSCRIPT).or(Flags::NO_MULTI),
+    since: "0.4.0",
+    complexity: "O(N) where N is the number of entries with the tags, or of all keys for a pattern.",
+    ..Command::control(Group::Generic)
+};
+
+/// The rows and their functions.
+pub const COMMANDS: &[ControlCommand] = &[
+    ControlCommand::new(
+        Command {
+            name: "cache.invalidate",
+            arity: -3,
+            summary: "Deletes the keys that match a pattern, or the entries with a tag, on all shards.",
+            usage: "<MATCH pattern | TAGS tag [tag ...]>",
+            ..DELETES.with(
+                Rules::at(Route::EverySlot)
+                    .forwarding(Forwarding::Invalidate)
+                    .stands_for(&["unlink"]),
+            )
+        },
+        invalidate,
+    ),
+    ControlCommand::new(
+        Command {
+            name: "cache._part",
+            arity: -4,
+            summary: "Internal: runs another node's invalidation on some slots.",
+            usage: "step slots word [word ...]",
+            ..DELETES.with(Rules::LOCAL.and(Special::Auxiliary).stands_for(&["unlink"]))
+        },
+        part,
+    ),
+];
+
+/// Reads a client's arguments, and checks that it may invalidate those keys on this node.
+///
+/// # Errors
+/// The client's reply.
+pub fn admit<'b>(
+    server: &Server,
+    client: ClientView<'_>,
+    words: &'b [&'b [u8]],
+    now: Millis,
+) -> Result<Selection<'b>, CommandError> {
+    let selection = Selection::parse(words)?;
+    rights::check(server, client, words, selection, now)?;
+    match selection {
+        Selection::Tags(_) if !server.node.engine.keyspace.tags().is_on() => Err(TAGS_OFF),
+        _ if server.node.engine.regions.is_on() => Err(CommandError::text(
+            "ERR CACHE.INVALIDATE is not allowed in a region, because another region may hold keys that this one lacks. Delete the keys by name",
+        )),
+        _ => Ok(selection),
+    }
+}
+
+fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let earlier = call.session.running.take_unfinished::<Sweep>();
+    if !all_slots::has_all_keys(call, args)? {
+        return Ok(());
+    }
+    let selection = admit(call.runner.server, call.client(), args.from(1), call.runner.now)?;
+    let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, SlotSet::all()));
+    if let Some((_, deleted)) = sweep.resume(call, Duration::MAX)? {
+        call.reply().integer(deleted);
+    }
+    Ok(())
+}
+
+fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
+    let server = call.runner.server;
+    let (step, asked) = all_slots::read_part(call, args)?;
+    // Slots can leave between any two turns. The entry node asks their new owner for those that the answer leaves out.
+    let coverage = server.cluster.cover(step, asked, call.runner.now);
+    all_slots::answer_part(call, coverage, |call, served| {
+        if args.at(3) == CHECK {
+            return all_slots::reply(call, &Answer::Covers(served, b""));
+        }
+        let selection = admit(server, call.client(), args.from(3), call.runner.now)?;
+        let earlier = call.session.running.take_unfinished::<Sweep>();
+        let earlier = earlier.and_then(|sweep| sweep.within(&served));
+        let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, served));
+        // The two ends of a migration must each cover all that they are asked for.
+        let limit = if step == Step::Owned { PART_TIME } else { Duration::MAX };
+        let Some((slots, deleted)) = sweep.resume(call, limit)? else { return Ok(()) };
+        all_slots::reply(call, &Answer::Covers(slots, &deleted.to_be_bytes()))
+    })
+}

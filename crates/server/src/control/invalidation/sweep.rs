@@ -1,0 +1,211 @@
+//! Deletes the selected keys of some slots, in turns. It holds one slot at a time and reads no value. The deletions are ordinary
+//! UNLINKs, so replicas, the AOF, tracking and waiting clients need to know nothing of it.
+
+use std::time::{Duration, Instant};
+
+use larder_base::{Rng, Slot, SlotSet, glob, number};
+use larder_commands::cache::selection::Selection;
+use larder_commands::{Args, CommandError};
+use larder_protocol::{Reply, Version};
+use larder_store::keyspace::Located;
+use larder_store::keyspace::tags::{GROUP_SLOTS, Invalidated, Position};
+use larder_store::{ExpiryMode, RecordRef, View};
+
+use crate::client::flow::Wait;
+use crate::control::all_slots::slot_of_pattern;
+use crate::dispatch::outcome::Retry;
+use crate::dispatch::runner::Call;
+use crate::dispatch::running::caller;
+use crate::execution::{Execution, Origin};
+use crate::request::Request;
+
+/// After each turn the request passes the gates again, and its worker sends the deletions to the replicas.
+const TURN: Duration = Duration::from_millis(1);
+/// About the most keys that are examined under one hold of a lock.
+const STEP_KEYS: usize = 256;
+
+/// An invalidation on this node.
+pub(super) struct Sweep {
+    /// The slots that this node has served in every turn so far.
+    slots: SlotSet,
+    /// All lower slots are finished.
+    next: u16,
+    search: Search,
+    deleted: i64,
+    began: Instant,
+    /// It has used up a whole turn.
+    is_long: bool,
+}
+
+enum Search {
+    Pattern {
+        pattern: Vec<u8>,
+        /// The slot of all matches, if the pattern has a fixed hash tag.
+        only: Option<Slot>,
+        /// SCAN's cursor within the present slot, or 0 at its start.
+        cursor: u64,
+    },
+    Tags {
+        tags: Invalidated,
+        /// Keys from the index that are yet to be deleted, sorted by slot.
+        found: Vec<Located>,
+        /// `None` at the end of the present group of slots.
+        position: Option<Position>,
+    },
+}
+
+impl Sweep {
+    pub(super) fn begin(
+        call: &Call<'_, '_, '_>,
+        selection: Selection<'_>,
+        slots: SlotSet,
+    ) -> Sweep {
+        let index = call.runner.server.node.engine.keyspace.tags();
+        let search = match selection {
+            Selection::Pattern(pattern) => Search::Pattern {
+                pattern: pattern.to_vec(),
+                only: slot_of_pattern(pattern),
+                cursor: 0,
+            },
+            Selection::Tags(names) => Search::Tags {
+                tags: index.invalidate(call.session.db, names),
+                found: Vec::new(),
+                position: Some(Position::default()),
+            },
+        };
+        Sweep { slots, next: 0, search, deleted: 0, began: Instant::now(), is_long: false }
+    }
+
+    /// Gives up the slots that are no longer served. `None` if none is left.
+    pub(super) fn within(self, served: &SlotSet) -> Option<Sweep> {
+        let slots = self.slots.intersection(served);
+        (!slots.is_empty()).then_some(Sweep { slots, ..self })
+    }
+
+    /// Works for one turn. Returns the finished slots and the number of deleted keys once all slots are finished, or some are and
+    /// `limit` has passed. Otherwise the sweep stays in the session, and the request is dispatched again.
+    pub(super) fn resume(
+        mut self,
+        call: &mut Call<'_, '_, '_>,
+        limit: Duration,
+    ) -> Result<Option<(SlotSet, i64)>, CommandError> {
+        if self.is_long && call.can_leave() {
+            call.retry = Some(Retry::Long);
+        }
+        let resumed = Instant::now();
+        while call.retry.is_none() {
+            let Some(slot) = Slot::new(self.next) else {
+                call.runner.stats.cache_invalidations += 1;
+                return Ok(Some((self.slots, self.deleted)));
+            };
+            self.step(call, slot)?;
+            if call.retry.is_some() || resumed.elapsed() < TURN {
+                continue;
+            }
+            if self.began.elapsed() >= limit {
+                let done: SlotSet =
+                    self.slots.iter().take_while(|it| it.get() < self.next).collect();
+                if !done.is_empty() && done.len() < self.slots.len() {
+                    return Ok(Some((done, self.deleted)));
+                }
+            }
+            (self.is_long, call.retry) = (true, Some(Retry::After(Wait::Turn)));
+        }
+        call.session.running.unfinished = Some(Box::new(self));
+        Ok(None)
+    }
+
+    /// Does a bounded amount of work. If a slot is busy, it only sets the call's `retry`.
+    fn step(&mut self, call: &mut Call<'_, '_, '_>, slot: Slot) -> Result<(), CommandError> {
+        let server = call.runner.server;
+        match &mut self.search {
+            Search::Pattern { pattern, only, cursor } => {
+                let is_wanted =
+                    |it: Slot| only.is_none_or(|only| only == it) && self.slots.contains(it);
+                if !is_wanted(slot) {
+                    while Slot::new(self.next).is_some_and(|it| !is_wanted(it)) {
+                        self.next += 1;
+                    }
+                    *cursor = 0;
+                    return Ok(());
+                }
+                // An empty slot is locked too: the deletion of its last key may not be in the journal yet.
+                self.deleted += unlink(call, slot.get(), |view| {
+                    // UNLINK expires the keys that are due, and tells the replicas.
+                    view.set_expiry_mode(ExpiryMode::Keep);
+                    let matches = |it: RecordRef<'_>| {
+                        pattern[..] == *b"*" || glob::matches(pattern, it.key())
+                    };
+                    let (mut keys, from) = (Vec::new(), *cursor | u64::from(slot.get()));
+                    *cursor = view.scan_until(slot.get(), from, STEP_KEYS, matches, |key| {
+                        keys.push(key.to_vec())
+                    });
+                    self.next += u16::from(*cursor == 0);
+                    keys
+                })?;
+            }
+            Search::Tags { tags, found, position } => {
+                let index = server.node.engine.keyspace.tags();
+                if let Some(last) = found.last().map(|at| at.slot) {
+                    let start = found.partition_point(|at| at.slot < last);
+                    if !Slot::new(last).is_some_and(|it| self.slots.contains(it)) {
+                        found.truncate(start);
+                        return Ok(());
+                    }
+                    self.deleted += unlink(call, last, |view| {
+                        let tagged = found.drain(start..).filter(|at| index.has_any(tags, *at));
+
+                        tagged.filter_map(|at| view.key_at(at).map(<[u8]>::to_vec)).collect()
+                    })?;
+                } else if let Some(from) = *position {
+                    (*found, *position) = index.find(tags, slot.get(), from, STEP_KEYS);
+                    found.sort_unstable_by_key(|at| at.slot);
+                } else {
+                    self.next += GROUP_SLOTS;
+                    *position = Some(Position::default());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Locks a slot, deletes the keys that `select` finds there, and returns how many existed. `select` is not called if the slot is busy.
+fn unlink(
+    call: &mut Call<'_, '_, '_>,
+    slot: u16,
+    select: impl FnOnce(&mut View<'_>) -> Vec<Vec<u8>>,
+) -> Result<i64, CommandError> {
+    let (mut out, mut ready, db) = (Vec::new(), Vec::new(), call.session.db);
+    // UNLINK draws no random number.
+    let mut rng = Rng::new(1);
+    let Some(mut view) = call.lock_slots([(db, slot)]) else { return Ok(0) };
+    let keys = select(&mut view);
+    if keys.is_empty() {
+        return Ok(0);
+    }
+    let runner = &mut *call.runner;
+    let server = runner.server;
+    let engine = &server.node.engine;
+    let Some(entry) = engine.registry.find_recorded(b"unlink") else {
+        unreachable!("a recorded command cannot be renamed away")
+    };
+    let words: Vec<&[u8]> =
+        std::iter::once(&b"UNLINK"[..]).chain(keys.iter().map(Vec::as_slice)).collect();
+    let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
+    let (caller, reply) = (caller(server, call.session), Reply::new(&mut out, Version::Resp2));
+    let mut execution = Execution::begin(engine, Origin::Client, caller, reply, &mut rng, || view);
+    execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
+    let outcome = execution.call(&request, &mut ready);
+    execution.commit(runner.stats, &mut ready);
+    drop(execution);
+    if !ready.is_empty() {
+        server.node.serve_ready(&mut ready, runner.now, runner.stats, runner.rng);
+    }
+    outcome?;
+    let Some(deleted) = out.trim_ascii_end().strip_prefix(b":").and_then(number::parse_i64) else {
+        unreachable!("UNLINK answers an integer")
+    };
+    runner.stats.cache_invalidated_keys += deleted.unsigned_abs();
+    Ok(deleted)
+}

@@ -1,0 +1,190 @@
+//! The tags of cache entries: an index from tags to keys, and a log of recent invalidations. It knows no command and no other node.
+//!
+//! The index is derived from the entries through the stream of changes, and is never saved. A load that is still running is in no
+//! index, so it takes a *ticket* when it begins, and the log decides whether its value may be stored. The lock order is slot, log,
+//! index.
+
+mod index;
+mod log;
+pub mod names;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use larder_base::{KeyHasher, Slot, SlotSet};
+use parking_lot::RwLock;
+
+use self::index::Index;
+pub use self::index::{GROUP_SLOTS, Position};
+use self::log::Log;
+use crate::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
+use crate::keyspace::{DbIndex, Keyspace, Located};
+use crate::{Readable, Text};
+
+/// The index and the log of one keyspace.
+pub struct Tags {
+    hasher: KeyHasher,
+    is_on: AtomicBool,
+    log: RwLock<Log>,
+    index: Index,
+}
+
+/// Tags whose invalidation is in the log. Searching the index needs this proof, or a value could be stored between the two steps.
+pub struct Invalidated {
+    db: DbIndex,
+    /// Sorted.
+    hashes: Vec<u64>,
+}
+
+impl Tags {
+    pub(crate) fn new(hasher: KeyHasher) -> Tags {
+        Tags { hasher, is_on: AtomicBool::new(false), log: RwLock::default(), index: Index::new() }
+    }
+
+    /// Whether entries are indexed.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// An estimate of the index's memory. It is 0 exactly if no entry is indexed.
+    pub fn index_bytes(&self) -> usize {
+        self.index.bytes()
+    }
+
+    /// Frees the indexes of flushed databases, which may take long.
+    pub fn free_retired(&self) {
+        self.index.free_retired();
+    }
+
+    /// The ticket for a load that begins now, if tags are on.
+    pub fn ticket(&self) -> Option<u64> {
+        self.is_on().then(|| self.log.read().ticket())
+    }
+
+    /// Whether a value that was loaded under `ticket` may be stored with these tags. If so, the caller must store it before it
+    /// unlocks the key's slot.
+    pub fn admit(&self, db: DbIndex, at: Located, ticket: u64, names: &[&[u8]]) -> bool {
+        let mut hashes = self.hashes(names.iter().copied());
+        // The stream reports the key only when its slot is unlocked, and an invalidation may have searched the index by then.
+        // So the key is entered here, under the same hold of the log as the check.
+        let log = self.log.read();
+        let is_valid = log.is_valid(ticket, db, at.slot, &hashes);
+        if is_valid {
+            // The old tags stay until the write is in the journal, so that an invalidation of them waits for it.
+            self.index.with_tags(db, at, |old| hashes.extend_from_slice(old));
+            self.index.set(db, at, sorted(hashes));
+        }
+        drop(log);
+        is_valid
+    }
+
+    /// Refuses the running loads that turn out to have one of these tags. The caller then deletes the entries.
+    pub fn invalidate(&self, db: DbIndex, names: &[&[u8]]) -> Invalidated {
+        let hashes = self.hashes(names.iter().copied());
+        self.log.write().add_tags(db, &hashes);
+        Invalidated { db, hashes }
+    }
+
+    /// Refuses the running loads in slots that this node gains, because it has missed their invalidations.
+    pub fn refuse_loads_in(&self, slots: &SlotSet) {
+        if self.is_on() && !slots.is_empty() {
+            self.log.write().add_slots(slots);
+        }
+    }
+
+    /// Refuses all running loads that turn out to have tags.
+    pub fn refuse_all_loads(&self) {
+        self.log.write().raise_floor();
+    }
+
+    /// Up to `max` keys with one of the tags in the [group](GROUP_SLOTS) of `slot`, and where to continue if there are more.
+    /// They stay in the index until they are deleted, so that an overlapping invalidation finds them too.
+    pub fn find(
+        &self,
+        tags: &Invalidated,
+        slot: u16,
+        from: Position,
+        max: usize,
+    ) -> (Vec<Located>, Option<Position>) {
+        self.index.find(tags.db, slot, &tags.hashes, from, max)
+    }
+
+    /// Whether a key, whose slot the caller has locked, has one of the tags.
+    pub fn has_any(&self, tags: &Invalidated, at: Located) -> bool {
+        let is_wanted = |tag: &u64| tags.hashes.binary_search(tag).is_ok();
+        self.index.with_tags(tags.db, at, |own| own.iter().any(is_wanted))
+    }
+
+    fn hashes<'n>(&self, names: impl Iterator<Item = &'n [u8]>) -> Vec<u64> {
+        sorted(names.map(|name| self.hasher.hash(name)).collect())
+    }
+
+    fn update(&self, db: DbIndex, key: &[u8], record: Option<Readable<'_>>) {
+        let hashes = match record.and_then(Readable::text_value) {
+            Some(Text::Bytes(entry)) => self.hashes(names::of_entry(entry)),
+            _ => Vec::new(),
+        };
+        let at = Located { slot: Slot::of_key(key).get(), hash: self.hasher.hash(key) };
+        self.index.set(db, at, hashes);
+    }
+}
+
+fn sorted(mut hashes: Vec<u64>) -> Vec<u64> {
+    hashes.sort_unstable();
+    hashes.dedup();
+    hashes
+}
+
+impl Subscriber for Tags {
+    fn filter(&self) -> Filter {
+        Filter::TaggedEntries
+    }
+
+    fn key_changed(&self, db: DbIndex, key: &[u8], _: KeyChange, record: Option<Readable<'_>>) {
+        self.update(db, key, record);
+    }
+
+    fn bulk_changed(&self, change: BulkChange<'_>) {
+        match change {
+            BulkChange::Flushed(db) => self.index.clear(db),
+            BulkChange::Swapped(one, other) => {
+                self.index.swap(one, other);
+                // The log names databases by number, and the leases have changed theirs.
+                self.refuse_all_loads();
+            }
+            BulkChange::Filled(visit) => visit(&mut |db, it| self.update(db, it.key(), Some(it))),
+            BulkChange::Hidden(_) => {}
+        }
+    }
+}
+
+impl Keyspace {
+    /// The tags of its cache entries.
+    #[inline]
+    pub fn tags(&self) -> &Tags {
+        &self.tags
+    }
+
+    /// Turns tags on, which reads all keys, or off. `random` sets this node's tickets apart from all others. Only in the
+    /// exclusive section, or while data is loading.
+    pub fn switch_tags(&self, on: bool, random: u64) {
+        if self.tags.is_on.swap(on, Ordering::Relaxed) == on {
+            return;
+        }
+        *self.tags.log.write() = Log::starting_at(random);
+        let subscriber: Arc<dyn Subscriber> = self.tags.clone();
+        if !on {
+            self.unsubscribe(&subscriber);
+            return self.stored_databases().for_each(|db| self.tags.index.clear(db));
+        }
+        self.subscribe_to_changes(subscriber);
+        // A thread that loads data may hold a slot with changes from before the subscription.
+        let slots = self.stored_databases().filter_map(|db| self.slots(db)).flatten();
+        slots.for_each(|slot| drop(slot.lock()));
+        self.tags.bulk_changed(BulkChange::Filled(&|visit| self.visit_all(visit)));
+    }
+}
+
+#[cfg(test)]
+mod tests;
