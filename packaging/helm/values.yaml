@@ -10,8 +10,12 @@ replicas: 2
 noLoss: false
 # Rebuilds a shard without its keys if all its pods return with empty volumes. It needs three pods, and a majority with their volumes.
 acceptLoss: false
+# Lets a change evict keys that `noeviction`, a `volatile-` policy or a kept group protects now. Set it for one upgrade only.
+allowEviction: false
 
 auth:
+  # false: the default user needs no password. A change restarts the nodes.
+  enabled: true
   # A Secret with the default user's `password`, and optionally a `previous` one. Empty: the chart generates one.
   existingSecret: ""
   # With @admin, an application could read the nodes' own password.
@@ -43,11 +47,24 @@ nodes:
   resources:
     requests: {cpu: "1", memory: 2Gi}
     limits: {memory: 2Gi}
-  # Keepers need a volume even with `appendonly no`. Kubernetes allows no later change of these two values.
+  # Keepers need a volume even with `appendonly no`. Kubernetes allows no later change of these two values. The size must
+  # hold five copies of `maxmemory` and the tier: three for the AOF, and two for snapshots.
   volume: {size: 8Gi, storageClass: ""}
   annotations: {}
+  labels: {}
+  # true: Kubernetes restarts the pods in place of `apply`, even while one is down. An image of 0.3 under another tag needs it.
+  rollingUpdate: false
   nodeSelector: {}
   tolerations: []
+
+persistence:
+  # false: no volumes, AOF or snapshots, for trials. It cannot change later.
+  enabled: true
+# Installs even if the volume or the memory limit is too small for a full cache.
+skipSizeCheck: false
+
+# soft: nodes share a machine only if no other has room. hard: never, so each pod needs a machine of its own.
+podAntiAffinityPreset: soft
 
 zones:
   # true: pods wait for an even spread, and a size that would not survive the loss of a zone is refused.
@@ -91,7 +108,7 @@ backup:
   caConfigMap: ""
   # For a cloud identity of the service accounts RELEASE-backup and RELEASE-apply, such as eks.amazonaws.com/role-arn.
   serviceAccountAnnotations: {}
-  # A PersistentVolumeClaim to mount at /backups.
+  # A PersistentVolumeClaim to mount at /backups. Unless it is ReadWriteMany, clear `restoreFrom` after the restore to release it.
   claim: ""
 
 # A backup that fills a new cluster before applications can log in. An existing cluster is left as it is.
@@ -105,6 +122,8 @@ monitoring:
 # Closes the cluster bus, which has no password, to other pods.
 networkPolicy:
   enabled: true
+  # The peers that may reach the client ports and /metrics. Empty: all, even in a namespace that denies by default.
+  from: []
 
 # The pods of `larder cluster apply`, backups and `helm test`.
 tools:
@@ -114,3 +133,37 @@ tools:
     limits: {memory: 1Gi}
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  annotations: {}
+  labels: {}
+
+# The Service is called RELEASE, or RELEASE-ALIAS in a dependency. These make it RELEASE-NAME, or any name. A later change
+# replaces the cluster with an empty one.
+nameOverride: ""
+fullnameOverride: ""
+# For the names in cert-manager's certificate.
+clusterDomain: cluster.local
+# From outside Kubernetes, use the ports 6379, 6380 and 11211. The others send clients to single pods.
+service:
+  # Empty: ClusterIP.
+  type: ""
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+# For all objects.
+commonLabels: {}
+
+# For all pods. The security contexts add to those of the restricted standard. On OpenShift, set the three IDs to null.
+podLabels: {}
+podAnnotations: {}
+priorityClassName: ""
+podSecurityContext: {runAsUser: 999, runAsGroup: 999, fsGroup: 999}
+securityContext: {}
+
+# For the nodes' pods.
+affinity: {}
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
+extraContainers: []
+initContainers: []

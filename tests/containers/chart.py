@@ -1,36 +1,32 @@
 """Installs packaging/helm with Helm on a real control plane, and operates it under a checking client.
 
-Usage: chart.py PROGRAM TOOLS, where TOOLS is the folder of helm, etcd, kube-apiserver and kube-controller-manager.
+Usage: chart.py PROGRAM TOOLS HELM3 [SCENARIO ...], where TOOLS is the folder of helm, etcd and the control plane.
 """
 
 import base64
-import itertools
 import json
-import random
 import re
 import signal
 import socket
 import sys
 import tempfile
 import threading
-import time
 from pathlib import Path
-from subprocess import Popen
 from typing import Any
 
+import lifecycle
 import manifests
 import redis
+import rendering
 import yaml
 from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import ZONES, Kubelet, Pod
-from redis.backoff import NoBackoff
-from redis.retry import Retry
-from sandbox import PACKAGING, Sandbox, until
+from release import CHART, Checker, Release
+from sandbox import Sandbox, until
 
-CHART = str(PACKAGING / "helm")
 MAIN_THREAD = threading.get_ident()
 MIB = 1 << 20
-MAXMEMORY, FILLER_BYTES = 24 * MIB, 16000
+MAXMEMORY = 24 * MIB
 # A full node also evicts for the checker's keys and for its buffers, which no plan announces.
 OTHER_EVICTIONS = MAXMEMORY / 10
 MONITORING = "monitoring.coreos.com"
@@ -51,136 +47,6 @@ VALUES: Object = {
     "backup": {"to": "/backups/cache", "claim": "backups"},
 }
 RESTORING: Object = {"restoreFrom": "/backups/cache", "backup": {"claim": "backups"}}
-
-
-class Release:
-    """One installation of the chart."""
-
-    def __init__(self, kubelet: Kubelet, name: str, values: Object) -> None:
-        self.kubelet, self.plane, self.name, self.values = kubelet, kubelet.plane, name, values
-        self.host = f"{name}.{NAMESPACE}.svc"
-        assert f"@{self.host}:6379" in self.upgrade()
-        self.password = self.plane.secret(values.get("auth", {}).get("existingSecret", f"{name}-auth"))["password"]
-
-    def helm(self, values: Object, succeeds: bool, timeout: str = "10m") -> str:
-        file = self.plane.folder / "values.json"
-        file.write_text(json.dumps(values))
-        words = ["upgrade", "--install", self.name, CHART, f"--values={file}", "--wait", f"--timeout={timeout}"]
-        return self.plane.helm(*words, succeeds=succeeds)
-
-    def upgrade(self, **values: Any) -> str:
-        self.values = self.values | values
-        return self.helm(self.values, succeeds=True)
-
-    def uninstall(self) -> None:
-        self.plane.helm("uninstall", self.name)
-        until("the pods are gone", lambda: not self.pods() + self.pods("apply"))
-
-    def pods(self, component: str = "node") -> list[Pod]:
-        labels = {"app.kubernetes.io/instance": self.name, "app.kubernetes.io/name": f"larder-{component}"}
-        return [pod for pod in list(self.kubelet.pods.values()) if labels.items() <= pod.metadata["labels"].items()]
-
-    def plans(self) -> str:
-        """All that `apply` has printed, in any of its pods."""
-        pods = [one for one in self.kubelet.sandbox.containers if one.names[0].startswith(f"{self.name}-apply")]
-        return "".join(pod.log.read_text() for pod in pods if pod.log.exists())
-
-    def connect(self, port: int = 6379, pod: Pod | None = None, password: str = "") -> Any:
-        """A plain client of one pod, or of the Service."""
-        pods = [pod] if pod else self.kubelet.behind(self.host)
-        if not pods:
-            raise redis.ConnectionError("the Service has no ready pod")
-        options: Object = {"socket_timeout": 60, "socket_connect_timeout": 30, "retry": Retry(NoBackoff(), 0)}
-        if "tls" in self.values:
-            options |= {"ssl": True, "ssl_ca_certs": str(self.plane.ca), "ssl_check_hostname": False}
-        return redis.Redis(random.choice(pods).address, port, password=password or self.password, **options)
-
-    def primaries(self) -> list[Pod]:
-        return [pod for pod in self.pods() if self.connect(7000, pod).info("replication")["role"] == "master"]
-
-    def has_shape(self) -> bool:
-        shards, replicas = self.values.get("shards", 1), self.values.get("replicas", 2)
-        nodes = self.connect(7000).execute_command("CLUSTER NODES").values()
-        sizes = [sum(one["master_id"] == owner["node_id"] for one in nodes) for owner in nodes if owner["slots"]]
-        return sizes == [replicas] * shards and len(nodes) == len(self.pods()) == shards * (replicas + 1)
-
-    def await_whole(self) -> None:
-        def is_whole() -> bool:
-            return all(pod.is_ready for pod in self.pods() + self.pods("apply")) and self.has_shape()
-
-        until("the cluster is as declared", is_whole, seconds=400, pause=1)
-
-    def fill(self) -> None:
-        """Writes until every shard evicts."""
-        client, primaries = self.connect(), [self.connect(7000, pod) for pod in self.primaries()]
-        for primary, evicted in [(one, one.info("stats")["evicted_keys"]) for one in primaries]:
-            while primary.info("stats")["evicted_keys"] == evicted:
-                pipeline = client.pipeline(transaction=False)
-                for _ in range(20):
-                    pipeline.set(f"filler:{random.getrandbits(64)}", bytes(FILLER_BYTES), ex=86400)
-                pipeline.execute()
-
-    def filler_bytes(self) -> int:
-        return len(self.connect().keys("filler:*")) * FILLER_BYTES
-
-
-class Checker(threading.Thread):
-    """Increments each of many keys once, through every pod of the Service. An acknowledged key must hold 1 for good."""
-
-    def __init__(self, release: Release) -> None:
-        super().__init__(daemon=True)
-        self.release, self.ends, self.numbers = release, threading.Event(), itertools.count()
-        self.acknowledged: list[str] = []
-        self.errors: list[tuple[Popen[bytes], redis.RedisError]] = []
-        self.last_success: dict[Pod, float] = {}
-
-    def run(self) -> None:
-        writers: dict[Popen[bytes], threading.Thread] = {}
-        while not self.ends.wait(0.2):
-            for pod in self.release.kubelet.behind(self.release.host):
-                if (process := pod.process) and not (process in writers and writers[process].is_alive()):
-                    writers[process] = threading.Thread(target=self.write, args=[pod, process], daemon=True)
-                    writers[process].start()
-        for writer in writers.values():
-            writer.join()
-
-    def write(self, pod: Pod, process: Popen[bytes]) -> None:
-        """Uses one connection, which stays open when the Service drops the pod."""
-        try:
-            with self.release.connect(pod=pod) as client:
-                for _ in range(100):
-                    key = f"checked:{next(self.numbers)}"
-                    assert client.incr(key) == 1
-                    self.acknowledged.append(key)
-                    self.last_success[pod] = time.monotonic()
-                    if self.ends.wait(0.2):
-                        return
-        except redis.RedisError as error:
-            self.errors.append((process, error))
-
-    def await_writes(self) -> None:
-        begun, pods = time.monotonic(), [pod for pod in self.release.pods() if pod.process]
-        until("each pod takes writes", lambda: all(self.last_success.get(pod, 0) > begun + 1 for pod in pods))
-
-    def audit(self, release: Release) -> None:
-        client, keys = release.connect(), list(self.acknowledged)
-        for start in range(0, len(keys), 200):
-            batch = keys[start : start + 200]
-            wrong = {key: value for key, value in zip(batch, client.mget(batch), strict=True) if value != b"1"}
-            assert not wrong, f"lost or doubled: {wrong}"
-
-    def passed(self, step: str, is_planned: bool = True) -> None:
-        self.await_writes()
-        self.audit(self.release)
-        errors, self.errors = self.errors, []
-        print(f"  {time.strftime('%X')} {step}: {len(self.acknowledged)} writes kept, {len(errors)} failed")
-        for process, error in errors:
-            if process.returncode is None:
-                # A write that was forwarded to a lost pod ends in an error or a closed connection, but never hangs.
-                assert not is_planned and not isinstance(error, redis.TimeoutError), error
-            elif process.returncode != -signal.SIGKILL:
-                # A pod that leaves closes its connections, but refuses no request.
-                assert type(error) is redis.ConnectionError, error
 
 
 def prepare(plane: ControlPlane) -> None:
@@ -307,9 +173,9 @@ def refuse(cache: Release, checker: Checker, phrase: str, **values: Any) -> None
 
 
 def refuse_uneven_zones(cache: Release, checker: Checker) -> None:
-    cache.kubelet.open_zones = ZONES[:1]
+    cache.kubelet.set_zones(ZONES[:1] * 3)
     refuse(cache, checker, "too few zones", shards=3, replicas=1)
-    cache.kubelet.open_zones = ZONES
+    cache.kubelet.set_zones(ZONES)
     # A real volume would tie its pod to the crowded zone.
     for number in range(3, 6):
         cache.plane.call("DELETE", f"{CORE}/persistentvolumeclaims/data-{cache.name}-{number}")
@@ -391,7 +257,8 @@ def restore(cache: Release, checker: Checker) -> None:
     assert full.filler_bytes() >= held - OTHER_EVICTIONS
     print("  the backup of a full cache restored under the same memory limit")
     full.uninstall()
-    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}, "nodes": VALUES["nodes"]}
+    values = {"shards": 2, "replicas": 1, "tier": {"enabled": True}}
+    values["nodes"] = VALUES["nodes"] | {"volume": {"size": "167Gi"}}
     copy = Release(cache.kubelet, "copy", values | RESTORING)
     copy.await_whole()
     checker.audit(copy)
@@ -427,6 +294,7 @@ def move_over(kubelet: Kubelet) -> None:
     plane.helm("upgrade", new.name, CHART, "--reuse-values", "--wait", "--set=shards=3,replicas=1")
     new.values |= {"shards": 3, "replicas": 1}
     new.await_whole()
+    new.assert_apart()
     new.uninstall()
     new.upgrade()
     new.await_whole()
@@ -449,6 +317,7 @@ def lose_shard(cache: Release) -> int:
 
 def operate(kubelet: Kubelet) -> None:
     prepare(kubelet.plane)
+    kubelet.set_zones(ZONES)
     cache = Release(kubelet, "cache", VALUES)
     cache.await_whole()
     secrets = [cache.password, *(one for one in cache.plane.secret("cache-nodes").values() if one != "metrics")]
@@ -456,6 +325,7 @@ def operate(kubelet: Kubelet) -> None:
     check_values(cache)
     checker = Checker(cache)
     checker.start()
+    cache.assert_apart()
     checker.passed("installed as 1x3")
     refuse_uneven_zones(cache, checker)
     resize(cache, checker, 3, 1, kills=True)
@@ -463,6 +333,8 @@ def operate(kubelet: Kubelet) -> None:
     resize(cache, checker, 3, 1)
     without_eviction = VALUES["options"] | {"maxmemory-policy": "noeviction"}
     refuse(cache, checker, "is too full", shards=1, replicas=2, options=without_eviction)
+    without_protection = VALUES["options"] | {"maxmemory-policy": "allkeys-lru"}
+    refuse(cache, checker, "keys are at stake", shards=1, replicas=2, options=without_protection)
     change_password(cache, checker)
     # Only this mode promises that a crash loses no write.
     cache.upgrade(noLoss=True)
@@ -479,24 +351,36 @@ def operate(kubelet: Kubelet) -> None:
     assert not any(secret in logs for secret in [*secrets, cache.password])
 
 
+SCENARIOS = {
+    "rendering": rendering.check,
+    "rollback": lifecycle.roll_back,
+    "dependency": lifecycle.install_as_dependency,
+    "upgrade": lifecycle.upgrade_old_release,
+    "operate": operate,
+    "move-over": move_over,
+}
+
+
 def fail_with_thread(failure: threading.ExceptHookArgs) -> None:
     threading.__excepthook__(failure)
     signal.pthread_kill(MAIN_THREAD, signal.SIGTERM)
 
 
-def main(program: str, tools: str) -> None:
+def main(program: str, tools: str, helm3: str, *names: str) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("the check was stopped"))
     threading.excepthook = fail_with_thread
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(program, Path(folder))
-        plane = ControlPlane(Path(tools), Path(folder) / "control-plane")
+        plane = ControlPlane(Path(tools), Path(helm3), Path(folder) / "control-plane")
         kubelet = Kubelet(sandbox, plane)
         print("helm")
         try:
             plane.start()
+            kubelet.register()
             kubelet.start()
-            operate(kubelet)
-            move_over(kubelet)
+            for name in names or SCENARIOS:
+                kubelet.set_zones([None] * 3)
+                SCENARIOS[name](kubelet)
         except BaseException:
             for pod in list(kubelet.pods.values()):
                 print(f"--- {pod.name}", *pod.log.read_text().splitlines()[-30:], sep="\n")

@@ -1,4 +1,4 @@
-"""etcd, the API server and the controller manager of Kubernetes, inside the sandbox's network."""
+"""etcd, and the API server, controller manager and scheduler of Kubernetes, inside the sandbox's network."""
 
 import base64
 import http.client
@@ -24,10 +24,11 @@ class Outdated(Exception):
 
 
 class ControlPlane:
-    """The three processes, a CA, and an administrator's access. `tools` is the folder of the programs."""
+    """The four processes, a CA, and an administrator's access. `tools` is the folder of the programs."""
 
-    def __init__(self, tools: Path, folder: Path) -> None:
+    def __init__(self, tools: Path, helm3: Path, folder: Path) -> None:
         self.tools, self.folder, self.token = tools, folder, secrets.token_hex(16)
+        self.helms = {3: helm3, 4: tools / "helm"}
         self.processes: list[subprocess.Popen[bytes]] = []
         folder.mkdir()
         # No setting of the caller may lead a tool to another cluster.
@@ -69,13 +70,24 @@ class ControlPlane:
             "--tls-cert-file=api.crt --tls-private-key-file=api.key --token-auth-file=tokens.csv "
             f"--service-account-issuer=https://{HOST} --service-account-key-file=api.crt "
             "--service-account-signing-key-file=api.key --feature-gates=PodTopologyLabelsAdmission=true "
-            "--disable-admission-plugins=StorageObjectInUseProtection"
+            "--disable-admission-plugins=StorageObjectInUseProtection,TaintNodesByCondition"
         )
         until("the API server is ready", self.is_ready, seconds=300, pause=1)
         self.launch(
             "kube-controller-manager --kubeconfig=kubeconfig --leader-elect=false --secure-port=0 "
             f"--root-ca-file=ca.crt --controllers={CONTROLLERS},garbagecollector"
         )
+        # Claims are folders here, and are never bound.
+        plugins = [{"name": name} for name in ["VolumeBinding", "VolumeZone", "VolumeRestrictions", "NodeVolumeLimits"]]
+        scheduler = {
+            "apiVersion": "kubescheduler.config.k8s.io/v1",
+            "kind": "KubeSchedulerConfiguration",
+            "clientConnection": {"kubeconfig": "kubeconfig"},
+            "leaderElection": {"leaderElect": False},
+            "profiles": [{"plugins": {"multiPoint": {"disabled": plugins}}}],
+        }
+        (self.folder / "scheduler.json").write_text(json.dumps(scheduler))
+        self.launch("kube-scheduler --config=scheduler.json --secure-port=0")
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
 
@@ -121,8 +133,8 @@ class ControlPlane:
         data = self.call("GET", f"{CORE}/secrets/{name}")["data"]
         return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
-    def helm(self, *words: str, succeeds: bool = True) -> str:
-        command = [str(self.tools / "helm"), *words]
+    def helm(self, *words: str, succeeds: bool = True, version: int = 4) -> str:
+        command = [str(self.helms[version]), *words]
         result = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
         assert (result.returncode == 0) == succeeds, f"helm {words}: {result.stdout}{result.stderr}"
         return result.stdout if succeeds else result.stderr

@@ -1,4 +1,4 @@
-"""Stands in for the scheduler, the kubelets and DNS: runs the API server's pods in the sandbox, and reports on them.
+"""Stands in for the kubelets and DNS: runs the API server's pods in the sandbox, and reports on them.
 
 It knows only the fields that the chart uses. A Service's name stands for the addresses of its pods.
 """
@@ -10,12 +10,15 @@ import re
 import socket
 import threading
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
 from control_plane import CORE, HOST, NAMESPACE, PORT, ControlPlane, Object, Outdated
 from sandbox import USER, Container, Sandbox
 
 ZONES = ["zone-a", "zone-b", "zone-c"]
+# By resources alone, the scheduler would put all pods on the first machine.
+CORES = {"machine-a": 128, "machine-b": 8, "machine-c": 8}
 ZONE_LABEL = "topology.kubernetes.io/zone"
 VOLUME_PERIOD = 10
 
@@ -55,7 +58,7 @@ class Pod(Container):
             name = self.plane.call("GET", f"{CORE}/persistentvolumeclaims/{claim['claimName']}")["metadata"]["uid"]
         folder = self.sandbox.folder / name
         folder.mkdir(exist_ok=True)
-        if claim or "ephemeral" in volume:
+        if claim or "ephemeral" in volume or "emptyDir" in volume:
             os.chown(folder, USER, USER)
             return folder
         files = self.files_of(volume)
@@ -78,9 +81,10 @@ class Pod(Container):
         self.mount()
         address = self.sandbox.new_address()
         fields = {f"metadata.labels['{key}']": value for key, value in self.metadata["labels"].items()}
-        fields |= {"status.podIP": address, "metadata.name": self.name}
+        fields |= {"status.podIP": address, "metadata.name": self.name, "spec.nodeName": self.spec["nodeName"]}
+        fields.setdefault(f"metadata.labels['{ZONE_LABEL}']", "")
         environment = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": str(PORT)}
-        for variable in self.container["env"]:
+        for variable in self.container.get("env", []):
             if secret := variable["valueFrom"].get("secretKeyRef"):
                 environment[variable["name"]] = self.plane.secret(secret["name"])[secret["key"]]
             else:
@@ -158,20 +162,27 @@ class Pod(Container):
 
 
 class Kubelet(threading.Thread):
-    """One machine in each zone. Numbered pods take the zones in turn, and the others run in the first."""
+    """Three machines, which begin without zones."""
 
     def __init__(self, sandbox: Sandbox, plane: ControlPlane) -> None:
         super().__init__(daemon=True)
         self.sandbox, self.plane, self.ends = sandbox, plane, threading.Event()
         self.pods: dict[str, Pod] = {}
-        # The zones and the pods, by name, that have lost their power.
+        # The machines and the pods, by name, that have lost their power.
         self.down: set[str] = set()
-        # The zones that have room for new pods.
-        self.open_zones = ZONES
+
+    def register(self) -> None:
+        for name, cores in CORES.items():
+            metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
+            capacity = {"cpu": str(cores), "memory": f"{cores * 4}Gi", "pods": "110"}
+            self.plane.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": {"capacity": capacity}})
+
+    def set_zones(self, zones: Sequence[str | None]) -> None:
+        """Labels the machines. Pods keep the zones that they have."""
+        for name, zone in zip(CORES, zones, strict=True):
+            self.plane.call("PATCH", f"/api/v1/nodes/{name}", {"metadata": {"labels": {ZONE_LABEL: zone}}})
 
     def run(self) -> None:
-        for zone in ZONES:
-            self.plane.call("POST", "/api/v1/nodes", {"metadata": {"name": zone, "labels": {ZONE_LABEL: zone}}})
         while not self.ends.wait(1):
             manifests = {one["metadata"]["uid"]: one for one in self.plane.call("GET", f"{CORE}/pods")["items"]}
             for uid in self.pods.keys() - manifests.keys():
@@ -188,10 +199,6 @@ class Kubelet(threading.Thread):
         metadata = manifest["metadata"]
         name, uid = metadata["name"], metadata["uid"]
         if "nodeName" not in manifest["spec"]:
-            number = int(metadata["labels"].get("apps.kubernetes.io/pod-index", 0))
-            zone = self.open_zones[number % len(self.open_zones)]
-            binding = {"metadata": {"name": name}, "target": {"kind": "Node", "name": zone}}
-            self.plane.call("POST", f"{CORE}/pods/{name}/binding", binding)
             return
         if uid not in self.pods:
             self.pods[uid] = Pod(self.sandbox, self.plane, manifest)

@@ -149,11 +149,14 @@ pub fn seaweedfs() -> Result<PathBuf> {
         .context("SeaweedFS is missing: `cargo xtask long object-store` fetches it")
 }
 
-/// The folder with Helm, etcd and the control plane of Kubernetes, from `LARDER_KUBERNETES` or from the fetched tools.
-pub fn kubernetes() -> Result<PathBuf> {
+/// The folder with Helm 4, etcd and the control plane of Kubernetes, and the program of Helm 3. They are the fetched tools, unless
+/// `LARDER_KUBERNETES` names a folder that also has `helm3`.
+pub fn kubernetes() -> Result<[PathBuf; 2]> {
     let named = std::env::var_os("LARDER_KUBERNETES").map(PathBuf::from);
+    let fetched = [tool_folder("kubernetes").join("bin"), tool_folder("helm3").join("bin/helm")];
     named
-        .or_else(|| Some(tool_folder("kubernetes").join("bin")).filter(|path| path.exists()))
+        .map(|folder| [folder.clone(), folder.join("helm3")])
+        .or_else(|| Some(fetched).filter(|paths| paths.iter().all(|path| path.exists())))
         .context("Helm and Kubernetes are missing: `cargo xtask long helm` fetches them")
 }
 

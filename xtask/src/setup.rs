@@ -50,7 +50,7 @@ pub enum Need {
     MemcachedClients,
     /// Network namespaces, and the Python packages that read the manifests.
     Namespaces,
-    /// Helm, etcd, and the API server and controller manager of Kubernetes.
+    /// Helm 3 and 4, etcd, and the control plane of Kubernetes.
     Kubernetes,
     /// Node with the clients and eslint.
     Node,
@@ -152,6 +152,7 @@ impl Need {
             Need::Kubernetes => {
                 let packages = "kubernetes-helm=4.2.0 kubernetes-server=1.34.3 etcd";
                 conda(packages, &tool_folder("kubernetes"))
+                    .and_then(|()| conda("kubernetes-helm=3.15.1", &tool_folder("helm3")))
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
             Need::Node => {

@@ -197,6 +197,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         node.is_member = info.text("no_loss_in_sync") != "0";
         // A shard without slots has no members.
         let is_ready = is_ready && (node.is_member || info.text("no_loss_members") == "0");
+        *node = node.clone().on_machine(info.text("machine"));
         node.health = if is_ready { Health::Up } else { Health::Unready };
         node.zone = info.zone();
         node.is_full = info.is_full();

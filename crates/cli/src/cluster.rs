@@ -207,7 +207,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let access = arguments.login.access();
     finish(match &arguments.action {
         Action::Status(status) => return status::run(status, access),
-        Action::Apply(apply) => access.and_then(|access| apply.run(&access)),
+        Action::Apply(apply) => access.and_then(|access| apply.run(&access, &arguments.login)),
         Action::Create(create) => access.and_then(|access| create.run(access)),
         Action::Add(add) => access.and_then(|access| add.run(access)),
         Action::Remove(remove) => access.and_then(|access| remove.run(access)),

@@ -84,11 +84,15 @@ impl Login {
                 "{source} needs a password: set LARDER_PASSWORD, or give --askpass"
             ));
         }
-        let tls = self.tls(self.tls || url.is_some_and(|url| url.is_tls))?;
-        Ok(Access { user, password, tls })
+        Ok(Access { user, password, tls: self.read_tls()? })
     }
 
-    fn tls(&self, is_wanted: bool) -> Result<Option<TlsConfig>, String> {
+    /// Reads the certificates as they are now.
+    ///
+    /// # Errors
+    /// The options contradict each other, or a file cannot be used.
+    pub fn read_tls(&self) -> Result<Option<TlsConfig>, String> {
+        let is_wanted = self.tls || self.login_url.as_ref().is_some_and(|url| url.is_tls);
         if !is_wanted {
             let given = [
                 ("--cacert", self.cacert.is_some()),

@@ -83,6 +83,8 @@ pub struct RoutingNode {
     pub is_failed: bool,
     /// Availability zone, or empty.
     pub zone: String,
+    /// Announced machine, or empty.
+    pub machine: String,
     /// Announced host name, or empty.
     pub hostname: String,
     /// The node that it replicates.

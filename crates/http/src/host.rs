@@ -127,4 +127,6 @@ pub enum Duty {
     Data,
     /// `/readyz?forwarding`: the node can forward requests, or hold them until a failover ends.
     Forwarding,
+    /// `/readyz?member`: both, for an orchestrator whose one probe routes clients and paces restarts.
+    Member,
 }

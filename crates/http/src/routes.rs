@@ -83,6 +83,7 @@ impl Site {
             let readiness = match (path, request.uri.query()) {
                 ("/healthz", _) => Ok(()),
                 (_, Some("forwarding")) => self.host.readiness(Duty::Forwarding),
+                (_, Some("member")) => self.host.readiness(Duty::Member),
                 _ => self.host.readiness(Duty::Data),
             };
             return Ok(match readiness {

@@ -31,12 +31,19 @@ cluster-require-full-coverage no
 # Applications can log in once the node has the cluster's settings.
 user default off
 masteruser larder
+{{- if not (include "larder.hasPassword" .) }}
+protected-mode no
+{{- end }}
+{{- if not (include "larder.hasVolume" .) }}
+save ""
+{{- else }}
 appendonly yes
+{{- end }}
 # The rest is for snapshots, client buffers and the program.
 maxmemory 70%
 {{- /* A release that began with the former default keeps it, because its keys may have no TTL. */}}
-{{- $present := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" .Release.Name)).data | default dict }}
-{{- if contains "maxmemory-policy allkeys-lru" (get $present "larder.conf") }}
+{{- $present := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" (include "larder.name" $))).data | default dict }}
+{{- if or (contains "70%\nmaxmemory-policy allkeys-lru" (get $present "larder.conf")) (include "larder.hasOldImage" .) }}
 maxmemory-policy allkeys-lru
 {{- else }}
 maxmemory-policy volatile-adaptive
@@ -50,17 +57,27 @@ storage-provider flash /tier
 {{/* The users whose Secrets have `password` and `previous`. */}}
 {{- define "larder.users" -}}
 {{- $default := dict "rules" .Values.auth.rules "existingSecret" (include "larder.authSecret" .) -}}
+{{- if not (include "larder.hasPassword" .) }}{{ $default = dict "rules" (print .Values.auth.rules " nopass") }}{{ end -}}
 {{ merge (dict "default" $default) .Values.users | toYaml }}
 {{- end }}
 
 {{/* The file of `larder cluster apply`, as YAML. */}}
 {{- define "larder.declaration" -}}
-nodes: "{{ .Release.Name }}-{n}.{{ include "larder.domain" . }}:7000"
-statefulSet: {{ .Release.Name | quote }}
+nodes: "{{ include "larder.name" $ }}-{n}.{{ include "larder.domain" . }}:7000"
+statefulSet: {{ include "larder.name" $ | quote }}
 shards: {{ .Values.shards }}
 replicas: {{ .Values.replicas }}
 noLoss: {{ .Values.noLoss }}
 acceptLoss: {{ .Values.acceptLoss }}
+{{- if not (include "larder.hasOldImage" .) }}
+{{- if .Values.allowEviction }}
+allowEviction: true
+{{- end }}
+{{- /* Without a look-up, only the running nodes can tell that the release began with the former default. */}}
+{{- if not (or (include "larder.seesCluster" .) (regexMatch `(?im)^\s*maxmemory-policy\s` .Values.nodes.config)) }}
+keepOptions: {maxmemory-policy: allkeys-lru}
+{{- end }}
+{{- end }}
 allowRisk: {{ not .Values.zones.required }}
 {{- with .Values.restoreFrom }}
 restoreFrom: {{ quote . }}
@@ -70,8 +87,10 @@ users:
   {{- range $name, $user := include "larder.users" . | fromYaml }}
   {{ quote $name }}:
     rules: {{ quote $user.rules }}
+    {{- if $user.existingSecret }}
     passwordFile: /users/{{ $name }}/password
     previousPasswordFile: /users/{{ $name }}/previous
+    {{- end }}
   {{- end }}
   {{- if .Values.monitoring.enabled }}
   metrics:

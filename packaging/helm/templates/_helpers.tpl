@@ -1,24 +1,90 @@
+{{/* `helm upgrade --reuse-values` takes the defaults of the former chart, so any value that 0.3 lacked may be missing. */}}
+
+{{/* The name of the Service, with which all other names begin. A dependency adds its alias, unless it was installed without. */}}
+{{- define "larder.name" -}}
+{{- if .Values.fullnameOverride -}}
+{{ .Values.fullnameOverride }}
+{{- else if .Values.nameOverride -}}
+{{ .Release.Name }}-{{ .Values.nameOverride }}
+{{- else if .Chart.IsRoot -}}
+{{ .Release.Name }}
+{{- else -}}
+{{- /* Remembered, because each look-up is a request. */ -}}
+{{- if not (hasKey . "larderName") }}
+{{- $former := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" .Release.Name) }}
+{{- $isOwn := and (dig "data" "larder.conf" "" $former) (eq (dig "metadata" "annotations" "larder/chart" .Chart.Name $former) .Chart.Name) }}
+{{- $_ := set . "larderName" (ternary (printf "%s-%s" .Release.Name (kebabcase .Chart.Name)) .Release.Name (not $isOwn)) }}
+{{- end -}}
+{{ .larderName }}
+{{- end }}
+{{- end }}
+
+{{/* Empty under `helm template` and Argo CD, which cannot tell a new release from an upgrade. */}}
+{{- define "larder.seesCluster" -}}
+{{ if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
+{{- define "larder.hasOldImage" -}}
+{{ if regexMatch `^v?0\.[1-3]($|[^0-9])` (toString .Values.image.tag) }}true{{ end }}
+{{- end }}
+
+{{- define "larder.hasPassword" -}}
+{{ if dig "enabled" true .Values.auth }}true{{ end }}
+{{- end }}
+
+{{- define "larder.hasVolume" -}}
+{{ if dig "enabled" true (default dict .Values.persistence) }}true{{ end }}
+{{- end }}
+
+{{/* Not empty in the first upgrade from the chart of 0.3. */}}
+{{- define "larder.leavesOldChart" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .) }}
+{{- if not (dig "metadata" "annotations" "larder/chart" "" .) }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Empty if Kubernetes restarts the pods. Server-side apply can remove the `rollingUpdate` of 0.3 only after it has once set it. */}}
+{{- define "larder.applyRestarts" -}}
+{{ if not (or .Values.nodes.rollingUpdate (include "larder.hasOldImage" .) (include "larder.leavesOldChart" .)) }}true{{ end }}
+{{- end }}
+
+{{/* What follows an object's name. Takes a list of the root context and the object's own labels as YAML. */}}
+{{- define "larder.metadata" -}}
+namespace: {{ (index . 0).Release.Namespace | quote }}
+{{- with merge dict (index . 1 | fromYaml) (default dict (index . 0).Values.commonLabels) }}
+labels: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* A pod's labels and annotations. Takes a list of the root context, the component's name and its own annotations. */}}
+{{- define "larder.podMetadata" -}}
+{{- $values := (index . 0).Values }}
+{{- $part := ternary $values.nodes $values.tools (eq (index . 1) "node") -}}
+labels: {{ merge (include "larder.labels" . | fromYaml) (default dict $part.labels) (default dict $values.podLabels) (default dict $values.commonLabels) | toJson }}
+annotations: {{ merge (index . 2) (default dict $part.annotations) (default dict $values.podAnnotations) | toJson }}
+{{- end }}
+
 {{/* The labels of one component. Takes a list of the root context and the component's name. */}}
 {{- define "larder.labels" -}}
 app.kubernetes.io/name: larder-{{ index . 1 }}
-app.kubernetes.io/instance: {{ (index . 0).Release.Name | quote }}
+app.kubernetes.io/instance: {{ include "larder.name" (index . 0) | quote }}
 {{- end }}
 
 {{- define "larder.host" -}}
-{{ .Release.Name }}.{{ .Release.Namespace }}.svc
+{{ include "larder.name" $ }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{/* The name that stands for all nodes, and below which each has its own. */}}
 {{- define "larder.domain" -}}
-{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc
+{{ include "larder.name" $ }}-nodes.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{- define "larder.authSecret" -}}
-{{ .Values.auth.existingSecret | default (printf "%s-auth" .Release.Name) }}
+{{ .Values.auth.existingSecret | default (printf "%s-auth" (include "larder.name" $)) }}
 {{- end }}
 
 {{- define "larder.nodesSecret" -}}
-{{ .Values.nodes.existingSecret | default (printf "%s-nodes" .Release.Name) }}
+{{ .Values.nodes.existingSecret | default (printf "%s-nodes" (include "larder.name" $)) }}
 {{- end }}
 
 {{/* Empty if the shape survives the loss of a node. */}}
@@ -41,18 +107,36 @@ memcached: 11211
 {{- end }}
 {{- end }}
 
+{{/* A value as Larder reads it. Helm would print a large number with an exponent. */}}
+{{- define "larder.text" -}}
+{{ if kindIs "string" . }}{{ . }}{{ else if kindIs "bool" . }}{{ ternary "yes" "no" . }}{{ else }}{{ toJson . }}{{ end }}
+{{- end }}
+
+{{/* Takes a list of two maps. The second one's fields replace the first one's, and a null removes one. */}}
+{{- define "larder.overlay" -}}
+{{- $all := index . 0 }}
+{{- range $name, $value := index . 1 }}
+{{- if kindIs "invalid" $value }}{{ $_ := unset $all $name }}{{ else }}{{ $_ := set $all $name $value }}{{ end }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
 {{/* What all pods share. Takes a list of the root context and `nodes` or `tools` of the values. */}}
 {{- define "larder.pod" -}}
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 999
-  runAsGroup: 999
-  fsGroup: 999
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+{{- $values := (index . 0).Values }}
+{{- /* Values that are reused from 0.3 lack the IDs, and also `auth.enabled`. */}}
+{{- $ids := ternary dict (dict "runAsUser" 999 "runAsGroup" 999 "fsGroup" 999) (hasKey $values.auth "enabled") }}
+{{- $fixed := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+securityContext: {{ include "larder.overlay" (list (merge $ids $fixed) $values.podSecurityContext) }}
+{{- with $values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- with (index . 0).Values.image.pullSecrets }}
 imagePullSecrets: {{ toJson . }}
+{{- end }}
+{{- with (index . 1).affinity }}
+affinity: {{ toJson . }}
 {{- end }}
 {{- with (index . 1).nodeSelector }}
 nodeSelector: {{ toJson . }}
@@ -65,13 +149,11 @@ tolerations: {{ toJson . }}
 {{/* What all containers share. Takes the same list. */}}
 {{- define "larder.container" -}}
 {{- $root := index . 0 -}}
-image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion }}"
+image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion | include "larder.text" }}"
 imagePullPolicy: {{ $root.Values.image.pullPolicy }}
 resources: {{ toJson (index . 1).resources }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+{{- $fixed := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+securityContext: {{ include "larder.overlay" (list $fixed $root.Values.securityContext) }}
 {{- end }}
 
 {{- define "larder.nodesPassword" -}}
@@ -142,4 +224,16 @@ resources:
 {{- with .storageClass }}
 storageClassName: {{ quote . }}
 {{- end }}
+{{- end }}
+
+{{/* The nodes' affinity. A spread constraint for hosts would not do: the scheduler ignores it on machines without a zone. */}}
+{{- define "larder.affinity" -}}
+{{- $affinity := .Values.affinity | default dict | deepCopy }}
+{{- $labels := include "larder.labels" (list . "node") | fromYaml }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $labels) }}
+{{- $isHard := eq (toString .Values.podAntiAffinityPreset) "hard" }}
+{{- $kind := printf "%sDuringSchedulingIgnoredDuringExecution" (ternary "required" "preferred" $isHard) }}
+{{- $apart := $affinity.podAntiAffinity | default dict }}
+{{- $_ := ternary $term (dict "weight" 100 "podAffinityTerm" $term) $isHard | append (get $apart $kind | default list) | set $apart $kind }}
+{{- set $affinity "podAntiAffinity" $apart | toJson }}
 {{- end }}

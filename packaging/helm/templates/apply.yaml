@@ -1,11 +1,14 @@
-{{- $name := printf "%s-apply" .Release.Name }}
+{{- $name := printf "%s-apply" (include "larder.name" $) }}
 {{- $labels := include "larder.labels" (list . "apply") }}
 {{- $users := include "larder.users" . | fromYaml }}
 {{- $declaration := include "larder.declaration" . | fromYaml | toPrettyJson }}
+{{- $restarts := include "larder.applyRestarts" . }}
+{{- if not (include "larder.hasPassword" .) }}{{ $users = omit $users "default" }}{{ end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 data:
   cluster.json: | {{- $declaration | nindent 4 }}
 ---
@@ -13,6 +16,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ $name }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
   {{- if .Values.restoreFrom }}
   annotations: {{ toJson .Values.backup.serviceAccountAnnotations }}
   {{- end }}
@@ -21,16 +25,27 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   name: {{ $name }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 rules:
   - apiGroups: [apps]
     resources: [statefulsets/scale]
-    resourceNames: [{{ .Release.Name }}]
+    resourceNames: [{{ include "larder.name" $ }}]
     verbs: [get, patch]
+  {{- if $restarts }}
+  {{- $pods := list }}
+  {{- $set := include "larder.name" . }}
+  {{- range until (mul .Values.shards (add1 .Values.replicas) | int) }}{{ $pods = append $pods (printf "%s-%d" $set .) }}{{ end }}
+  - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ $set }}], verbs: [get]}
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
+  - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [delete]}
+  - {apiGroups: [""], resources: [pods/eviction], resourceNames: {{ toJson $pods }}, verbs: [create]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: {{ $name }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
   - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ quote .Release.Namespace }}}
@@ -39,7 +54,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
+  {{- include "larder.metadata" (list $ $labels) | nindent 2 }}
 spec:
   replicas: 1
   # Two pods with different shapes would undo each other's work.
@@ -50,13 +65,14 @@ spec:
     matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
-      annotations:
-        # A new declaration gets a new pod, which turns ready once it is reached. `helm --wait` waits for that.
-        checksum/declaration: {{ sha256sum $declaration | quote }}
+      # A new declaration or node template gets a new pod, which turns ready once it is reached. `helm --wait` waits for that.
+      {{- $nodes := include (print .Template.BasePath "/nodes.yaml") . }}
+      {{- include "larder.podMetadata" (list . "apply" (dict "checksum/declaration" (print $declaration $nodes | sha256sum))) | nindent 6 }}
     spec:
       {{- include "larder.pod" (list . .Values.tools) | nindent 6 }}
       serviceAccountName: {{ $name }}
+      # With a grace period, a pod on a dead machine would block its successors for good. Every step is safe to interrupt.
+      terminationGracePeriodSeconds: 0
       containers:
         - name: apply
           {{- include "larder.container" (list . .Values.tools) | nindent 10 }}
@@ -65,6 +81,9 @@ spec:
             - --file=/declaration/cluster.json
             - --ready-at=[$(POD_IP)]:8080
             - --user=larder
+            {{- if $restarts }}
+            - --restart-pods
+            {{- end }}
             {{- include "larder.tlsArgs" . | nindent 12 }}
           env:
             {{- include "larder.nodesPassword" . | nindent 12 }}

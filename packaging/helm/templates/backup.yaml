@@ -2,14 +2,16 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ .Release.Name }}-backup
+  name: {{ include "larder.name" $ }}-backup
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
   annotations: {{ toJson .Values.backup.serviceAccountAnnotations }}
 automountServiceAccountToken: false
 ---
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ .Release.Name }}-backup
+  name: {{ include "larder.name" $ }}-backup
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 spec:
   schedule: {{ quote .Values.backup.schedule }}
   timeZone: Etc/UTC
@@ -21,11 +23,11 @@ spec:
       activeDeadlineSeconds: 21600
       template:
         metadata:
-          labels: {{- include "larder.labels" (list . "backup") | nindent 12 }}
+          {{- include "larder.podMetadata" (list . "backup" dict) | nindent 10 }}
         spec:
           {{- include "larder.pod" (list . .Values.tools) | nindent 10 }}
           restartPolicy: Never
-          serviceAccountName: {{ .Release.Name }}-backup
+          serviceAccountName: {{ include "larder.name" $ }}-backup
           containers:
             - name: backup
               {{- include "larder.container" (list . .Values.tools) | nindent 14 }}

@@ -1,10 +1,10 @@
 {{- if .Values.monitoring.enabled }}
-{{- $job := printf "larder/%s/%s" .Release.Namespace .Release.Name }}
+{{- $job := printf "larder/%s/%s" .Release.Namespace (include "larder.name" $) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ toJson .Values.monitoring.labels }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ (toYaml .Values.monitoring.labels)) | nindent 2 }}
 spec:
   selector:
     matchLabels: {{- include "larder.labels" (list . "node") | nindent 6 }}
@@ -28,7 +28,7 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ toJson .Values.monitoring.labels }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ (toYaml .Values.monitoring.labels)) | nindent 2 }}
 spec: {{- .Files.Get "alerts.yml" | replace `job=~"larder.*"` (printf "job=%q" $job) | fromYaml | toYaml | nindent 2 }}
 {{- end }}

@@ -1,10 +1,20 @@
 {{- $labels := include "larder.labels" (list . "node") }}
 {{- $ports := include "larder.ports" . | fromYaml }}
+{{- $service := .Values.service | default dict }}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
+  {{- with $service.annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- range $name, $value := omit $service "annotations" }}
+  {{- if $value }}
+  {{ $name }}: {{ toJson $value }}
+  {{- end }}
+  {{- end }}
   selector: {{- $labels | nindent 4 }}
   ports:
     {{- range $name, $port := $ports }}
@@ -14,8 +24,8 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-nodes
-  labels: {{- $labels | nindent 4 }}
+  name: {{ include "larder.name" $ }}-nodes
+  {{- include "larder.metadata" (list $ $labels) | nindent 2 }}
 spec:
   clusterIP: None
   # A node becomes ready only after it has found the others through this name.
@@ -29,7 +39,8 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 spec:
   podSelector:
     matchLabels: {{- $labels | nindent 6 }}
@@ -40,6 +51,14 @@ spec:
         {{- range $ports }}
         - port: {{ . }}
         {{- end }}
+      {{- with .Values.networkPolicy.from }}
+      from:
+        {{- toYaml . | nindent 8 }}
+        {{- range list "node" "apply" "backup" "test" }}
+        - podSelector:
+            matchLabels: {{- include "larder.labels" (list $ .) | nindent 14 }}
+        {{- end }}
+      {{- end }}
     - from:
         - podSelector:
             matchLabels: {{- $labels | nindent 14 }}

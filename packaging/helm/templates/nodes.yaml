@@ -2,41 +2,45 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-nodes
+  name: {{ include "larder.name" $ }}-nodes
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
+  annotations: {larder/chart: {{ quote .Chart.Name }}}
 data:
   larder.conf: | {{- include "larder.conf" . | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{- $labels | nindent 4 }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ $labels) | nindent 2 }}
+  annotations: {larder/chart: {{ quote .Chart.Name }}}
 spec:
   # `larder cluster apply` sets `replicas`, because the slots must leave a pod before it stops.
-  serviceName: {{ .Release.Name }}-nodes
+  serviceName: {{ include "larder.name" $ }}-nodes
   # After a full restart no pod is ready before most keepers run.
   podManagementPolicy: Parallel
+  {{- if include "larder.applyRestarts" . }}
+  # `apply` restarts the pods, because Kubernetes would stop one while another is down.
+  updateStrategy: {type: OnDelete{{ if not (include "larder.seesCluster" .) }}, rollingUpdate: null{{ end }}}
+  {{- else }}
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
+  {{- end }}
   minReadySeconds: 10
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
-      annotations: {{ merge (dict "checksum/config" (include "larder.conf" . | sha256sum)) (default dict .Values.nodes.annotations) | toJson }}
+      {{- include "larder.podMetadata" (list . "node" (dict "checksum/config" (include "larder.conf" . | sha256sum))) | nindent 6 }}
     spec:
       {{- include "larder.pod" (list . .Values.nodes) | nindent 6 }}
       automountServiceAccountToken: false
       # A primary hands its slots to a replica on SIGTERM, and then saves.
       terminationGracePeriodSeconds: 120
+      affinity: {{ include "larder.affinity" . }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
           maxSkew: 1
           whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.zones.required }}
-          labelSelector:
-            matchLabels: {{- $labels | nindent 14 }}
-        - topologyKey: kubernetes.io/hostname
-          maxSkew: 1
-          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: {{- $labels | nindent 14 }}
       containers:
@@ -62,10 +66,16 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: LARDER_MACHINE
+              valueFrom:
+                fieldRef: {fieldPath: spec.nodeName}
             # Kubernetes 1.35 and later copy this label from the machine to the pod.
             - name: ZONE
               valueFrom:
                 fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
           ports:
             {{- range $name, $port := include "larder.ports" . | fromYaml }}
             - {name: {{ $name }}, containerPort: {{ $port }}}
@@ -79,7 +89,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: 8080}
+            httpGet: {path: "/readyz?member", port: 8080}
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 2
@@ -89,14 +99,29 @@ spec:
               sleep: {seconds: 5}
           volumeMounts:
             - {name: data, mountPath: /data}
+            # For `larder import`.
+            - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/larder, readOnly: true}
             {{- include "larder.tlsMount" . | nindent 12 }}
             {{- if .Values.tier.enabled }}
             - {name: tier, mountPath: /tier}
             {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+        {{- range .Values.extraContainers }}
+        - {{ toJson . }}
+        {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{ toJson . }}
+      {{- end }}
       volumes:
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
+        - {name: tmp, emptyDir: {}}
         - name: config
-          configMap: {name: {{ .Release.Name }}-nodes}
+          configMap: {name: {{ include "larder.name" $ }}-nodes}
         {{- with .Values.tls.secret }}
         - name: tls
           secret: {secretName: {{ . }}}
@@ -107,17 +132,22 @@ spec:
             volumeClaimTemplate:
               spec: {{- include "larder.claim" .Values.tier | nindent 16 }}
         {{- end }}
+  {{- if not (include "larder.hasVolume" .) }}
+        - {name: data, emptyDir: {}}
+  {{- else }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
       metadata:
         name: data
       spec: {{- include "larder.claim" .Values.nodes.volume | nindent 8 }}
+  {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:

@@ -1,8 +1,8 @@
 {{- /* What the schema cannot express. Helm stops here before it changes anything. */}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" .Release.Name) }}
-{{- fail "The release's name becomes a host name. Begin it with a letter, and use at most 45 letters, digits and dashes." }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,44}$" (include "larder.name" $)) }}
+{{- fail "The release's name becomes a host name. Begin it with a letter, and use at most 45 letters, digits and dashes, or set fullnameOverride." }}
 {{- end }}
-{{- if not (kindIs "string" (printf "name: %s" .Release.Name | fromYaml).name) }}
+{{- if not (kindIs "string" (printf "name: %s" (include "larder.name" $) | fromYaml).name) }}
 {{- fail "YAML takes the release's name for a boolean or for null. Choose another name." }}
 {{- end }}
 {{- if and .Values.noLoss (lt (mul .Values.shards (add1 .Values.replicas)) 3) }}
@@ -18,8 +18,42 @@
 {{- if and (or (hasPrefix "/" .Values.backup.to) (hasPrefix "/" .Values.restoreFrom)) (not .Values.backup.claim) }}
 {{- fail "A folder below /backups needs backup.claim." }}
 {{- end }}
-{{- with lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" .Release.Name) }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" (include "larder.name" $)) }}
 {{- if eq (contains "\ntls-cluster yes" (index .data "larder.conf")) (empty $.Values.tls.secret) }}
 {{- fail "Nodes with and without TLS cannot form one cluster. Keep tls.secret, or install a new release and copy the data." }}
+{{- end }}
+{{- /* `apply` cannot see the file of a pod that has yet to start. */}}
+{{- $was := index .data "larder.conf" | include "larder.parse" | fromJson }}
+{{- $next := include "larder.conf" $ | include "larder.parse" | fromJson }}
+{{- $strength := dict "noev" 2 "vola" 1 "allk" 0 }}
+{{- $ranks := list }}
+{{- range list $was $next }}{{ $ranks = get . "maxmemory-policy" | lower | trunc 4 | get $strength | int | append $ranks }}{{ end }}
+{{- $weakens := dict "maxmemory-policy" (gt (first $ranks) (last $ranks)) "key-groups" (and (hasKey $was "key-groups") (not (hasKey $next "key-groups"))) }}
+{{- range $name, $isWeaker := $weakens }}
+{{- if and $isWeaker (not $.Values.allowEviction) (not (hasKey (default dict $.Values.options) $name)) }}
+{{- fail (printf "The nodes' present %s protects keys that these values would expose to eviction. Keep nodes.config, or set allowEviction." $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- include "larder.checkOptions" . }}
+{{- if and .Values.noLoss (not (include "larder.hasVolume" .)) }}
+{{- fail "noLoss needs persistence.enabled." }}
+{{- end }}
+{{- if and .Values.auth.existingSecret (not (include "larder.hasPassword" .)) }}
+{{- fail "auth.existingSecret needs auth.enabled." }}
+{{- end }}
+{{- $isLive := include "larder.seesCluster" . }}
+{{- if and $isLive .Release.IsInstall (include "larder.hasPassword" .) (has "nopass" (splitList " " .Values.auth.rules)) }}
+{{- fail "nopass in auth.rules has no effect. Set auth.enabled=false." }}
+{{- end }}
+{{- /* An upgrade gets a warning instead. What only looks like an installation is refused only in a grave case. */}}
+{{- $misfit := include "larder.misfit" . | fromYaml }}
+{{- if and $misfit.problem .Release.IsInstall (or $isLive $misfit.isGrave) (not .Values.skipSizeCheck) }}
+{{- fail (print $misfit.problem " To go on as it is, set skipSizeCheck.") }}
+{{- end }}
+{{- if and (include "larder.leavesOldChart" .) (not .Values.nodes.rollingUpdate) }}
+{{- $status := (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .)).status }}
+{{- if and $status.readyReplicas (lt (int $status.readyReplicas) (int $status.replicas)) }}
+{{- fail "A pod is not ready, and in the first upgrade from 0.3 Kubernetes would stop a second one. Wait for it, or set nodes.rollingUpdate for this upgrade." }}
 {{- end }}
 {{- end }}

@@ -1,13 +1,32 @@
 {{- /* A generated value is looked up at each upgrade. The Secrets outlive the release, as the volumes that depend on them do. */}}
-{{- if not .Values.auth.existingSecret }}
-{{- $present := (lookup "v1" "Secret" .Release.Namespace (include "larder.authSecret" .)).data | default dict }}
+{{- if and (include "larder.hasPassword" .) (not .Values.auth.existingSecret) }}
+{{- $present := lookup "v1" "Secret" .Release.Namespace (include "larder.authSecret" .) }}
+{{- $marks := dig "metadata" "annotations" dict $present }}
+{{- if or (not $present) (hasKey $marks "meta.helm.sh/release-name" | and (not (hasKey $marks "helm.sh/hook"))) }}
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ include "larder.authSecret" . }}
-  annotations: {helm.sh/resource-policy: keep}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+{{- if not $present }}
+    {{- if include "larder.seesCluster" . }}
+    # A hook is no part of a revision, so no rollback brings this password back.
+    helm.sh/hook: pre-install,pre-upgrade
+    {{- end }}
 data:
-  password: {{ $present.password | default (randAlphaNum 32 | b64enc) | quote }}
+  password: {{ randAlphaNum 32 | b64enc | quote }}
+{{- else }}
+    # The Secret of 0.3 stays in the release, or a rollback to 0.3 would fail. Helm deletes a field of `data` that a revision
+    # drops, so the password passes through `stringData` once.
+    larder/password: unmanaged
+{{- if not (hasKey $marks "larder/password") }}
+stringData:
+  password: {{ b64dec $present.data.password | toJson }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- if not .Values.nodes.existingSecret }}
 {{- $present := (lookup "v1" "Secret" .Release.Namespace (include "larder.nodesSecret" .)).data | default dict }}
@@ -16,6 +35,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ include "larder.nodesSecret" . }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
   annotations: {helm.sh/resource-policy: keep}
 data:
   metrics-user: {{ b64enc "metrics" }}
@@ -28,13 +48,17 @@ data:
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ $.Release.Name }}
+  name: {{ include "larder.name" $ }}
+  {{- include "larder.metadata" (list $ "") | nindent 2 }}
 spec:
   secretName: {{ $.Values.tls.secret }}
   issuerRef: {{ toJson . }}
   usages: [digital signature, key encipherment, server auth, client auth]
   dnsNames:
-    - {{ $.Release.Name }}
-    - {{ include "larder.host" $ }}
-    - "*.{{ include "larder.domain" $ }}"
+    - {{ include "larder.name" $ }}
+    - {{ include "larder.name" $ }}.{{ $.Release.Namespace }}
+    {{- range list "" (print "." ($.Values.clusterDomain | default "cluster.local")) }}
+    - {{ include "larder.host" $ }}{{ . }}
+    - "*.{{ include "larder.domain" $ }}{{ . }}"
+    {{- end }}
 {{- end }}

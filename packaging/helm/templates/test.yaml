@@ -2,11 +2,10 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ .Release.Name }}-test
-  labels: {{- include "larder.labels" (list . "test") | nindent 4 }}
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  name: {{ include "larder.name" $ }}-test
+  namespace: {{ quote .Release.Namespace }}
+  {{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+  {{- include "larder.podMetadata" (list . "test" $hook) | nindent 2 }}
 spec:
   {{- include "larder.pod" (list . .Values.tools) | nindent 2 }}
   restartPolicy: Never
@@ -21,9 +20,11 @@ spec:
         - --verify-hostname
         {{- end }}
         {{- list "SET" "larder:helm-test" "ok" "EX" "10" | toYaml | nindent 8 }}
+      {{- if include "larder.hasPassword" . }}
       env:
         - name: LARDER_PASSWORD
           valueFrom:
             secretKeyRef: {name: {{ include "larder.authSecret" . }}, key: password}
+      {{- end }}
       volumeMounts: {{- include "larder.tlsMount" . | nindent 8 }}
   volumes: {{- include "larder.caVolume" . | nindent 4 }}

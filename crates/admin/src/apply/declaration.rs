@@ -29,6 +29,12 @@ pub struct Declaration {
     pub allows_risk: bool,
     /// Rebuilds a shard whose nodes have all returned without their files.
     pub accepts_loss: bool,
+    /// Accepts the eviction of keys that the present options protect.
+    pub allows_eviction: bool,
+    /// Replaces the outdated pods of the StatefulSet.
+    pub restarts_pods: bool,
+    /// Values that count as declared where a node runs with them, so that a cluster keeps a former default of its files.
+    pub(super) keep_options: BTreeMap<String, String>,
     pub(super) no_loss: Option<bool>,
     pub(super) options: Option<BTreeMap<String, String>>,
     /// The rules of each user, with its passwords.
@@ -49,6 +55,10 @@ struct File {
     allow_risk: bool,
     #[serde(default)]
     accept_loss: bool,
+    #[serde(default)]
+    allow_eviction: bool,
+    #[serde(default)]
+    keep_options: BTreeMap<String, Value>,
     options: Option<BTreeMap<String, Value>>,
     users: Option<BTreeMap<String, User>>,
     restore_from: Option<PathBuf>,
@@ -85,6 +95,9 @@ impl Declaration {
             shape,
             allows_risk: false,
             accepts_loss: false,
+            allows_eviction: false,
+            restarts_pods: false,
+            keep_options: BTreeMap::new(),
             no_loss: None,
             options: None,
             users: None,
@@ -105,7 +118,8 @@ impl Declaration {
         let file: File = serde_json::from_slice(text).map_err(|error| match error.is_eof() {
             true => Failure::new("The file is empty or incomplete.")
                 .advise("Write a whole JSON object with at least nodes, shards and replicas."),
-            false => wrong(error.to_string()).advise("Correct the file, which must be JSON."),
+            false => wrong(without_text(&error.to_string()))
+                .advise("Correct the file, which must be JSON."),
         })?;
         let shape = Shape { shards: file.shards.into(), replicas: file.replicas.into() };
         let nodes = match &file.nodes {
@@ -162,6 +176,8 @@ impl File {
         Ok(Declaration {
             allows_risk: self.allow_risk,
             accepts_loss: self.accept_loss,
+            allows_eviction: self.allow_eviction,
+            keep_options: self.keep_options.into_iter().map(option).collect::<Result<_, _>>()?,
             no_loss: self.no_loss,
             options: self.options.map(|all| all.into_iter().map(option).collect()).transpose()?,
             users: self.users.map(|all| all.into_iter().map(rules).collect()).transpose()?,
@@ -201,6 +217,14 @@ fn option((name, value): (String, Value)) -> Result<(String, String), String> {
         _ => return Err(format!("the option {name} needs a text, a number, true or false")),
     };
     Ok((main_name(&name), text))
+}
+
+/// The parser quotes a text that stands in the wrong place, and a user's rules may hold a password.
+fn without_text(message: &str) -> String {
+    match message.split_once("string \"").zip(message.rsplit_once('"')) {
+        Some(((before, _), (_, after))) => format!("{before}a text{after}"),
+        None => message.to_owned(),
+    }
 }
 
 fn address(text: &str) -> Result<Address, String> {
@@ -259,6 +283,7 @@ mod tests {
             ("timeout", "timeuot", "no option timeuot"),
             ("timeout", "masterauth", "is a secret"),
             (": 5", ": null", "needs a text"),
+            (r#""app": "#, r#""a": "on >secret", "app": "#, "type: a text, expected"),
             ("present", "gone", "missing or empty"),
         ] {
             let problem = parse(WHOLE.replace(right, wrong).as_bytes()).err().unwrap().problem;

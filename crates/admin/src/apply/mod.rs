@@ -2,18 +2,23 @@
 //! nothing is left to do. It must never rely on what an earlier run has done.
 
 mod declaration;
+mod rollout;
 mod stateful_set;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_base::Slot;
 use larder_cluster::layout::Address;
 
 pub use self::declaration::Declaration;
-use self::stateful_set::Scale;
+use self::rollout::Rollout;
+use self::stateful_set::StatefulSet;
 use crate::backup::Place;
 use crate::operation::declared::{self, NormalForms};
-use crate::operation::{Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, reshape};
+use crate::operation::{
+    Change, Failure, Operator, Options, Outcome, Plan, Session, Task, Wish, change_settings,
+    reshape,
+};
 use crate::pool::Pool;
 use crate::restore::{Existing, Wanted, check_files, restore};
 use crate::survey::NodeState;
@@ -28,7 +33,8 @@ pub struct Start {
     /// The nodes that answer and are not declared.
     others: Vec<Address>,
     /// The StatefulSet, if it has more pods than are declared.
-    oversized: Option<Scale>,
+    oversized: Option<StatefulSet>,
+    rollout: Option<Rollout>,
 }
 
 /// Runs `apply` once or many times.
@@ -50,8 +56,13 @@ pub fn locate(
     operator: &mut dyn Operator,
 ) -> Result<Option<Start>, Failure> {
     let (mut addresses, mut oversized) = (declaration.nodes.clone(), None);
+    let mut rollout = None;
+    if declaration.restarts_pods && declaration.stateful_set.is_none() {
+        return Err(Failure::new("--restart-pods needs a StatefulSet.")
+            .advise("Add statefulSet to the file."));
+    }
     if let Some((name, pattern)) = &declaration.stateful_set {
-        let scale = Scale::of(name)?;
+        let scale = StatefulSet::of(name)?;
         let (pods, wanted) = (scale.get()?, addresses.len());
         if pods < wanted {
             operator.show_plan(&[&scale.describe(wanted)], &[]);
@@ -66,6 +77,9 @@ pub fn locate(
             scale.set(wanted)?;
         }
         addresses.extend(declaration::numbered(pattern, wanted..pods).map_err(Failure::new)?);
+        if declaration.restarts_pods {
+            rollout.insert(Rollout::read(scale.clone(), wanted)?).replace_broken(operator)?;
+        }
         oversized = (pods > wanted).then_some(scale);
     }
     if let Some(member) = member.filter(|it| !addresses.contains(it)) {
@@ -86,7 +100,7 @@ pub fn locate(
     };
     let others =
         nodes.into_iter().map(|(address, _)| address).filter(|it| !declaration.nodes.contains(it));
-    Ok(Some(Start { seed, others: others.collect(), oversized }))
+    Ok(Some(Start { seed, others: others.collect(), oversized, rollout }))
 }
 
 /// The node that is most surely a member. A removed node still knows the members, but they do not know it.
@@ -127,6 +141,10 @@ impl Applier {
         start: &Start,
     ) -> Result<Outcome, Failure> {
         session.require_cluster()?;
+        let declaration = &keep_options(session, declaration)?;
+        if let Some(rollout) = &start.rollout {
+            rollout.before_plan(session)?;
+        }
         // The users are stored after the restore, so they mark it as complete.
         let mut backup = match &declaration.restore_from {
             Some(path) if !declared::holds_users(session)? => {
@@ -151,6 +169,9 @@ impl Applier {
                 Outcome::NothingToDo => {
                     let Some(place) = backup.take() else {
                         let outcome = stop_surplus_pods(session, start, declaration.nodes.len())?;
+                        if let Some(rollout) = &start.rollout {
+                            rollout.advance(session, declaration.allows_eviction)?;
+                        }
                         return Ok(if pass > 0 && !session.options.dry_run {
                             Outcome::Done
                         } else {
@@ -188,12 +209,44 @@ impl Applier {
             no_loss: declaration.no_loss,
             allows_risk: declaration.allows_risk,
             accepts_loss: declaration.accepts_loss,
+            allows_eviction: declaration.allows_eviction,
+            data_bytes_max: start.rollout.as_ref().and_then(|it| it.data_bytes_max),
             changes: &changes,
             // After its first step, a run waits for its own changes to settle.
             is_watching: self.is_watching && !session.has_begun(),
         };
         reshape(session, &wish)
     }
+}
+
+/// Stores the values of `keepOptions` that a node still runs with, before a restart gives it new files. Returns the declaration
+/// with those values.
+fn keep_options(session: &mut Session, declaration: &Declaration) -> Result<Declaration, Failure> {
+    let (mut completed, mut kept) = (declaration.clone(), BTreeMap::new());
+    let ids: Vec<_> = session.survey().answering().iter().map(|node| node.id).collect();
+    for (name, value) in &declaration.keep_options {
+        if declaration.options.as_ref().is_some_and(|it| it.contains_key(name)) {
+            continue;
+        }
+        for &id in &ids {
+            if session.option(id, name)?.as_ref() == Some(value) {
+                kept.insert(name.clone(), value.clone());
+                break;
+            }
+        }
+    }
+    // A new cluster can store settings only once it serves.
+    if !kept.is_empty() && session.layout().unassigned().is_empty() {
+        let mut changes = declared::option_changes(session, &kept)?;
+        changes.retain(|change| matches!(change, Change::SetOption { .. }));
+        if !changes.is_empty() {
+            change_settings(session, &changes)?;
+        }
+    }
+    if let Some(options) = &mut completed.options {
+        options.extend(kept);
+    }
+    Ok(completed)
 }
 
 /// Lowers the number of pods, once only the declared nodes are members.

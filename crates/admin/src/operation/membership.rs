@@ -114,7 +114,7 @@ pub(super) fn require_founders(
 }
 
 pub(super) fn assume_up(node: &mut Node) {
-    if node.health == Health::Unready {
+    if matches!(node.health, Health::Unready | Health::Up) {
         (node.health, node.is_member) = (Health::Up, true);
     }
 }

@@ -11,7 +11,7 @@ use super::failure::{Failure, Remedy};
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::{Change, change_settings, declared};
-use super::{conditions, keepers, lost_shards, membership, room, steps};
+use super::{conditions, keepers, lost_shards, membership, protection, room, steps};
 use crate::info::Info;
 use crate::plan::{self, Draft, Shape, Step};
 use crate::survey::{NodeState, Survey};
@@ -26,6 +26,9 @@ pub struct Wish<'a> {
     pub no_loss: Option<bool>,
     pub allows_risk: bool,
     pub accepts_loss: bool,
+    pub allows_eviction: bool,
+    /// The memory for data in the containers that the nodes have, or are about to get.
+    pub data_bytes_max: Option<u64>,
     pub changes: &'a [Change],
     /// Another pass will follow, so this one reports what it would otherwise wait for.
     pub is_watching: bool,
@@ -79,7 +82,11 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
     if has_shape(session.survey(), wish, &ids) {
         return match wish.changes {
             [] => await_calm(session, wish),
-            changes => change_settings(session, changes),
+            changes => {
+                let layout = session.layout().clone();
+                check_protection(session, wish, &layout)?;
+                change_settings(session, changes)
+            }
         };
     }
 
@@ -111,7 +118,9 @@ fn postpone(session: &mut Session, wish: &Wish<'_>, cause: Failure) -> Result<Ou
     if wish.is_watching && is_outage && !wish.changes.is_empty() && !is_uncreated(session.survey())
     {
         session.dismiss_guests();
-        let (changes, _) = declared::split_off_lower_limits(session, wish.changes)?;
+        let (mut changes, _) = declared::split_off_lower_limits(session, wish.changes)?;
+        // Otherwise the postponed plan would find no protection left to respect.
+        changes.retain(|change| wish.allows_eviction || !protection::depends_on(change));
         if !changes.is_empty() {
             change_settings(session, &changes)?;
         }
@@ -175,15 +184,28 @@ fn has_shape(survey: &Survey, wish: &Wish<'_>, ids: &[NodeId]) -> bool {
         && modes(layout, wish) == (layout.has_keepers(), layout.is_no_loss)
 }
 
+/// What keeps the cluster from being whole, with every copy in sync.
+pub fn unrest(survey: &Survey) -> Option<String> {
+    conditions::all_answer(survey)
+        .or_else(|| conditions::calm(survey, &[]))
+        .or_else(|| keepers::all_are_members(survey))
+}
+
+/// Refuses a wish that costs protected keys, either while the slots are still in place or in the layout `after`.
+fn check_protection(session: &mut Session, wish: &Wish<'_>, after: &Layout) -> Result<(), Failure> {
+    if wish.allows_eviction {
+        return Ok(());
+    }
+    protection::check(session, wish.changes, after, wish.data_bytes_max)?;
+    let (early, _) = declared::split_off_lower_limits(session, wish.changes)?;
+    let before = session.layout().clone();
+    protection::check(session, &early, &before, None)
+}
+
 fn await_calm(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failure> {
-    let missing = |survey: &Survey| {
-        conditions::all_answer(survey)
-            .or_else(|| conditions::calm(survey, &[]))
-            .or_else(|| keepers::all_are_members(survey))
-    };
-    match missing(session.survey()) {
+    match unrest(session.survey()) {
         Some(problem) if wish.is_watching => return Err(Failure::passing(problem)),
-        Some(_) if !session.options.dry_run => session.wait_until(missing)?,
+        Some(_) if !session.options.dry_run => session.wait_until(unrest)?,
         _ => {}
     }
     Ok(Outcome::NothingToDo)
@@ -211,6 +233,7 @@ fn plan_all(
     let (switches_off, switches_on) = plan_modes(session, wish)?;
     check_zones(session, wish, &draft)?;
     let joining = joining::prepare(session, new)?;
+    check_protection(session, wish, &draft.layout)?;
     let settings = declared::plan(session, wish.changes, &draft)?;
 
     let mut plan = steps::plan_of(&before, &draft);

@@ -213,7 +213,7 @@ pub(super) fn await_deletion_of_moved_keys(session: &mut Session) -> Result<(), 
 }
 
 /// The limit that 0 stands for is not known beforehand, so the present one stays.
-fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
+pub(super) fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
     let limit = text.and_then(|text| parse_memory(text.as_bytes())).filter(|limit| *limit > 0);
     if let Some(limit) = limit.filter(|_| info.storage().is_some()) {
         info.assume("storage_limit_bytes", limit.to_string());
@@ -221,7 +221,7 @@ fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
 }
 
 /// INFO lacks the limit of a control group, so a percentage may stand for less than this.
-fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
+pub(super) fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
     match text.strip_suffix('%') {
         Some(share) => (info.number("total_system_memory")? / 100).checked_mul(share.parse().ok()?),
         None => parse_memory(text.as_bytes()),

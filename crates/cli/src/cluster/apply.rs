@@ -16,6 +16,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::console::{self, Conduct};
 use super::settings::password_in;
+use crate::login::Login;
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// How often a watch reads its files.
@@ -48,6 +49,12 @@ pub struct Arguments {
     /// Rebuild a shard whose nodes have all returned without their files
     #[arg(long)]
     accept_loss: bool,
+    /// Accept the eviction of keys that the cluster's present options protect
+    #[arg(long)]
+    allow_eviction: bool,
+    /// Replace the outdated pods of the file's statefulSet, one at a time
+    #[arg(long, requires_all = ["watch", "file"])]
+    restart_pods: bool,
     /// Keep applying, and follow changes of the files
     #[arg(long, requires = "yes", conflicts_with = "dry_run")]
     watch: bool,
@@ -59,9 +66,9 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    pub fn run(&self, access: &Access) -> Result<(), String> {
+    pub fn run(&self, access: &Access, login: &Login) -> Result<(), String> {
         if self.watch {
-            return self.keep_applying(access);
+            return self.keep_applying(access, login);
         }
         let explain = |failure| console::explain(&failure, "The cluster was not changed.");
         let (declaration, mut pool) =
@@ -94,6 +101,8 @@ impl Arguments {
         };
         declaration.allows_risk |= self.allow_risk;
         declaration.accepts_loss |= self.accept_loss;
+        declaration.allows_eviction |= self.allow_eviction;
+        declaration.restarts_pods = self.restart_pods;
         Ok(declaration)
     }
 
@@ -102,7 +111,7 @@ impl Arguments {
         locate(pool, declaration, self.from.as_ref(), options, operator.as_mut())
     }
 
-    fn keep_applying(&self, access: &Access) -> Result<(), String> {
+    fn keep_applying(&self, access: &Access, login: &Login) -> Result<(), String> {
         if self.file.is_none() {
             self.declaration()
                 .map_err(|it| console::explain(&it, "The cluster was not changed."))?;
@@ -123,7 +132,13 @@ impl Arguments {
             let declaration = self.declaration();
             // A new declaration has not been reached until its round ends.
             listener = listener.filter(|_| declaration.as_ref().ok() == applied.as_ref());
-            let result = declaration.clone().and_then(|it| self.round(access, &mut applier, &it));
+            let result = declaration.clone().and_then(|it| {
+                // A watch outlives its certificates.
+                let tls = login
+                    .read_tls()
+                    .map_err(|reason| Failure::new(reason).advise("Check the TLS files."))?;
+                self.round(&Access { tls, ..access.clone() }, &mut applier, &it)
+            });
             listener = match (&result, &self.ready_at) {
                 (Ok(_), Some(address)) => Some(listener.map_or_else(|| listen(address), Ok)?),
                 _ => None,

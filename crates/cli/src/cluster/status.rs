@@ -111,11 +111,15 @@ fn row(survey: &Survey, node: &Node) -> [String; TITLES.len()] {
         Some(error) => format!("{} ({error})", node.health.name()),
         None => node.health.name().to_owned(),
     };
+    let place = match info.map_or("", |info| info.text("machine")) {
+        "" => cell(node.zone.clone()),
+        machine => format!("{} on {machine}", cell(node.zone.clone())),
+    };
     let has_slots = node.owns_slots() && !survey.layout.is_standalone;
     [
         format!("{}{}", if node.is_primary() { "" } else { "  " }, node.address),
         format!("{:.8}", node.id),
-        cell(node.zone.clone()),
+        place,
         roles(node, info),
         state,
         cell(info.map(|info| info.keys().to_string())),

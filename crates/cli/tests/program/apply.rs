@@ -196,3 +196,42 @@ fn a_replica_that_was_forgotten_but_not_reset_is_found() {
     assert_eq!(replica.ask("DBSIZE"), 0);
     check(&cluster[primary]);
 }
+
+#[test]
+fn protected_keys_are_evicted_only_with_consent() {
+    let cluster = Operated::start(
+        "aa",
+        "maxmemory 24mb\nmaxmemory-policy allkeys-lru\nrepl-backlog-size 1mb",
+    );
+    let two = r#""nodes": ["@0", "@1"], "shards": 2, "replicas": 0"#;
+    let with = |options: &str| declare(&cluster, &format!(r#"{two}, "options": {{{options}}}"#));
+    cluster.expect(&with(r#""maxmemory-policy": "noeviction""#), 0, &[]);
+    let mut client = ClusterClient::to(cluster[0].port);
+    for number in 0..600 {
+        assert_eq!(client.ask(format!("SETRANGE key:{number} 39999 x")), 40_000);
+    }
+    let refusal = ["600 keys are at stake", "--allow-eviction", "Nothing was changed"];
+    cluster.expect(&with(r#""maxmemory": "12mb""#), 1, &refusal);
+    cluster.expect(&format!("{} --dry-run", with("")), 0, &["leave maxmemory-policy"]);
+    cluster.expect(&with(r#""maxmemory-policy": "volatile-lru""#), 0, &[]);
+    let one = declare(&cluster, r#""nodes": ["@0"], "shards": 1, "replicas": 0, "options": {}"#);
+    cluster.expect(&one, 1, &refusal);
+    assert_eq!(cluster[0].ask("DBSIZE").integer() + cluster[1].ask("DBSIZE").integer(), 600);
+    cluster.expect(&format!("{one} --allow-eviction"), 0, &["will evict about", "1 shard"]);
+}
+
+#[test]
+fn a_former_default_is_stored_only_where_it_is_in_force() {
+    let cluster = Operated::start("a", "timeout 900");
+    cluster.expect("apply @0 --shards 1 --replicas 0 --yes", 0, &[]);
+    let fields = r#""nodes": ["@0"], "shards": 1, "replicas": 0, "keepOptions": {"timeout": 900, "maxmemory-samples": 9}"#;
+    let apply = declare(&cluster, &format!(r#"{fields}, "options": {{}}"#));
+    assert!(!cluster.expect(&apply, 0, &["timeout"]).contains("maxmemory-samples"));
+    assert!(!cluster.expect(&apply, 0, &["Nothing to do"]).contains("timeout"));
+    cluster.expect(
+        &declare(&cluster, &format!(r#"{fields}, "options": {{"timeout": 800}}"#)),
+        0,
+        &[],
+    );
+    assert_eq!(cluster[0].ask("CONFIG GET timeout"), "timeout 800");
+}

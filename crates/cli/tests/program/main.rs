@@ -17,6 +17,7 @@ mod beside;
 mod bloom;
 mod cache_races;
 mod cache_waits;
+mod chart;
 mod cli;
 mod cluster;
 mod cluster_scripts;

@@ -21,6 +21,7 @@ const ZONE: u16 = 8;
 const UPKEEP: u16 = 0x4C00;
 const REMOVED: u16 = 0x4C01;
 const SERVICES: u16 = 0x4C02;
+const MACHINE: u16 = 0x4C03;
 
 /// Length of an extension without its payload.
 const HEAD_BYTES: usize = 8;
@@ -42,6 +43,8 @@ pub struct Extensions {
     pub client_tls_port: u16,
     /// Availability zone.
     pub zone: String,
+    /// The machine, if the address does not tell it.
+    pub machine: String,
     /// Nodes that the sender has forgotten, each with the seconds for which it must not come back.
     pub forgotten: Vec<(NodeId, u64)>,
     /// Id of the sender's shard.
@@ -88,6 +91,7 @@ impl Extensions {
         add(ExtensionSet::All, CLIENT_PORT, &port(self.client_port));
         add(ExtensionSet::All, CLIENT_TLS_PORT, &port(self.client_tls_port));
         add(ExtensionSet::All, ZONE, &terminated(&self.zone));
+        add(ExtensionSet::Larder, MACHINE, &terminated(&self.machine));
         for (id, secs) in &self.forgotten {
             let payload = [&id.as_bytes()[..], &secs.to_be_bytes()].concat();
             add(ExtensionSet::Shards, FORGOTTEN, &payload);
@@ -133,6 +137,7 @@ impl Extensions {
             CLIENT_PORT => self.client_port = port(payload),
             CLIENT_TLS_PORT => self.client_tls_port = port(payload),
             ZONE => self.zone = text(payload, NAME_BYTES_MAX),
+            MACHINE => self.machine = text(payload, NAME_BYTES_MAX),
             FORGOTTEN => self.forgotten.extend(forgotten(payload)),
             SHARD_ID => self.shard_id = payload.get(..NodeId::LEN).and_then(NodeId::parse),
             UPKEEP => self.upkeep = UpkeepNotice::decode(payload),

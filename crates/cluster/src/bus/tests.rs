@@ -48,6 +48,7 @@ fn heartbeat() -> Body {
         client_port: 7000,
         client_tls_port: 7001,
         zone: "zone-a".to_owned(),
+        machine: "rack-1".to_owned(),
         forgotten: vec![(id(8), 60)],
         shard_id: Some(id(9)),
         services: Some(ServiceNotice { serves_copy: true, ..ServiceNotice::default() }),

@@ -239,6 +239,15 @@ impl Node {
         }
     }
 
+    /// The node on the machine that it announces. An empty name leaves it on that of its address.
+    #[must_use]
+    pub fn on_machine(mut self, name: &str) -> Node {
+        if !name.is_empty() {
+            self.machine = Some(name.to_owned());
+        }
+        self
+    }
+
     /// The node that it replicates.
     #[must_use]
     pub fn primary(&self) -> Option<NodeId> {

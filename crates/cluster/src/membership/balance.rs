@@ -88,6 +88,7 @@ impl Core {
                 may_fail_over: !node.no_failover,
                 is_keeper: node.keeper == Some(true),
                 ..layout::Node::new(node.id, Address::new(node.client_host(false), node.port))
+                    .on_machine(&node.about.machine)
             })
         };
         Layout::new(self.members.all().filter_map(describe).collect())

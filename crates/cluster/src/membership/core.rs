@@ -332,6 +332,7 @@ impl Core {
         me.about.client_port = settings.announce_client_port;
         me.about.client_tls_port = settings.announce_client_tls_port;
         me.about.zone.clone_from(&settings.zone);
+        me.about.machine.clone_from(&settings.machine);
         me.no_failover = settings.replica_no_failover;
         // Clients may be told of all of them in another way now.
         self.members.others_mut().for_each(drop);

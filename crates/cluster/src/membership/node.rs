@@ -297,6 +297,7 @@ impl Node {
             is_replica: self.is_replica(),
             is_failed: self.is_failed(),
             zone: self.about.zone.clone(),
+            machine: self.about.machine.clone(),
             hostname: self.about.hostname.clone(),
             primary,
             shard: self.about.shard_id,

@@ -48,6 +48,8 @@ pub struct Settings {
     pub announce_client_tls_port: u16,
     /// `availability-zone`, or empty.
     pub zone: String,
+    /// The machine, or empty if the address stands for it.
+    pub machine: String,
     /// The forwarding, reader and Sentinel ports, as announced.
     pub services: ServicePorts,
     /// `cluster-preferred-endpoint-type`.
@@ -131,6 +133,7 @@ impl Default for Settings {
             announce_client_port: 0,
             announce_client_tls_port: 0,
             zone: String::new(),
+            machine: String::new(),
             services: ServicePorts::default(),
             endpoint_type: EndpointType::Ip,
             require_full_coverage: true,

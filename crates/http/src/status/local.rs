@@ -75,6 +75,7 @@ fn node(line: &NodeLine, table: &RoutingTable) -> Node {
         health,
         may_fail_over: line.flags & flags::NOFAILOVER == 0,
         ..Node::new(line.id, Address::new(&line.host, line.port))
+            .on_machine(table.node(line.id).map_or("", |node| &node.machine))
     }
 }
 

@@ -1,10 +1,23 @@
 //! The part of the configuration that the membership state machine reads.
 
+use std::sync::LazyLock;
+
 use larder_cluster::bus::ClusterSecret;
 use larder_cluster::membership::{NoLossSettings, Seed, Settings, UpkeepSettings};
 use larder_cluster::routing::{Listing, Ports, ServicePorts};
 
 use crate::config::{self, Config, EndpointType};
+
+/// The machine below a container that has an address of its own, or an empty text. It comes from the environment, because it
+/// must not outlast the process in a rewritten file. Characters that the bus cannot carry become dashes.
+pub fn machine() -> &'static str {
+    static NAME: LazyLock<String> = LazyLock::new(|| {
+        let plain =
+            |it: char| if it.is_ascii_alphanumeric() || "._:".contains(it) { it } else { '-' };
+        std::env::var("LARDER_MACHINE").unwrap_or_default().chars().take(253).map(plain).collect()
+    });
+    &NAME
+}
 
 /// What the core needs of the configuration.
 pub fn settings(config: &Config) -> Settings {
@@ -25,6 +38,7 @@ pub fn settings(config: &Config) -> Settings {
         announce_client_port: config.cluster_announce_client_port,
         announce_client_tls_port: config.cluster_announce_client_tls_port,
         zone: config.availability_zone.clone(),
+        machine: machine().to_owned(),
         services: services(config),
         endpoint_type: match config.cluster_preferred_endpoint_type {
             EndpointType::Ip => larder_cluster::membership::EndpointType::Ip,

@@ -1,18 +1,28 @@
 //! The answer of /readyz. An orchestrator sends clients only to ready nodes, and restarts the next node only when the last
 //! one is ready again.
 
+use std::time::{Duration, Instant};
+
 use larder_base::Slot;
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_engine::restrictions::Restriction;
 use larder_http::Duty;
+use parking_lot::Mutex;
 
 use crate::replication::primary::LinkState;
 use crate::server::Server;
 
+/// The node timeouts in which a failover ends, even if its first election fails.
+const FAILOVER_TIMEOUTS: u32 = 5;
+/// The usual longest time between two probes.
+const PROBE_PERIOD: Duration = Duration::from_secs(10);
 const REMOVED: &str = "This node was removed from its cluster.";
 
 /// Whether the node is ready, or why not.
 pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
+    if duty == Duty::Member {
+        return of_member(server);
+    }
     if server.node.is_stopping() || server.shutdown.is_wanted() {
         return Err("The server is shutting down.");
     }
@@ -59,6 +69,24 @@ pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
         }
         ClusterState::Down(_) | ClusterState::Ok => Ok(()),
     }
+}
+
+/// A node becomes ready only with its copy, and then stays ready for as long as a failover may take.
+fn of_member(server: &Server) -> Result<(), &'static str> {
+    static LAST_READY: Mutex<Option<Instant>> = Mutex::new(None);
+    of(server, Duty::Forwarding)?;
+    let Err(reason) = of(server, Duty::Data) else {
+        *LAST_READY.lock() = Some(Instant::now());
+        return Ok(());
+    };
+    let has_copy = {
+        let state = server.replication.state();
+        state.primary.is_none() || !(state.differs || state.link == LinkState::Sync)
+    };
+    let timeout = Duration::from_millis(server.node.config().cluster_node_timeout);
+    let grace = timeout.saturating_mul(FAILOVER_TIMEOUTS).saturating_add(PROBE_PERIOD);
+    let is_recent = LAST_READY.lock().is_some_and(|at| at.elapsed() < grace);
+    if has_copy && is_recent { Ok(()) } else { Err(reason) }
 }
 
 /// Only this node's own faults count. All nodes see a failed primary at once, so a load balancer would close every client.

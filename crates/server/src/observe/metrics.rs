@@ -94,6 +94,9 @@ pub const SERVER: &[Metric] = &[
     Metric::text("availability_zone", "The configured availability zone.", |s| {
         Text(s.options.availability_zone.clone())
     }),
+    Metric::text("machine", "The machine that LARDER_MACHINE names.", |_| {
+        Word(crate::cluster::settings::machine())
+    }),
     Metric::gauge(
         "io_threads_active",
         Number,

@@ -27,7 +27,7 @@ pub fn run(args: &Args) -> Result<()> {
 
 /// Installs and operates the Helm chart.
 pub fn run_chart(subject: &Subject) -> Result<()> {
-    foreign::run(script("chart.py", subject)?.arg(foreign::kubernetes()?))
+    foreign::run(script("chart.py", subject)?.args(foreign::kubernetes()?))
 }
 
 fn script(name: &str, subject: &Subject) -> Result<Command> {

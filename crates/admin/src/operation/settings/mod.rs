@@ -83,7 +83,7 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
 
 /// The options that the changes touch, with the values that they will have on a node. Larder 0.2 does not tell the value to which
 /// an unset option returns, so it is left out there.
-fn options_after(
+pub(super) fn options_after(
     session: &mut Session,
     id: NodeId,
     changes: &[Change],

@@ -62,7 +62,10 @@ impl Core {
         };
         let candidates = self.members.all().filter(is_able).map(|node| Candidate {
             id: node.id,
-            domain: if node.about.zone.is_empty() { node.host.as_str() } else { &node.about.zone },
+            domain: [&node.about.zone, &node.about.machine]
+                .into_iter()
+                .find(|name| !name.is_empty())
+                .map_or(node.host.as_str(), String::as_str),
             is_keeper: node.keeper == Some(true),
             owns_slots: node.owns_slots(),
         });

@@ -1,0 +1,219 @@
+//! Replaces the outdated pods of a StatefulSet whose update strategy is `OnDelete`. Kubernetes' own rolling update of parallel
+//! pods ignores those with lower numbers. This one must never stop a working pod while another copy is missing.
+
+use serde_json::Value;
+
+use super::stateful_set::StatefulSet;
+use crate::operation::{Failure, Operator, Session, protection, unrest};
+
+/// The name of the container that runs the node.
+const SERVER: &str = "larder";
+/// The share of a container's memory that its data may take.
+const DATA_PERCENT: u64 = 70;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Ready,
+    Unready,
+    /// It waits for a machine or an image, or keeps crashing.
+    Stopped,
+    /// It is being deleted, or does not exist yet.
+    Absent,
+}
+
+struct Pod {
+    name: String,
+    uid: String,
+    state: State,
+    is_outdated: bool,
+    /// Its successor has a lower memory limit.
+    shrinks: bool,
+}
+
+/// The pods at one moment.
+pub(super) struct Rollout {
+    set: StatefulSet,
+    /// Empty if all are up to date.
+    pods: Vec<Pod>,
+    /// All pods have been ready for `minReadySeconds`.
+    is_settled: bool,
+    /// The memory that a new pod has for data.
+    pub data_bytes_max: Option<u64>,
+}
+
+impl Rollout {
+    /// Pods beyond the `declared` number are about to leave, and never count as outdated.
+    pub fn read(set: StatefulSet, declared: usize) -> Result<Rollout, Failure> {
+        let object = set.object()?;
+        let number = |path| object.pointer(path).and_then(Value::as_u64).unwrap_or(0);
+        if number("/status/observedGeneration") < number("/metadata/generation") {
+            return Err(Failure::passing(
+                "Kubernetes has not taken up the changed StatefulSet yet.",
+            ));
+        }
+        let (count, mut pods) = (number("/spec/replicas"), Vec::new());
+        let memory = object.pointer("/spec/template").and_then(memory_limit);
+        if number("/status/updatedReplicas") < number("/status/replicas") {
+            let labels = object.pointer("/spec/selector/matchLabels").and_then(Value::as_object);
+            let terms: Vec<_> = labels
+                .into_iter()
+                .flatten()
+                .map(|(name, value)| format!("{name}%3D{}", text(value, "")))
+                .collect();
+            let list = set.pods(&terms.join(","))?;
+            for index in 0..count {
+                let name = format!("{}-{index}", set.name);
+                let pod = find(&list, "/items", "/metadata/name", &name);
+                let revision = text(pod, "/metadata/labels/controller-revision-hash");
+                pods.push(Pod {
+                    name,
+                    uid: text(pod, "/metadata/uid").to_owned(),
+                    state: state_of(pod),
+                    is_outdated: index < declared as u64
+                        && revision != text(&object, "/status/updateRevision"),
+                    shrinks: !pod.is_null()
+                        && memory.unwrap_or(u64::MAX) < memory_limit(pod).unwrap_or(u64::MAX),
+                });
+            }
+        }
+        let is_settled = number("/status/availableReplicas") == count;
+        Ok(Rollout {
+            set,
+            pods,
+            is_settled,
+            data_bytes_max: memory.map(|it| it / 100 * DATA_PERCENT),
+        })
+    }
+
+    /// Replaces the outdated pods that do no work, because the new template may be their cure.
+    pub fn replace_broken(&self, operator: &mut dyn Operator) -> Result<(), Failure> {
+        for pod in broken(&self.pods) {
+            operator
+                .note(&format!("Replace the pod {}, which is outdated and not ready.", pod.name));
+            self.set.delete(&pod.name, &pod.uid)?;
+        }
+        Ok(())
+    }
+
+    /// Restarts come before the plan, which may need the new version or more memory. Less memory has to wait for the moves, and
+    /// a cluster that is not whole may need the plan as its repair.
+    pub fn before_plan(&self, session: &mut Session) -> Result<(), Failure> {
+        let is_due = self.pods.iter().all(|pod| pod.state == State::Ready && !pod.shrinks);
+        if is_due && unrest(session.survey()).is_none() {
+            self.advance(session, false)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Restarts the next pod if that is safe. It succeeds only once no pod is outdated.
+    pub fn advance(&self, session: &mut Session, allows_eviction: bool) -> Result<(), Failure> {
+        let Some(next) = self.pods.iter().rfind(|pod| pod.is_outdated) else { return Ok(()) };
+        if let Some(pod) = self.pods.iter().find(|pod| pod.state != State::Ready) {
+            return Err(Failure::passing(format!(
+                "No further pod restarts until {} is ready.",
+                pod.name
+            )));
+        }
+        if !self.is_settled {
+            return Err(Failure::passing("A pod has only just become ready."));
+        }
+        session.lock()?;
+        if let Some(problem) = unrest(session.survey()) {
+            return Err(Failure::passing(problem));
+        }
+        if let Some(bytes) = self.data_bytes_max.filter(|_| next.shrinks && !allows_eviction) {
+            protection::check_restart(session.survey(), bytes)?;
+        }
+        self.set.evict(&next.name, &next.uid)?;
+        Err(Failure::passing(format!("The pod {} restarts with its new template.", next.name)))
+    }
+}
+
+/// One of several unready pods may be the survivor of an outage, with the only copy of its keys.
+fn broken(pods: &[Pod]) -> impl Iterator<Item = &Pod> {
+    let is_alone = pods.iter().filter(|pod| pod.state != State::Ready).count() == 1;
+    pods.iter().filter(move |pod| match pod.state {
+        State::Stopped => pod.is_outdated,
+        State::Unready => pod.is_outdated && is_alone && !pod.shrinks,
+        State::Ready | State::Absent => false,
+    })
+}
+
+fn state_of(pod: &Value) -> State {
+    let server = find(pod, "/status/containerStatuses", "/name", SERVER);
+    if pod.is_null() || !text(pod, "/metadata/deletionTimestamp").is_empty() {
+        State::Absent
+    } else if text(find(pod, "/status/conditions", "/type", "Ready"), "/status") == "True" {
+        State::Ready
+    } else if text(pod, "/status/phase") == "Pending" || server.pointer("/state/waiting").is_some()
+    {
+        State::Stopped
+    } else {
+        State::Unready
+    }
+}
+
+fn memory_limit(pod: &Value) -> Option<u64> {
+    let server = find(pod, "/spec/containers", "/name", SERVER);
+    quantity(text(server, "/resources/limits/memory"))
+}
+
+/// Reads a quantity in the API server's canonical form, which has no fraction.
+fn quantity(text: &str) -> Option<u64> {
+    let (digits, unit) =
+        text.split_at_checked(text.bytes().take_while(u8::is_ascii_digit).count())?;
+    let number: u64 = digits.parse().ok()?;
+    let power = match unit.trim_end_matches('i') {
+        "" => 0,
+        "m" => return Some(number / 1000),
+        "k" | "K" => 1,
+        "M" => 2,
+        "G" => 3,
+        "T" => 4,
+        _ => return number.checked_mul(10_u64.checked_pow(unit.strip_prefix('e')?.parse().ok()?)?),
+    };
+    number.checked_mul(u64::pow(if unit.ends_with('i') { 1024 } else { 1000 }, power))
+}
+
+fn text<'a>(object: &'a Value, path: &str) -> &'a str {
+    object.pointer(path).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The item of a list whose `key` has this value, or null.
+fn find<'a>(object: &'a Value, list: &str, key: &str, value: &str) -> &'a Value {
+    let mut items = object.pointer(list).and_then(Value::as_array).into_iter().flatten();
+    items.find(|item| text(item, key) == value).unwrap_or(&Value::Null)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::State::{Absent, Ready, Stopped, Unready};
+    use super::*;
+
+    #[test]
+    fn a_survivor_is_not_taken_for_broken() {
+        let replaced = |states: [State; 3]| {
+            let pods = states.map(|state| Pod {
+                name: String::new(),
+                uid: String::new(),
+                state,
+                is_outdated: true,
+                shrinks: false,
+            });
+            broken(&pods).map(|pod| pod.state).collect::<Vec<_>>()
+        };
+        assert_eq!(replaced([Unready, Ready, Ready]), [Unready]);
+        assert_eq!(replaced([Unready, Stopped, Stopped]), [Stopped, Stopped]);
+        assert_eq!(replaced([Unready, Absent, Ready]), []);
+    }
+
+    #[test]
+    fn quantities_have_binary_and_decimal_units() {
+        assert_eq!(
+            ["2Gi", "5M", "12e6", "1500m", "7"].map(quantity),
+            [2 << 30, 5_000_000, 12_000_000, 1, 7].map(Some)
+        );
+        assert_eq!(["", "Gi", "1e99", "99999999999Ti"].map(quantity), [None; 4]);
+    }
+}

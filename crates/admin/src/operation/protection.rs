@@ -1,0 +1,201 @@
+//! Refuses a declaration that would cost keys which the present options protect from eviction. `room` checks a plan against
+//! the options as they will be, so it misses one that also takes the protection away. It must never change a node.
+
+use std::collections::BTreeSet;
+
+use larder_cluster::layout::Layout;
+use larder_cluster::{NodeId, SlotSet};
+
+use super::failure::Failure;
+use super::measure;
+use super::room::{assume_maxstorage, limit_in_bytes};
+use super::session::Session;
+use super::settings::{Change, options_after};
+use crate::info::{Evicts, Info};
+use crate::memory::{Amount, Room, mib};
+use crate::survey::Survey;
+
+const POLICY: &str = "maxmemory-policy";
+const GROUPS: &str = "key-groups";
+const CONSENT: &str =
+    "To accept the loss, add --allow-eviction, or set allowEviction in the file or the chart.";
+
+/// Whether a change may alter which keys are protected.
+pub(super) fn depends_on(change: &Change) -> bool {
+    matches!(change, Change::SetOption { name, .. } | Change::UnsetOption { name } if name == POLICY || name == GROUPS)
+}
+
+/// Refuses changes under which a node of the layout `after` is full, and may evict keys that are protected now. Replicas count
+/// too, because each may take over.
+pub(super) fn check(
+    session: &mut Session,
+    changes: &[Change],
+    after: &Layout,
+    data_bytes_max: Option<u64>,
+) -> Result<(), Failure> {
+    let mut at_stake = 0;
+    for owner in after.owners() {
+        let mut most = 0;
+        for node in after.replicas_of(owner.id).chain([owner]) {
+            most = most.max(at_stake_on(session, changes, node.id, &owner.slots, data_bytes_max)?);
+        }
+        at_stake += most;
+    }
+    if at_stake == 0 {
+        return Ok(());
+    }
+    let problem = format!(
+        "About {at_stake} keys are at stake: the present {POLICY} or {GROUPS} protects them, but as declared they would be on full nodes that may evict them."
+    );
+    Err(Failure::new(problem)
+        .advise(format!("Declare the present options, or more room. {CONSENT}")))
+}
+
+fn at_stake_on(
+    session: &mut Session,
+    changes: &[Change],
+    id: NodeId,
+    slots: &SlotSet,
+    data_bytes_max: Option<u64>,
+) -> Result<u64, Failure> {
+    let Some(mut info) = session.survey().info(id).cloned() else { return Ok(0) };
+    let mut options = session.inherited.get(&id).cloned().unwrap_or_default();
+    options.extend(options_after(session, id, changes)?);
+    let evicts = options.get(POLICY).map_or(info.evicts(), |it| Evicts::of(it));
+    let owners = session.layout().owners().filter(|it| it.slots.intersects(slots));
+    let sources: Vec<_> =
+        owners.filter_map(|it| Some((it.clone(), session.survey().info(it.id)?.clone()))).collect();
+    let mut keys = 0;
+    for (source, held) in &sources {
+        let drops_groups = held.number("kept_keys").is_some_and(|count| count > 0) && {
+            let new = options.get(GROUPS).cloned().or(session.option(id, GROUPS)?);
+            keeps_less(
+                &session.option(source.id, GROUPS)?.unwrap_or_default(),
+                &new.unwrap_or_default(),
+            )
+        };
+        let part = source.slots.intersection(slots).len() as u64;
+        keys += exposed(held, evicts, drops_groups)
+            .saturating_mul(part)
+            .div_ceil(source.slots.len() as u64);
+    }
+    let limit =
+        options.get("maxmemory").map_or(info.memory_limit(), |it| limit_in_bytes(it, &info));
+    let limit = limit.filter(|bytes| *bytes > 0).into_iter().chain(data_bytes_max).min();
+    let Some(limit) = limit.filter(|_| keys > 0) else { return Ok(0) };
+    assume_maxstorage(&mut info, options.get("maxstorage").map(String::as_str));
+    let address = session.node(id)?.address.clone();
+    // The keys are safe only if all data fits without any eviction.
+    let room = Room::measure(limit, Evicts::Nothing, &info, session.pool.connection(&address)?)?;
+    let mut data = Amount::default();
+    for (source, held) in &sources {
+        let connection = session.pool.connection(&source.address)?;
+        let all = Room::measure(limit, Evicts::Nothing, held, connection)?.held;
+        let (part, whole) = match source.slots.intersection(slots) {
+            part if part == source.slots => (1, 1),
+            // Hash tags can put most of the data into a few slots.
+            part => (weight(session, &part)?, weight(session, &source.slots)?),
+        };
+        data = data.plus(all.share(part, whole));
+    }
+    Ok(Room { held: Amount::default(), ..room }.limit_needed(data, 0).map_or(0, |_| keys))
+}
+
+fn weight(session: &mut Session, slots: &SlotSet) -> Result<usize, Failure> {
+    let bytes: u64 = measure::bytes(session, slots)?.values().sum();
+    Ok(usize::try_from(bytes).unwrap_or(usize::MAX))
+}
+
+/// Refuses to restart nodes with protected keys in containers that are too small to load their data.
+pub fn check_restart(survey: &Survey, data_bytes_max: u64) -> Result<(), Failure> {
+    let infos = survey.layout.owners().filter_map(|it| survey.info(it.id));
+    let too_large = infos.filter(|it| it.counted_memory() > data_bytes_max);
+    let keys: u64 = too_large.map(|it| exposed(it, Evicts::AnyKey, true)).sum();
+    if keys == 0 {
+        return Ok(());
+    }
+    let problem = format!(
+        "About {keys} protected keys are at stake: their nodes hold more than the {} that a new pod has for data.",
+        mib(data_bytes_max)
+    );
+    Err(Failure::new(problem).advise(format!(
+        "Keep the pods' memory, add shards, or declare a maxmemory below that size. {CONSENT}"
+    )))
+}
+
+/// The number of a node's keys that it may not evict now, but could under this policy.
+fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
+    // The evictable keys with a TTL, and those without one.
+    let evictable = |evicts, has_groups: bool| {
+        let kept = |name| info.number(name).filter(|_| has_groups).unwrap_or(0);
+        let with_ttl = info.keys_with_ttl().saturating_sub(kept("kept_keys_with_ttl"));
+        let all = info.keys().saturating_sub(kept("kept_keys"));
+        match evicts {
+            Evicts::Nothing => [0, 0],
+            Evicts::KeysWithTtl => [with_ttl, 0],
+            Evicts::AnyKey => [with_ttl, all.saturating_sub(with_ttl)],
+        }
+    };
+    let pairs = evictable(evicts, !drops_groups).into_iter().zip(evictable(info.evicts(), true));
+    pairs.map(|(then, now)| then.saturating_sub(now)).sum()
+}
+
+/// Whether a new value of `key-groups` lacks a rule that keeps keys, or adds one that may exempt some.
+fn keeps_less(old: &str, new: &str) -> bool {
+    let (old, new) = (rules(old), rules(new));
+    old.difference(&new).any(|(_, _, keeps)| *keeps)
+        || new.difference(&old).any(|(_, _, keeps)| !keeps)
+}
+
+/// Each pair of a prefix and a database, and whether its keys are kept.
+fn rules(groups: &str) -> BTreeSet<(&str, &str, bool)> {
+    let (words, mut rules) = (groups.split_whitespace().collect::<Vec<_>>(), BTreeSet::new());
+    for group in words.chunk_by(|_, next| next.contains('=') || *next == "keep") {
+        let values = |name: &str| {
+            let found: Vec<_> = group.iter().copied().filter(|it| it.starts_with(name)).collect();
+            if found.is_empty() { vec![""] } else { found }
+        };
+        for prefix in values("prefix=") {
+            rules.extend(values("db=").into_iter().map(|db| (prefix, db, group.contains(&"keep"))));
+        }
+    }
+    rules
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_keys_that_lose_their_protection_count() {
+        for (old, new, drops_groups, keys) in [
+            ("noeviction", "allkeys-lru", true, 100),
+            ("noeviction", "volatile-lru", false, 56),
+            ("volatile-lru", "allkeys-lru", false, 34),
+            ("volatile-lru", "volatile-ttl", false, 0),
+            ("allkeys-lru", "allkeys-lru", true, 10),
+            ("allkeys-lru", "volatile-lru", true, 4),
+            ("allkeys-lru", "noeviction", true, 0),
+        ] {
+            let text = format!(
+                "maxmemory_policy:{old}\r\nkept_keys:10\r\nkept_keys_with_ttl:4\r\ndb0:keys=100,expires=60\r\n"
+            );
+            assert_eq!(
+                exposed(&Info::parse(&text), Evicts::of(new), drops_groups),
+                keys,
+                "{old} to {new}"
+            );
+        }
+    }
+
+    #[test]
+    fn groups_may_grow_and_change_their_names() {
+        let old = "jobs prefix=a keep";
+        assert!(!keeps_less(old, "queues prefix=b prefix=a keep more db=1 keep"));
+        for new in
+            ["", "jobs prefix=a", "jobs prefix=a db=0 keep", "jobs prefix=a keep logs prefix=ab"]
+        {
+            assert!(keeps_less(old, new), "{new}");
+        }
+    }
+}

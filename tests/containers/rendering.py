@@ -1,0 +1,77 @@
+"""What the chart renders and refuses without seeing a cluster, as under Argo CD."""
+
+import json
+from pathlib import Path
+
+import yaml
+from control_plane import NAMESPACE, ControlPlane, Object
+from kubelet import Kubelet
+from release import CHART
+
+USUAL: Object = {
+    "fullnameOverride": "store",
+    "auth": {"existingSecret": "login"},
+    "nodes": {"existingSecret": "nodes"},
+    "image": {"tag": 20261230},
+    "backup": {"to": "s3://bucket/path"},
+    "commonLabels": {"team": "shop"},
+    "podLabels": {"tier": "cache"},
+    "podAnnotations": {"mesh": "on"},
+    "tools": {"annotations": {"mesh": "off"}},
+    "priorityClassName": "high",
+    "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
+    "podAntiAffinityPreset": "hard",
+    "service": {"type": "LoadBalancer"},
+    "networkPolicy": {"from": [{"podSelector": {}}]},
+    "extraEnv": [{"name": "TZ", "value": "UTC"}],
+    "extraVolumes": [{"name": "more", "emptyDir": {}}],
+    "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
+    "extraContainers": [{"name": "side", "image": "side"}],
+}
+WRONG: list[tuple[Object, str]] = [
+    ({"options": {"maxmemory": "1Gi"}}, "512mb or 1gb"),
+    ({"options": {"maxmemory": "3gb"}}, "would be killed"),
+    ({"options": {"maxmemory-polcy": "noeviction"}}, "no option maxmemory-polcy"),
+    ({"options": {"timeout": -1}}, "must be between"),
+    ({"options": {"port": 1}}, "into nodes.config"),
+    ({"nodes": {"config": "appendfsync often"}}, "appendfsync must match"),
+    ({"tier": {"enabled": True}}, "needs 167Gi"),
+    ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
+]
+
+
+def render(plane: ControlPlane, values: Object, *words: str, succeeds: bool = True) -> str:
+    file = plane.folder / "rendered-values.json"
+    file.write_text(json.dumps(values))
+    return plane.helm("template", "other", CHART, f"--values={file}", *words, succeeds=succeeds)
+
+
+def check(kubelet: Kubelet) -> None:
+    plane = kubelet.plane
+    assert not any(path.is_symlink() for path in Path(CHART).rglob("*"))
+    for values, phrase in WRONG:
+        assert phrase in render(plane, values, succeeds=False), values
+    render(plane, {"tier": {"enabled": True}}, "--is-upgrade")
+    render(plane, {"tier": {"enabled": True}, "options": {"appendonly": False, "save": ""}})
+    assert "needs 14Gi" in plane.helm("install", "other", CHART, "--set=nodes.resources.limits.memory=4Gi", succeeds=False)
+
+    text = render(plane, USUAL)
+    assert text == render(plane, USUAL) and "keepOptions" in text
+    objects = [one for one in yaml.safe_load_all(text) if one]
+    for one in objects:
+        metadata = one["metadata"]
+        assert (metadata["name"][:5], metadata["namespace"], metadata["labels"]["team"]) == ("store", NAMESPACE, "shop")
+        if one["kind"] != "Pod":
+            group = "api/v1" if one["apiVersion"] == "v1" else f"apis/{one['apiVersion']}"
+            plural = f"{one['kind'].lower()}s".replace("ys", "ies")
+            plane.call("POST", f"/{group}/namespaces/{NAMESPACE}/{plural}?dryRun=All&fieldValidation=Strict", one)
+    kinds = {one["kind"]: one for one in objects}
+    owners = [kinds["StatefulSet"], kinds["Deployment"], kinds["CronJob"]["spec"]["jobTemplate"]]
+    pods = [one["spec"]["template"] for one in owners] + [kinds["Pod"]]
+    assert [pod["metadata"]["annotations"]["mesh"] for pod in pods] == ["on", "off", "off", "off"]
+    assert [one["name"] for one in pods[0]["spec"]["containers"]] == ["larder", "side"]
+    for pod in pods:
+        assert pod["metadata"]["labels"]["tier"] == "cache" and pod["spec"]["priorityClassName"] == "high"
+        assert pod["spec"]["securityContext"].keys().isdisjoint(USUAL["podSecurityContext"])
+        assert pod["spec"]["containers"][0]["image"] == "larder:20261230"
+    print("  the usual values rendered, and wrong ones refused")
