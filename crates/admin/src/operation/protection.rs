@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use larder_config::key_groups::KeyGroups;
 use larder_cluster::layout::Layout;
 use larder_cluster::{NodeId, SlotSet};
 
@@ -142,25 +143,12 @@ fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
 
 /// Whether a new value of `key-groups` lacks a rule that keeps keys, or adds one that may exempt some.
 fn keeps_less(old: &str, new: &str) -> bool {
-    let (old, new) = (rules(old), rules(new));
+    let (Ok(old), Ok(new)) = (KeyGroups::parse(old), KeyGroups::parse(new)) else { return true };
+let [old, new] = [&old, &new].map(|groups| BTreeSet::from_iter(groups.rules()));
     old.difference(&new).any(|(_, _, keeps)| *keeps)
         || new.difference(&old).any(|(_, _, keeps)| !keeps)
 }
 
-/// Each pair of a prefix and a database, and whether its keys are kept.
-fn rules(groups: &str) -> BTreeSet<(&str, &str, bool)> {
-    let (words, mut rules) = (groups.split_whitespace().collect::<Vec<_>>(), BTreeSet::new());
-    for group in words.chunk_by(|_, next| next.contains('=') || *next == "keep") {
-        let values = |name: &str| {
-            let found: Vec<_> = group.iter().copied().filter(|it| it.starts_with(name)).collect();
-            if found.is_empty() { vec![""] } else { found }
-        };
-        for prefix in values("prefix=") {
-            rules.extend(values("db=").into_iter().map(|db| (prefix, db, group.contains(&"keep"))));
-        }
-    }
-    rules
-}
 
 #[cfg(test)]
 mod tests {
