@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use larder_config::key_groups::KeyGroups;
 use larder_cluster::layout::Layout;
 use larder_cluster::{NodeId, SlotSet};
+use larder_config::key_groups::KeyGroups;
 
 use super::failure::Failure;
 use super::measure;
@@ -144,11 +144,10 @@ fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
 /// Whether a new value of `key-groups` lacks a rule that keeps keys, or adds one that may exempt some.
 fn keeps_less(old: &str, new: &str) -> bool {
     let (Ok(old), Ok(new)) = (KeyGroups::parse(old), KeyGroups::parse(new)) else { return true };
-let [old, new] = [&old, &new].map(|groups| BTreeSet::from_iter(groups.rules()));
+    let [old, new] = [&old, &new].map(|groups| BTreeSet::from_iter(groups.rules()));
     old.difference(&new).any(|(_, _, keeps)| *keeps)
         || new.difference(&old).any(|(_, _, keeps)| !keeps)
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use larder_testing::{Client, Folder, Server, free_port, until};
+use larder_testing::{Client, Server, free_port, until};
 
-use crate::harness::{larder, run};
+use crate::harness::larder;
 
 /// A full cache whose folder is on a real disk, as the temporary folder may not be.
 fn full_cache() -> Server {

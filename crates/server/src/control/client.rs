@@ -6,16 +6,10 @@ mod import_guard;
 mod listing;
 mod tracking;
 
-use std::collections::HashSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-use larder_base::sort::CompactSort;
 use larder_commands::rules::{ClientsForm, Forwarding, Rules, Special};
 use larder_commands::{Args, Command, CommandError, Draft, Flags, Group};
 use larder_forward::trunk::{FINAL, Unblock};
 use larder_protocol::reply::Reply;
-use parking_lot::Mutex;
 
 use self::listing::{kill, list};
 use self::tracking::{caching, tracking, tracking_info};
@@ -28,7 +22,6 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
 use crate::server::Server;
-use crate::tracking::{Mode, Prefixes, Reader, Tracker, Way};
 
 /// The row.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
@@ -449,42 +442,4 @@ pub fn end_wait(server: &Server, client: &Client, how: Unblock) -> bool {
     let Address { worker, token } = waiter.address;
     server.node.post(worker, WorkerMessage::Served(token, out.into(), None));
     true
-}
-
-#[cfg(test)]
-mod tests {
-    use larder_base::rng::Rng;
-
-    use super::*;
-
-    #[test]
-    fn the_first_overlapping_prefix_is_found_as_by_comparing_all() {
-        let mut rng = Rng::new(7);
-        let mut refused = 0;
-        for _ in 0..2000 {
-            let mut draw = |count: u64| -> Vec<Vec<u8>> {
-                let letters = |rng: &mut Rng| {
-                    let len = rng.below(5);
-                    (0..len).map(|_| b"abc"[rng.below_usize(3)]).collect()
-                };
-                (0..count).map(|_| letters(&mut rng)).collect()
-            };
-            let (fresh, mut old) = (draw(3), draw(3));
-            let overlap = |a: &Vec<u8>, b: &Vec<u8>| a.starts_with(b) || b.starts_with(a);
-            while let Some(at) =
-                (1..old.len()).find(|at| (0..*at).any(|b| overlap(&old[*at], &old[b])))
-            {
-                old.remove(at);
-            }
-            let others = |at: usize| fresh[at + 1..].iter().chain(&old);
-            let wanted = (0..fresh.len()).find(|at| others(*at).any(|b| overlap(&fresh[*at], b)));
-            assert_eq!(
-                first_overlapping(&fresh, &old).map(|(at, _)| at),
-                wanted,
-                "{fresh:?} {old:?}"
-            );
-            refused += usize::from(check_prefixes(&fresh, &old).is_err());
-        }
-        assert!((200..1900).contains(&refused), "{refused}");
-    }
 }

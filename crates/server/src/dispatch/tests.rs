@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
 use larder_commands::{Args, CommandError};
@@ -27,8 +26,7 @@ use crate::node::worker_messages::WorkerHandle;
 use crate::pubsub::{Address, Message};
 use crate::scheduler::queues::Resource;
 use crate::server::Server;
-use crate::system::clock::{Ticks, now};
-use crate::telemetry::stats::Stats;
+use crate::system::clock::now;
 
 /// A session without a connection.
 pub(crate) fn new_session(since: Millis) -> Session {

@@ -6,10 +6,8 @@
 
 use std::sync::atomic::Ordering;
 
-use larder_forward::clients::NO_LISTENER;
 use larder_forward::join::{Join, Plan};
 use larder_forward::part::{Lane, LinkId, Part, Target};
-use larder_forward::request::Merge;
 
 use super::{Forwarder, Turn};
 use crate::client::connection::Client;

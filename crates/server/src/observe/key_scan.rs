@@ -37,11 +37,10 @@ pub fn read(server: &Server) -> Arc<Sizes> {
     let mut state = server.node.key_stats.big.0.lock();
     if state.wanted.replace(Instant::now()).is_none()
         && let Some(server) = server.myself()
+        && let Err(error) = threads::spawn("key-scan", move || run(&server.node))
     {
-        if let Err(error) = threads::spawn("key-scan", move || run(&server.node)) {
-            warning(&format!("No thread to scan for big keys: {error}"));
-            state.wanted = None;
-        }
+        warning(&format!("No thread to scan for big keys: {error}"));
+        state.wanted = None;
     }
     Arc::clone(&state.found)
 }
