@@ -44,8 +44,10 @@ tls-ca-cert-dir: {}
 tls-protocols: {}
 tls-ciphers: {}
 tls-ciphersuites: {}
+cache-tags: {"pattern":"yes|no"}
 maxmemory: {"pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
-maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-s3fifo|volatile-s3fifo"}
+maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
+key-groups: {}
 maxmemory-samples: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 maxmemory-eviction-tenacity: {"pattern":"-?[0-9]+","range":["0","100"]}
 maxmemory-clients: {"pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}

@@ -3,13 +3,10 @@
 use larder_base::number::parse_i64;
 use larder_commands::Args;
 use larder_commands::rules::{ClientsForm, Merge};
-use larder_protocol::{Reply, Version};
+use larder_protocol::Version;
 
-use crate::frame::{integer, is_error, string, unexpected};
+use crate::frame::{integer, string};
 use crate::join::Join;
-
-/// The error of CLIENT TRACKING for an unknown ID.
-pub const NO_LISTENER: &str = "ERR The client ID you want redirect to does not exist";
 
 /// Smaller IDs come from nodes that count from 1, so several nodes may have them.
 const UNIQUE_ID_MIN: u64 = 1 << 40;
@@ -52,17 +49,4 @@ fn named_clients(args: Args<'_>) -> Option<i64> {
         at += 1 + ids.count().max(1);
     }
     Some(named)
-}
-
-pub(crate) fn joined_lists(replies: &[&[u8]], version: Version) -> Vec<u8> {
-    let (mut text, mut out) = (Vec::new(), Vec::new());
-    for reply in replies {
-        match string(reply) {
-            Some(lines) => text.extend_from_slice(lines),
-            None if is_error(reply) => return reply.to_vec(),
-            None => return unexpected(),
-        }
-    }
-    Reply::new(&mut out, version).verbatim(&text);
-    out
 }

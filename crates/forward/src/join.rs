@@ -19,6 +19,9 @@ use crate::request::Merge;
 use crate::topology::Topology;
 use crate::{info, scan};
 
+/// The error of CLIENT TRACKING for an unknown ID.
+pub const NO_LISTENER: &str = "ERR The client ID you want redirect to does not exist";
+
 /// The parts of a request, and how their replies are joined.
 #[derive(Debug)]
 pub struct Plan {
@@ -212,13 +215,11 @@ impl Join {
                 merged(merge, &given, random)
             }
             Join::WithOwn(merge, own) => merged(merge, &with_own(&own, replies), 0),
-            Join::Clients(version, own) => {
-                crate::clients::joined_lists(&with_own(&own, replies), version)
-            }
+            Join::Clients(version, own) => joined_lists(&with_own(&own, replies), version),
             Join::Listener => replies
                 .iter()
                 .find(|reply| **reply == b"+OK\r\n")
-                .map_or_else(|| error(crate::clients::NO_LISTENER), |reply| reply.to_vec()),
+                .map_or_else(|| error(NO_LISTENER), |reply| reply.to_vec()),
             Join::Cursor => {
                 match replies.iter().filter(|one| !one.is_empty()).min_by_key(|one| is_error(one)) {
                     Some(reply) => reply.to_vec(),
@@ -245,6 +246,19 @@ impl Join {
 /// The reply to a transaction that a watched key has aborted.
 pub(crate) fn null_array(version: Version) -> Vec<u8> {
     if version == Version::Resp3 { b"_\r\n".to_vec() } else { b"*-1\r\n".to_vec() }
+}
+
+fn joined_lists(replies: &[&[u8]], version: Version) -> Vec<u8> {
+    let (mut text, mut out) = (Vec::new(), Vec::new());
+    for reply in replies {
+        match crate::frame::string(reply) {
+            Some(lines) => text.extend_from_slice(lines),
+            None if is_error(reply) => return reply.to_vec(),
+            None => return unexpected(),
+        }
+    }
+    larder_protocol::Reply::new(&mut out, version).verbatim(&text);
+    out
 }
 
 fn with_own<'r>(own: &'r [u8], replies: &[&'r [u8]]) -> Vec<&'r [u8]> {

@@ -29,7 +29,8 @@ pub fn is_tagged(cursor: &[u8]) -> bool {
 }
 
 fn parse(cursor: &[u8]) -> Option<u64> {
-    std::str::from_utf8(cursor).ok()?.parse().ok()
+    // Redis accepts "-0".
+    std::str::from_utf8(cursor).ok()?.parse::<i128>().ok()?.try_into().ok()
 }
 
 fn slot_of(cursor: u64) -> Option<Slot> {

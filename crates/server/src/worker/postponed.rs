@@ -8,7 +8,7 @@ use larder_commands::Args;
 use larder_engine::reporting::Ready;
 
 use super::Worker;
-use super::waits::backoff;
+use super::timers::backoff;
 use crate::blocking::Waiter;
 use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;

@@ -12,7 +12,6 @@ use larder_protocol::reply::Reply;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use super::waits::backoff;
 use crate::blocking::Waiter;
 use crate::dispatch::recorder::CommandRecorder;
 use crate::node::client_slots::{self, WorkerState};
@@ -48,6 +47,11 @@ impl Timers {
     fn next(&self) -> Option<(Millis, u64)> {
         self.0.first().copied()
     }
+}
+
+/// The pause between two checks of something whose end is not announced. It adds an eighth to the wait at most.
+pub(super) fn backoff(since: Instant) -> Duration {
+    (since.elapsed() / 8).clamp(Duration::from_millis(1), Duration::from_millis(100))
 }
 
 impl Worker {

@@ -9,6 +9,7 @@ use larder_engine::restrictions::Restriction;
 use parking_lot::MutexGuard;
 
 use super::shares::TURN_NANOS;
+use super::timers::backoff;
 use super::{HEAVY_MAX, Worker, postponed};
 use crate::client::connection::Client;
 use crate::client::flow::{Flow, Parked, Wait};
@@ -74,11 +75,6 @@ impl Waits {
 
 fn nanos_of(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// The pause between two checks of something whose end is not announced. It adds an eighth to the wait at most.
-pub(super) fn backoff(since: Instant) -> Duration {
-    (since.elapsed() / 8).clamp(Duration::from_millis(1), Duration::from_millis(100))
 }
 
 /// The record of a connection's next request, which is made at its first failed attempt.

@@ -228,6 +228,8 @@ fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> 
     for node in &mut nodes {
         node.port = servers::open_forwarding_port(node)?;
     }
+    // SCRIPT FLUSH reaches all nodes only from one that forwards it.
+    nodes.reverse();
     Ok((nodes.remove(0), nodes))
 }
 
@@ -235,7 +237,7 @@ fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> 
 /// `check forwarding --one-shard` plays those. docs/forwarding.md lists how these commands differ.
 fn is_comparable_across_nodes(event: &Event) -> bool {
     const DIFFERENT: &str =
-        "AUTH CLIENT CONFIG DEBUG HELLO PUBSUB RESET SELECT SWAPDB WAIT WAITAOF";
+        "AUTH CLIENT CONFIG DEBUG HELLO PUBSUB RESET SCRIPT SELECT SWAPDB WAIT WAITAOF";
     let is_different =
         |name: &Vec<u8>| DIFFERENT.split(' ').any(|it| name.eq_ignore_ascii_case(it.as_bytes()));
     matches!(event.kind, event::Kind::Plain | event::Kind::Pause)

@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_base::sort::CompactSort;
 use larder_commands::{Args, CommandError};
-use larder_forward::clients::{NO_LISTENER, is_unique};
+use larder_forward::clients::is_unique;
+use larder_forward::join::NO_LISTENER;
 use parking_lot::Mutex;
 
 use super::{on_off, to_i64};
