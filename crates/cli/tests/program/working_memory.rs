@@ -237,7 +237,8 @@ fn the_tracking_table_sheds_entries_and_says_so() {
 
 #[test]
 fn a_stalled_replica_is_dropped_at_its_share_and_catches_up_later() {
-    let primary = limited().start();
+    // Otherwise its lag would move to disk.
+    let primary = limited().option("repl-throttle-writes", "yes").start();
     let replica = limited().start_replica_of(&primary);
     until("it is online", || primary.ask("INFO replication").contains("state=online"));
     replica.signal("-STOP").unwrap();

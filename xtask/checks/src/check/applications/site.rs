@@ -1,9 +1,7 @@
 //! Three nodes with a full cache: the set-up of packaging/recommended, or Valkey with a Sentinel beside each server.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
 use std::process::Command;
-use std::sync::LazyLock;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::servers::eventually;
@@ -168,8 +166,7 @@ impl Site {
     }
 
     fn with_disk(&mut self, setup: Setup) -> Result<Setup> {
-        static SHIM: LazyLock<Result<PathBuf>> = LazyLock::new(control::build_shim);
-        let shim = SHIM.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+        let shim = &control::build_shim()?;
         let folder = self.folder.0.canonicalize()?.join(format!("node-{}", self.disks.len()));
         fs::create_dir(&folder)?;
         let disk = Control::create(&folder.with_extension("faults"))?;

@@ -125,6 +125,9 @@ impl Control {
 pub fn build_shim() -> Result<PathBuf> {
     let folder = Path::new("target/faults");
     std::fs::create_dir_all(folder)?;
+    // Other threads would write the same file.
+    static BUILDING: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _alone = BUILDING.lock();
     // Another run may use the one that is there.
     let (made, shim) = (folder.join(format!("{}.so", std::process::id())), folder.join("shim.so"));
     let done = Command::new("cc")

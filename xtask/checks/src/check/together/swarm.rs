@@ -122,7 +122,13 @@ fn play(
     fs::create_dir_all(&folder)?;
     let faketime =
         plan.events.iter().any(|it| it.steps_clock).then(foreign::libfaketime).transpose()?;
-    let recipe = Recipe { subject: subject.to_owned(), folder: folder.clone(), faketime };
+    let shim = plan
+        .events
+        .iter()
+        .any(|it| it.breaks_disk)
+        .then(crate::check::faults::control::build_shim)
+        .transpose()?;
+    let recipe = Recipe { subject: subject.to_owned(), folder: folder.clone(), faketime, shim };
     let begun = Instant::now();
     let report = round::play(plan, recipe, Duration::from_secs(args.patience), args.vectors)?;
     let mut has_failed = false;

@@ -25,6 +25,8 @@ pub struct Event {
     pub is_idle_with: &'static [&'static str],
     /// The servers must run under libfaketime.
     pub steps_clock: bool,
+    /// The servers must run on disks that can fail.
+    pub breaks_disk: bool,
 }
 
 const ALWAYS: &[&str] = &[LONE, CLUSTER[0], CLUSTER[1]];
@@ -37,6 +39,7 @@ pub const EVENTS: &[Event] = &[
     event("kill-sole-member", &[&[NO_LOSS], &[THREE_SHARDS], AOF], faults::kill_sole_member),
     event("kill-all", &[], faults::kill_all),
     event("pause", &[], faults::pause),
+    Event { breaks_disk: true, ..event("hung-disk", &[CLUSTER, AOF], faults::hang_disk) },
     event("shut-down", &[], faults::shut_down),
     event("restart-without-data", &[], faults::restart_without_data),
     event("restart-with-short-aof", &[AOF], faults::restart_with_short_aof),
@@ -80,5 +83,11 @@ const fn event(
     needs: &'static [&'static [&'static str]],
     play: fn(&mut World) -> Result<()>,
 ) -> Event {
-    Event { row: Row { name, needs }, play, is_idle_with: &[], steps_clock: false }
+    Event {
+        row: Row { name, needs },
+        play,
+        is_idle_with: &[],
+        steps_clock: false,
+        breaks_disk: false,
+    }
 }

@@ -10,6 +10,7 @@ use larder_testing::{Server, free_ports};
 
 use super::features::{FULL, Features, MAXMEMORY, TLS, USERS};
 use super::stage::{NODE_TIMEOUT, PASSWORD, Port};
+use crate::check::faults::control::Control;
 
 /// What the nodes of a round are started with.
 pub struct Recipe {
@@ -19,6 +20,8 @@ pub struct Recipe {
     pub folder: PathBuf,
     /// The path of libfaketime, in rounds that step a clock.
     pub faketime: Option<PathBuf>,
+    /// The path of the library that lets disks fail, in rounds that do so.
+    pub shim: Option<PathBuf>,
 }
 
 /// A node, running or not.
@@ -28,6 +31,7 @@ pub struct Node {
     pub folder: PathBuf,
     /// Outside a cluster, the primary that it replicates from its next start on.
     pub primary: Option<u16>,
+    pub disk: Option<Control>,
     process: Option<Server>,
 }
 
@@ -48,6 +52,7 @@ impl Node {
             port,
             folder: recipe.folder.join(port.to_string()),
             primary: None,
+            disk: None,
             process: None,
         };
         fs::create_dir_all(&node.folder)?;
@@ -110,6 +115,15 @@ impl Node {
             command.env("NO_FAKE_STAT", "1");
         }
         self.process = None;
+        if let Some(shim) = &recipe.shim {
+            let libraries = std::env::join_paths(recipe.faketime.iter().chain([shim]))?;
+            let folder = self.folder.canonicalize()?;
+            self.disk.insert(Control::create(&folder.join("faults"))?).put_under(
+                &mut command,
+                Path::new(&libraries),
+                &folder,
+            );
+        }
         self.process = Some(Server::launch(command, self.port)?);
         Ok(())
     }

@@ -9,6 +9,7 @@ use super::super::ledger::Keeps;
 use super::super::replies::{elements, number};
 use super::super::stage::{HOME, NODE_TIMEOUT, Pace, nap};
 use super::super::world::{Shard, World};
+use crate::check::faults::control::{CHANGES, Fault, LASTING};
 
 /// Longer than the others wait for a silent node.
 pub const LONG_PAUSE_MS: u64 = NODE_TIMEOUT.as_millis() as u64 * 3 / 2;
@@ -173,6 +174,20 @@ pub fn pause(world: &mut World) -> Result<()> {
     world.pause(&[node])?;
     nap(world.pick(&[300, LONG_PAUSE_MS, LONG_PAUSE_MS])?);
     world.resume(&[node])
+}
+
+/// The disk of a primary, or those of its whole shard, hang for longer than a handover takes.
+pub fn hang_disk(world: &mut World) -> Result<()> {
+    let shard = any_shard(world)?;
+    let nodes = if world.toss() { vec![shard.primary] } else { shard.nodes() };
+    let fault =
+        Fault { mask: CHANGES, first: 1, count: LASTING, error: 0, cut: false, part: "!/log" };
+    world.risk_latest_writes();
+    for node in &nodes {
+        world.node(*node)?.disk.as_ref().context("no disk")?.arm(&fault)?;
+    }
+    nap(2 * LONG_PAUSE_MS);
+    nodes.iter().try_for_each(|node| world.node(*node)?.disk.as_ref().context("no disk")?.disarm())
 }
 
 /// A primary gets SIGTERM, and is started again.
