@@ -32,6 +32,12 @@ x-node: &node
     - 70%
     - --maxmemory-policy
     - volatile-adaptive
+    - --key-groups
+    - "jobs prefix=bull: keep"
+    - --key-groups
+    - "sessions prefix=session: prefix=:1:django.contrib.sessions keep"
+    - --cache-tags
+    - "yes"
     - --forward-port
     - "6380"
     - --http-port

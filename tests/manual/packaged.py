@@ -19,14 +19,14 @@ def find(pattern: str, file: str) -> list:
 
 def differences() -> Iterator[str]:
     option, files = r"^([a-z-]+) (.*)", "helm/templates/_files.tpl"
-    chart = dict(find(option, files))
+    chart = set(find(option, files))
     for name, port in find(r"^(\w+): (\d+)$", "helm/templates/_helpers.tpl"):
-        chart["port" if name == "cluster" else f"{name}-port"] = port
-    compose = dict(find(r'- --(\S+)\n +- "?([^"\n]*)', "compose.yaml"))
+        chart.add(("port" if name == "cluster" else f"{name}-port", port))
+    compose = set(find(r'- --(\S+)\n +- "?([^"\n]*)', "compose.yaml"))
     for name, value in find(option, "recommended/larder.conf"):
         for place, options, exceptions in ("The chart", chart, CHART_EXCEPTIONS), ("Compose", compose, COMPOSE_EXCEPTIONS):
-            if name not in exceptions and options.get(name) != value:
-                yield f"{place} has {name} {options.get(name)}, but packaging/recommended has {value}"
+            if name not in exceptions and (name, value) not in options:
+                yield f"{place} lacks `{name} {value}` of packaging/recommended"
     users = {
         "default": find(r'^  rules: "(.*)"', "helm/values.yaml")[0].split(),
         "larder": re.findall(r'"([^">, ]+)"', find(r"--user, larder, (.*)", "helm/templates/nodes.yaml")[0]),

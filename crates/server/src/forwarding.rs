@@ -313,6 +313,11 @@ impl Forwarder {
         client.connection.replies.blocking_links().for_each(|id| self.links.end_input(id));
     }
 
+    /// Tells the owners of a client's waiting writes that it has hung up.
+    pub fn report_hangup(&mut self, client: &Client, now: Millis) {
+        client.connection.replies.links_of_late_writes(now).for_each(|id| self.links.end_input(id));
+    }
+
     /// Sends what the links were given. `tokens` is the list from [`Forwarder::begin_round`].
     pub fn end_round(&mut self, turn: Turn<'_>, state: &mut WorkerState, mut tokens: Vec<u64>) {
         if self.touched.is_empty() {

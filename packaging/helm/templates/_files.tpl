@@ -47,6 +47,11 @@ maxmemory 70%
 maxmemory-policy allkeys-lru
 {{- else }}
 maxmemory-policy volatile-adaptive
+key-groups jobs prefix=bull: keep
+key-groups sessions prefix=session: prefix=:1:django.contrib.sessions keep
+{{- end }}
+{{- if not (include "larder.hasOldImage" .) }}
+cache-tags yes
 {{- end }}
 {{- if .Values.tier.enabled }}
 storage-provider flash /tier

@@ -126,6 +126,22 @@ impl Queue {
         parts.filter(|progress| progress.part.kind == Kind::Blocking).filter_map(Progress::link)
     }
 
+    /// The streams on which writes have waited for so long that a client who leaves may have timed out. Their owners must learn
+    /// of that, or the writes could follow newer ones that come through another node.
+    pub fn links_of_late_writes(&self, now: Millis) -> impl Iterator<Item = LinkId> {
+        const LATE_MS: i64 = 20;
+        let has_quiet = self.places.iter().any(|place| place.is_quiet);
+        let parts = self.places.iter().filter(move |_| !has_quiet).flat_map(|place| &place.parts);
+        parts.filter_map(move |it| match it.state {
+            State::Sent(link, since)
+                if it.part.writes && it.is_on_stream && now.since(since) >= LATE_MS =>
+            {
+                Some(link)
+            }
+            _ => None,
+        })
+    }
+
     /// The owner has blocked a part, and has resolved `$` in `request`.
     pub fn note_blocked(&mut self, ticket: Ticket, request: &[u8]) {
         let Some(progress) = self.progress_mut(ticket).filter(|one| one.link().is_some()) else {

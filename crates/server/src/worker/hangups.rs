@@ -49,6 +49,9 @@ impl Worker {
         let Some(client) = state.client(token) else {
             return self.on_hangup_while_away(token, false);
         };
+        if client.connection.flow.peer() == Peer::Present {
+            self.forwarder.report_hangup(client, self.now);
+        }
         let flow = &mut client.connection.flow;
         if flow.peer() == Peer::Present
             && matches!(flow.wait(), Some(Wait::For(_) | Wait::Throttle))

@@ -129,3 +129,18 @@ fn a_waiting_consumer_claims_idle_entries_and_replicas_follow() {
     client.ask("WAIT 2 0");
     Plain(cluster[2].connect()).expect("READONLY; XPENDING s g", "OK; [3 1-0 3-0 [[a 1] [b 2]]]");
 }
+
+#[test]
+fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
+    let (cluster, [_, mut impatient, mut other]) = one_shard(PATIENT);
+    cluster[0].ask("CLIENT PAUSE 600000 WRITE");
+    let id = impatient.ask("CLIENT ID");
+    impatient.ask("GET a");
+    cluster.forward(1, 1, || _ = impatient.send("SET a old"));
+    let listed = format!("CLIENT LIST ID {id}");
+    until("it has waited", || !cluster[1].ask(&listed).contains(" idle=0 "));
+    drop(impatient);
+    until("its write is dropped", || cluster[1].ask(&listed) == "");
+    cluster[0].ask("CLIENT UNPAUSE");
+    other.expect("EXISTS a", "0");
+}
