@@ -43,7 +43,7 @@ pub enum Finding {
     /// The replicas at these addresses cannot keep up with this node.
     SlowReplicas(NodeId, String),
     /// The disk of this node, which owns no slots, does not answer.
-    DiskHangs(NodeId),
+    BadDisk(NodeId),
     /// This node's storage tier needs attention.
     Storage(NodeId, StorageFault),
     /// These nodes name other owners for some slots.
@@ -91,10 +91,12 @@ impl Layout {
         let refusal =
             |node: &Node| Some(Finding::RefusesWrites(node.id, node.write_refusal.clone()?));
         findings.extend(self.owners().filter(|node| node.health == Health::Up).filter_map(refusal));
-        let hangs = |node: &&Node| {
-            node.slots.is_empty() && node.write_refusal.as_deref() == Some("DISKHANG")
+        let has_bad_disk = |node: &&Node| {
+            node.slots.is_empty()
+                && matches!(node.write_refusal.as_deref(), Some("DISKHANG" | "MISCONF"))
         };
-        findings.extend(self.nodes.iter().filter(hangs).map(|node| Finding::DiskHangs(node.id)));
+        findings
+            .extend(self.nodes.iter().filter(has_bad_disk).map(|node| Finding::BadDisk(node.id)));
         let slow = |node: &Node| Some(Finding::SlowReplicas(node.id, node.slow_replicas.clone()?));
         findings.extend(self.nodes.iter().filter_map(slow));
         let storage = |node: &Node| Some(Finding::Storage(node.id, node.storage_fault?));
@@ -183,7 +185,7 @@ impl Finding {
             | Finding::MostlyKept(_)
             | Finding::RefusesWrites(..)
             | Finding::SlowReplicas(..)
-            | Finding::DiskHangs(_)
+            | Finding::BadDisk(_)
             | Finding::Storage(..)
             | Finding::Disagreement(_)
             | Finding::Differs(_)
@@ -209,7 +211,7 @@ impl Finding {
             Finding::MostlyKept(_) => "mostly_kept",
             Finding::RefusesWrites(..) => "writes_refused",
             Finding::SlowReplicas(..) => "replica_too_slow",
-            Finding::DiskHangs(_) => "disk_hangs",
+            Finding::BadDisk(_) => "bad_disk",
             Finding::Storage(_, StorageFault::Failing) => "storage_failing",
             Finding::Storage(_, StorageFault::Full) => "storage_full",
             Finding::Storage(_, StorageFault::Damaged(_)) => "storage_damaged",
@@ -249,8 +251,8 @@ impl Finding {
                 replicas.escape_debug(),
                 name(id)
             ),
-            Finding::DiskHangs(id) => {
-                format!("The disk of {} hangs. Repair or replace it.", name(id))
+            Finding::BadDisk(id) => {
+                format!("The disk of {} hangs, fails or is full. Repair or replace it.", name(id))
             }
             Finding::Storage(id, fault) => fault.sentence(&name(id)),
             Finding::Disagreement(ids) => {

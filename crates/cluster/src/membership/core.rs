@@ -52,6 +52,8 @@ pub(super) struct Presumed {
 pub(super) struct Disk {
     /// When a fault was last reported.
     pub faulty_at: Option<Millis>,
+    /// For how many ticks in a row a fault has been reported.
+    pub faulty_ticks: u32,
     /// When this primary asked a replica to take over because of it.
     pub asked_at: Option<Millis>,
 }

@@ -15,6 +15,8 @@ const FAULT_MS_MIN: i64 = 2000;
 /// A disk counts as working so many node timeouts after its last fault, so that roles do not flap.
 const PROBATION_TIMEOUTS: i64 = 10;
 
+const FAULTY_TICKS_MIN: u32 = 4;
+
 fn disk_works(node: &Node) -> Option<bool> {
     node.services?.disk_works
 }
@@ -30,7 +32,10 @@ impl Core {
     }
 
     pub(super) fn tick_disk(&mut self) {
-        if self.data.disk_fault_ms.is_some() {
+        // After a pause of the process, a call to the disk seems to hang until its thread runs again.
+        self.disk.faulty_ticks =
+            self.data.disk_fault_ms.map_or(0, |_| self.disk.faulty_ticks.saturating_add(1));
+        if self.disk.faulty_ticks >= FAULTY_TICKS_MIN {
             self.disk.faulty_at = Some(self.now);
         }
         // After an attempt that has timed out, reads are served for a while.

@@ -38,7 +38,9 @@ impl Core {
                 | OWN_ABILITIES
                 | if primary_failed { flags::PRIMARY_FAILED } else { 0 },
             cluster_down: !self.is_serving(),
-            paused: self.is_paused_for_failover(),
+            // Other kinds of node ignore this flag of a replica.
+            paused: self.is_paused_for_failover()
+                || me.is_replica() && self.manual.relies_on_pause(),
             force_vote: self.election.as_ref().is_some_and(|election| election.forced),
             reads_extensions: true,
             status: self.status(),

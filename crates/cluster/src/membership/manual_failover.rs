@@ -45,6 +45,11 @@ impl ManualFailover {
         self.replica
     }
 
+    /// On the replica: whether it has the final offset of its primary. A primary that restarts now has forgotten its pause.
+    pub const fn relies_on_pause(&self) -> bool {
+        self.target.is_some()
+    }
+
     /// Whether the replica may ask for votes though its primary works.
     pub const fn may_elect(&self) -> bool {
         self.until.is_some() && self.ready

@@ -75,6 +75,8 @@ pub(super) struct Node {
     /// [`status`] bits of its last header.
     pub status: u8,
     pub no_failover: bool,
+    /// It is a replica that takes over at the offset at which its primary has paused.
+    pub relies_on_pause: bool,
     /// It has or had replicas, so others' spare replicas may move to it.
     pub had_replicas: bool,
     /// May be empty.
@@ -153,6 +155,7 @@ impl Node {
             has_answered_here: false,
             no_address: false,
             no_failover: false,
+            relies_on_pause: false,
             had_replicas: false,
             config_epoch: 0,
             offset: None,

@@ -104,17 +104,22 @@ impl Core {
         let Some(node) = self.members.get(key) else { return };
         let newer = header.replica_of.is_none() && header.config_epoch > node.config_epoch;
         let no_failover = header.flags & flags::NOFAILOVER != 0;
-        if (newer || node.peer_flags != header.flags || node.no_failover != no_failover)
+        let relies_on_pause = header.paused && header.replica_of.is_some();
+        if (newer
+            || node.relies_on_pause != relies_on_pause
+            || node.peer_flags != header.flags
+            || node.no_failover != no_failover)
             && let Some(node) = self.members.get_mut(key)
         {
             node.peer_flags = header.flags;
             node.no_failover = no_failover;
+            node.relies_on_pause = relies_on_pause;
             if newer {
                 node.config_epoch = header.config_epoch;
                 self.save_soon();
             }
         }
-        if header.paused {
+        if header.paused && !relies_on_pause {
             self.primary_paused(key, header.offset);
         }
         if header.replica_of == Some(self.members.me.id) {

@@ -233,7 +233,7 @@ impl Core {
         let waited = self.since(since);
         let recovery = self.availability.recovery.filter(|_| self.is_recovering());
         let replicas_agree = self.members.replicas_of(self.members.me.key).all(|node| {
-            !(node.is_candidate() && self.is_in_contact(node))
+            !(self.may_take_over(node) && self.is_in_contact(node))
                 && match &recovery {
                     Some(recovery) => self.is_checked(node, recovery, waited),
                     None => node.heard || waited > self.replica_wait_ms(),
@@ -246,6 +246,10 @@ impl Core {
             && (!recovery.is_some_and(|recovery| recovery.empty)
                 || waited > self.recovery_wait_ms()
                 || self.members.others().all(has_reported))
+    }
+
+    fn may_take_over(&self, replica: &Node) -> bool {
+        replica.is_candidate() || replica.relies_on_pause && self.is_recovering()
     }
 
     /// Whether a restarted primary knows enough of this replica, or has waited long enough for it.
@@ -278,7 +282,7 @@ impl Core {
         let me = &self.members.me;
         let Some(node) = self.members.get(key).filter(|_| me.owns_slots()) else { return false };
         if node.primary() == Some(me.key) {
-            return node.is_candidate()
+            return self.may_take_over(node)
                 || (self.is_recovering() && node.reports(status::REPLICATING));
         }
         gossip.iter().any(|entry| entry.id == me.id && entry.flags & flags::FAIL != 0)
