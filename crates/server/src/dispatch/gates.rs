@@ -40,7 +40,9 @@ const FULL_OF_KEPT_KEYS: CommandError = CommandError::text(
 #[cold]
 pub fn out_of_memory(server: &Server) -> CommandError {
     let settings = &server.node.engine.settings;
-    match settings.eviction.is_some() && settings.kept.is_some() {
+    // Cold keys also stay while a snapshot needs them.
+    let spares_cold = server.tier.get().is_some() && server.node.engine.keyspace.has_snapshot();
+    match settings.eviction.is_some() && settings.kept.is_some() && !spares_cold {
         true => FULL_OF_KEPT_KEYS,
         false => CommandError::OUT_OF_MEMORY,
     }

@@ -144,3 +144,19 @@ fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
     cluster[0].ask("CLIENT UNPAUSE");
     other.expect("EXISTS a", "0");
 }
+
+#[test]
+fn a_job_is_not_lost_to_a_worker_that_was_just_killed_on_another_node() {
+    let (cluster, [mut admin, ..]) = one_shard(PATIENT);
+    for _ in 0..20 {
+        let mut worker = cluster.connect(1);
+        let id = worker.ask("CLIENT ID");
+        worker.send("BLPOP jobs 0");
+        cluster.until_blocked(0, 1);
+        admin.ask(format!("CLIENT KILL ID {id}; RPUSH jobs 1"));
+        if worker.0.try_read_any().is_err() {
+            admin.expect("BLPOP jobs 30", "[jobs 1]");
+        }
+        cluster.until_blocked(0, 0);
+    }
+}

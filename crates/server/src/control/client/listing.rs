@@ -7,10 +7,12 @@ use larder_commands::{Args, CommandError};
 
 use super::filter::Filter;
 use crate::client::connection::Client;
+use crate::client::flow::Peer;
 use crate::client::session::Via;
 use crate::client::view::ClientView;
 use crate::control::valkey_fields::client_line;
 use crate::dispatch::runner::Call;
+use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::Address;
 use crate::replication::replicas::Replica;
 use crate::server::{Server, leaving};
@@ -75,7 +77,7 @@ pub(super) fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
                     .filter(|c| !c.session.is_gone() && filter.has(c.view(), now))
                 {
                     let token = u64::from(generation) << 32 | at as u64;
-                    leaving::dismiss(call.runner.server, Address { worker, token }, client);
+                    end(call.runner.server, Address { worker, token }, client);
                     killed += 1;
                 }
             }
@@ -105,4 +107,14 @@ pub(super) fn kill(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Co
         (false, count) => call.reply().integer(count),
     }
     Ok(())
+}
+
+/// The owner of a blocked request hears of the kill a moment later. An element that it takes until then must still reach the client.
+fn end(server: &Server, at: Address, client: &mut Client) {
+    if !client.connection.replies.only_blocks() || client.session.is_closing() {
+        return leaving::dismiss(server, at, client);
+    }
+    client.session.close();
+    client.connection.flow.note_peer(Peer::HungUp);
+    server.node.post(at.worker, WorkerMessage::Interrupted(at.token));
 }

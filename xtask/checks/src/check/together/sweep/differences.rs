@@ -74,7 +74,7 @@ const REPLICA: usize = 2;
 /// The last one leaves its server without memory.
 #[rustfmt::skip]
 const PROBES: &[Probe] = &[
-    Probe { situation: RECEIVERS, command: "publish", other: "SUBSCRIBE b", other_node: OWNER, own: "PUBLISH b 1" },
+    Probe { situation: RECEIVERS, command: "publish", other: "SUBSCRIBE b", other_node: REPLICA, own: "PUBLISH b 1" },
     Probe { situation: RECEIVERS, command: "spublish", other: "SSUBSCRIBE b", other_node: REPLICA, own: "SPUBLISH b 1" },
     Probe { situation: ONE_NODE, command: "acl", other: "ACL SETUSER new", other_node: OWNER, own: "ACL DELUSER new" },
     Probe { situation: ONE_NODE, command: "client", other: "CLIENT SETNAME x", other_node: OWNER, own: "CLIENT KILL NAME x" },
