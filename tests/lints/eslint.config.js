@@ -6,7 +6,7 @@ const parsesMarkup = ["innerHTML", "outerHTML", "insertAdjacentHTML", "setHTMLUn
 
 export default [
   js.configs.recommended,
-  { files: ["tests/**/*.js", "tests/**/*.mjs"], languageOptions: { globals: globals.node } },
+  { files: ["clients/**/*.js", "tests/**/*.js", "tests/**/*.mjs"], languageOptions: { globals: globals.node } },
   {
     files: ["crates/http/page/**/*.js"],
     languageOptions: { globals: globals.browser },

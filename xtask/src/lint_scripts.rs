@@ -1,5 +1,5 @@
-//! `cargo xtask lint-scripts`: ruff and mypy for the Python of examples and tests, eslint for all JavaScript, and tsc
-//! for the types of the status page.
+//! `cargo xtask lint-scripts`: ruff and mypy for the Python of clients, examples and tests, eslint for all JavaScript, and tsc
+//! for the types of the status page and the Node library.
 
 use std::process::Command;
 
@@ -14,17 +14,19 @@ pub fn run() -> Result<()> {
     let tools = root().join("tests/lints");
     let python = foreign::python(foreign::LINTS)?;
     for line in [
-        "ruff check --quiet --no-cache examples tests",
+        "ruff check --quiet --no-cache clients examples tests",
         // The examples' packages are installed elsewhere.
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/manual",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports --strict --allow-subclassing-any clients/python",
     ] {
         foreign::run(Command::new(&python).current_dir(root()).arg("-m").args(line.split(' ')))?;
     }
     let node = foreign::node("lints/node", &tools)?;
     let mut eslint = Command::new(node.join("node_modules/.bin/eslint"));
     eslint.current_dir(root()).arg("--config").arg(node.join("eslint.config.js"));
-    foreign::run(eslint.args(["tests", PAGE]))?;
-    let mut tsc = Command::new(node.join("node_modules/.bin/tsc"));
-    foreign::run(tsc.current_dir(root()).args(["--project", PAGE]))
+    foreign::run(eslint.args(["clients", "tests", PAGE]))?;
+    let tsc = || Command::new(node.join("node_modules/.bin/tsc"));
+    foreign::run(tsc().current_dir(root()).args(["--project", PAGE]))?;
+    foreign::run(tsc().current_dir(root()).args(["--project", "clients/node"]))
 }

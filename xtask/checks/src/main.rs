@@ -19,7 +19,7 @@ enum Task {
     Outages(check::applications::outages::Args),
     /// Broken and hostile clients do no harm.
     BadInput(check::bad_input::Args),
-    /// The code of docs/caching.md, with 200 callers in three languages.
+    /// The Python and Node libraries, and 200 callers in three languages.
     Caching(check::caching::Args),
     /// The example of a cache beside a database.
     Cities(check::cities::Args),

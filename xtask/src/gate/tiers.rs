@@ -119,7 +119,7 @@ pub const CI: Tier = Tier {
             &[REDIS_70, PythonPackages, Need::Haproxy, Need::OwnNetwork],
             &[Check("manual")],
         ),
-        step("caching", &[PythonPackages, Node], &[Check("caching --expiries 10")]),
+        step("caching", &[VALKEY_91, PythonPackages, Node], &[Check("caching --expiries 10")]),
         step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
         step(
             "forwarding",
@@ -248,9 +248,9 @@ pub const LONG: Tier = Tier {
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
         step(
             "caching",
-            &[PythonPackages, Node],
+            &[VALKEY_91, PythonPackages, Node],
             &[
-                Check("caching"),
+                Check("caching --long"),
                 Cargo("LARDER_RACES=50000|200000 test --test program -- cache_races"),
             ],
         ),

@@ -1,11 +1,11 @@
-//! `cargo xtask check caching`: the code of docs/caching.md as printed, alone and in a cluster, with and without key prefixes, and
-//! in a crowd of 200 callers in Python, Node and Rust that share one key.
+//! `cargo xtask check caching`: the tests of the libraries in tests/libraries, and a crowd of 200 callers in Python, Node and Rust
+//! that share one key.
 
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::{Subject, servers};
-use larder_testing::{Reply, Server};
+use larder_testing::{Peer, Reply, Server};
 
 use crate::foreign::{self, root};
 
@@ -20,35 +20,38 @@ pub struct Args {
     /// How often the shared key expires.
     #[arg(long, default_value_t = 50)]
     expiries: u64,
+    /// Also installs the packages, runs Django's own tests, and prints timings.
+    #[arg(long)]
+    long: bool,
+    /// Runs only the tests whose names contain this word.
+    #[arg(long, value_name = "WORD")]
+    only: Option<String>,
 }
 
 /// Runs all of it; `--expiries N` is the length of each crowd's run.
 pub fn run(args: &Args) -> Result<()> {
     let subject = args.subject.tested();
     let expiries = args.expiries;
-    let (server, cluster) =
-        (servers::start(&subject, &[])?, servers::setup(&subject).cluster(3, 1).try_start()?);
-    let node = cluster.nodes.first().context("a node")?;
-    for (port, mode) in [(server.port, "alone"), (node.port, "cluster")] {
-        foreign::run(python(port)?.arg(mode))?;
-        foreign::run(javascript(port)?.arg(mode))?;
+    let pattern = if args.long { "*_*.py" } else { "test_*.py" };
+    let mut tests = python(&["-m", "unittest", "discover", "--pattern", pattern])?;
+    tests.env("LARDER", &subject).env("VALKEY", foreign::peer(Peer::Valkey91)?);
+    tests.env("RUST_WORKER", foreign::built("debug/examples/scenes"));
+    if let Some(word) = &args.only {
+        return foreign::run(tests.arg("-k").arg(word));
     }
-    drop(cluster);
+    foreign::run(&mut tests)?;
     crowd(&servers::start(&subject, &[])?, 0, expiries)?;
     crowd(&servers::start(&subject, &[])?, 600_000, expiries)
 }
 
-fn python(port: u16) -> Result<Command> {
-    let mut command = Command::new(foreign::python(foreign::REDIS_PY)?);
-    command.arg(root().join("tests/clients/python/caching_guide.py"));
-    command.arg(root().join("docs/caching.md")).arg(port.to_string());
-    Ok(command)
+fn python(args: &[&str]) -> Result<Command> {
+    with_libraries(Command::new(foreign::python(foreign::APPLICATIONS)?), args)
 }
 
-fn javascript(port: u16) -> Result<Command> {
-    let mut command = Command::new("node");
-    command.arg(foreign::node_clients()?.join("caching_guide.mjs"));
-    command.arg(root().join("docs/caching.md")).arg(port.to_string());
+fn with_libraries(mut command: Command, args: &[&str]) -> Result<Command> {
+    command.current_dir(root().join("tests/libraries")).args(args);
+    command.env("PYTHONPATH", root().join("clients/python"));
+    command.env("NODE_PATH", foreign::node_clients()?.join("node_modules"));
     Ok(command)
 }
 
@@ -56,12 +59,14 @@ fn crowd(server: &Server, stale_ms: u64, expiries: u64) -> Result<()> {
     let mut client = server.try_connect()?;
     client.try_ask(["CACHE.SET", "crowd:key", "0", "TTL", "1", "STALE", &stale_ms.to_string()])?;
     let numbers = [TTL_MS, stale_ms, expiries].map(|number| number.to_string());
-    let mut rust = Command::new(foreign::built("debug/examples/crowd"));
-    rust.arg(server.port.to_string()).args(&numbers);
-    let mut programs = vec![rust];
-    for mut program in [python(server.port)?, python(server.port)?, javascript(server.port)?] {
-        program.arg("crowd").args(&numbers).stdout(std::process::Stdio::null());
-        programs.push(program);
+    let mut programs = [
+        Command::new(foreign::built("debug/examples/crowd")),
+        python(&["crowd.py"])?,
+        python(&["crowd.py"])?,
+        with_libraries(Command::new("node"), &["crowd.mjs"])?,
+    ];
+    for program in &mut programs {
+        program.arg(server.port.to_string()).args(&numbers);
     }
     std::thread::scope(|scope| {
         let start = |program| scope.spawn(move || foreign::run(program));

@@ -30,6 +30,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<()> {
     let mut application = Command::new(foreign::python(foreign::CITIES)?);
     let server = servers::start(&args.subject.tested(), &[])?;
+    application.env("PYTHONPATH", foreign::root().join("clients/python"));
     application.arg(foreign::root().join("examples/cities/cities.py"));
     application.arg("--port").arg(server.port.to_string()).arg("--database");
     application.arg(foreign::root().join("target/cities/cities.sqlite"));

@@ -47,6 +47,8 @@ pub const APPLICATIONS: &[Application] = &[
         install: || Ok(sidekiq()),
         workloads: || vec![Box::new(Jobs::new(NO_REDELIVERY))],
     },
+    Application { name: "larder-python", install: python_library, workloads: cache },
+    Application { name: "larder-node", install: node_library, workloads: cache },
     Application { name: "go-redis", install: go_redis, workloads: cache },
     Application { name: "jedis", install: jedis, workloads: cache },
     Application {
@@ -74,6 +76,17 @@ fn with_worker(front: Vec<PathBuf>) -> Programs {
 
 fn python(file: &str) -> Result<Vec<PathBuf>> {
     Ok(vec![foreign::python(foreign::APPLICATIONS)?, source(file)])
+}
+
+fn python_library() -> Result<Programs> {
+    let path = format!("PYTHONPATH={}", foreign::root().join("clients/python").display());
+    let python = foreign::python(foreign::APPLICATIONS)?;
+    Ok(alone(vec!["env".into(), path.into(), python, source("library_cache.py")]))
+}
+
+fn node_library() -> Result<Programs> {
+    let path = format!("NODE_PATH={}/node_modules", foreign::node_applications()?.display());
+    Ok(alone(vec!["env".into(), path.into(), "node".into(), source("library_cache.mjs")]))
 }
 
 fn bullmq() -> Result<Programs> {

@@ -1,0 +1,58 @@
+// One interface to ioredis and node-redis. Commands carry whole keys, and strings in replies are Buffers.
+
+/**
+ * @typedef {string | Buffer} Word
+ * @typedef {object} Driver
+ * @property {string} prefix The client's key prefix, which `send` does not add.
+ * @property {(words: Word[], key?: Word) => Promise<any>} send
+ * @property {() => Promise<Driver[]>} primaries
+ */
+
+const AS_BUFFERS = { typeMapping: { ["$".charCodeAt(0)]: Buffer } };
+// With this as its receiver, ioredis's callBuffer returns the command instead of sending it. That gives a command of the
+// application's own copy of ioredis, without a key prefix and without auto-pipelining, which misroutes unknown commands.
+const BUILDER = { options: {}, sendCommand: (/** @type {unknown} */ command) => command };
+
+/** @param {any} client @returns {Driver} */
+export function driverFor(client) {
+  if (typeof client?.callBuffer === "function") return ioredis(client);
+  if (typeof client?.withTypeMapping === "function") return nodeRedis(client);
+  throw new TypeError("the client must be one of ioredis 5, or of node-redis 5 or later");
+}
+
+/** @param {any} client @returns {Driver} */
+function ioredis(client) {
+  return {
+    prefix: text(client.options.keyPrefix),
+    send(words, key) {
+      const command = client.callBuffer.apply(BUILDER, words);
+      if (client.isCluster && key) command.getKeys = () => [key];
+      client.sendCommand(command);
+      return command.promise;
+    },
+    primaries: async () => (client.isCluster ? client.nodes("master") : [client]).map(ioredis),
+  };
+}
+
+/** @param {any} client @returns {Driver} */
+function nodeRedis(client) {
+  const isCluster = "masters" in client;
+  const isSentinel = "getMasterNode" in client;
+  return {
+    prefix: text(client._self?._keyPrefix),
+    send(words, key) {
+      if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);
+      return isSentinel ? client.sendCommand(false, words, AS_BUFFERS) : client.sendCommand(words, AS_BUFFERS);
+    },
+    async primaries() {
+      const clients = isCluster ? client.masters.map((/** @type {unknown} */ node) => client.nodeClient(node)) : [client];
+      return (await Promise.all(clients)).map(nodeRedis);
+    },
+  };
+}
+
+/** @param {Word | undefined} prefix */
+function text(prefix) {
+  if (Buffer.isBuffer(prefix) && !prefix.equals(Buffer.from(`${prefix}`))) throw new TypeError("the client's keyPrefix must be UTF-8");
+  return `${prefix ?? ""}`;
+}

@@ -1,0 +1,21 @@
+// The errors that index.d.ts describes.
+
+export class CacheError extends Error {
+  name = "CacheError";
+}
+
+export class CacheTimeout extends CacheError {
+  name = "CacheTimeout";
+
+  constructor(message = "no answer arrived in time: check the server and the loader, or raise the timeout") {
+    super(message);
+  }
+}
+
+export class TagsUnsupported extends CacheError {
+  name = "TagsUnsupported";
+
+  constructor() {
+    super("tags need Larder 0.4 or later with 'cache-tags yes' on every node");
+  }
+}

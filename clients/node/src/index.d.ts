@@ -1,0 +1,79 @@
+export type Key = string | number;
+
+/** A client of ioredis or node-redis, for one server, Sentinel or a cluster. */
+export interface Client {
+  sendCommand(...args: never[]): unknown;
+}
+
+export interface Codec {
+  encode(value: any): string | Uint8Array;
+  /** The data is a Buffer. */
+  decode(data: Uint8Array): unknown;
+}
+
+/** Times are seconds. */
+export interface Options {
+  /** JSON by default. */
+  codec?: Codec;
+  /** Caches with the same scope share their tags. The default is the cache's name. */
+  tagScope?: string;
+  /** The deadline of each call: 30. */
+  timeout?: number;
+  /** A read goes to the loader if the server has not answered in this time: 2. */
+  requestTimeout?: number;
+  /** How long others wait for a loading process that has died: 10. */
+  lease?: number;
+  /** How long a running load keeps extending its lease: 300. */
+  maxLoadTime?: number;
+  /** The most concurrent loads while the server is unavailable: 16. */
+  maxFallbackLoads?: number;
+  /** The largest share by which a TTL is shortened at random: 0.1. */
+  jitter?: number;
+  /** Turns the local cache on. It may miss the invalidations of others for this long. */
+  localTtl?: number;
+  /** The most entries in the local cache: 1,000. */
+  localSize?: number;
+  /** Receives warnings, instead of `console.warn`. */
+  onWarning?: (message: string) => void;
+}
+
+export interface Policy {
+  /** The seconds for which a value is fresh. */
+  ttl: number;
+  /** The further seconds for which it is served during a refresh, or if that fails. The default is half the TTL. */
+  stale?: number;
+  tags?: readonly string[];
+}
+
+export interface Load {
+  /** Adds tags to what the loader returns. */
+  addTags(...tags: string[]): void;
+}
+
+export type Loader<K, V> = (key: K, load: Load) => V | PromiseLike<V>;
+/** A loader's `undefined` is cached and returned as `null`. */
+export type Cached<V> = V extends undefined ? null : V;
+
+/** The keys that begin with `name:`. Create it once, and share it. */
+export class Cache {
+  constructor(client: Client, name: string, options?: Options);
+  /** Returns the cached value, or else caches and returns the loader's. */
+  getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy): Promise<Cached<V>>;
+  /** Loads the missing keys together. A key that the loader leaves out is cached as `null`. */
+  getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy): Promise<Map<K, Cached<V> | null>>;
+  /** Caches a function under the key and policy that `describe` derives from its arguments. */
+  cached<A extends unknown[], V>(fn: (...args: A) => V | PromiseLike<V>, describe: (...args: A) => Policy & { key: Key }): (...args: A) => Promise<Cached<V>>;
+  /** Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`. */
+  invalidate(...keys: Key[]): Promise<void>;
+  /** Invalidates the entries with any of the tags, in all caches of the tag scope. */
+  invalidateTags(...tags: string[]): Promise<void>;
+  /** Invalidates this cache's keys that match a glob pattern. The server examines all of its keys. */
+  invalidateMatching(pattern: string): Promise<void>;
+}
+
+/** An operation of the cache has failed. If it was an invalidation, repeat it. */
+export class CacheError extends Error {}
+/** No value arrived before the call's deadline. */
+export class CacheTimeout extends CacheError {}
+/** The server is not Larder, or has tags turned off. */
+export class TagsUnsupported extends CacheError {}

@@ -1,0 +1,2 @@
+export { Cache } from "./cache.js";
+export { CacheError, CacheTimeout, TagsUnsupported } from "./errors.js";

@@ -1,0 +1,34 @@
+// The defaults and limits of the options.
+
+/** @typedef {Required<import("./index.js").Options>} Settings */
+
+/** @param {string} name @param {import("./index.js").Options} options @returns {Settings} */
+export function settingsFor(name, options) {
+  if (typeof name !== "string") throw new TypeError("a cache needs a name");
+  /** @type {Settings} */
+  const settings = {
+    codec: { encode: JSON.stringify, decode: (data) => JSON.parse(data.toString()) },
+    tagScope: name,
+    timeout: 30,
+    requestTimeout: 2,
+    lease: 10,
+    maxLoadTime: 300,
+    maxFallbackLoads: 16,
+    jitter: 0.1,
+    localTtl: 0,
+    localSize: 1000,
+    onWarning: (message) => console.warn(`larder-cache: ${message}`),
+  };
+  for (const [option, value] of Object.entries(options)) {
+    if (!(option in settings)) throw new TypeError(`unknown option '${option}'`);
+    if (value !== undefined) Object.assign(settings, { [option]: value });
+  }
+  for (const option of /** @type {const} */ (["timeout", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "localSize"])) {
+    if (!(settings[option] > 0)) throw new RangeError(`${option} must be above 0`);
+  }
+  if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
+    throw new RangeError("lease must be at most 3600, jitter from 0 to 1, and localTtl at least 0");
+  }
+  settings.requestTimeout = Math.min(settings.requestTimeout, settings.timeout);
+  return settings;
+}

@@ -1,0 +1,64 @@
+// Deadlines, and the bound on concurrent loads. Times are seconds.
+import { performance } from "node:perf_hooks";
+import { CacheTimeout } from "./errors.js";
+
+const TIMER_MAX = 2 ** 31 - 1;
+
+export const now = () => performance.now() / 1000;
+/** @param {number} seconds */
+export const millis = (seconds) => Math.ceil(seconds * 1000);
+
+/**
+ * Rejects when the time is over. The work itself goes on.
+ * @template T
+ * @param {Promise<T>} work
+ * @param {number} seconds
+ * @returns {Promise<T>}
+ */
+export function within(work, seconds) {
+  return new Promise((resolve, reject) => {
+    // After a stall of the event loop, replies that have already arrived are read first.
+    const expire = () => setImmediate(() => reject(new CacheTimeout()));
+    const timer = setTimeout(expire, Math.min(Math.max(millis(seconds), 1), TIMER_MAX));
+    work.then(
+      (value) => {
+        clearTimeout(timer);
+        resolve(value);
+      },
+      (error) => {
+        clearTimeout(timer);
+        reject(error);
+      },
+    );
+  });
+}
+
+export class Semaphore {
+  /** @type {Set<() => void>} */
+  #waiters = new Set();
+  #free;
+
+  /** @param {number} permits */
+  constructor(permits) {
+    this.#free = permits;
+  }
+
+  /** @param {number} deadline */
+  async acquire(deadline) {
+    if (this.#free > 0) {
+      this.#free--;
+      return;
+    }
+    let wake = () => {};
+    const woken = new Promise((resolve) => this.#waiters.add((wake = () => resolve(null))));
+    await within(woken, deadline - now()).catch(() => {
+      if (this.#waiters.delete(wake)) throw new CacheTimeout("the cache is unavailable, and 'maxFallbackLoads' loads are already running");
+    });
+  }
+
+  release() {
+    const [next] = this.#waiters;
+    if (this.#waiters.delete(next)) next();
+    else this.#free++;
+  }
+}

@@ -1,0 +1,143 @@
+"""The public classes. They differ only in how they run the engine."""
+
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, ParamSpec, TypeVar, Unpack
+
+import redis
+import redis.asyncio
+
+from ._engine import Call, Engine
+from ._options import Options, Settings
+from ._runtime import Tasks, Threads, Work, finish
+from ._store import Store
+
+K = TypeVar("K", bound=str | int)
+V = TypeVar("V")
+P = ParamSpec("P")
+
+
+def open_engine(runtime: Threads | Tasks, name: str, options: Options) -> Engine:
+    settings = Settings(**options)
+    return Engine(Store(runtime, settings), name + ":", settings.tag_scope or name)
+
+
+def formatter(function: Callable[..., Any], key: str, tags: Sequence[str]) -> Callable[..., list[str]]:
+    """Returns a function that fills the key and the tags with the arguments of a call."""
+    if isinstance(tags, str):
+        raise TypeError("tags must be a list of strings")
+    signature = inspect.signature(function)
+
+    def fill(*args: Any, **kwargs: Any) -> list[str]:
+        bound = signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        return [template.format_map(bound.arguments) for template in (key, *tags)]
+
+    return fill
+
+
+class Cache:
+    """The keys that begin with `name:`. Create it once, and share it among threads. Times are seconds."""
+
+    def __init__(self, client: redis.Redis | redis.RedisCluster, name: str, **options: Unpack[Options]) -> None:
+        self._engine = open_engine(Threads(client), name, options)
+        self._timeout = self._engine.settings.timeout
+
+    def get_or_load(
+        self, key: K, loader: Callable[[K], V], *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+    ) -> V:
+        """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
+        value: V = finish(self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout)))
+        return value
+
+    def get_many_or_load(
+        self, keys: Iterable[K], loader: Callable[[list[K]], Mapping[K, V]], *,
+        ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+    ) -> dict[K, V | None]:
+        """Loads the missing keys together. A key that the loader leaves out is cached as None."""
+        return finish(self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout)))
+
+    def cached(
+        self, key: str, *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+    ) -> Callable[[Callable[P, V]], Callable[P, V]]:
+        """Caches a function. The key and the tags are format strings that name its parameters."""
+
+        def decorate(function: Callable[P, V]) -> Callable[P, V]:
+            fill = formatter(function, key, tags)
+
+            @functools.wraps(function)
+            def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
+                name, *names = fill(*args, **kwargs)
+                return self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
+
+            return wrapper
+
+        return decorate
+
+    def invalidate(self, *keys: str | int) -> None:
+        """Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`."""
+        finish(self._engine.invalidate(keys))
+
+    def invalidate_tags(self, *tags: str) -> None:
+        """Invalidates the entries with any of the tags, in all caches of the tag scope."""
+        finish(self._engine.invalidate_tags(tags))
+
+    def invalidate_matching(self, pattern: str) -> None:
+        """Invalidates this cache's keys that match a glob pattern. The server examines all of its keys."""
+        finish(self._engine.invalidate_matching(pattern))
+
+
+class AsyncCache:
+    """A `Cache` for the tasks of one event loop."""
+
+    def __init__(
+        self, client: redis.asyncio.Redis | redis.asyncio.RedisCluster, name: str, *,
+        request_timeout: float = 2, **options: Unpack[Options],
+    ) -> None:
+        request_timeout = min(request_timeout, options.get("timeout", request_timeout))
+        self._engine = open_engine(Tasks(client, request_timeout), name, options)
+        self._timeout = self._engine.settings.timeout
+
+    async def get_or_load(
+        self, key: K, loader: Callable[[K], Awaitable[V]], *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+    ) -> V:
+        """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
+        value: V = await self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout))
+        return value
+
+    async def get_many_or_load(
+        self, keys: Iterable[K], loader: Callable[[list[K]], Awaitable[Mapping[K, V]]], *,
+        ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+    ) -> dict[K, V | None]:
+        """Loads the missing keys together. A key that the loader leaves out is cached as None."""
+        return await self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout))
+
+    def cached(
+        self, key: str, *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+    ) -> Callable[[Callable[P, Awaitable[V]]], Callable[P, Work[V]]]:
+        """Caches a function. The key and the tags are format strings that name its parameters."""
+
+        def decorate(function: Callable[P, Awaitable[V]]) -> Callable[P, Work[V]]:
+            fill = formatter(function, key, tags)
+
+            @functools.wraps(function)
+            async def wrapper(*args: P.args, **kwargs: P.kwargs) -> V:
+                name, *names = fill(*args, **kwargs)
+                return await self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
+
+            return wrapper
+
+        return decorate
+
+    async def invalidate(self, *keys: str | int) -> None:
+        """Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`."""
+        await self._engine.invalidate(keys)
+
+    async def invalidate_tags(self, *tags: str) -> None:
+        """Invalidates the entries with any of the tags, in all caches of the tag scope."""
+        await self._engine.invalidate_tags(tags)
+
+    async def invalidate_matching(self, pattern: str) -> None:
+        """Invalidates this cache's keys that match a glob pattern. The server examines all of its keys."""
+        await self._engine.invalidate_matching(pattern)

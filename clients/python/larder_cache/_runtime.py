@@ -1,0 +1,142 @@
+"""What differs between threads and asyncio.
+
+The rest of the package is written once, as coroutines. With `Threads` they block instead of suspending, so `finish` runs
+them without an event loop.
+"""
+
+import asyncio
+import inspect
+import threading
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import suppress
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+Work = Coroutine[Any, Any, T]
+Command = tuple[str | bytes | int, ...]
+now = time.perf_counter
+
+
+def finish(work: Work[T]) -> T:
+    try:
+        work.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError("blocking code has suspended")
+
+
+def pipeline(client: Any, commands: Sequence[Command]) -> Any:
+    pipe = client.pipeline(transaction=False)
+    for command in commands:
+        pipe.execute_command(*command, NEVER_DECODE=True)
+    return pipe.execute(raise_on_error=False)
+
+
+class Threads:
+    event = threading.Event
+    semaphore = threading.Semaphore
+
+    def __init__(self, client: Any) -> None:
+        if inspect.iscoroutinefunction(client.execute_command):
+            raise TypeError("a client of redis.asyncio needs AsyncCache")
+        self.client = client
+
+    async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
+        """Only the client's own timeouts can end a blocking request."""
+        if len(commands) > 1:
+            return pipeline(self.client, commands)
+        return [self.client.execute_command(*commands[0], NEVER_DECODE=True)]
+
+    async def send_to_any(self, command: Command, patience: float) -> None:
+        self.client.execute_command(*command, **any_node(self.client))
+
+    async def scan(self, pattern: str) -> AsyncIterator[Any]:
+        for key in self.client.scan_iter(match=pattern, count=1000):
+            yield key
+
+    async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:
+        return loader(argument)
+
+    async def sleep(self, seconds: float) -> None:
+        time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
+
+    async def wait(self, event: Any, deadline: float) -> bool:
+        return bool(event.wait(deadline - now()))
+
+    async def acquire(self, semaphore: Any, deadline: float) -> bool:
+        return bool(semaphore.acquire(timeout=max(0, deadline - now())))
+
+    def spawn(self, work: Work[None]) -> None:
+        threading.Thread(target=finish, args=(work,), name="larder-lease", daemon=True).start()
+
+    async def within(self, work: Work[T], deadline: float) -> T | None:
+        """Runs to the end on this thread, because a loader may use the thread's database connection."""
+        return await work
+
+
+class Tasks:
+    event = asyncio.Event
+    semaphore = asyncio.Semaphore
+
+    def __init__(self, client: Any, request_timeout: float) -> None:
+        if not hasattr(client, "__aenter__"):
+            raise TypeError("AsyncCache needs a client of redis.asyncio")
+        if not request_timeout > 0:
+            raise ValueError("request_timeout must be above 0")
+        self.client = client
+        self.request_timeout = request_timeout
+        # The event loop holds tasks only weakly.
+        self.tasks: set[asyncio.Task[Any]] = set()
+
+    async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
+        async with asyncio.timeout(patience or self.request_timeout):
+            if len(commands) > 1:
+                return await pipeline(self.client, commands)
+            return [await self.client.execute_command(*commands[0], NEVER_DECODE=True)]
+
+    async def send_to_any(self, command: Command, patience: float) -> None:
+        async with asyncio.timeout(patience):
+            await self.client.execute_command(*command, **any_node(self.client))
+
+    async def scan(self, pattern: str) -> AsyncIterator[Any]:
+        async for key in self.client.scan_iter(match=pattern, count=1000):
+            yield key
+
+    async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:
+        return await loader(argument)
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def wait(self, event: Any, deadline: float) -> bool:
+        return await succeeds(event.wait(), deadline)
+
+    async def acquire(self, semaphore: Any, deadline: float) -> bool:
+        return await succeeds(semaphore.acquire(), deadline)
+
+    def spawn(self, work: Work[T]) -> asyncio.Task[T]:
+        task = asyncio.create_task(work)
+        self.tasks.add(task)
+        task.add_done_callback(self.tasks.discard)
+        return task
+
+    async def within(self, work: Work[T], deadline: float) -> T | None:
+        """Returns None at the deadline. The work outlives that and a cancellation, because others may wait for it."""
+        task = self.spawn(work)
+        await asyncio.wait([task], timeout=max(0, deadline - now()))
+        return task.result() if task.done() else None
+
+
+async def succeeds(work: Work[Any], deadline: float) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(deadline - now()):
+            await work
+        return True
+    return False
+
+
+def any_node(client: Any) -> dict[str, str]:
+    """A cluster client must be told where to send a command without keys."""
+    return {"target_nodes": client.RANDOM} if hasattr(client, "RANDOM") else {}

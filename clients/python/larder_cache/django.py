@@ -1,0 +1,155 @@
+"""A Django cache back end whose `get_or_set` takes a lease.
+
+Values stay plain strings in Django's format, so counters and expiry work as usual. A key holds one of Larder's entries only
+while it is being loaded, and all other methods treat such a key as missing.
+"""
+
+import math
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT
+from django.core.cache.backends.redis import RedisCache, RedisCacheClient
+from django.core.exceptions import ImproperlyConfigured
+
+from ._engine import Call, Engine
+from ._options import Settings, TagsUnsupported
+from ._runtime import Command, Threads, finish, now
+from ._store import ENTRY_MAGIC, FAILURES, Entry, Store, is_unknown, millis, says
+
+__all__ = ["LarderCache"]
+
+OPTIONS = {"timeout", "lease", "max_load_time", "max_fallback_loads"}
+END_LEASE = r"if redis.pcall('GETRANGE', KEYS[1], 0, 1) == 'L\1' then redis.call('DEL', KEYS[1]) end "
+RUN = END_LEASE + "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
+# The result is read as text, because Lua's numbers cannot hold 64 bits.
+INCREMENT = END_LEASE + """
+if redis.call('EXISTS', KEYS[1]) == 0 then return false end
+redis.call('INCRBY', KEYS[1], ARGV[1])
+return redis.call('GET', KEYS[1])"""
+SET_IF_LEASED = """
+if redis.pcall('CACHE.RELEASE', KEYS[1], ARGV[1]) ~= 1 then return 0 end
+redis.call('SET', KEYS[1], unpack(ARGV, 2))
+return 1"""
+
+# Django creates a back end for each thread, but all threads must share their requests.
+engines: dict[str, Engine] = {}
+
+
+class PlainValues(Store):
+    async def read(self, names: Sequence[str], has_tags: bool) -> list[Entry]:
+        [name] = names
+        if self.is_paused():
+            return [Entry("down")]
+        sent = now()
+        [data] = await self.send([("GET", name)])
+        if isinstance(data, Exception):
+            return [self.failed(data)]
+        if is_value(data):
+            return [self.hit(sent, data, None) or await self.discard(name)]
+        return [Entry("miss") if sent < self.plain_until else await self.take_lease(name)]
+
+    async def take_lease(self, name: str) -> Entry:
+        [reply] = await self.send([("CACHE.GET", name, *self.lease)])
+        if is_unknown(reply):
+            self.fall_back()
+            return Entry("miss")
+        if says(reply, "not a cache entry"):  # The value has just arrived.
+            return Entry("busy")
+        if isinstance(reply, Exception):
+            return await self.recover(name, reply, False)
+        state, _, token = reply
+        return Entry(state.decode(), token=token) if state in (b"miss", b"busy") else await self.discard(name)
+
+    def encode(self, value: Any) -> bytes:
+        data: object = self.settings.codec.dumps(value)
+        return data if isinstance(data, bytes) else str(data).encode()
+
+    def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
+        if tags:
+            raise TagsUnsupported("Django's cache has no tags: use larder_cache.Cache")
+        expiry: Command = () if ttl == math.inf else ("PX", millis(ttl))
+        if entry.token:
+            return ("EVAL", SET_IF_LEASED, 1, name, entry.token, entry.data or b"", *expiry)
+        return ("EVAL", RUN, 1, name, "SET", entry.data or b"", "NX", *expiry)
+
+
+def is_value(data: bytes | None) -> bool:
+    return data is not None and not data.startswith(ENTRY_MAGIC)
+
+
+class LeaseAwareClient(RedisCacheClient):
+    def _run(self, command: str, key: str, *arguments: Any) -> bool:
+        return bool(self.get_client(key, write=True).eval(RUN, 1, key, command, *arguments))
+
+    def get(self, key: str, default: Any) -> Any:
+        data = self.get_client(key).get(key)
+        return self._serializer.loads(data) if is_value(data) else default
+
+    def get_many(self, keys: Iterable[str]) -> dict[str, Any]:
+        names = list(keys)
+        found = zip(names, self.get_client().mget(names))
+        return {name: self._serializer.loads(data) for name, data in found if is_value(data)}
+
+    def has_key(self, key: str) -> bool:
+        return is_value(self.get_client(key).get(key))
+
+    def add(self, key: str, value: Any, timeout: int | None) -> bool:
+        if timeout == 0:
+            return not self._run("EXISTS", key)
+        expiry = () if timeout is None else ("EX", timeout)
+        return self._run("SET", key, self._serializer.dumps(value), "NX", *expiry)
+
+    def touch(self, key: str, timeout: int | None) -> bool:
+        return self._run("PERSIST", key) if timeout is None else self._run("EXPIRE", key, timeout)
+
+    def incr(self, key: str, delta: int) -> int:
+        result = self.get_client(key, write=True).eval(INCREMENT, 1, key, delta)
+        if result is None:
+            raise ValueError(f"the key {key!r} is not in the cache")
+        return int(result)
+
+
+class LarderCache(RedisCache):
+    """Takes the settings of Django's Redis back end, and its own options under `LARDER`."""
+
+    def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
+        super().__init__(server, params)
+        options = params.get("LARDER", {})
+        if unknown := options.keys() - OPTIONS:
+            raise ImproperlyConfigured(f"LARDER takes {sorted(OPTIONS)}, not {sorted(unknown)}")
+        identity = repr((server, self._options, options))
+        if identity not in engines:
+            settings = Settings(codec=self._cache._serializer, **options)
+            store = PlainValues(Threads(self._cache.get_client(write=True)), settings)
+            engines.setdefault(identity, Engine(store, "", ""))
+        self._engine = engines[identity]
+
+    @cached_property
+    def _cache(self) -> LeaseAwareClient:
+        return LeaseAwareClient(self._servers, **self._options)
+
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        ttl = self.get_backend_timeout(timeout)
+        if ttl == 0:
+            return super().get_or_set(key, default, timeout, version)
+        name, store, has_loaded = self.make_and_validate_key(key, version=version), self._engine.store, False
+
+        def load(_: str) -> Any:
+            nonlocal has_loaded
+            has_loaded = True
+            return default() if callable(default) else default
+
+        value = finish(self._engine.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
+        if has_loaded and not store.failures:
+            # Django's callers expect that a value which was set during the load wins.
+            with suppress(*FAILURES):
+                data = store.runtime.client.get(name)
+                return store.decode(data) if is_value(data) else value
+        return value
+
+    async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        return await sync_to_async(self.get_or_set)(key, default, timeout, version)

@@ -1,0 +1,41 @@
+"""Installs the packages outside the checkout, and runs Django's own tests. A git URL installs the last commit."""
+
+import os
+import subprocess
+import sys
+import unittest
+from importlib.metadata import version
+
+import test_manual
+from stage import ROOT, Server, folder
+
+DJANGO = f"django=={version('django')}"
+
+
+class Packages(unittest.TestCase):
+    def test_each_way_to_install(self):
+        guide, python, node = test_manual.blocks("sh")
+        for commands in [guide, python + node]:
+            project = folder()
+            env = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "NODE_PATH")}
+            script = f"python3 -m venv venv\n. venv/bin/activate\nnpm init --yes\n{commands}pip install --no-compile {DJANGO}\nnpm install redis ioredis"
+            script = script.replace("/path/to/larder", str(ROOT))
+            subprocess.run(["sh", "-ec", script], cwd=project, env=env, check=True, stdout=subprocess.DEVNULL)
+            test_manual.run_examples(project / "venv/bin/python", project, env)
+
+    def test_djangos_own_tests(self):
+        place = folder()
+        download = ["download", "--quiet", "--no-deps", "--no-binary", "django", "--dest", place, DJANGO]
+        subprocess.run([sys.executable, "-m", "pip", *download], check=True)
+        [archive] = place.iterdir()
+        subprocess.run(["tar", "-xf", archive, "--strip-components=1"], cwd=place, check=True)
+        # The tests select their back end by its name.
+        backend, tests = "larder_cache.django.LarderCache", place / "tests/cache/tests.py"
+        tests.write_text(tests.read_text().replace('"django.core.cache.backends.redis.RedisCache"', repr(backend)))
+        for kind in ["larder", "valkey"]:
+            caches = {"default": {"BACKEND": backend, "LOCATION": f"redis://127.0.0.1:{Server(kind=kind).port}"}}
+            (place / f"tests/on_{kind}.py").write_text(f"from test_sqlite import *\nCACHES = {caches}")
+            command = [sys.executable, "runtests.py", f"--settings=on_{kind}", "--parallel=1", "-v2", "cache.tests.RedisCacheTests"]
+            run = subprocess.run(command, cwd=place / "tests", capture_output=True, text=True, check=False)
+            assert run.returncode == 0 and run.stderr.count("ok\n") > 50, run.stderr
+            print(kind, *(line for line in run.stderr.splitlines() if "skipped" in line or line.startswith("Ran ")), sep="\n")

@@ -1,0 +1,45 @@
+"""The examples of the caching guide and of the packages' READMEs print what their comments say. Only the port is changed."""
+
+import os
+import re
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+from stage import PATIENCE, ROOT, Server, folder
+
+PAGES = ["docs/caching.md", "clients/python/README.md", "clients/node/README.md"]
+USE_DJANGO = """
+from django.conf import settings
+from django.core.cache import cache
+settings.configure(CACHES=CACHES)
+assert cache.get_or_set("k", 1) == cache.get("k") == 1
+"""
+
+
+def blocks(language):
+    found = [block for page in PAGES for block in re.findall(f"(?s)```{language}\n(.*?)```", (ROOT / page).read_text())]
+    assert found
+    return found
+
+
+def run_examples(python, project, env=None):
+    server = Server()
+    for language, command in [("python", [python, "example.py"]), ("js", ["node", "example.mjs"])]:
+        for block in blocks(language):
+            server.client.flushall()
+            assert "6379" in block
+            (project / command[1]).write_text(block.replace("6379", str(server.port)) + USE_DJANGO * ("CACHES" in block))
+            printed = subprocess.check_output(command, cwd=project, env=env, text=True, timeout=PATIENCE)
+            assert printed.splitlines() == re.findall(r"(?:#|//) (?:loads|a hit): (.*)", block), printed
+
+
+class Manual(unittest.TestCase):
+    def test_examples(self):
+        modules = folder() / "node_modules"
+        modules.mkdir()
+        (modules / "larder-cache").symlink_to(ROOT / "clients/node")
+        for client in ["ioredis", "redis"]:
+            (modules / client).symlink_to(Path(os.environ["NODE_PATH"], client))
+        run_examples(sys.executable, modules.parent)

@@ -1,0 +1,105 @@
+"""What only the Python package has: threads, cancellation and the Django back end."""
+
+import asyncio
+import pickle
+import threading
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+
+import redis.asyncio
+from larder_cache import AsyncCache, Cache
+from larder_cache.django import LarderCache
+from stage import PATIENCE, names, reserve_port, server
+
+
+def backend(prefix, port=None):
+    options = {"OPTIONS": {"socket_timeout": PATIENCE}, "LARDER": {"timeout": PATIENCE, "lease": 600}}
+    return LarderCache(f"redis://127.0.0.1:{port or server().port}", {"KEY_PREFIX": prefix, **options})
+
+
+class Python(unittest.TestCase):
+    def test_a_refresh_runs_on_the_callers_thread(self):
+        cache = Cache(server().client, next(names), codec=pickle)
+        cache.get_or_load(1, str, ttl=0.001, stale=600)
+        time.sleep(0.01)
+        assert cache.get_or_load(1, lambda _: {threading.get_ident()}, ttl=600) == {threading.get_ident()}
+
+    def test_a_hit_on_its_way_is_not_shared_after_an_invalidation(self):
+        name, answered, resume = next(names), threading.Event(), threading.Event()
+
+        class Delayed:
+            def execute_command(self, *words, **options):
+                reply = server().ask(*words, **options)
+                answered.set()
+                resume.wait(PATIENCE)
+                return reply
+
+        cache, other = Cache(Delayed(), name), Cache(server().client, name)
+        other.get_or_load("k", lambda _: "old", ttl=600)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(cache.get_or_load, "k", str, ttl=600)
+            answered.wait(PATIENCE)
+            other.invalidate("k")
+            threading.Timer(0.1, resume.set).start()
+            assert cache.get_or_load("k", lambda _: "new", ttl=600) == "new"
+
+    def test_a_load_outlives_its_cancelled_caller(self):
+        async def scene():
+            async with redis.asyncio.Redis(host="127.0.0.1", port=server().port) as client:
+                began, resume = asyncio.Event(), asyncio.Event()
+
+                @AsyncCache(client, next(names), request_timeout=PATIENCE).cached("{key}", ttl=600)
+                async def load(key, value):
+                    began.set()
+                    await resume.wait()
+                    return value
+
+                first = asyncio.create_task(load("k", 1))
+                await began.wait()
+                first.cancel()
+                resume.set()
+                assert await load(key="k", value=2) == 1
+
+        asyncio.run(scene())
+
+
+class Django(unittest.TestCase):
+    def test_threads_share_one_load(self):
+        prefix, loads = next(names), []
+        server()
+
+        def load():
+            loads.append(time.sleep(0.1))
+            return 2**62
+
+        with ThreadPoolExecutor(20) as pool:
+            assert set(pool.map(lambda _: backend(prefix).get_or_set("k", load, None), range(20))) == {2**62}
+        assert len(loads) == 1 and backend(prefix).incr("k") == 2**62 + 1
+
+    def test_a_key_is_missing_during_its_load_and_writes_win(self):
+        cache = backend(next(names))
+        writes = [
+            (lambda: cache.delete("k"), None),
+            (lambda: cache.set("k", "new"), "new"),
+            (lambda: cache.add("k", "new"), "new"),
+            (lambda: self.assertFalse(cache.touch("k", None)), None),
+            (lambda: self.assertRaises(ValueError, cache.incr, "k"), None),
+        ]
+        for write, left in writes:
+
+            def load(write=write):
+                assert cache.get("k") is None and "k" not in cache and not cache.get_many(["k"])
+                write()
+                return "old"
+
+            assert cache.get_or_set("k", load) == (left or "old")
+            assert cache.get("k") == left
+            cache.delete("k")
+
+    def test_valkey_and_an_outage(self):
+        for port, second in [(server("valkey").port, None), (reserve_port(), 2)]:
+            cache = backend(next(names), port)
+            with self.assertLogs("larder_cache"):
+                assert cache.get_or_set("k", None) is None
+                assert cache.get_or_set("k", 2) == second

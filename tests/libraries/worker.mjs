@@ -1,0 +1,68 @@
+// The Node worker of README.md. Its argument is `ioredis`, `node-redis` or `node-redis-6`, which NODE_PATH must hold.
+import { createRequire } from "node:module";
+import { createInterface } from "node:readline";
+import { Cache } from "../../clients/node/src/index.js";
+
+const kind = process.argv[2];
+const library = createRequire(import.meta.url)({ "node-redis": "redis", "node-redis-6": "redis-client-6" }[kind] ?? kind);
+const loads = [];
+let cache, policy;
+
+async function connect(port, mode, options) {
+  const address = { host: "127.0.0.1", port };
+  if (kind === "ioredis") {
+    const target = mode === "sentinel" ? { sentinels: [address], name: "mymaster" } : address;
+    const client = mode === "cluster" ? new library.Cluster([address], { slotsRefreshTimeout: 120_000, ...options }) : new library.Redis({ ...target, ...options });
+    return client.on("error", () => {});
+  }
+  let client;
+  if (mode === "cluster") client = library.createCluster({ rootNodes: [{ socket: address }], ...options });
+  else if (mode === "sentinel") client = library.createSentinel({ sentinelRootNodes: [address], name: "mymaster", ...options });
+  else client = library.createClient({ socket: address, ...options });
+  const connected = client.on("error", () => {}).connect();
+  if (mode === "down") connected.catch(() => {});
+  else await connected;
+  return client;
+}
+
+async function loader(keys, { addTags }) {
+  console.log("load", ...(Array.isArray(keys) ? keys : []));
+  const [answer, ...tags] = await new Promise((resolve) => loads.push(resolve));
+  if (answer === "fail") throw Object.assign(new Error(), { name: "fail" });
+  addTags(...tags);
+  const value = answer === "none" ? undefined : Number(answer);
+  return Array.isArray(keys) ? new Map(keys.filter((key) => key !== "none").map((key) => [key, value])) : value;
+}
+
+const report = (values) => console.log("got", ...values.map((value) => (value === null ? "none" : `${value}`)));
+const verbs = {
+  async open(name, port, json) {
+    const { mode, node, ttl = 600, ...options } = JSON.parse(json.replace(/_(\w)/g, (_, letter) => letter.toUpperCase()));
+    delete options.python;
+    policy = { ttl, stale: 600 };
+    const onWarning = (message) => console.log("warning", message);
+    cache = new Cache(await connect(Number(port), mode, node), name, { timeout: 120, requestTimeout: 120, lease: 600, onWarning, ...options });
+  },
+  get(key, count, ...tags) {
+    const call = (_, number) => cache.getOrLoad(key.replace("#", number), loader, { ...policy, tags }).catch((error) => error.name);
+    Promise.all(Array.from({ length: Number(count) }, call)).then(report);
+  },
+  many(...keys) {
+    cache.getManyOrLoad(keys, loader, policy).then((values) => [...values.values()], (error) => [error.name]).then(report);
+  },
+  answer: (...words) => loads.shift()(words),
+  invalidate: (key) => cache.invalidate(key),
+  tag: (tag) => cache.invalidateTags(tag),
+  match: (pattern) => cache.invalidateMatching(pattern),
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const [verb, ...words] = line.trim().split(" ");
+  try {
+    await verbs[verb](...words);
+    console.log("ok");
+  } catch (error) {
+    console.log(error.name);
+  }
+}
+process.exit();
