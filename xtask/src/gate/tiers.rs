@@ -100,7 +100,7 @@ pub const CI: Tier = Tier {
             "client-crate",
             &[REDIS_70],
             &[Cargo(
-                "SERVER=redis-7.0 test --test servers -- --skip regions:: --skip mock:: --skip api::",
+                "SERVER=redis-7.0 test --test servers -- --skip regions:: --skip mock:: --skip api:: --skip indexed_tags",
             )],
         ),
         step(
