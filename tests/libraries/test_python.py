@@ -44,6 +44,22 @@ class Python(unittest.TestCase):
             threading.Timer(0.1, resume.set).start()
             assert cache.get_or_load("k", lambda _: "new", ttl=600) == "new"
 
+    def test_readers_do_not_wait_for_a_load_that_has_lost_its_lease(self):
+        name, began, resume = next(names), threading.Event(), threading.Event()
+        cache = Cache(server().client, name, lease=1, timeout=PATIENCE)
+        with ThreadPoolExecutor() as pool:
+            pool.submit(cache.get_or_load, "k", lambda _: began.set() or resume.wait(2 * PATIENCE), ttl=600)
+            began.wait(PATIENCE)
+            Cache(server().client, name).invalidate("k")
+            assert cache.get_or_load("k", lambda _: "new", ttl=600) == "new"
+            resume.set()
+
+    def test_unusual_keys_and_loaders(self):
+        cache = Cache(server().client, next(names))
+        self.assertRaises(TypeError, cache.cached("{it}", ttl=600)(lambda it: 1), object())
+        assert cache.get_many_or_load(["7"], lambda _: {7: "row"}, ttl=600) == {"7": "row"}
+        assert cache.get_or_load("k", lambda key: cache.get_or_load(key, str, ttl=600), ttl=600) == "k"
+
     def test_a_load_outlives_its_cancelled_caller(self):
         async def scene():
             async with redis.asyncio.Redis(host="127.0.0.1", port=server().port) as client:

@@ -75,11 +75,14 @@ export class Cache {
       if (entry.token) [{ entry }] = await this.#loadOrStale([{ key, name, entry }], call);
       return entry.value;
     }
-    this.#load([{ key, name, entry }], call).then(
+    // Without its lease the value will be refused, so the waiters ask the server again.
+    const loading = this.#load([{ key, name, entry }], call, () => this.#land(name, flight, {}));
+    loading.then(
       ([loaded]) => this.#land(name, flight, loaded),
       (error) => this.#land(name, flight, { error }),
     );
-    return (await this.#join(name, flight, call))?.value;
+    const [loaded] = await within(loading, call.deadline - now()).finally(() => this.#detach(name, flight));
+    return loaded.entry.value;
   }
 
   /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
@@ -141,6 +144,7 @@ export class Cache {
       if (cause instanceof CacheError && !(cause instanceof CacheTimeout)) throw cause;
       throw new CacheError(`the invalidation failed and must be repeated: ${cause}`, { cause });
     } finally {
+      for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
       this.#local?.forget(names);
     }
   }
@@ -207,8 +211,8 @@ export class Cache {
   }
 
   /** @param {Item[]} items @param {Call} call @returns {Promise<Item[]>} */
-  async #load(items, call) {
-    const renewal = this.#store.renew(items);
+  async #load(items, call, onLeaseEnd = () => {}) {
+    const renewal = this.#store.renew(items, onLeaseEnd);
     try {
       // A nested load takes no permit, because the outer loads might hold them all.
       if (items.every(({ entry }) => entry.state !== "down") || hasPermit.getStore()) return await this.#loadAndStore(items, call);
@@ -228,10 +232,11 @@ export class Cache {
     const tags = [...call.tags];
     const keys = items.map(({ key }) => key);
     const result = await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more) });
+    const byName = call.isBatch && new Map([...result].map(([key, value]) => [this.#name(key), value]));
     const scoped = this.#scoped(tags);
     if (scoped.length > TAGS_MAX) throw new RangeError(`an entry may have at most ${TAGS_MAX} tags`);
     const stores = items.map(async ({ key, name, entry: { state, token } }) => {
-      const data = this.#store.encode(call.isBatch ? result.get(key) : result);
+      const data = this.#store.encode(byName ? byName.get(name) : result);
       /** @type {Entry} */
       const entry = { state: "hit", validAt, data, token, value: this.#store.decode(data) };
       if (state !== "down") await this.#store.write(name, entry, call, scoped);

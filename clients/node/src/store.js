@@ -158,14 +158,21 @@ export class Store {
     if (token) await this.#send("CACHE.RELEASE", name, token).catch(() => {});
   }
 
-  /** Extends the leases until the returned timer is cleared. @param {{name: string, entry: Entry}[]} items */
-  renew(items) {
+  /** Extends the leases until the returned timer is cleared. @param {{name: string, entry: Entry}[]} items @param {() => void} onEnd */
+  renew(items, onEnd) {
     const lease = millis(this.#settings.lease);
     const end = now() + this.#settings.maxLoadTime;
     const timer = setInterval(() => {
-      if (now() >= end) return clearInterval(timer);
+      if (now() >= end) {
+        clearInterval(timer);
+        return onEnd();
+      }
       for (const { name, entry: { token } } of items) {
-        if (token) this.#send("CACHE.EXTEND", name, token, `${lease}`).catch((error) => this.warn("A lease was not extended", error));
+        if (!token) continue;
+        this.#send("CACHE.EXTEND", name, token, `${lease}`).then(
+          (held) => Number(held) || onEnd(),
+          (error) => this.warn("A lease was not extended", error),
+        );
       }
     }, lease / 3);
     return timer.unref();

@@ -3,7 +3,12 @@
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import date
+from enum import Enum
+from numbers import Number
+from string import Formatter
 from typing import Any, ParamSpec, TypeVar, Unpack
+from uuid import UUID
 
 import redis
 import redis.asyncio
@@ -23,6 +28,14 @@ def open_engine(runtime: Threads | Tasks, name: str, options: Options) -> Engine
     return Engine(Store(runtime, settings), name + ":", settings.tag_scope or name)
 
 
+class KeyFormatter(Formatter):
+    def format_field(self, value: Any, format_spec: str) -> str:
+        # The text of other objects may be an address or a title, which different objects share.
+        if not isinstance(value, str | Number | UUID | date | Enum | None):
+            raise TypeError(f"a key cannot contain a {type(value).__name__}: name one of its fields, as in {{user.id}}")
+        return format(value, format_spec)
+
+
 def formatter(function: Callable[..., Any], key: str, tags: Sequence[str]) -> Callable[..., list[str]]:
     """Returns a function that fills the key and the tags with the arguments of a call."""
     if isinstance(tags, str):
@@ -32,7 +45,7 @@ def formatter(function: Callable[..., Any], key: str, tags: Sequence[str]) -> Ca
     def fill(*args: Any, **kwargs: Any) -> list[str]:
         bound = signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        return [template.format_map(bound.arguments) for template in (key, *tags)]
+        return [KeyFormatter().vformat(template, (), bound.arguments) for template in (key, *tags)]
 
     return fill
 

@@ -83,6 +83,9 @@ class Engine:
         name = self.name(key)
         if self.local and (kept := self.local.get(name, call.ttl)):
             return self.store.decode(kept.data)
+        if (self, name) in loading.get():
+            # The outer load holds the lease, and would wait for itself.
+            return await self.runtime.call(call.loader, key)
         while True:
             with self.lock:
                 flight = self.flights.get(name)
@@ -161,7 +164,7 @@ class Engine:
     async def load_shared(self, name: str, key: Any, entry: Entry, call: Call, flight: Flight) -> Entry:
         loaded = None
         try:
-            loaded = (await self.load({name: key}, {name: entry}, call))[name]
+            loaded = (await self.load({name: key}, {name: entry}, call, flight))[name]
             return loaded
         except Exception as error:
             flight.error = error
@@ -184,12 +187,19 @@ class Engine:
                 self.local.put(name, entry)
         return loaded
 
-    async def load(self, keys: dict[str, Any], entries: dict[str, Entry], call: Call) -> dict[str, Entry]:
+    async def keep_leases(self, entries: dict[str, Entry], done: Any, flight: Flight | None) -> None:
+        await self.store.renew(entries, done)
+        if flight and not done.is_set():
+            # The value will be refused, so the waiters ask the server again.
+            self.land(next(iter(entries)), flight, None)
+
+    async def load(self, keys: dict[str, Any], entries: dict[str, Entry], call: Call, flight: Flight | None = None) -> dict[str, Entry]:
         tags, done, permits = list(call.tags), self.runtime.event(), None
         outer = load_tags.set(tags)
+        outer_names = loading.set(loading.get() | {(self, name) for name in entries})
         try:
             if any(entry.token for entry in entries.values()):
-                self.runtime.spawn(self.store.renew(entries, done))
+                self.runtime.spawn(self.keep_leases(entries, done, flight))
             # A nested load takes no permit, because the outer loads might hold them all.
             if any(entry.state == "down" for entry in entries.values()) and not has_permit.get():
                 if not await self.runtime.acquire(self.fallback_loads, call.deadline):
@@ -198,8 +208,10 @@ class Engine:
                 has_permit.set(True)
             began, wanted, loaded = now(), [keys[name] for name in entries], {}
             result = await self.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
+            if call.is_batch:
+                result = {self.name(key): value for key, value in result.items()}
             for name, entry in entries.items():
-                data = self.store.encode(result.get(keys[name]) if call.is_batch else result)
+                data = self.store.encode(result.get(name) if call.is_batch else result)
                 loaded[name] = Entry("hit", began, data, entry.token, self.store.decode(data))
             if len(scoped := self.scoped(tags)) > TAGS_MAX:
                 raise ValueError(f"an entry may have at most {TAGS_MAX} tags")
@@ -212,6 +224,7 @@ class Engine:
         finally:
             done.set()
             load_tags.reset(outer)
+            loading.reset(outer_names)
             if permits:
                 has_permit.set(False)
                 permits.release()
@@ -234,11 +247,15 @@ class Engine:
         except FAILURES as error:
             raise CacheError(f"the invalidation failed and must be repeated: {type(error).__name__}: {error}") from error
         finally:
+            with self.lock:
+                for name in list(self.flights) if names is None else names:
+                    self.flights.pop(name, None)
             if self.local:
                 self.local.forget(names)
 
 
 has_permit: ContextVar[bool] = ContextVar("larder_cache.permit", default=False)
+loading: ContextVar[frozenset[tuple[Engine, str]]] = ContextVar("larder_cache.loading", default=frozenset())
 engines: WeakSet[Engine] = WeakSet()
 
 

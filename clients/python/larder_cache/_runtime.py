@@ -50,7 +50,7 @@ class Threads:
         return [self.client.execute_command(*commands[0], NEVER_DECODE=True)]
 
     async def send_to_any(self, command: Command, patience: float) -> None:
-        self.client.execute_command(*command, **any_node(self.client))
+        self.client.execute_command(*command, **any_node(self.client, command))
 
     async def scan(self, pattern: str) -> AsyncIterator[Any]:
         for key in self.client.scan_iter(match=pattern, count=1000):
@@ -98,7 +98,7 @@ class Tasks:
 
     async def send_to_any(self, command: Command, patience: float) -> None:
         async with asyncio.timeout(patience):
-            await self.client.execute_command(*command, **any_node(self.client))
+            await self.client.execute_command(*command, **any_node(self.client, command))
 
     async def scan(self, pattern: str) -> AsyncIterator[Any]:
         async for key in self.client.scan_iter(match=pattern, count=1000):
@@ -137,6 +137,10 @@ async def succeeds(work: Work[Any], deadline: float) -> bool:
     return False
 
 
-def any_node(client: Any) -> dict[str, str]:
+def any_node(client: Any, command: Command) -> dict[str, str]:
     """A cluster client must be told where to send a command without keys."""
-    return {"target_nodes": client.RANDOM} if hasattr(client, "RANDOM") else {}
+    if not hasattr(client, "RANDOM"):
+        return {}
+    # redis-py 8.1 looks for keys unless the command is in this table too.
+    client.command_flags[command[0]] = client.RANDOM
+    return {"target_nodes": client.RANDOM}

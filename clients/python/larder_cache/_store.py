@@ -187,11 +187,14 @@ class Store:
         await self.send([("CACHE.RELEASE", name, it.token) for name, it in entries.items() if it.token])
 
     async def renew(self, entries: dict[str, Entry], loaded: Any) -> None:
-        """Extends the leases until the event `loaded` is set."""
+        """Extends the leases until the event `loaded` is set, or they have ended."""
         lease, end = self.settings.lease, now() + self.settings.max_load_time
         commands = [("CACHE.EXTEND", name, it.token, millis(lease)) for name, it in entries.items() if it.token]
         while not await self.runtime.wait(loaded, now() + lease / 3) and now() < end:
-            for reply in await self.send(commands):
+            replies = await self.send(commands)
+            if not any(replies):
+                return
+            for reply in replies:
                 if isinstance(reply, Exception):
                     self.warn("A lease was not extended", reply)
 
