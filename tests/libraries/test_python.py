@@ -60,6 +60,17 @@ class Python(unittest.TestCase):
         assert cache.get_many_or_load(["7"], lambda _: {7: "row"}, ttl=600) == {"7": "row"}
         assert cache.get_or_load("k", lambda key: cache.get_or_load(key, str, ttl=600), ttl=600) == "k"
 
+    def test_a_request_ends_although_the_client_swallows_a_cancellation(self):
+        class Stubborn(redis.asyncio.Redis):
+            async def execute_command(self, *words, **options):
+                try:
+                    await asyncio.sleep(PATIENCE)
+                except asyncio.CancelledError:
+                    await asyncio.sleep(PATIENCE)
+
+        cache = AsyncCache(Stubborn(), "stubborn", request_timeout=0.01)
+        assert asyncio.run(cache.get_or_load("k", lambda key: asyncio.sleep(0, key), ttl=600)) == "k"
+
     def test_a_load_outlives_its_cancelled_caller(self):
         async def scene():
             async with redis.asyncio.Redis(host="127.0.0.1", port=server().port) as client:

@@ -40,13 +40,14 @@ def result(keys, answer, *tags):
 
 class Worker:
     def __init__(self):
-        self.loop, self.answers, self.tasks = asyncio.get_running_loop(), asyncio.Queue(), []
+        self.loop, self.answers, self.tasks = asyncio.get_running_loop(), [], []
         self.loop.set_default_executor(ThreadPoolExecutor(200))
         self.loader = self.load_async if IS_ASYNC else self.load
 
     async def ask(self, keys):
         say("load", *(keys if isinstance(keys, list) else []))
-        return await self.answers.get()
+        self.answers.append(self.loop.create_future())
+        return await self.answers[-1]
 
     async def load_async(self, keys):
         return result(keys, *await self.ask(keys))
@@ -82,7 +83,7 @@ class Worker:
                 call = self.run(self.cache.get_many_or_load, keys, self.loader, **self.policy)
                 self.tasks.append(asyncio.create_task(self.report([call])))
             case ["answer", *answer]:
-                self.answers.put_nowait(answer)
+                self.answers.pop(0).set_result(answer)
             case [verb, word]:
                 method = {"invalidate": "invalidate", "tag": "invalidate_tags", "match": "invalidate_matching"}[verb]
                 await self.run(getattr(self.cache, method), word)

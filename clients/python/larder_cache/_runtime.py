@@ -76,6 +76,31 @@ class Threads:
         return await work
 
 
+class Deadline:
+    """Like `asyncio.timeout`, but it repeats its cancellation. On Python 3.11, redis-py can swallow one while it sends."""
+
+    def __init__(self, seconds: float) -> None:
+        task = asyncio.current_task()
+        assert task
+        self.task, self.others, self.own = task, task.cancelling(), 0
+        self.timer = task.get_loop().call_later(seconds, self.cancel)
+
+    def cancel(self) -> None:
+        self.own += 1
+        self.task.cancel()
+        self.timer = self.task.get_loop().call_later(0.1, self.cancel)
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.timer.cancel()
+        for _each in range(self.own):
+            self.task.uncancel()
+        if self.own and kind is asyncio.CancelledError and self.task.cancelling() <= self.others:
+            raise TimeoutError
+
+
 class Tasks:
     event = asyncio.Event
     semaphore = asyncio.Semaphore
@@ -91,13 +116,13 @@ class Tasks:
         self.tasks: set[asyncio.Task[Any]] = set()
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
-        async with asyncio.timeout(patience or self.request_timeout):
+        with Deadline(patience or self.request_timeout):
             if len(commands) > 1:
                 return await pipeline(self.client, commands)
             return [await self.client.execute_command(*commands[0], NEVER_DECODE=True)]
 
     async def send_to_any(self, command: Command, patience: float) -> None:
-        async with asyncio.timeout(patience):
+        with Deadline(patience):
             await self.client.execute_command(*command, **any_node(self.client, command))
 
     async def scan(self, pattern: str) -> AsyncIterator[Any]:

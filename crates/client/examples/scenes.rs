@@ -45,7 +45,7 @@ async fn main() -> Result<(), Failure> {
         match (words.as_slice(), opened.clone()) {
             (["open", name, port, _], _) => {
                 let config = Config::new(&format!("redis://127.0.0.1:{port}"))?;
-                let client = Client::connect(config).await?;
+                let client = Client::connect(config.timeout(LONG).connect_timeout(LONG)).await?;
                 opened = Some(CacheOptions::new(name).patience(LONG).open(&client));
             }
             (["get", key, count, tags @ ..], Some(cache)) => {
