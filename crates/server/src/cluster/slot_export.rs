@@ -148,7 +148,8 @@ pub fn begin(
 }
 
 fn run(server: &Arc<dyn ClusterHost>, job: &SlotJob) {
-    give_way(Share::Quarter);
+    // Clients wait for the last step, where a long turn lost at a lock can cost seconds on a busy machine.
+    give_way(Share::Third);
     let (name, count) = (job.about.name, job.about.slots.len());
     notice(&format!("Slot migration {name}: {count} slots go to node {}", job.target));
     let result = Export::connect(server, job).and_then(|mut export| {
@@ -341,6 +342,8 @@ impl<'s> Export<'s> {
                     paused_at = Some(self.hold_writes());
                     self.share_functions();
                     job.enter(Stage::Paused);
+                    // The time that this has taken is not the silence of the target.
+                    self.beat()?;
                 }
                 Stage::Paused => {
                     if paused_at.take_if(|end| reader.position() >= *end).is_some() {

@@ -89,7 +89,8 @@ pub fn take_over(server: &Arc<dyn ClusterHost>, client: Client, about: SlotImpor
     let (client, buffered) = server.node().connected.handed_over.add(client, request);
     let theirs = Arc::clone(server);
     let begun = threads::spawn("slot-import", move || {
-        give_way(Share::Quarter);
+        // Clients wait for the last step, where a long turn lost at a lock can cost seconds on a busy machine.
+        give_way(Share::Third);
         Import::new(&theirs, client, about).serve(buffered);
         theirs.node().connected.open.fetch_sub(1, Ordering::AcqRel);
     });
