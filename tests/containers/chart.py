@@ -136,9 +136,7 @@ def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: 
         threading.Thread(target=kill_apply_in_move, args=[cache], daemon=True).start()
     cache.upgrade(shards=shards, replicas=replicas, noLoss=False)
     assert cache.pods("apply")[0].starts == 1 + kills
-    # The Service may still lead to a pod that has just been removed.
-    first = min(cache.pods(), key=lambda pod: pod.name)
-    nodes = cache.connect(7000, first).execute_command("CLUSTER NODES").values()
+    nodes = cache.connect(7000).execute_command("CLUSTER NODES").values()
     assert (len(nodes), sum(bool(one["slots"]) for one in nodes)) == (shards * (replicas + 1), shards), "Helm was early"
     cache.await_whole()
     assert all(processes.get(pod.name, pod.process) is pod.process for pod in cache.pods()), "a node has restarted"

@@ -57,6 +57,9 @@ class Release:
         pods = [pod] if pod else self.kubelet.behind(self.host)
         if not pods:
             raise redis.ConnectionError("the Service has no ready pod")
+        if port == 7000:
+            # A removed pod stays behind the Service until its probe fails, and closes only the ports that forward.
+            pods = [min(pods, key=lambda one: one.name)]
         options: Object = {"socket_timeout": 60, "socket_connect_timeout": 30, "retry": Retry(NoBackoff(), 0)}
         if "tls" in self.values:
             options |= {"ssl": True, "ssl_ca_certs": str(self.plane.ca), "ssl_check_hostname": False}

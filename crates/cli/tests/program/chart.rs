@@ -11,7 +11,7 @@ fn assert_current(name: &str, source: &str, text: &str) {
     let text = format!("# Made from {source} by `cargo test --test program chart::`.\n{text}");
     if fs::read_to_string(&path).ok().as_ref() != Some(&text) {
         fs::write(path, text).unwrap();
-        panic!("packaging/helm/{name} was out of date; it is written anew");
+        panic!("packaging/helm/{name} was out of date and was rewritten");
     }
 }
 
