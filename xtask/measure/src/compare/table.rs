@@ -66,11 +66,21 @@ pub fn run(args: &Args) -> Result<()> {
         let depth =
             if row.traffic == Traffic::Load { String::new() } else { row.depth.to_string() };
         println!("| {} | {depth} | {ours:.2} | {valkey:.2} | {redis:.2} | {ratio:.2} |", row.name);
-        ratios.push(ratio);
+        ratios.push((row, ratio));
     }
     ensure!(!ratios.is_empty(), "no row has such a name");
-    let mean = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / ratios.len() as f64;
-    println!("| Geometric mean | | | | | {:.2} |", mean.exp());
+    for (name, depth_max) in
+        [("Geometric mean", usize::MAX), ("Geometric mean without a pipeline", 1)]
+    {
+        let rows = ratios.iter().filter(|(row, _)| row.depth <= depth_max);
+        let logs: Vec<f64> = rows.map(|(_, ratio)| ratio.ln()).collect();
+        if !logs.is_empty() {
+            println!(
+                "| {name} | | | | | {:.2} |",
+                (logs.iter().sum::<f64>() / logs.len() as f64).exp()
+            );
+        }
+    }
     Ok(())
 }
 
@@ -88,7 +98,7 @@ fn serves(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
         let mut generator = Generator::connect(row, &server, options.scale)?;
         generator.fill()?;
         generator.drive(2 * SLICE)?;
-        if row.setting != Setting::Plain {
+        if row.setting.is_full() {
             let stats = server.try_ask("INFO stats")?.text();
             ensure!(!stats.contains("\nevicted_keys:0"), "the cache of {program} is not full");
         }
@@ -122,14 +132,15 @@ fn start(row: &Row, program: &str, scale: u64) -> Result<(Server, Option<Server>
     };
     let words = match row.setting {
         Setting::Plain => String::new(),
+        Setting::Events => "--notify-keyspace-events KEA".into(),
         Setting::Full(policy) => full(policy),
         Setting::Deployed => {
             full("allkeys-lru") + " --cluster-enabled yes --repl-diskless-sync-delay 0"
         }
     };
-    let started = |words: &str| {
-        server(program, 1, &words.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
-    };
+    // A server inherits the generator's single core, so Larder has one worker by default.
+    let started =
+        |words: &str| servers::start(program, &words.split_whitespace().collect::<Vec<_>>());
     let primary = started(&words)?;
     pin(primary.child.id(), "0")?;
     if row.setting != Setting::Deployed {

@@ -26,10 +26,19 @@ pub struct Row {
 pub enum Setting {
     /// With the default options.
     Plain,
+    /// With all keyspace events on.
+    Events,
     /// At `maxmemory`, with this policy.
     Full(&'static str),
     /// At `maxmemory`, in cluster mode, with a replica and a limited user.
     Deployed,
+}
+
+impl Setting {
+    /// Whether the servers evict.
+    pub fn is_full(self) -> bool {
+        matches!(self, Setting::Full(_) | Setting::Deployed)
+    }
 }
 
 /// What the generator does.
@@ -57,8 +66,12 @@ const fn unpipelined(row: Row) -> Row {
 }
 
 const fn full(name: &'static str, policy: &'static str) -> Row {
-    const SET: &str = "SET key:{k} =300 EX 3600";
-    Row { setting: Setting::Full(policy), ..row(name, 400_000, SET, SET) }
+    Row { setting: Setting::Full(policy), ..row(name, 400_000, SET_300, SET_300) }
+}
+
+/// One request at a time in a full cache. The keys with low numbers are the newest, so every server still has them.
+const fn in_full(name: &'static str, keys: u64, fill: &'static str, request: &'static str) -> Row {
+    Row { setting: Setting::Full("allkeys-lru"), ..unpipelined(row(name, keys, fill, request)) }
 }
 
 const fn script(name: &'static str, source: &'static str) -> Row {
@@ -71,13 +84,25 @@ const fn load(name: &'static str, fill: &'static str) -> Row {
 
 const GET: &str = "GET key:{k}";
 const SET_100: &str = "SET key:{k} =100";
+const SET_300: &str = "SET key:{k} =300 EX 3600";
 const SET_1K: &str = "SET key:{k} =1000";
 const SET_10K: &str = "SET key:{k} =10000";
+const SET_20K: &str = "SET key:{k} =20000";
+const SET_50K: &str = "SET key:{k} =50000";
+const SET_120K: &str = "SET key:{k} =120000";
 const SET_100K: &str = "SET key:{k} =100000";
 const SET_1M: &str = "SET key:{k} =1000000";
 const SUM: &str = "local t = {} for i = 1, 1000 do t[i] = i end local s = 0 for i = 1, #t do s = s + t[i] end return s";
 
-/// All rows. The product is not tuned for the last five.
+const WORDS: &str = "local text, n = string.rep('name=value; id=4711, path /a/b.html ', 20), 0 \
+    for word in text:gmatch('%a+') do n = n + 1 end \
+    for key, value in text:gmatch('(%w+)=(%w+)') do n = n + 1 end \
+    return n + #text:gsub('%s+', '_')";
+const FIELDS: &str = "local n = 0 for i = 1, 50 do \
+    local kind, id = KEYS[1]:match('^(.-):(%d+)$') \
+    n = n + #id + KEYS[1]:find('%d') + #KEYS[1]:match('^%s*(.-)%s*$') end return n";
+
+/// All rows. The product is not tuned for the last four.
 pub const ROWS: &[Row] = &[
     full("SET into a full cache, `allkeys-lru`", "allkeys-lru"),
     full("SET into a full cache, `allkeys-lfu`", "allkeys-lfu"),
@@ -89,6 +114,7 @@ pub const ROWS: &[Row] = &[
         ..row("As deployed", 400_000, "SET app:{k} =300 EX 3600", "GET app:{k}")
     },
     unpipelined(row("GET of 100 B, alone", 500_000, SET_100, GET)),
+    unpipelined(row("SET of 100 B, alone", 500_000, SET_100, SET_100)),
     row("GET of 100 B", 500_000, SET_100, GET),
     row("SET of 100 B", 500_000, SET_100, SET_100),
     row("GET of 1 KB", 100_000, SET_1K, GET),
@@ -100,6 +126,22 @@ pub const ROWS: &[Row] = &[
     Row { connections: 8, ..unpipelined(row("GET of 1 MB", 100, SET_1M, GET)) },
     Row { connections: 8, ..unpipelined(row("SET of 1 MB", 100, SET_1M, SET_1M)) },
     row("MGET of 10", 500_000, SET_100, "MGET [ 10 key:{r} ]"),
+    in_full("MGET of 50 in a full cache", 400_000, SET_300, "MGET [ 50 key:0000{200000} ]"),
+    in_full("MGET of 500 in a full cache", 400_000, SET_300, "MGET [ 500 key:0000{200000} ]"),
+    unpipelined(row("DEL of 100 absent keys", 500_000, SET_100, "DEL [ 100 non:{r} ]")),
+    unpipelined(row(
+        "MSET and DEL of 100 keys",
+        500_000,
+        SET_100,
+        "MSET [ 100 new:{k}:{i} =100 ] ; DEL [ 100 new:{k}:{i} ]",
+    )),
+    in_full("GET of 20 KB in a full cache", 6000, SET_20K, "GET key:000000{2500}"),
+    in_full("SET of 20 KB in a full cache", 6000, SET_20K, SET_20K),
+    in_full("GET of 50 KB in a full cache", 2400, SET_50K, "GET key:0000000{1000}"),
+    in_full("SET of 50 KB in a full cache", 2400, SET_50K, SET_50K),
+    in_full("GET of 120 KB in a full cache", 1000, SET_120K, "GET key:0000000{400}"),
+    in_full("SET of 120 KB in a full cache", 1000, SET_120K, SET_120K),
+    Row { setting: Setting::Events, ..row("SET with keyspace events", 500_000, SET_100, SET_100) },
     row("HGETALL of 20 fields", 50_000, "HSET key:{k} [ 20 field{i} =20 ]", "HGETALL key:{k}"),
     row("SMEMBERS of 200", 2000, "SADD key:{k} [ 200 member:{i} ]", "SMEMBERS key:{k}"),
     row("LRANGE of 100", 5000, "RPUSH key:{k} [ 100 =20 ]", "LRANGE key:{k} 0 -1"),
@@ -124,6 +166,8 @@ pub const ROWS: &[Row] = &[
     },
     script("Script: a rate limiter of three calls", SCRIPT),
     unpipelined(script("Script: fill and sum a table of 1,000", SUM)),
+    unpipelined(script("Script: patterns that split a text", WORDS)),
+    unpipelined(script("Script: patterns that parse a key", FIELDS)),
     load("Loading hashes of 10 fields, per key", "HSET key:{k} [ 10 field{i} v{100000000} ]"),
     load("Loading sorted sets of 10, per key", "ZADD key:{k} [ 10 1{100000} member:{i} ]"),
     row(

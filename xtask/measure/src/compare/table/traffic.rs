@@ -135,7 +135,7 @@ impl<'r> Generator<'r> {
                 }
             }
             Traffic::Repeat | Traffic::Publish | Traffic::Load => {
-                let spread = if self.row.setting == Setting::Plain { 1 } else { SPREAD_WHEN_FULL };
+                let spread = if self.row.setting.is_full() { SPREAD_WHEN_FULL } else { 1 };
                 while lane.owed < self.row.depth {
                     let key = self.rng.below(self.keys * spread);
                     self.request.write(key, &mut self.rng, &mut lane.output);
