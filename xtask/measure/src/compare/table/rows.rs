@@ -69,7 +69,7 @@ const fn full(name: &'static str, policy: &'static str) -> Row {
     Row { setting: Setting::Full(policy), ..row(name, 400_000, SET_300, SET_300) }
 }
 
-/// One request at a time in a full cache. The keys with low numbers are the newest, so every server still has them.
+/// One request at a time in a full cache. Reads must name keys of the lower half, which every server keeps.
 const fn in_full(name: &'static str, keys: u64, fill: &'static str, request: &'static str) -> Row {
     Row { setting: Setting::Full("allkeys-lru"), ..unpipelined(row(name, keys, fill, request)) }
 }
@@ -113,8 +113,8 @@ pub const ROWS: &[Row] = &[
         traffic: Traffic::CacheAside,
         ..row("As deployed", 400_000, "SET app:{k} =300 EX 3600", "GET app:{k}")
     },
-    unpipelined(row("GET of 100 B, alone", 500_000, SET_100, GET)),
-    unpipelined(row("SET of 100 B, alone", 500_000, SET_100, SET_100)),
+    unpipelined(row("GET of 100 B alone", 500_000, SET_100, GET)),
+    unpipelined(row("SET of 100 B alone", 500_000, SET_100, SET_100)),
     row("GET of 100 B", 500_000, SET_100, GET),
     row("SET of 100 B", 500_000, SET_100, SET_100),
     row("GET of 1 KB", 100_000, SET_1K, GET),

@@ -56,9 +56,20 @@ impl<'r> Generator<'r> {
 
     /// Writes the row's data.
     pub fn fill(&mut self) -> Result<()> {
+        self.write_keys(self.keys)?;
+        if matches!(self.row.setting, Setting::Full(_)) && self.row.request != self.row.fill {
+            // A miss is much cheaper than a hit, so all servers must keep the keys that are read. The peers' LRU clock counts seconds.
+            std::thread::sleep(Duration::from_secs(2));
+            self.write_keys(self.keys / 2)?;
+            self.write_keys(self.keys / 2)?;
+        }
+        Ok(())
+    }
+
+    fn write_keys(&mut self, count: u64) -> Result<()> {
         let lane = self.lanes.first_mut().context("a row has a connection")?;
         // Under a Zipf distribution the low numbers are the popular keys, and those must be the newest.
-        for key in (0..self.keys).rev().filter(|_| self.fill.requests > 0) {
+        for key in (0..count).rev().filter(|_| self.fill.requests > 0) {
             self.fill.write(key, &mut self.rng, &mut lane.output);
             lane.owed += self.fill.requests;
             if lane.output.len() > 256 << 10 || key == 0 {
