@@ -9,12 +9,11 @@ mod search;
 mod set;
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use crate::lua::Raise;
 use set::ByteSet;
 
-pub use search::{Capture, Found};
+pub use search::{Capture, Found, find_byte};
 
 /// The number of patterns in a cache.
 const CACHED_PATTERNS: usize = 32;
@@ -63,9 +62,14 @@ enum Item {
         max: u32,
         /// False if a shorter run cannot help the following items to match.
         backtracks: bool,
+        /// The bytes at which the following items may match.
+        follow: ByteSet,
     },
     /// Any number of bytes of a set, as few as possible: a class with `-`.
-    Lazy(ByteSet),
+    Lazy {
+        set: ByteSet,
+        follow: ByteSet,
+    },
     /// The start of the capture with this number.
     Open(usize),
     Close(usize),
@@ -91,26 +95,28 @@ enum CaptureKind {
 
 /// Short patterns that were compiled recently. Each hash has one place.
 #[derive(Debug, Default)]
-pub struct Cache([Option<Cached>; CACHED_PATTERNS]);
+pub struct Cache([Option<Box<Cached>>; CACHED_PATTERNS]);
 
 #[derive(Debug)]
 struct Cached {
     source: Box<[u8]>,
     caret: Caret,
-    pattern: Arc<Pattern>,
+    pattern: Pattern,
 }
 
 impl Cache {
-    pub fn get(&self, hash: u32, source: &[u8], caret: Caret) -> Option<Arc<Pattern>> {
+    #[inline]
+    pub fn get(&self, hash: u32, source: &[u8], caret: Caret) -> Option<&Pattern> {
         let cached = self.0.get(hash as usize % CACHED_PATTERNS)?.as_ref()?;
-        (cached.caret == caret && *cached.source == *source).then(|| Arc::clone(&cached.pattern))
+        // A pattern is too short to be worth a call of `memcmp`.
+        (cached.caret == caret && cached.source.iter().eq(source)).then_some(&cached.pattern)
     }
 
-    pub fn put(&mut self, hash: u32, source: &[u8], caret: Caret, pattern: &Arc<Pattern>) {
+    pub fn put(&mut self, hash: u32, source: &[u8], caret: Caret, pattern: Pattern) {
         if source.len() <= CACHED_BYTES_MAX
             && let Some(place) = self.0.get_mut(hash as usize % CACHED_PATTERNS)
         {
-            *place = Some(Cached { source: source.into(), caret, pattern: Arc::clone(pattern) });
+            *place = Some(Box::new(Cached { source: source.into(), caret, pattern }));
         }
     }
 }
@@ -124,7 +130,8 @@ mod tests {
     fn find(text: &str, pattern: &str) -> Result<Option<Found>, Trouble> {
         let mut free = |_, _| Ok(());
         let pattern = Pattern::compile(pattern.as_bytes(), Caret::Anchor, &mut free).unwrap();
-        pattern.find(text.as_bytes(), 0, &mut free)
+        let mut found = Found::default();
+        Ok(pattern.find(text.as_bytes(), 0, &mut found, &mut free)?.then_some(found))
     }
 
     fn span(text: &str, pattern: &str) -> Option<(usize, usize)> {

@@ -1,12 +1,13 @@
 //! `string`.
 
 use std::ops::Range;
-use std::sync::Arc;
 
-use super::pattern::{Capture, Caret, Found, Pattern, Trouble};
+use smallvec::SmallVec;
+
+use super::pattern::{Capture, Caret, Found, Pattern, Trouble, find_byte};
 use super::{Functions, natives};
 use crate::host::Host;
-use crate::lua::c_string::until_zero;
+
 use crate::lua::heap::Closure;
 use crate::lua::number::{self, count};
 use crate::lua::value::{Native, Str};
@@ -110,24 +111,6 @@ fn reverse(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
 
 // ---- Patterns ----
 
-/// A compiled pattern, from the cache if it is there.
-fn compiled(
-    vm: &mut Vm,
-    host: &mut dyn Host,
-    source: Str,
-    caret: Caret,
-) -> Result<Arc<Pattern>, Raise> {
-    if let Some(known) = vm.session.patterns.get(source.hash, vm.heap.strings.bytes(source), caret)
-    {
-        return Ok(known);
-    }
-    vm.with_text(source, |vm, bytes| {
-        let pattern = Arc::new(Pattern::compile(bytes, caret, &mut meter(vm, host))?);
-        vm.session.patterns.put(source.hash, bytes, caret, &pattern);
-        Ok(pattern)
-    })
-}
-
 /// Counts the work and memory of a pattern against the script's budget.
 fn meter(vm: &mut Vm, host: &mut dyn Host) -> impl FnMut(usize, usize) -> Result<(), Raise> {
     |work, bytes| {
@@ -143,10 +126,26 @@ fn search(
     (text, pattern): (Str, Str),
     from: usize,
     caret: Caret,
-) -> Result<Option<Found>, Raise> {
-    let pattern = compiled(vm, host, pattern, caret)?;
-    let found = vm.with_text(text, |vm, text| pattern.find(text, from, &mut meter(vm, host)));
-    found.map_err(|trouble| raise(vm, trouble))
+    found: &mut Found,
+) -> Result<bool, Raise> {
+    // Nearly every search ends before the host must be asked again, and then needs no exclusive access to the interpreter.
+    let strings = &vm.heap.strings;
+    if let Some(known) = vm.session.patterns.get(pattern.hash, strings.bytes(pattern), caret) {
+        let before = strings.meter();
+        // Any error leads to the general way below, which finds the real one.
+        let mut briefly =
+            |work, _| if strings.try_charge(work) { Ok(()) } else { Err(Raise::OUT_OF_MEMORY) };
+        if let Ok(is_found) = known.find(strings.bytes(text), from, found, &mut briefly) {
+            return Ok(is_found);
+        }
+        strings.set_meter(before);
+    }
+    let compiled =
+        vm.with_text(pattern, |vm, bytes| Pattern::compile(bytes, caret, &mut meter(vm, host)))?;
+    let outcome =
+        vm.with_text(text, |vm, text| compiled.find(text, from, found, &mut meter(vm, host)));
+    vm.session.patterns.put(pattern.hash, vm.heap.strings.bytes(pattern), caret, compiled);
+    outcome.map_err(|trouble| raise(vm, trouble))
 }
 
 fn raise(vm: &mut Vm, trouble: Trouble) -> Raise {
@@ -157,6 +156,7 @@ fn raise(vm: &mut Vm, trouble: Trouble) -> Raise {
 }
 
 /// A capture as a value.
+#[inline]
 fn captured(
     vm: &mut Vm,
     host: &mut dyn Host,
@@ -171,22 +171,35 @@ fn captured(
 }
 
 /// Adds all captures to the results, or the whole match if the pattern has none.
-fn push_captures(vm: &mut Vm, host: &mut dyn Host, text: Str, found: &Found) -> Result<(), Raise> {
+#[inline(always)]
+fn push_captures(vm: &mut Vm, host: &mut dyn Host, text: Str, found: &Found) -> Done {
+    if found.capture_count() <= 1 && vm.out.is_empty() {
+        return captured(vm, host, text, found, 0).map(Returned::One);
+    }
     for at in 0..found.capture_count().max(1) {
         let value = captured(vm, host, text, found, at)?;
         vm.out.push(value);
     }
-    Ok(())
+    Ok(Returned::Out)
 }
 
 fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let (text, pattern, from) = search_args(vm, args)?;
     let bytes = vm.heap.strings.bytes(pattern);
-    let plain = until_zero(bytes);
-    let is_plain = !plain.iter().any(|byte| b"^$*+?.([%-".contains(byte));
-    if is_plain || vm.arg(args, 3).is_true() {
+    let is_special = |byte: &u8| {
+        matches!(byte, b'^' | b'$' | b'*' | b'+' | b'?' | b'.' | b'(' | b'[' | b'%' | b'-')
+    };
+    if vm.arg(args, 3).is_true() || !bytes.iter().take_while(|byte| **byte != 0).any(is_special) {
         let source = vm.heap.strings.bytes(text);
-        let found = memchr::memmem::find(source.get(from..).unwrap_or_default(), bytes);
+        let rest = source.get(from..).unwrap_or_default();
+        let found = match bytes {
+            // Preparing the general search takes longer than a search in a short text.
+            [only] => find_byte(*only, rest),
+            [first, ..] if rest.len() < 64 => rest
+                .windows(bytes.len())
+                .position(|it| it.first() == Some(first) && it.iter().eq(bytes)),
+            _ => memchr::memmem::find(rest, bytes),
+        };
         let len = bytes.len();
         return Ok(match found {
             Some(at) => {
@@ -197,29 +210,24 @@ fn find(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
             None => Returned::One(Value::Nil),
         });
     }
-    match search(vm, host, (text, pattern), from, Caret::Anchor)? {
-        Some(found) => {
-            vm.out.extend([found.from + 1, found.to].map(|at| Value::Number(count(at))));
-            if found.capture_count() > 0 {
-                push_captures(vm, host, text, &found)?;
-            }
-            Ok(Returned::Out)
-        }
-        None => Ok(Returned::One(Value::Nil)),
+    let found = &mut Found::default();
+    if !search(vm, host, (text, pattern), from, Caret::Anchor, found)? {
+        return Ok(Returned::One(Value::Nil));
     }
+    vm.out.extend([found.from + 1, found.to].map(|at| Value::Number(count(at))));
+    if found.capture_count() > 0 { push_captures(vm, host, text, found) } else { Ok(Returned::Out) }
 }
 
 fn match_text(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let (text, pattern, from) = search_args(vm, args)?;
-    match search(vm, host, (text, pattern), from, Caret::Anchor)? {
-        Some(found) => {
-            push_captures(vm, host, text, &found)?;
-            Ok(Returned::Out)
-        }
-        None => Ok(Returned::One(Value::Nil)),
+    let found = &mut Found::default();
+    match search(vm, host, (text, pattern), from, Caret::Anchor, found)? {
+        true => push_captures(vm, host, text, found),
+        false => Ok(Returned::One(Value::Nil)),
     }
 }
 
+#[inline(always)]
 fn search_args(vm: &mut Vm, args: Args) -> Result<(Str, Str, usize), Raise> {
     let (text, pattern) = (vm.string_arg(args, 0)?, vm.string_arg(args, 1)?);
     let len = vm.heap.strings.bytes(text).len();
@@ -249,9 +257,10 @@ fn next_match(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     if from > vm.heap.strings.bytes(text).len() {
         return Ok(Returned::Nothing);
     }
-    let Some(found) = search(vm, host, (text, pattern), from, Caret::Literal)? else {
+    let found = &mut Found::default();
+    if !search(vm, host, (text, pattern), from, Caret::Literal, found)? {
         return Ok(Returned::Nothing);
-    };
+    }
     // An empty match must not come again.
     let next = found.to + usize::from(found.to == found.from);
     if let Some(Closure::Native { values, .. }) = vm.heap.closures.get_mut(closure.0)
@@ -259,8 +268,7 @@ fn next_match(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     {
         *place = Value::Number(count(next));
     }
-    push_captures(vm, host, text, &found)?;
-    Ok(Returned::Out)
+    push_captures(vm, host, text, found)
 }
 
 fn gsub(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
@@ -273,11 +281,9 @@ fn gsub(vm: &mut Vm, host: &mut dyn Host, args: Args) -> Done {
     let len = vm.heap.strings.bytes(text).len();
     let most = vm.int_arg_or(args, 3, i64::MAX)?;
     let is_anchored = vm.heap.strings.bytes(pattern).first() == Some(&b'^');
-    let mut out = Vec::new();
+    let (mut out, mut found) = (Vec::with_capacity(len.min(1024) + 32), Found::default());
     let (mut done, mut at) = (0_i64, 0);
-    while done < most {
-        let found = search(vm, host, (text, pattern), at, Caret::Anchor)?;
-        let Some(found) = found else { break };
+    while done < most && search(vm, host, (text, pattern), at, Caret::Anchor, &mut found)? {
         done += 1;
         vm.append(host, &mut out, text, at..found.from)?;
         replace(vm, host, text, &found, replacement, &mut out)?;
@@ -314,7 +320,7 @@ fn replace(
             vm.index(host, replacement, key, None)?
         }
         _ => {
-            let mut captures = Vec::new();
+            let mut captures = SmallVec::<[Value; 4]>::new();
             for at in 0..found.capture_count().max(1) {
                 captures.push(captured(vm, host, text, found, at)?);
             }
@@ -345,7 +351,7 @@ fn expand(
     let mut at = 0;
     loop {
         let rest = vm.heap.strings.bytes(template).get(at..).unwrap_or_default();
-        let Some(plain) = memchr::memchr(b'%', rest) else {
+        let Some(plain) = find_byte(b'%', rest) else {
             return vm.append(host, out, template, at..WHOLE.end);
         };
         let meant = rest.get(plain + 1).copied().unwrap_or_default();

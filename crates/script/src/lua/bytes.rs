@@ -23,17 +23,27 @@ impl Default for Bytes {
     }
 }
 
+impl Bytes {
+    /// Gives an empty string its contents.
+    #[inline]
+    pub fn fill(&mut self, text: &[u8]) {
+        if let Bytes::Inline(Inline { len: len @ 0, bytes }) = self
+            && let (Some(room), Ok(count)) = (bytes.get_mut(..text.len()), u8::try_from(text.len()))
+        {
+            room.copy_from_slice(text);
+            *len = count;
+        } else {
+            *self = Bytes::Boxed(text.into());
+        }
+    }
+}
+
 impl From<&[u8]> for Bytes {
     #[inline]
     fn from(text: &[u8]) -> Bytes {
-        let mut bytes = [0; INLINE_MAX];
-        match (bytes.get_mut(..text.len()), u8::try_from(text.len())) {
-            (Some(room), Ok(len)) => {
-                room.copy_from_slice(text);
-                Bytes::Inline(Inline { len, bytes })
-            }
-            _ => Bytes::Boxed(text.into()),
-        }
+        let mut bytes = Bytes::default();
+        bytes.fill(text);
+        bytes
     }
 }
 

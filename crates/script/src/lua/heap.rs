@@ -447,6 +447,22 @@ impl Heap {
         Ok(Value::Str(Str { id: self.strings.texts.insert(bytes), hash }))
     }
 
+    /// A part of a string. It is copied straight to its place, because moving bytes that were just written stalls the processor.
+    #[inline]
+    pub fn substring(&mut self, text: Str, range: std::ops::Range<usize>) -> Result<Value, Raise> {
+        self.take(range.len() + OBJECT_BYTES)?;
+        self.strings.charge_bytes(range.len());
+        let id = self.strings.texts.insert(Bytes::default());
+        let Ok([whole, new]) =
+            self.strings.texts.items.get_disjoint_mut([text.id as usize, id as usize])
+        else {
+            unreachable!("a live string has its own place")
+        };
+        let part = whole.get(range).unwrap_or_default();
+        new.fill(part);
+        Ok(Value::Str(Str { hash: hash(part), id }))
+    }
+
     pub fn table(&mut self, table: Table) -> Result<TableId, Raise> {
         self.take(table.bytes() + OBJECT_BYTES)?;
         Ok(TableId(self.tables.insert(table)))

@@ -67,10 +67,19 @@ impl Pattern {
         // The bytes at which the following items may match, and whether they match anywhere.
         let (mut next, mut always_matches) = (ByteSet::ALL, true);
         for item in self.items.iter_mut().rev() {
-            if let Item::Lazy(set) = *item
+            if let Item::Lazy { set, .. } = *item
                 && !set.overlaps(next)
             {
-                *item = Item::Greedy { set, min: 0, max: u32::MAX, backtracks: false };
+                *item = Item::Greedy {
+                    set,
+                    min: 0,
+                    max: u32::MAX,
+                    backtracks: false,
+                    follow: ByteSet::ALL,
+                };
+            }
+            if let Item::Greedy { follow, .. } | Item::Lazy { follow, .. } = item {
+                *follow = next;
             }
             (next, always_matches) = match item {
                 Item::Open(_) | Item::Close(_) => continue,
@@ -115,12 +124,18 @@ impl Pattern {
 
     /// Adds a class with the quantifier that `text` may begin with.
     fn add_class<'p>(&mut self, class: Class, text: &'p [u8]) -> &'p [u8] {
-        let greedy = |min, max| Item::Greedy { set: class.set(), min, max, backtracks: true };
+        let greedy = |min, max| Item::Greedy {
+            set: class.set(),
+            min,
+            max,
+            backtracks: true,
+            follow: ByteSet::ALL,
+        };
         let (item, rest) = match (text, class) {
             ([b'?', rest @ ..], _) => (greedy(0, 1), rest),
             ([b'*', rest @ ..], _) => (greedy(0, u32::MAX), rest),
             ([b'+', rest @ ..], _) => (greedy(1, u32::MAX), rest),
-            ([b'-', rest @ ..], _) => (Item::Lazy(class.set()), rest),
+            ([b'-', rest @ ..], _) => (Item::Lazy { set: class.set(), follow: ByteSet::ALL }, rest),
             (_, Class::Set(_)) => (greedy(1, 1), text),
             (_, Class::Byte(byte)) => return self.add_literal(byte, text),
         };
@@ -165,9 +180,13 @@ impl Pattern {
         match number.and_then(|number| Some((number, self.captures.get(number)?))) {
             Some((number, CaptureKind::Text)) => Ok(Item::SameAs(number)),
             // No text equals a position.
-            Some((_, CaptureKind::Position)) => {
-                Ok(Item::Greedy { set: ByteSet::NONE, min: 1, max: 1, backtracks: false })
-            }
+            Some((_, CaptureKind::Position)) => Ok(Item::Greedy {
+                set: ByteSet::NONE,
+                min: 1,
+                max: 1,
+                backtracks: false,
+                follow: ByteSet::ALL,
+            }),
             Some((_, CaptureKind::Unfinished)) | None => Err("invalid capture index"),
         }
     }

@@ -16,7 +16,7 @@ const WORK_PER_REPORT: usize = 1024;
 const BYTES_PER_WORK: usize = 4;
 
 /// A match.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Found {
     pub from: usize,
     pub to: usize,
@@ -45,6 +45,7 @@ impl Found {
     }
 
     /// A capture by its number from 0 on. In a pattern without captures, the whole match stands for the first.
+    #[inline]
     pub fn capture(&self, number: usize) -> Result<Capture, Trouble> {
         match self.spans.get(number) {
             Some(&Span { kind: CaptureKind::Text, from, to }) => Ok(Capture::Text(from, to)),
@@ -59,71 +60,99 @@ impl Found {
 }
 
 /// A repetition that has other lengths left to try.
-struct Choice {
+struct Choice<'a> {
     /// The index of the item after the repetition.
     next_item: usize,
     /// Where the repetition ends in the current attempt.
     end: usize,
-    retry: Retry,
+    retry: Retry<'a>,
+    /// Lengths after which another byte comes need no attempt.
+    follow: &'a ByteSet,
 }
 
-enum Retry {
+enum Retry<'a> {
     /// Give bytes back, down to this position.
     Shorter(usize),
     /// Take more bytes of this set.
-    Longer(ByteSet),
+    Longer(&'a ByteSet),
 }
 
 struct Search<'a, 'm> {
     pattern: &'a Pattern,
     text: &'a [u8],
-    choices: SmallVec<[Choice; 4]>,
-    spans: Spans,
+    choices: SmallVec<[Choice<'a>; 4]>,
+    spans: &'a mut [Span],
     /// Work that the meter has not been told of.
     work: usize,
     meter: &'a mut Meter<'m>,
 }
 
+/// The first position of a byte. Most are so near that a vectorised search would not pay for its start.
+#[inline]
+pub fn find_byte(byte: u8, text: &[u8]) -> Option<usize> {
+    let (near, far) = text.split_at(text.len().min(12));
+    match near.iter().position(|it| *it == byte) {
+        None if !far.is_empty() => memchr::memchr(byte, far).map(|at| near.len() + at),
+        position => position,
+    }
+}
+
 impl Pattern {
-    /// The first match that begins at `from` or, unless the pattern is anchored, after it.
+    /// Puts the first match into `found` that begins at `from` or, unless the pattern is anchored, after it. Returns whether there is one.
+    #[inline(always)]
     pub fn find(
         &self,
         text: &[u8],
         from: usize,
+        found: &mut Found,
         meter: &mut Meter<'_>,
-    ) -> Result<Option<Found>, Trouble> {
-        let spans = self.captures.iter().map(|&kind| Span { kind, from: 0, to: 0 }).collect();
-        let mut search =
-            Search { pattern: self, text, choices: SmallVec::new(), spans, work: 0, meter };
+    ) -> Result<bool, Trouble> {
+        found.spans.clear();
+        for &kind in &self.captures {
+            found.spans.push(Span { kind, from: 0, to: 0 });
+        }
+        let mut search = Search {
+            pattern: self,
+            text,
+            choices: SmallVec::new(),
+            spans: &mut found.spans,
+            work: 0,
+            meter,
+        };
         let outcome = search.first_match(from);
         if !matches!(outcome, Err(Trouble::Raise(_))) {
             search.report()?;
         }
-        Ok(outcome?.map(|(from, to)| Found { from, to, spans: search.spans }))
+        let Some(range) = outcome? else { return Ok(false) };
+        (found.from, found.to) = range;
+        Ok(true)
     }
 }
 
 impl<'a> Search<'a, '_> {
+    #[inline(always)]
     fn first_match(&mut self, mut start: usize) -> Result<Option<(usize, usize)>, Trouble> {
-        if self.pattern.is_anchored {
-            return Ok(self.match_at(start)?.map(|end| (start, end)));
-        }
-        while start <= self.text.len() {
-            start += self.hopeless_bytes(start);
+        loop {
+            if !self.pattern.is_anchored {
+                start += self.hopeless_bytes(start);
+            }
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some((start, end)));
             }
+            if self.pattern.is_anchored || start >= self.text.len() {
+                return Ok(None);
+            }
             start += 1;
         }
-        Ok(None)
     }
 
     /// The number of bytes from `at` on with which the first item cannot begin.
+    #[inline(always)]
     fn hopeless_bytes(&mut self, at: usize) -> usize {
         let rest = self.rest(at);
         let first = self.pattern.items.iter().find(|item| !matches!(item, Item::Open(_)));
         let position = match (first, self.pattern.literals.first()) {
-            (Some(Item::Literal(_)), Some(&first)) => memchr::memchr(first, rest),
+            (Some(Item::Literal(_)), Some(&first)) => find_byte(first, rest),
             (Some(Item::Greedy { set, min: 1.., .. }), _) => {
                 rest.iter().position(|&byte| set.contains(byte))
             }
@@ -133,6 +162,7 @@ impl<'a> Search<'a, '_> {
     }
 
     /// The end of the match that begins at `start`.
+    #[inline(always)]
     fn match_at(&mut self, start: usize) -> Result<Option<usize>, Trouble> {
         let (mut index, mut at) = (0, start);
         while let Some(item) = self.pattern.items.get(index) {
@@ -149,11 +179,16 @@ impl<'a> Search<'a, '_> {
 
     /// Matches one item at `at`, and returns where it ends.
     #[inline(always)]
-    fn step(&mut self, item: &Item, next_item: usize, at: usize) -> Result<Option<usize>, Trouble> {
+    fn step(
+        &mut self,
+        item: &'a Item,
+        next_item: usize,
+        at: usize,
+    ) -> Result<Option<usize>, Trouble> {
         let rest = self.rest(at);
         let len = match *item {
             Item::Literal(ref run) => self.prefix(rest, self.pattern.literals.get(run.clone())),
-            Item::Greedy { ref set, min, max, backtracks } => {
+            Item::Greedy { ref set, min, max, backtracks, ref follow } => {
                 let most = rest.get(..max as usize).unwrap_or(rest);
                 let run = most.iter().position(|&byte| !set.contains(byte)).unwrap_or(most.len());
                 let (len, min) = (self.scanned(run), usize::from(min));
@@ -162,12 +197,13 @@ impl<'a> Search<'a, '_> {
                         next_item,
                         end: at + len,
                         retry: Retry::Shorter(at + min),
+                        follow,
                     })?;
                 }
                 (len >= min).then_some(len)
             }
-            Item::Lazy(set) => {
-                self.choose(Choice { next_item, end: at, retry: Retry::Longer(set) })?;
+            Item::Lazy { ref set, ref follow } => {
+                self.choose(Choice { next_item, end: at, retry: Retry::Longer(set), follow })?;
                 Some(0)
             }
             Item::Open(number) => {
@@ -192,7 +228,8 @@ impl<'a> Search<'a, '_> {
         Ok(len.map(|len| at + len))
     }
 
-    fn choose(&mut self, choice: Choice) -> Result<(), Trouble> {
+    #[inline(always)]
+    fn choose(&mut self, choice: Choice<'a>) -> Result<(), Trouble> {
         if self.choices.len() == CHOICES_MAX {
             return Err(Trouble::Pattern("pattern too complex"));
         }
@@ -204,15 +241,24 @@ impl<'a> Search<'a, '_> {
     fn backtrack(&mut self) -> Option<(usize, usize)> {
         loop {
             let choice = self.choices.last_mut()?;
-            let end = match &choice.retry {
-                Retry::Shorter(least) => (choice.end > *least).then(|| choice.end - 1),
-                Retry::Longer(set) => self
-                    .text
-                    .get(choice.end)
-                    .filter(|&&byte| set.contains(byte))
-                    .map(|_| choice.end + 1),
+            let (text, follow, before) = (self.text, choice.follow, choice.end);
+            let is_promising = |end: usize| text.get(end).is_none_or(|byte| follow.contains(*byte));
+            let mut end = before;
+            let is_found = loop {
+                match choice.retry {
+                    Retry::Shorter(least) if end > least => end -= 1,
+                    Retry::Longer(set) if text.get(end).is_some_and(|byte| set.contains(*byte)) => {
+                        end += 1
+                    }
+                    _ => break false,
+                }
+                // A long scan is interrupted by an attempt, which reports to the meter.
+                if is_promising(end) || end.is_multiple_of(WORK_PER_REPORT) {
+                    break true;
+                }
             };
-            if let Some(end) = end {
+            self.work += end.abs_diff(before);
+            if is_found {
                 choice.end = end;
                 return Some((choice.next_item, end));
             }

@@ -171,12 +171,16 @@ impl Vm {
     }
 
     /// A string argument; a number becomes one, also in its register. Its length counts as work, since the caller may read all of it.
+    #[inline(always)]
     pub fn string_arg(&mut self, args: Args, at: usize) -> Result<Str, Raise> {
+        let Value::Str(text) = self.arg(args, at) else { return self.converted_arg(args, at) };
+        self.heap.strings.charge_bytes(self.heap.strings.bytes(text).len());
+        Ok(text)
+    }
+
+    #[inline(never)]
+    fn converted_arg(&mut self, args: Args, at: usize) -> Result<Str, Raise> {
         match self.arg(args, at) {
-            Value::Str(text) => {
-                self.heap.strings.charge_bytes(self.heap.strings.bytes(text).len());
-                Ok(text)
-            }
             Value::Number(number) => {
                 let mut text = Vec::new();
                 super::super::number::write(&mut text, number);

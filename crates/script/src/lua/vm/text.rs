@@ -25,9 +25,7 @@ impl Vm {
         let range = self.within(text, range);
         if range.len() < PIECE {
             self.charge(host, 1)?;
-            self.heap.check_room(range.len())?;
-            let part = self.heap.strings.bytes(text).get(range).unwrap_or_default().into();
-            return self.heap.string_from(part);
+            return self.heap.substring(text, range);
         }
         let mut out = self.buffer(range.len())?;
         self.append(host, &mut out, text, range)?;
@@ -77,6 +75,9 @@ impl Vm {
         text: Str,
         range: Range<usize>,
     ) -> Result<(), Raise> {
+        if range.is_empty() {
+            return Ok(());
+        }
         self.append_as(host, out, text, range, Vec::extend_from_slice)
     }
 
