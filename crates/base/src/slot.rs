@@ -120,24 +120,29 @@ pub fn crc16(bytes: &[u8]) -> u16 {
         #[expect(clippy::indexing_slicing, reason = "a byte is always below 256")]
         table[usize::from(byte)]
     };
-    let mut crc = 0u16;
-    let (words, tail) = bytes.as_chunks::<8>();
-    for &[a, b, c, d, e, f, g, h] in words {
+    let step = |crc: u16, &[a, b, c, d, e, f, g, h]: &[u8; 8]| {
         let [high, low] = crc.to_be_bytes();
-        crc = at(t7, a ^ high)
+        at(t7, a ^ high)
             ^ at(t6, b ^ low)
             ^ at(t5, c)
             ^ at(t4, d)
             ^ at(t3, e)
             ^ at(t2, f)
             ^ at(t1, g)
-            ^ at(t0, h);
-    }
-    for &byte in tail {
-        let [high, _] = crc.to_be_bytes();
-        crc = (crc << 8) ^ at(t0, byte ^ high);
-    }
-    crc
+            ^ at(t0, h)
+    };
+    let (head, words) = bytes.as_rchunks::<8>();
+    let crc = match bytes.first_chunk::<8>() {
+        // Zeros in front do not change this CRC, so they can fill the odd bytes up to one step.
+        Some(first) if head.len() > 2 => {
+            step(0, &(u64::from_le_bytes(*first) << (64 - 8 * head.len())).to_le_bytes())
+        }
+        _ => head.iter().fold(0, |crc: u16, byte| {
+            let [high, _] = crc.to_be_bytes();
+            (crc << 8) ^ at(t0, byte ^ high)
+        }),
+    };
+    words.iter().fold(crc, step)
 }
 
 #[cfg(test)]

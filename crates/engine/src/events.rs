@@ -1,6 +1,9 @@
 //! Keyspace notifications: which classes are wanted, and their way to pub/sub.
 
+use larder_base::number;
+use larder_base::slot::Slot;
 use larder_store::{DbIndex, EventClass};
+use smallvec::SmallVec;
 
 use crate::Engine;
 
@@ -76,17 +79,23 @@ impl Engine {
         key: &[u8],
     ) {
         // Keys that move with their slot are neither created nor deleted, as clients see them.
-        if !flags.wants(class) || self.keyspace.is_hidden(self.keyspace.locate(key).slot) {
+        if !flags.wants(class)
+            || self.pubsub.read().is_empty()
+            || self.keyspace.is_hidden(Slot::of_key(key).get())
+        {
             return;
         }
-        if flags.0 & KEYSPACE != 0 {
-            let mut channel = format!("__keyspace@{}__:", db.0).into_bytes();
-            channel.extend_from_slice(key);
-            self.publish(&channel, event.as_bytes());
-        }
-        if flags.0 & KEYEVENT != 0 {
-            let channel = format!("__keyevent@{}__:{event}", db.0).into_bytes();
-            self.publish(&channel, key);
+        let (event, number) = (event.as_bytes(), number::decimal_i64(db.0.into()));
+        for (bit, prefix, subject, payload) in
+            [(KEYSPACE, b"__keyspace@", key, event), (KEYEVENT, b"__keyevent@", event, key)]
+        {
+            if flags.0 & bit != 0 {
+                let mut channel = SmallVec::<[u8; 128]>::from_slice(prefix);
+                for part in [number.as_bytes(), b"__:", subject] {
+                    channel.extend_from_slice(part);
+                }
+                self.publish(&channel, payload);
+            }
         }
     }
 }

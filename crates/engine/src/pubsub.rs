@@ -203,6 +203,11 @@ impl Broadcast {
 }
 
 impl PubSub {
+    /// Whether nobody listens to anything.
+    pub fn is_empty(&self) -> bool {
+        self.spaces.iter().all(HashMap::is_empty)
+    }
+
     /// Adds a listener.
     pub fn subscribe(&mut self, space: Space, name: &[u8], who: Address) {
         self.subscribe_as(Subscriber::Direct, space, name, who);

@@ -3,6 +3,7 @@
 
 use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_commands::{Access, Args, Flags};
+use larder_commands::{Find, KeySpec};
 use larder_store::keyspace::Located;
 use larder_store::{Keyspace, View};
 use smallvec::SmallVec;
@@ -117,6 +118,9 @@ impl<'b> Request<'b> {
 #[inline(never)]
 fn find_keys<'b>(keyspace: &Keyspace, entry: Entry, args: Args<'b>) -> SmallVec<[Key<'b>; 2]> {
     let mut keys = SmallVec::new();
+    if let [KeySpec { find: Find::Range { last: ..0, .. }, .. }] = entry.command.keys {
+        keys.reserve_exact(args.len().saturating_sub(1).min(1024));
+    }
     let has_one_kind = entry.command.keys.len() == 1 && entry.command.subcommands.is_empty();
     for spec in entry.command.key_specs(args) {
         let access = if has_one_kind { entry.access } else { spec.access() };

@@ -307,6 +307,17 @@ impl<'o> Reply<'o> {
     }
 
     fn long_header(&mut self, kind: u8, len: usize) {
+        if let (Ok(hundreds @ 1..=9), Ok(rest)) = (u8::try_from(len / 100), u8::try_from(len % 100))
+        {
+            return self.out.extend_from_slice(&[
+                kind,
+                b'0' + hundreds,
+                b'0' + rest / 10,
+                b'0' + rest % 10,
+                b'\r',
+                b'\n',
+            ]);
+        }
         // No length beyond i64 exists: memory ends long before.
         let len = i64::try_from(len).unwrap_or(i64::MAX);
         number::write_framed(self.out, kind, len, *b"\r\n");

@@ -143,6 +143,7 @@ impl Table {
             let at = std::ptr::with_exposed_provenance::<u8>((word & ADDRESS) as usize);
             prefetch(at);
             prefetch(at.wrapping_add(56));
+            prefetch(at.wrapping_add(120));
             candidates &= candidates - 1;
         }
     }

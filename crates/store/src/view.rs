@@ -106,6 +106,7 @@ pub struct View<'k> {
     db: DbIndex,
     now: Millis,
     guards: SmallVec<[Locked<'k>; 2]>,
+    positions: locking::Positions,
     /// Slots may be locked on demand, in any order.
     exclusive: bool,
     /// Slots are locked on demand, upwards.
@@ -133,6 +134,8 @@ pub struct View<'k> {
     hints: SmallVec<[Hint; 1]>,
     /// The hint that was right last.
     hinted: Cell<usize>,
+    /// The records of so many hints have been prefetched.
+    fetched: Cell<usize>,
     /// Reads leave the eviction bits alone (CLIENT NO-TOUCH).
     pub no_touch: bool,
     /// This node of a cluster has all slots and the client sees one server, so a command may follow names into any slot.
@@ -216,6 +219,7 @@ impl<'k> View<'k> {
             db,
             now,
             guards: SmallVec::new(),
+            positions: locking::Positions::default(),
             exclusive,
             roams: false,
             ordered: !exclusive,
@@ -230,6 +234,7 @@ impl<'k> View<'k> {
             expiry_mode: if keyspace.is_passive() { ExpiryMode::Hide } else { ExpiryMode::Delete },
             hints: SmallVec::new(),
             hinted: Cell::new(0),
+            fetched: Cell::new(0),
             no_touch: false,
             takes_any_keys: false,
             offered: None,

@@ -192,7 +192,8 @@ impl Miniature {
                 }
                 policy => score(policy, entry.bits, entry.deadline(), self.moment(now), settings),
             };
-            if self.pool.iter().all(|(_, other)| other.hash != entry.hash) {
+            let is_worse = self.pool.len() == POOL && score < self.pool[0].0;
+            if !is_worse && self.pool.iter().all(|(_, other)| other.hash != entry.hash) {
                 let at = self.pool.partition_point(|(other, _)| *other <= score);
                 self.pool.insert(at, (score, entry));
                 self.pool.drain(..self.pool.len().saturating_sub(POOL));

@@ -1,8 +1,9 @@
-//! How a view gets the slots of its keys: in ascending order, and without waiting for ever where the caller asks for that. It looks at
-//! no record.
+//! How a view gets the slots of its keys: in ascending order if it has to wait, and without waiting for ever where the caller asks
+//! for that. It looks at no record.
 
 use std::time::Duration;
 
+use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use smallvec::SmallVec;
 
@@ -13,6 +14,41 @@ use crate::table::Table;
 
 /// For how long a view waits for a slot while it keeps others from those who need them.
 const PATIENCE: Duration = Duration::from_millis(2);
+
+/// Up to so many locked slots are searched one by one.
+const FEW_SLOTS: usize = 8;
+/// The keys whose records are prefetched together, so that their cache misses overlap. More would displace each other.
+const FETCHED_TOGETHER: usize = 64;
+
+/// The positions of many locked slots among a view's guards, by the low bits of their numbers. An entry may belong to another slot.
+#[derive(Default)]
+pub(super) struct Positions(Vec<u16>);
+
+impl Positions {
+    fn for_slots(count: usize) -> Positions {
+        let len =
+            if count > FEW_SLOTS { (16 * count).next_power_of_two().min(Slot::COUNT) } else { 0 };
+        Positions(vec![0; len])
+    }
+
+    #[inline]
+    fn index(&self, slot: u16) -> usize {
+        usize::from(slot) & self.0.len().wrapping_sub(1)
+    }
+
+    #[inline]
+    fn set(&mut self, slot: u16, position: usize) {
+        let index = self.index(slot);
+        if let (Some(entry), Ok(position)) = (self.0.get_mut(index), u16::try_from(position)) {
+            *entry = position;
+        }
+    }
+
+    #[inline]
+    fn guess(&self, slot: u16) -> Option<usize> {
+        self.0.get(self.index(slot)).copied().map(usize::from)
+    }
+}
 
 impl<'k> View<'k> {
     /// Locks the slots of these keys, in ascending order.
@@ -26,32 +62,46 @@ impl<'k> View<'k> {
         }
     }
 
-    /// Locks the slots of a command's keys in ascending order, and fetches their records: each key's misses
-    /// overlap with the others'.
+    /// Locks the slots of a command's keys.
     pub fn lock_each<'b>(
         &mut self,
         keys: impl ExactSizeIterator<Item = (&'b [u8], Located)> + Clone,
     ) {
         /// More would push each other out of the cache.
-        const FETCH_MAX: usize = 256;
-        let fetched = if keys.len() > 1 { FETCH_MAX } else { 0 };
+        const FETCH_MAX: usize = 1024;
         let ahead = self.keyspace.ahead(self.db);
-        for (_, at) in keys.clone().take(fetched) {
-            ahead.slot(at);
+        let places = keys.clone().map(|(_, at)| at);
+        places.clone().take(FETCH_MAX).for_each(|at| ahead.slot(at));
+        self.begin_command(keys);
+        if !self.try_lock_each(places.clone()) {
+            self.guards.clear();
+            self.lock_keys(&places.collect::<SmallVec<[_; 16]>>());
         }
-        let places: SmallVec<[Located; 16]> = keys.clone().map(|(_, at)| at).collect();
-        self.lock_keys(&places);
-        for fetch in [Table::prefetch_bucket, Table::prefetch_record] {
-            for at in places.iter().take(fetched) {
-                if let Some(guard) = self.guard(at.slot)
-                    && let Some((_, _, data)) = self.guards.get(guard)
-                {
-                    fetch(&data.table, at.hash);
-                }
+    }
+
+    /// Locks the slots in the order of their keys if all are free. Sorting is only needed by a thread that waits.
+    fn try_lock_each(&mut self, places: impl ExactSizeIterator<Item = Located>) -> bool {
+        debug_assert!(self.guards.is_empty(), "a command locks its keys once");
+        let (db, slots) = (self.db, self.keyspace.ahead(self.db));
+        self.guards.reserve(places.len().min(Slot::COUNT));
+        self.positions = Positions::for_slots(places.len());
+        self.ordered = false;
+        for at in places {
+            if let Some(guard) = slots.try_lock(at) {
+                self.positions.set(at.slot, self.guards.len());
+                self.guards.push((db, at.slot, guard));
+            } else if self.held(db, at.slot).is_none() {
+                return false;
             }
         }
-        for (key, at) in keys {
-            self.set_hint(key, at);
+        true
+    }
+
+    /// Makes each locked slot quick to find.
+    pub(super) fn index_slots(&mut self) {
+        self.positions = Positions::for_slots(self.guards.len());
+        for (position, (_, slot, _)) in self.guards.iter().enumerate() {
+            self.positions.set(*slot, position);
         }
     }
 
@@ -72,7 +122,9 @@ impl<'k> View<'k> {
         let mut slots: SmallVec<[(DbIndex, u16); 8]> = slots.into_iter().collect();
         slots.sort_unstable();
         slots.dedup();
+        self.guards.reserve(slots.len());
         self.lock_ascending(slots.iter().copied());
+        self.index_slots();
     }
 
     /// Locks these slots, which ascend.
@@ -162,9 +214,8 @@ impl<'k> View<'k> {
     pub fn begin_command<'b>(&mut self, keys: impl Iterator<Item = (&'b [u8], Located)>) {
         self.hints.clear();
         self.hinted.set(0);
-        for (key, at) in keys {
-            self.set_hint(key, at);
-        }
+        self.fetched.set(0);
+        self.hints.extend(keys.map(|(key, at)| Hint::new(key, at)));
     }
 
     /// A command happens when it has its slots: asks for its moment anew if it had to wait for them, and returns it.
@@ -204,15 +255,32 @@ impl<'k> View<'k> {
     }
 
     fn locate_among_many(&self, key: &[u8]) -> Located {
-        // Commands look at a key several times, and at their keys in order.
+        // Commands look at a key several times, and pass over their keys in order, some more than once.
         let last = self.hinted.get();
-        for number in last..last + 2 {
+        for number in [last, last + 1, 0] {
             if let Some(hint) = self.hints.get(number).filter(|hint| hint.is_of(key)) {
                 self.hinted.set(number);
+                if number >= self.fetched.get() {
+                    self.prefetch_from(number);
+                }
                 return hint.at;
             }
         }
         self.keyspace.locate(key)
+    }
+
+    /// Prefetches the records of the command's next keys.
+    #[inline(never)]
+    fn prefetch_from(&self, first: usize) {
+        self.fetched.set(first + FETCHED_TOGETHER);
+        let tables = self.hints.iter().skip(first).take(FETCHED_TOGETHER).filter_map(
+            |Hint { at, .. }| {
+                Some((&self.guards.get(self.held(self.db, at.slot)?)?.2.table, at.hash))
+            },
+        );
+        let tables: SmallVec<[(&Table, u64); FETCHED_TOGETHER]> =
+            tables.inspect(|(table, hash)| table.prefetch_bucket(*hash)).collect();
+        tables.iter().for_each(|(table, hash)| table.prefetch_record(*hash));
     }
 
     /// Which of the locked slots this is, if it is one.
@@ -225,7 +293,11 @@ impl<'k> View<'k> {
     }
 
     fn held_among_many(&self, db: DbIndex, slot: u16) -> Option<usize> {
-        if !self.ordered || self.guards.len() < 16 {
+        if let Some(position) = self.positions.guess(slot)
+            && self.guards.get(position).is_some_and(|held| held.1 == slot && held.0 == db)
+        {
+            Some(position)
+        } else if !self.ordered || self.guards.len() <= FEW_SLOTS {
             self.guards.iter().position(|held| held.1 == slot && held.0 == db)
         } else {
             self.guards.binary_search_by_key(&(db, slot), |held| (held.0, held.1)).ok()
@@ -330,6 +402,26 @@ mod tests {
 
     use super::*;
     use crate::{Deadline, Keyspace, Settings};
+
+    #[test]
+    fn every_key_is_found_among_any_number_of_slots() {
+        let (keyspace, settings) = (Keyspace::new(KeyHasher::new(1, 2), 1), Settings::default());
+        for count in [2, 9, 32, 33, 65, 700, 40_000] {
+            let keys: Vec<_> =
+                (0..count).chain([0]).map(|it| format!("{count}:{it}").into_bytes()).collect();
+            let mut view = keyspace.view_none(&settings, DbIndex(0), Millis(1000));
+            view.lock_each(keys.iter().map(|key| (key.as_slice(), keyspace.locate(key))));
+            for key in &keys {
+                view.set_string(key, key, Deadline::None);
+            }
+            drop(view);
+            for key in &keys {
+                let mut view =
+                    keyspace.view(&settings, DbIndex(0), &[keyspace.locate(key)], Millis(1000));
+                assert!(view.contains(key));
+            }
+        }
+    }
 
     #[test]
     #[should_panic(expected = "a write was lost")]

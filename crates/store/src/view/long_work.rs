@@ -53,10 +53,20 @@ impl View<'_> {
     /// Looks at a key of a locked slot without any effect: the key is neither counted, touched nor expired.
     #[inline]
     pub fn contents(&self, key: &[u8], at: Located) -> Stored<'_> {
+        let is_one_of_many = self.hints.len() > 1;
+        // Locating the key prefetches the next ones.
+        let at = if is_one_of_many { self.locate(key) } else { at };
         let locked = self.held(self.db, at.slot).and_then(|index| self.guards.get(index));
         let record =
             locked.and_then(|(_, _, data)| Some(data.table.at(data.table.find(at.hash, key)?)));
         let Some(record) = record else { return Stored::Bytes(0) };
+        if is_one_of_many {
+            // The command is about to read the value. The processor follows a longer one by itself.
+            let lines = (64..record.shallow_size().min(512) + 32).step_by(64);
+            lines.for_each(|offset| {
+                crate::table::prefetch(record.key().as_ptr().wrapping_add(offset))
+            });
+        }
         match record.value() {
             Some(ValueRef::Text(text)) => Stored::Bytes(text.len()),
             Some(value) => Stored::Value(value),
@@ -84,5 +94,7 @@ impl View<'_> {
     pub fn take_over(&mut self, slots: HeldSlots) {
         assert!(self.guards.is_empty(), "slots are locked in ascending order");
         self.guards.extend(slots.guards(self.keyspace));
+        self.ordered &= self.guards.is_sorted_by_key(|held| (held.0, held.1));
+        self.index_slots();
     }
 }
