@@ -1,7 +1,6 @@
 //! Values from their written forms, fully checked: no duplicates, no contradictions, nothing left over.
 //! An empty collection comes out as such; the caller says what becomes of it. It knows no key.
 
-use std::io::BufRead;
 use std::sync::Arc;
 
 use larder_base::{Millis, number};
@@ -9,7 +8,7 @@ use larder_store::{
     Hash, HashBuilder, ListBuilder, SetBuilder, SortedSetBuilder, Text, Thresholds, Typed, Value,
 };
 
-use super::input::{Input, simple_text};
+use super::input::{AnyInput, simple_text};
 use super::packed::Listpack;
 use super::{Error, Reason, Version, code, module, packed, stream};
 
@@ -42,8 +41,8 @@ struct Builders {
 }
 
 /// Reads a value of a type.
-pub(super) fn value<R: BufRead>(
-    input: &mut Input<R>,
+pub(super) fn value(
+    input: &mut AnyInput<'_>,
     kind: u8,
     version: Version,
     limits: &Thresholds,
@@ -108,8 +107,8 @@ pub(super) fn refusal(kind: u8, version: Version) -> Reason {
 /// Reads up to `left` items directly in the buffer of the source, and counts them off. `item` takes the one at the front of
 /// some bytes and returns the bytes behind it, or `None` to leave it to the caller's general path.
 #[inline(always)]
-fn buffered_items<R: BufRead>(
-    input: &mut Input<R>,
+fn buffered_items(
+    input: &mut AnyInput<'_>,
     left: &mut u64,
     mut item: impl FnMut(&[u8]) -> Option<Result<&[u8], Wrong>>,
 ) -> Result<(), Error> {
@@ -130,8 +129,8 @@ fn buffered_items<R: BufRead>(
 
 /// Hands on the texts of a list or a set, which follow their number.
 #[inline(always)]
-fn each_text<R: BufRead>(
-    input: &mut Input<R>,
+fn each_text(
+    input: &mut AnyInput<'_>,
     room: &mut Vec<u8>,
     mut add: impl FnMut(Text<'_>) -> Result<(), Wrong>,
 ) -> Result<(), Error> {
@@ -147,8 +146,8 @@ fn each_text<R: BufRead>(
     }
 }
 
-fn plain_list<R: BufRead>(
-    input: &mut Input<R>,
+fn plain_list(
+    input: &mut AnyInput<'_>,
     limits: &Thresholds,
     scratch: &mut Scratch,
 ) -> Result<Value, Error> {
@@ -165,8 +164,8 @@ fn plain_list<R: BufRead>(
     Ok(list.finish().wrap())
 }
 
-fn plain_set<R: BufRead>(
-    input: &mut Input<R>,
+fn plain_set(
+    input: &mut AnyInput<'_>,
     limits: &Thresholds,
     scratch: &mut Scratch,
 ) -> Result<Value, Error> {
@@ -180,8 +179,8 @@ fn plain_set<R: BufRead>(
     Ok(set.finish().ok_or_else(|| invalid(begin, MEMBER_TWICE))?.wrap())
 }
 
-fn plain_sorted_set<R: BufRead>(
-    input: &mut Input<R>,
+fn plain_sorted_set(
+    input: &mut AnyInput<'_>,
     binary: bool,
     limits: &Thresholds,
     scratch: &mut Scratch,
@@ -225,7 +224,7 @@ fn plain_sorted_set<R: BufRead>(
 }
 
 /// A score in decimal, with its length before it.
-fn written_score<R: BufRead>(input: &mut Input<R>) -> Result<f64, Error> {
+fn written_score(input: &mut AnyInput<'_>) -> Result<f64, Error> {
     let offset = input.offset();
     match input.byte()? {
         253 => Ok(f64::NAN),
@@ -238,8 +237,8 @@ fn written_score<R: BufRead>(input: &mut Input<R>) -> Result<f64, Error> {
     }
 }
 
-fn plain_hash<R: BufRead>(
-    input: &mut Input<R>,
+fn plain_hash(
+    input: &mut AnyInput<'_>,
     limits: &Thresholds,
     scratch: &mut Scratch,
 ) -> Result<Value, Error> {
@@ -262,8 +261,8 @@ fn plain_hash<R: BufRead>(
     Ok(hash.finish().ok_or_else(|| invalid(begin, FIELD_TWICE))?.wrap())
 }
 
-fn hash_with_deadlines<R: BufRead>(
-    input: &mut Input<R>,
+fn hash_with_deadlines(
+    input: &mut AnyInput<'_>,
     kind: u8,
     version: Version,
     limits: &Thresholds,
@@ -289,8 +288,8 @@ fn hash_with_deadlines<R: BufRead>(
 }
 
 /// As Redis writes it: 0 for none, else 1 more than the distance from the earliest one.
-fn counted_deadline<R: BufRead>(
-    input: &mut Input<R>,
+fn counted_deadline(
+    input: &mut AnyInput<'_>,
     earliest: Option<u64>,
 ) -> Result<Option<Millis>, Error> {
     let offset = input.offset();
@@ -305,7 +304,7 @@ fn counted_deadline<R: BufRead>(
 }
 
 /// As Valkey writes it: -1 for none (0 is a moment).
-fn absolute_deadline<R: BufRead>(input: &mut Input<R>) -> Result<Option<Millis>, Error> {
+fn absolute_deadline(input: &mut AnyInput<'_>) -> Result<Option<Millis>, Error> {
     let offset = input.offset();
     match i64::from_le_bytes(input.array()?) {
         -1 => Ok(None),
@@ -315,8 +314,8 @@ fn absolute_deadline<R: BufRead>(input: &mut Input<R>) -> Result<Option<Millis>,
 }
 
 /// A list of packed nodes: ziplists, or listpacks and single texts too big for one.
-fn quicklist<R: BufRead>(
-    input: &mut Input<R>,
+fn quicklist(
+    input: &mut AnyInput<'_>,
     second: bool,
     limits: &Thresholds,
     scratch: &mut Scratch,
@@ -343,8 +342,8 @@ fn quicklist<R: BufRead>(
 }
 
 /// A collection that is one text in the file.
-fn packed_value<R: BufRead>(
-    input: &mut Input<R>,
+fn packed_value(
+    input: &mut AnyInput<'_>,
     kind: u8,
     limits: &Thresholds,
     scratch: &mut Scratch,

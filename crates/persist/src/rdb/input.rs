@@ -11,8 +11,7 @@ use crate::limits::{TEXT_BYTES_MAX, TRUST_BYTES};
 use crate::lzf;
 
 /// A source of bytes with its position and checksum.
-pub(super) struct Input<R> {
-    source: R,
+pub(super) struct Input<R: ?Sized> {
     /// Bytes of the source's buffer that were taken, but not yet handed back nor summed up: to do so once
     /// a buffer instead of once a byte.
     taken: usize,
@@ -21,7 +20,11 @@ pub(super) struct Input<R> {
     crc: Crc64,
     /// Where compressed texts are gathered.
     packed: Vec<u8>,
+    source: R,
 }
+
+/// An input of any source. The decoders of values take this, so that they are compiled once.
+pub(super) type AnyInput<'s> = Input<dyn BufRead + 's>;
 
 /// A length, or how a text follows instead of a length.
 pub(super) enum Length {
@@ -53,6 +56,14 @@ impl<R: BufRead> Input<R> {
         Input { source, taken: 0, base: 0, crc: Crc64::new(), packed: Vec::new() }
     }
 
+    /// The source, right behind what was taken.
+    pub fn into_source(mut self) -> Result<R, Error> {
+        self.settle()?;
+        Ok(self.source)
+    }
+}
+
+impl<R: BufRead + ?Sized> Input<R> {
     /// The position of the next byte.
     pub fn offset(&self) -> u64 {
         self.base + self.taken as u64
@@ -66,12 +77,6 @@ impl<R: BufRead> Input<R> {
     pub fn checksum(&mut self) -> Result<u64, Error> {
         self.settle()?;
         Ok(self.crc.value())
-    }
-
-    /// The source, right behind what was taken.
-    pub fn into_source(mut self) -> Result<R, Error> {
-        self.settle()?;
-        Ok(self.source)
     }
 
     /// Sums up what was taken and hands it back.

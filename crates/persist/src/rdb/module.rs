@@ -59,7 +59,7 @@ pub fn payload_module(payload: &[u8]) -> Option<String> {
 }
 
 /// Reads a value of one of the store's module types.
-pub(super) fn value<R: BufRead>(input: &mut Input<R>) -> Result<Value, Error> {
+pub(super) fn value<R: BufRead + ?Sized>(input: &mut Input<R>) -> Result<Value, Error> {
     let offset = input.offset();
     let number = input.length()?;
     let (name, version) = (name_in(number), version_in(number));
@@ -88,7 +88,7 @@ pub(super) fn value<R: BufRead>(input: &mut Input<R>) -> Result<Value, Error> {
 }
 
 /// Skips the data that a module has saved apart from keys, and returns the module's name.
-pub(super) fn skip_aux<R: BufRead>(input: &mut Input<R>) -> Result<String, Error> {
+pub(super) fn skip_aux<R: BufRead + ?Sized>(input: &mut Input<R>) -> Result<String, Error> {
     let name = name_in(input.length()?);
     loop {
         let offset = input.offset();
@@ -104,13 +104,13 @@ pub(super) fn skip_aux<R: BufRead>(input: &mut Input<R>) -> Result<String, Error
 }
 
 /// Hands the fields of one value to its type.
-struct FieldReader<'i, R> {
+struct FieldReader<'i, R: ?Sized> {
     input: &'i mut Input<R>,
     /// The first error. It is kept here because callers tell a truncated file from a damaged one, and types need not.
     failure: Option<Error>,
 }
 
-impl<R: BufRead> FieldReader<'_, R> {
+impl<R: BufRead + ?Sized> FieldReader<'_, R> {
     fn read<T>(
         &mut self,
         wanted: u64,
@@ -129,7 +129,7 @@ impl<R: BufRead> FieldReader<'_, R> {
     }
 }
 
-impl<R: BufRead> Fields for FieldReader<'_, R> {
+impl<R: BufRead + ?Sized> Fields for FieldReader<'_, R> {
     fn unsigned(&mut self) -> Result<u64, Invalid> {
         self.read(tag::UNSIGNED, Input::length)
     }

@@ -5,7 +5,7 @@
 //! entries read, what is pending, consumers with the ids that are pending for them. Type 26 has producers behind it, type 27 ids
 //! that are pending for nobody in each group.
 
-use std::io::{BufRead, Write};
+use std::io::Write;
 
 use larder_base::Millis;
 use larder_store::value::stream::{
@@ -14,7 +14,7 @@ use larder_store::value::stream::{
 use larder_store::{Typed, Value};
 
 use super::encode::Output;
-use super::input::{Input, Raw};
+use super::input::{AnyInput, Raw};
 use super::write::WriteError;
 use super::{Error, Reason, Version, code};
 
@@ -87,12 +87,12 @@ fn invalid(offset: u64, wrong: &'static str) -> Error {
     Error { offset, reason: Reason::Invalid(wrong) }
 }
 
-fn read_id<R: BufRead>(input: &mut Input<R>) -> Result<StreamId, Error> {
+fn read_id(input: &mut AnyInput<'_>) -> Result<StreamId, Error> {
     Ok(StreamId { ms: input.length()?, seq: input.length()? })
 }
 
 /// Reads a stream of one of the types.
-pub(super) fn stream<R: BufRead>(input: &mut Input<R>, kind: u8) -> Result<Value, Error> {
+pub(super) fn stream(input: &mut AnyInput<'_>, kind: u8) -> Result<Value, Error> {
     let mut stream = Stream::new();
     for _ in 0..input.length()? {
         read_block(input, &mut stream)?;
@@ -101,10 +101,7 @@ pub(super) fn stream<R: BufRead>(input: &mut Input<R>, kind: u8) -> Result<Value
 }
 
 /// Adds the next block to a stream, and returns its size.
-pub(super) fn read_block<R: BufRead>(
-    input: &mut Input<R>,
-    stream: &mut Stream,
-) -> Result<usize, Error> {
+pub(super) fn read_block(input: &mut AnyInput<'_>, stream: &mut Stream) -> Result<usize, Error> {
     let offset = input.offset();
     let (Raw::Bytes(base), Raw::Bytes(bytes)) = (input.text()?, input.text()?) else {
         return Err(invalid(offset, "a number where a block of a stream belongs"));
@@ -119,8 +116,8 @@ pub(super) fn read_block<R: BufRead>(
 }
 
 /// Reads what follows the blocks. `elsewhere` counts the entries of blocks that were not added to this stream.
-pub(super) fn read_state<R: BufRead>(
-    input: &mut Input<R>,
+pub(super) fn read_state(
+    input: &mut AnyInput<'_>,
     kind: u8,
     mut stream: Stream,
     elsewhere: u64,
@@ -156,7 +153,7 @@ pub(super) fn read_state<R: BufRead>(
     Ok(stream)
 }
 
-fn read_group<R: BufRead>(input: &mut Input<R>, kind: u8, stream: &Stream) -> Result<Group, Error> {
+fn read_group(input: &mut AnyInput<'_>, kind: u8, stream: &Stream) -> Result<Group, Error> {
     let (name, last_id) = (input.text()?.into_bytes(), read_id(input)?);
     let read = if kind == code::STREAM {
         stream.entries_up_to(last_id)
@@ -189,8 +186,8 @@ fn read_group<R: BufRead>(input: &mut Input<R>, kind: u8, stream: &Stream) -> Re
     Ok(group)
 }
 
-fn read_consumer<R: BufRead>(
-    input: &mut Input<R>,
+fn read_consumer(
+    input: &mut AnyInput<'_>,
     kind: u8,
     group: &mut Group,
     pending: &[(StreamId, Millis, u64)],
@@ -216,8 +213,8 @@ fn read_consumer<R: BufRead>(
 }
 
 /// Reads the id of a pending entry that has no owner yet, and looks the entry up.
-fn read_unassigned<R: BufRead>(
-    input: &mut Input<R>,
+fn read_unassigned(
+    input: &mut AnyInput<'_>,
     group: &Group,
     pending: &[(StreamId, Millis, u64)],
 ) -> Result<(StreamId, Millis, u64), Error> {
@@ -229,7 +226,7 @@ fn read_unassigned<R: BufRead>(
 }
 
 /// The messages that idempotent producers have sent lately (Redis 8.6).
-fn read_producers<R: BufRead>(input: &mut Input<R>, stream: &mut Stream) -> Result<(), Error> {
+fn read_producers(input: &mut AnyInput<'_>, stream: &mut Stream) -> Result<(), Error> {
     let retention = Retention { seconds: input.length()?, messages: input.length()? };
     let mut messages = Vec::new();
     for _ in 0..input.length()? {
