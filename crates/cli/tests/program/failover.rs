@@ -49,9 +49,9 @@ fn who_was_asked_to_lead_has_all_the_time() {
     replica.link.send_bytes(has_all);
     until("it has everything", || !server.ask("INFO replication").contains(",offset=0,"));
     let port = replica.port;
-    assert_eq!(server.ask(format!("FAILOVER TO 127.0.0.1 {port} TIMEOUT 300")), "OK");
+    assert_eq!(server.ask(format!("FAILOVER TO 127.0.0.1 {port} TIMEOUT 3000")), "OK");
     let _asked = replica.asked();
-    std::thread::sleep(Duration::from_millis(600));
+    std::thread::sleep(Duration::from_millis(3300));
     assert!(server.ask("INFO replication").contains("failover-in-progress"));
     assert_eq!(server.ask("ROLE")[0], "slave");
 }

@@ -277,22 +277,25 @@ fn news_come_before_the_reply_to_what_was_sent_later() {
     assert_eq!(replies[2], "late", "{replies:?}");
 }
 
-/// A client that takes a lock for 200 ms has it for so long after the reply, whatever held the command up.
+/// A client that takes a lock has it for its whole TTL after the reply, whatever held the command up.
 #[test]
 fn a_key_lives_as_long_as_promised_behind_a_slow_command() {
     let server = larder().args(&["--workers", "2", "--enable-debug-command", "yes"]).start();
     let (mut slow, mut beside) = (server.connect(), server.connect());
-    let taken = "SET lock me NX PX 200\r\nGET lock\r\nDEL lock\r\n";
-    slow.send_bytes(format!("DEBUG SLEEP 0.3\r\n{taken}"));
-    let mut texts = Vec::new();
-    (0..4).for_each(|_| texts.extend(slow.read().texts()));
-    assert_eq!(texts, ["OK", "OK", "me", "1"]);
-    slow.send("DEBUG SLEEP 0.4");
-    std::thread::sleep(Duration::from_millis(100));
-    beside.send_bytes(taken);
-    texts.clear();
-    (0..3).for_each(|_| texts.extend(beside.read().texts()));
-    assert_eq!(texts, ["OK", "me", "1"]);
+    let now = || i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let taken_at = |client: &mut Client| {
+        client.ask("PEXPIRETIME lock").text().parse::<i64>().unwrap() - 600_000
+    };
+    let sent = now();
+    slow.pipeline(["DEBUG SLEEP 0.3", "SET lock me PX 600000"]);
+    assert!(taken_at(&mut slow) >= sent + 295);
+
+    let sent = now();
+    slow.send_bytes("MULTI\r\nDEBUG SLEEP 0.3\r\nSET lock slept\r\nEXEC\r\n");
+    until("another client has waited for it", || {
+        beside.ask("SET lock me PX 600000 GET") == "slept"
+    });
+    assert!(taken_at(&mut beside) >= sent + 295);
 }
 
 /// What a client has sent whole before it closes runs, though its replies find nobody.

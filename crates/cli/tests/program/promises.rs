@@ -186,7 +186,9 @@ fn a_log_that_waits_for_its_sync_costs_nothing() {
         std::thread::sleep(Duration::from_millis(300));
     }
     let ran = Duration::from_nanos(thread_time(server.child.id(), "aof") - before);
-    assert!(!checks_timing() || ran * 20 < begun.elapsed(), "{ran:?} of {:?}", begun.elapsed());
+    // Other work on the machine can only lower this share.
+    let part = if checks_timing() { 20 } else { 5 };
+    assert!(ran * part < begun.elapsed(), "{ran:?} of {:?}", begun.elapsed());
 }
 
 #[test]

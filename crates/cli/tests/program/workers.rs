@@ -118,15 +118,20 @@ fn the_limit_on_tracked_keys_covers_all_shards() {
 fn nothing_is_popped_for_a_client_that_has_left_a_busy_worker() {
     let setup = larder().option("workers", 2).option("offload-long-requests", "no");
     let server = setup.option("spread-connections", "yes").start();
-    // Connections are dealt to the two workers in turn.
-    let [mut consumer, mut producer, mut busy] = [(); 3].map(|()| server.connect());
-    busy.ask("SETRANGE text 4000 x");
-    consumer.send("BLPOP queue 0");
-    until("the consumer blocks", || producer.figure("blocked_clients") == 1);
-    busy.send("LCS text text LEN");
-    std::thread::sleep(std::time::Duration::from_millis(5));
-    consumer.socket().shutdown(std::net::Shutdown::Both).unwrap();
-    assert_eq!(producer.pipeline(["RPUSH queue job", "DEL queue"])[1], 1);
-    until("the consumer is closed", || producer.figure("blocked_clients") == 0);
-    assert_eq!(producer.ask("EXISTS queue"), 0);
+    until("the push has come while the consumer's worker was busy", || {
+        // Connections are dealt to the two workers in turn.
+        let [mut consumer, mut producer, mut busy] = [(); 3].map(|()| server.connect());
+        busy.pipeline(["SETRANGE text 4000 x", "SET phase before"]);
+        consumer.send("BLPOP queue 0");
+        until("the consumer blocks", || producer.figure("blocked_clients") == 1);
+        busy.send_bytes("SET phase busy\r\nLCS text text LEN\r\nSET phase after\r\n");
+        while producer.ask("GET phase") == "before" {}
+        consumer.socket().shutdown(std::net::Shutdown::Both).unwrap();
+        let replies = producer.pipeline(["RPUSH queue job", "DEL queue", "GET phase"]);
+        assert_eq!(replies[1], 1);
+        until("the consumer is closed", || producer.figure("blocked_clients") == 0);
+        assert_eq!(producer.ask("EXISTS queue"), 0);
+        (0..3).for_each(|_| drop(busy.read()));
+        replies[2] == "busy"
+    });
 }

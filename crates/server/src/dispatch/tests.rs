@@ -221,7 +221,10 @@ fn a_slot_reports_no_more_than_somebody_there_wants_to_know() {
 
 #[test]
 fn a_gate_that_closed_before_a_commands_turn_came_holds_it_back() {
-    let server = server();
+    // With save points, FLUSHALL would write a file into the source tree.
+    let config =
+        crate::config::Config::default().set(&[(b"save".as_slice(), b"".as_slice())]).unwrap().0;
+    let server = crate::durability::apply::tests::server_with(config);
     assert_eq!(run(&server, "FLUSHALL").as_deref(), Some("+OK\r\n"));
     server.node.engine.restrictions.set(Restriction::Loading, true);
     let answer = run(&server, "FLUSHALL").unwrap();
