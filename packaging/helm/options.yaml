@@ -149,6 +149,7 @@ offload-long-requests: {"fileOnly":true,"pattern":"auto|yes|no|all"}
 spread-connections: {"pattern":"yes|no"}
 shuffle-connections: {"pattern":"yes|no"}
 huge-pages: {"fileOnly":true,"pattern":"yes|no"}
+io-uring: {"fileOnly":true,"pattern":"yes|no"}
 io-threads: {"fileOnly":true,"pattern":"-?[0-9]+","range":["1","256"]}
 io-threads-do-reads: {"fileOnly":true,"pattern":"yes|no"}
 io-threads-always-active: {"pattern":"yes|no"}

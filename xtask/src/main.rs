@@ -63,7 +63,7 @@ fn main() -> Result<()> {
 /// Builds `larder-checks` and the program that it tests by default, and runs one of its tasks.
 fn check(args: &[String]) -> Result<()> {
     // The gate's own command. With other packages, cargo would choose other features and compile the server again.
-    let build = ["build", "--bins", "--examples"];
+    let build = ["build", "--workspace", "--exclude", "larder-measure", "--bins", "--examples"];
     foreign::run(Command::new("cargo").current_dir(foreign::root()).args(build))?;
     foreign::run(Command::new(foreign::built("debug/larder-checks")).args(args))
 }

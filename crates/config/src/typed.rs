@@ -34,8 +34,10 @@ macro_rules! config {
                 values: Vec<Value>,
                 renamed_commands: Vec<(String, String)>,
             ) -> Option<Config> {
+                // With a `?` for each field, each would get its own code to drop all earlier ones.
+                let ($(Some($field),)*) = ($(field(&values, $name),)*) else { return None };
                 Some(Config {
-                    $($field: field(&values, $name)?,)*
+                    $($field,)*
                     renamed_commands,
                     values,
                 })
@@ -284,6 +286,8 @@ config! {
     shuffle_connections: bool = "shuffle-connections",
     /// Whether the data lies in huge pages.
     huge_pages: bool = "huge-pages",
+    /// Workers use io_uring where the system allows it.
+    io_uring: bool = "io-uring",
     /// Rounds each second, as typed; use [`Config::rounds_per_second`].
     hz: u32 = "hz",
     /// Part of a cluster.
@@ -526,6 +530,7 @@ config! {
     shutdown_on_sigterm: Vec<&'static str> = "shutdown-on-sigterm",
 }
 
+#[inline(never)]
 fn field<T: FromValue>(values: &[Value], name: &str) -> Option<T> {
     let (id, _, _) = options::find(name)?;
     T::from_value(values.get(id.0)?)

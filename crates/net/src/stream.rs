@@ -388,7 +388,7 @@ impl Stream {
 }
 
 #[inline]
-fn outcome_of_read<B>(result: Result<(B, usize), Errno>) -> ReadOutcome {
+pub(crate) fn outcome_of_read<B>(result: Result<(B, usize), Errno>) -> ReadOutcome {
     match result {
         Ok((_, 0)) => ReadOutcome::Closed,
         Ok((_, count)) => ReadOutcome::Bytes(count),
@@ -398,7 +398,7 @@ fn outcome_of_read<B>(result: Result<(B, usize), Errno>) -> ReadOutcome {
 }
 
 #[inline]
-fn outcome_of_write(result: Result<usize, Errno>) -> WriteOutcome {
+pub(crate) fn outcome_of_write(result: Result<usize, Errno>) -> WriteOutcome {
     match result {
         Ok(count) => WriteOutcome::Bytes(count),
         Err(Errno::AGAIN | Errno::INTR) => WriteOutcome::Bytes(0),

@@ -26,6 +26,7 @@ pub mod placement;
 mod postponed;
 mod reading;
 mod reporting;
+mod serving;
 mod shares;
 mod short_paths;
 #[cfg(test)]
@@ -46,6 +47,7 @@ use std::time::{Duration, Instant};
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_engine::reporting::Ready;
+use larder_net::Ring;
 use larder_net::{Event, Reactor, Wait};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -65,6 +67,7 @@ use crate::server::Server;
 use crate::server::client_limits::Limits;
 use crate::server::leaving::{Reason, forget};
 use crate::system::clock::{self, Ticks, now};
+use crate::system::io_uring;
 use crate::telemetry::stats::CommandStats;
 use crate::working_memory::charge::Charge;
 use sweeping::Sweeper;
@@ -118,6 +121,7 @@ pub struct Worker {
     number: usize,
     controls: &'static ControlTable,
     reactor: Reactor,
+    ring: Option<Ring>,
     rng: Rng,
     accepting: accepting::Accepting,
     queues: Queues,
@@ -156,6 +160,7 @@ impl Worker {
         clock::calibrate();
         Worker {
             forwarder: Forwarder::new(&server, number, &reactor),
+            ring: server.node.config().io_uring.then(io_uring::open).flatten(),
             sweeper: Sweeper::new(now(), number, server.node.workers.len()),
             server,
             number,
@@ -248,9 +253,7 @@ impl Worker {
         let first = std::mem::take(&mut self.queues.first);
         self.on_again(&mut state, first);
         self.read_on(&mut state);
-        for event in events {
-            self.on_event(&mut state, *event);
-        }
+        self.on_events(&mut state, events);
         self.take_messages(&mut state);
         if !self.trunks.is_empty() {
             self.serve_trunks(&mut state);
@@ -415,12 +418,15 @@ impl Worker {
         }
         if let Some(client) = state.client(token)
             && !forwarding::is_relayed(&self.server, &client.session, message)
+            && let had_output = !client.session.out.is_empty()
             && client.session.push_message(message)
         {
             self.limits.weigh(&self.server, client);
-            if self.is_left_unread(state, token) {
+            let is_handled =
+                had_output && writing::is_listed_and_charged(client, &self.server.node.ledger);
+            if self.limits.may_exceed_output(client) && self.is_left_unread(state, token) {
                 self.close_for(state, token, Reason::Output);
-            } else {
+            } else if !is_handled {
                 self.queues.dirty.push(token);
                 self.limit_output(state, token);
             }

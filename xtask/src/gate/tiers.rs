@@ -42,7 +42,8 @@ const PEER_TESTS: Step = step(
     ],
 );
 // With the examples, cargo chooses the features that the tests have.
-const BUILD_PROGRAMS: Action = Cargo("build --bins --examples");
+const BUILD_PROGRAMS: Action =
+    Cargo("build --workspace --exclude larder-measure --bins --examples");
 const BUILD_TESTS: Action = Cargo("test --no-run");
 
 /// Before each commit.
@@ -82,6 +83,13 @@ pub const CI: Tier = Tier {
             "root-tests",
             &[Need::MountNamespace],
             &[Cargo("test --test program -- --ignored as_root")],
+        ),
+        step(
+            "without-io-uring",
+            &[],
+            &[Cargo(
+                "LARDER_REFUSE_IO_URING=1 test --test program -- io_uring:: order:: outputs:: pipelines::",
+            )],
         ),
         step("bad-input", &[REDIS_74], &[Check("bad-input")]),
         step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
@@ -177,7 +185,15 @@ pub const LONG: Tier = Tier {
         // It compiles twice from nothing, so it must not be the last to begin.
         step("installed", &[], &[Check("installed")]),
         step("fuzz", &[], &[Call(|| fuzz::run(&[]))]),
-        step("measure-tests", &[], &[Cargo("test --workspace --bin larder-measure")]),
+        step(
+            "measure-tests",
+            &[],
+            &[
+                Cargo("test --workspace --bin larder-measure"),
+                Cargo("test --package larder-checks"),
+            ],
+        ),
+        step("without-io-uring", &[], &[Cargo("LARDER_REFUSE_IO_URING=1 test --test program")]),
         step("upgrade", &[], &[Check("upgrade")]),
         step(
             "operate",

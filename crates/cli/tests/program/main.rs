@@ -37,6 +37,7 @@ mod histories;
 mod http;
 mod import;
 mod invalidation;
+mod io_uring;
 mod json;
 mod key_groups;
 mod key_prefixes;

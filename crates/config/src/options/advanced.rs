@@ -44,7 +44,8 @@ pub(super) static ROWS: &[Row] = &[
         "Keeps the data in huge pages, where the system has them.",
     )
     .immutable(),
-    Row::new("io-threads", Kind::Integer(1, 256), "1", "Threads for reading and writing.")
+    Row::new("io-uring", Kind::Bool, "yes", "Reads and writes many connections with one system call, where the system allows io_uring.").immutable(),
+Row::new("io-threads",  Kind::Integer(1, 256), "1", "Threads for reading and writing.")
         .immutable()
         .harmless("'workers' says how many threads run"),
     Row::new("io-threads-do-reads", Kind::Bool, "no", "Whether I/O threads also read requests.")

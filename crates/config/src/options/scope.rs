@@ -22,6 +22,7 @@ const OF_MACHINE: &[&str] = &[
     "hash-seed",
     "http-allowed-hosts",
     "huge-pages",
+    "io-uring",
     "io-threads",
     "logfile",
     "offload-long-requests",

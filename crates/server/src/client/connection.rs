@@ -155,6 +155,12 @@ impl Connection {
         matches!(self.multiplexed, Some(Multiplexed::Stream(_)))
     }
 
+    /// Whether its bytes pass through a socket of its own unchanged.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.multiplexed.is_none() && !self.stream.is_tls()
+    }
+
     /// Reads requests. A trunk has none of its own.
     #[inline]
     pub fn read(&self, buffer: &mut [u8]) -> ReadOutcome {

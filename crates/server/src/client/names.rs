@@ -32,7 +32,11 @@ impl Names {
 
     /// Whether it is there.
     pub fn contains(&self, name: &[u8]) -> bool {
-        self.set.contains(name)
+        // Each delivered message asks this, and comparing a few names costs less than hashing one.
+        match self.set.capacity() < 8 {
+            true => self.set.iter().any(|it| it == name),
+            false => self.set.contains(name),
+        }
     }
 
     /// How many.

@@ -43,6 +43,32 @@ impl Client {
             } else {
                 self.send_in_parts(ledger)?
             };
+        Ok(self.forget_sent(ledger, count, of_buffer))
+    }
+
+    /// Whether all its output is `Session::out`, which may be offered to its socket in one piece.
+    #[inline]
+    pub fn has_plain_output(&self) -> bool {
+        self.connection.is_plain()
+            && self.session.delivery.backlog.is_empty()
+            && (1..=TURN_BYTES_MAX).contains(&self.session.out.len())
+    }
+
+    /// Like [`Client::send_output`], after the caller has made the write of such output.
+    ///
+    /// # Errors
+    /// The peer cannot read any more.
+    #[inline]
+    pub fn note_written(
+        &mut self,
+        ledger: &Arc<Ledger>,
+        outcome: WriteOutcome,
+    ) -> io::Result<usize> {
+        count_of(outcome).map(|count| self.forget_sent(ledger, count, count))
+    }
+
+    #[inline]
+    fn forget_sent(&mut self, ledger: &Arc<Ledger>, count: usize, of_buffer: usize) -> usize {
         let Client { connection, session } = self;
         session.totals.sent += count as u64;
         if of_buffer == session.out.len() && session.delivery.backlog.is_empty() {
@@ -51,7 +77,7 @@ impl Client {
         } else if session.delivery.backlog.is_empty() || session.out.len() >= SHARED_BYTES_MIN {
             self.move_to_backlog(ledger, of_buffer);
         }
-        Ok(count)
+        count
     }
 
     /// Returns the bytes that were sent, and how many of them came from `Session::out`.

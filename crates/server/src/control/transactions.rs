@@ -342,6 +342,7 @@ fn run_data<'v>(
         if !server.node.monitors.is_idle() {
             show(&server.node, call.session, &request);
         }
+        execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
         let (begun, start) = (Ticks::now(), execution.reply().len());
         let failed = match rights::check_queued(server, call.client(), &request, call.runner.now) {
             Ok(()) => execution.call(&request, call.runner.ready).is_err(),
@@ -356,6 +357,8 @@ fn run_data<'v>(
             CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
         call.runner.recorder().enter(call.session, &ran);
     }
+    // The view knows keys by their addresses, and those of the last command are freed.
+    execution.keys().begin_command(std::iter::empty());
     execution.commit(call.runner.stats, call.runner.ready);
 }
 

@@ -136,6 +136,12 @@ impl WorkerState {
         find(&mut self.clients, token)
     }
 
+    /// The same without exclusive access, so that several can be used together.
+    #[inline]
+    pub(crate) fn peek(&self, token: u64) -> Option<&Client> {
+        self.clients.get(self.index(token)?)?.client.as_deref()
+    }
+
     pub(crate) fn take(&mut self, token: u64) -> Option<Box<Client>> {
         let at = self.index(token)?;
         self.clients.get_mut(at)?.client.take()

@@ -50,6 +50,11 @@ pub const SERVER: &[Metric] = &[
     Metric::text("multiplexing_api", "How the server waits for its connections.", |_| {
         Word("epoll")
     }),
+    Metric::text(
+        "io_uring",
+        "Whether workers use io_uring: on, off, or refused by the system.",
+        |s| Word(crate::system::io_uring::state(s.server.node.config().io_uring)),
+    ),
     Metric::gauge("process_id", Number, "Number of the process.", |_| {
         of(std::process::id() as usize)
     }),

@@ -100,6 +100,12 @@ impl Limits {
         client.session.unsent() > self.output_watch && self.judge_output(client, now)
     }
 
+    /// A cheap test that rules most clients out.
+    #[inline]
+    pub fn may_exceed_output(&self, client: &Client) -> bool {
+        client.session.unsent() > self.output_watch || client.session.delivery.overflown
+    }
+
     #[cold]
     fn judge_output(&self, client: &mut Client, now: Millis) -> bool {
         if !client.session.login.authenticated

@@ -9,8 +9,8 @@ pub const TRUNKS_MAX: usize = 4096;
 pub fn clients_possible(wanted: u32, workers: usize) -> u32 {
     /// For listeners and files.
     const SHARED: u64 = 32;
-    /// An event loop, its waker, and the spare one.
-    const EACH: u64 = 3;
+    /// An event loop, its waker, its io_uring queue, and the spare one.
+    const EACH: u64 = 4;
     /// Asked for, but not required: with these, a probe on the HTTP port is answered although `maxclients` is reached,
     /// a large storage tier has its segments open, and there is room for trunks in both directions.
     const SPARE: u64 = 256 + 1200 + 2 * TRUNKS_MAX as u64;

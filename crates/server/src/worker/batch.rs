@@ -43,6 +43,10 @@ const BYTES_MIN: usize = 16 * 1024;
 const TURN_MAX: usize = 4096;
 /// Bytes read from a connection at once.
 const READ_MAX: usize = 64 * 1024;
+/// The distance between reads that are made together. With a power of two, they would compete for one set of the processor's cache.
+const PORTION: usize = READ_MAX + 192;
+/// Such a read is moved behind the one before it if it has at most this size, so that the arena lasts for many connections.
+const MOVED_MAX: usize = 4096;
 /// Bytes read in one turn.
 const ARENA: usize = 16 * READ_MAX;
 /// A read is not worth its system call with less room than this.
@@ -302,7 +306,29 @@ impl Batch {
         let until = from + room;
         let Some(room) = self.arena.get_mut(from..until) else { return ReadOutcome::WouldBlock };
         let outcome = client.connection.read(room);
+        self.take_in(server, (client, token), from, outcome, is_crowded)
+    }
+
+    /// The free part of the arena, in portions for one read each, with their positions.
+    pub fn portions(&mut self) -> impl ExactSizeIterator<Item = (usize, &mut [u8])> {
+        let positions = (self.filled..self.arena.len()).step_by(PORTION);
+        positions.zip(self.arena.split_at_mut(self.filled).1.chunks_exact_mut(PORTION))
+    }
+
+    /// Parses what a read has put into the free part of the arena, at `from`.
+    pub fn take_in(
+        &mut self,
+        server: &Server,
+        (client, token): (&mut Client, u64),
+        mut from: usize,
+        outcome: ReadOutcome,
+        is_crowded: bool,
+    ) -> ReadOutcome {
         if let ReadOutcome::Bytes(count) = outcome {
+            if from > self.filled && count <= MOVED_MAX {
+                self.arena.copy_within(from..from + count, self.filled);
+                from = self.filled;
+            }
             client.session.totals.received += count as u64;
             if client.connection.shows_certificate {
                 certificate::log_in_by_certificate(server, client);
@@ -323,7 +349,7 @@ impl Batch {
                 && !connection.flow.is_running()
                 && !connection.codec.is_split()
             {
-                self.filled += count;
+                self.filled = bytes.end;
                 self.parse(server, client, token, Source::Arena(bytes));
             } else {
                 if client.connection.input.room() < count {
@@ -711,8 +737,7 @@ fn reads_directly(client: &Client) -> bool {
     !connection.input.is_empty()
         && connection.codec.is_split()
         && (TAIL_ROOM..=DIRECT_READ_MAX).contains(&connection.input.room())
-        && connection.multiplexed.is_none()
-        && !connection.stream.is_tls()
+        && connection.is_plain()
 }
 
 /// Whether bytes begin a TLS handshake.

@@ -1,17 +1,18 @@
 //! Running a turn's requests in order, and what becomes of their connections. It knows no command.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
 use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
+use super::Worker;
 use super::batch::{Batch, Parsed};
 use super::gating::{self, Before};
-use super::{HEAVY_MAX, Worker};
+use super::serving::Requests;
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::connection::Connection;
@@ -19,11 +20,13 @@ use crate::client::flow::Peer;
 use crate::client::flow::Wait;
 use crate::client::session::{Place, PortRole, Session, Via};
 use crate::control::scripting::busy_replies::answer_beside_script;
+use crate::dispatch::admission::Pass;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
 use crate::forwarding::must_wait;
 use crate::node::client_slots::WorkerState;
 use crate::scheduler::queues::Resource;
+use crate::server::Server;
 use crate::server::leaving::Reason;
 use crate::system::clock::Ticks;
 use crate::working_memory::charge::Need;
@@ -42,6 +45,11 @@ pub(super) enum Ran {
 }
 
 impl Ran {
+    #[inline]
+    pub fn has_begun(self) -> bool {
+        matches!(self, Ran::Here | Ran::Forwarded)
+    }
+
     pub fn wait(self) -> Option<Wait> {
         if let Ran::Held(wait) = self { Some(wait) } else { None }
     }
@@ -66,6 +74,67 @@ pub(super) struct Start {
     before: Before,
     /// Where its reply begins in the session's output.
     reply: usize,
+}
+
+/// The requests of a RESP connection, which the batch has parsed.
+struct Resp<'b> {
+    batch: &'b Batch,
+    piece: usize,
+    range: Range<usize>,
+    next: usize,
+}
+
+impl Requests for Resp<'_> {
+    #[inline(always)]
+    fn has_next(&mut self, _: &Server, _: &mut Client) -> bool {
+        self.next < self.range.end
+    }
+
+    #[inline(always)]
+    fn count(&self) -> usize {
+        self.next - self.range.start
+    }
+
+    fn last_entry(&self) -> Option<Entry> {
+        self.batch.requests.get(self.next.checked_sub(1)?)?.entry
+    }
+
+    #[inline(always)]
+    fn run_short(
+        &mut self,
+        worker: &mut Worker,
+        state: &mut WorkerState,
+        client: &mut Client,
+        pass: &mut Option<Pass>,
+    ) -> bool {
+        let Resp { batch, piece, next: first, .. } = *self;
+        batch.look_ahead(&worker.server, first);
+        self.next = worker.run_short_paths(state, client, batch, piece, first, pass);
+        if self.next == first && client.session.port == PortRole::Reader {
+            self.next = worker.run_short_reads(state, client, batch, piece, first);
+        }
+        self.next > first
+    }
+
+    #[inline(always)]
+    fn dispatch(
+        &mut self,
+        worker: &mut Worker,
+        state: &mut MutexGuard<'_, WorkerState>,
+        mut client: Box<Client>,
+        token: u64,
+    ) -> Option<(Box<Client>, Ran)> {
+        let Resp { batch, piece, next, .. } = *self;
+        client.session.running.offered = batch.long(piece).cloned();
+        client.session.running.place = Place::EventLoop;
+        let (mut client, ran) = batch.with_args(piece, next, |parsed, args| {
+            worker.run_one(state, client, token, (parsed, batch), args)
+        })??;
+        (client.session.running.offered, client.session.running.place) = (None, Place::Fixed);
+        worker.heavy += batch.weight(piece, next);
+        self.next += usize::from(ran.has_begun());
+        Some((client, ran))
+    }
 }
 
 impl Worker {
@@ -97,7 +166,8 @@ impl Worker {
         batch: &mut Batch,
         number: usize,
     ) {
-        let Some(token) = batch.pieces.get(number).map(|piece| piece.token) else { return };
+        let Some(piece) = batch.pieces.get(number) else { return };
+        let (token, range) = (piece.token, piece.requests.clone());
         // It may have been closed by a command of another connection.
         let Some(mut client) = state.take(token) else { return };
         if client.session.out.capacity() == 0 {
@@ -106,10 +176,13 @@ impl Worker {
         if client.connection.codec.is_memcached() {
             return self.run_memcached(state, (batch, number), client, token);
         }
-        // It is lent to each of its commands.
-        let Some((mut client, done, last)) = self.run_requests(state, batch, number, client) else {
+        let next = range.start + std::mem::take(&mut client.connection.answered);
+        let mut requests = Resp { batch, piece: number, range, next };
+        let Some((mut client, last)) = self.run_requests(state, client, token, &mut requests)
+        else {
             return;
         };
+        let done = requests.next;
         if last == Ran::Long {
             let batch = batch.detach(number, done, &mut client);
             return self.start_long_request(state, (client, token), batch);
@@ -183,79 +256,6 @@ impl Worker {
         }
     }
 
-    /// Runs the requests of a connection in order, until something stops it. It comes back, with the number of the first that did not run,
-    /// and whether that is held or long; `None` if it was closed.
-    fn run_requests(
-        &mut self,
-        state: &mut MutexGuard<'_, WorkerState>,
-        batch: &mut Batch,
-        number: usize,
-        mut client: Box<Client>,
-    ) -> Option<(Box<Client>, usize, Ran)> {
-        let piece = batch.pieces.get(number)?;
-        let (token, requests) = (piece.token, piece.requests.clone());
-        let (mut last, mut counted, mut since) = (Ran::Here, requests.start, self.clock);
-        // A request on the usual path may change the session, so it ends the pass.
-        let mut pass = None;
-        let mut done = requests.start + std::mem::take(&mut client.connection.answered);
-        // However many replies may wait, no more of them are made in one go: others wait, too.
-        let produced = |session: &Session| session.totals.sent + session.unsent() as u64;
-        let in_one_go = produced(&client.session) + UNREAD_OWN_BYTES_MAX as u64;
-        // Another connection's command may have killed it since it was read.
-        while done < requests.end && !client.session.is_closing() && self.heavy < HEAVY_MAX {
-            if self.has_had_share(&mut since, || batch.requests.get(done.checked_sub(1)?)?.entry) {
-                break;
-            }
-            self.keep_time();
-            batch.look_ahead(&self.server, done);
-            let mut next = self.run_short_paths(state, &mut client, batch, number, done, &mut pass);
-            if next <= done && client.session.port == PortRole::Reader {
-                next = self.run_short_reads(state, &mut client, batch, number, done);
-            }
-            if next > done {
-                done = next;
-                self.note_weight(0);
-                if produced(&client.session) > in_one_go
-                    || !client.takes_replies(&self.server.node.ledger)
-                {
-                    break;
-                }
-                continue;
-            }
-            pass = None;
-            if done > requests.start {
-                // Only the request that has waited may use its position in a queue.
-                self.unpark(&mut client, token);
-            }
-            // The request may log in, and those before it belong to the present user.
-            client.session.totals.commands += (done - std::mem::replace(&mut counted, done)) as u64;
-            client.session.running.offered = batch.long(number).cloned();
-            client.session.running.place = Place::EventLoop;
-            let rest: &Batch = batch;
-            let ran = rest.with_args(number, done, |parsed, args| {
-                self.run_one(state, client, token, (parsed, rest), args)
-            });
-            let (back, ran) = ran.flatten()?;
-            client = back;
-            (client.session.running.offered, client.session.running.place) = (None, Place::Fixed);
-            self.note_weight(batch.weight(number, done));
-            if matches!(ran, Ran::Held(_) | Ran::Long) {
-                last = ran;
-                break;
-            }
-            done += 1;
-            if client.session.waiting.is_some()
-                || client.connection.departs.is_some()
-                || produced(&client.session) > in_one_go
-                || !client.takes_replies(&self.server.node.ledger)
-            {
-                break;
-            }
-        }
-        client.session.count_commands(done - counted);
-        Some((client, done, last))
-    }
-
     /// Decides when a connection goes on with the rest of its input.
     #[inline(always)]
     fn plan_next(&mut self, client: &mut Client, token: u64, advance: Advance) {
@@ -326,16 +326,6 @@ impl Worker {
             read_ahead: None,
             connection: Some(connection),
             controls: self.controls,
-        }
-    }
-
-    /// A request of this weight ran. Where its own connections are to be told much, they hear of it before more happens.
-    #[inline]
-    fn note_weight(&mut self, weight: usize) {
-        self.heavy += weight;
-        let own = self.server.node.workers.get(self.number);
-        if own.is_some_and(crate::node::worker_messages::WorkerHandle::has_much_to_tell) {
-            self.heavy = HEAVY_MAX;
         }
     }
 

@@ -7,19 +7,20 @@
 mod commands;
 mod fast_get;
 
-use larder_base::limits::UNREAD_OWN_BYTES_MAX;
-use larder_engine::Engine;
+use larder_engine::registry::Entry;
 use larder_memcached::{Action, Decoder, Limits, Request};
 use larder_store::DbIndex;
 use larder_store::keyspace::Located;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
+use super::Worker;
 use super::batch::{Batch, REQUESTS_MAX};
 use super::execution::Advance;
-use super::{HEAVY_MAX, Worker};
+use super::execution::Ran;
+use super::serving::Requests;
 use crate::client::connection::Client;
-use crate::client::flow::Wait;
+use crate::dispatch::admission::Pass;
 use crate::dispatch::fetching::read_ahead;
 use crate::node::client_slots::WorkerState;
 use crate::server::Server;
@@ -39,21 +40,29 @@ struct Decoded<'a> {
     end: (usize, Decoder),
 }
 
-/// How far a connection's bytes have run.
-#[derive(Default)]
-struct Run {
+/// The requests of a memcached connection, which are decoded a window at a time.
+struct Windows<'b> {
+    batch: &'b Batch,
+    input: &'b [u8],
+    /// Where the first key is, if the batch has found that out.
+    first_at: Option<Located>,
+    window: SmallVec<[Decoded<'b>; WINDOW]>,
+    /// The position of the next request in the window.
+    next: usize,
+    /// The decoder's state at the end of the input, if the window reaches that.
+    end: Option<Decoder>,
+    /// The bytes of the requests that have run.
     used: usize,
-    requests: usize,
-    /// Why a request could not begin.
-    wait: Option<Wait>,
-    /// How many requests were decoded together with that one.
-    decoded: usize,
+    count: usize,
     /// Whole requests may be left.
     has_more: bool,
+    /// The next request has done a part of its work, and continues in the next turn.
+    is_unfinished: bool,
 }
 
 impl Worker {
     /// Runs the piece of a memcached connection, until something stops it.
+    #[inline(never)]
     pub(super) fn run_memcached(
         &mut self,
         state: &mut MutexGuard<'_, WorkerState>,
@@ -63,150 +72,167 @@ impl Worker {
     ) {
         let first = batch.pieces.get(piece).map_or(0, |piece| piece.requests.start);
         batch.look_ahead(&self.server, first);
-        let mut run = Run::default();
-        let Some(mut client) = self.run_windows(state, (batch, piece), (client, token), &mut run)
+        let mut requests = Windows {
+            batch,
+            input: batch.bytes_of(piece),
+            first_at: batch.requests.get(first).and_then(|parsed| parsed.at),
+            window: SmallVec::new(),
+            next: 0,
+            end: None,
+            used: 0,
+            count: 0,
+            has_more: true,
+            is_unfinished: false,
+        };
+        let Some((mut client, last)) = self.run_requests(state, client, token, &mut requests)
         else {
             return;
         };
-        batch.return_input(piece, &mut client, run.used);
-        client.session.count_commands(run.requests);
+        let Windows { used, count, has_more, .. } = requests;
         let advance = Advance {
-            has_run: run.requests > 0,
-            wait: run.wait,
-            left: run.decoded,
-            has_more: run.has_more,
+            has_run: count > 0,
+            wait: last.wait(),
+            left: requests.window.len(),
+            has_more,
         };
+        drop(requests);
+        batch.return_input(piece, &mut client, used);
         self.end_piece(state, client, token, advance);
     }
+}
 
-    /// Returns the connection, unless it was closed.
-    fn run_windows(
+impl Requests for Windows<'_> {
+    #[inline]
+    fn has_next(&mut self, server: &Server, client: &mut Client) -> bool {
+        while self.next == self.window.len() {
+            if let Some(decoder) = self.end {
+                (client.connection.codec.memcached().decoder, self.has_more) = (decoder, false);
+                return false;
+            }
+            if self.count >= REQUESTS_MAX && self.used >= BYTES_MIN {
+                return false;
+            }
+            self.decode(server, client);
+        }
+        !self.is_unfinished
+    }
+
+    fn count(&self) -> usize {
+        self.count
+    }
+
+    fn last_entry(&self) -> Option<Entry> {
+        None
+    }
+
+    #[inline]
+    fn run_short(
         &mut self,
+        worker: &mut Worker,
+        state: &mut WorkerState,
+        client: &mut Client,
+        pass: &mut Option<Pass>,
+    ) -> bool {
+        let Decoded { request, at, .. } = self.current();
+        let has_run = worker.try_fast_item(state, client, request, *at, pass);
+        if has_run {
+            self.advance(client, Progress::Done);
+        }
+        has_run
+    }
+
+    #[inline]
+    fn dispatch(
+        &mut self,
+        worker: &mut Worker,
         state: &mut MutexGuard<'_, WorkerState>,
-        (batch, piece): (&Batch, usize),
-        (mut client, token): (Box<Client>, u64),
-        run: &mut Run,
-    ) -> Option<Box<Client>> {
-        let input = batch.bytes_of(piece);
-        let mut first_at =
-            batch.pieces.get(piece).and_then(|piece| batch.requests.get(piece.requests.start)?.at);
-        let in_one_go = client.session.unsent().saturating_add(UNREAD_OWN_BYTES_MAX);
-        // A request on the usual path may change the session, so it ends the pass.
-        let mut pass = None;
-        let mut window = SmallVec::new();
-        run.has_more = true;
-        'windows: while run.requests < REQUESTS_MAX || run.used < BYTES_MIN {
-            let last = decode_window(
-                &self.server.node.engine,
-                &mut client,
-                (input, run.used),
-                first_at.take(),
-                &mut window,
-            );
-            for (number, Decoded { request, at, end }) in window.iter().enumerate() {
-                if client.session.is_closing() || self.heavy >= HEAVY_MAX {
-                    break 'windows;
-                }
-                self.keep_time();
-                let progress = if self.try_fast_item(state, &mut client, request, *at, &mut pass) {
-                    Progress::Done
-                } else {
-                    pass = None;
-                    if run.requests > 0 {
-                        self.unpark(&mut client, token);
-                    }
-                    let progress;
-                    (client, progress) =
-                        self.run_action(Lent { state, batch, token }, client, request, *at)?;
-                    progress
-                };
-                if matches!(progress, Progress::Held(_) | Progress::Unfinished) {
-                    if let Progress::Held(wait) = progress {
-                        (run.wait, run.decoded) = (Some(wait), window.len());
-                    }
-                    read_window_ahead(&self.server, &mut client, window.iter().skip(number + 1));
-                    break 'windows;
-                }
-                let codec = client.connection.codec.memcached();
-                (run.used, codec.decoder) = *end;
-                run.requests += 1;
-                if progress == Progress::Failed {
-                    codec.decoder.abandon_keys();
-                }
-                if !codec.decoder.is_mid_request() {
-                    client.connection.forwarding.get_deadline = None;
-                }
-                if client.session.waiting.is_some()
-                    || client.session.unsent() > in_one_go
-                    || !client.takes_replies(&self.server.node.ledger)
-                {
-                    break 'windows;
-                }
-                if progress == Progress::Failed {
-                    continue 'windows;
-                }
+        client: Box<Client>,
+        token: u64,
+    ) -> Option<(Box<Client>, Ran)> {
+        let Decoded { request, at, .. } = self.current();
+        let (mut client, progress) =
+            worker.run_action(Lent { state, batch: self.batch, token }, client, request, *at)?;
+        self.is_unfinished = progress == Progress::Unfinished;
+        match progress {
+            Progress::Held(_) | Progress::Unfinished => {
+                self.read_ahead(&worker.server, &mut client)
             }
-            if let Some(decoder) = last {
-                (client.connection.codec.memcached().decoder, run.has_more) = (decoder, false);
+            _ => self.advance(&mut client, progress),
+        }
+        Some((
+            client,
+            if let Progress::Held(wait) = progress { Ran::Held(wait) } else { Ran::Here },
+        ))
+    }
+}
+
+impl<'b> Windows<'b> {
+    #[inline]
+    fn current(&self) -> &Decoded<'b> {
+        self.window
+            .get(self.next)
+            .unwrap_or_else(|| unreachable!("the loop has asked for the next request"))
+    }
+
+    /// Moves past a request that has run.
+    #[inline]
+    fn advance(&mut self, client: &mut Client, progress: Progress) {
+        let codec = client.connection.codec.memcached();
+        (self.used, codec.decoder) = self.current().end;
+        self.count += 1;
+        self.next += 1;
+        if progress == Progress::Failed {
+            // What follows is decoded again, without the remaining keys of this request.
+            codec.decoder.abandon_keys();
+            (self.next, self.end) = (self.window.len(), None);
+        }
+        if !codec.decoder.is_mid_request() {
+            client.connection.forwarding.get_deadline = None;
+        }
+    }
+
+    /// Starts the reads from the storage tier for the requests that follow a parked one.
+    #[cold]
+    fn read_ahead(&self, server: &Server, client: &mut Client) {
+        for decoded in self.window.iter().skip(self.next + 1) {
+            if let (Action::Item { key, .. }, Some(at)) = (&decoded.request.action, decoded.at)
+                && !(client.session.must_park() && read_ahead(server, &mut client.session, key, at))
+            {
+                return;
+            }
+        }
+    }
+
+    /// Decodes the next window, and fetches the memory of its keys.
+    #[inline]
+    fn decode(&mut self, server: &Server, client: &mut Client) {
+        let (keyspace, window) = (&server.node.engine.keyspace, &mut self.window);
+        let (codec, is_authenticated) =
+            (client.connection.codec.memcached(), client.session.login.authenticated);
+        let limits = Limits { item_bytes_max: codec.item_bytes_max, is_authenticated };
+        let (mut decoder, mut used) = (codec.decoder, self.used);
+        window.clear();
+        self.next = 0;
+        // A login changes how the next request is read.
+        while window.len() < if is_authenticated { WINDOW } else { 1 } {
+            let Some((request, len)) = decoder.next(self.input.get(used..).unwrap_or(&[]), &limits)
+            else {
+                self.end = Some(decoder);
                 break;
-            }
+            };
+            used += len;
+            let at = match (&request.action, self.first_at.take()) {
+                (Action::Item { key, .. }, known) => known.or_else(|| Some(keyspace.locate(key))),
+                _ => None,
+            };
+            window.push(Decoded { request, at, end: (used, decoder) });
         }
-        Some(client)
-    }
-}
-
-/// Starts the reads from the storage tier for the requests that follow a parked one.
-#[cold]
-fn read_window_ahead<'w>(
-    server: &Server,
-    client: &mut Client,
-    rest: impl Iterator<Item = &'w Decoded<'w>>,
-) {
-    for decoded in rest {
-        if let (Action::Item { key, .. }, Some(at)) = (&decoded.request.action, decoded.at)
-            && !(client.session.must_park() && read_ahead(server, &mut client.session, key, at))
-        {
-            return;
+        if window.len() > 1 {
+            let (keys, places) =
+                (keyspace.ahead(DbIndex(0)), || window.iter().filter_map(|decoded| decoded.at));
+            places().for_each(|at| keys.slot(at));
+            places().for_each(|at| keys.bucket(at));
+            places().for_each(|at| keys.record(at));
         }
     }
-}
-
-/// Decodes the next requests from `used` on, and fetches the memory of their keys. If the input ends among them, returns the
-/// decoder's state there. `first_at` is where the first key is, if that is known.
-#[inline]
-fn decode_window<'a>(
-    engine: &Engine,
-    client: &mut Client,
-    (input, mut used): (&'a [u8], usize),
-    mut first_at: Option<Located>,
-    window: &mut SmallVec<[Decoded<'a>; WINDOW]>,
-) -> Option<Decoder> {
-    let (codec, is_authenticated) =
-        (client.connection.codec.memcached(), client.session.login.authenticated);
-    let limits = Limits { item_bytes_max: codec.item_bytes_max, is_authenticated };
-    let (mut decoder, mut last) = (codec.decoder, None);
-    window.clear();
-    // A login changes how the next request is read.
-    while window.len() < if is_authenticated { WINDOW } else { 1 } {
-        let Some((request, len)) = decoder.next(input.get(used..).unwrap_or(&[]), &limits) else {
-            last = Some(decoder);
-            break;
-        };
-        used += len;
-        let at = match (&request.action, first_at.take()) {
-            (Action::Item { key, .. }, known) => {
-                known.or_else(|| Some(engine.keyspace.locate(key)))
-            }
-            _ => None,
-        };
-        window.push(Decoded { request, at, end: (used, decoder) });
-    }
-    if window.len() > 1 {
-        let (keys, places) =
-            (engine.keyspace.ahead(DbIndex(0)), || window.iter().filter_map(|decoded| decoded.at));
-        places().for_each(|at| keys.slot(at));
-        places().for_each(|at| keys.bucket(at));
-        places().for_each(|at| keys.record(at));
-    }
-    last
 }

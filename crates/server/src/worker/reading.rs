@@ -3,6 +3,7 @@
 
 use larder_net::{Event, Interest, ReadOutcome, Token};
 use parking_lot::MutexGuard;
+use smallvec::SmallVec;
 
 use super::{HEAVY_MAX, LISTENERS, Worker, trunks};
 use crate::client::connection::Client;
@@ -12,8 +13,110 @@ use crate::client::session::Via;
 use crate::forwarding;
 use crate::node::client_slots::{self, WorkerState};
 use crate::server::leaving::Reason;
+use crate::working_memory::{Ledger, SMALL_BYTES};
+
+/// One read, and the state of its connection before it.
+#[derive(Clone, Copy, Default)]
+struct Read {
+    token: u64,
+    /// The bytes that it may take.
+    room: usize,
+    /// The bytes of input that wait already.
+    held: usize,
+    /// The end of the stream is known to come.
+    ended: bool,
+    /// The client has too many unread replies.
+    is_behind: bool,
+}
+
+/// Whether a client's next bytes begin a request, and nothing speaks against reading them straight from its socket.
+#[inline]
+fn begins_request(client: &Client, ledger: &Ledger) -> bool {
+    let connection = &client.connection;
+    connection.is_plain()
+        && connection.input.is_empty()
+        && !connection.codec.is_split()
+        && connection.flow.is_reading()
+        && !connection.flow.awaits_commit()
+        && connection.charge.held().input_needed <= SMALL_BYTES
+        && client.takes_replies(ledger)
+}
 
 impl Worker {
+    /// Handles the events of a turn in their order.
+    #[inline]
+    pub(super) fn on_events(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        mut events: &[Event],
+    ) {
+        while let [first, rest @ ..] = events {
+            let together = if rest.is_empty() { 0 } else { self.read_together(state, events) };
+            if together == 0 {
+                self.on_event(state, *first);
+            }
+            events = events.split_at(together.max(1)).1;
+        }
+    }
+
+    /// Reads the connections of the first events with one system call, and returns their number. No request runs before all their
+    /// bytes are in the batch, so nothing can make one of them wait in between.
+    #[inline(never)]
+    fn read_together(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        events: &[Event],
+    ) -> usize {
+        let ledger = &self.server.node.ledger;
+        let Some(ring) = self.ring.as_mut().filter(|_| !self.batch.is_full() && !ledger.is_short())
+        else {
+            return 0;
+        };
+        let portions = self.batch.portions().len();
+        let mut reads = SmallVec::<[Read; 16]>::new();
+        for &Event { token: Token(token), readable, ended, writable, .. } in
+            events.iter().take(portions + 1)
+        {
+            let has_only_input = token < LISTENERS && readable && !ended && !writable;
+            let Some(client) =
+                state.peek(token).filter(|it| has_only_input && begins_request(it, ledger))
+            else {
+                break;
+            };
+            reads.push(Read {
+                token,
+                room: self.batch.room_for(ledger, client),
+                ..Read::default()
+            });
+        }
+        let lacks_room = reads.len() > portions;
+        reads.truncate(if reads.len().min(portions) > 1 { portions } else { 0 });
+        if !reads.is_empty() {
+            let mut positions = SmallVec::<[usize; 16]>::new();
+            let outcomes = ring.read(&mut reads.iter().zip(self.batch.portions()).map(
+                |(read, (at, portion))| {
+                    let Some(client) = state.peek(read.token) else {
+                        unreachable!("it was just found")
+                    };
+                    positions.push(at);
+                    (&*client.connection.stream, portion.split_at_mut(read.room).0)
+                },
+            ));
+            for ((read, at), outcome) in reads.iter().zip(positions).zip(outcomes) {
+                self.idling.load.note(read.token);
+                let Some(client) = state.client(read.token) else { continue };
+                let is_crowded = !self.queues.shares.left_over.is_empty();
+                let outcome =
+                    self.batch.take_in(&self.server, (client, read.token), at, outcome, is_crowded);
+                self.end_read(state, *read, outcome);
+            }
+        }
+        if lacks_room && self.batch.grow(&self.server.node.ledger) {
+            self.charge_buffers();
+        }
+        reads.len()
+    }
+
     pub(super) fn on_event(&mut self, state: &mut MutexGuard<'_, WorkerState>, event: Event) {
         let Token(token) = event.token;
         if token >= LISTENERS {
@@ -73,8 +176,7 @@ impl Worker {
                 self.charge_buffers();
             }
         }
-        let WorkerState { clients, stats, .. } = &mut **state;
-        let Some(client) = client_slots::find(clients, token) else { return };
+        let Some(client) = state.client(token) else { return };
         if client.connection.flow.awaits_commit() {
             return self.look_away(state, token);
         }
@@ -101,14 +203,31 @@ impl Worker {
         }
         let room = self.batch.room_for(&self.server.node.ledger, client);
         let is_crowded = !self.queues.shares.left_over.is_empty();
-        match self.batch.read(&self.server, (client, token), room, is_crowded) {
+        let outcome = self.batch.read(&self.server, (client, token), room, is_crowded);
+        if len >= HEAVY_MAX && matches!(outcome, ReadOutcome::Bytes(count) if count > capacity) {
+            // All of it had to move to a larger place.
+            self.heavy += len;
+        }
+        self.end_read(
+            state,
+            Read { token, room, held: len, ended, is_behind: !takes_replies },
+            outcome,
+        );
+    }
+
+    /// Counts a read whose bytes the batch has taken, and decides when the connection is read again.
+    fn end_read(
+        &mut self,
+        state: &mut MutexGuard<'_, WorkerState>,
+        Read { token, room, held, ended, is_behind }: Read,
+        outcome: ReadOutcome,
+    ) {
+        let WorkerState { clients, stats, .. } = &mut **state;
+        let Some(client) = client_slots::find(clients, token) else { return };
+        match outcome {
             ReadOutcome::Bytes(count) => {
                 if client.connection.flow.is_ready() {
                     self.queues.shares.left_over.push_back(token);
-                }
-                if len >= HEAVY_MAX && count > capacity {
-                    // All of it had to move to a larger place.
-                    self.heavy += len;
                 }
                 client.session.active = self.now;
                 stats.bytes_in += count as u64;
@@ -116,15 +235,15 @@ impl Worker {
                 if client.session.via == Via::Link {
                     self.idling.load.note_forwarding();
                 }
-                if self.limits.input_exceeded(client, len + count) {
+                if self.limits.input_exceeded(client, held + count) {
                     self.close_for(state, token, Reason::Input);
                 } else if count == room || ended || client.connection.holds_input() {
                     self.queues.unfinished.push((token, ended));
                 }
             }
             ReadOutcome::WouldBlock => {}
-            ReadOutcome::Closed => self.on_end(state, token, takes_replies, false),
-            ReadOutcome::Failed(_) => self.on_end(state, token, takes_replies, true),
+            ReadOutcome::Closed => self.on_end(state, token, !is_behind, false),
+            ReadOutcome::Failed(_) => self.on_end(state, token, !is_behind, true),
         }
     }
 

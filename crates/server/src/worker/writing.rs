@@ -1,14 +1,15 @@
 //! What leaves: every connection that has something to send is written once a turn. The one place where
 //! output becomes sendable.
 //!
-//! Each connection's replies are sent with their own system call. One io_uring call for all connections saved no CPU time in a
-//! test server, because the kernel spends that time in TCP processing.
+//! With io_uring, consecutive connections share one system call. They are written in the same order either way.
 
+use std::io;
 use std::sync::Arc;
 
 use larder_base::number;
-use larder_net::{Interest, WriteOutcome};
+use larder_net::{Interest, Ring, WriteOutcome};
 use parking_lot::MutexGuard;
+use smallvec::SmallVec;
 
 use super::Worker;
 use crate::client::connection::Client;
@@ -20,6 +21,7 @@ use crate::system::clock::now;
 use crate::telemetry::stats::Stats;
 use crate::working_memory::charge::Need;
 use crate::working_memory::shared::SHARED_BYTES_MIN;
+use crate::working_memory::{Ledger, SMALL_BYTES};
 
 /// Buffers larger than this are given back when empty.
 const KEEP_BUFFER: usize = 64 * 1024;
@@ -74,6 +76,20 @@ pub(super) fn send_bulk(
     client.session.out.extend_from_slice(END.split_at(of_value.saturating_sub(value.len())).1);
 }
 
+/// Whether a message behind earlier output needs nothing more: that output is about to be written, and its buffer has not grown.
+#[inline]
+pub(super) fn is_listed_and_charged(
+    Client { connection, session }: &Client,
+    ledger: &Ledger,
+) -> bool {
+    connection.charge.held().messages == session.out.capacity()
+        && session.out.len() < EARLY_BYTES
+        && connection.interest == Interest::Arrivals
+        && connection.replies.is_empty()
+        && !connection.flow.awaits_commit()
+        && !ledger.is_short()
+}
+
 impl Worker {
     /// Keeps an empty buffer for the next who needs one; a large one only while memory is not short.
     #[inline]
@@ -92,11 +108,13 @@ impl Worker {
             return;
         };
         let len = client.session.out.len();
+        // Large replies leave while the processor's cache has them, and the next client reuses their buffer.
+        let early = if client.session.delivery.heard > 0 { EARLY_BYTES } else { 2 * SMALL_BYTES };
         let is_socket_full = matches!(client.connection.interest, Interest::Write | Interest::Both);
         if len >= SHARED_BYTES_MIN && is_socket_full && client.connection.replies.is_empty() {
             client.move_to_backlog(ledger, 0);
             client.charge(ledger);
-        } else if len >= EARLY_BYTES || (len >= SHARED_BYTES_MIN && ledger.is_short()) {
+        } else if len >= early || (len >= SHARED_BYTES_MIN && ledger.is_short()) {
             client.charge(ledger);
             self.server.replication.send_to_replicas(&self.server.node.engine.journal);
             self.write(state, token);
@@ -110,38 +128,98 @@ impl Worker {
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
         self.server.replication.send_to_replicas(&self.server.node.engine.journal);
         let mut dirty = std::mem::take(&mut self.queues.dirty);
-        for token in dirty.drain(..) {
-            self.write(state, token);
+        match self.ring.is_some() && dirty.len() > 1 {
+            true => self.write_all(state, &dirty),
+            false => dirty.iter().for_each(|token| self.write(state, *token)),
         }
+        dirty.clear();
         self.queues.dirty = dirty;
         if !self.trunks.is_empty() {
             self.flush_trunks(state);
         }
     }
 
+    /// [`Worker::write`] for each of these connections, which may repeat, in few system calls.
+    #[inline(never)]
+    fn write_all(&mut self, state: &mut MutexGuard<'_, WorkerState>, tokens: &[u64]) {
+        let mut group = SmallVec::<[u64; Ring::CAPACITY]>::new();
+        for &token in tokens {
+            if group.contains(&token)
+                || !self.stays_open(state, token)
+                || !self.may_send(state, token)
+            {
+                continue;
+            }
+            let Some(client) = state.client(token) else { continue };
+            let is_plain = client.has_plain_output();
+            if group.len() == Ring::CAPACITY || (!is_plain && client.session.unsent() > 0) {
+                self.send_together(state, &group);
+                group.clear();
+            }
+            if is_plain {
+                group.push(token);
+            } else {
+                self.send(state, token);
+                self.end_write(state, token);
+            }
+        }
+        self.send_together(state, &group);
+    }
+
+    fn send_together(&mut self, state: &mut MutexGuard<'_, WorkerState>, group: &[u64]) {
+        let Some(ring) = self.ring.as_mut().filter(|_| !group.is_empty()) else { return };
+        let outcomes = ring.write(&mut group.iter().map(|token| {
+            let Some(client) = state.peek(*token) else {
+                unreachable!("writing one connection closes no other")
+            };
+            (&*client.connection.stream, client.session.out.as_slice())
+        }));
+        for (&token, outcome) in group.iter().zip(outcomes) {
+            let WorkerState { clients, stats, .. } = &mut **state;
+            let Some(client) = client_slots::find(clients, token) else { continue };
+            let sent = client.note_written(&self.server.node.ledger, outcome);
+            self.note_sent(client, token, stats, sent);
+            self.end_write(state, token);
+        }
+    }
+
     fn write(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
+        if self.stays_open(state, token) && self.may_send(state, token) {
+            self.send(state, token);
+            self.end_write(state, token);
+        }
+    }
+
+    /// Closes a connection whose output must never leave, and returns false then.
+    #[inline]
+    fn stays_open(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) -> bool {
         let WorkerState { clients, stats, .. } = &mut **state;
-        let Some(client) = client_slots::find(clients, token) else { return };
+        let Some(client) = client_slots::find(clients, token) else { return false };
         if client.connection.is_peer_gone() {
             let is_held =
                 client.connection.flow.wait().is_some_and(|wait| !wait.runs_after_hangup());
             if client.session.waiting.is_some() || is_held {
-                return self.close(state, token);
+                self.close(state, token);
+                return false;
             }
             client.drop_output();
         }
         if client.session.delivery.wrote && !self.server.cluster.is_before_deadline(now()) {
             // This process stood still, and another node may have its slots by now: the write may be lost, so it is not acknowledged.
             stats.dropped += 1;
-            return self.close(state, token);
+            self.close(state, token);
+            return false;
         }
         client.session.delivery.wrote = false;
         if client.session.delivery.overflown || self.limits.output_exceeded(client, self.now) {
-            return self.close_for(state, token, Reason::Output);
+            self.close_for(state, token, Reason::Output);
+            return false;
         }
-        if !self.send(state, token) {
-            return;
-        }
+        true
+    }
+
+    /// Decides how a connection goes on after it was written.
+    fn end_write(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
         let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return };
         if client.connection.charge.is_stale && !self.settle(client, token) {
@@ -172,20 +250,31 @@ impl Worker {
         }
     }
 
-    /// Sends as much as its socket takes; false if it must wait at the gate, or is closed.
-    fn send(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) -> bool {
-        if !self.hold_back(state, token) || self.must_wait(state, token) {
-            return false;
+    /// False if a connection must wait at the commit gate, or is closed.
+    #[inline]
+    fn may_send(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) -> bool {
+        self.hold_back(state, token) && !self.must_wait(state, token)
+    }
+
+    /// Sends as much as its socket takes. The caller has asked [`Worker::may_send`].
+    fn send(&mut self, WorkerState { clients, stats, .. }: &mut WorkerState, token: u64) {
+        if let Some(client) =
+            client_slots::find(clients, token).filter(|it| it.session.unsent() > 0)
+        {
+            let sent = client.send_output(&self.server.node.ledger);
+            self.note_sent(client, token, stats, sent);
         }
-        let WorkerState { clients, stats, .. } = &mut **state;
-        let Some(client) = client_slots::find(clients, token) else { return false };
-        if client.session.unsent() == 0 {
-            return true;
-        }
-        let Ok(count) = client.send_output(&self.server.node.ledger) else {
-            self.lose_peer(client, token);
-            return true;
-        };
+    }
+
+    #[inline]
+    fn note_sent(
+        &mut self,
+        client: &mut Client,
+        token: u64,
+        stats: &mut Stats,
+        sent: io::Result<usize>,
+    ) {
+        let Ok(count) = sent else { return self.lose_peer(client, token) };
         stats.bytes_out += count as u64;
         stats.writes += 1;
         if count > 0 {
@@ -202,7 +291,6 @@ impl Worker {
             self.queues.above_soft.push(token);
         }
         client.connection.replies.note_output(client.session.out.len());
-        true
     }
 
     /// Whether a connection has more to read than it may, though it was given all that its socket takes: while this worker was
@@ -223,7 +311,11 @@ impl Worker {
             return false;
         }
         self.server.replication.send_to_replicas(&self.server.node.engine.journal);
-        !self.send(state, token) || exceeds(self, state)
+        if !self.may_send(state, token) {
+            return true;
+        }
+        self.send(state, token);
+        exceeds(self, state)
     }
 
     /// Waits for what a connection may do next; false if that is impossible.

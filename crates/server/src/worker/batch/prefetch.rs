@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use larder_commands::Flags;
+use larder_commands::Group;
 use larder_engine::Engine;
 use larder_engine::restrictions::Restriction;
 use larder_store::DbIndex;
@@ -121,8 +122,9 @@ fn fetch_steps<'k>(
     for parsed in buckets {
         let Some((keys, at)) = place(parsed) else { continue };
         keys.bucket(at);
-        // It may bring a deadline: SET key value EX seconds, SETEX.
-        if parsed.count >= 4 && !is_collection(parsed) {
+        // It may bring a deadline: SET key value EX seconds, SETEX, EXPIRE.
+        let is_generic = || parsed.entry.is_some_and(|entry| entry.command.group == Group::Generic);
+        if parsed.count >= 3 && (parsed.count > 3 && !is_collection(parsed) || is_generic()) {
             keys.calendar(at);
         }
     }

@@ -55,7 +55,7 @@ impl Batch {
         defers
     }
 
-    /// Enlarges the arena of a batch that was full and has run. Returns whether it did.
+    /// Enlarges the arena of a batch that has proved too small. Returns whether it did.
     #[cold]
     pub fn grow(&mut self, ledger: &Ledger) -> bool {
         let has_room = self.arena.len() < ARENA && ledger.of(Account::Workers) < ledger.part(8);

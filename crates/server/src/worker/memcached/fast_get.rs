@@ -5,7 +5,6 @@ use larder_commands::{Args, items};
 use larder_memcached::{Action, Form, Operation, Options, Outcome, Request, Status, Verb};
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, FastRead, Note, Text};
-use parking_lot::MutexGuard;
 
 use crate::client::connection::Client;
 use crate::client::memcached::{Expected, translate};
@@ -82,7 +81,7 @@ impl Worker {
     #[inline]
     pub(super) fn try_fast_item(
         &mut self,
-        state: &mut MutexGuard<'_, WorkerState>,
+        state: &mut WorkerState,
         client: &mut Client,
         Request { action, form }: &Request<'_>,
         at: Option<Located>,
@@ -111,7 +110,7 @@ impl Worker {
         let session = &mut client.session;
         let (read, start) =
             (PlainRead { operation, form, key, db: session.db, at }, session.out.len());
-        let WorkerState { stats, commands, .. } = &mut **state;
+        let WorkerState { stats, commands, .. } = state;
         match read.answer(server, now, &mut session.out) {
             FastRead::Declined => return false,
             FastRead::Hit => {
