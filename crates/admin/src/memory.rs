@@ -8,7 +8,7 @@ use crate::replies;
 use crate::storage::{COLD_KEY_BYTES, KEYS_PERCENT, movable_bytes};
 
 /// The keys whose size and TTL stand for all keys of a node.
-const SAMPLE: usize = 512;
+pub const SAMPLE: usize = 512;
 /// Larder's tables of slots, and each worker's input buffer. INFO counts both as data.
 const TABLE_BYTES: u64 = 2 << 20;
 const WORKER_BYTES: u64 = 1 << 20;
@@ -31,7 +31,7 @@ pub struct Amount {
 }
 
 /// The share `part / whole` of some bytes.
-fn share(bytes: u64, part: u64, whole: u64) -> u64 {
+pub fn share(bytes: u64, part: u64, whole: u64) -> u64 {
     let share = u128::from(bytes) * u128::from(part) / u128::from(whole.max(1));
     u64::try_from(share).unwrap_or(u64::MAX)
 }
@@ -122,6 +122,14 @@ pub fn own_bytes(info: &Info, limit: u64) -> u64 {
     bytes("used_memory_startup") + bytes("mem_clients_normal") + buffers
 }
 
+impl Info {
+    /// The memory that the node needs under this limit for itself and a full replication backlog.
+    #[must_use]
+    pub fn fixed_bytes(&self, limit: u64) -> u64 {
+        own_bytes(self, limit) + self.backlog_bytes()
+    }
+}
+
 /// The size of a node's keys in both tiers.
 fn data_bytes(info: &Info, limit: u64) -> u64 {
     let other = own_bytes(info, limit) + info.number("mem_replication_backlog").unwrap_or(0);
@@ -149,10 +157,7 @@ impl Room {
         info: &Info,
         connection: &mut Connection,
     ) -> Result<Room, Error> {
-        let (fixed, disk) = (
-            own_bytes(info, limit) + info.backlog_bytes(),
-            info.storage().map_or(0, |it| it.capacity()),
-        );
+        let (fixed, disk) = (info.fixed_bytes(limit), info.storage().map_or(0, |it| it.capacity()));
         let empty = Room { limit, evicts, fixed, disk, held: Amount::default() };
         let held = Amount::sampled(data_bytes(info, limit), &empty, info, connection)?;
         Ok(Room { held, ..empty })

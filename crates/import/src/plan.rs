@@ -16,6 +16,8 @@ const DENSEST_PERCENT: u64 = 50;
 const CLOCK_SKEW_MS: i64 = 2000;
 /// The length of a key's name, for estimates.
 const USUAL_NAME_BYTES: u64 = 24;
+/// A key's entry in the target's table, which the source's `used_memory_dataset` leaves out.
+const TABLE_BYTES_PER_KEY: u64 = 12;
 const NAMES_SHOWN: usize = 20;
 
 /// How the data is read, and how changes are learnt.
@@ -229,27 +231,35 @@ pub fn fit(
         let free = limit.saturating_sub(kept);
         let room = free.saturating_add(room_on_disk(info, free, amount, reuses_memory));
         let room = room.saturating_sub(if reuses_memory { 0 } else { released });
-        let incoming = amount.bytes / Slot::COUNT as u64 * shard.slots.iter().count() as u64;
+        let part = |bytes| bytes / Slot::COUNT as u64 * shard.slots.iter().count() as u64;
+        let incoming = part(amount.bytes);
+        // INFO counts buffers and the tables of slots as data, but no deletion frees them. The backlog has yet to fill.
+        let overhead = info.fixed_bytes(limit) + part(amount.keys * TABLE_BYTES_PER_KEY);
+        let likely_room = room.saturating_sub(overhead.saturating_sub(kept));
         let figures = format!(
             "{address} has room for {}, and its keys take {} on the source",
-            size(room),
+            size(likely_room),
             size(incoming)
         );
-        if incoming <= room {
+        if incoming <= likely_room {
             continue;
         } else if wishes.allows_eviction {
             verdict = format!("It may not fit: {figures}. The target may evict keys.");
         } else if incoming / 100 * DENSEST_PERCENT > room {
             let limits = match info.storage() {
                 Some(_) => "maxmemory or maxstorage".to_owned(),
-                None => format!("maxmemory to about {}mb", (kept + incoming).div_ceil(1 << 20)),
+                None => format!(
+                    "maxmemory to about {}mb",
+                    (kept.max(overhead) + incoming).div_ceil(1 << 20)
+                ),
             };
             return Err(Failure::new(format!("The target is too small: {figures}.")).advise(format!(
                 "Raise its {limits}, add shards, or select fewer keys with --match. With --allow-eviction the import goes on, and the target keeps what fits."
             )));
         } else {
-            verdict =
-                format!("It may not fit: {figures}. The import stops if the target fills up.");
+            verdict = format!(
+                "It may not fit: {figures}. The import stops if the target fills up, and restores no key that it has deleted."
+            );
         }
     }
     Ok(verdict)
@@ -387,6 +397,22 @@ mod tests {
             let choice = choose(wishes, &offers).ok();
             assert_eq!(choice.as_ref().map(|it| it.method), expected, "{wishes:?} {offers:?}");
             assert!(choice.and_then(|it| it.fallback).iter().all(is_usable));
+        }
+    }
+
+    #[test]
+    fn the_memory_that_a_target_needs_for_itself_is_no_room() {
+        let full = "maxmemory:16777216\nused_memory:16769424\nused_memory_startup:971232\nused_memory_dataset:15648896\nworkers:2\ndb0:keys=12266";
+        let backlog = "repl_backlog_active:1\nrepl_backlog_size:4194304";
+        for (more, mib, start) in
+            [("", 10, "It fits"), ("", 14, "It may not"), (backlog, 10, "It may not")]
+        {
+            let info = Info::parse(&format!("{full}\n{more}"));
+            let shards = vec![Shard::standalone(Address::new("t", 1), info)];
+            let target = Shape { is_cluster: false, shards, trouble: None, run_ids: Vec::new() };
+            let amount = Amount { keys: mib << 10, bytes: mib << 20 };
+            let verdict = fit(amount, &target, true, Wishes::default()).unwrap();
+            assert!(verdict.starts_with(start), "{verdict}");
         }
     }
 

@@ -58,7 +58,7 @@ pub(super) fn key_counts(
     Ok(counts)
 }
 
-fn number(reply: &Value) -> Option<u64> {
+pub(super) fn number(reply: &Value) -> Option<u64> {
     u64::try_from(reply.as_integer()?).ok()
 }
 

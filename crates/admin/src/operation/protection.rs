@@ -1,11 +1,8 @@
 //! Refuses a declaration that would cost keys which the present options protect from eviction. `room` checks a plan against
 //! the options as they will be, so it misses one that also takes the protection away. It must never change a node.
 
-use std::collections::BTreeSet;
-
 use larder_cluster::layout::Layout;
 use larder_cluster::{NodeId, SlotSet};
-use larder_config::key_groups::KeyGroups;
 
 use super::failure::Failure;
 use super::measure;
@@ -13,6 +10,7 @@ use super::room::{assume_maxstorage, limit_in_bytes};
 use super::session::Session;
 use super::settings::{Change, options_after};
 use crate::info::{Evicts, Info};
+use crate::kept::keeps_less;
 use crate::memory::{Amount, Room, mib};
 use crate::survey::Survey;
 
@@ -141,14 +139,6 @@ fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
     pairs.map(|(then, now)| then.saturating_sub(now)).sum()
 }
 
-/// Whether a new value of `key-groups` lacks a rule that keeps keys, or adds one that may exempt some.
-fn keeps_less(old: &str, new: &str) -> bool {
-    let (Ok(old), Ok(new)) = (KeyGroups::parse(old), KeyGroups::parse(new)) else { return true };
-    let [old, new] = [&old, &new].map(|groups| BTreeSet::from_iter(groups.rules()));
-    old.difference(&new).any(|(_, _, keeps)| *keeps)
-        || new.difference(&old).any(|(_, _, keeps)| !keeps)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -172,17 +162,6 @@ mod tests {
                 keys,
                 "{old} to {new}"
             );
-        }
-    }
-
-    #[test]
-    fn groups_may_grow_and_change_their_names() {
-        let old = "jobs prefix=a keep";
-        assert!(!keeps_less(old, "queues prefix=b prefix=a keep more db=1 keep"));
-        for new in
-            ["", "jobs prefix=a", "jobs prefix=a db=0 keep", "jobs prefix=a keep logs prefix=ab"]
-        {
-            assert!(keeps_less(old, new), "{new}");
         }
     }
 }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use larder_base::number::parse_memory;
 use larder_cluster::{NodeId, SlotSet};
 use larder_config::key_groups;
+use larder_remote::{Connection, Error};
 
 use super::failure::Failure;
 use super::measure;
 use super::session::Session;
 use crate::info::{Evicts, Info};
-use crate::kept;
-use crate::memory::{Amount, Room, mib};
+use crate::memory::{Amount, Room, SAMPLE, mib, share};
+use crate::{kept, replies};
 
 /// One atomic move brings at most this part of what an evicting target can hold, because arriving keys cannot be evicted.
 const BATCH_SHARE: u64 = 4;
@@ -27,8 +28,39 @@ fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
         info.assume("maxmemory_policy", policy.clone());
     }
     assume_maxstorage(&mut info, inherited("maxstorage").map(String::as_str));
+    let groups = inherited(key_groups::OPTION).cloned();
     let address = session.node(id)?.address.clone();
-    Ok(Room::of(&info, session.pool.connection(&address)?)?)
+    let connection = session.pool.connection(&address)?;
+    assume_groups(&mut info, groups.as_deref(), connection)?;
+    Ok(Room::of(&info, connection)?)
+}
+
+/// Lowers a node's kept data to the part that a new value of `key-groups` still keeps, going by a random sample.
+fn assume_groups(info: &mut Info, new: Option<&str>, node: &mut Connection) -> Result<(), Error> {
+    let Some(new) = new.filter(|_| info.kept().keys > 0) else { return Ok(()) };
+    let reply = node.call(&["CONFIG", "GET", key_groups::OPTION])?;
+    let old = replies::items(&reply).get(1).map_or("", replies::text);
+    let Some(old) = kept::rules(old).filter(|_| kept::keeps_less(old, new)) else { return Ok(()) };
+    let new = kept::rules(new);
+    // A sample without kept keys leaves the figures alone, unless no group remains.
+    let (mut before, mut after) = (1, u64::from(new.is_some()));
+    measure::in_each_database(node, |node, db| {
+        let (Some(new), Ok(db)) = (&new, db.parse()) else { return Ok(()) };
+        let count = measure::number(&node.call(&["DBSIZE"])?).unwrap_or(0);
+        let keys = node.pipeline(&vec![vec!["RANDOMKEY"]; SAMPLE])?;
+        let keys = keys.iter().filter_map(|key| key.as_bytes()).filter(|key| old.has(db, key));
+        let questions = keys.clone().map(|key| vec![b"MEMORY".as_slice(), b"USAGE", key]);
+        for (key, size) in keys.zip(node.pipeline(&questions.collect::<Vec<_>>())?) {
+            let bytes = count.saturating_mul(measure::number(&size).unwrap_or(0));
+            before = bytes.saturating_add(before);
+            after = after.saturating_add(if new.has(db, key) { bytes } else { 0 });
+        }
+        Ok(())
+    })?;
+    for name in ["kept_data", "kept_data_with_ttl"] {
+        info.assume(name, share(info.number(name).unwrap_or(0), after, before).to_string());
+    }
+    Ok(())
 }
 
 /// Refuses slots that cannot fit into their target. Returns a warning if the target evicts keys for them. With `is_emptied`, the
@@ -49,9 +81,13 @@ pub(super) fn check_move(
     for owner in survey.layout.owners().filter(|owner| owner.slots.intersects(slots)) {
         let own = sizes.iter().filter(|(slot, _)| owner.slots.contains(**slot));
         let all = own.map(|(_, bytes)| bytes).sum();
-        incoming = incoming.plus(match survey.info(owner.id) {
-            Some(info) => {
-                Amount::sampled(all, &room, info, session.pool.connection(&owner.address)?)?
+        incoming = incoming.plus(match survey.info(owner.id).cloned() {
+            Some(mut info) => {
+                let connection = session.pool.connection(&owner.address)?;
+                let groups =
+                    session.inherited.get(&owner.id).and_then(|it| it.get(key_groups::OPTION));
+                assume_groups(&mut info, groups.map(String::as_str), connection)?;
+                Amount::sampled(all, &room, &info, connection)?
             }
             None => Amount { all, without_ttl: all, ..Amount::default() },
         });
@@ -146,6 +182,7 @@ pub(super) fn check_options(
     let Some(limit) = limit.filter(|limit| *limit > 0) else { return Ok(None) };
     let (evicts, address) =
         (policy.map_or(info.evicts(), Evicts::of), session.node(id)?.address.clone());
+    assume_groups(&mut info, new(key_groups::OPTION), session.pool.connection(&address)?)?;
     let mut room = Room::measure(limit, evicts, &info, session.pool.connection(&address)?)?;
     let owned = &session.node(id)?.slots;
     if let Some(kept) = kept.filter(|_| !owned.is_empty()) {
