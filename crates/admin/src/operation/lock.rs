@@ -17,6 +17,8 @@ use crate::replies;
 /// Time for a rival that starts at the same moment to give way, and for the nodes to notice that one was killed.
 const PATIENCE: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(150);
+/// Ends the name of `apply --watch`, which never waits for a person while it holds the lock.
+pub(super) const WATCH_SUFFIX: &str = ":watch";
 
 /// Every command that takes the lock needs the right to one of these requests at least.
 const OF_OPERATORS: [&[&str]; 6] = [
@@ -34,7 +36,14 @@ pub(super) fn new_name() -> String {
 }
 
 /// Marks the nodes, unless another command has. Of two that start together, the one with the smaller name wins.
-pub(super) fn acquire(pool: &mut Pool, nodes: &[Address], name: &str) -> Result<(), Failure> {
+/// A watch takes over from another watch that has sent nothing to any node for `timeout`, because the connections from a dead
+/// machine can last a quarter of an hour.
+pub(super) fn acquire(
+    pool: &mut Pool,
+    nodes: &[Address],
+    name: &str,
+    timeout: Duration,
+) -> Result<(), Failure> {
     let begun = Instant::now();
     loop {
         pool.set_name(Some(name));
@@ -47,7 +56,15 @@ pub(super) fn acquire(pool: &mut Pool, nodes: &[Address], name: &str) -> Result<
                 Err(_) => {}
             }
         }
-        let Some(Rival { name: first, origin }) = rivals.into_iter().min() else { return Ok(()) };
+        let is_dead = |it: &Rival| it.name.ends_with(WATCH_SUFFIX) && it.idle > timeout;
+        if name.ends_with(WATCH_SUFFIX) && rivals.iter().all(is_dead) {
+            for rival in &rivals {
+                pool.call(&rival.node, &["CLIENT", "KILL", "ID", &rival.id])?;
+            }
+        }
+        let Some(Rival { name: first, origin, .. }) = rivals.into_iter().min() else {
+            return Ok(());
+        };
         let gives_up = begun.elapsed() > PATIENCE;
         if gives_up || first.as_str() < name {
             pool.set_name(None);
@@ -68,6 +85,9 @@ struct Rival {
     name: String,
     /// Where it comes from, for the operator.
     origin: String,
+    node: Address,
+    id: String,
+    idle: Duration,
 }
 
 /// The connections of other commands to one node.
@@ -88,7 +108,9 @@ fn rivals_on(node: &mut Connection, own: &str) -> Result<Vec<Rival>, Error> {
                 field("age="),
                 user.escape_debug()
             );
-            rivals.push(Rival { name: name.to_owned(), origin });
+            let (node, id) = (node.address().clone(), field("id=").to_owned());
+            let idle = Duration::from_secs(field("idle=").parse().unwrap_or(0));
+            rivals.push(Rival { name: name.to_owned(), origin, node, id, idle });
         }
     }
     Ok(rivals)

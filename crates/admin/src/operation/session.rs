@@ -219,6 +219,11 @@ impl Session {
         self.guests.clear();
     }
 
+    /// Marks the session as a round of `apply --watch`, before it takes the lock.
+    pub fn mark_as_watch(&mut self) {
+        self.name += lock::WATCH_SUFFIX;
+    }
+
     /// Keeps other commands and the balancer out until the session is dropped, and surveys again. A dry run takes no lock.
     ///
     /// # Errors
@@ -228,7 +233,7 @@ impl Session {
             let nodes =
                 self.layout().nodes.iter().filter(|node| self.survey.info(node.id).is_some());
             let addresses: Vec<Address> = nodes.map(|node| node.address.clone()).collect();
-            lock::acquire(&mut self.pool, &addresses, &self.name)?;
+            lock::acquire(&mut self.pool, &addresses, &self.name, self.options.timeout)?;
         }
         self.refresh()
     }

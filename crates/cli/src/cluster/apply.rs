@@ -182,6 +182,7 @@ impl Arguments {
         };
         let (options, operator) = self.conduct.operator();
         let mut session = Session::open(pool, &start.seed, options, operator)?;
+        session.mark_as_watch();
         let outcome = applier.run(&mut session, declaration, &start)?;
         Ok((outcome, console::summary(session.layout())))
     }

@@ -138,6 +138,22 @@ fn a_file_declares_settings_and_a_watch_follows_it() {
 }
 
 #[test]
+fn a_watch_takes_the_lock_only_from_a_silent_watch() {
+    let cluster = Operated::start("a", "");
+    let apply = "apply @0 --shards 1 --replicas 0 --yes --timeout 1";
+    let mut rival = cluster[0].connect();
+    assert_eq!(rival.ask("CLIENT SETNAME larder-cluster:0"), "OK");
+    let (port, log) = (free_port(), cluster.folder.path("watch.log"));
+    let mut command = cluster.command(&format!("{apply} --watch --ready-at 127.0.0.1:{port}"));
+    command.stdout(File::create(&log).unwrap());
+    let _watch = Server::launch(command, port).unwrap();
+    until("it is refused", || fs::read_to_string(&log).unwrap().contains("command is running"));
+    assert_eq!(rival.ask("CLIENT SETNAME larder-cluster:0:watch"), "OK");
+    until("it has taken over", || TcpStream::connect(("127.0.0.1", port)).is_ok());
+    assert!(rival.is_closed());
+}
+
+#[test]
 fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
     let mut cluster = Operated::start("abc", "");
     let apply = "apply @0 @1 @2 --shards 3 --replicas 0 --yes";
@@ -218,6 +234,34 @@ fn protected_keys_are_evicted_only_with_consent() {
     cluster.expect(&one, 1, &refusal);
     assert_eq!(cluster[0].ask("DBSIZE").integer() + cluster[1].ask("DBSIZE").integer(), 600);
     cluster.expect(&format!("{one} --allow-eviction"), 0, &["will evict about", "1 shard"]);
+}
+
+#[test]
+fn a_dropped_group_no_longer_needs_room() {
+    let cluster = Operated::start(
+        "aa",
+        "maxmemory 24mb\nmaxmemory-policy allkeys-lru\nrepl-backlog-size 1mb",
+    );
+    let with = |shape: &str, options: &str| {
+        declare(&cluster, &format!(r#"{shape}, "replicas": 0, "options": {{{options}}}"#))
+    };
+    let (two, one) = (r#""nodes": ["@0", "@1"], "shards": 2"#, r#""nodes": ["@0"], "shards": 1"#);
+    let keeping = |rules: &str| format!(r#""key-groups": "group {rules} keep""#);
+    cluster.expect(&with(two, &keeping("prefix=key: prefix=large:")), 0, &[]);
+    fill(&cluster[0]);
+    let mut client = ClusterClient::to(cluster[0].port);
+    for number in 0..600 {
+        assert_eq!(client.ask(format!("SETRANGE large:{number} 39999 x")), 40_000);
+    }
+    until("the kept keys are counted", || {
+        cluster[0].figure("kept_keys") + cluster[1].figure("kept_keys") == 650
+    });
+    let allowed = |options: &str| format!("{} --allow-eviction", with(one, options));
+    cluster.expect(&with(one, ""), 1, &["keys are at stake"]);
+    cluster.expect(&format!("{} --dry-run", allowed("")), 0, &["will evict about"]);
+    cluster.expect(&allowed(&keeping("prefix=large:")), 1, &["leaves too little to evict"]);
+    cluster.expect(&allowed(&keeping("prefix=key:")), 0, &["will evict about", "1 shard"]);
+    check(&cluster[0]);
 }
 
 #[test]
