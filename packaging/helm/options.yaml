@@ -6,7 +6,7 @@ tcp-backlog: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","2147483647"]}
 tcp-keepalive: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 timeout: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 unixsocket: {"fileOnly":true}
-unixsocketperm: {"fileOnly":true}
+unixsocketperm: {"example":"700","fileOnly":true,"pattern":"0*[0-7]{1,3}"}
 unixsocketgroup: {"fileOnly":true}
 http-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 http-allowed-hosts: {}
@@ -45,14 +45,14 @@ tls-protocols: {}
 tls-ciphers: {}
 tls-ciphersuites: {}
 cache-tags: {"pattern":"yes|no"}
-maxmemory: {"pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
+maxmemory: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[1-9][0-9]?%|100%"}
 maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
-key-groups: {}
+key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards","pattern":" *([-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +|$))*"}
 maxmemory-samples: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 maxmemory-eviction-tenacity: {"pattern":"-?[0-9]+","range":["0","100"]}
-maxmemory-clients: {"pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
-memory-headroom: {"pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
-snapshot-memory-limit: {"pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
+maxmemory-clients: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
+memory-headroom: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
+snapshot-memory-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
 lfu-log-factor: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 lfu-decay-time: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 active-expire-effort: {"pattern":"-?[0-9]+","range":["1","10"]}
@@ -63,8 +63,8 @@ lazyfree-lazy-user-del: {"pattern":"yes|no"}
 lazyfree-lazy-user-flush: {"pattern":"yes|no"}
 hash-max-ziplist-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 hash-max-listpack-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
-hash-max-ziplist-value: {"pattern":"[0-9]+[kmg]?b?"}
-hash-max-listpack-value: {"pattern":"[0-9]+[kmg]?b?"}
+hash-max-ziplist-value: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
+hash-max-listpack-value: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 list-max-ziplist-size: {"pattern":"-?[0-9]+","range":["-2147483648","2147483647"]}
 list-max-listpack-size: {"pattern":"-?[0-9]+","range":["-2147483648","2147483647"]}
 list-compress-depth: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
@@ -73,19 +73,19 @@ set-max-listpack-entries: {"pattern":"-?[0-9]+","range":["0","922337203685477580
 set-max-listpack-value: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 zset-max-ziplist-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 zset-max-listpack-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
-zset-max-ziplist-value: {"pattern":"[0-9]+[kmg]?b?"}
-zset-max-listpack-value: {"pattern":"[0-9]+[kmg]?b?"}
-hll-sparse-max-bytes: {"pattern":"[0-9]+[kmg]?b?"}
-stream-node-max-bytes: {"pattern":"[0-9]+[kmg]?b?"}
+zset-max-ziplist-value: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
+zset-max-listpack-value: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
+hll-sparse-max-bytes: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
+stream-node-max-bytes: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 stream-node-max-entries: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 activerehashing: {"pattern":"yes|no"}
 value-compression: {"pattern":"no|zstd|lz4"}
-value-compression-min-size: {"pattern":"[0-9]+[kmg]?b?"}
-storage-provider: {"fileOnly":true}
-maxstorage: {"pattern":"[0-9]+[kmg]?b?"}
+value-compression-min-size: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["64","61440"]}
+storage-provider: {"example":"'flash /tier'","fileOnly":true,"pattern":"none|flash .+"}
+maxstorage: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 storage-spill-all: {"pattern":"yes|no"}
 activedefrag: {"pattern":"yes|no"}
-active-defrag-ignore-bytes: {"pattern":"[0-9]+[kmg]?b?"}
+active-defrag-ignore-bytes: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1","9223372036854775807"]}
 active-defrag-threshold-lower: {"pattern":"-?[0-9]+","range":["0","1000"]}
 active-defrag-threshold-upper: {"pattern":"-?[0-9]+","range":["0","1000"]}
 active-defrag-cycle-min: {"pattern":"-?[0-9]+","range":["1","99"]}
@@ -93,21 +93,21 @@ active-defrag-cycle-max: {"pattern":"-?[0-9]+","range":["1","99"]}
 active-defrag-cycle-us: {"pattern":"-?[0-9]+","range":["0","100000"]}
 active-defrag-max-scan-fields: {"pattern":"-?[0-9]+","range":["1","9223372036854775807"]}
 jemalloc-bg-thread: {"pattern":"yes|no"}
-client-query-buffer-limit: {"pattern":"[0-9]+[kmg]?b?"}
-proto-max-bulk-len: {"pattern":"[0-9]+[kmg]?b?"}
-client-output-buffer-limit: {}
+client-query-buffer-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1048576","9223372036854775807"]}
+proto-max-bulk-len: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1048576","9223372036854775807"]}
+client-output-buffer-limit: {"example":"'pubsub 32mb 8mb 60'","pattern":" *((normal|replica|slave|pubsub) [0-9]+[kmg]?b? [0-9]+[kmg]?b? [0-9]+( +|$))*"}
 requirepass: {"fileOnly":true}
 aclfile: {"fileOnly":true}
 acl-pubsub-default: {"pattern":"allchannels|resetchannels"}
 stored-settings: {"fileOnly":true,"pattern":"compare|require|trust|ignore"}
 settings-file: {"fileOnly":true}
 acllog-max-len: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
-user-limits: {"fileOnly":true}
+user-limits: {"example":"'shop max-rate=5000'","fileOnly":true,"pattern":" *([^ =]+( +max-(connections|rate)=[0-9]+)+( +|$))*"}
 databases: {"fileOnly":true,"pattern":"-?[0-9]+","range":["1","256"]}
 enable-protected-configs: {"fileOnly":true,"pattern":"no|yes|local"}
 enable-debug-command: {"fileOnly":true,"pattern":"no|yes|local"}
 enable-module-command: {"fileOnly":true,"pattern":"no|yes|local"}
-notify-keyspace-events: {}
+notify-keyspace-events: {"example":"KEA or Ex","pattern":"(?-i)[Ag$lshzxeKEtmdn]*"}
 tracking-table-max-keys: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 commandlog-execution-slower-than: {"pattern":"-?[0-9]+","range":["-1","9223372036854775807"]}
 slowlog-log-slower-than: {"pattern":"-?[0-9]+","range":["-1","9223372036854775807"]}
@@ -119,13 +119,13 @@ commandlog-reply-larger-than: {"pattern":"-?[0-9]+","range":["-1","9223372036854
 commandlog-large-reply-max-len: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 latency-monitor-threshold: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 latency-tracking: {"pattern":"yes|no"}
-latency-tracking-info-percentiles: {}
+latency-tracking-info-percentiles: {"example":"'50 99 99.9'","pattern":" *(([0-9]{0,2}([.][0-9]*)?|100([.]0*)?)( +|$))*"}
 lua-time-limit: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 busy-reply-threshold: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 search-default-dialect: {"pattern":"-?[0-9]+","range":["1","4"]}
 search-timeout: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 script-time-limit: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
-script-memory-limit: {"pattern":"[0-9]+[kmg]?b?"}
+script-memory-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 lua-enable-insecure-api: {"fileOnly":true,"pattern":"yes|no"}
 lua-enable-deprecated-api: {"fileOnly":true,"pattern":"yes|no"}
 extended-redis-compatibility: {"pattern":"yes|no"}
@@ -142,7 +142,7 @@ events-per-io-thread: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 min-string-size-avoid-copy-reply: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 min-string-size-avoid-copy-reply-threaded: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 min-io-threads-avoid-copy-reply: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
-loading-process-events-interval-bytes: {"pattern":"[0-9]+[kmg]?b?"}
+loading-process-events-interval-bytes: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1024","2147483647"]}
 server-threads: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","1024"]}
 workers: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","1024"]}
 offload-long-requests: {"fileOnly":true,"pattern":"auto|yes|no|all"}
@@ -167,14 +167,14 @@ pidfile: {"fileOnly":true}
 daemonize: {"fileOnly":true,"pattern":"yes|no"}
 supervised: {"fileOnly":true,"pattern":"upstart|systemd|auto|no"}
 shutdown-timeout: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
-shutdown-on-sigint: {}
-shutdown-on-sigterm: {}
+shutdown-on-sigint: {"pattern":"((default|save|nosave|now|force|safe|failover)( |$))+"}
+shutdown-on-sigterm: {"pattern":"((default|save|nosave|now|force|safe|failover)( |$))+"}
 always-show-logo: {"fileOnly":true,"pattern":"yes|no"}
 set-proc-title: {"fileOnly":true,"pattern":"yes|no"}
 proc-title-template: {}
 locale-collate: {}
 oom-score-adj: {"pattern":"no|yes|relative|absolute"}
-oom-score-adj-values: {}
+oom-score-adj-values: {"example":"'0 200 800'","pattern":"(-?(1?[0-9]{1,3}|2000)( |$)){3}"}
 disable-thp: {"fileOnly":true,"pattern":"yes|no"}
 crash-log-enabled: {"pattern":"yes|no"}
 crash-memcheck-enabled: {"pattern":"yes|no"}
@@ -192,12 +192,12 @@ aof_rewrite_cpulist: {"fileOnly":true}
 bgsave-cpulist: {"fileOnly":true}
 bgsave_cpulist: {"fileOnly":true}
 dir: {"fileOnly":true}
-save: {}
+save: {"example":"'3600 1 300 100'","pattern":" *([1-9][0-9]* [0-9]+( +|$))*"}
 appendonly: {"pattern":"yes|no"}
 appendfsync: {"pattern":"everysec|always|no"}
-appendfilename: {"fileOnly":true}
-appenddirname: {"fileOnly":true}
-dbfilename: {"fileOnly":true}
+appendfilename: {"example":"'name', without a folder","fileOnly":true,"pattern":"[^/]*"}
+appenddirname: {"example":"'name', without a folder","fileOnly":true,"pattern":"[^/]*"}
+dbfilename: {"example":"'name', without a folder","fileOnly":true,"pattern":"[^/]*"}
 rdbchecksum: {"fileOnly":true,"pattern":"yes|no"}
 rdbcompression: {"pattern":"yes|no"}
 rdb-field-ttl-format: {"pattern":"auto|redis|valkey"}
@@ -209,7 +209,7 @@ key-load-delay: {"pattern":"-?[0-9]+","range":["-2147483648","2147483647"]}
 stop-writes-on-bgsave-error: {"pattern":"yes|no"}
 no-appendfsync-on-rewrite: {"pattern":"yes|no"}
 auto-aof-rewrite-percentage: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
-auto-aof-rewrite-min-size: {"pattern":"[0-9]+[kmg]?b?"}
+auto-aof-rewrite-min-size: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 aof-rewrite-incremental-fsync: {"pattern":"yes|no"}
 aof-load-truncated: {"pattern":"yes|no"}
 aof-use-rdb-preamble: {"pattern":"yes|no"}
@@ -247,7 +247,7 @@ dual-channel-replication-enabled: {"pattern":"yes|no"}
 repl-timeout: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-ping-slave-period: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-ping-replica-period: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
-repl-backlog-size: {"pattern":"[0-9]+[kmg]?b?"}
+repl-backlog-size: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1","9223372036854775807"]}
 repl-changed-keys: {"pattern":"-?[0-9]+","range":["0","1073741824"]}
 repl-throttle-writes: {"pattern":"yes|no"}
 repl-backlog-ttl: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
@@ -277,7 +277,7 @@ cluster-seeds: {}
 cluster-secret: {"fileOnly":true}
 cluster-allow-reads-when-down: {"pattern":"yes|no"}
 cluster-allow-pubsubshard-when-down: {"pattern":"yes|no"}
-cluster-link-sendbuf-limit: {"pattern":"[0-9]+[kmg]?b?"}
+cluster-link-sendbuf-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","18446744073709551615"]}
 cluster-announce-ip: {"fileOnly":true}
 cluster-announce-client-ipv4: {"fileOnly":true}
 cluster-announce-client-ipv6: {"fileOnly":true}
@@ -317,7 +317,7 @@ memcached-tls-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 memcached-announce-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 memcached-announce-tls-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 memcached-unixsocket: {"fileOnly":true}
-memcached-item-size-max: {"pattern":"[0-9]+[kmg]?b?"}
+memcached-item-size-max: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["1024","1073741824"]}
 memcached-protocol: {"fileOnly":true,"pattern":"auto|ascii|binary"}
 memcached-enable-shutdown: {"fileOnly":true,"pattern":"yes|no"}
 region-config-file: {"fileOnly":true}
@@ -325,19 +325,19 @@ region-user: {}
 region-auth: {"fileOnly":true}
 tls-regions: {"pattern":"yes|no"}
 region-tombstone-margin: {"pattern":"-?[0-9]+","range":["1","86400"]}
-bf.bloom-fp-rate: {}
-bf-error-rate: {}
+bf.bloom-fp-rate: {"example":"0.01","pattern":"0*[.]0*[1-9][0-9]*|[0-9.]+e-[0-9]+"}
+bf-error-rate: {"example":"0.01","pattern":"0*[.]0*[1-9][0-9]*|[0-9.]+e-[0-9]+"}
 bf.bloom-capacity: {"pattern":"-?[0-9]+","range":["1","9223372036854775807"]}
 bf-initial-size: {"pattern":"-?[0-9]+","range":["1","9223372036854775807"]}
 bf.bloom-expansion: {"pattern":"-?[0-9]+","range":["0","32768"]}
 bf-expansion-factor: {"pattern":"-?[0-9]+","range":["0","32768"]}
-bf.bloom-memory-usage-limit: {"pattern":"[0-9]+[kmg]?b?"}
-aof-load-corrupt-tail-max-size: {"pattern":"[0-9]+[kmg]?b?"}
+bf.bloom-memory-usage-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
+aof-load-corrupt-tail-max-size: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 array-slice-size: {"pattern":"-?[0-9]+","range":["256","65536"]}
 array-sparse-kmax: {"pattern":"-?[0-9]+","range":["0","256"]}
 array-sparse-kmin: {"pattern":"-?[0-9]+","range":["0","256"]}
 cluster-compatibility-sample-ratio: {"pattern":"-?[0-9]+","range":["0","100"]}
-cluster-slot-migration-handoff-max-lag-bytes: {"pattern":"[0-9]+[kmg]?b?"}
+cluster-slot-migration-handoff-max-lag-bytes: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 cluster-slot-migration-write-pause-timeout: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 cluster-slot-migration-sync-buffer-drain-timeout: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 cluster-slot-migration-max-archived-tasks: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
@@ -345,7 +345,7 @@ key-memory-histograms: {"pattern":"yes|no"}
 lazyexpire-nested-arbitrary-keys: {"pattern":"yes|no"}
 lookahead: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-rdb-channel: {"pattern":"yes|no"}
-replica-full-sync-buffer-limit: {"pattern":"[0-9]+[kmg]?b?"}
+replica-full-sync-buffer-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 slowlog-entry-max-argc: {"pattern":"-?[0-9]+","range":["2","2147483647"]}
 slowlog-entry-max-string-len: {"pattern":"-?[0-9]+","range":["1","9223372036854775807"]}
 stream-idmp-duration: {"pattern":"-?[0-9]+","range":["1","86400"]}
@@ -357,7 +357,7 @@ multi-master-no-forward: {"pattern":"yes|no"}
 replica-quorum: {"pattern":"-?[0-9]+","range":["-1","2147483647"]}
 allow-write-during-load: {"pattern":"yes|no"}
 enable-keydb-fastsync: {"pattern":"yes|no"}
-repl-backlog-disk-reserve: {"pattern":"[0-9]+[kmg]?b?"}
+repl-backlog-disk-reserve: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 force-backlog-disk-reserve: {"pattern":"yes|no"}
 storage-provider-options: {}
 storage-cache-mode: {"pattern":"writethrough|writeback"}
@@ -385,4 +385,4 @@ enable-async-rehash: {"pattern":"yes|no"}
 multithread-load-enabled: {"pattern":"yes|no"}
 max-snapshot-slip: {"pattern":"-?[0-9]+","range":["0","5000"]}
 semi-ordered-set-bucket-size: {"pattern":"-?[0-9]+","range":["0","1024"]}
-loading-process-events-interval-keys: {"pattern":"[0-9]+[kmg]?b?"}
+loading-process-events-interval-keys: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}

@@ -138,7 +138,7 @@ tools:
   labels: {}
 
 # The Service is called RELEASE, or RELEASE-ALIAS in a dependency. These make it RELEASE-NAME, or any name. A later change
-# replaces the cluster with an empty one.
+# replaces the cluster with an empty one. Under Argo CD, give a dependency one of them: see docs/containers.md.
 nameOverride: ""
 fullnameOverride: ""
 # For the names in cert-manager's certificate.

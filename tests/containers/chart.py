@@ -22,13 +22,15 @@ import yaml
 from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import ZONES, Kubelet, Pod
 from release import CHART, Checker, Release
-from sandbox import Sandbox, until
+from sandbox import Sandbox, ip, until
 
 MAIN_THREAD = threading.get_ident()
 MIB = 1 << 20
 MAXMEMORY = 24 * MIB
 # A full node also evicts for the checker's keys and for its buffers, which no plan announces.
 OTHER_EVICTIONS = MAXMEMORY / 10
+# A plan assumes that every node already has the tables of all slots, but a node allocates them as it gains slots.
+SLOT_TABLES = 2 * MIB
 MONITORING = "monitoring.coreos.com"
 VALUES: Object = {
     # Only the filler has a TTL, so eviction excuses the loss of no checked key.
@@ -124,7 +126,10 @@ def kill_apply_in_move(cache: Release) -> None:
         return [sum(int(run[-1]) - int(run[0]) + 1 for run in node["slots"]) for node in nodes]
 
     until("the first slots have moved", lambda: max(shares()) < 16384, seconds=600)
-    cache.pods("apply")[0].process.kill()
+    (pod,) = cache.pods("apply")
+    # As on a dead machine, the connections that hold its lock stay open.
+    ip(f"link set {pod.namespace} down")
+    pod.process.kill()
     assert max(shares()) > 5462, "the moves had ended"
 
 
@@ -146,7 +151,8 @@ def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: 
     lost = held - cache.filler_bytes()
     evicted = f"{lost / MIB:.1f} of {held / MIB:.1f} MiB evicted, {announced / MIB:.1f} announced"
     checker.passed(f"{shards}x{replicas + 1}{', apply killed in mid-move' if kills else ''} ({evicted})")
-    assert lost <= announced + min(shards, old_shards) * OTHER_EVICTIONS
+    new_tables = SLOT_TABLES * max(0, 1 - shards / old_shards)
+    assert lost <= announced + min(shards, old_shards) * OTHER_EVICTIONS + new_tables
 
 
 def refuse(cache: Release, checker: Checker, phrase: str, **values: Any) -> None:
@@ -354,6 +360,7 @@ def operate(kubelet: Kubelet) -> None:
 SCENARIOS = {
     "rendering": rendering.check,
     "rollback": lifecycle.roll_back,
+    "names": lifecycle.keep_names,
     "dependency": lifecycle.install_as_dependency,
     "upgrade": lifecycle.upgrade_old_release,
     "operate": operate,

@@ -75,6 +75,7 @@ class Pod(Container):
     def mount(self) -> None:
         folders = {volume["name"]: self.folder_of(volume) for volume in self.spec.get("volumes", [])}
         self.mounts = {one["mountPath"]: folders[one["name"]] for one in self.container.get("volumeMounts", [])}
+        self.mounts |= self.sandbox.image_mounts.get(self.container["image"], {})
         self.mounted = time.monotonic()
 
     def launch(self) -> None:

@@ -1,14 +1,16 @@
 """Upgrades from the chart of 0.3, rollbacks, and the chart as a dependency. The machines have no zones."""
 
 import json
+import os
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 import manifests
 import redis
 import yaml
-from control_plane import CORE, NAMESPACE, ControlPlane
+from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import CORES, Kubelet
 from release import CHART, Checker, Release
 from sandbox import PACKAGING, until
@@ -50,16 +52,58 @@ def roll_back_password(plane: ControlPlane, version: int, is_old: bool) -> None:
     assert helm("rollback") == helm("uninstall") == "second"
 
 
+def parent_of(plane: ControlPlane, chart: str, values: Object) -> str:
+    """A chart that depends on `chart` once for each key of its values."""
+    parent = Path(tempfile.mkdtemp(dir=plane.folder))
+    shutil.copytree(chart, parent / "charts/larder")
+    needs = [{"name": "larder", "version": "*", "alias": one, "condition": f"{one}.enabled"} for one in values]
+    about = {"apiVersion": "v2", "name": "site", "version": "1.0.0", "dependencies": needs}
+    (parent / "Chart.yaml").write_text(json.dumps(about))
+    (parent / "values.yaml").write_text(json.dumps(values))
+    return str(parent)
+
+
+def keep_names(kubelet: Kubelet) -> None:
+    for version in [3, 4]:
+        keep_names_with(kubelet.plane, version)
+        print(f"  a dependency keeps the names of 0.3 with Helm {version}, also without look-ups")
+
+
+def keep_names_with(plane: ControlPlane, version: int) -> None:
+    def identities(text: str) -> list[tuple[str, str, Object]]:
+        objects = filter(None, yaml.safe_load_all(text))
+        return sorted((one["kind"], one["metadata"]["name"], one.get("spec", {}).get("selector")) for one in objects)
+
+    def rendered(chart: str, values: Object) -> list[tuple[str, str, Object]]:
+        return identities(plane.helm("template", "site", parent_of(plane, chart, values), version=version))
+
+    old = old_chart(plane)
+    for alias in ["larder", "pages"]:
+        assert rendered(CHART, {alias: {}}) == rendered(old, {alias: {}})
+    cases: list[tuple[Object, list[str]]] = [
+        ({"pages": {}, "jobs": {}}, ["site-jobs", "site-pages"]),
+        ({"larder": {}, "jobs": {}}, ["site", "site-jobs"]),
+        ({"pages": {}, "jobs": {"nameOverride": "queue"}}, ["site", "site-queue"]),
+        ({"pages": {"enabled": True}, "jobs": {"enabled": False}}, ["site-pages"]),
+    ]
+    for values, names in cases:
+        assert [name for kind, name, _ in rendered(CHART, values) if kind == "StatefulSet"] == names, values
+
+    name, idle = f"site{version}", {part: {"nodeSelector": {"absent": "label"}} for part in ["nodes", "tools"]}
+    plane.helm("install", name, parent_of(plane, old, {"pages": idle}), version=version)
+    before = identities(plane.helm("get", "manifest", name))
+    both = parent_of(plane, CHART, {"pages": idle, "jobs": idle})
+    assert "Two copies" in plane.helm("upgrade", name, both, succeeds=False, version=version)
+    plane.helm("upgrade", name, parent_of(plane, CHART, {"pages": idle | {"enabled": True}}), version=version)
+    assert identities(plane.helm("get", "manifest", name)) == before
+    plane.helm("uninstall", name, version=version)
+
+
 def install_as_dependency(kubelet: Kubelet) -> None:
     """Two trial set-ups under aliases, installed by Helm 3."""
-    plane, parent, aliases = kubelet.plane, kubelet.plane.folder / "site", ["pages", "jobs"]
-    shutil.copytree(CHART, parent / "charts/larder")
-    needs = [{"name": "larder", "version": "*", "alias": one, "condition": f"{one}.enabled"} for one in aliases]
-    chart = {"apiVersion": "v2", "name": "site", "version": "1.0.0", "dependencies": needs}
-    (parent / "Chart.yaml").write_text(json.dumps(chart))
+    plane, aliases = kubelet.plane, ["pages", "jobs"]
     trial = yaml.safe_load(Path(CHART, "values-trial.yaml").read_text()) | {"enabled": True}
-    (parent / "values.yaml").write_text(json.dumps(dict.fromkeys(aliases, trial)))
-    plane.helm("install", "site", str(parent), "--wait", version=3)
+    plane.helm("install", "site", parent_of(plane, CHART, dict.fromkeys(aliases, trial)), "--wait", version=3)
     for host in [f"site-{one}.{NAMESPACE}.svc" for one in aliases]:
         until("the Service has its pod", lambda host=host: kubelet.behind(host))
         (pod,) = kubelet.behind(host)
@@ -71,8 +115,11 @@ def install_as_dependency(kubelet: Kubelet) -> None:
 
 def upgrade_old_release(kubelet: Kubelet) -> None:
     values = {"nodes": {"config": "workers 1"}, "noLoss": True, "options": {"cluster-node-timeout": 10000}}
+    if program := os.environ.get("LARDER_0_3"):
+        kubelet.sandbox.add_image("larder:0.3.0", program)
     cache = Release(kubelet, "old", values, old_chart(kubelet.plane))
     cache.await_whole()
+    version = cache.connect(7000).info()["larder_version"]
     checker = Checker(cache)
     checker.start()
     checker.await_writes()
@@ -84,7 +131,7 @@ def upgrade_old_release(kubelet: Kubelet) -> None:
     cache.assert_apart()
     status = pods[0].run([manifests.LARDER, "cluster", "status", "localhost:7000", "--user=larder"]).stdout
     assert all(machine in status for machine in CORES), status
-    checker.passed("upgraded from the chart of 0.3")
+    checker.passed(f"upgraded from the chart of 0.3 with the program of {version}")
 
     (primary,) = cache.primaries()
     others = [pod for pod in pods if pod is not primary]

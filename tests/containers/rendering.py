@@ -28,6 +28,17 @@ USUAL: Object = {
     "extraVolumeMounts": [{"name": "more", "mountPath": "/more"}],
     "extraContainers": [{"name": "side", "image": "side"}],
 }
+RIGHT = {
+    "save": "900 1 60 1000",
+    "key-groups": "jobs prefix=bull: db=0 keep logs prefix=bull:log%2A",
+    "notify-keyspace-events": "Ex$",
+    "client-output-buffer-limit": "normal 0 0 0 replica 1GB 64mb 60",
+    "latency-tracking-info-percentiles": "50 99.9 100",
+    "shutdown-on-sigterm": "nosave now",
+    "oom-score-adj-values": "-2000 0 800",
+    "proto-max-bulk-len": "1mb",
+    "bf-error-rate": 0.001,
+}
 WRONG: list[tuple[Object, str]] = [
     ({"options": {"maxmemory": "1Gi"}}, "512mb or 1gb"),
     ({"options": {"maxmemory": "3gb"}}, "would be killed"),
@@ -35,6 +46,12 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"timeout": -1}}, "must be between"),
     ({"options": {"port": 1}}, "into nodes.config"),
     ({"nodes": {"config": "appendfsync often"}}, "appendfsync must match"),
+    ({"options": {"proto-max-bulk-len": "1kb"}}, "must be between"),
+    ({"options": {"key-groups": "jobs prefix=bull:* keep"}}, "without wildcards"),
+    ({"options": {"key-groups": "jobs keep"}}, "key-groups needs"),
+    ({"options": {"notify-keyspace-events": "kea"}}, "KEA or Ex"),
+    ({"options": {"client-output-buffer-limit": "pubsub 32Mi 8Mi 60"}}, "pubsub 32mb"),
+    ({"nodes": {"config": "save 900\nsave 60 1000"}}, "save needs"),
     ({"tier": {"enabled": True}}, "needs 167Gi"),
     ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
 ]
@@ -51,6 +68,8 @@ def check(kubelet: Kubelet) -> None:
     assert not any(path.is_symlink() for path in Path(CHART).rglob("*"))
     for values, phrase in WRONG:
         assert phrase in render(plane, values, succeeds=False), values
+    lines = [f'{name} "{value}"' for name, value in RIGHT.items()] + ['save ""', 'save\t"60"  1', "user-limits a max-rate=5"]
+    render(plane, {"options": RIGHT, "nodes": {"config": "\n".join(lines)}})
     render(plane, {"tier": {"enabled": True}}, "--is-upgrade")
     render(plane, {"tier": {"enabled": True}, "options": {"appendonly": False, "save": ""}})
     assert "needs 14Gi" in plane.helm("install", "other", CHART, "--set=nodes.resources.limits.memory=4Gi", succeeds=False)

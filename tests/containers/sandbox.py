@@ -49,6 +49,7 @@ class Sandbox:
     def __init__(self, program, folder):
         self.folder, self.root = folder, folder / "root"
         self.containers = []
+        self.image_mounts = {}
         self.last_address = 1
         self.hosts_lock = threading.Lock()
         containerfile = (PACKAGING / "Containerfile").read_text()
@@ -66,6 +67,13 @@ class Sandbox:
         ip("link set lo up")
         ip("link add bridge0 up type bridge")
         ip("address add 10.77.0.1/24 dev bridge0")
+
+    def add_image(self, name, program):
+        """Lets an image have another program than the one under test."""
+        folder = self.folder / name
+        folder.mkdir()
+        shutil.copy(program, folder / "larder")
+        self.image_mounts[name] = {"/usr/bin": folder}
 
     def new_address(self, network="10.77.0"):
         self.last_address += 1

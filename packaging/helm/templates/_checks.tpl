@@ -26,29 +26,42 @@
 {{- toJson $all }}
 {{- end }}
 
-{{/* Fails for an option that the nodes would refuse. It shows no value, which might be a password. */}}
+{{/* Fails for an option that the nodes would refuse. */}}
 {{- define "larder.checkOptions" -}}
 {{- $known := .Files.Get "options.yaml" | fromYaml }}
-{{- $file := omit (include "larder.parse" .Values.nodes.config | fromJson) "include" "loadmodule" "rename-command" "user" }}
-{{- range $place, $options := dict "options" .Values.options "nodes.config" $file }}
-{{- range $name, $value := $options }}
+{{- range $name, $value := .Values.options }}
+{{- include "larder.checkOption" (list $known "options" $name (include "larder.text" $value)) }}
+{{- end }}
+{{- range splitList "\n" .Values.nodes.config }}
+{{- range $name, $text := omit (include "larder.parse" . | fromJson) "include" "loadmodule" "rename-command" "user" }}
+{{- include "larder.checkOption" (list $known "nodes.config" $name (regexReplaceAll `["']*\s[\s"']*` $text " " | trim)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes a list of the rules, and an option's place, name and value. It never shows the value, which might be a password. */}}
+{{- define "larder.checkOption" -}}
+{{- $known := index . 0 }}
+{{- $place := index . 1 }}
+{{- $name := index . 2 }}
+{{- $text := index . 3 }}
 {{- if not (hasKey $known (lower $name)) }}
 {{- fail (printf "%s: there is no option %s. See docs/configuration.md." $place (regexFind "^[^=]*" $name)) }}
 {{- end }}
 {{- $rule := get $known (lower $name) }}
-{{- $text := include "larder.text" $value }}
 {{- if and $rule.fileOnly (eq $place "options") }}
 {{- fail (printf "options: %s cannot be set for a running cluster. Put it into nodes.config." $name) }}
 {{- end }}
 {{- if and $rule.pattern (not (regexMatch (printf "(?i)^(%v)$" $rule.pattern) $text)) }}
-{{- $hint := ternary " Write sizes as in 512mb or 1gb." "" (contains "[kmg]" $rule.pattern) }}
-{{- fail (printf "%s: %s must match %s.%s" $place $name $rule.pattern $hint) }}
+{{- with $rule.example }}
+{{- fail (printf "%s: %s needs a value such as %s. See docs/configuration.md." $place $name .) }}
+{{- end }}
+{{- fail (printf "%s: %s must match %s." $place $name $rule.pattern) }}
 {{- end }}
 {{- with $rule.range }}
-{{- if or (lt (float64 $text) (first . | float64)) (gt (float64 $text) (last . | float64)) }}
+{{- $number := ternary (include "larder.bytes" $text) $text (regexMatch "(?i)[kmgb]$" $text) | float64 }}
+{{- if or (lt $number (first . | float64)) (gt $number (last . | float64)) }}
 {{- fail (printf "%s: %s must be between %s." $place $name (join " and " .)) }}
-{{- end }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

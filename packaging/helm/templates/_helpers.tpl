@@ -1,6 +1,14 @@
 {{/* `helm upgrade --reuse-values` takes the defaults of the former chart, so any value that 0.3 lacked may be missing. */}}
 
-{{/* The name of the Service, with which all other names begin. A dependency adds its alias, unless it was installed without. */}}
+{{/* Empty if the values have a name or `enabled`, all of which the chart of 0.3 refused. */}}
+{{- define "larder.hasOldNaming" -}}
+{{ if not (or .Values.fullnameOverride .Values.nameOverride (hasKey .Values "enabled")) }}true{{ end }}
+{{- end }}
+
+{{/*
+The name of the Service, with which all other names begin. A dependency adds its alias, unless it was installed without, as in 0.3.
+Without a look-up, that is assumed wherever 0.3 could be installed. Two copies of 0.3 could not, because their names collided.
+*/}}
 {{- define "larder.name" -}}
 {{- if .Values.fullnameOverride -}}
 {{ .Values.fullnameOverride }}
@@ -13,6 +21,9 @@
 {{- if not (hasKey . "larderName") }}
 {{- $former := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" .Release.Name) }}
 {{- $isOwn := and (dig "data" "larder.conf" "" $former) (eq (dig "metadata" "annotations" "larder/chart" .Chart.Name $former) .Chart.Name) }}
+{{- if not (include "larder.seesCluster" .) }}
+{{- $isOwn = and (include "larder.hasOldNaming" .) (or (eq .Chart.Name "larder") (eq (int .Release.larderCopies) 1)) }}
+{{- end }}
 {{- $_ := set . "larderName" (ternary (printf "%s-%s" .Release.Name (kebabcase .Chart.Name)) .Release.Name (not $isOwn)) }}
 {{- end -}}
 {{ .larderName }}

@@ -5,6 +5,11 @@
 {{- if not (kindIs "string" (printf "name: %s" (include "larder.name" $) | fromYaml).name) }}
 {{- fail "YAML takes the release's name for a boolean or for null. Choose another name." }}
 {{- end }}
+{{- $claim := print "larder/" (include "larder.name" $) }}
+{{- if ne (get .Release $claim | default .Template.BasePath) .Template.BasePath }}
+{{- fail (printf "Two copies of this chart would be called %s. Give the new one a nameOverride of its own." (include "larder.name" $)) }}
+{{- end }}
+{{- $_ := set .Release $claim .Template.BasePath }}
 {{- if and .Values.noLoss (lt (mul .Values.shards (add1 .Values.replicas)) 3) }}
 {{- fail "noLoss needs at least three nodes. Raise replicas." }}
 {{- end }}
@@ -54,6 +59,6 @@
 {{- if and (include "larder.leavesOldChart" .) (not .Values.nodes.rollingUpdate) }}
 {{- $status := (lookup "apps/v1" "StatefulSet" .Release.Namespace (include "larder.name" .)).status }}
 {{- if and $status.readyReplicas (lt (int $status.readyReplicas) (int $status.replicas)) }}
-{{- fail "A pod is not ready, and in the first upgrade from 0.3 Kubernetes would stop a second one. Wait for it, or set nodes.rollingUpdate for this upgrade." }}
+{{- fail "A pod is not ready, and in the first upgrade from 0.3 Kubernetes would stop a second one. Wait for it, or set nodes.rollingUpdate for this upgrade. Then run helm upgrade once more, which hands restarts over to apply." }}
 {{- end }}
 {{- end }}

@@ -6,6 +6,9 @@ use larder_server::config::options::{self, Kind, Row};
 use larder_server::server::held_settings::options::shared_row;
 use serde_json::json;
 
+const SIZE: &str = "[0-9]+[kmg]?b?";
+const SIZES: &str = "512mb or 1gb";
+
 fn assert_current(name: &str, source: &str, text: &str) {
     let path = format!("{}/../../packaging/helm/{name}", env!("CARGO_MANIFEST_DIR"));
     let text = format!("# Made from {source} by `cargo test --test program chart::`.\n{text}");
@@ -13,6 +16,35 @@ fn assert_current(name: &str, source: &str, text: &str) {
         fs::write(path, text).unwrap();
         panic!("packaging/helm/{name} was out of date and was rewritten");
     }
+}
+
+/// A pattern and an example. The pattern may admit more than the server does, but must not refuse a value that is in use.
+fn form(kind: Kind) -> Option<(String, &'static str)> {
+    let list = |item: &str| format!(" *({item}( +|$))*");
+    Some(match kind {
+        Kind::MemoryOrPercent => (format!("{SIZE}|[0-9]{{1,2}}%|100%"), SIZES),
+        Kind::MemoryOrShare => (format!("{SIZE}|[1-9][0-9]?%|100%"), SIZES),
+        Kind::Octal(..) => ("0*[0-7]{1,3}".into(), "700"),
+        Kind::Rate => ("0*[.]0*[1-9][0-9]*|[0-9.]+e-[0-9]+".into(), "0.01"),
+        Kind::Name(_) => ("[^/]*".into(), "'name', without a folder"),
+        Kind::Save => (list("[1-9][0-9]* [0-9]+"), "'3600 1 300 100'"),
+        Kind::UserLimits => {
+            (list("[^ =]+( +max-(connections|rate)=[0-9]+)+"), "'shop max-rate=5000'")
+        }
+        Kind::KeyGroups => (
+            list("[-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+"),
+            "'jobs prefix=bull: db=0 keep', without wildcards",
+        ),
+        Kind::OutputLimits => (
+            list(&format!("(normal|replica|slave|pubsub) {SIZE} {SIZE} [0-9]+")),
+            "'pubsub 32mb 8mb 60'",
+        ),
+        Kind::OomScores => ("(-?(1?[0-9]{1,3}|2000)( |$)){3}".into(), "'0 200 800'"),
+        Kind::KeyspaceEvents => ("(?-i)[Ag$lshzxeKEtmdn]*".into(), "KEA or Ex"),
+        Kind::Percentiles => (list("([0-9]{0,2}([.][0-9]*)?|100([.]0*)?)"), "'50 99 99.9'"),
+        Kind::StorageProvider => ("none|flash .+".into(), "'flash /tier'"),
+        _ => return None,
+    })
 }
 
 fn rule(row: &Row) -> serde_json::Value {
@@ -26,11 +58,14 @@ fn rule(row: &Row) -> serde_json::Value {
         Kind::Integer(min, max) => {
             json!({ "pattern": "-?[0-9]+", "range": [min.to_string(), max.to_string()] })
         }
-        Kind::Memory(..) => json!({ "pattern": "[0-9]+[kmg]?b?" }),
-        Kind::MemoryOrPercent | Kind::MemoryOrShare => {
-            json!({ "pattern": "[0-9]+[kmg]?b?|[0-9]{1,2}%|100%" })
+        Kind::Memory(min, max) => {
+            json!({ "pattern": SIZE, "example": SIZES, "range": [min.to_string(), max.to_string()] })
         }
-        _ => json!({}),
+        Kind::Words(words) => json!({ "pattern": format!("(({})( |$))+", words.join("|")) }),
+        kind => form(kind).map_or(
+            json!({}),
+            |(pattern, example)| json!({ "pattern": pattern, "example": example }),
+        ),
     };
     if shared_row(row.name.as_bytes()).is_err() || row.kind == Kind::Secret {
         rule["fileOnly"] = true.into();
