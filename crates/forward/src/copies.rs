@@ -52,7 +52,8 @@ impl Copies {
 impl Part {
     /// Whether a replica can answer it. A request for a whole shard, such as SCAN, needs the primary's knowledge of its slots.
     pub fn may_use_copy(&self) -> bool {
-        let is_transaction = self.commands > 1;
+        // One that only publishes must reach the node that orders all messages.
+        let is_transaction = self.commands > 1 && (!self.writes || self.has_script());
         !self.keys.is_empty() || is_transaction || matches!(self.needs, Needs::Streams(_))
     }
 

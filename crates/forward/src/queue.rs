@@ -48,6 +48,8 @@ const BLOCKED_MS_MIN: i64 = 500;
 
 const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
 const ABANDONED: &str = "CLUSTERDOWN The key's owner has failed, and the connection is ending";
+const GIVEN_UP: &str =
+    "CLUSTERDOWN The write was delayed until its connection had ended, and has not run";
 
 /// Names one part of one pending reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -197,6 +199,8 @@ pub struct Queue {
     member: Option<Arc<Member>>,
     /// See [`Queue::note_ending`].
     is_ending: bool,
+    /// See [`Queue::give_up`].
+    is_given_up: bool,
     /// A write of the client's current pipeline has run, or may have.
     has_written: bool,
     /// The scripts that have run over each link since the queue was last empty. An older proof may precede a SCRIPT FLUSH.
@@ -383,7 +387,8 @@ impl Queue {
         now: Millis,
     ) -> Option<Vec<u8>> {
         self.progress_mut(ticket)?.standing.review(now);
-        let is_abandoned = self.is_ending && !self.places.get(self.position(ticket)?)?.is_quiet;
+        let is_abandoned = (self.is_ending || self.is_given_up)
+            && !self.places.get(self.position(ticket)?)?.is_quiet;
         let progress = self.progress(ticket)?;
         match progress.state {
             State::Unsent(_) if progress.is_overdue(network, now) => {
@@ -391,6 +396,9 @@ impl Queue {
             }
             State::Unsent(_) if is_abandoned && progress.standing.has_lost_owner => {
                 return Some(error(ABANDONED));
+            }
+            State::Unsent(_) if is_abandoned && self.is_given_up && progress.part.writes => {
+                return Some(error(GIVEN_UP));
             }
             State::Unsent(_) if progress.part.pause_ms > 0 => {
                 let progress = self.progress_mut(ticket)?;

@@ -7,6 +7,7 @@
 //! A connection becomes a trunk with `CLIENT FORWARDING username STREAMS`. After the reply, both sides send frames. A frame's
 //! header has 13 bytes: the stream (8), the kind (1) and a number (4), all little-endian. The bytes of a stream are plain RESP.
 
+pub mod pings;
 pub mod served;
 #[cfg(test)]
 mod tests;
@@ -64,10 +65,14 @@ pub enum Frame<'b> {
     Close,
     /// From the entry node: ends the wait of a blocked request. It does nothing if none is blocked.
     Unblock(Unblock),
-    /// From the entry node, which asks whether the trunk works. The stream is ignored.
+    /// Asks whether the trunk works. The answer repeats the number in place of the stream.
     Ping,
     /// The answer.
     Pong,
+    /// From the entry node, as its first frame: the owner may send pings too.
+    AnswersPings,
+    /// From the entry node: the client has timed out, so its requests must not run if they arrive late.
+    GivenUp,
 }
 
 /// The peer broke the rules of a trunk.
@@ -87,6 +92,9 @@ impl Frame<'_> {
             Frame::Close => (4, 0),
             Frame::Unblock(how) => (5, usize::from(how == Unblock::Error)),
             Frame::Ping => (6, 0),
+            // Owners before 0.4 take these two for pings.
+            Frame::AnswersPings => (6, 1),
+            Frame::GivenUp => (6, 2),
             Frame::Pong => (7, 0),
         };
         let Ok(number) = u32::try_from(number) else { unreachable!("a window bounds the number") };
@@ -132,6 +140,8 @@ impl Decoder {
                 3 => Frame::End,
                 4 => Frame::Close,
                 5 => Frame::Unblock(if number == 0 { Unblock::Timeout } else { Unblock::Error }),
+                6 if number == 1 => Frame::AnswersPings,
+                6 if number == 2 => Frame::GivenUp,
                 6 => Frame::Ping,
                 7 => Frame::Pong,
                 _ => return Err(TrunkError("a frame is of an unknown kind")),

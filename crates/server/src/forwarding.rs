@@ -47,6 +47,12 @@ use crate::working_memory::Account;
 const RETRY_MS: i64 = 10;
 /// The time between two looks at silent and idle links.
 const UPKEEP_MS: i64 = 100;
+/// A client that hangs up after waiting this long may have timed out.
+const LATE_MS: i64 = 20;
+/// After this long it is taken to have, rather than to have ended its input after its last request.
+const TIMEOUT_MS_MIN: i64 = 150;
+/// The same if some of its input is unread, and may have been sent just now.
+const BULK_TIMEOUT_MS_MIN: i64 = 1000;
 /// Replies are fetched from former owners until so many bytes are unread. That is below the backlog at which a client is closed.
 const RESCUED_BYTES_MAX: usize = 128 << 20;
 
@@ -313,9 +319,31 @@ impl Forwarder {
         client.connection.replies.blocking_links().for_each(|id| self.links.end_input(id));
     }
 
-    /// Tells the owners of a client's waiting writes that it has hung up.
-    pub fn report_hangup(&mut self, client: &Client, now: Millis) {
-        client.connection.replies.links_of_late_writes(now).for_each(|id| self.links.end_input(id));
+    /// Tells the owners of a client's waiting writes that it has hung up, so that those do not follow newer writes of others.
+    /// No owner can order the requests that it has not got yet, so these are dropped if the client has timed out.
+    pub fn report_hangup(&mut self, client: &mut Client, now: Millis) {
+        let Client { connection, session } = client;
+        let late = |ms: i64| connection.replies.late_links(now.saturating_add(-ms));
+        if late(LATE_MS).next().is_none() {
+            return;
+        }
+        late(LATE_MS).filter(|(_, writes)| *writes).for_each(|(id, _)| self.links.end_input(id));
+        let has_unread = connection.stream.has_unread_data();
+        let timeout = if has_unread { BULK_TIMEOUT_MS_MIN } else { TIMEOUT_MS_MIN };
+        if session.unsent() == 0 && late(timeout).next().is_some() {
+            session.close();
+            self.give_up(client, now);
+        }
+    }
+
+    /// Cancels the writes of a client that has timed out, unless they have reached their owners.
+    pub fn give_up(&mut self, client: &mut Client, now: Millis) {
+        let replies = &mut client.connection.replies;
+        replies.give_up();
+        replies
+            .late_links(now)
+            .filter(|(_, writes)| *writes)
+            .for_each(|(id, _)| self.links.give_up(id));
     }
 
     /// Sends what the links were given. `tokens` is the list from [`Forwarder::begin_round`].

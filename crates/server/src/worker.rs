@@ -14,6 +14,7 @@ mod execution;
 mod forwarding;
 mod gating;
 mod hangups;
+mod held_pops;
 mod idling;
 pub mod limits;
 mod long_requests;
@@ -140,6 +141,8 @@ pub struct Worker {
     idling: idling::Idling,
     /// When this turn began.
     begun: Ticks,
+    /// The time of the turn before, unless the worker has slept without a limit since.
+    last_turn: Option<Millis>,
     /// When the last command ended.
     clock: Ticks,
     /// When `now` was.
@@ -183,6 +186,7 @@ impl Worker {
             spare_out: Vec::new(),
             idling: idling::Idling::default(),
             begun: Ticks::now(),
+            last_turn: None,
             clock: Ticks::now(),
             timed: Ticks::now(),
             timers: Timers::default(),
@@ -249,6 +253,7 @@ impl Worker {
         self.heavy = 0;
         self.queues.shares.begin_turn();
         self.refresh_limits(&mut state);
+        self.notice_standstill(&mut state);
         self.pass_gate(&mut state);
         let first = std::mem::take(&mut self.queues.first);
         self.on_again(&mut state, first);
@@ -343,6 +348,7 @@ impl Worker {
             return self.reactor.poll(Wait::Now, events).map(drop);
         }
         if is_dormant && self.waits.rest().is_none() {
+            self.last_turn = None;
             return self.reactor.poll(Wait::Forever, events).map(drop);
         }
         if self.idling.load.lone && self.idling.load.missed < 8 {
@@ -465,8 +471,7 @@ impl Worker {
                 self.start_over(state, token, &waiter);
             }
             WorkerMessage::Served(token, bytes, waiter) => {
-                self.on_served(state, token, &bytes.into_bytes(), waiter);
-                self.limit_output(state, token);
+                self.hold_or_serve(state, token, bytes, waiter);
             }
             WorkerMessage::Rerouted(token) => self.reroute(state, token),
             WorkerMessage::Interrupted(token) => self.forwarder.touch(token),

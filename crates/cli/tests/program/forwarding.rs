@@ -11,6 +11,7 @@ mod neighbours;
 mod one_server;
 mod outages;
 mod searching;
+mod silence;
 mod users;
 
 use std::fs;

@@ -126,20 +126,22 @@ impl Queue {
         parts.filter(|progress| progress.part.kind == Kind::Blocking).filter_map(Progress::link)
     }
 
-    /// The streams on which writes have waited for so long that a client who leaves may have timed out. Their owners must learn
-    /// of that, or the writes could follow newer ones that come through another node.
-    pub fn links_of_late_writes(&self, now: Millis) -> impl Iterator<Item = LinkId> {
-        const LATE_MS: i64 = 20;
+    /// The streams on which parts were sent by this moment and are unanswered, each with whether its part writes. There are none
+    /// if the client has quiet requests, since it then leaves without having timed out.
+    pub fn late_links(&self, sent_by: Millis) -> impl Iterator<Item = (LinkId, bool)> {
         let has_quiet = self.places.iter().any(|place| place.is_quiet);
         let parts = self.places.iter().filter(move |_| !has_quiet).flat_map(|place| &place.parts);
         parts.filter_map(move |it| match it.state {
-            State::Sent(link, since)
-                if it.part.writes && it.is_on_stream && now.since(since) >= LATE_MS =>
-            {
-                Some(link)
+            State::Sent(link, since) if it.is_on_stream && since <= sent_by => {
+                Some((link, it.part.writes))
             }
             _ => None,
         })
+    }
+
+    /// The client has timed out, and may have written newer values elsewhere. Only its quiet writes are still sent.
+    pub fn give_up(&mut self) {
+        self.is_given_up = true;
     }
 
     /// The owner has blocked a part, and has resolved `$` in `request`.

@@ -2,8 +2,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use larder_base::time::Millis;
 use rustc_hash::FxBuildHasher;
 
+use super::pings::Pings;
 use super::{
     Decoder, Frame, STREAM_KEPT_BYTES, STREAMS_MAX, StreamId, TRUNK_KEPT_BYTES, TrunkError,
     UNSENT_BYTES_MAX, Unblock, Window,
@@ -47,9 +49,15 @@ struct Stream {
     is_changed: bool,
     /// It is in [`Streams::stalled`] or [`Streams::deferred`].
     is_stalled: bool,
+    /// It is in [`Streams::withheld`].
+    is_withheld: bool,
 }
 
 impl Stream {
+    fn has_input(&self) -> bool {
+        !self.input.bytes().is_empty() && !self.is_withheld
+    }
+
     fn note_change(&mut self, id: StreamId, changed: &mut VecDeque<StreamId>) {
         if !std::mem::replace(&mut self.is_changed, true) {
             changed.push_back(id);
@@ -73,6 +81,10 @@ pub struct Streams {
     unfinished: Vec<StreamId>,
     /// Streams that wait to become one of those.
     deferred: VecDeque<StreamId>,
+    /// Streams whose input may be stale, and waits for a pong.
+    withheld: Vec<StreamId>,
+    /// The pings to the entry node.
+    pub pings: Pings,
 }
 
 impl Streams {
@@ -81,6 +93,29 @@ impl Streams {
         let mut streams = Streams::default();
         streams.output.end().extend_from_slice(handshake);
         streams
+    }
+
+    /// Sends a ping, and returns its number; `None` if the entry node is too old to answer.
+    pub fn ping(&mut self, now: Millis) -> Option<u64> {
+        self.pings.send(now, &mut self.output)
+    }
+
+    /// Bytes are about to be received. After a silence, their requests wait until the entry node has said which are given up.
+    pub fn note_arrival(&mut self, now: Millis) {
+        self.pings.note_arrival(now, &mut self.output);
+    }
+
+    fn take_pong(&mut self, ping: u64) {
+        self.pings.note_pong(ping);
+        if self.pings.may_be_stale() {
+            return;
+        }
+        for id in self.withheld.drain(..) {
+            if let Some(stream) = self.streams.get_mut(&id) {
+                stream.is_withheld = false;
+                stream.note_change(id, &mut self.changed);
+            }
+        }
     }
 
     /// Takes bytes from the entry node.
@@ -92,10 +127,12 @@ impl Streams {
             match frame {
                 Frame::Open => self.open(id)?,
                 Frame::Ping => Frame::Pong.encode(id, &mut self.output),
+                Frame::Pong => self.take_pong(id),
+                Frame::AnswersPings => self.pings.are_known = true,
                 _ => self.take(id, frame)?,
             }
         }
-        if self.unsent().len() > OVERDUE_BYTES_MAX {
+        if self.unsent().len() > OVERDUE_BYTES_MAX || self.withheld.len() > 2 * STREAMS_MAX {
             return Err(TrunkError("it does not read"));
         }
         Ok(())
@@ -118,12 +155,20 @@ impl Streams {
             Frame::Data(bytes) => {
                 stream.window.receive(bytes.len())?;
                 stream.input.end().extend_from_slice(bytes);
+                if self.pings.may_be_stale() && !std::mem::replace(&mut stream.is_withheld, true) {
+                    self.withheld.push(id);
+                }
             }
+            Frame::GivenUp if stream.is_withheld => {
+                stream.is_cancelled = true;
+                Frame::Close.encode(id, &mut self.output);
+            }
+            Frame::GivenUp => {}
             Frame::Credit(bytes) => stream.window.add_credit(bytes)?,
             Frame::End => stream.has_ended = true,
             Frame::Close => stream.is_cancelled = true,
             Frame::Unblock(how) => stream.unblock = Some(how),
-            Frame::Open | Frame::Ping | Frame::Pong => {
+            Frame::Open | Frame::Ping | Frame::Pong | Frame::AnswersPings => {
                 return Err(TrunkError("a frame is out of place"));
             }
         }
@@ -157,8 +202,8 @@ impl Streams {
             let Some(token) = stream.token else { continue };
             return Some(Readiness {
                 token,
-                has_input: !stream.input.bytes().is_empty(),
-                has_ended: stream.has_ended,
+                has_input: stream.has_input(),
+                has_ended: stream.has_ended && !stream.is_withheld,
                 has_room: stream.window.has_credit() && !stream.is_stalled,
                 is_cancelled: stream.is_cancelled,
                 unblock: stream.unblock.take(),
@@ -168,12 +213,15 @@ impl Streams {
 
     /// Whether bytes of a stream wait to be read.
     pub fn has_input(&self, id: StreamId) -> bool {
-        self.streams.get(&id).is_some_and(|stream| !stream.input.bytes().is_empty())
+        self.streams.get(&id).is_some_and(Stream::has_input)
     }
 
     /// Moves bytes of a stream to `buffer`, and returns their number; `None` at its end.
     pub fn read(&mut self, id: StreamId, buffer: &mut [u8]) -> Option<usize> {
         let stream = self.streams.get_mut(&id).filter(|stream| !stream.is_cancelled)?;
+        if stream.is_withheld {
+            return Some(0);
+        }
         let count = buffer.len().min(stream.input.bytes().len());
         if count == 0 {
             return (!stream.has_ended).then_some(0);
@@ -277,6 +325,26 @@ impl Streams {
 mod tests {
     use super::*;
     use crate::trunk::WINDOW_BYTES;
+
+    #[test]
+    fn input_after_a_silence_waits_for_a_fresh_pong_unless_the_node_is_old() {
+        let arrive = |streams: &mut Streams, now, frames: &[(StreamId, Frame<'_>)]| {
+            let mut bytes = Buffer::default();
+            frames.iter().for_each(|(id, frame)| frame.encode(*id, &mut bytes));
+            streams.note_arrival(Millis(now));
+            streams.receive(bytes.bytes()).unwrap();
+            [1, 2].map(|id| streams.read(id, &mut [0; 8]))
+        };
+        let (streams, data) = (&mut Streams::default(), [1, 2].map(|id| (id, Frame::Data(b"x"))));
+        arrive(streams, 0, &[(1, Frame::Open), (2, Frame::Open)]);
+        assert_eq!(arrive(streams, 5000, &data), [Some(1); 2]);
+        assert!(streams.unsent().is_empty());
+        arrive(streams, 5000, &[(0, Frame::AnswersPings)]);
+        assert_eq!(arrive(streams, 10_000, &data), [Some(0); 2]);
+        assert_eq!(arrive(streams, 15_000, &[(1, Frame::Pong)]), [Some(0); 2]);
+        let news = [(1, Frame::GivenUp), (2, Frame::Pong)];
+        assert_eq!(arrive(streams, 16_500, &news), [None, Some(1)]);
+    }
 
     #[test]
     fn few_long_replies_are_under_way_and_stalled_ones_lose_their_turn() {

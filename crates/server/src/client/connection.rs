@@ -105,6 +105,8 @@ pub struct Admitted {
     pub service: Service,
     /// It gets only a place in the reserve, and this error unless it is an administrator's.
     pub refusal: Option<&'static str>,
+    /// Its client has hung up while the node stood still.
+    pub has_given_up: bool,
 }
 
 impl Client {

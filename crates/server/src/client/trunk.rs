@@ -8,7 +8,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use larder_base::time::Millis;
 use larder_forward::trunk::StreamId;
+use larder_forward::trunk::pings::Pings;
 use larder_forward::trunk::served::{Readiness, Streams};
 use larder_net::{ReadOutcome, Stream, WriteOutcome};
 use parking_lot::Mutex;
@@ -64,7 +66,7 @@ impl Trunk {
     ///
     /// # Errors
     /// The trunk must be closed.
-    pub fn receive(&self, buffer: &mut [u8]) -> io::Result<()> {
+    pub fn receive(&self, buffer: &mut [u8], now: Millis) -> io::Result<()> {
         // The reactor reports again what stays in the socket, but not what TLS has decrypted already.
         let (mut reads, mut has_more) = (0, true);
         while has_more && reads < READS_MAX || self.socket.holds_input() {
@@ -76,10 +78,23 @@ impl Trunk {
             };
             self.put_on_agenda();
             let bytes = buffer.get(..count).unwrap_or_default();
-            self.streams.lock().receive(bytes).map_err(io::Error::other)?;
+            let mut streams = self.streams.lock();
+            streams.note_arrival(now);
+            streams.receive(bytes).map_err(io::Error::other)?;
             (reads, has_more) = (reads + 1, count == buffer.len());
         }
         Ok(())
+    }
+
+    /// See [`Streams::ping`].
+    pub fn ping(&self, now: Millis) -> Option<u64> {
+        self.put_on_agenda();
+        self.streams.lock().ping(now)
+    }
+
+    /// Looks at the state of its pings.
+    pub fn pings<R>(&self, look: impl FnOnce(&Pings) -> R) -> R {
+        look(&self.streams.lock().pings)
     }
 
     /// Gives the socket as much output as it takes. Returns whether some is left.
@@ -138,7 +153,8 @@ impl Trunk {
 
 /// One stream of a trunk. Dropping it closes it.
 pub struct TrunkStream {
-    trunk: Arc<Trunk>,
+    /// The trunk.
+    pub trunk: Arc<Trunk>,
     id: StreamId,
 }
 

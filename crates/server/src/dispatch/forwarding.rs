@@ -66,21 +66,30 @@ pub(super) fn of_request(
         Some(multi) if entry.is_exec && !multi.broken => here.runs_transaction(session, multi),
         Some(_) if here.has_all_slots() => true,
         Some(_) => return Site::Undecided,
-        None if entry.command.rules.forwarding == Forwarding::Publish => {
-            publishes_here(server, session.port)
+        None if entry.command.rules.forwarding == Forwarding::Publish => publishes_here(server),
+        None => {
+            let request = Request::new(entry.command, args);
+            here.runs(&request) && !flushes_other_nodes(server, &request)
         }
-        None => here.runs(&Request::new(entry.command, args)),
     };
     if is_here { Site::Here } else { Site::Elsewhere }
 }
 
+/// Whether it is SCRIPT FLUSH, which replicas must get too, or they would supply the scripts again. They need no SCRIPT LOAD.
+fn flushes_other_nodes(server: &Server, request: &Request<'_>) -> bool {
+    matches!(request.route(), Route::All { replicas: true, .. })
+        && request.args.is(1, "FLUSH")
+        && server.cluster.table().nodes.len() > 1
+}
+
 /// Whether a message is published here instead of on the node that orders all messages. Messages need no data, so they go on
-/// while that node is known to be gone.
-pub fn publishes_here(server: &Server, port: PortRole) -> bool {
+/// while that node is known to be gone and has no replica to take over.
+pub fn publishes_here(server: &Server) -> bool {
     let slot = message_slot();
-    port == PortRole::Reader || server.cluster.is_open(slot.get()) || {
+    server.cluster.is_open(slot.get()) || {
         let table = server.cluster.table();
-        table.is_own(slot) || table.owner(slot).is_none_or(|owner| owner.is_failed)
+        let has_replica = |id| table.nodes.iter().any(|it| it.primary == Some(id) && !it.is_failed);
+        table.is_own(slot) || table.owner(slot).is_none_or(|it| it.is_failed && !has_replica(it.id))
     }
 }
 
@@ -143,13 +152,17 @@ impl Here<'_> {
         if session.watches.is_remote {
             return false;
         }
-        if self.has_all_slots() && !multi.asks_all_nodes && !self.may_overtake {
+        if self.port != PortRole::Reader
+            && self.has_all_slots()
+            && !multi.asks_all_nodes
+            && !self.may_overtake
+        {
             return true;
         }
         let words = queue::words_of(multi);
         let requests = requests_of(&self.server.node.engine, &words);
         if only_publishes(&requests) && session.watches.keys.is_empty() {
-            return publishes_here(self.server, session.port);
+            return publishes_here(self.server);
         }
         let watched = session.watches.keys.keys().map(|(_, key)| Slot::of_key(key));
         self.has_together(requests.iter().flat_map(Request::slots).chain(watched))

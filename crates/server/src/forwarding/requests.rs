@@ -64,7 +64,7 @@ pub fn must_wait(
         None if matches!(row.rules.replay, Replay::Begin) => return false,
         // A message must not overtake a write that is refused and repeated.
         None if row.rules.forwarding == Forwarding::Publish => {
-            return !pending.only_publishes() || publishes_here(server, session.port);
+            return !pending.only_publishes() || publishes_here(server);
         }
         None => {}
     }

@@ -107,7 +107,7 @@ impl Server {
             .unauthenticated
             .fetch_add(usize::from(unauthenticated), Ordering::Relaxed);
         let id = self.node.connected.next_id();
-        Some(Admitted { id, unauthenticated, service, refusal })
+        Some(Admitted { id, unauthenticated, service, refusal, has_given_up: false })
     }
 
     /// Undoes [`Server::admit`] for a connection that never reaches a worker.
@@ -136,7 +136,7 @@ impl Server {
 
     /// The client of a connection that may stay.
     pub fn client_of(&self, stream: Stream, admitted: Admitted, now: Millis) -> Client {
-        let Admitted { id, unauthenticated, service, refusal } = admitted;
+        let Admitted { id, unauthenticated, service, refusal, has_given_up } = admitted;
         stream.set_keepalive(self.node.config().tcp_keepalive);
         // No password may be asked for any more since it was let in.
         let known = !unauthenticated || !self.protected.load(Ordering::Acquire);
@@ -156,6 +156,9 @@ impl Server {
         if service.forwards() && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
             client.connection.forwarding.presence = Some(self.shutdown.drain.presence());
+        }
+        if has_given_up {
+            client.connection.replies.give_up();
         }
         if service == Service::Memcached {
             client.connection.codec =

@@ -18,6 +18,8 @@ use crate::system::log::warning;
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The connections that one turn takes from a listener. Each costs about 20 µs, during which no command runs.
 const ACCEPTS_MAX: usize = 32;
+/// More than a listener's queue holds.
+const QUEUED_MAX: usize = 1 << 16;
 
 /// What the first worker needs to accept connections.
 pub(super) struct Accepting {
@@ -55,10 +57,21 @@ impl Worker {
         });
     }
 
-    pub(super) fn accept(&mut self, number: u64) {
+    /// Empties the queues of the ports that forward, after a standstill.
+    pub(super) fn accept_overdue(&mut self) {
+        if self.number > 0 {
+            return;
+        }
+        let forwards = |bound: &mut BoundListener| bound.service.forwards().then_some(bound.number);
+        let numbers: Vec<u64> =
+            self.server.listeners.all().iter_mut().filter_map(forwards).collect();
+        numbers.into_iter().for_each(|number| self.accept(number, true));
+    }
+
+    pub(super) fn accept(&mut self, number: u64, is_overdue: bool) {
         let server = Arc::clone(&self.server);
         let mut listeners = server.listeners.all();
-        for _ in 0..ACCEPTS_MAX {
+        for _ in 0..if is_overdue { QUEUED_MAX } else { ACCEPTS_MAX } {
             // It may have been closed by CONFIG SET.
             let Some(BoundListener { listener, service, .. }) = listeners.find(number) else {
                 return;
@@ -83,7 +96,8 @@ impl Worker {
                     return;
                 }
             };
-            let Some(admitted) = self.server.admit(&stream, *service) else { continue };
+            let Some(mut admitted) = self.server.admit(&stream, *service) else { continue };
+            admitted.has_given_up = is_overdue && stream.has_hung_up();
             self.accepting.next_worker =
                 (self.accepting.next_worker + 1) % self.server.spread.width();
             server.assign(stream, admitted, self.accepting.next_worker);

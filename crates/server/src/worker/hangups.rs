@@ -31,6 +31,8 @@ use crate::scheduler::departed::{Departed, Writes};
 pub(super) const SEARCHED_BYTES_MAX: usize = 256 << 10;
 /// A departed client that is slow by its own doing holds up others for this long.
 const SLOW_MS_MAX: i64 = 1000;
+/// A turn that comes this late shows that the worker stood still.
+const STANDSTILL_MS_MIN: i64 = 1000;
 
 /// A worker's departed clients, by their tokens.
 #[derive(Default)]
@@ -43,6 +45,32 @@ struct Hangup {
 }
 
 impl Worker {
+    /// Forwarding clients that have hung up while this worker stood still may have written newer values through other nodes.
+    #[inline]
+    pub(super) fn notice_standstill(&mut self, state: &mut WorkerState) {
+        let gap = self.last_turn.replace(self.now).map_or(0, |last| self.now.since(last));
+        if gap >= STANDSTILL_MS_MIN {
+            self.give_up_departed(state, gap);
+        }
+    }
+
+    #[cold]
+    fn give_up_departed(&mut self, state: &mut WorkerState, gap_ms: i64) {
+        let period = i64::try_from(self.period().as_millis()).unwrap_or(i64::MAX);
+        if gap_ms - period < STANDSTILL_MS_MIN || !self.server.cluster.is_on() {
+            return;
+        }
+        for client in state.clients.iter_mut().filter_map(|it| it.client.as_deref_mut()) {
+            if client.session.via == Via::Forwarding
+                && client.connection.flow.peer() == Peer::Present
+                && client.connection.stream.has_hung_up()
+            {
+                self.forwarder.give_up(client, self.now);
+            }
+        }
+        self.accept_overdue();
+    }
+
     /// A client has closed its side of the connection.
     #[cold]
     pub(super) fn on_hangup(&mut self, state: &mut WorkerState, token: u64) {

@@ -123,7 +123,7 @@ impl Worker {
             return match token {
                 forwarding::TOKENS.. => self.on_link_event(state, event),
                 trunks::TOKENS.. => self.on_trunk_event(state, event),
-                _ => self.accept(token - LISTENERS),
+                _ => self.accept(token - LISTENERS, false),
             };
         }
         if event.ended {

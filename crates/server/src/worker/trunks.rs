@@ -12,6 +12,7 @@ use larder_net::{Event, Interest, Token};
 use parking_lot::MutexGuard;
 
 use super::Worker;
+use super::held_pops::HeldPop;
 use crate::client::connection::Client;
 use crate::client::trunk::{Agenda, Multiplexed, Trunk};
 use crate::control::client::end_wait;
@@ -41,6 +42,8 @@ pub(super) struct Trunks {
     presence: Option<Arc<()>>,
     /// When they last owed some during a drain.
     owed_at: Option<Millis>,
+    /// In the order in which their elements were taken.
+    pub(super) held_pops: Vec<HeldPop>,
 }
 
 struct Served {
@@ -123,7 +126,7 @@ impl Worker {
         trunk.put_on_agenda();
         self.trunks.buffer.resize(READ_BYTES, 0);
         if event.readable
-            && let Err(error) = trunk.receive(&mut self.trunks.buffer)
+            && let Err(error) = trunk.receive(&mut self.trunks.buffer, crate::system::clock::now())
         {
             self.fail_trunk(state, number, &error);
         }
@@ -138,6 +141,7 @@ impl Worker {
             self.serve_streams(state, number);
         }
         self.trunks.due = due;
+        self.review_held_pops(state);
     }
 
     /// Takes one change at a time: reading may run a slow script, whose stand-in then finds the other changes.
@@ -194,6 +198,7 @@ impl Worker {
         };
         let trunks = &mut self.trunks;
         if state.with_tokens().any(|(_, client)| owes(client))
+            || !trunks.held_pops.is_empty()
             || trunks.by_number.values().any(|served| served.trunk.has_unsent())
         {
             trunks.owed_at = Some(self.now);

@@ -48,6 +48,7 @@ fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_dead() {
 fn messages_from_a_pool_keep_their_order_across_channels_and_shards() {
     let cluster = Cluster::of_two(1, PATIENT);
     let (mut pool, mut listener) = ([0, 1, 2].map(|at| cluster.connect(at)), cluster.connect(2));
+    pool[1] = Plain::to(cluster.open(1, "reader-port"));
     listener.ask("PSUBSCRIBE c*");
     for number in 0..300 {
         let both = format!("PUBLISH ca {number}; PUBLISH cb {number}");
@@ -154,9 +155,31 @@ fn a_job_is_not_lost_to_a_worker_that_was_just_killed_on_another_node() {
         worker.send("BLPOP jobs 0");
         cluster.until_blocked(0, 1);
         admin.ask(format!("CLIENT KILL ID {id}; RPUSH jobs 1"));
-        if worker.0.try_read_any().is_err() {
-            admin.expect("BLPOP jobs 30", "[jobs 1]");
-        }
+        assert!(worker.0.try_read_any().is_err());
+        admin.expect("BLPOP jobs 30", "[jobs 1]");
         cluster.until_blocked(0, 0);
     }
+}
+
+#[test]
+fn script_flush_on_the_primary_reaches_the_ports_of_its_replicas() {
+    let (_cluster, mut pool) = one_shard(PATIENT);
+    let call = format!("EVALSHA {} 1 a", pool[1].ask("SCRIPT LOAD return(1)"));
+    pool[0].expect("SCRIPT FLUSH", "OK");
+    pool.iter_mut().for_each(|client| client.expect_in_last(&call, "NOSCRIPT"));
+}
+
+#[test]
+fn messages_keep_their_order_while_a_failed_primary_is_replaced() {
+    let options = ["--cluster-node-timeout", "2000", "--cluster-replica-no-failover", "yes"];
+    let mut cluster = Cluster::start(&["8192 9999", "10000 16383", "0 8191"], 1, &options);
+    settled(&cluster.nodes);
+    let [mut first, mut second, mut listener] = [0, 0, 1].map(|at| cluster.connect(at));
+    listener.ask("SUBSCRIBE news");
+    cluster.nodes[2].kill().unwrap();
+    cluster.forward(0, 1, || _ = first.send("PUBLISH news 1"));
+    until("it has failed", || cluster[0].ask("CLUSTER NODES").contains("master,fail "));
+    cluster.forward(0, 1, || _ = second.send("PUBLISH news 2"));
+    cluster[3].ask("CLUSTER FAILOVER TAKEOVER");
+    assert_eq!([listener.next(), listener.next()], ["[message news 1]", "[message news 2]"]);
 }

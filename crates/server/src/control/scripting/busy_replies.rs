@@ -180,7 +180,7 @@ impl Responder<'_> {
                 continue;
             };
             // The worker finds a broken socket itself, but would not find a broken frame again.
-            if trunk.receive(&mut [0; READ_MAX]).and_then(|()| trunk.flush()).is_err() {
+            if trunk.receive(&mut [0; READ_MAX], now()).and_then(|()| trunk.flush()).is_err() {
                 trunk.close();
             }
             while let Some(stream) = trunk.accept() {

@@ -33,6 +33,8 @@ pub(super) struct Trunk {
     active: Millis,
     /// When it was probed, if it has sent nothing since.
     probed: Option<Millis>,
+    /// The owner's last ping. It is answered at the end of the turn, behind the news of clients that have left.
+    pinged: Option<u64>,
     /// It is in [`Links::dirty_trunks`].
     is_dirty: bool,
     /// See [`Link::stands_by`].
@@ -168,7 +170,7 @@ impl Links {
             unreachable!("the handshake took place on an open socket")
         };
         let (decoder, output, stalled) = Default::default();
-        let trunk = Trunk {
+        let mut trunk = Trunk {
             key,
             endpoint,
             socket,
@@ -178,9 +180,11 @@ impl Links {
             stalled,
             active: now,
             probed: None,
+            pinged: None,
             is_dirty: false,
             stands_by: link.stands_by(),
         };
+        trunk.put(id, id, Frame::AnswersPings, &mut self.dirty_trunks);
         self.trunks.insert(id, trunk);
         for stream in self.streams_of(id) {
             self.attach(stream, id);
@@ -216,10 +220,14 @@ impl Links {
     ) {
         let Links { trunks, channels, dirty, dirty_trunks, broken, buffer, .. } = self;
         let Some(trunk) = trunks.get_mut(&id) else { return };
-        let Trunk { socket, decoder, output, active, probed, .. } = trunk;
+        let Trunk { socket, decoder, output, active, probed, pinged, .. } = trunk;
         let read = socket.read(buffer, event, &mut |mut bytes| {
             (*active, *probed) = (now, None);
             while let Some((number, frame)) = decoder.next(&mut bytes)? {
+                if frame == Frame::Ping {
+                    *pinged = Some(number);
+                    continue;
+                }
                 // Frames may cross the one with which this side closed the stream.
                 let link = LinkId(number);
                 let Some(channel) = channels.get_mut(&link).filter(|_| frame != Frame::Pong) else {
@@ -238,7 +246,7 @@ impl Links {
             Ok(())
         });
         match read {
-            Ok(()) if trunk.output.bytes().is_empty() => {}
+            Ok(()) if trunk.output.bytes().is_empty() && trunk.pinged.is_none() => {}
             Ok(()) => trunk.mark_dirty(id, dirty_trunks),
             Err(fault) => broken.push((id, fault)),
         }
@@ -271,6 +279,9 @@ impl Links {
         for id in self.dirty_trunks.drain(..) {
             let Some(trunk) = self.trunks.get_mut(&id) else { continue };
             trunk.is_dirty = false;
+            if let Some(ping) = trunk.pinged.take() {
+                Frame::Pong.encode(ping, &mut trunk.output);
+            }
             match trunk.socket.write(turn.reactor, id, trunk.output.bytes()) {
                 Ok(count) => trunk.output.consume(count, TRUNK_KEPT_BYTES),
                 Err(fault) => self.broken.push((id, fault)),
@@ -307,6 +318,12 @@ impl Links {
             self.by_key.remove(&channel.key);
             self.dirty.push(id);
         }
+    }
+
+    /// The same for a client that has timed out.
+    pub fn give_up(&mut self, id: LinkId) {
+        self.signal(id, Frame::GivenUp);
+        self.end_input(id);
     }
 
     /// The clients whose streams wait for credit.
@@ -400,7 +417,13 @@ impl Channel {
                 report(Arrival::Link(id, LinkEvent::Ready));
             }
             Frame::Close => return Err(Fault::Other("the node closed the connection")),
-            Frame::Open | Frame::End | Frame::Unblock(_) | Frame::Ping | Frame::Pong => {
+            Frame::Open
+            | Frame::End
+            | Frame::Unblock(_)
+            | Frame::Ping
+            | Frame::Pong
+            | Frame::AnswersPings
+            | Frame::GivenUp => {
                 return Err(TrunkError("a frame is out of place").into());
             }
         }

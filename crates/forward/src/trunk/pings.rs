@@ -1,0 +1,72 @@
+//! The pings with which an owner finds out whether an entry node is there now. A pong follows all that the node has to say about
+//! clients that have left.
+
+use larder_base::time::Millis;
+
+use super::Frame;
+use crate::buffer::Buffer;
+
+/// Bytes that end such a silence may have spent it in a cut network or a frozen node.
+const SILENCE_MS_MIN: i64 = 1000;
+/// A node that owes a pong for this long counts as silent.
+const PONG_MS_MAX: i64 = 500;
+
+/// The state of the pings on one trunk. They are numbered from 1.
+#[derive(Default)]
+pub struct Pings {
+    /// The entry node has sent [`Frame::AnswersPings`].
+    pub(super) are_known: bool,
+    sent: u64,
+    answered: u64,
+    /// Since when a pong is owed, counted from the last one.
+    owed_since: Option<Millis>,
+    heard: Option<Millis>,
+    /// The ping whose answer shows that the input is current.
+    awaited: u64,
+    /// How many such pings were sent in a row.
+    doubts: u32,
+}
+
+impl Pings {
+    pub(super) fn send(&mut self, now: Millis, out: &mut Buffer) -> Option<u64> {
+        self.are_known.then(|| {
+            self.sent += 1;
+            self.owed_since.get_or_insert(now);
+            Frame::Ping.encode(self.sent, out);
+            self.sent
+        })
+    }
+
+    pub(super) fn note_pong(&mut self, ping: u64) {
+        self.answered = ping.clamp(self.answered, self.sent);
+        self.owed_since = self.heard.filter(|_| self.answered < self.sent);
+    }
+
+    pub(super) fn note_arrival(&mut self, now: Millis, out: &mut Buffer) {
+        if !self.may_be_stale() {
+            self.doubts = 0;
+        }
+        // A pong can be stale too. The limit grows, so that a node that is always slow gets through.
+        let limit = SILENCE_MS_MIN << self.doubts.min(8);
+        if self.heard.replace(now).is_some_and(|heard| now.since(heard) >= limit)
+            && let Some(ping) = self.send(now, out)
+        {
+            (self.awaited, self.doubts) = (ping, self.doubts.saturating_add(1));
+        }
+    }
+
+    /// Whether the requests that arrive now may have been given up long ago.
+    pub(super) fn may_be_stale(&self) -> bool {
+        !self.is_answered(self.awaited)
+    }
+
+    /// Whether the entry node has answered this ping or a later one.
+    pub fn is_answered(&self, ping: u64) -> bool {
+        self.answered >= ping
+    }
+
+    /// Whether it should have answered by now.
+    pub fn is_overdue(&self, now: Millis) -> bool {
+        self.owed_since.is_some_and(|since| now.since(since).abs() >= PONG_MS_MAX)
+    }
+}
