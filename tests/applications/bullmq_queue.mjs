@@ -23,8 +23,8 @@ if (process.argv[2] === "worker") {
   console.log(`ok BullMQ ${version("bullmq")} with ioredis ${version("ioredis")}`);
   for await (const line of createInterface({ input: process.stdin })) {
     try {
-      await queue.add("work", { job: line.split(" ")[1] });
-      console.log("ok");
+      if (line === "workers") console.log(`ok ${(await queue.getWorkers()).length}`);
+      else console.log(`ok ${(await queue.add("work", { job: line.split(" ")[1] })).id}`);
     } catch (error) {
       console.log("error", error.message.replaceAll("\n", " "));
     }

@@ -24,9 +24,6 @@ use site::{Route, Site};
 use tally::{COLUMNS, Tally};
 use verdict::{Excess, Round, excesses};
 
-/// A difference that may be chance gets up to so many further rounds.
-const FURTHER_ROUNDS: usize = 2;
-
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -52,11 +49,13 @@ pub fn run(args: &Args) -> Result<()> {
         chosen.map(|it| Ok((it, (it.install)().context(it.name)?))).collect::<Result<Vec<_>>>()?;
     let (mut table, mut failures) = (Vec::new(), Vec::new());
     for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name)) {
-        let is_open =
-            |excess: &Excess| !excess.is_proven && excess.known_cause(scene.name).is_none();
+        let is_open = |excess: &Excess, played: usize| {
+            played < args.rounds + excess.further_rounds()
+                && excess.known_cause(scene.name).is_none()
+        };
         let mut rounds = Vec::new();
         while rounds.len() < args.rounds
-            || rounds.len() < args.rounds + FURTHER_ROUNDS && excesses(&rounds).iter().any(is_open)
+            || excesses(&rounds).iter().any(|excess| is_open(excess, rounds.len()))
         {
             println!("{}, round {}", scene.name, rounds.len() + 1);
             rounds.push(play(args, scene, &installed).context(scene.name)?);
@@ -82,7 +81,7 @@ pub fn run(args: &Args) -> Result<()> {
 /// All sites play at the same time, so that they meet the same load on the machine.
 fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> Result<Round> {
     static VERSIONS: Once = Once::new();
-    let valkey = (!args.without_valkey && !scene.is_sharded()).then_some(Route::Valkey);
+    let valkey = (!args.without_valkey && scene.has_valkey()).then_some(Route::Valkey);
     let routes = [Route::Haproxy, Route::SentinelPort].into_iter().chain(valkey);
     let sites = side_by_side(routes, |route| {
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
@@ -104,6 +103,9 @@ fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> R
         Ok((route, tallies))
     })?;
     for (route, tallies) in &counted {
+        if let Some((name, tally)) = tallies.iter().max_by_key(|(_, tally)| tally.slowest) {
+            println!("  {}, {name}: the slowest request, {:.1?}", route.title(), tally.slowest);
+        }
         for (name, tally) in tallies {
             for (count, case) in &tally.examples {
                 println!(

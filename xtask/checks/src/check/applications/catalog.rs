@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::workloads::{Cache, Jobs, Sessions, Workload};
+use super::workloads::{Cache, Jobs, Sessions, Workers, Workload};
 use crate::foreign;
 
 pub struct Application {
@@ -40,7 +40,7 @@ pub const APPLICATIONS: &[Application] = &[
     Application {
         name: "bullmq",
         install: bullmq,
-        workloads: || vec![Box::new(Jobs::new(STALLED_JOBS))],
+        workloads: || vec![Box::new(Jobs::new(STALLED_JOBS)), Box::new(Workers)],
     },
     Application {
         name: "sidekiq",

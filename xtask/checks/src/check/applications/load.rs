@@ -3,18 +3,20 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use super::catalog::{Application, Programs};
 use super::process::Process;
 use super::site::Endpoint;
-use super::tally::{Tallies, Tally};
+use super::tally::{Count, Tallies, Tally};
 use super::workloads::Workload;
 
 /// The pause of an application between two steps.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Their transactions span slots.
 const NEED_ONE_SHARD: [&str; 2] = ["celery", "sidekiq"];
+/// A restart would empty their database.
+const HOLD_THEIR_DATA: [&str; 2] = ["larder-python", "larder-node"];
 
 pub struct Load<'p>(Vec<Driven<'p>>);
 
@@ -45,6 +47,25 @@ impl<'p> Load<'p> {
     /// Lets each application take exactly so many steps, however fast the machine is.
     pub fn advance(&mut self, steps: usize) -> Result<()> {
         side_by_side(&mut self.0, |driven| (0..steps).try_for_each(|_| driven.step())).map(drop)
+    }
+
+    /// Starts the applications again, apart from their workers, and requires that their first steps succeed.
+    pub fn restart_without_errors(&mut self) -> Result<()> {
+        let restart = |driven: &mut Driven<'_>| {
+            let before = driven.process.tally.get(Count::Errors);
+            if !HOLD_THEIR_DATA.contains(&driven.process.name) {
+                driven.process.restart_front()?;
+            }
+            (0..20).try_for_each(|_| driven.step())?;
+            let errors = driven.process.tally.get(Count::Errors) - before;
+            ensure!(
+                errors == 0,
+                "{errors} errors after the start of {}",
+                driven.process.describe()
+            );
+            Ok(())
+        };
+        side_by_side(&mut self.0, restart).map(drop)
     }
 
     /// Keeps the applications busy while something happens.

@@ -46,16 +46,33 @@ impl<'p> Process<'p> {
             worker: None,
             folder: Folder::new(name),
         };
-        // Some libraries have a timeout of a minute.
-        process.lines.set_timeout(3 * PATIENCE)?;
         process.folder.file("journal", "");
-        let far = OwnedFd::from(far);
-        let front = process.command(&programs.front)?.stdin(far.try_clone()?).stdout(far).spawn();
-        process.front =
-            Some(front.with_context(|| format!("{} does not start", programs.front[0].display()))?);
         process.restart_worker()?;
-        process.version = process.read().with_context(|| process.describe())?.unwrap_or_default();
+        process.start_front(far)?;
         Ok(process)
+    }
+
+    pub fn restart_front(&mut self) -> Result<()> {
+        self.end_front();
+        let (near, far) = UnixStream::pair()?;
+        self.lines = Client::over(near)?;
+        self.start_front(far)
+    }
+
+    fn start_front(&mut self, far: UnixStream) -> Result<()> {
+        // Some libraries have a timeout of a minute.
+        self.lines.set_timeout(3 * PATIENCE)?;
+        let (far, line) = (OwnedFd::from(far), &self.programs.front);
+        let front = self.command(line)?.stdin(far.try_clone()?).stdout(far).spawn();
+        self.front = Some(front.with_context(|| format!("{} does not start", line[0].display()))?);
+        self.version = self.read().with_context(|| self.describe())?.unwrap_or_default();
+        Ok(())
+    }
+
+    fn end_front(&mut self) {
+        if let Some(mut front) = self.front.take() {
+            let _ = front.kill().and_then(|()| front.wait());
+        }
     }
 
     /// Returns the reply to a request, or `None` after counting the library's error.
@@ -126,8 +143,6 @@ impl<'p> Process<'p> {
 impl Drop for Process<'_> {
     fn drop(&mut self) {
         self.end_worker();
-        if let Some(front) = &mut self.front {
-            let _ = front.kill().and_then(|()| front.wait());
-        }
+        self.end_front();
     }
 }

@@ -19,9 +19,16 @@ impl Scene {
     pub fn is_sharded(&self) -> bool {
         self.name == FLOOD
     }
+
+    /// A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
+    pub fn has_valkey(&self) -> bool {
+        ![FLOOD, FIRST_LOADING, FIRST_CUT_OFF].contains(&self.name)
+    }
 }
 
 const FLOOD: &str = "flood";
+const FIRST_LOADING: &str = "first-loading";
+const FIRST_CUT_OFF: &str = "first-cut-off";
 
 pub const SCENES: &[Scene] = &[
     Scene { name: "crash", play: crash },
@@ -35,6 +42,8 @@ pub const SCENES: &[Scene] = &[
     Scene { name: "rolling-restart", play: rolling_restart },
     Scene { name: "burst", play: burst },
     Scene { name: FLOOD, play: flood },
+    Scene { name: FIRST_LOADING, play: first_loading },
+    Scene { name: FIRST_CUT_OFF, play: first_cut_off },
 ];
 
 /// How long a failed node stays away after the others have settled without it.
@@ -83,6 +92,24 @@ fn rolling_restart(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
         }
         Ok(())
     })
+}
+
+/// Applications start while the first node in their list loads its files.
+fn first_loading(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    load.during(|| site.shut_down(0).and_then(|()| site.settle_without(Some(0))))?;
+    site.while_loading(0, || load.restart_without_errors())
+}
+
+/// The same while that node hears no other. It is a replica, because a primary would lose writes on any server.
+fn first_cut_off(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    load.during(|| {
+        site.shut_down(0)?;
+        site.start_again(0)?;
+        sleep(RETURN);
+        site.cut_off(0, true).map(|()| sleep(2 * RETURN))
+    })?;
+    load.restart_without_errors()?;
+    load.during(|| site.cut_off(0, false).and_then(|()| site.settle_without(None)))
 }
 
 /// Twice `maxmemory` of keys that nobody reads. They alternate with the applications' steps, so that all sites see the

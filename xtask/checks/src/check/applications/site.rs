@@ -195,6 +195,34 @@ impl Site {
         self.settle_without(None)
     }
 
+    /// Starts a Larder node that has ended, and lets it read its AOF only after something else has happened.
+    pub fn while_loading(&mut self, node: usize, work: impl FnOnce() -> Result<()>) -> Result<()> {
+        let (server, disk) = (&mut self.nodes[node], &self.disks[node]);
+        server.wait()?;
+        let (mask, count) = (control::READ, control::LASTING);
+        disk.arm(&Fault { mask, first: 1, count, error: HANGS, cut: false, part: ".incr.aof" })?;
+        std::thread::scope(|scope| {
+            let start = scope.spawn(|| server.start_again());
+            let loads = eventually(|| (disk.hits()? > 0).then_some(()).context("it reads no AOF"));
+            let worked = loads.and_then(|()| work());
+            disk.disarm()?;
+            start.join().ok().context("the start panicked")??;
+            worked
+        })?;
+        self.settle_without(None)
+    }
+
+    /// Lets a Larder node drop all messages of the cluster bus or none, and waits until it has noticed.
+    pub fn cut_off(&self, node: usize, is_cut: bool) -> Result<()> {
+        let (filter, state) = if is_cut { ("-2", "state:fail") } else { ("-1", "state:ok") };
+        self.nodes[node].try_ask(["DEBUG", "DROP-CLUSTER-PACKET-FILTER", filter])?;
+        eventually(|| {
+            let info = self.nodes[node].try_ask("CLUSTER INFO")?;
+            ensure!(info.contains(state), "the node reports {info}");
+            Ok(())
+        })
+    }
+
     /// Waits until the other nodes have one primary, and their Sentinels know it and each other.
     pub fn settle_without(&self, absent: Option<usize>) -> Result<()> {
         let present = || (0..NODES).filter(|node| Some(*node) != absent);
@@ -227,7 +255,7 @@ impl Site {
         Ok(primaries[0])
     }
 
-    /// Only paths, addresses, passwords and the amount of memory differ from the files.
+    /// Only paths, addresses, passwords, DEBUG and the amount of memory differ from the files.
     fn start_larder(&mut self, program: &str) -> Result<()> {
         let users = recommended("users.acl")?
             .replace("APP_PASSWORD", &format!(">{PASSWORD}"))
@@ -244,6 +272,7 @@ impl Site {
             .option("masterauth", ADMIN_PASSWORD)
             .option("cluster-secret", "the-secret-of-the-applications-cluster")
             .option("maxmemory", MAXMEMORY)
+            .option("enable-debug-command", "yes")
             .login("larder", ADMIN_PASSWORD);
         for zone in 0..NODES {
             let setup = self.with_disk(common.clone())?;

@@ -9,7 +9,12 @@ use super::tally::{COLUMNS, Count, Tallies, Tally};
 pub type Round = BTreeMap<Route, Tallies>;
 
 /// Faults of Larder that are reported without failing the check: scene, route, count and cause. A fix removes its line.
-const KNOWN: &[(&str, Route, Count, &str)] = &[];
+const KNOWN: &[(&str, Route, Count, &str)] = &[(
+    "silent-replica",
+    Route::Haproxy,
+    Count::Errors,
+    "HAProxy closes the connections to the frozen replica, which Valkey's clients do not use",
+)];
 
 /// A count in which Larder did worse than it may.
 pub struct Excess {
@@ -21,6 +26,15 @@ pub struct Excess {
 }
 
 impl Excess {
+    /// How many rounds may be added to tell it from chance. A lost job passes only if no second one follows in these.
+    pub fn further_rounds(&self) -> usize {
+        match self.count {
+            _ if self.is_proven => 0,
+            Count::LostJobs => 5,
+            _ => 2,
+        }
+    }
+
     pub fn known_cause(&self, scene: &str) -> Option<&'static str> {
         KNOWN.iter().find(|it| (it.0, it.1, it.2) == (scene, self.route, self.count)).map(|it| it.3)
     }

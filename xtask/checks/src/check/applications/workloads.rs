@@ -70,7 +70,7 @@ impl Cache {
     fn read(&mut self, app: &mut Process<'_>, key: usize) -> Result<bool> {
         let Some(value) = app.ask(&format!("get {}:{key}", app.name))? else { return Ok(false) };
         if value.is_empty() {
-            app.tally.add(Count::Misses, 1);
+            app.tally.note(Count::Misses, format!("key {key} at version {}", self.version));
             return self.write(app, key);
         }
         let found: u64 = value.parse().with_context(|| format!("nobody wrote {value:?}"))?;
@@ -217,6 +217,25 @@ impl Workload for Jobs {
             Ok(so_far.get(Count::LostJobs) == 0)
         })?;
         self.count(&app.journal()?, &mut app.tally);
+        Ok(())
+    }
+}
+
+/// Asks a queue for its workers before and after the scene. It has one.
+pub struct Workers;
+
+impl Workload for Workers {
+    fn prepare(&mut self, app: &mut Process<'_>) -> Result<()> {
+        self.audit(app)
+    }
+
+    fn step(&mut self, _: &mut Process<'_>) -> Result<()> {
+        Ok(())
+    }
+
+    fn audit(&mut self, app: &mut Process<'_>) -> Result<()> {
+        let is_right = within(PATIENCE, || Ok(app.ask("workers")?.as_deref() == Some("1")))?;
+        ensure!(is_right, "the queue lists {:?} workers", app.ask("workers")?);
         Ok(())
     }
 }
