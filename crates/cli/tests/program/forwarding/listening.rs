@@ -61,7 +61,9 @@ fn invalidations_are_relayed() {
     old.expect(&format!("CLIENT TRACKING ON REDIRECT {id} BCAST PREFIX d"), "OK");
     cluster[1].ask("SET a 3");
     cluster[1].ask("SET d 3");
-    assert_eq!(target.next(), "[message __redis__:invalidate [d]]");
+    // A flush comes first if the node has reviewed its listeners while the link was opening.
+    let news = (0..2).map(|_| target.next()).find(|it| !it.ends_with(" nil]"));
+    assert_eq!(news.unwrap(), "[message __redis__:invalidate [d]]");
     old.expect("GET d", "3");
 }
 
