@@ -4,6 +4,7 @@ import os
 import re
 import socket
 import sys
+import time
 
 import celery
 from driven import PASSWORD, PORTS, SERVICE, serve
@@ -31,9 +32,17 @@ def work(job):
     record("ran", job)
 
 
+def redeliver():
+    """Requeues the jobs that are unacknowledged after eight seconds, as a worker would after an hour."""
+    with app.connection_for_write() as connection:
+        channel = connection.default_channel
+        for tag in channel.client.zrangebyscore(channel.unacked_index_key, 0, time.time() - 8):
+            channel.qos.restore_by_tag(tag)
+
+
 socket.socket.sendall = observed_sendall
 if IS_WORKER:
     # The default is one process per core.
     app.worker_main(["worker", "--concurrency", "2"])
 else:
-    serve(f"Celery {celery.__version__}", push=work.delay)
+    serve(f"Celery {celery.__version__}", push=work.delay, redeliver=redeliver)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::workloads::{Cache, Jobs, Sessions, Workers, Workload};
+use super::workloads::{Cache, Jobs, Redelivery, Sessions, Workers, Workload};
 use crate::foreign;
 
 pub struct Application {
@@ -35,7 +35,7 @@ pub const APPLICATIONS: &[Application] = &[
     Application {
         name: "celery",
         install: || python("celery_queue.py").map(with_worker),
-        workloads: || vec![Box::new(Jobs::new(NO_REDELIVERY))],
+        workloads: || vec![Box::new(Redelivery), Box::new(Jobs::new(NO_REDELIVERY))],
     },
     Application {
         name: "bullmq",

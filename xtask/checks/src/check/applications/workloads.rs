@@ -14,9 +14,13 @@ const NAP: Duration = Duration::from_millis(100);
 
 pub trait Workload: Send {
     /// Creates its data before the scene, and fails if the application does not work.
-    fn prepare(&mut self, app: &mut Process<'_>) -> Result<()>;
+    fn prepare(&mut self, _: &mut Process<'_>) -> Result<()> {
+        Ok(())
+    }
     /// Sends the next few requests.
-    fn step(&mut self, app: &mut Process<'_>) -> Result<()>;
+    fn step(&mut self, _: &mut Process<'_>) -> Result<()> {
+        Ok(())
+    }
     /// Checks what the scene has left, and fails if the application does not recover.
     fn audit(&mut self, app: &mut Process<'_>) -> Result<()>;
 }
@@ -221,16 +225,22 @@ impl Workload for Jobs {
     }
 }
 
+/// Brings forward the redelivery of jobs that the scene has left unacknowledged. Otherwise a slow failover would hide their
+/// second runs, because only a fast one lets the worker requeue them at once.
+pub struct Redelivery;
+
+impl Workload for Redelivery {
+    fn audit(&mut self, app: &mut Process<'_>) -> Result<()> {
+        insist(|| Ok(app.ask("redeliver")?.is_some()))
+    }
+}
+
 /// Asks a queue for its workers before and after the scene. It has one.
 pub struct Workers;
 
 impl Workload for Workers {
     fn prepare(&mut self, app: &mut Process<'_>) -> Result<()> {
         self.audit(app)
-    }
-
-    fn step(&mut self, _: &mut Process<'_>) -> Result<()> {
-        Ok(())
     }
 
     fn audit(&mut self, app: &mut Process<'_>) -> Result<()> {
