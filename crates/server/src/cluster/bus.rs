@@ -32,6 +32,7 @@ use super::resolver::{Attempt, Resolver};
 use super::settings::{port, settings};
 use super::{Request, held_settings, no_loss, slot_import, slots};
 use crate::blocking::Waiter;
+use crate::durability::aof_log::wake_waiting;
 use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
 use crate::replication::roles;
@@ -441,9 +442,12 @@ impl Bus {
                     server.cluster().paused_until.store(until.0, Ordering::Relaxed);
                     server.refresh_pause();
                 });
+                server.durability().gate.hand_over_until(until);
+                wake_waiting(server.node(), &server.durability().gate);
                 self.events.push(Event::Data(report(&*server)));
             }
             Action::ResumeWrites => {
+                server.durability().gate.hand_over_until(Millis(0));
                 server.cluster().paused_until.store(0, Ordering::Relaxed);
                 server.refresh_pause();
             }

@@ -62,6 +62,8 @@ struct Level {
 pub struct CommitGate {
     disk: Level,
     replicas: Level,
+    /// See [`CommitGate::hand_over_until`].
+    handover_ms: AtomicI64,
     /// How often [`CommitGate::fail_waits`] was called.
     failures: AtomicU32,
     /// Two bits with the [`Promise`] of each watermark, and [`HAS_FAILED`]. Zero lets every reply pass without a look.
@@ -111,6 +113,7 @@ impl CommitGate {
         CommitGate {
             disk: Level::new(),
             replicas: Level::new(),
+            handover_ms: AtomicI64::new(0),
             failures: AtomicU32::new(0),
             closing: AtomicU8::new(0),
             restrictions,
@@ -306,7 +309,10 @@ impl CommitGate {
     fn is_on_disk(&self, offset: Offset, now: Millis) -> bool {
         let (promise, level) = (self.promise_of(Watermark::Disk), &self.disk);
         promise == Promise::Nothing as u8
-            || (promise == Promise::Second as u8 && now.0 < level.late_ms.load(Ordering::Acquire))
+            || (promise == Promise::Second as u8
+                && [&level.late_ms, &self.handover_ms]
+                    .iter()
+                    .any(|end| now.0 < end.load(Ordering::Acquire)))
             || level.reached.load(Ordering::SeqCst) >= offset.0
     }
 
@@ -328,6 +334,13 @@ impl CommitGate {
         self.disk.late_ms.store(moment.0, Ordering::Release);
     }
 
+    /// Writes are paused until then, for a replica that takes over with all of them. Its disk keeps [`Promise::Second`], so replies
+    /// do not wait for this node's. Their clients would otherwise be closed, and repeat writes that have run.
+    pub fn hand_over_until(&self, moment: Millis) {
+        self.handover_ms.store(moment.0, Ordering::Release);
+        self.turns.fetch_add(1, Ordering::SeqCst);
+    }
+
     /// The AOF cannot be written, for this reason; `None`: it can.
     pub fn set_failure(&self, reason: Option<String>) {
         let failing = reason.is_some();
@@ -341,6 +354,24 @@ impl CommitGate {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_handover_stands_in_for_a_late_disk_only_with_everysec() {
+        let gate = CommitGate::new(Restrictions::default());
+        let write = Depends { seen: Offset(5), wrote: Offset(5), failures: Some(0) };
+        gate.promise(Watermark::Disk, Promise::Second);
+        gate.late_from(Millis(10));
+        gate.hand_over_until(Millis(30));
+        assert_eq!(
+            [20, 30].map(|now| gate.passage(write, Millis(now))),
+            [Passage::Open, Passage::Wait]
+        );
+        gate.promise(Watermark::Replicas, Promise::All);
+        assert_eq!(gate.passage(write, Millis(20)), Passage::Wait);
+        gate.promise(Watermark::Replicas, Promise::Nothing);
+        gate.promise(Watermark::Disk, Promise::All);
+        assert_eq!(gate.passage(write, Millis(20)), Passage::Wait);
+    }
 
     #[test]
     fn replies_wait_for_what_was_promised() {

@@ -12,7 +12,7 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use super::batch::{Batch, Parsed};
 use super::gating::{self, Before};
-use super::serving::Requests;
+use super::serving::{Ran, Requests};
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::connection::Connection;
@@ -30,30 +30,6 @@ use crate::server::Server;
 use crate::server::leaving::Reason;
 use crate::system::clock::Ticks;
 use crate::working_memory::charge::Need;
-
-/// What became of a request that a worker tried to run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ran {
-    /// It ran on this node or was refused. Its reply is in the session's output, unless it blocks.
-    Here,
-    /// It went to another node, and its reply is pending.
-    Forwarded,
-    /// It has not begun, and must be tried again in a later turn.
-    Held(Wait),
-    /// It is long, and has got a thread. Its client must follow at once, because its slots are locked.
-    Long,
-}
-
-impl Ran {
-    #[inline]
-    pub fn has_begun(self) -> bool {
-        matches!(self, Ran::Here | Ran::Forwarded)
-    }
-
-    pub fn wait(self) -> Option<Wait> {
-        if let Ran::Held(wait) = self { Some(wait) } else { None }
-    }
-}
 
 /// How far a connection's input has run in one go.
 #[derive(Clone, Copy, Default)]

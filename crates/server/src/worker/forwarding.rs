@@ -14,7 +14,7 @@ use larder_protocol::encode_command;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use super::execution::Ran;
+use super::serving::Ran;
 use crate::blocking::Waiter;
 use crate::client::connection::Client;
 use crate::client::flow::Peer;

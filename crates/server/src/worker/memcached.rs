@@ -17,7 +17,7 @@ use smallvec::SmallVec;
 use super::Worker;
 use super::batch::{Batch, REQUESTS_MAX};
 use super::execution::Advance;
-use super::execution::Ran;
+use super::serving::Ran;
 use super::serving::Requests;
 use crate::client::connection::Client;
 use crate::dispatch::admission::Pass;

@@ -11,7 +11,7 @@ use parking_lot::MutexGuard;
 
 use super::Worker;
 use super::batch::{Batch, Parsed};
-use super::execution::Ran;
+use super::serving::Ran;
 use crate::client::connection::Client;
 use crate::client::flow::Wait;
 use crate::dispatch::running::can_run_twice;

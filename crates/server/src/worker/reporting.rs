@@ -6,8 +6,8 @@ use larder_commands::Args;
 use parking_lot::MutexGuard;
 
 use super::Worker;
-use super::execution::Ran;
 use super::execution::answer;
+use super::serving::Ran;
 use super::waits::parked;
 use crate::client::connection::Client;
 use crate::client::flow::Wait;

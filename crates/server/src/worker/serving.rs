@@ -3,9 +3,9 @@
 
 use parking_lot::MutexGuard;
 
-use super::execution::Ran;
 use super::{HEAVY_MAX, Worker};
 use crate::client::connection::Client;
+use crate::client::flow::Wait;
 use crate::client::session::Session;
 use crate::dispatch::admission::Pass;
 use crate::node::client_slots::WorkerState;
@@ -13,6 +13,30 @@ use crate::node::worker_messages::WorkerHandle;
 use crate::server::Server;
 use larder_base::limits::UNREAD_OWN_BYTES_MAX;
 use larder_engine::registry::Entry;
+
+/// What became of a request that a worker tried to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ran {
+    /// It ran on this node or was refused. Its reply is in the session's output, unless it blocks.
+    Here,
+    /// It went to another node, and its reply is pending.
+    Forwarded,
+    /// It has not begun, and must be tried again in a later turn.
+    Held(Wait),
+    /// It is long, and has got a thread. Its client must follow at once, because its slots are locked.
+    Long,
+}
+
+impl Ran {
+    #[inline]
+    pub fn has_begun(self) -> bool {
+        matches!(self, Ran::Here | Ran::Forwarded)
+    }
+
+    pub fn wait(self) -> Option<Wait> {
+        if let Ran::Held(wait) = self { Some(wait) } else { None }
+    }
+}
 
 /// The requests that one connection has sent.
 pub(super) trait Requests {

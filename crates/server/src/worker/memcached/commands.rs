@@ -15,7 +15,7 @@ use crate::node::client_slots::WorkerState;
 use crate::observe::memcached::log_level_of;
 use crate::worker::Worker;
 use crate::worker::batch::{Batch, Parsed};
-use crate::worker::execution::Ran;
+use crate::worker::serving::Ran;
 
 /// What became of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
