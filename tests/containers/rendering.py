@@ -46,6 +46,8 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"timeout": -1}}, "must be between"),
     ({"options": {"port": 1}}, "into nodes.config"),
     ({"nodes": {"config": "appendfsync often"}}, "appendfsync must match"),
+    ({"nodes": {"config": "port 6379"}}, "needs 'port 7000'"),
+    ({"image": {"repository": "larder:1.0"}}, "into image.tag"),
     ({"options": {"proto-max-bulk-len": "1kb"}}, "must be between"),
     ({"options": {"key-groups": "jobs prefix=bull:* keep"}}, "without wildcards"),
     ({"options": {"key-groups": "jobs keep"}}, "key-groups needs"),

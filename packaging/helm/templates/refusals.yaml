@@ -41,6 +41,16 @@
 {{- end }}
 {{- end }}
 {{- include "larder.checkOptions" . }}
+{{- $file := include "larder.parse" .Values.nodes.config | fromJson }}
+{{- $port := ternary "port" "tls-port" (empty .Values.tls.secret) }}
+{{- range $name, $value := dict $port "7000" "cluster-enabled" "yes" }}
+{{- if ne (get $file $name | default $value | lower) $value }}
+{{- fail (printf "nodes.config: the chart needs '%s %s'. Remove that line." $name $value) }}
+{{- end }}
+{{- end }}
+{{- if regexMatch "^[^@]*:[^/@]*$" .Values.image.repository }}
+{{- fail "image.repository ends with a tag. Put that into image.tag." }}
+{{- end }}
 {{- if and .Values.noLoss (not (include "larder.hasVolume" .)) }}
 {{- fail "noLoss needs persistence.enabled." }}
 {{- end }}
