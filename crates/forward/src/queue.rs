@@ -137,6 +137,8 @@ enum State {
 struct Progress {
     part: Part,
     state: State,
+    /// When it was first tried.
+    begun: Option<Millis>,
     deadline: Millis,
     /// How often it was refused or its link was lost.
     failures: u32,
@@ -318,6 +320,7 @@ impl Queue {
             is_delayed: part.pause_ms > 0,
             part,
             state: State::Unsent(Millis(0)),
+            begun: None,
             deadline,
             failures: 0,
             is_queued: false,
@@ -386,7 +389,9 @@ impl Queue {
         network: &mut dyn Network,
         now: Millis,
     ) -> Option<Vec<u8>> {
-        self.progress_mut(ticket)?.standing.review(now);
+        let progress = self.progress_mut(ticket)?;
+        progress.begun.get_or_insert(now);
+        progress.standing.review(now);
         let is_abandoned = (self.is_ending || self.is_given_up)
             && !self.places.get(self.position(ticket)?)?.is_quiet;
         let progress = self.progress(ticket)?;

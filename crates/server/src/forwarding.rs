@@ -323,14 +323,15 @@ impl Forwarder {
     /// No owner can order the requests that it has not got yet, so these are dropped if the client has timed out.
     pub fn report_hangup(&mut self, client: &mut Client, now: Millis) {
         let Client { connection, session } = client;
-        let late = |ms: i64| connection.replies.late_links(now.saturating_add(-ms));
-        if late(LATE_MS).next().is_none() {
+        let has_waited = |ms: i64| connection.replies.has_waited_since(now.saturating_add(-ms));
+        if !has_waited(LATE_MS) {
             return;
         }
-        late(LATE_MS).filter(|(_, writes)| *writes).for_each(|(id, _)| self.links.end_input(id));
+        let late = connection.replies.late_links(now.saturating_add(-LATE_MS));
+        late.filter(|(_, writes)| *writes).for_each(|(id, _)| self.links.end_input(id));
         let has_unread = connection.stream.has_unread_data();
         let timeout = if has_unread { BULK_TIMEOUT_MS_MIN } else { TIMEOUT_MS_MIN };
-        if session.unsent() == 0 && late(timeout).next().is_some() {
+        if session.unsent() == 0 && has_waited(timeout) {
             session.close();
             self.give_up(client, now);
         }

@@ -194,13 +194,20 @@ fn a_parked_pop_takes_nothing_after_its_client_has_left() {
 
 #[test]
 fn the_writes_of_a_client_that_gave_up_run_before_newer_ones() {
-    for (offloads, is_own_request_long) in [("yes", false), ("yes", true), ("all", true)] {
+    let (plain, undeclared) =
+        ("RPUSH log old", r#"EVAL "redis.call('rpush', 'log', 'old')" 1 held"#);
+    for (offloads, is_own_request_long, write) in [
+        ("yes", false, plain),
+        ("yes", true, plain),
+        ("all", true, plain),
+        ("yes", false, undeclared),
+    ] {
         let server = server(offloads);
         let mut running = vec![hold(&server, "held")];
         let mut leaving = if is_own_request_long { running.remove(0) } else { server.connect() };
         leaving.send("GET held");
         assert!(is_waiting(&mut leaving));
-        leaving.send("RPUSH log old");
+        leaving.send(write);
         leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
         let (mut newer, mut releasing) = (server.connect(), server.connect());
         newer.ask("PING");

@@ -139,6 +139,14 @@ impl Queue {
         })
     }
 
+    /// Whether a client without quiet requests has waited for some part since this moment, be it for its owner or for its turn.
+    pub fn has_waited_since(&self, moment: Millis) -> bool {
+        let mut parts = self.places.iter().flat_map(|place| &place.parts);
+        !self.places.iter().any(|place| place.is_quiet)
+            && parts
+                .any(|it| it.state != State::Done && it.begun.is_some_and(|begun| begun <= moment))
+    }
+
     /// The client has timed out, and may have written newer values elsewhere. Only its quiet writes are still sent.
     pub fn give_up(&mut self) {
         self.is_given_up = true;

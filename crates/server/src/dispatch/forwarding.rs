@@ -86,11 +86,13 @@ fn flushes_other_nodes(server: &Server, request: &Request<'_>) -> bool {
 /// while that node is known to be gone and has no replica to take over.
 pub fn publishes_here(server: &Server) -> bool {
     let slot = message_slot();
-    server.cluster.is_open(slot.get()) || {
-        let table = server.cluster.table();
-        let has_replica = |id| table.nodes.iter().any(|it| it.primary == Some(id) && !it.is_failed);
-        table.is_own(slot) || table.owner(slot).is_none_or(|it| it.is_failed && !has_replica(it.id))
+    if server.cluster.is_open(slot.get()) || server.cluster.table().is_own(slot) {
+        // After a standstill, another node may have the slot, and may have published newer messages.
+        return server.cluster.is_before_deadline(crate::system::clock::now());
     }
+    let table = server.cluster.table();
+    let has_replica = |id| table.nodes.iter().any(|it| it.primary == Some(id) && !it.is_failed);
+    table.owner(slot).is_none_or(|it| it.is_failed && !has_replica(it.id))
 }
 
 /// This node, at one moment.

@@ -34,14 +34,16 @@ pub fn queued_writes(engine: &Engine, session: &Session) -> Writes {
     writes
 }
 
-/// Adds the keys that a request may write. A script is judged by its declared keys.
+/// Adds the keys that a request may write. A script may write any, because it need not declare them.
 pub fn add_writes(engine: &Engine, args: Args<'_>, writes: &mut Writes) {
     let Some(entry) = engine.registry.find(args.at(0)).filter(|it| it.command.fits(args.len()))
     else {
         return;
     };
     let flags = entry.command.row(args).flags;
-    if flags.has(Flags::WRITE) || entry.runs_scripts && !flags.has(Flags::READONLY) {
+    if entry.runs_scripts && !flags.has(Flags::READONLY) {
+        *writes = Writes::Unknown;
+    } else if flags.has(Flags::WRITE) {
         let request = Request::resolve(&engine.keyspace, entry, args, None);
         writes.add(request.keys.iter().map(|key| key.at.hash));
     }

@@ -82,3 +82,34 @@ fn no_part_of_a_pipeline_runs_that_was_given_up_on_a_silent_link() {
     assert_eq!(patient.next(), "1");
     patient.expect("GET a", "0");
 }
+
+#[test]
+fn a_pipeline_is_given_up_too_if_its_first_request_was_never_sent() {
+    let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
+    let [mut impatient, mut patient] = [1, 1].map(|at| cluster.connect(at));
+    cluster[0].signal("-STOP").unwrap();
+    cluster.forward(1, 1, || _ = impatient.send("GET a; PING; SET b old"));
+    sleep(FREEZE);
+    impatient.0.socket().shutdown(Shutdown::Write).unwrap();
+    cluster.forward(1, 1, || _ = patient.send("SET b new"));
+    cluster[0].signal("-CONT").unwrap();
+    assert_eq!(patient.next(), "OK");
+    while impatient.0.try_read_any().is_ok() {}
+    patient.expect("GET b", "new");
+}
+
+#[test]
+fn a_replaced_primary_publishes_no_message_that_was_given_up() {
+    let options = ["--cluster-node-timeout", "2000"];
+    let cluster = Cluster::start(&["8192 9999", "10000 16383", "0 8191"], 1, &options);
+    larder_testing::settled(&cluster.nodes);
+    let mut impatient = cluster.connect(2);
+    impatient.ask("PING");
+    cluster[2].signal("-STOP").unwrap();
+    impatient.send("PUBLISH news old");
+    impatient.0.socket().shutdown(Shutdown::Write).unwrap();
+    sleep(FREEZE);
+    until("it is replaced", || cluster[3].ask("ROLE")[0] == "master");
+    cluster[2].signal("-CONT").unwrap();
+    assert!(impatient.0.try_read_any().ok().is_none_or(|reply| reply.contains("CLUSTERDOWN")));
+}
