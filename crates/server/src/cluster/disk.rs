@@ -12,6 +12,18 @@ pub(super) fn fault_ms(server: &dyn ClusterHost) -> Option<i64> {
     error.lasts(0).max(durability.aof.hangs_ms())
 }
 
+/// Whether the disk has failed so recently that a replica may still be about to take over.
+#[cold]
+pub fn expects_handover(server: &dyn ClusterHost) -> bool {
+    /// A handover begins after two thirds of the node timeout, and at least 2 s.
+    const WAIT_MS_MIN: u64 = 3000;
+    let (table, timeout) = (server.cluster().table(), server.node().config().cluster_node_timeout);
+    let own = table.myself().map(|node| node.id);
+    own.is_some()
+        && table.nodes.iter().any(|node| node.primary == own && !node.is_failed)
+        && fault_ms(server).is_some_and(|ms| ms.unsigned_abs() < timeout.max(WAIT_MS_MIN))
+}
+
 /// Whether this node has dropped out of its cluster because it cannot save nodes.conf. It learns of
 /// no failover meanwhile, so its clients must go to another node.
 pub fn has_dropped_out(server: &dyn ClusterHost) -> bool {

@@ -18,6 +18,7 @@ use super::runner::CommandRunner;
 use super::{forwarding, limits, order, ports, rights};
 use crate::client::flow::Wait;
 use crate::client::rejection::{Rejection, Unserved};
+use crate::client::session::Via;
 use crate::client::session::{PortRole, ReplyMode, Session};
 use crate::client::view::ClientView;
 use crate::request::Request;
@@ -217,7 +218,16 @@ impl Gate {
                 }
             }
             Gate::State => {
-                gates::check_state(server, session, entry, gates::flags_of(entry, args))?;
+                let flags = gates::flags_of(entry, args);
+                // Forwarding hides a failover, and the refusal would end the workers of some job queues.
+                if server.node.engine.restrictions.has(Restriction::AofFailing)
+                    && session.via != Via::Direct
+                    && (flags.has(Flags::WRITE) || entry.runs_scripts || entry.is_exec)
+                    && crate::cluster::disk::expects_handover(server)
+                {
+                    return Err(Stop::Wait(Wait::Background));
+                }
+                gates::check_state(server, session, entry, flags)?;
                 gates::check_settings(server, entry, args)?;
             }
             Gate::Monitor => gates::check_monitor(session, entry, args)?,
