@@ -25,6 +25,9 @@ use crate::up;
 const PERIOD: Duration = Duration::from_secs(1);
 /// A server that is silent for longer counts as down.
 const TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a single table, which no later refresh corrects. On a busy machine, the first TLS handshake of a process
+/// can take over a second, because it gathers entropy.
+const PLAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The width of a table that is written into a file or a pipe.
 const PLAIN_WIDTH: usize = 200;
 
@@ -41,7 +44,8 @@ pub struct Arguments {
 
 /// Runs until the user ends it.
 pub fn run(Arguments { address, login }: &Arguments) -> Result<(), String> {
-    let mut pool = Pool::new(login.access()?, TIMEOUT);
+    let timeout = if Terminal::is_present() { TIMEOUT } else { PLAIN_TIMEOUT };
+    let mut pool = Pool::new(login.access()?, timeout);
     let candidates: Vec<Address> = match address {
         Some(address) => vec![address.clone()],
         None => {

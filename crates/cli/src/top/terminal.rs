@@ -30,12 +30,17 @@ pub enum Event {
 }
 
 impl Terminal {
+    /// Whether both input and output are a terminal.
+    pub fn is_present() -> bool {
+        io::stdin().is_terminal() && io::stdout().is_terminal()
+    }
+
     /// Takes the terminal over; `None` if input or output is something else.
     ///
     /// # Errors
     /// The terminal refuses.
     pub fn take() -> io::Result<Option<Terminal>> {
-        if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
+        if !Terminal::is_present() {
             return Ok(None);
         }
         crate::broken::restore_terminal(LEAVE);
