@@ -57,7 +57,10 @@ fn only_requests_that_use_much_of_a_large_value_leave_the_event_loop() {
     fill(&mut client);
     client.ask("SADD few 1 2");
     client.ask(format!("RPUSH queue first{} last", " job".repeat(50_000)));
+    let [in_one_slot, in_most_slots] =
+        ["{tag}", ""].map(|tag| (0..20_000).map(|it| format!(" {tag}{it}")).collect::<String>());
     for (long, short) in [
+        (&*format!("MGET{in_one_slot}"), &*format!("MGET{in_most_slots}")),
         ("LPOS queue last", "LPOS queue last RANK -1"),
         ("LPOS queue job COUNT 0", "LPOS queue last MAXLEN 100"),
         ("LINSERT queue BEFORE last job", "LINSERT queue AFTER first job"),

@@ -20,6 +20,12 @@ use crate::system::cpu_stopwatch;
 
 /// About the time that listing one key takes.
 pub const KEY_NANOS: usize = 250;
+/// A command that holds so many slots soon stops every busy client, wherever it runs. It counts as short, because moving it and its
+/// locks to another thread would about double their wait.
+const WIDE_SLOTS: usize = Slot::COUNT / 4;
+/// Beyond these limits it moves all the same, so that the worker answers probes and the scheduler bounds the memory of results.
+const WIDE_NANOS_MAX: usize = 50_000_000;
+const WIDE_BYTES_MAX: usize = 8 << 20;
 
 /// Whether a request leaves the event loop, with the slots of this view.
 #[inline]
@@ -53,6 +59,11 @@ pub(super) fn estimate(request: &Request<'_>, view: &View<'_>) -> Estimate {
     let mut estimate = request.estimate(view);
     if request.entry.command.rules.has(Special::Walks) {
         estimate.bytes = view.keyspace().len(view.db()).saturating_mul(KEY_BYTES);
+    } else if view.slot_count() >= WIDE_SLOTS
+        && estimate.nanos <= WIDE_NANOS_MAX
+        && estimate.bytes <= WIDE_BYTES_MAX
+    {
+        estimate.nanos = 0;
     }
     estimate
 }

@@ -97,6 +97,11 @@ impl<'k> View<'k> {
         true
     }
 
+    /// The number of slots that it has locked.
+    pub fn slot_count(&self) -> usize {
+        self.guards.len()
+    }
+
     /// Makes each locked slot quick to find.
     pub(super) fn index_slots(&mut self) {
         self.positions = Positions::for_slots(self.guards.len());
