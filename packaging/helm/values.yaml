@@ -149,6 +149,8 @@ service:
   type: ""
   annotations: {}
   loadBalancerSourceRanges: []
+  # ClientIP keeps the connections of a pod on one node, so that they fail together. Empty: ClientIP for the type ClusterIP.
+  sessionAffinity: ""
 
 # For all objects.
 commonLabels: {}

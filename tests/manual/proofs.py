@@ -90,19 +90,33 @@ def backup_user(stage: Stage, block: Block) -> None:
     assert "monitor" in manifest and "maxmemory-policy" in manifest, "the backup lacks users or options"
 
 
+def _from_address(source: str, password: str) -> tuple[int, redis.Redis]:
+    """Connects to the balancer. Returns the number of the machine that it reaches, and a client that never reconnects."""
+
+    class Bound(redis.Connection):
+        def _connect(self) -> socket.socket:
+            return socket.create_connection(("127.0.0.1", 6379), PATIENCE, (source, 0))
+
+    pool = redis.ConnectionPool(Bound, password=password, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE)
+    client = redis.Redis(connection_pool=pool)
+    try:
+        return socket.inet_aton(client.client_info()["laddr"].split(":")[0])[3], client
+    except redis.ConnectionError as error:
+        raise AssertionError("HAProxy does not serve") from error
+
+
 def _through_balancer(password):
-    """One connection to each node, by the number of its machine. None of them reconnects."""
+    """One connection to each node, by the number of its machine."""
     clients = {}
+    sources = (f"127.1.{high}.{low}" for high in range(256) for low in range(1, 255))
 
     def connect():
-        client = redis.Redis(password=password, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE)
-        try:
-            clients[socket.inet_aton(client.client_info()["laddr"].split(":")[0])[3]] = client
-        except redis.ConnectionError as error:
-            raise AssertionError("HAProxy does not serve") from error
+        clients.update([_from_address(next(sources), password)])
         assert len(clients) == 3, f"HAProxy reaches only the nodes {list(clients)}"
 
     eventually(connect)
+    reached = {_from_address("127.0.0.2", password)[0] for _ in range(10)}
+    assert len(reached) == 1, "HAProxy spreads the connections of one machine"
     return clients
 
 

@@ -10,6 +10,9 @@ metadata:
   annotations: {{ toJson . }}
   {{- end }}
 spec:
+  {{- if and (not $service.sessionAffinity) (eq ($service.type | default "ClusterIP") "ClusterIP") }}
+  sessionAffinity: ClientIP
+  {{- end }}
   {{- range $name, $value := omit $service "annotations" }}
   {{- if $value }}
   {{ $name }}: {{ toJson $value }}

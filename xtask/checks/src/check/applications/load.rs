@@ -27,8 +27,8 @@ struct Driven<'p> {
 
 impl<'p> Load<'p> {
     pub fn start(installed: &'p [(&Application, Programs)], endpoint: &Endpoint) -> Result<Self> {
-        let start = |(application, programs): &'p (&Application, Programs)| {
-            let process = Process::start(application.name, programs, endpoint.clone())?;
+        let start = |(number, (application, programs)): (usize, &'p (&Application, Programs))| {
+            let process = Process::start(application.name, programs, endpoint.clone(), number)?;
             let mut driven = Driven { process, workloads: (application.workloads)() };
             driven.each(|workload, process| workload.prepare(process))?;
             driven.process.tally = Tally::default();
@@ -37,7 +37,7 @@ impl<'p> Load<'p> {
         let fits = |it: &&(&Application, Programs)| {
             !endpoint.is_sharded || !NEED_ONE_SHARD.contains(&it.0.name)
         };
-        side_by_side(installed.iter().filter(fits), start).map(Load)
+        side_by_side(installed.iter().filter(fits).enumerate(), start).map(Load)
     }
 
     pub fn versions(&self) -> Vec<&str> {

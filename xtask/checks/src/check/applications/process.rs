@@ -26,6 +26,8 @@ pub struct Process<'p> {
     pub tally: Tally,
     programs: &'p Programs,
     endpoint: Endpoint,
+    /// The simulated machine of its front. The worker has the next one.
+    machine: usize,
     lines: Client,
     front: Option<Child>,
     worker: Option<Child>,
@@ -33,7 +35,12 @@ pub struct Process<'p> {
 }
 
 impl<'p> Process<'p> {
-    pub fn start(name: &'static str, programs: &'p Programs, endpoint: Endpoint) -> Result<Self> {
+    pub fn start(
+        name: &'static str,
+        programs: &'p Programs,
+        endpoint: Endpoint,
+        number: usize,
+    ) -> Result<Self> {
         let (near, far) = UnixStream::pair()?;
         let mut process = Process {
             name,
@@ -41,6 +48,7 @@ impl<'p> Process<'p> {
             tally: Tally::default(),
             programs,
             endpoint,
+            machine: 2 * number,
             lines: Client::over(near)?,
             front: None,
             worker: None,
@@ -63,7 +71,7 @@ impl<'p> Process<'p> {
         // Some libraries have a timeout of a minute.
         self.lines.set_timeout(3 * PATIENCE)?;
         let (far, line) = (OwnedFd::from(far), &self.programs.front);
-        let front = self.command(line)?.stdin(far.try_clone()?).stdout(far).spawn();
+        let front = self.command(line, self.machine)?.stdin(far.try_clone()?).stdout(far).spawn();
         self.front = Some(front.with_context(|| format!("{} does not start", line[0].display()))?);
         self.version = self.read().with_context(|| self.describe())?.unwrap_or_default();
         Ok(())
@@ -92,7 +100,8 @@ impl<'p> Process<'p> {
     pub fn restart_worker(&mut self) -> Result<()> {
         self.end_worker();
         if let Some(worker) = &self.programs.worker {
-            let mut shell = self.command(&["sh", "-c", SUPERVISE, "sh"].map(PathBuf::from))?;
+            let mut shell =
+                self.command(&["sh", "-c", SUPERVISE, "sh"].map(PathBuf::from), self.machine + 1)?;
             self.worker = Some(shell.args(worker).process_group(0).stdin(Stdio::piped()).spawn()?);
         }
         Ok(())
@@ -117,9 +126,10 @@ impl<'p> Process<'p> {
         }
     }
 
-    fn command(&self, line: &[PathBuf]) -> Result<Command> {
+    fn command(&self, line: &[PathBuf], machine: usize) -> Result<Command> {
         let log = File::options().create(true).append(true).open(self.folder.path("log"))?;
-        let ports: Vec<String> = self.endpoint.ports.iter().map(u16::to_string).collect();
+        let ports: Vec<String> =
+            self.endpoint.ports_of(machine).iter().map(u16::to_string).collect();
         let mut command = Command::new(&line[0]);
         command.args(&line[1..]).current_dir(&self.folder).stdout(log.try_clone()?).stderr(log);
         command

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::servers::eventually;
-use larder_testing::{Client, Folder, Peer, Server, Setup, free_port, free_ports, try_settled};
+use larder_testing::{Client, Folder, Peer, Server, Setup, free_ports, try_settled};
 
 use crate::check::faults::control::{self, Control, Fault};
 use crate::foreign;
@@ -20,6 +20,8 @@ pub const HANGS: u64 = 0;
 pub const BROKEN: u64 = 5;
 pub const FULL: u64 = 28;
 pub const SERVICE: &str = "mymaster";
+/// Enough for each application and each worker to have a machine of its own.
+const MACHINES: u16 = 24;
 /// The ports of a Larder node, which follow each other in this order.
 const PORTS: [&str; 5] = ["port", "sentinel-port", "forward-port", "reader-port", "http-port"];
 
@@ -41,13 +43,20 @@ impl Route {
     }
 }
 
-/// The port of a server, or the ports of Sentinels with the name to ask them for.
+/// The load balancer's port for each simulated machine, or the ports of Sentinels with the name to ask them for.
 #[derive(Clone)]
 pub struct Endpoint {
     pub ports: Vec<u16>,
     pub service: Option<&'static str>,
     /// The site will get a second shard, so keys that are used together need a hash tag.
     pub is_sharded: bool,
+}
+
+impl Endpoint {
+    /// The ports that the program on a machine connects to.
+    pub fn ports_of(&self, machine: usize) -> &[u16] {
+        if self.service.is_some() { &self.ports } else { &self.ports[machine..=machine] }
+    }
 }
 
 pub struct Site {
@@ -91,7 +100,11 @@ impl Site {
 
     pub fn endpoint(&self, is_sharded: bool) -> Endpoint {
         match &self.proxy {
-            Some(proxy) => Endpoint { ports: vec![proxy.port], service: None, is_sharded },
+            Some(proxy) => Endpoint {
+                ports: (proxy.port..proxy.port + MACHINES).collect(),
+                service: None,
+                is_sharded,
+            },
             None => Endpoint {
                 ports: self.nodes.iter().map(sentinel_port).collect(),
                 service: Some(SERVICE),
@@ -284,12 +297,16 @@ impl Site {
     }
 
     fn start_proxy(&mut self) -> Result<()> {
-        let (port, mut nodes) = (free_port(), self.nodes.iter());
+        let (port, mut nodes) = (free_ports(MACHINES), self.nodes.iter());
         let mut lines =
             vec!["defaults\nlog stdout format raw daemon\nlog-format ended:%ts".to_owned()];
         for line in recommended("haproxy.cfg")?.lines() {
             lines.push(match line.split_whitespace().collect::<Vec<_>>()[..] {
-                ["bind", ..] => format!("bind 127.0.0.1:{port}"),
+                // All programs come from one address, so the port stands in for it.
+                ["bind", ..] => format!(
+                    "bind 127.0.0.1:{port}-{}\ntcp-request connection set-src dst_port",
+                    port + MACHINES - 1
+                ),
                 ["server", name, address, ref options @ ..] => {
                     let node = nodes.next().context("haproxy.cfg has too many servers")?;
                     let (_, target) = address.split_once(':').context("a server has no port")?;
