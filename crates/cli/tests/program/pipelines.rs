@@ -330,3 +330,15 @@ fn nothing_follows_the_answer_to_the_last_command_of_a_monitor() {
     // The client libraries of some languages look for the version here.
     assert!(server.ask("LOLWUT").text().lines().last().unwrap().starts_with("Redis ver. "));
 }
+
+#[test]
+fn a_half_closed_connection_gets_a_reply_that_waited_for_the_disk() {
+    let server = larder().args(&["--appendonly", "yes", "--appendfsync", "always"]).start();
+    for (count, rest) in (1..=600).zip(["", "BLPOP nothing 0\r\n"].iter().cycle()) {
+        let mut client = server.connect();
+        client.ask("PING");
+        client.socket().write_all(format!("INCR count\r\n{rest}").as_bytes()).unwrap();
+        client.socket().shutdown(Shutdown::Write).unwrap();
+        assert_eq!(client.read(), count);
+    }
+}

@@ -260,12 +260,17 @@ impl Worker {
         // A stream has no socket buffer that would deliver the rest of its replies after it is closed.
         let has_rest = match client.connection.is_stream() {
             true => client.session.unsent() > 0,
-            false => {
-                !client.session.delivery.backlog.is_empty() && client.session.waiting.is_none()
-            }
+            false if client.session.waiting.is_some() => false,
+            // Replies that were released in this turn, as by the commit gate, are written at its end.
+            false if client.connection.replies.is_empty() => client.session.unsent() > 0,
+            false => !client.session.delivery.backlog.is_empty(),
         };
         let is_behind = !takes_replies || client.connection.flow.is_behind() || has_rest;
         if !is_behind && client.connection.replies.is_empty() {
+            if client.session.unsent() > 0 {
+                // A blocked client must be gone before it can take an element, so its earlier replies cannot wait.
+                self.write_early(state, token);
+            }
             return self.close(state, token);
         }
         client.connection.flow.note_peer(Peer::Ended);

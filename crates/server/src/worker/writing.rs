@@ -116,12 +116,17 @@ impl Worker {
             client.charge(ledger);
         } else if len >= early || (len >= SHARED_BYTES_MIN && ledger.is_short()) {
             client.charge(ledger);
-            self.server.replication.send_to_replicas(&self.server.node.engine.journal);
-            self.write(state, token);
+            self.write_early(state, token);
         } else if client.has_uncharged_memory() {
             client.charge(ledger);
         }
         self.stop_excess(state);
+    }
+
+    /// Writes the replicas, and then one connection, before the turn ends.
+    pub(super) fn write_early(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
+        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
+        self.write(state, token);
     }
 
     /// Writes the replicas, and then every connection that has something to send, once.
