@@ -11,7 +11,7 @@ const FRAME_BYTES_MAX: usize = 1 << 31;
 /// No LZ4 block expands by more.
 const EXPANSION_MAX: usize = 255;
 /// The room that an empty buffer keeps.
-const KEPT_BYTES: usize = 1 << 20;
+const KEPT_BYTES: usize = 128 << 10;
 
 /// Appends encoded messages as one frame.
 pub fn put_frame(out: &mut Vec<u8>, messages: &[u8]) {

@@ -12,6 +12,9 @@ use smallvec::SmallVec;
 use crate::node::Node;
 use crate::request::Request;
 
+/// The room that a buffer keeps between requests.
+const KEPT_BYTES: usize = 128 << 10;
+
 /// Requests that come in pieces.
 #[derive(Default)]
 pub struct Requests {
@@ -55,6 +58,10 @@ impl Requests {
             }
         }
         self.input.drain(..used);
+        if used > 0 {
+            // A link between regions lives for months, and must not keep the room of its largest write.
+            self.input.shrink_to(KEPT_BYTES);
+        }
         Ok(())
     }
 }

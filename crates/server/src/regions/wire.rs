@@ -16,7 +16,7 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 /// How long a peer may neither take nor send any bytes.
 const BLOCKED: Duration = Duration::from_secs(10);
 /// The room that an idle buffer keeps.
-pub const KEPT_BYTES: usize = 1 << 20;
+pub const KEPT_BYTES: usize = 128 << 10;
 /// The answers that may pile up while a write is blocked. They are lists of at most a few rounds of a comparison.
 const UNREAD_BYTES_MAX: usize = 1 << 30;
 

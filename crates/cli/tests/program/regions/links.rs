@@ -228,6 +228,19 @@ fn a_large_key_is_sent_once_to_a_receiver_that_is_held_up() {
 }
 
 #[test]
+fn a_link_gives_back_the_memory_of_a_large_write() {
+    let (a, b) = pair(SHARED);
+    a.ask(format!("SET s:large {}", "x".repeat(20 << 20)));
+    b.until("EXISTS s:large", "1");
+    a.ask("DEL s:large");
+    until("both sides have freed the value", || {
+        // Further writes move it out of the journal.
+        a.ask(format!("SET s:small {}", "x".repeat(50_000)));
+        [&a, &b].iter().all(|site| site.server.figure("used_memory") < 16 << 20)
+    });
+}
+
+#[test]
 fn a_link_resumes_inside_a_large_key() {
     let (a, b) = pair(SHARED);
     b.ask("CLIENT PAUSE 600000 WRITE");
