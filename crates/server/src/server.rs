@@ -358,7 +358,9 @@ impl Server {
         // A thread in no section may find a pause over just now.
         let _pause = self.pause.lock();
         let paused = self.node.engine.restrictions.has(Restriction::Paused);
-        self.node.engine.keyspace.suspend_expiry(mode == Mode::Follows || paused);
+        // A starting cluster node may yet turn out to be a replica, and one deletion of its own would cost it a full sync.
+        let loads = self.node.engine.restrictions.has(Restriction::Loading);
+        self.node.engine.keyspace.suspend_expiry(mode == Mode::Follows || paused || loads);
     }
 
     /// What the journal records from now on belongs to the present history. After every change of that, and only in

@@ -145,6 +145,33 @@ fn a_restarted_replica_resumes_with_a_partial_resync_in_its_database() {
 }
 
 #[test]
+fn a_replica_with_expired_keys_returns_to_a_primary_that_has_restarted_earlier() {
+    for aof in ["no", "yes"] {
+        // The slow load lets the workers start before the node knows its role.
+        let options = ["--appendonly", aof, "--appendfsync", "always", "--key-load-delay", "60000"];
+        let options = [&options[..], &["--enable-debug-command", "yes"]].concat();
+        let mut cluster = Cluster::start(NEVER, &[PROGRAM], &options);
+        // A ping that only the replica has would make it take over.
+        cluster[0].ask("CONFIG SET repl-ping-replica-period 3600");
+        cluster.set("old");
+        cluster[0].ask("SAVE");
+        cluster.kill(&[0]);
+        cluster.start_again(&[0]);
+        cluster.set("newer");
+        cluster[0].ask("DEBUG SET-ACTIVE-EXPIRE 0");
+        cluster[0].ask(format!("SET {{{KEY}}}brief x PX 20"));
+        cluster.set("newest");
+        cluster[3].ask("SAVE");
+        cluster[3].ask("CLUSTER SAVECONFIG");
+        cluster.kill(&[3]);
+        let full_syncs = cluster[0].figure("sync_full");
+        cluster.start_again(&[3]);
+        cluster.await_link(3);
+        assert!(aof == "no" || cluster[0].figure("sync_full") == full_syncs);
+    }
+}
+
+#[test]
 fn a_replica_says_why_it_does_not_stand_for_election() {
     let mut cluster = Cluster::start("1000", &[PROGRAM], &[]);
     cluster.set("1");

@@ -231,7 +231,9 @@ impl Core {
             return;
         }
         self.following.doubted = None;
-        let is_same_history = self.data.history == Some(primary.history);
+        // Each start gives a primary a new ID. A replica has one too if it has dropped expired keys while it loaded its file.
+        let is_same_history =
+            [self.data.history, self.following.history].contains(&Some(primary.history));
         let lower = primary.restarted_at.filter(|at| at.0 < self.shard_offset());
         match lower.filter(|_| !is_same_history && self.has_data_to_keep()) {
             Some(offset) => self.primary_is_behind(offset.0),

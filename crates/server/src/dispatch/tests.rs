@@ -254,6 +254,10 @@ fn who_watches_a_key_while_data_is_loading_lets_it_live() {
     let keys_after = |loads: bool| {
         server.node.engine.restrictions.set(Restriction::Loading, loads);
         server.refresh_pause();
+        // The journal starts before the loading state ends.
+        server
+            .node
+            .exclusively(|_| server.set_journal(crate::durability::journal::Mode::Own, None));
         let mut session = new_session(now());
         for line in ["WATCH k", "MULTI", "EXEC"] {
             run_for(&mut session, &server, line);
