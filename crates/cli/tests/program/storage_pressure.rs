@@ -84,6 +84,17 @@ fn a_replica_stops_reading_while_its_disk_fails_and_then_catches_up() {
 }
 
 #[test]
+fn values_move_again_soon_after_a_long_fault_of_the_disk() {
+    let folder = Folder::new("tier-recovery");
+    let server = tiered(&folder, &["--storage-spill-all", "yes"]);
+    server.ask("DEBUG STORAGE FAULT write-error");
+    fill(&server, 0..1, 0, LEN);
+    until("the disk has failed for seconds", || server.figure("storage_write_errors") > 6);
+    server.ask("DEBUG STORAGE FAULT none");
+    until("the value is cold", || server.figure("storage_cold_keys") == 1);
+}
+
+#[test]
 fn wide_cold_reads_all_end_beside_a_client_that_does_not_read() {
     let folder = Folder::new("tier-turns");
     let server = tiered(&folder, &["--maxmemory", "64mb"]);

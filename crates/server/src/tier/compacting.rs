@@ -13,6 +13,8 @@ use crate::system::log::warning;
 
 /// A segment that still has live entries after its compaction waits at least this long for the next one.
 const REST_MICROS: u64 = 500_000;
+/// The wait grows with the time that the compaction took, which a hanging disk can make very long.
+const REST_MICROS_MAX: u64 = 60_000_000;
 
 /// Live entries on their way to a new segment.
 #[derive(Default)]
@@ -89,7 +91,8 @@ impl Runtime {
         let Some(mut compaction) = self.storage.plan(now) else { return Ok(false) };
         let begun = micros();
         let result = self.compact(keyspace, &mut compaction);
-        compaction.rest_until(micros() + REST_MICROS.max(10 * (micros() - begun)));
+        compaction
+            .rest_until(micros() + (10 * (micros() - begun)).clamp(REST_MICROS, REST_MICROS_MAX));
         result.inspect_err(|error| self.count_error(error)).map(|()| true)
     }
 

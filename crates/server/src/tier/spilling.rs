@@ -13,14 +13,15 @@ use larder_tier::{Batch, WriteError};
 use super::{Obstacle, PATIENCE_MICROS, Runtime, State, Tier, TierHost, micros, rest, wake};
 use crate::node::Node;
 use crate::node::budget::Spilling;
-use crate::system::clock::now;
+use crate::system::clock::{now, thread_cpu_nanos};
 use crate::system::log::{notice, verbose, warning};
 
 /// The least that one write should hold, because it is padded to a whole block.
 const BATCH_BYTES_MIN: usize = 64 << 10;
 /// After the disk has refused a write.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// A round through all keys that finds nothing is repeated after this many times its duration.
+/// A round through all keys that finds nothing is repeated after this many times its CPU time. Its duration would
+/// include the waits for a full or failing disk, and so make the tier idle for long after that has ended.
 const IDLE_REST: u32 = 10;
 /// For how long [`Choice::Eager`] stays after it was needed.
 const EAGER_FOR: Duration = Duration::from_secs(10);
@@ -47,14 +48,16 @@ struct Attempt {
     /// It has ended a round through all keys in which no value could go.
     found_none: bool,
     ended_round: bool,
+    /// The CPU time of its search for values.
+    effort: Duration,
 }
 
 /// The state of the `spill` thread.
 struct Spiller {
     sweep: Sweep,
     eager_until: Instant,
-    /// When the round began, and whether it has been eager and memory full all the while.
-    round: (Instant, bool),
+    /// The effort of the round, and whether it has been eager and memory full all the while.
+    round: (Duration, bool),
     /// The bytes that the round has written.
     round_bytes: usize,
     /// Since when memory has been full of what cannot be moved.
@@ -74,11 +77,10 @@ impl Spiller {
 impl Runtime {
     /// The loop of the `spill` thread.
     pub(super) fn keep_spilling(&self, node: &Node) {
-        let now = Instant::now();
         let mut spiller = Spiller {
             sweep: Sweep::default(),
-            eager_until: now,
-            round: (now, false),
+            eager_until: Instant::now(),
+            round: (Duration::ZERO, false),
             round_bytes: 0,
             empty_since: None,
             exhausted_at: None,
@@ -92,7 +94,7 @@ impl Runtime {
             }
             if excess == 0 && !self.spills_all.load(Relaxed) {
                 self.set_obstacle(Obstacle::None);
-                (spiller.round, spiller.empty_since) = ((Instant::now(), false), None);
+                (spiller.round, spiller.empty_since) = ((Duration::ZERO, false), None);
                 rest(100);
             } else if self.is_full(node) || self.is_crowded() {
                 self.set_obstacle(Obstacle::None);
@@ -121,7 +123,8 @@ impl Runtime {
             self.set_obstacle(Obstacle::Writing(micros()));
         }
         let attempt = self.spill(node, &node.engine.keyspace, &mut spiller.sweep, choice, bytes);
-        let (begun, was_thorough) = spiller.round;
+        spiller.round.0 += attempt.effort;
+        let (effort, was_thorough) = spiller.round;
         match attempt.spilled {
             Err(error) => self.give_way(error),
             // It ends only when the tier has gained ground, or writers would wait for one round after another.
@@ -140,16 +143,17 @@ impl Runtime {
             spiller.empty_since = None;
         }
         if attempt.found_none && is_short {
-            spiller.eager_until = Instant::now() + EAGER_FOR + begun.elapsed() * (IDLE_REST + 2);
+            // It must outlast the rest and the next round, even if this thread gets only a tenth of a core.
+            spiller.eager_until = Instant::now() + EAGER_FOR + effort * 3 * IDLE_REST;
         }
         spiller.round_bytes += attempt.bytes;
         if attempt.ended_round {
             // If little can move, one round after another would take a whole core.
             let is_meagre = std::mem::take(&mut spiller.round_bytes) < self.margin() / 10;
             if attempt.found_none || (is_meagre && !is_short) || choice == Choice::All {
-                self.rest_after(node, begun.elapsed(), choice);
+                self.rest_after(node, effort, choice);
             }
-            spiller.round = (Instant::now(), true);
+            spiller.round = (Duration::ZERO, true);
         }
     }
 
@@ -233,11 +237,18 @@ impl Runtime {
             is_pinned: &is_pinned,
         };
         let (mut batch, bytes) = (Batch::default(), bytes.min(self.storage.batch_bytes()));
+        let begun = thread_cpu_nanos();
         let round =
             sweep.gather(keyspace, &node.engine.settings, now, admission, &mut batch, bytes);
-        let bytes = batch.len();
+        let (bytes, effort) = (batch.len(), Duration::from_nanos(thread_cpu_nanos() - begun));
         let spilled = if batch.is_empty() { Ok(0) } else { self.write(keyspace, batch) };
-        Attempt { spilled, bytes, found_none: round == Some(0), ended_round: round.is_some() }
+        Attempt {
+            spilled,
+            bytes,
+            found_none: round == Some(0),
+            ended_round: round.is_some(),
+            effort,
+        }
     }
 
     fn write(&self, keyspace: &Keyspace, mut batch: Batch) -> Result<usize, WriteError> {
@@ -333,17 +344,18 @@ impl<'n> Loading<'n> {
     }
 
     fn spill_beside(&mut self, tier: &Runtime) {
-        let begun = Instant::now();
-        if self.rests_until.is_some_and(|until| begun < until) {
+        if self.rests_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
+        let mut effort = Duration::ZERO;
         while tier.excess(self.node) > 0 && !tier.storage.is_full() && !self.node.is_stopping() {
             let (node, sweep) = (self.node, &mut self.sweep);
             let attempt = tier.spill(node, self.keyspace, sweep, Choice::Eager, usize::MAX);
+            effort += attempt.effort;
             self.has_failed = matches!(attempt.spilled, Err(WriteError::Disk(_)));
             if attempt.found_none || attempt.spilled.is_err() {
                 wake(&tier.compactor);
-                self.rests_until = Some(Instant::now() + begun.elapsed() * IDLE_REST);
+                self.rests_until = Some(Instant::now() + effort * IDLE_REST);
                 return;
             }
         }

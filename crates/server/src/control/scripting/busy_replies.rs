@@ -31,6 +31,8 @@ use crate::system::clock::now;
 
 /// Between two rounds over the connections, at least.
 const REST: Duration = Duration::from_millis(5);
+/// At most, because a pause of the process makes a round seem long.
+const REST_MAX: Duration = Duration::from_secs(1);
 /// The script gets so many times as long as a round takes.
 const SHARE: u32 = 10;
 /// How long the first worker may be busy before its new connections are let in here.
@@ -97,7 +99,7 @@ impl BusyReplies {
         for client in self.arrived.iter_mut().chain(self.streams.iter_mut().map(|(_, it)| it)) {
             responder(own).serve(client, 0);
         }
-        self.next = Instant::now() + REST.max(begun.elapsed() * SHARE);
+        self.next = Instant::now() + (begun.elapsed() * SHARE).clamp(REST, REST_MAX);
     }
 
     fn accept(&mut self, server: &Server, own: usize, to: Option<usize>) {
