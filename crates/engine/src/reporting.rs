@@ -25,7 +25,7 @@ pub struct Ready {
 
 /// Hands on what a view has to report, and lets its slots go. Watchers are told while the slots are
 /// still locked, so that no EXEC can slip in between.
-#[inline]
+#[inline(always)]
 pub fn publish_changes(engine: &Engine, view: &mut View<'_>, by: u64, ready: &mut Vec<Ready>) {
     report(engine, view, by, ready);
     view.release();

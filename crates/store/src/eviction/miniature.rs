@@ -7,6 +7,7 @@ use std::collections::HashMap;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
 use super::adaptive::{Adaptive, KeyId, Samples};
@@ -37,7 +38,8 @@ pub(super) struct Miniature {
     pub capacity: usize,
     bytes: usize,
     entries: Vec<Entry>,
-    index: HashMap<u64, usize>,
+    /// Its keys are keyed hashes already, so clients cannot make them collide.
+    index: HashMap<u64, usize, FxBuildHasher>,
     /// The best candidates with their scores, the best one last.
     pool: Vec<(u64, Entry)>,
     adaptive: Adaptive,
@@ -51,7 +53,7 @@ impl Miniature {
             capacity: 0,
             bytes: 0,
             entries: Vec::new(),
-            index: HashMap::new(),
+            index: HashMap::default(),
             pool: Vec::new(),
             adaptive: Adaptive::default(),
             rng: Rng::new(1),
