@@ -287,6 +287,7 @@ fn cause_in(output: &str) -> String {
     let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
     let is_report = |line: &str| {
         line.contains("FAILED:")
+            || line.contains("FAILED at ")
             || line.contains(" panicked at ")
             || ["Error: ", "error: ", "error["].iter().any(|start| line.starts_with(start))
     };
