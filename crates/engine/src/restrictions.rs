@@ -43,6 +43,8 @@ pub enum Restriction {
     AllLong,
     /// A client has hung up while it waited, and its writes go ahead of later ones.
     Departed,
+    /// Blocking pops wait, so that no job is under way when a primary with a bad disk hands over.
+    Draining,
 }
 
 impl Restriction {

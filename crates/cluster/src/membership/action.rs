@@ -75,6 +75,12 @@ pub enum Action {
         /// The message.
         bytes: Vec<u8>,
     },
+    /// A replica is about to take over because of this node's disk. Stop holding replies for `appendfsync everysec`, and
+    /// hold new blocking pops instead.
+    Drain {
+        /// When that ends, unless [`Action::ResumeWrites`] comes first.
+        until: Millis,
+    },
     /// Answer no write before this moment; then resume by itself. Report with [`Event::Data`](super::Event::Data) once the
     /// last write is part of the offset.
     PauseWrites {

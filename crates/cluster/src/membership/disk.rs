@@ -5,13 +5,16 @@
 //! stops serving before the election, whose result it may never learn. If it restarts from its
 //! outdated files, it asks the majority before it serves, like any primary.
 
-use super::action::LogLevel;
+use super::action::{Action, LogLevel};
 use super::core::Core;
 use super::node::Node;
 use crate::bus::{Body, status};
 
 /// A shorter fault is waited out, whatever the node timeout.
 const FAULT_MS_MIN: i64 = 2000;
+/// Workers of job queues get this long to record and acknowledge the jobs that they have taken, because the handover
+/// closes their connections. Celery loses or repeats a job if one of those writes fails.
+const DRAIN_MS: i64 = 400;
 /// A disk counts as working so many node timeouts after its last fault, so that roles do not flap.
 const PROBATION_TIMEOUTS: i64 = 10;
 
@@ -44,13 +47,18 @@ impl Core {
             return;
         }
         self.disk.asked_at = None;
-        let is_due = self.data.disk_fault_ms >= Some((self.timeout() * 2 / 3).max(FAULT_MS_MIN));
-        if !is_due || !self.members.me.owns_slots() || self.is_cut_off() || self.ending {
+        let due_ms = (self.timeout() * 2 / 3).max(FAULT_MS_MIN);
+        let is_near = self.data.disk_fault_ms >= Some(due_ms - DRAIN_MS);
+        if !is_near || !self.members.me.owns_slots() || self.is_cut_off() || self.ending {
             return;
         }
         let Some((key, title)) = self.healthier_replica().map(|it| (it.key, it.title())) else {
             return;
         };
+        self.push(Action::Drain { until: self.now.saturating_add(DRAIN_MS) });
+        if self.data.disk_fault_ms < Some(due_ms) {
+            return;
+        }
         self.disk.asked_at = Some(self.now);
         let line = format!(
             "The disk of this primary hangs, fails or is full. Asking the replica {title} to take over."

@@ -69,6 +69,8 @@ pub struct SimNode {
     /// is gone for good then, a user decides (CLUSTER FAILOVER TAKEOVER), as with Redis, since the data may be old.
     pub last_heard: Option<Millis>,
     pub paused_until: Option<i64>,
+    /// The end of its last `Action::Drain`.
+    pub drains_until: i64,
     /// A `larder cluster` command is connected.
     pub operator_present: bool,
     /// Until when the whole process stands still.
@@ -109,6 +111,7 @@ impl SimNode {
             connect_from: 0,
             last_heard: None,
             paused_until: None,
+            drains_until: 0,
             operator_present: false,
             frozen_until: 0,
             peers: HashMap::default(),

@@ -40,6 +40,22 @@ fn a_primary_with_a_bad_disk_hands_over_once() {
 }
 
 #[test]
+fn held_replies_leave_while_the_primary_still_takes_writes() {
+    for_each_seed(8, |seed, print| {
+        let mut world = with_aof(seed, print);
+        break_disk(&mut world, PRIMARY, 8000);
+        watch(&mut world, 1500)?;
+        assert_eq!(world.nodes[PRIMARY].drains_until, 0, "a short fault is waited out");
+        watch(&mut world, 300)?;
+        for _ in 0..15 {
+            watch(&mut world, 10)?;
+            assert!(world.nodes[PRIMARY].drains_until > world.now && world.serves(PRIMARY, 0));
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn a_restart_or_a_recovery_during_the_handover_loses_no_write() {
     for_each_seed(24, |seed, print| {
         let mut world = with_aof(seed, print);
@@ -73,6 +89,7 @@ fn nothing_changes_hands_unless_a_replica_is_known_to_be_better_off() {
             watch(&mut world, 100)?;
             world.serves(PRIMARY, 0).then_some(()).ok_or("the primary has stopped")?;
         }
+        assert_eq!(world.nodes[PRIMARY].drains_until, 0, "no other disk has its writes");
         Ok(())
     });
 }

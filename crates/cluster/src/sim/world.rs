@@ -407,6 +407,9 @@ impl World {
                     core.handle(now, Event::Data(report));
                 }
             }
+            Action::Drain { until } => {
+                self.nodes[node].drains_until = self.now + until.since(clock);
+            }
             Action::ResumeWrites => self.nodes[node].paused_until = None,
             Action::Route(table) => self.nodes[node].table = table,
             Action::Obey(_) | Action::AwaitOffset(_) | Action::Deliver { .. } => {}

@@ -194,6 +194,7 @@ impl Node {
             Action::Log(_, line) => self.log.push(format!("{} {line}", self.now().get())),
             Action::Reply { result, .. } => self.replies.push(result),
             Action::LeaveRegion
+            | Action::Drain { .. }
             | Action::SettingsSummaryChanged
             | Action::SettingsReceived { .. } => {}
             Action::DeleteSlots(_) | Action::DropImport(_) | Action::DeleteAll => {

@@ -22,6 +22,7 @@ use larder_net::{
 use larder_protocol::reply::Reply;
 
 use super::conf_file::ConfFile;
+use super::disk::{hold_pops, release_replies};
 use super::host::ClusterHost;
 use super::link::Link;
 use super::moves::{self, Events, Moves};
@@ -32,7 +33,6 @@ use super::resolver::{Attempt, Resolver};
 use super::settings::{port, settings};
 use super::{Request, held_settings, no_loss, slot_import, slots};
 use crate::blocking::Waiter;
-use crate::durability::aof_log::wake_waiting;
 use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
 use crate::replication::roles;
@@ -287,6 +287,10 @@ impl Bus {
             self.server.cluster().paused_until.store(0, Ordering::Relaxed);
             self.server.refresh_pause();
         }
+        let drains_until = self.server.cluster().drains_until.load(Ordering::Relaxed);
+        if drains_until != 0 && drains_until <= now().0 {
+            hold_pops(&*self.server, None);
+        }
         let awaited = &self.server.cluster().awaited_offset;
         if self.server.engine().journal.end().0 >= awaited.load(Ordering::Relaxed) {
             awaited.store(u64::MAX, Ordering::Relaxed);
@@ -402,6 +406,8 @@ impl Bus {
         if matches!(action, Action::Follow { .. } | Action::BecomePrimary) {
             stretch(Passing::RoleChange);
         }
+        let wall_time =
+            |at: Millis| now().saturating_add(at.since(server.cluster().clock()).max(0));
         match action {
             Action::Persist { text, lasting } => {
                 server.cluster().saving.during(true, || self.persist(&text, lasting))
@@ -434,19 +440,22 @@ impl Bus {
             Action::SettingsReceived { from, bytes } => {
                 server.receive_settings(*from.as_bytes(), bytes);
             }
+            Action::Drain { until } => {
+                hold_pops(&*server, Some(wall_time(until)));
+                release_replies(&*server, wall_time(until));
+            }
             Action::PauseWrites { until } => {
-                let left = until.since(server.cluster().clock());
-                let until = now().saturating_add(left.max(0));
+                let until = wall_time(until);
                 // In the exclusive section: no write is between its judgement and its end.
                 server.node().exclusively(|_| {
                     server.cluster().paused_until.store(until.0, Ordering::Relaxed);
                     server.refresh_pause();
                 });
-                server.durability().gate.hand_over_until(until);
-                wake_waiting(server.node(), &server.durability().gate);
+                release_replies(&*server, until);
                 self.events.push(Event::Data(report(&*server)));
             }
             Action::ResumeWrites => {
+                hold_pops(&*server, None);
                 server.durability().gate.hand_over_until(Millis(0));
                 server.cluster().paused_until.store(0, Ordering::Relaxed);
                 server.refresh_pause();

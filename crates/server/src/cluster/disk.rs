@@ -1,6 +1,12 @@
 //! What the state of this node's disk means for its part in the cluster.
 
+use std::sync::atomic::Ordering;
+
+use larder_base::time::Millis;
+use larder_engine::restrictions::Restriction;
+
 use super::host::ClusterHost;
+use crate::durability::aof_log::wake_waiting;
 use crate::system::clock::now;
 
 /// For how many milliseconds the disk has kept writes from being acknowledged.
@@ -22,6 +28,19 @@ pub fn expects_handover(server: &dyn ClusterHost) -> bool {
     own.is_some()
         && table.nodes.iter().any(|node| node.primary == own && !node.is_failed)
         && fault_ms(server).is_some_and(|ms| ms.unsigned_abs() < timeout.max(WAIT_MS_MIN))
+}
+
+/// Makes new blocking pops wait until then; `None` ends that.
+pub fn hold_pops(server: &dyn ClusterHost, until: Option<Millis>) {
+    server.cluster().drains_until.store(until.map_or(0, Millis::get), Ordering::Relaxed);
+    server.engine().restrictions.set(Restriction::Draining, until.is_some());
+}
+
+/// Lets the replies that wait for a late disk leave until then, because a replica takes over.
+pub(super) fn release_replies(server: &dyn ClusterHost, until: Millis) {
+    let gate = &server.durability().gate;
+    gate.hand_over_until(until);
+    wake_waiting(server.node(), gate);
 }
 
 /// Whether this node has dropped out of its cluster because it cannot save nodes.conf. It learns of

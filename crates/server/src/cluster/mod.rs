@@ -117,6 +117,8 @@ pub struct Cluster {
     written: AtomicBool,
     /// Writes are paused for a failover up to this moment of the system's clock.
     paused_until: AtomicI64,
+    /// Blocking pops wait up to this moment.
+    drains_until: AtomicI64,
     /// See [`Core::holds_writes`].
     holds_writes: AtomicBool,
     /// The core wants to know when this offset is applied.
@@ -162,6 +164,7 @@ impl Cluster {
             deadline: AtomicI64::new(if on { 0 } else { i64::MAX }),
             written: AtomicBool::new(false),
             paused_until: AtomicI64::new(0),
+            drains_until: AtomicI64::new(0),
             holds_writes: AtomicBool::new(false),
             awaited_offset: AtomicU64::new(u64::MAX),
             migrations: Connections::default(),
@@ -270,6 +273,11 @@ impl Cluster {
     /// Whether a failover by hand, or the last step of a move of slots, holds writes back.
     pub fn pauses_writes(&self, now: Millis) -> bool {
         now.0 < self.paused_until.load(Ordering::Relaxed) || self.slot_jobs.pauses_writes(now)
+    }
+
+    /// Whether blocking pops wait for a handover that is about to begin.
+    pub fn is_draining(&self, now: Millis) -> bool {
+        now.0 < self.drains_until.load(Ordering::Relaxed)
     }
 
     /// Whether writes wait because this primary may be taken for crashed. Unlike a pause, this promises no final offset.

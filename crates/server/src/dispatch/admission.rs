@@ -25,8 +25,12 @@ use crate::request::Request;
 use crate::server::Server;
 
 /// The restrictions under which requests may have to wait.
-const HOLDING: [Restriction; 3] =
-    [Restriction::Paused, Restriction::Throttled, Restriction::BrieflyComparing];
+const HOLDING: [Restriction; 4] = [
+    Restriction::Paused,
+    Restriction::Draining,
+    Restriction::Throttled,
+    Restriction::BrieflyComparing,
+];
 
 /// Whether a request comes to the gates for the first time.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -192,11 +196,11 @@ impl Gate {
                     }
                     // The throttle is routine, so a write that it holds must run even if its client leaves.
                     let is_routine = !server.cluster.slot_jobs.pauses_reads(now)
-                        && !server
-                            .node
-                            .engine
-                            .restrictions
-                            .has_any([Restriction::Paused, Restriction::BrieflyComparing]);
+                        && !server.node.engine.restrictions.has_any([
+                            Restriction::Paused,
+                            Restriction::Draining,
+                            Restriction::BrieflyComparing,
+                        ]);
                     return Err(Stop::Wait(if is_routine { Wait::Throttle } else { Wait::Pause }));
                 }
             }

@@ -236,6 +236,17 @@ fn a_gate_that_closed_before_a_commands_turn_came_holds_it_back() {
 }
 
 #[test]
+fn only_blocking_pops_wait_just_before_a_handover() {
+    let server = server();
+    crate::cluster::disk::hold_pops(&server, Some(Millis(i64::MAX)));
+    assert_eq!(run(&server, "LPUSH jobs a").as_deref(), Some(":1\r\n"));
+    assert_eq!(run(&server, "BRPOP jobs 1"), None);
+    assert_eq!(run(&server, "LLEN jobs").as_deref(), Some(":1\r\n"));
+    crate::cluster::disk::hold_pops(&server, None);
+    assert_eq!(run(&server, "BLMOVE jobs taken LEFT LEFT 1").as_deref(), Some("$1\r\na\r\n"));
+}
+
+#[test]
 fn a_client_that_follows_redirections_is_shown_as_such() {
     let (server, mut session) = (server(), new_session(now()));
     for line in ["CLIENT INFO", "CLIENT CAPA redirect", "CLIENT INFO"] {

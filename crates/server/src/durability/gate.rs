@@ -334,7 +334,7 @@ impl CommitGate {
         self.disk.late_ms.store(moment.0, Ordering::Release);
     }
 
-    /// Writes are paused until then, for a replica that takes over with all of them. Its disk keeps [`Promise::Second`], so replies
+    /// A replica is about to take over with all writes, by then at the latest. Its disk keeps [`Promise::Second`], so replies
     /// do not wait for this node's. Their clients would otherwise be closed, and repeat writes that have run.
     pub fn hand_over_until(&self, moment: Millis) {
         self.handover_ms.store(moment.0, Ordering::Release);

@@ -213,6 +213,7 @@ impl Worker {
         let node = &self.server.node;
         if !self.server.is_paused(true, self.now)
             && !node.is_throttled()
+            && !self.server.cluster.is_draining(self.now)
             && !node.engine.restrictions.has(Restriction::BrieflyComparing)
         {
             self.queues.short_since = None;
