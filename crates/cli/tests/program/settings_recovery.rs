@@ -185,11 +185,16 @@ fn a_former_primary_gets_the_rotation_that_it_has_missed() {
     until("it misses its former primary", || pair[1].log().contains("The former primary"));
     pair[1].ask("SETTINGS CHANGE DELUSER copier");
     run(&pair, "rotate-password @1 --for-user default --new-pass new", 0, &[]);
+    pair[1].signal("-STOP").unwrap();
     pair.nodes[0].start_again().unwrap();
+    let mut early = Client::try_to(pair[0].port).unwrap();
+    assert!(early.ask_any("AUTH new").is_error("WRONGPASS"));
+    pair[1].signal("-CONT").unwrap();
     let digest = pair[1].field("settings_digest");
     until("it has the new settings", || {
         pair[0].try_ask("INFO settings").is_ok_and(|info| info.contains(&digest))
     });
+    assert!(early.try_ask_any("PING").is_err(), "a Sentinel must reconnect to log in again");
     assert_eq!(
         ["new", "old", "copier copy"].map(|login| accepts(&pair[0], login)),
         [true, false, false]

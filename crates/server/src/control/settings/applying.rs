@@ -20,7 +20,7 @@ pub fn concerns_logins(key: &Key) -> bool {
     key.kind == Kind::USER || *key == users::requirepass()
 }
 
-/// Applies these entries of `map` and publishes it. With `is_first`, clients that may have logged in with an outdated password are
+/// Applies these entries of `map` and publishes it. With `is_first`, clients that outdated users may have admitted or refused are
 /// disconnected.
 pub fn apply(server: &Server, map: &Map, mut keys: BTreeSet<Key>, is_first: bool) {
     let held = server.held_settings();
@@ -95,7 +95,12 @@ fn apply_together(server: &Server, map: &Map, keys: &[&Key]) -> Result<(), Strin
 fn enact_users(server: &Server, others: &mut Others<'_>, all: Users, is_first: bool) {
     let all = Arc::new(all);
     let is_outdated = |session: &Session| {
-        let old = session.login.user.as_ref().filter(|_| is_first && session.login.authenticated);
+        let login = &session.login;
+        if !login.authenticated {
+            // It may have had the newer password. Sentinel logs in again only on a new connection.
+            return is_first && login.wrong_passwords > 0;
+        }
+        let old = login.user.as_ref().filter(|_| is_first);
         old.is_some_and(|old| all.find(old.name()).is_some_and(|new| has_lost_a_login(old, new)))
     };
     user_changes::enact_for(server, Some(others), &all, is_outdated);
