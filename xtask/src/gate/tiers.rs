@@ -355,7 +355,12 @@ pub const LONG: Tier = Tier {
         timed(step(
             "applications",
             &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
-            &[Check("applications --rounds 1|3"), Check("outages")],
+            &[
+                Check("applications --rounds 1|3"),
+                // Alone, Celery always makes the write that first meets the fault.
+                Check("applications --without-valkey --only celery --rounds 2 hung-disk full-disk"),
+                Check("outages"),
+            ],
         )),
         timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
         timed(step("memory-pressure", &[VALKEY_91], &[Check("memory")])),

@@ -75,8 +75,8 @@ pub enum Action {
         /// The message.
         bytes: Vec<u8>,
     },
-    /// A replica is about to take over because of this node's disk. Stop holding replies for `appendfsync everysec`, and
-    /// hold new blocking pops instead.
+    /// A replica is about to take over because of this node's disk. Unless each write must be synced, stop holding or
+    /// refusing writes for the disk. Hold new blocking pops instead.
     Drain {
         /// When that ends, unless [`Action::ResumeWrites`] comes first.
         until: Millis,

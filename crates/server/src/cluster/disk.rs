@@ -6,6 +6,7 @@ use larder_base::time::Millis;
 use larder_engine::restrictions::Restriction;
 
 use super::host::ClusterHost;
+use super::settings::syncs_every_write;
 use crate::durability::aof_log::wake_waiting;
 use crate::system::clock::now;
 
@@ -28,6 +29,15 @@ pub fn expects_handover(server: &dyn ClusterHost) -> bool {
     own.is_some()
         && table.nodes.iter().any(|node| node.primary == own && !node.is_failed)
         && fault_ms(server).is_some_and(|ms| ms.unsigned_abs() < timeout.max(WAIT_MS_MIN))
+}
+
+/// Whether writes run although the disk fails, because the replica that is about to take over keeps them. They must not if their
+/// replies would wait for this node's disk, since their clients would then never learn the outcome.
+pub fn relies_on_replica(server: &dyn ClusterHost) -> bool {
+    server.engine().restrictions.has(Restriction::Draining)
+        && server.cluster().is_draining(now())
+        && !syncs_every_write(&server.node().config())
+        && !server.durability().gate.needs_disk()
 }
 
 /// Makes new blocking pops wait until then; `None` ends that.

@@ -228,6 +228,7 @@ impl Gate {
                     && session.via != Via::Direct
                     && (flags.has(Flags::WRITE) || entry.runs_scripts || entry.is_exec)
                     && crate::cluster::disk::expects_handover(server)
+                    && !crate::cluster::disk::relies_on_replica(server)
                 {
                     return Err(Stop::Wait(Wait::Background));
                 }

@@ -326,6 +326,9 @@ pub fn write_refusal(server: &Server) -> Option<CommandError> {
 
 /// Nothing is changed that could not be kept.
 fn check_disk(server: &Server) -> Result<(), CommandError> {
+    if crate::cluster::disk::relies_on_replica(server) {
+        return Ok(());
+    }
     if server.durability.saves.have_failed() && server.stops_writes() {
         return Err(NOT_SAVED);
     }

@@ -247,6 +247,21 @@ fn only_blocking_pops_wait_just_before_a_handover() {
 }
 
 #[test]
+fn a_failing_disk_refuses_no_write_just_before_a_handover_unless_each_must_be_synced() {
+    for (policy, reply) in [("everysec", "+OK"), ("always", "-MISCONF")] {
+        let options: [(&[u8], &[u8]); 2] =
+            [(b"appendonly", b"yes"), (b"appendfsync", policy.as_bytes())];
+        let config = crate::config::Config::default().set(&options).unwrap().0;
+        let server = crate::durability::apply::tests::server_with(config);
+        server.durability.gate.set_failure(Some("No space left on device".to_owned()));
+        for (until, reply) in [(i64::MAX, reply), (1, "-MISCONF")] {
+            crate::cluster::disk::hold_pops(&server, Some(Millis(until)));
+            assert!(run(&server, "SET key 1").unwrap().starts_with(reply), "{policy} {until}");
+        }
+    }
+}
+
+#[test]
 fn a_client_that_follows_redirections_is_shown_as_such() {
     let (server, mut session) = (server(), new_session(now()));
     for line in ["CLIENT INFO", "CLIENT CAPA redirect", "CLIENT INFO"] {
