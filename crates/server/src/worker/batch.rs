@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use larder_commands::Args;
+use larder_commands::{Args, Begin};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_net::ReadOutcome;
@@ -64,7 +64,7 @@ const REST_MAX: usize = 16 * READ_MAX;
 pub struct Parsed {
     /// The command, if there is one of this name.
     pub entry: Option<Entry>,
-    /// Where its key is, if it has exactly one, or the first of a script.
+    /// Where its key is, if it has exactly one. For other commands it may be the first key, only to prefetch it.
     pub at: Option<Located>,
     db: DbIndex,
     first: usize,
@@ -745,19 +745,26 @@ fn is_tls(bytes: &[u8]) -> bool {
     bytes.starts_with(&[0x16, 0x03])
 }
 
-/// Finds the command of a request and the place of its key, given its words by position. With `scripts`, the first key of a
-/// script counts too, so that its memory is prefetched.
+/// Finds the command of a request and the place of its key, given its words by position. With `prefetches`, the first of several
+/// keys counts too, so that its memory is prefetched.
 #[inline(always)]
 fn look_up<'b>(
     engine: &Engine,
     word: impl Fn(usize) -> Option<&'b [u8]>,
-    scripts: bool,
+    prefetches: bool,
 ) -> (Option<Entry>, Option<Located>) {
     const FIRST_KEY_OF_SCRIPT: usize = 3;
     let entry = word(0).and_then(|name| engine.registry.find(name));
     let key = match entry {
         Some(entry) if entry.one_key => word(1),
-        Some(entry) if entry.runs_scripts && scripts => word(FIRST_KEY_OF_SCRIPT),
+        Some(entry) if entry.runs_scripts && prefetches => word(FIRST_KEY_OF_SCRIPT),
+        // A forwarded MGET, MSET or DEL arrives as one request for each slot, most with a single key.
+        Some(entry)
+            if prefetches
+                && entry.command.keys.first().is_some_and(|it| it.begin == Begin::Index(1)) =>
+        {
+            word(1)
+        }
         _ => None,
     };
     (entry, key.map(|key| engine.keyspace.locate(key)))
