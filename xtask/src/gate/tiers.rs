@@ -28,7 +28,14 @@ const CLIPPY: Step = background(step("clippy", &[], &[Built(clippy)]));
 // No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
 const UNIT_TESTS: Step = step("unit-tests", &[], &[Cargo("test --lib --bins --no-fail-fast")]);
-const TESTS: Step = step("tests", &[], &[Cargo("test --no-fail-fast")]);
+/// The empty variables hide the peers, which a fresh clone does not have.
+const TESTS: Step = step(
+    "tests",
+    &[],
+    &[Cargo(
+        "LARDER_REDIS_70= LARDER_REDIS_74= LARDER_REDIS_88= LARDER_VALKEY_91= test --no-fail-fast",
+    )],
+);
 /// The tests that `cargo test` ignores because they need a peer or a tool. Those of the libraries are named, because
 /// their other ignored tests take minutes or run only as a child of another test.
 const PEER_TESTS: Step = step(

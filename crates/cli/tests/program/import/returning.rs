@@ -174,6 +174,7 @@ fn the_plan_checks_a_target_that_is_not_larder() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0 and Valkey 9.1"]
 fn files_keep_the_format_of_the_old_server_or_the_log_warns_once() {
     let cases =
         [(Peer::Valkey91, "auto", 0), (Peer::Valkey91, "redis", 1), (Peer::Redis70, "auto", 1)];
