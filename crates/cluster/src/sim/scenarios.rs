@@ -145,20 +145,29 @@ fn clusters_survive_random_faults() {
     }
     let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
     let seeds = variable("LARDER_SIM_SEEDS").unwrap_or(200);
+    let seeds: Vec<u64> = (first..first + seeds).chain(FAILED_ONCE).collect();
+    let play = |&seed: &u64| {
+        if seed % 1000 == 999 {
+            println!("at seed {seed}");
+        }
+        run(seed, false).inspect_err(|error| println!("seed {seed}: {error}")).map_err(|_| seed)
+    };
+    // On one thread it would go on alone long after the crate's other tests.
+    let outcomes: Vec<_> = std::thread::scope(|scope| {
+        let shares = seeds.chunks(seeds.len().div_ceil(4));
+        let threads: Vec<_> = shares
+            .map(|share| scope.spawn(|| share.iter().map(play).collect::<Vec<_>>()))
+            .collect();
+        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
     let (mut safe, mut at_risk, mut failed) = (0, 0, Vec::new());
-    for seed in (first..first + seeds).chain(FAILED_ONCE) {
-        match run(seed, false) {
+    for outcome in outcomes {
+        match outcome {
             Ok(outcome) => {
                 safe += outcome.safe;
                 at_risk += outcome.at_risk;
             }
-            Err(error) => {
-                println!("seed {seed}: {error}");
-                failed.push(seed);
-            }
-        }
-        if seed % 1000 == 999 {
-            println!("{} seeds, {} failed", seed + 1 - first, failed.len());
+            Err(seed) => failed.push(seed),
         }
     }
     println!("{safe} answered writes were held by their whole shard, {at_risk} by a part of it");
