@@ -22,6 +22,8 @@ const CLIENTS_PER_ROUND: usize = 9;
 const EVENTS_PER_ROUND: usize = 7;
 /// So many rounds are drawn, and the one with the largest share of new pairs is played.
 const CANDIDATES: usize = 30;
+/// Random candidates rarely have the last pairs, so from this number on they are built around those.
+const FEW_PAIRS: usize = 600;
 
 /// A set of rows, with one bit for each.
 type Set = u128;
@@ -41,6 +43,8 @@ pub struct Planner {
     rng: Rng,
     /// Each valid set of features, together with the clients and events that it allows.
     settings: Vec<Set>,
+    /// For each row, the rows that it can meet.
+    possible: Vec<Set>,
     /// The rows that every round has.
     wanted: Set,
     /// How often each pair has been planned.
@@ -98,6 +102,14 @@ fn settings() -> Result<Vec<Set>> {
     Ok(choices.into_iter().filter_map(setting).collect())
 }
 
+fn possible_pairs(settings: &[Set]) -> Vec<Set> {
+    let mut possible = vec![0; ROWS];
+    for setting in settings {
+        members(*setting, 0..ROWS).for_each(|index| possible[index] |= setting);
+    }
+    possible
+}
+
 impl Planner {
     /// Plans rounds that all have the rows named in `with`, and none of the features in `without`. If `with`
     /// names events, they are the only ones.
@@ -108,12 +120,17 @@ impl Planner {
         ensure!(unwanted >> FEATURE_ROWS.end == 0, "--without takes only features");
         settings.retain(|setting| setting & (wanted | unwanted) == wanted);
         ensure!(!settings.is_empty(), "no round can have all of {}", with.join(", "));
-        Ok(Planner { rng: Rng::new(seed), settings, wanted, planned: vec![[0; ROWS]; ROWS] })
+        let (possible, planned) = (possible_pairs(&settings), vec![[0; ROWS]; ROWS]);
+        Ok(Planner { rng: Rng::new(seed), settings, possible, wanted, planned })
     }
 
     /// The next round.
     pub fn draw(&mut self) -> Plan {
-        let candidates: Vec<Set> = (0..CANDIDATES).map(|_| self.candidate()).collect();
+        let open = self.open_pairs();
+        let candidates: Vec<Set> = match open.len() {
+            1..=FEW_PAIRS => (0..CANDIDATES).map(|_| self.candidate_with_some(&open)).collect(),
+            _ => (0..CANDIDATES).map(|_| self.candidate()).collect(),
+        };
         // The mean of its pairs, because a sum would leave out the rounds with few features.
         let worth = |set: &Set| {
             let rows = u64::from(set.count_ones());
@@ -142,7 +159,39 @@ impl Planner {
 
     fn candidate(&mut self) -> Set {
         let setting = self.settings[self.rng.below_usize(self.settings.len())];
-        let mut set = members(setting, FEATURE_ROWS).fold(self.wanted, |set, it| set | 1 << it);
+        self.complete(setting, self.wanted)
+    }
+
+    /// The possible pairs that no round has had. Rounds with wanted rows do not aim at all pairs.
+    fn open_pairs(&self) -> Vec<Set> {
+        let with_others = |one: usize| {
+            let others = members(self.possible[one], one + 1..ROWS);
+            others.filter(move |it| self.planned[one][*it] == 0).map(move |it| 1 << one | 1 << it)
+        };
+        (0..ROWS).filter(|_| self.wanted == 0).flat_map(with_others).collect()
+    }
+
+    /// A candidate with as many of these pairs as fit, tried in a random order.
+    fn candidate_with_some(&mut self, pairs: &[Set]) -> Set {
+        let (mut pairs, mut settings, mut set) = (pairs.to_vec(), self.settings.clone(), 0);
+        pairs.sort_by_cached_key(|_| self.rng.next_u64());
+        for pair in pairs {
+            let more = set | pair;
+            if members(more, EVENT_ROWS).count() <= EVENTS_PER_ROUND
+                && members(more, CLIENT_ROWS).count() <= CLIENTS_PER_ROUND
+                && settings.iter().any(|it| it & more == more)
+            {
+                settings.retain(|it| it & more == more);
+                set = more;
+            }
+        }
+        let setting = settings[self.rng.below_usize(settings.len())];
+        self.complete(setting, set)
+    }
+
+    /// Adds a setting's features to some of its rows, and then its best events and clients.
+    fn complete(&mut self, setting: Set, rows: Set) -> Set {
+        let mut set = members(setting, FEATURE_ROWS).fold(rows, |set, it| set | 1 << it);
         let has_events = members(self.wanted, EVENT_ROWS).next().is_some();
         let events = if has_events { 0 } else { EVENTS_PER_ROUND };
         for (rows, count) in [(EVENT_ROWS, events), (CLIENT_ROWS, CLIENTS_PER_ROUND)] {
@@ -170,11 +219,7 @@ impl Plan {
 impl Coverage {
     /// No pair has met.
     pub fn new() -> Result<Coverage> {
-        let mut possible = vec![0; ROWS];
-        for setting in settings()? {
-            members(setting, 0..ROWS).for_each(|index| possible[index] |= setting);
-        }
-        Ok(Coverage { possible, met: vec![0; ROWS] })
+        Ok(Coverage { possible: possible_pairs(&settings()?), met: vec![0; ROWS] })
     }
 
     /// Records that these rows were played in one round.
@@ -242,7 +287,7 @@ mod tests {
     fn all_pairs_meet_within_the_rounds_of_a_long_run() {
         let (mut planner, mut coverage) =
             (Planner::new(2, &[], &[]).unwrap(), Coverage::new().unwrap());
-        for _ in 0..80 {
+        for _ in 0..60 {
             coverage.record(&names(&planner.draw())).unwrap();
         }
         assert_eq!(coverage.missing(), 0);
