@@ -227,6 +227,7 @@ impl Data {
             in_script: false,
             ready: None,
             reserved: &[],
+            omitted: None,
             reply_max: usize::MAX,
             lacks_memory: false,
             write_refusal: None,

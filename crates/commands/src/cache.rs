@@ -162,11 +162,12 @@ impl Head {
 
 /// Writes the state and the value of a servable entry. The token follows.
 #[inline]
-fn begin_answer(
-    reply: &mut Reply<'_>,
+fn begin_answer<'o>(
+    reply: &mut Reply<'o>,
     (head, body): (Head, &[u8]),
     now: u64,
     limit: usize,
+    write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> Result<(), CommandError> {
     let body = match head.kind {
         TAGGED_VALUE | TAGGED_ABSENT => names::skip(body).ok_or(UNREADABLE)?,
@@ -182,7 +183,7 @@ fn begin_answer(
     } else {
         b"*3\r\n$5\r\nstale\r\n"
     });
-    reply.bulk(&value);
+    write_value(reply, &value);
     Ok(())
 }
 
@@ -193,14 +194,16 @@ fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
 }
 
 /// Answers a CACHE.GET if that changes nothing and the value is not compressed. Otherwise it writes nothing and returns false.
+/// `write_value` gets the value, which is the end of `text`.
 // Inlined, it would take the registers of the loop that also answers GET.
 #[inline(never)]
-pub fn answer_hit(
-    reply: &mut Reply<'_>,
+pub fn answer_hit<'o>(
+    reply: &mut Reply<'o>,
     args: Args<'_>,
     text: Text<'_>,
     now: Millis,
     keyspace: &Keyspace,
+    write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> bool {
     let now = unsigned(now);
     let Ok((head, body)) = parts(text) else { return false };
@@ -209,7 +212,7 @@ pub fn answer_hit(
         && head.is_servable(now, keyspace) == Ok(true)
         && GetOptions::parse(args, now).is_ok()
         // No compressed value is within a limit of 0.
-        && begin_answer(reply, (head, body), now, 0).is_ok();
+        && begin_answer(reply, (head, body), now, 0, write_value).is_ok();
     if is_answered {
         reply.null();
     }
@@ -224,7 +227,7 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let head = entry.map(|(head, _)| head);
     match (entry, &ctx.write_refusal) {
         (Some(entry @ (head, _)), refusal) if head.is_servable(now, keyspace)? => {
-            begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max)?;
+            begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max, Reply::bulk)?;
             if only_reads || refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
                 count(&mut ctx.cache_counts.loads_saved);
                 ctx.reply.null();

@@ -7,6 +7,7 @@ use larder_store::{Impact, Kind, Settings, View};
 use crate::args::Args;
 use crate::effects::Effects;
 use crate::error::CommandError;
+use crate::omitted::Omitted;
 
 /// The surroundings of one command. The fields are public so that handlers can borrow them apart.
 pub struct Context<'a> {
@@ -14,6 +15,8 @@ pub struct Context<'a> {
     pub keys: View<'a>,
     /// Where the reply goes.
     pub reply: Reply<'a>,
+    /// Takes the large strings of the reply, if the caller can send them without a copy.
+    pub omitted: Option<&'a mut Omitted>,
     /// What a copy of the data must repeat.
     pub effects: Effects,
     /// Randomness, seeded by the server.

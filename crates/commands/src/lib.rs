@@ -32,6 +32,7 @@ pub mod lease;
 pub mod list;
 #[cfg(test)]
 mod models;
+pub mod omitted;
 mod pops;
 pub mod regions;
 pub mod rules;

@@ -499,6 +499,8 @@ pub enum ScriptForm {
 pub enum Special {
     /// A hit may be answered on the fast path.
     FastPath,
+    /// Reads whole strings, and can leave the large ones [out of its reply](crate::omitted).
+    OmitsValues,
     /// The server logs why it refuses the payload, so the command never takes the short path.
     LogsBadPayload,
     /// An invalidation in the other regions may leave the placeholder that the request names.

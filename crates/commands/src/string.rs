@@ -3,7 +3,7 @@
 
 use larder_base::number::LongDouble;
 use larder_protocol::reply::Reply;
-use larder_store::{Deadline, EventClass, Kind, Text};
+use larder_store::{Deadline, EventClass, INLINE_TEXT_MAX, Kind, Text, ValueRef};
 
 use crate::args::Args;
 use crate::context::{Context, Outcome};
@@ -311,11 +311,29 @@ fn mget(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     ctx.reply.array(keys.len());
     for key in keys {
         match ctx.keys.read_string(key) {
+            Ok(Some(Text::Bytes(bytes)))
+                if bytes.len() > INLINE_TEXT_MAX && ctx.omitted.is_some() =>
+            {
+                answer_large(ctx, key);
+            }
             Ok(Some(text)) => answer(&mut ctx.reply, text),
             Ok(None) | Err(_) => ctx.reply.null(),
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Answers a large string that the command has just read.
+#[cold]
+fn answer_large(ctx: &mut Context<'_>, key: &[u8]) {
+    let found = ctx.keys.record(key).and_then(|it| Some((it.value(), it.text_value()?)));
+    match (found, &mut ctx.omitted) {
+        (Some((Some(ValueRef::Text(stored)), _)), Some(omitted)) => {
+            omitted.answer(&mut ctx.reply, stored)
+        }
+        (Some((_, text)), _) => answer(&mut ctx.reply, text),
+        (None, _) => unreachable!("the key's slot is locked, and a command has one moment"),
+    }
 }
 
 /// Sets every pair of key and value.

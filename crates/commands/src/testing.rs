@@ -104,6 +104,7 @@ impl CommandHarness {
             in_script: false,
             ready: self.ready.as_deref(),
             reserved: &[],
+            omitted: None,
             reply_max: usize::MAX,
             lacks_memory: false,
             write_refusal: None,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
+use larder_commands::omitted::Omitted;
 use larder_commands::{CacheCounts, Command, CommandError, Context, Effects, Flags, Outcome, Run};
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
@@ -104,6 +105,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 settings: keys.settings(),
                 keys,
                 reply,
+                omitted: None,
                 effects: Effects::new(records),
                 rng,
                 may_block: matches!(origin, Origin::Client | Origin::Unblocked { .. }),
@@ -147,6 +149,11 @@ impl<'e, 'a> Execution<'e, 'a> {
     #[inline]
     pub fn reply(&mut self) -> &mut Reply<'a> {
         &mut self.context.reply
+    }
+
+    /// Lets the following call leave large strings out of its reply.
+    pub fn omit_into(&mut self, omitted: &'a mut Omitted) {
+        self.context.omitted = Some(omitted);
     }
 
     /// Chooses the copies that get the effects of the following calls of a script.

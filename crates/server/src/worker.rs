@@ -16,6 +16,7 @@ mod gating;
 mod hangups;
 mod held_pops;
 mod idling;
+mod large_values;
 pub mod limits;
 mod long_requests;
 mod memcached;

@@ -67,6 +67,53 @@ fn large_replies_keep_their_order_and_their_moment_when_the_socket_is_full() {
 }
 
 #[test]
+fn mget_and_cache_get_mix_large_values_with_other_replies() {
+    // With the limit, some values of an MGET are copied and others are not.
+    for (workers, maxmemory) in [(1, "0"), (2, "0"), (1, "100mb"), (2, "100mb")] {
+        let server = larder().option("workers", workers).option("maxmemory", maxmemory).start();
+        let (mut client, mut large, medium) = (server.connect(), value(999_999), value(40_000));
+        let entry = value(100_000);
+        client.ask([b"MSET".as_slice(), b"large", &large, b"medium", &medium, b"number", b"7"]);
+        assert_eq!(client.ask([b"CACHE.SET".as_slice(), b"entry", &entry, b"TTL", b"9999999"]), 1);
+        let (mut requests, mut wanted) = (String::new(), Vec::new());
+        for (times, letter) in [1, 2, 12, 1, 3].into_iter().zip(b'a'..) {
+            let keys = " medium large absent number".repeat(times);
+            requests += &[
+                "CACHE.GET entry\r\nCLIENT REPLY SKIP\r\nMGET large\r\n",
+                &format!("MGET{keys}\r\nSETRANGE large 999998 {}\r\n", char::from(letter)),
+            ]
+            .concat();
+            wanted.extend([&b"*3\r\n$3\r\nhit\r\n"[..], &bulk(&entry), b"$-1\r\n"].concat());
+            wanted.extend(format!("*{}\r\n", 4 * times).bytes());
+            wanted.extend(
+                [&bulk(&medium)[..], &bulk(&large), b"$-1\r\n$1\r\n7\r\n"].concat().repeat(times),
+            );
+            wanted.extend(b":999999\r\n");
+            large[999_998] = letter;
+        }
+        client.send_bytes(requests.as_bytes());
+        let mut replies = vec![0; wanted.len()];
+        client.read_exact(&mut replies).unwrap();
+        assert!(replies == wanted, "{workers} workers, maxmemory {maxmemory}");
+    }
+}
+
+#[test]
+fn an_mget_of_large_values_takes_no_memory_or_thread_and_is_logged_with_its_size() {
+    let (server, value) = (larder().option("workers", 2).start(), value(1_000_000));
+    let mut client = server.connect();
+    client.ask([b"SET".as_slice(), b"a", &value]);
+    let long_requests = server.figure("long_requests_started");
+    client.send(format!("MGET{}", " a".repeat(40)));
+    assert!(client.has_input_within(larder_testing::PATIENCE).unwrap());
+    assert!(server.figure("mem_working_replies") < 1_000_000);
+    assert_eq!(server.figure("long_requests_started"), long_requests);
+    assert!(client.read().array().iter().all(|it| it.bytes() == value));
+    let logged = server.ask("COMMANDLOG GET 1 LARGE-REPLY").leaves()[2].integer();
+    assert_eq!(usize::try_from(logged), Ok("*40\r\n".len() + 40 * bulk(&value).len()));
+}
+
+#[test]
 fn a_long_script_delivers_a_reply_that_the_socket_does_not_take_at_once() {
     let server = larder().option("workers", 2).start();
     let script = "for i = 1, 3e6 do end return string.rep('x', 20e6)";

@@ -227,11 +227,13 @@ fn who_is_killed_runs_nothing_more() {
 fn nothing_runs_behind_a_reply_that_is_too_long() {
     let limit = ["--client-output-buffer-limit", "normal 100kb 0 0"];
     let server = larder().args(&limit).start();
-    assert_eq!(server.ask(format!("SET key {}", "x".repeat(50_000))), "OK");
-    let mut client = server.connect();
-    client.send_bytes(b"MGET key key key key key\r\nDEL key\r\n");
-    assert!(client.is_closed());
-    assert_eq!(server.ask("EXISTS key"), 1);
+    for len in [50_000, 70_000] {
+        assert_eq!(server.ask(["SET", "key", &"x".repeat(len)]), "OK");
+        let mut client = server.connect();
+        client.send_bytes(b"MGET key key key key key\r\nDEL key\r\n");
+        assert!(client.is_closed());
+        assert_eq!(server.ask("EXISTS key"), 1);
+    }
 }
 
 #[test]

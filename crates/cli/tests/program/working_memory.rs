@@ -61,7 +61,7 @@ impl Cache {
 #[test]
 fn readers_share_a_value_and_its_reply_also_after_it_is_deleted() {
     let page = pattern(6 * MIB);
-    for request in ["GET page", "MGET page"] {
+    for request in ["GET page", "MGET page", "GETRANGE page 0 -1"] {
         let cache = Cache::with(&page);
         let mut readers = cache.crowd(12);
         for reader in &mut readers {

@@ -224,7 +224,7 @@ pub const COMMANDS: &[Command] = &[
         ..Command::data(
             Group::String,
             super::mget,
-            Rules::READ.route(Route::Split(Merge::Elements)),
+            Rules::READ.route(Route::Split(Merge::Elements)).and(Special::OmitsValues),
         )
     },
     Command {

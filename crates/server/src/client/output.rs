@@ -149,7 +149,7 @@ impl Client {
 pub fn limited<'b>(
     parts: impl IntoIterator<Item = &'b [u8]>,
     mut most: usize,
-) -> SmallVec<[IoSlice<'b>; 4]> {
+) -> SmallVec<[IoSlice<'b>; 8]> {
     let take = |part: &'b [u8]| {
         let taken = (most > 0).then(|| part.get(..most).unwrap_or(part))?;
         most -= taken.len();

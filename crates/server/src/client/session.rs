@@ -12,6 +12,7 @@ use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicaState};
 use larder_commands::Flags;
 use larder_commands::cost::Estimate;
+use larder_commands::omitted::Omitted;
 use larder_commands::rules::{Rules, Special};
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
@@ -237,6 +238,8 @@ pub struct Delivery {
 pub struct Running {
     /// Its long argument, which may become a value without a copy.
     pub offered: Option<Arc<Vec<u8>>>,
+    /// The large values of its reply. The worker sets their limit before the request, and takes them directly after it.
+    pub omitted: Omitted,
     /// Memory was used up when it was admitted, and nothing could be evicted. Scripts go by this: a full cache is a little
     /// above its limit much of the time.
     pub lacks_memory: bool,

@@ -353,8 +353,14 @@ fn run_data<'v>(
         };
         let (nanos, reply) =
             (Ticks::now().nanos_since(begun), execution.reply().written_since(start));
-        let ran =
-            CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
+        let ran = CompletedCommand {
+            entry: request.entry,
+            args: request.args,
+            nanos,
+            failed,
+            reply,
+            omitted: 0,
+        };
         call.runner.recorder().enter(call.session, &ran);
     }
     // The view knows keys by their addresses, and those of the last command are freed.
@@ -423,5 +429,5 @@ fn run_queued(
     let reply = call.session.out.get(start..).unwrap_or(&[]);
     call.runner
         .recorder()
-        .enter(call.session, &CompletedCommand { entry, args, nanos, failed, reply });
+        .enter(call.session, &CompletedCommand { entry, args, nanos, failed, reply, omitted: 0 });
 }

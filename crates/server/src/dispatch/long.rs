@@ -4,9 +4,10 @@
 use std::num::NonZeroU64;
 
 use larder_base::Slot;
-use larder_commands::cost::Estimate;
+use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_commands::rules::Special;
-use larder_store::{Keyspace, View};
+use larder_store::view::Stored;
+use larder_store::{INLINE_TEXT_MAX, Keyspace, View};
 
 use super::outcome::Retry;
 use super::runner::Call;
@@ -51,9 +52,9 @@ pub(super) fn leaves(
     is_long
 }
 
-/// The cost of a data command.
+/// The cost of a data command that may leave `omitted_max` bytes of large values out of its reply.
 #[inline]
-pub(super) fn estimate(request: &Request<'_>, view: &View<'_>) -> Estimate {
+pub(super) fn estimate(request: &Request<'_>, view: &View<'_>, omitted_max: usize) -> Estimate {
     /// A walk holds a key's name twice, and all names may match.
     const KEY_BYTES: usize = 64;
     let mut estimate = request.estimate(view);
@@ -64,8 +65,31 @@ pub(super) fn estimate(request: &Request<'_>, view: &View<'_>) -> Estimate {
         && estimate.bytes <= WIDE_BYTES_MAX
     {
         estimate.nanos = 0;
+    } else if estimate.nanos >= LONG_NANOS
+        && (INLINE_TEXT_MAX..omitted_max).contains(&estimate.bytes)
+    {
+        // The bytes stay, because a request that is still long copies its values on the other thread.
+        estimate.nanos = nanos_without_large_values(request, view);
     }
     estimate
+}
+
+#[cold]
+fn nanos_without_large_values(request: &Request<'_>, view: &View<'_>) -> usize {
+    /// The size of a string inside a record includes the record's head and key.
+    const RECORD_HEAD_MAX: usize = 128;
+    let (cost, args) = (&request.entry.cost, request.args);
+    let of_arguments = cost.of_arguments(args);
+    if of_arguments.nanos >= LONG_NANOS {
+        return of_arguments.nanos;
+    }
+    let copied = request.keys.iter().map(|key| match view.contents(key.name, key.at) {
+        Stored::Bytes(len) if len > INLINE_TEXT_MAX + key.name.len() + RECORD_HEAD_MAX => {
+            Stored::Bytes(0)
+        }
+        stored => stored,
+    });
+    of_arguments.plus(cost.of_values(args, copied)).nanos
 }
 
 /// Unlocks the slots of a long request that has not used them.

@@ -42,6 +42,8 @@ pub struct CompletedCommand<'r> {
     pub failed: bool,
     /// Its reply.
     pub reply: &'r [u8],
+    /// The bytes that `reply` lacks, because they are sent from their records.
+    pub omitted: usize,
 }
 
 impl CommandRecorder<'_> {
@@ -65,7 +67,7 @@ impl CommandRecorder<'_> {
         }
         // The arguments lie in memory, so the sum of their lengths cannot wrap.
         let asked = ran.args.all().iter().fold(0, |sum: usize, arg| sum.wrapping_add(arg.len()));
-        let sizes = [ran.nanos / 1000, asked as u64, ran.reply.len() as u64];
+        let sizes = [ran.nanos / 1000, asked as u64, (ran.reply.len() + ran.omitted) as u64];
         let mut logs = self.server.logs.iter().zip(sizes);
         // A delay that is noted takes milliseconds.
         if (ran.nanos >= 1_000_000 || logs.any(|(log, amount)| log.wants(amount)))
@@ -135,7 +137,12 @@ impl CommandRecorder<'_> {
         let received = head(args.len()) + words.sum::<usize>();
         let writes = command.flags.has(Flags::WRITE) && !ran.failed;
         let copied = if writes { received * server.replication.replicas.len() } else { 0 };
-        server.node.key_stats.slots.count(slot, ran.nanos, received, ran.reply.len() + copied);
+        server.node.key_stats.slots.count(
+            slot,
+            ran.nanos,
+            received,
+            ran.reply.len() + ran.omitted + copied,
+        );
     }
 
     /// Logs a command that took long, or wanted or answered much.
@@ -178,6 +185,7 @@ impl CommandRecorder<'_> {
             nanos: waiter.worked.load(Ordering::Relaxed),
             failed: reply.first() == Some(&b'-'),
             reply,
+            omitted: 0,
         };
         if ran.reply.starts_with(b"-NOPERM") {
             self.enter_revoked(&ran);

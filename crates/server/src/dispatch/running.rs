@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use larder_base::time::Millis;
-use larder_commands::cost::LONG_NANOS;
+use larder_commands::cost::{Estimate, LONG_NANOS};
+use larder_commands::omitted::Omitted;
 use larder_commands::rules::Special;
 use larder_commands::{Args, Command, CommandError, Flags, Run};
 use larder_engine::Engine;
@@ -14,7 +15,7 @@ use larder_engine::request::owned;
 use larder_persist::rdb::{DumpError, restore_unsummed};
 use larder_protocol::reply::{Reply, Version};
 use larder_store::keyspace::Located;
-use larder_store::{DbIndex, Interest, Settings, View};
+use larder_store::{DbIndex, INLINE_TEXT_MAX, Interest, Settings, View};
 
 use super::admission::Attempt;
 use super::outcome::{Outcome, Retry, Stop};
@@ -38,6 +39,9 @@ use crate::system::cpu_stopwatch;
 use crate::telemetry::change_log;
 use crate::telemetry::monitor::is_shown;
 use crate::tier::Deferral;
+
+/// The most that is allocated for a reply on the strength of an estimate.
+const RESERVED_BYTES_MAX: usize = 2 << 20;
 
 impl CommandRunner<'_> {
     /// Runs one request of a client; `entry` is what its name says.
@@ -218,6 +222,10 @@ impl CommandRunner<'_> {
             Run::Data(_) => self.run_data(session, token, request, others.is_some()),
             Run::Control => self.run_control(session, token, request, others, start),
         };
+        if ran != Ok(false) || !wanted {
+            // The reply that had their placeholders is not sent.
+            session.running.omitted = Omitted::default();
+        }
         let failed = match ran {
             Ok(failed) => failed,
             Err(retry) => {
@@ -243,7 +251,7 @@ impl CommandRunner<'_> {
             if let Some(waiter) = &session.waiting {
                 waiter.unheard.store(true, Ordering::Relaxed);
             }
-        } else if session.out.len() > reply_max {
+        } else if session.out.len() + session.running.omitted.bytes > reply_max {
             // It may have ended early, so nobody is to read it; and what follows must not build on it.
             session.delivery.overflown = true;
             session.close();
@@ -327,7 +335,9 @@ impl CommandRunner<'_> {
         }
         debug_assert!(start <= session.out.len(), "a command leaves earlier replies alone");
         let reply = session.out.get(start..).unwrap_or(&[]);
-        self.recorder().enter(session, &CompletedCommand { entry, args, nanos, failed, reply });
+        let omitted = session.running.omitted.bytes;
+        self.recorder()
+            .enter(session, &CompletedCommand { entry, args, nanos, failed, reply, omitted });
     }
 
     /// A data command of a client outside transactions; whether it answered an error.
@@ -347,11 +357,13 @@ impl CommandRunner<'_> {
         let settings: &Settings = &server.node.engine.settings;
         let (db, now_before) = (session.db, self.now);
         let takes_any_keys = exclusive && routing::takes_any_keys(server, session);
+        // Other workers can reach the output before the exclusive section ends.
+        let omitted_max = if exclusive { 0 } else { session.running.omitted.bytes_max };
         let reply = Reply::new(&mut session.out, session.version);
         let view = || keyspace.view_none(settings, db, now_before);
         let mut execution =
             Execution::begin(&server.node.engine, Origin::Client, caller, reply, self.rng, view);
-        let keys = execution.keys();
+        let (keys, mut expected) = (execution.keys(), Estimate::default());
         if exclusive && request.entry.command.flags.has(Flags::WHOLE_KEYSPACE) {
             *keys = keyspace.view_all(settings, db, self.now);
             keys.takes_any_keys = takes_any_keys;
@@ -364,14 +376,23 @@ impl CommandRunner<'_> {
                 return Err(Retry::After(wait));
             }
             let (scheduler, running) = (&server.node.scheduler, &mut session.running);
-            if !exclusive
-                && long::leaves(scheduler, running, keys, |it| long::estimate(request, it))
-            {
+            let estimate = |view: &View<'_>| {
+                expected = long::estimate(request, view, omitted_max);
+                expected
+            };
+            if !exclusive && long::leaves(scheduler, running, keys, estimate) {
                 return Err(Retry::Long);
             }
         }
         self.now = keys.keep_time(now);
         keys.serve(session.modes.no_touch, session.running.offered.as_ref());
+        if omitted_max > 0 {
+            execution.omit_into(&mut session.running.omitted);
+            // Smaller values are copied into the reply, and would be copied again each time that it grows.
+            if expected.bytes <= RESERVED_BYTES_MAX.min(request.keys.len() * INLINE_TEXT_MAX) {
+                execution.reply().reserve(expected.bytes);
+            }
+        }
         let start = execution.reply().len();
         let defers =
             server.tier.get().is_some() && request.entry.command.rules.has(Special::FindsKeys);

@@ -3,16 +3,17 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use larder_commands::rules::Special;
 use larder_commands::{Args, Flags};
 use larder_engine::registry::Entry;
 use larder_protocol::reply::Reply;
 use larder_protocol::request::RequestParser;
 use parking_lot::MutexGuard;
 
-use super::Worker;
 use super::batch::{Batch, Parsed};
 use super::gating::{self, Before};
 use super::serving::{Ran, Requests};
+use super::{Worker, large_values};
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::connection::Connection;
@@ -104,8 +105,18 @@ impl Requests for Resp<'_> {
         client.session.running.offered = batch.long(piece).cloned();
         client.session.running.place = Place::EventLoop;
         let (mut client, ran) = batch.with_args(piece, next, |parsed, args| {
+            if parsed.entry.is_some_and(|entry| entry.command.rules.has(Special::OmitsValues)) {
+                large_values::allow_omitting(&worker.server, &mut client);
+            }
             worker.run_one(state, client, token, (parsed, batch), args)
         })??;
+        if client.session.running.omitted.bytes_max > 0 {
+            let values = std::mem::take(&mut client.session.running.omitted).values;
+            if !values.is_empty() {
+                large_values::send(&worker.server, &mut client, &mut state.stats, &values);
+                worker.clock = Ticks::now();
+            }
+        }
         (client.session.running.offered, client.session.running.place) = (None, Place::Fixed);
         worker.heavy += batch.weight(piece, next);
         self.next += usize::from(ran.has_begun());

@@ -7,6 +7,7 @@ mod hot_key;
 use std::sync::Arc;
 
 use larder_base::time::Millis;
+use larder_commands::omitted::OmittedValue;
 use larder_commands::{Flags, cache, string};
 use larder_engine::Engine;
 use larder_engine::reporting::Ready;
@@ -15,7 +16,7 @@ use larder_protocol::reply::Reply;
 use larder_store::{DbIndex, FastReads, INLINE_TEXT_MAX, Text};
 
 use super::batch::{Batch, Ordinary};
-use super::{TIME_AGE_MAX_NANOS, Worker, gating, writing};
+use super::{TIME_AGE_MAX_NANOS, Worker, gating, large_values};
 use crate::client::connection::Client;
 use crate::client::session::{PortRole, Session, Via};
 use crate::dispatch::admission::{OneKey, Pass};
@@ -61,7 +62,7 @@ struct Streak<'s> {
 }
 
 impl Streak<'_> {
-    /// Records the command that has just run. Returns whether another one may follow.
+    /// Records the command that has just run, whose reply begins at `start`. Returns whether another one may follow.
     #[inline(always)]
     fn finish(
         &mut self,
@@ -69,13 +70,16 @@ impl Streak<'_> {
         OneKey { entry, args, .. }: OneKey<'_>,
         failed: bool,
         output: &Reply<'_>,
-        reply: &[u8],
+        (start, omitted): (usize, usize),
     ) -> bool {
+        let reply = output.written_since(start);
         let ended = Ticks::now();
         let nanos = ended.nanos_since(std::mem::replace(&mut self.clock, ended));
         session.last_command = (entry.command.name, "");
-        self.recorder
-            .enter_inlined(session, &CompletedCommand { entry, args, nanos, failed, reply });
+        self.recorder.enter_inlined(
+            session,
+            &CompletedCommand { entry, args, nanos, failed, reply, omitted },
+        );
         self.next += 1;
         if nanos >= self.nanos_left || self.next >= self.end || output.len() > self.output_max {
             return false;
@@ -85,16 +89,16 @@ impl Streak<'_> {
         true
     }
 
-    /// The statistics count the value as the reply.
     #[cold]
     fn finish_large(
         &mut self,
         session: &mut Session,
         request: OneKey<'_>,
         output: &Reply<'_>,
-        value: &[u8],
+        start: usize,
+        value: &OmittedValue,
     ) {
-        self.finish(session, request, false, output, value);
+        self.finish(session, request, false, output, (start, value.growth()));
     }
 }
 
@@ -172,7 +176,7 @@ impl Worker {
         let next;
         (next, self.clock) = (streak.next, streak.clock);
         if let Some(value) = large {
-            writing::send_bulk(server, client, stats, &value);
+            large_values::send(server, client, stats, std::slice::from_ref(&value));
             self.clock = Ticks::now();
         }
         if !self.ready.is_empty() {
@@ -184,13 +188,13 @@ impl Worker {
     }
 }
 
-/// Answers hits of GET and CACHE.GET. It stops after a GET of a large value, and returns the value instead of copying it.
+/// Answers hits of GET and CACHE.GET. It stops after a large value, and returns the value instead of copying it.
 #[inline(never)]
 fn run_gets(
     streak: &mut Streak<'_>,
     session: &mut Session,
     out: &mut Vec<u8>,
-) -> Option<Arc<Vec<u8>>> {
+) -> Option<Box<OmittedValue>> {
     let (server, batch, now) = (streak.recorder.server, streak.batch, streak.recorder.now);
     let reads =
         server.node.engine.keyspace.fast_reads(&server.node.engine.settings, session.db, now);
@@ -232,17 +236,17 @@ fn run_gets(
             streak.recorder.stats.cache_loads_saved += 1;
         }
         if let Some(value) = &large {
-            streak.finish_large(session, request, &reply, value);
+            streak.finish_large(session, request, &reply, start, value);
             break;
         }
-        if !streak.finish(session, request, false, &reply, reply.written_since(start)) {
+        if !streak.finish(session, request, false, &reply, (start, 0)) {
             break;
         }
     }
     large
 }
 
-/// Answers one hit, or puts its value into `large`. Returns false if there is more to the request: then nothing has happened.
+/// Answers one hit, and puts a large value into `large`. Returns false if there is more to the request: then nothing has happened.
 #[inline(always)]
 fn read_hit(
     engine: &Engine,
@@ -251,12 +255,14 @@ fn read_hit(
     OneKey { entry, args, at }: OneKey<'_>,
     now: Millis,
     reply: &mut Reply<'_>,
-    large: &mut Option<Arc<Vec<u8>>>,
+    large: &mut Option<Box<OmittedValue>>,
 ) -> bool {
     let see = |text: Text<'_>, shared: Option<&Arc<Vec<u8>>>| {
         if !entry.command.flags.has(Flags::WRITE) {
             match shared {
-                Some(value) if value.len() > INLINE_TEXT_MAX => *large = Some(Arc::clone(value)),
+                Some(value) if value.len() > INLINE_TEXT_MAX => {
+                    *large = Some(omit(reply, value, value.len()))
+                }
                 _ => string::answer(reply, text),
             }
             return true;
@@ -264,9 +270,23 @@ fn read_hit(
         // A write command on a shared key is the engine's business, even where it would change nothing.
         let is_shared = engine.restrictions.has(Restriction::Region)
             && engine.regions.is_shared(db, args.at(1));
-        !is_shared && cache::answer_hit(reply, args, text, now, &engine.keyspace)
+        let write_value = move |reply: &mut Reply<'_>, value: &[u8]| match shared {
+            Some(stored) if value.len() > INLINE_TEXT_MAX => {
+                *large = Some(omit(reply, stored, value.len()))
+            }
+            _ => reply.bulk(value),
+        };
+        !is_shared && cache::answer_hit(reply, args, text, now, &engine.keyspace, write_value)
     };
     reads.get(at, args.at(1), see) == Some(true)
+}
+
+/// Boxed, the value takes only one register in the loop of GET.
+#[cold]
+#[inline(never)]
+#[expect(clippy::unnecessary_box_returns, reason = "the allocation must stay out of that loop")]
+fn omit(reply: &mut Reply<'_>, stored: &Arc<Vec<u8>>, len: usize) -> Box<OmittedValue> {
+    Box::new(OmittedValue::write(reply, stored, len))
 }
 
 /// Runs simple commands, up to the next GET. `worker` is the number of this worker.
@@ -290,8 +310,7 @@ fn run_simple(
         let (session, request) = (&mut client.session, OneKey { entry, args, at });
         let Some(failed) = run.run(session, request, streak.recorder.stats, ready) else { break };
         let output = run.output();
-        let may_go_on =
-            streak.finish(session, request, failed, output, output.written_since(start));
+        let may_go_on = streak.finish(session, request, failed, output, (start, 0));
         dependencies.add(server, session, request);
         if !may_go_on || !ready.is_empty() || own.is_some_and(WorkerHandle::has_much_to_tell) {
             break;

@@ -1,21 +1,17 @@
-//! What leaves: every connection that has something to send is written once a turn. The one place where
-//! output becomes sendable.
+//! What leaves: every connection that has something to send is written once a turn. Apart from
+//! `large_values`, it is the one place where output becomes sendable.
 //!
 //! With io_uring, consecutive connections share one system call. They are written in the same order either way.
 
 use std::io;
-use std::sync::Arc;
 
-use larder_base::number;
-use larder_net::{Interest, Ring, WriteOutcome};
+use larder_net::{Interest, Ring};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
 use super::Worker;
 use crate::client::connection::Client;
-use crate::client::output;
 use crate::node::client_slots::{self, WorkerState};
-use crate::server::Server;
 use crate::server::leaving::Reason;
 use crate::system::clock::now;
 use crate::telemetry::stats::Stats;
@@ -31,50 +27,6 @@ const KEEP_SMALL: usize = 4 * 1024;
 const EARLY_BYTES: usize = 64 * 1024;
 /// Empty buffers kept for reuse.
 const SPARE_MAX: usize = 64;
-
-/// Adds a bulk string to a client's output. If nothing holds that output back, the value goes from its record to the socket at
-/// once. What the socket does not take stays shared with the record.
-pub(super) fn send_bulk(
-    server: &Server,
-    client: &mut Client,
-    stats: &mut Stats,
-    value: &Arc<Vec<u8>>,
-) {
-    const END: &[u8] = b"\r\n";
-    let Client { connection, session } = client;
-    let may_leave = !server.durability.gate.is_closing()
-        && !session.delivery.wrote
-        && !session.delivery.overflown
-        && session.delivery.backlog.is_empty()
-        && connection.replies.is_empty()
-        && connection.forwarding.owed.is_empty()
-        && connection.multiplexed.is_none()
-        && connection.interest == Interest::Arrivals;
-    session.out.push(b'$');
-    number::write_i64(&mut session.out, i64::try_from(value.len()).unwrap_or(i64::MAX));
-    session.out.extend_from_slice(END);
-    let mut sent = 0;
-    if may_leave {
-        server.replication.send_to_replicas(&server.node.engine.journal);
-        let parts =
-            output::limited([session.out.as_slice(), value, END], output::turn_bytes(value.len()));
-        // The write at the end of the turn meets a failure again, and deals with it.
-        if let Some(WriteOutcome::Bytes(count)) = connection.stream.write_parts(&parts) {
-            sent = count;
-            stats.bytes_out += count as u64;
-            stats.writes += 1;
-            session.totals.sent += count as u64;
-        }
-    }
-    let before = session.out.len();
-    if sent == before + value.len() + END.len() {
-        return client.drop_output();
-    }
-    let (ledger, of_value) = (&server.node.ledger, sent.saturating_sub(before));
-    client.move_to_backlog(ledger, sent);
-    client.session.delivery.backlog.push_value(ledger, value, of_value);
-    client.session.out.extend_from_slice(END.split_at(of_value.saturating_sub(value.len())).1);
-}
 
 /// Whether a message behind earlier output needs nothing more: that output is about to be written, and its buffer has not grown.
 #[inline]
@@ -351,6 +303,7 @@ impl Worker {
 mod tests {
     use std::io::Read;
     use std::net::TcpListener;
+    use std::sync::Arc;
     use std::time::Duration;
 
     use larder_base::time::Millis;

@@ -29,6 +29,8 @@ type Table = Mutex<HashMap<u64, Weak<Piece>>>;
 #[derive(Default)]
 pub(super) struct Registry {
     values: Table,
+    /// The total size of `values`.
+    value_bytes: AtomicUsize,
     output: Table,
 }
 
@@ -114,6 +116,7 @@ impl Piece {
                 charged: AtomicUsize::new(0),
                 ledger: Arc::clone(ledger),
             });
+            ledger.shared.value_bytes.fetch_add(value.len(), Relaxed);
             values.insert(key, Arc::downgrade(&piece));
             piece
         })
@@ -140,6 +143,9 @@ impl Piece {
 
 impl Drop for Piece {
     fn drop(&mut self) {
+        if let Some(Name::Value(_)) = self.name {
+            self.ledger.shared.value_bytes.fetch_sub(self.bytes.len(), Relaxed);
+        }
         // The memory goes before its charge, or eviction would take it for data.
         drop(std::mem::take(&mut self.bytes));
         self.ledger.change(self.account, self.charged(), 0);
@@ -163,6 +169,12 @@ fn key_of(user: &[u8], bytes: &[u8]) -> Option<u64> {
 }
 
 impl Ledger {
+    /// How many more bytes of stored values a reply may refer to. Evicting such a value frees nothing, so clients that stop
+    /// reading must not hold much of the cache.
+    pub fn room_for_values(&self) -> usize {
+        (self.room() / 2).saturating_sub(self.shared.value_bytes.load(Relaxed))
+    }
+
     /// Charges the values that are no longer stored, and that only replies keep alive.
     pub fn charge_deleted_values(&self) {
         let all: Vec<_> = self.shared.values.lock().values().filter_map(Weak::upgrade).collect();

@@ -111,14 +111,16 @@ fn equal_output_of_one_user_exists_once() {
 fn a_value_is_charged_once_its_key_is_gone() {
     let (ledger, value) = (ledger(), Arc::new(vec![7; MIB]));
     let mut readers = [Backlog::default(), Backlog::default()];
+    let room = ledger.room_for_values();
     readers.iter_mut().for_each(|reader| reader.push_value(&ledger, &value, 10));
+    assert_eq!(ledger.room_for_values(), room - MIB);
     ledger.charge_deleted_values();
     assert_eq!(ledger.total(), 0);
     drop(value);
     ledger.charge_deleted_values();
     assert!((MIB..MIB + KIB).contains(&ledger.total()));
     drop(readers);
-    assert_eq!(ledger.total(), 0);
+    assert_eq!((ledger.total(), ledger.room_for_values()), (0, room));
 }
 
 #[test]

@@ -387,7 +387,14 @@ fn enter(
     reply: &[u8],
 ) {
     let nanos = Ticks::now().nanos_since(begun);
-    let ran = CompletedCommand { entry: request.entry, args: request.args, nanos, failed, reply };
+    let ran = CompletedCommand {
+        entry: request.entry,
+        args: request.args,
+        nanos,
+        failed,
+        reply,
+        omitted: 0,
+    };
     call.runner.recorder().enter(call.session, &ran);
     call.session.count_script_call();
     let (server, command) = (call.runner.server, request.entry.command);

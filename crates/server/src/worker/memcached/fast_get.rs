@@ -131,7 +131,7 @@ impl Worker {
         }
         let ended = Ticks::now();
         let nanos = ended.nanos_since(std::mem::replace(&mut self.clock, ended));
-        let ran = CompletedCommand { entry, args, nanos, failed: false, reply };
+        let ran = CompletedCommand { entry, args, nanos, failed: false, reply, omitted: 0 };
         CommandRecorder { server, stats, commands, now }.enter(session, &ran);
         true
     }

@@ -2,9 +2,8 @@
 //!
 //! All of them had arrived before that read, so they may all take effect at its moment.
 
-use std::sync::Arc;
-
 use larder_commands::Flags;
+use larder_commands::omitted::OmittedValue;
 use larder_protocol::reply::Reply;
 
 use super::{Streak, run_gets};
@@ -23,7 +22,7 @@ pub(super) fn run(
     streak: &mut Streak<'_>,
     session: &mut Session,
     out: &mut Vec<u8>,
-) -> Option<Arc<Vec<u8>>> {
+) -> Option<Box<OmittedValue>> {
     let (first, end, start) = (streak.next, streak.end, out.len());
     let ahead = streak.batch.requests.get(first..end.min(first + SEARCHED))?;
     let is_read = |parsed: &Parsed| parsed.entry.is_some_and(|entry| entry.has_fast_path);
@@ -67,7 +66,7 @@ fn repeat(
         out.extend_from_within(value.clone());
         streak.recorder.stats.hits += 1;
         let (request, reply) = (OneKey { entry, args, at }, Reply::new(out, session.version));
-        may_go_on = streak.finish(session, request, false, &reply, reply.written_since(start));
+        may_go_on = streak.finish(session, request, false, &reply, (start, 0));
     }
     let engine = &server.node.engine;
     engine.keyspace.fast_reads(&engine.settings, session.db, now).touch_again(

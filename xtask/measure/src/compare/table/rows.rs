@@ -128,6 +128,18 @@ pub const ROWS: &[Row] = &[
     row("MGET of 10", 500_000, SET_100, "MGET [ 10 key:{r} ]"),
     in_full("MGET of 50 in a full cache", 400_000, SET_300, "MGET [ 50 key:0000{200000} ]"),
     in_full("MGET of 500 in a full cache", 400_000, SET_300, "MGET [ 500 key:0000{200000} ]"),
+    in_full(
+        "MGET of 10 times 20 KB in a full cache",
+        6000,
+        SET_20K,
+        "MGET [ 10 key:000000{2500} ]",
+    ),
+    in_full(
+        "MGET of 10 times 120 KB in a full cache",
+        1000,
+        SET_120K,
+        "MGET [ 10 key:0000000{400} ]",
+    ),
     unpipelined(row("DEL of 100 absent keys", 500_000, SET_100, "DEL [ 100 non:{r} ]")),
     unpipelined(row(
         "MSET and DEL of 100 keys",
