@@ -115,6 +115,8 @@ pub struct Ledger {
     listeners: AtomicUsize,
     /// When a client was last seen waiting for memory.
     awaited_at: AtomicI64,
+    /// The workers on which a client waits for memory. They ask less often as the wait goes on, so `awaited_at` may be old.
+    waiting_workers: AtomicUsize,
     /// When a stalled client was last closed for the sake of waiting ones.
     cleared_at: AtomicI64,
     reviewed_at: AtomicI64,
@@ -138,6 +140,7 @@ impl Default for Ledger {
             overdraft: AtomicUsize::new(0),
             listeners: AtomicUsize::new(0),
             awaited_at: AtomicI64::new(0),
+            waiting_workers: AtomicUsize::new(0),
             cleared_at: AtomicI64::new(0),
             reviewed_at: AtomicI64::new(0),
             shared: shared::Registry::default(),
@@ -351,9 +354,15 @@ impl Ledger {
         self.awaited_at.store(now.get(), Relaxed);
     }
 
-    /// Whether a client of any worker is waiting for memory.
+    /// Notes whether a worker had waiting clients at its last call, and whether it has any now.
+    pub fn note_waiting_worker(&self, had_any: bool, has_any: bool) {
+        shift(&self.waiting_workers, had_any.into(), has_any.into());
+    }
+
+    /// Whether a client of any worker is waiting for memory, or has just waited.
     pub fn is_awaited(&self, now: Millis) -> bool {
         const RECENT_MS: i64 = 50;
-        now.since(Millis(self.awaited_at.load(Relaxed))).abs() <= RECENT_MS
+        self.waiting_workers.load(Relaxed) > 0
+            || now.since(Millis(self.awaited_at.load(Relaxed))).abs() <= RECENT_MS
     }
 }

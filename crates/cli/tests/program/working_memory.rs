@@ -188,6 +188,18 @@ fn stalled_subscribers_are_closed_before_keys_go_and_one_that_reads_stays() {
 }
 
 #[test]
+fn a_quiet_server_closes_a_stalled_client_for_one_that_waits() {
+    let (server, page) = (limited().start(), pattern(20 * MIB));
+    let mut stalled = server.connect();
+    stalled.send_bytes(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", page.len() + 1));
+    stalled.send_bytes(&page);
+    // No other request may wake the worker meanwhile.
+    assert_eq!(server.ask([b"SET".as_slice(), b"page", &page]), "OK");
+    assert!(stalled.is_closed());
+    assert_eq!(server.figure("working_memory_disconnections"), 1);
+}
+
+#[test]
 fn a_pipeline_above_the_budget_is_served_although_it_is_written_before_it_is_read() {
     let (cache, text) = (Cache::with(b""), "x".repeat(10_000));
     let mut client = cache.server.connect();

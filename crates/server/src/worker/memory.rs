@@ -37,6 +37,8 @@ const LISTS_BYTES: usize = 24 * KIB;
 pub(super) struct MemoryQueue {
     /// The clients that wait for room, the oldest first.
     waiting: Vec<u64>,
+    /// Whether any still waited after they had last asked.
+    was_refused: bool,
     /// When they last asked again.
     asked: Option<Millis>,
     /// The excess after the clients were last judged.
@@ -155,7 +157,7 @@ impl Worker {
         !ledger.is_excessive_state(charge.held().state) || client.session.modes.no_evict
     }
 
-    /// Grants waiting clients the room that has become free. Nothing announces that, so they ask once a millisecond.
+    /// Grants waiting clients the room that has become free. Nothing announces that, so they ask up to once a millisecond.
     #[cold]
     pub(super) fn grant_memory(&mut self, state: &mut WorkerState) {
         let (ledger, queue) = (&self.server.node.ledger, &mut self.queues.memory);
@@ -181,7 +183,10 @@ impl Worker {
         if is_newest_first {
             queue.waiting.reverse();
         }
-        if queue.is_awaited() {
+        let is_refused = queue.is_awaited();
+        ledger
+            .note_waiting_worker(std::mem::replace(&mut queue.was_refused, is_refused), is_refused);
+        if is_refused {
             ledger.note_awaited(self.now);
         }
     }
