@@ -196,6 +196,19 @@ fn a_parked_pop_takes_nothing_after_its_client_has_left() {
 }
 
 #[test]
+fn a_write_behind_a_parked_cache_get_runs_after_its_client_has_left() {
+    let server = server("yes");
+    assert_eq!(server.ask("CACHE.SET page old TTL 9999999"), 1);
+    let (running, mut leaving) = (hold(&server, "page"), server.connect());
+    leaving.send_bytes("CACHE.GET page\r\nDEL page\r\n");
+    leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
+    assert!(is_waiting(&mut leaving));
+    release(&server, &mut [running]);
+    assert_eq!(leaving.read(), ["hit", "old", "nil"]);
+    assert_eq!(leaving.read(), 1);
+}
+
+#[test]
 fn the_writes_of_a_client_that_gave_up_run_before_newer_ones() {
     let (plain, undeclared) =
         ("RPUSH log old", r#"EVAL "redis.call('rpush', 'log', 'old')" 1 held"#);

@@ -182,8 +182,13 @@ impl Worker {
             return false;
         }
         let is = |kind: fn(Entry) -> bool| engine.registry.find(args.at(0)).is_some_and(kind);
-        let pops =
-            |it: Entry| it.command.flags.has(Flags::BLOCKING) && it.command.flags.has(Flags::WRITE);
+        // CACHE.GET may block and write too, but it takes nothing away.
+        let pops = |it: Entry| {
+            let flags = it.command.flags;
+            flags.has(Flags::BLOCKING)
+                && flags.has(Flags::WRITE)
+                && !flags.has(Flags::HIT_ONLY_READS)
+        };
         if waits && is(pops) {
             // It ends as if it had been blocked, or it would lose an element.
             session.close();
