@@ -81,7 +81,9 @@ class Release:
 
     def await_whole(self) -> None:
         def is_whole() -> bool:
-            return all(pod.is_ready for pod in self.pods() + self.pods("apply")) and self.has_shape()
+            are_ready = all(pod.is_ready for pod in self.pods() + self.pods("apply"))
+            # The Service learns of ready pods a moment later.
+            return are_ready and bool(self.kubelet.behind(self.host)) and self.has_shape()
 
         until("the cluster is as declared", is_whole, seconds=400, pause=1)
 

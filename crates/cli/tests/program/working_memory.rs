@@ -271,9 +271,12 @@ fn idle_workers_take_no_memory_to_speak_of() {
 #[test]
 fn the_statistics_of_many_workers_take_no_room_from_data() {
     const WORKERS: usize = 64;
-    let server = limited().option("workers", WORKERS).option("spread-connections", "yes").start();
-    let counted = || server.figure("used_memory").saturating_sub(server.figure("working_memory"));
-    let before = counted();
+    let start = || limited().option("workers", WORKERS).option("spread-connections", "yes").start();
+    // The server's own figure at its start would lack the workers that have not begun yet.
+    let (server, unused) = (start(), start());
+    let counted = |client: &mut Client| {
+        client.figure("used_memory").saturating_sub(client.figure("working_memory"))
+    };
     let reads = "GET TTL PTTL TYPE EXISTS STRLEN LLEN HLEN SCARD ZCARD XLEN HKEYS HVALS HGETALL SMEMBERS DUMP \
                  BITCOUNT PFCOUNT TOUCH MGET SUNION SINTER SDIFF EXPIRETIME PEXPIRETIME SRANDMEMBER HRANDFIELD";
     let mut clients: Vec<Client> = (0..WORKERS).map(|_| server.connect()).collect();
@@ -284,5 +287,8 @@ fn the_statistics_of_many_workers_take_no_room_from_data() {
     }
     // This makes every worker report its statistics.
     server.ask("INFO commandstats");
-    until("the workers have charged their statistics", || counted() < before + (1 << 20));
+    let mut baseline = unused.connect();
+    until("the workers have charged their statistics", || {
+        counted(&mut clients[0]) < counted(&mut baseline) + (1 << 20)
+    });
 }

@@ -1,11 +1,12 @@
 //! `larder up --shards 1 --replicas 2 --no-loss`: a client that knows no cluster counts on the forwarding ports, while the
 //! primary is killed again and again.
 
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use larder_checks::Subject;
 use larder_testing::{Client, Patience, Reply, Server, free_ports};
 
@@ -27,9 +28,13 @@ pub fn run(args: &Args) -> Result<()> {
     let line =
         format!("up --shards 1 --replicas 2 --no-loss --port {port} --forward-port {forward}");
     let mut command = Command::new(args.subject.tested());
-    command.args(line.split(' ')).stdout(Stdio::null());
-    let _up = Server::launch_cluster(command, port)?;
-    primary_of_whole_shard(port)?;
+    command.args(line.split(' ')).stdout(Stdio::piped());
+    let mut up = Server::launch_cluster(command, port)?;
+    let output = up.child.stdout.take().context("its output is not piped")?;
+    // Until it is ready, `up` takes the end of a node for a failed start.
+    let mut lines = BufReader::new(output).lines().map_while(Result::ok);
+    ensure!(lines.any(|line| line.starts_with("Ready after")), "larder up has ended");
+    std::thread::spawn(|| lines.count());
     let (last, ends) = (AtomicI64::new(0), AtomicBool::new(false));
     let unknown = std::thread::scope(|scope| {
         let counter = scope.spawn(|| count(forward, &last, &ends));
