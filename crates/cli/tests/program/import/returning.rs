@@ -154,6 +154,7 @@ fn a_small_or_empty_source_suggests_swapped_addresses() {
 }
 
 #[test]
+#[ignore = "needs Redis 7.0"]
 fn the_plan_checks_a_target_that_is_not_larder() {
     let source = server(&["--maxmemory-policy", "allkeys-lfu", "--notify-keyspace-events", "Ex"]);
     write(&source, "JSON.SET doc $ 1; HSET hash f 1; HEXPIRE hash 9000 FIELDS 1 f");
