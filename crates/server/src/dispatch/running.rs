@@ -40,9 +40,6 @@ use crate::telemetry::change_log;
 use crate::telemetry::monitor::is_shown;
 use crate::tier::Deferral;
 
-/// The most that is allocated for a reply on the strength of an estimate.
-const RESERVED_BYTES_MAX: usize = 2 << 20;
-
 impl CommandRunner<'_> {
     /// Runs one request of a client; `entry` is what its name says.
     pub fn run(
@@ -388,10 +385,7 @@ impl CommandRunner<'_> {
         keys.serve(session.modes.no_touch, session.running.offered.as_ref());
         if omitted_max > 0 {
             execution.omit_into(&mut session.running.omitted);
-            // Smaller values are copied into the reply, and would be copied again each time that it grows.
-            if expected.bytes <= RESERVED_BYTES_MAX.min(request.keys.len() * INLINE_TEXT_MAX) {
-                execution.reply().reserve(expected.bytes);
-            }
+            reserve_for_values(execution.reply(), request.keys.len(), expected);
         }
         let start = execution.reply().len();
         let defers =
@@ -421,11 +415,7 @@ impl CommandRunner<'_> {
                 wait,
                 self.now,
             );
-            for key in &waiter.keys {
-                execution.keys().set_interest(key, Interest::BLOCKED, true);
-            }
-            // Queued while the slots of its keys are still locked: nothing can be missed.
-            server.node.engine.blocked.add(&waiter);
+            enqueue(&server.node.engine, execution.keys(), &waiter);
             session.waiting = Some(waiter);
         }
         execution.commit(self.stats, self.ready);
@@ -450,6 +440,23 @@ impl CommandRunner<'_> {
         }
         Ok(outcome.is_err())
     }
+}
+
+/// Allocates a reply of so many strings at once, because each growth would copy them again. Large strings need no room in it.
+fn reserve_for_values(reply: &mut Reply<'_>, count: usize, expected: Estimate) {
+    /// The estimate also counts values of other types, which the reply will not have.
+    const BYTES_MAX: usize = 2 << 20;
+    if expected.bytes <= BYTES_MAX.min(count * INLINE_TEXT_MAX) {
+        reply.reserve(expected.bytes);
+    }
+}
+
+/// Queues a blocked command while the slots of its keys are still locked, so that it misses no change.
+fn enqueue(engine: &Engine, keys: &mut View<'_>, waiter: &Arc<Waiter>) {
+    for key in &waiter.keys {
+        keys.set_interest(key, Interest::BLOCKED, true);
+    }
+    engine.blocked.add(waiter);
 }
 
 /// Whether a command only reads the keys that it names, so that its reply can be dropped and made again later.
