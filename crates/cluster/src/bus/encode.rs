@@ -87,7 +87,7 @@ fn write_header(header: &Header, kind: u16, count: u16, out: &mut Vec<u8>) {
     out.extend(header.config_epoch.to_be_bytes());
     out.extend(header.offset.to_be_bytes());
     out.extend(header.sender.as_bytes());
-    out.extend(header.slots.to_bitmap());
+    out.extend_from_slice(&header.slots.to_bitmap());
     out.extend(header.replica_of.map_or([0; 40], |id| *id.as_bytes()));
     write_address(&header.ip, out);
     // The number of extensions, entered later, and thirty bytes that only Larder uses.
@@ -123,7 +123,7 @@ fn write_body(body: &Body, known: ExtensionSet, out: &mut Vec<u8>) -> u16 {
         Body::Update { owner, config_epoch, slots } => {
             out.extend(config_epoch.to_be_bytes());
             out.extend(owner.as_bytes());
-            out.extend(slots.to_bitmap());
+            out.extend_from_slice(&slots.to_bitmap());
         }
         Body::VoteRequest | Body::Vote | Body::ManualFailover | Body::Other(_) => {}
     }
