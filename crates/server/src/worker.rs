@@ -565,6 +565,10 @@ impl Worker {
             let flow = &mut client.connection.flow;
             if flow.is_ready() {
                 flow.become_idle();
+                if flow.held_by().is_none() {
+                    // It was not read while it stood in the run queue, so its silence says nothing.
+                    client.session.active = self.now;
+                }
             } else if !flow.is_reading() {
                 continue;
             }

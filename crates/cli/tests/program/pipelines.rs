@@ -28,6 +28,12 @@ fn a_long_pipeline_is_served_before_its_replies_are_read() {
     assert!(replies == reply.repeat(REQUESTS).as_bytes());
 }
 
+#[test]
+fn a_client_is_not_idle_while_its_requests_run() {
+    let server = larder().option("timeout", 1).option("enable-debug-command", "yes").start();
+    assert_eq!(server.connect().pipeline(["DEBUG SLEEP 1.3", "PING"])[1], "PONG");
+}
+
 /// Its requests wait for room that another takes, who leaves it without a word to this one.
 #[test]
 fn all_that_came_runs_though_no_more_will_come() {

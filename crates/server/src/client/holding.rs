@@ -128,6 +128,7 @@ impl Client {
         }
         let awaits_reply = charge.awaits(Need::Reply) || !connection.replies.is_empty();
         let waits_for_server = charge.awaits(Need::Input)
+            || connection.flow.is_ready()
             || connection.flow.awaits_commit()
             || (backlog.is_empty() && (awaits_reply || !connection.flow.is_reading()));
         let unread = session.unsent().min(session.delivery.heard);
@@ -143,5 +144,23 @@ impl Client {
             has_backlog: !backlog.is_empty(),
             overdraws: charge.overdraws(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::flow::Wait;
+
+    #[test]
+    fn a_client_with_unread_replies_has_not_stalled_while_it_is_in_the_run_queue() {
+        let (ledger, mut client) = (Arc::new(Ledger::default()), Client::unconnected(Millis(0)));
+        client.session.delivery.backlog.push_value(&ledger, &Arc::new(vec![0; 100 * KIB]), 0);
+        client.charge(&ledger);
+        let stalled_ms = |client: &Client| client.as_holder(1, Millis(6000)).unwrap().stalled_ms;
+        client.connection.flow.suspend(Wait::Output);
+        assert_eq!(stalled_ms(&client), 6000);
+        client.connection.flow.wake();
+        assert_eq!(stalled_ms(&client), 0);
     }
 }

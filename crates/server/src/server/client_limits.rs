@@ -209,6 +209,7 @@ impl Limits {
         self.idle_ms > 0
             && client.session.waiting.is_none()
             && !client.connection.is_held()
+            && !client.connection.flow.is_ready()
             && !client.connection.charge.is_waiting()
             && client.connection.replies.is_empty()
             && client.session.via != Via::Link

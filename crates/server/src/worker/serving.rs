@@ -115,6 +115,11 @@ impl Worker {
             }
         }
         client.session.count_commands(requests.count() - counted);
+        if requests.count() > 0 {
+            // A client is neither idle nor stalled while its requests run.
+            self.keep_time();
+            client.session.active = self.now;
+        }
         Some((client, last))
     }
 }
