@@ -243,7 +243,10 @@ fn never_reads(scene: &mut Scene) -> Result<()> {
 /// Many of them, who ask for as long as they are read: what waits for them does not pile up either.
 fn crowd(scene: &mut Scene) -> Result<()> {
     scene.call(&["SET", "short", &"x".repeat(100)])?;
-    let requests = "GET short\r\n".repeat(10_000);
+    // All that has arrived runs after the hang-up. With tiny requests, that takes minutes in a debug build on a busy machine.
+    let key = "k".repeat(104);
+    scene.call(&["SET", &key, &"x".repeat(1070)])?;
+    let requests = format!("GET {key}\r\n").repeat(1000);
     let mut deaf: Vec<_> = (0..50).map(|_| scene.raw()).collect::<Result<_>>()?;
     deaf.iter().try_for_each(|stream| stream.set_nonblocking(true))?;
     // Until it has all that it can get.
