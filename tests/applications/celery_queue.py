@@ -27,6 +27,13 @@ def observed_sendall(self, data, sendall=socket.socket.sendall):
         record("requeued" if IS_WORKER else "sent", job.decode())
 
 
+def observed_recv(self, *args, recv=socket.socket.recv):
+    data = recv(self, *args)
+    if popped := re.match(rb"\*2\r\n\$6\r\ncelery\r\n.*?(job-\d+)", data, re.DOTALL):
+        record("received", popped[1].decode())
+    return data
+
+
 @app.task(name="work")
 def work(job):
     record("ran", job)
@@ -42,6 +49,7 @@ def redeliver():
 
 socket.socket.sendall = observed_sendall
 if IS_WORKER:
+    socket.socket.recv = observed_recv
     # The default is one process per core.
     app.worker_main(["worker", "--concurrency", "2"])
 else:

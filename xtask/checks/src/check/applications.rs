@@ -55,12 +55,12 @@ pub fn run(args: &Args) -> Result<()> {
         };
         let mut rounds = Vec::new();
         while rounds.len() < args.rounds
-            || excesses(&rounds).iter().any(|excess| is_open(excess, rounds.len()))
+            || excesses(scene.name, &rounds).iter().any(|excess| is_open(excess, rounds.len()))
         {
             println!("{}, round {}", scene.name, rounds.len() + 1);
             rounds.push(play(args, scene, &installed).context(scene.name)?);
         }
-        for excess in excesses(&rounds) {
+        for excess in excesses(scene.name, &rounds) {
             match excess.known_cause(scene.name) {
                 Some(cause) => println!("known fault: {}. {cause}", excess.text),
                 None if excess.is_proven => {

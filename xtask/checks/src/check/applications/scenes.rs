@@ -26,12 +26,13 @@ impl Scene {
     }
 }
 
+pub const CRASH: &str = "crash";
 const FLOOD: &str = "flood";
 const FIRST_LOADING: &str = "first-loading";
 const FIRST_CUT_OFF: &str = "first-cut-off";
 
 pub const SCENES: &[Scene] = &[
-    Scene { name: "crash", play: crash },
+    Scene { name: CRASH, play: crash },
     Scene { name: "silent-primary", play: |site, load| silence(site.primary()?, site, load) },
     Scene {
         name: "silent-replica",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::scenes::CRASH;
 use super::site::Route;
 use super::tally::{COLUMNS, Count, Tallies, Tally};
 
@@ -41,12 +42,12 @@ impl Excess {
 }
 
 /// Without Valkey, only the counts that must then be zero are compared.
-pub fn excesses(rounds: &[Round]) -> Vec<Excess> {
+pub fn excesses(scene: &str, rounds: &[Round]) -> Vec<Excess> {
     let mut found = Vec::new();
     let has_valkey = rounds[0].contains_key(&Route::Valkey);
     for (route, tallies) in rounds[0].iter().filter(|(route, _)| **route != Route::Valkey) {
         for (count, _) in COLUMNS {
-            let of = |application| compare(rounds, *route, count, application);
+            let of = |application| compare(scene, rounds, *route, count, application);
             match count {
                 Count::Errors | Count::Misses | Count::ResentJobs | Count::StuckWorkers
                     if has_valkey =>
@@ -65,6 +66,7 @@ pub fn excesses(rounds: &[Round]) -> Vec<Excess> {
 
 /// Compares one application, or the sum of all.
 fn compare(
+    scene: &str,
     rounds: &[Round],
     route: Route,
     count: Count,
@@ -73,7 +75,7 @@ fn compare(
     let number = |round: &Round, route| {
         let tallies = round.get(&route).into_iter().flatten();
         let chosen = tallies.filter(|(name, _)| application.is_none_or(|it| it == **name));
-        Tally::sum(chosen.map(|(_, tally)| tally)).get(count)
+        avoidable(scene, &Tally::sum(chosen.map(|(_, tally)| tally)), count)
     };
     let [ours, theirs] = [route, Route::Valkey]
         .map(|route| rounds.iter().map(|round| number(round, route)).collect::<Vec<_>>());
@@ -82,6 +84,14 @@ fn compare(
     let text =
         format!("{}, {who}: {count:?} by round are {ours:?} against {theirs:?}", route.title());
     Some(Excess { route, count, is_proven, text })
+}
+
+/// A count of one round, without the one job that a worker may have in its hands when any server is killed.
+fn avoidable(scene: &str, tally: &Tally, count: Count) -> usize {
+    match (scene, count) {
+        (CRASH, Count::LostJobs) => tally.get(count) - tally.get(Count::DroppedJobs).min(1),
+        _ => tally.get(count),
+    }
 }
 
 /// Returns `None` if the sums are within the bound, and otherwise whether chance is ruled out.
@@ -103,6 +113,16 @@ fn judge(count: Count, ours: &[usize], theirs: &[usize]) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crash_excuses_one_job_and_only_if_the_worker_had_received_it() {
+        let mut tally = Tally::default();
+        tally.add(Count::LostJobs, 3);
+        assert_eq!(avoidable(CRASH, &tally, Count::LostJobs), 3);
+        tally.add(Count::DroppedJobs, 2);
+        assert_eq!(avoidable(CRASH, &tally, Count::LostJobs), 2);
+        assert_eq!(avoidable("hung-disk", &tally, Count::LostJobs), 3);
+    }
 
     #[test]
     fn only_what_a_cut_connection_explains_may_be_chance() {

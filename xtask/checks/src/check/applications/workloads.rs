@@ -183,11 +183,13 @@ impl Jobs {
             let events = histories.entry(job).or_default();
             if !events.contains(&"ran") {
                 tally.note(Count::LostJobs, format!("{job}: {}", events.join(", ")));
+                let is_dropped = events.contains(&"received") && !events.contains(&"requeued");
+                tally.add(Count::DroppedJobs, is_dropped.into());
             }
         }
         for (job, events) in histories {
             let runs = events.iter().filter(|event| **event == "ran").count();
-            let pushes = events.len() - runs;
+            let pushes = events.iter().filter(|event| ["sent", "requeued"].contains(event)).count();
             for run in 2..=runs {
                 let count = if run <= pushes { Count::ResentJobs } else { Count::DoubledJobs };
                 tally.note(count, format!("{job}: {}", events.join(", ")));
@@ -264,7 +266,7 @@ mod tests {
         };
         assert_eq!(counts("sent a\nsent a\nran a\nsent refused"), [0, 0, 0]);
         assert_eq!(counts("sent a"), [1, 0, 0]);
-        assert_eq!(counts("sent a\nran a\nran a"), [0, 1, 0]);
+        assert_eq!(counts("sent a\nreceived a\nran a\nran a"), [0, 1, 0]);
         assert_eq!(counts("sent a\nran a\nrequeued a\nran a\nran a"), [0, 1, 1]);
     }
 }
