@@ -247,6 +247,32 @@ fn a_blocked_client_does_not_time_out_beside_its_element() {
     assert_eq!(blocked.read(), "one");
 }
 
+/// The queue of a slot moves on by one request at a time, so the transaction finds some of them still in it.
+#[test]
+fn a_client_that_is_listed_as_blocked_can_be_unblocked() {
+    let server = server("yes");
+    let mut consumers = [(); 8].map(|()| server.connect());
+    let mut admin = server.connect();
+    admin.ask("MULTI");
+    for consumer in &mut consumers {
+        let id = consumer.ask("CLIENT ID");
+        admin.pipeline([format!("CLIENT LIST ID {id}"), format!("CLIENT UNBLOCK {id}")]);
+    }
+    let running = hold(&server, "jobs");
+    for consumer in &mut consumers {
+        consumer.send("BLPOP jobs 0");
+        assert!(is_waiting(consumer));
+    }
+    admin.send("EXEC");
+    assert!(is_waiting(&mut admin));
+    release(&server, &mut [running]);
+    let replies = admin.read();
+    assert_eq!(replies.array().len(), 2 * consumers.len());
+    for pair in replies.array().chunks(2) {
+        assert_eq!(pair[0].contains(" flags=b"), pair[1] == 1, "{}", pair[0]);
+    }
+}
+
 #[test]
 fn a_script_that_only_reads_does_not_hold_up_a_promotion() {
     let cluster = larder().option("workers", "2").cluster(1, 1).start();

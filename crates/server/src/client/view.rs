@@ -63,13 +63,13 @@ impl ClientView<'_> {
     }
 
     /// Whether it waits for a key, or for the end of a pause: no more, once somebody ended the wait, even if
-    /// the answer is still on its way.
+    /// the answer is still on its way. A request that waits for a slot or for memory is not blocked: it has
+    /// not begun, so CLIENT UNBLOCK cannot end it.
     pub fn is_blocked(&self) -> bool {
         let session = self.session;
         let waits = |waiter: &Arc<Waiter>| !waiter.ended.load(Ordering::Acquire);
         let is_held = |connection: &Connection| {
-            matches!(connection.flow.held_by(), Some(Wait::Pause | Wait::Throttle | Wait::For(_)))
-                || connection.replies.blocks()
+            connection.flow.held_by() == Some(Wait::Pause) || connection.replies.blocks()
         };
         session.waiting.as_ref().is_some_and(waits) || self.connection.is_some_and(is_held)
     }

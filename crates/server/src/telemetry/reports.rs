@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use super::recent_rates::{Activity, RecentRates};
 use super::stats::{CommandStats, Stats};
 use crate::client::connection::Connection;
-use crate::client::flow::Wait;
 use crate::client::view::ClientView;
 
 /// Totals over a set of connections.
@@ -40,14 +39,7 @@ impl Clients {
             return;
         }
         self.connected += usize::from(!client.connection.is_some_and(Connection::is_stream));
-        // A request that is merely tried again is not blocked. It may be the INFO that asks.
-        self.blocked += usize::from(
-            client.is_blocked()
-                && !matches!(
-                    client.connection.and_then(|it| it.flow.held_by()),
-                    Some(Wait::Throttle | Wait::For(_))
-                ),
-        );
+        self.blocked += usize::from(client.is_blocked());
         if let Some(waiter) = &client.session.waiting {
             self.with_timeout += usize::from(waiter.deadline.is_some());
         }

@@ -43,12 +43,12 @@ fn ready_together(scene: &mut Scene) -> Result<()> {
             clients.push(server.try_connect()?);
         }
         let [short, long, first, second] = &mut clients[..] else { bail!("not four") };
+        let (short_id, long_id) = (id_of(short)?, id_of(long)?);
         for round in 0..ROUNDS {
-            // The answer to PING says that the command behind it, in the same write, has begun to wait.
-            short.try_send_all([words(&["PING"]), words(&["BZPOPMIN", &one, "0"])])?;
-            short.try_read()?;
-            long.try_send_all([words(&["PING"]), words(&["BZPOPMIN", &one, &two, "0"])])?;
-            long.try_read()?;
+            short.try_send(["BZPOPMIN", &one, "0"])?;
+            until_it_waits(first, short_id)?;
+            long.try_send(["BZPOPMIN", &one, &two, "0"])?;
+            until_it_waits(first, long_id)?;
             first.try_send(["ZADD", &one, "1", "x"])?;
             second.try_send(["ZADD", &two, "1", "x"])?;
             first.try_read()?;
@@ -70,7 +70,7 @@ fn killed(scene: &mut Scene) -> Result<()> {
         for _ in 0..ROUNDS {
             let key = format!("list:{group}:{}", keys.len());
             let mut waits = server.try_connect()?;
-            let Reply::Integer(id) = waits.try_ask("CLIENT ID")? else { bail!("no id") };
+            let id = id_of(&mut waits)?;
             waits.try_send_all([words(&["PING"]), words(&["BLPOP", &key, "0"])])?;
             waits.try_read()?;
             first.try_send(["RPUSH", &key, "x"])?;
@@ -100,7 +100,7 @@ fn give_up(scene: &mut Scene) -> Result<()> {
         let key = format!("set:{}", group % 2);
         let mut other = server.try_connect()?;
         let mut waits = server.try_connect()?;
-        let Reply::Integer(id) = waits.try_ask("CLIENT ID")? else { bail!("no id") };
+        let id = id_of(&mut waits)?;
         let comes_and_goes =
             [&["MULTI"][..], &["ZADD", &key, "1", "x"], &["DEL", &key], &["EXEC"]].map(words);
         for _ in 0..ROUNDS {
@@ -119,6 +119,11 @@ fn give_up(scene: &mut Scene) -> Result<()> {
         }
         Ok(())
     })
+}
+
+fn id_of(client: &mut Client) -> Result<i64> {
+    let Reply::Integer(id) = client.try_ask("CLIENT ID")? else { bail!("no id") };
+    Ok(id)
 }
 
 /// Asks the server: that a request is answered does not say that the one behind it has run.
