@@ -136,14 +136,25 @@ fn move_some(
         return key_moves::move_slots(session, from, to, &open.slots.intersection(slots));
     }
     let is_able = |id| survey.state(id).is_some_and(|state| state.moves_whole_slots);
-    if is_able(from) && is_able(to) && !session.options.key_by_key {
-        let batch = room::batch(session, to, slots.iter().take(ATOMIC_BATCH).collect())?;
+    let most = ATOMIC_BATCH.min(
+        session.node(from)?.slots.len() - usize::from(moves_last_slot_by_key(survey, from, to)),
+    );
+    if is_able(from) && is_able(to) && !session.options.key_by_key && most > 0 {
+        let batch = room::batch(session, to, slots.iter().take(most).collect())?;
         return move_atomically(session, from, to, &batch);
     }
     let slots: Vec<_> = slots.iter().take(KEY_BY_KEY_BATCH * BATCHES_PER_SURVEY).collect();
     slots.chunks(KEY_BY_KEY_BATCH).try_for_each(|batch| {
         key_moves::move_slots(session, from, to, &batch.iter().copied().collect())
     })
+}
+
+/// A Larder target announces an atomic move only after the source has released the slots. A Valkey source that has none left says
+/// before then that it is a replica, and other nodes answer `CLUSTERDOWN` in between.
+fn moves_last_slot_by_key(survey: &Survey, from: NodeId, to: NodeId) -> bool {
+    let is_larder = |id| survey.info(id).map(|info| !info.text("larder_version").is_empty());
+    (is_larder(from), is_larder(to)) == (Some(false), Some(true))
+        && whole_slots_only(survey).is_none()
 }
 
 fn move_atomically(

@@ -9,6 +9,7 @@ use super::core::Core;
 use super::event::SlotChange;
 use super::node::NodeKey;
 use crate::SlotSet;
+use crate::bus::Kind;
 use crate::node_id::NodeId;
 
 impl Core {
@@ -120,8 +121,8 @@ impl Core {
         }
         self.members.assign(slot, Some(node));
         if node == me {
-            if self.members.importing.remove(&slot).is_some() {
-                self.announce_imported(slot);
+            if let Some(source) = self.members.importing.remove(&slot) {
+                self.announce_imported(slot, Some(source));
             }
         } else if !was_own || !self.members.me.slots.is_empty() {
             // It has others.
@@ -137,12 +138,17 @@ impl Core {
     }
 
     /// A slot has come here: the newest epoch makes all others believe it.
-    fn announce_imported(&mut self, slot: Slot) {
+    fn announce_imported(&mut self, slot: Slot, source: Option<NodeKey>) {
         if self.bump_epoch() {
             let line = format!("configEpoch updated after importing slot {}", slot.get());
             self.log(LogLevel::Warning, line);
         }
-        self.broadcast_pong();
+        // The source hears last. It may announce at once that it has become a replica, and Redis and Valkey take its slots for
+        // unserved until they have this claim.
+        let (body, mut to) = (self.heartbeat(Kind::Pong, None), self.members.other_keys());
+        to.retain(|key| Some(*key) != source);
+        to.extend(source);
+        self.broadcast(&to, &body);
     }
 
     /// The last step of a move was done at the source and missed here, perhaps by the primary that this node has replaced.
@@ -169,7 +175,7 @@ impl Core {
             let number = slot.get();
             let line = format!("Slot {number} was given up by its source. Taking it over.");
             self.log(LogLevel::Notice, line);
-            self.announce_imported(slot);
+            self.announce_imported(slot, None);
             self.save_unsynced();
             self.topology_changed();
         }

@@ -1,10 +1,12 @@
 //! Slots that move whole between a Larder node and a Valkey 9 node, both ways, while clients write to all of them: nothing may be
 //! lost, and nothing old may be read.
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use larder_base::Slot;
 use larder_checks::{Subject, servers};
 use larder_testing::{Client, PATIENCE, Patience, Reply};
 
@@ -26,7 +28,7 @@ pub fn run(args: &Args) -> Result<()> {
     let subject = args.subject.tested();
     let peer = foreign::peer(larder_testing::Peer::Valkey91)?;
     let setup = servers::setup(&subject).option("cluster-node-timeout", 5000);
-    let nodes = setup.cluster(2, 0).node(1, |node| node.program(peer)).try_start()?;
+    let nodes = setup.cluster(2, 0).node(1, |node| node.program(&peer)).try_start()?;
     let mut clients = [nodes[0].try_connect()?, nodes[1].try_connect()?];
     let ids = [nodes[0].try_ask("CLUSTER MYID")?.text(), nodes[1].try_ask("CLUSTER MYID")?.text()];
     let ends = AtomicBool::new(false);
@@ -42,6 +44,29 @@ pub fn run(args: &Args) -> Result<()> {
         "{} moves between Larder and Valkey 9, {rounds} checked rounds of {KEYS} keys",
         MOVES.len()
     );
+    remove_valkey_primary(&subject, &peer)
+}
+
+/// `larder cluster remove` gives the last slots of a Valkey node to a Larder node. An atomic move of the very last one would make
+/// other Valkey nodes report the cluster as down, but only by a race, so the check looks at the method.
+fn remove_valkey_primary(subject: &str, peer: &str) -> Result<()> {
+    let setup = servers::setup(subject).option("cluster-node-timeout", 5000).cluster(0, 0);
+    let setup = setup.primary("0 16373").primary("16374 16383");
+    let nodes = setup.node(1, |node| node.program(peer)).try_start()?;
+    let mut names = (0..1_000_000).map(|number| format!("key:{number}"));
+    let key = names.find(|key| Slot::of_key(key.as_bytes()).get() == 16383).context("a key")?;
+    nodes[1].try_ask(["SET", &key, "kept"])?;
+    let addresses = [0, 1].map(|at| format!("127.0.0.1:{}", nodes[at].port));
+    let output =
+        Command::new(subject).args(["cluster", "remove", "--yes"]).args(addresses).output()?;
+    ensure!(output.status.success(), "cluster remove: {output:?}");
+    let moves = nodes[0].try_ask("CLUSTER GETSLOTMIGRATIONS")?;
+    ensure!(
+        moves.contains("16374-16382") && !moves.contains("-16383"),
+        "the atomic moves are {moves}"
+    );
+    ensure!(nodes[0].try_ask(["GET", &key])? == "kept", "the key of the last slot is lost");
+    println!("the last slot of a Valkey node has moved key by key");
     Ok(())
 }
 
