@@ -61,7 +61,12 @@ fn long_arguments(scene: &mut Scene) -> Result<()> {
     let (one, two) = (&long(0)[..], &long(5)[..]);
     let half = &one[..1_200_000];
     let cases: &[&[&[&[u8]]]] = &[
-        &[&[b"SET", b"k", one, b"EX", b"100"], &[b"GET", b"k"], &[b"TTL", b"k"], &[b"DEL", b"k"]],
+        &[
+            &[b"SET", b"k", one, b"EXAT", b"4000000000"],
+            &[b"GET", b"k"],
+            &[b"EXPIRETIME", b"k"],
+            &[b"DEL", b"k"],
+        ],
         &[&[b"SET", b"k", one], &[b"SET", b"k", two], &[b"APPEND", b"k", half], &[b"GET", b"k"]],
         &[
             &[b"MSET", b"a", one, b"b", two, b"c", half, b"d", b"x"],
