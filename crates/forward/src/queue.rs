@@ -267,6 +267,12 @@ impl Queue {
         self.bytes + self.places.capacity() * size_of::<Place>()
     }
 
+    /// The bytes of the first reply's finished parts.
+    pub fn gathered(&self) -> usize {
+        let parts = self.places.front().into_iter().flat_map(|place| &place.parts);
+        parts.filter(|it| it.state == State::Done).map(|it| it.part.bytes.len()).sum()
+    }
+
     /// The bytes that wait behind the first reply.
     pub fn backlog(&self) -> usize {
         match (self.places.len(), self.places.front()) {

@@ -28,6 +28,7 @@ use larder_forward::link::Event as LinkEvent;
 use larder_forward::part::{Lane, LinkId};
 use larder_forward::queue::{Answered, Lost};
 use larder_forward::subscriptions::Push;
+use larder_forward::trunk::WINDOW_BYTES;
 use larder_net::{Event, Reactor};
 
 pub use self::links::TOKENS;
@@ -39,9 +40,10 @@ use crate::client::connection::{Client, Connection};
 use crate::client::session::PortRole;
 use crate::node::client_slots::{self, WorkerState};
 use crate::node::worker_messages::WorkerMessage;
-use crate::pubsub::Message;
+use crate::pubsub::{Address, Message};
 use crate::server::Server;
 use crate::working_memory::Account;
+use crate::working_memory::gathering::Gatherer;
 
 /// The time between two looks at requests that wait for a node.
 const RETRY_MS: i64 = 10;
@@ -75,7 +77,7 @@ pub struct Forwarder {
     links: Links,
     /// Clients whose pending replies or output have changed in this turn, in the order in which that happened.
     touched: Vec<u64>,
-    /// Clients with parts that wait for a link or for their time.
+    /// Clients with parts that wait for a link, for their time, or for their turn to be gathered.
     waiting: BTreeSet<u64>,
     /// Clients that need links although they send nothing: for keyspace events, shard channels or broadcast tracking.
     listening: BTreeSet<u64>,
@@ -233,7 +235,7 @@ impl Forwarder {
     /// Moves a client's due replies to its output, and sends the parts that may be sent. Returns how many parts it gave up.
     pub fn serve(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> u64 {
         let Client { connection, session } = client;
-        let mut given_up = 0;
+        let (mut given_up, mut has_replied) = (0, false);
         if connection.is_peer_gone() {
             connection.replies.abandon_reads();
         }
@@ -251,11 +253,19 @@ impl Forwarder {
                 self.links.remove(id);
             }
             let deadline = self.view.deadline(turn.now);
-            let write =
-                &mut |reply: &[u8], out: &mut Vec<u8>| connection.codec.write_forwarded(reply, out);
+            let write = &mut |reply: &[u8], out: &mut Vec<u8>| {
+                has_replied = true;
+                connection.codec.write_forwarded(reply, out);
+            };
             if !connection.replies.release(&mut session.out, &self.view.topology, deadline, write) {
                 break;
             }
+        }
+        if (has_replied || connection.replies.is_empty())
+            && let Some(next) =
+                connection.forwarding.gatherer.take().and_then(|it| it.leave(turn.now))
+        {
+            turn.server.node.post(next.worker, WorkerMessage::Interrupted(next.token));
         }
         if connection.replies.waits() {
             self.waiting.insert(token);
@@ -268,7 +278,7 @@ impl Forwarder {
                 links.filter_map(|id| Some(self.links.get(id)?.link.partial_bytes())).sum();
         }
         if !connection.forwarding.owed.is_empty() {
-            self.grant_credit(turn, client);
+            self.grant_credit(turn, client, token);
             self.rescue_replies(turn, client);
         }
         self.serve_relay(turn, client);
@@ -277,16 +287,24 @@ impl Forwarder {
 
     /// Lets the owners send more replies if the client has room for them. Replies that must wait behind a pending one take room
     /// from the same pool as those that the client has yet to read.
-    fn grant_credit(&mut self, turn: Turn<'_>, client: &mut Client) {
-        if !client.takes_replies(&turn.server.node.ledger) {
+    fn grant_credit(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
+        let ledger = &turn.server.node.ledger;
+        if !client.takes_replies(ledger) {
             return;
         }
         let Connection { replies, forwarding, .. } = &mut client.connection;
-        let has_room = turn
-            .server
-            .node
-            .ledger
-            .has_room_for_unread(replies.memory() + forwarding.partial_bytes);
+        if ledger.is_short()
+            && replies.gathered() + forwarding.partial_bytes >= WINDOW_BYTES
+            && forwarding.owed.iter().any(|id| replies.awaits(*id))
+        {
+            let address = Address { worker: self.worker, token };
+            let join = || Box::new(Gatherer::join(ledger, address, turn.now));
+            if !forwarding.gatherer.get_or_insert_with(join).ask(turn.now) {
+                self.waiting.insert(token);
+                return;
+            }
+        }
+        let has_room = ledger.has_room_for_unread(replies.memory() + forwarding.partial_bytes);
         for id in forwarding.owed.extract_if(.., |id| has_room || replies.awaits(*id)) {
             self.links.grant(id, turn.now);
         }

@@ -7,12 +7,13 @@
 //! | From | What happens |
 //! |---|---|
 //! | 1/3 in replies | A client with unread replies runs no further request. |
-//! | 1/2 | Memory is *short*: reads from sockets get smaller, and each large reply needs room. A client that does not read gets none. |
-//! | 3/4, 7/8 | Requests and replies that do not fit wait, the larger ones from 3/4 on. One client at a time may *overdraw*. |
+//! | 1/2 | Memory is *short*: reads from sockets get smaller, and each large reply needs room. A client that does not read gets none. Large forwarded replies [take turns](gathering). |
+//! | 3/4, 7/8 | Requests and replies that do not fit wait, the larger ones from 3/4 on. One client and one stream at a time may *overdraw*. |
 //! | All | Clients that cannot be slowed down are closed ([`victims`]). |
 
 pub mod backlog;
 pub mod charge;
+pub mod gathering;
 pub mod shared;
 #[cfg(test)]
 mod tests;
@@ -109,8 +110,14 @@ pub struct Ledger {
     /// Freed memory that is still resident, beyond what is set aside for fragmentation.
     unreturned: AtomicUsize,
     is_overdrawn: AtomicBool,
-    /// The part of `traffic` that the overdrawing client holds.
+    /// The streams of forwarded requests have an overdraft of their own, because the client that has the other one may be waiting
+    /// for them.
+    is_overdrawn_by_stream: AtomicBool,
+    /// The part of `traffic` that those two hold.
     overdraft: AtomicUsize,
+    /// The sum of [`charge::Holding::gathered`].
+    gathered: AtomicUsize,
+    gatherers: gathering::Queue,
     /// Clients with unsent messages.
     listeners: AtomicUsize,
     /// When a client was last seen waiting for memory.
@@ -137,7 +144,10 @@ impl Default for Ledger {
             taken_from_data: AtomicUsize::new(0),
             unreturned: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
+            is_overdrawn_by_stream: AtomicBool::new(false),
             overdraft: AtomicUsize::new(0),
+            gathered: AtomicUsize::new(0),
+            gatherers: gathering::Queue::default(),
             listeners: AtomicUsize::new(0),
             awaited_at: AtomicI64::new(0),
             waiting_workers: AtomicUsize::new(0),
@@ -322,6 +332,12 @@ impl Ledger {
     /// requests always leaves room for smaller ones.
     fn fits(&self, size: usize, more: usize) -> bool {
         size <= SMALL_BYTES || size.saturating_add(more) <= self.free_for(size)
+    }
+
+    /// Whether a stream may do so although there is no room. Gathered replies do not count, because they may be waiting for it.
+    fn fits_beside_gathered(&self, size: usize, more: usize) -> bool {
+        let others = self.traffic.load(Relaxed).saturating_sub(self.gathered.load(Relaxed));
+        size.saturating_add(more) <= (self.room() / 2).saturating_sub(others)
     }
 
     /// The size of the largest reply that fits now.

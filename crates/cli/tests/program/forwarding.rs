@@ -5,6 +5,7 @@ mod blocking;
 mod commands;
 mod faults;
 mod json;
+mod large;
 mod leaving;
 mod listening;
 mod neighbours;

@@ -8,6 +8,8 @@ use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
 
+use crate::working_memory::gathering::Gatherer;
+
 /// The forwarding state of one connection.
 #[derive(Default)]
 pub struct Forwarding {
@@ -21,6 +23,8 @@ pub struct Forwarding {
     pub owed: Vec<LinkId>,
     /// Bytes of replies that have arrived in part on its streams.
     pub partial_bytes: usize,
+    /// Its place among the clients whose large replies take turns.
+    pub gatherer: Option<Box<Gatherer>>,
     /// It has sent requests over links that cannot hold their replies back.
     pub uses_plain_links: bool,
     /// The deadline of all keys of the memcached request that is running.
@@ -38,6 +42,7 @@ impl Forwarding {
     pub fn leave_worker(&mut self) {
         self.usual_links.clear();
         self.owed.clear();
+        self.gatherer = None;
         (self.partial_bytes, self.is_leaving) = (0, false);
     }
 }

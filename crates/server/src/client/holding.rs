@@ -53,6 +53,7 @@ impl Client {
         let holding = Holding {
             requests,
             replies: output - messages + significant(forwarded),
+            gathered: if backlog.is_empty() { significant(forwarded) } else { 0 },
             messages,
             state: self.state_bytes(),
             input_needed,

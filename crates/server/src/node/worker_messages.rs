@@ -34,7 +34,7 @@ pub enum WorkerMessage {
     Served(u64, ServedReply, Option<Arc<Waiter>>),
     /// The slot that this forwarding connection is blocked on is no longer served here.
     Rerouted(u64),
-    /// A forwarded request of this connection can go on: CLIENT UNBLOCK has named it, or its turn in the line has come.
+    /// A forwarded request of this connection can go on: CLIENT UNBLOCK has named it, or its turn to run or to be gathered has come.
     Interrupted(u64),
     /// The reads from the storage tier that this connection waits for have ended.
     Fetched(u64),

@@ -187,6 +187,7 @@ impl Server {
         session.modes.no_evict = true;
         let mut connection = Connection::new(Arc::clone(&trunk.connection.stream));
         connection.multiplexed = Some(Multiplexed::Stream(stream));
+        connection.charge.is_stream = true;
         Some(Client { connection, session })
     }
 }

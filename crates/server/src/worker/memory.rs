@@ -237,6 +237,10 @@ impl Worker {
         let is_awaited = ledger.is_awaited(self.now);
         self.queues.memory.excess = ledger.excess();
         if is_awaited || self.queues.memory.excess > 0 {
+            // A socket is reported as writable only when megabytes are free, so only a write shows that a slow client reads.
+            let readers =
+                state.with_tokens().filter(|(_, it)| !it.session.delivery.backlog.is_empty());
+            self.queues.dirty.extend(readers.map(|(token, _)| token));
             self.close_victims(state);
         }
     }

@@ -1,6 +1,7 @@
 //! One client's part of the [`Ledger`]: what it holds, what it has been granted, and what it waits for.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{AcqRel, Relaxed, Release};
 
 use larder_base::limits::KIB;
@@ -17,6 +18,8 @@ pub struct Holding {
     pub requests: usize,
     /// Bytes for [`Account::Replies`].
     pub replies: usize,
+    /// The part of `replies` that waits for other nodes, and not for the client to read.
+    pub gathered: usize,
     /// Bytes for [`Account::Messages`].
     pub messages: usize,
     /// Bytes for [`Account::Connections`].
@@ -54,6 +57,10 @@ pub struct Charge {
     /// Granted bytes that are not yet held. They count as traffic, so that the same room is not granted twice.
     reserved: usize,
     overdraws: bool,
+    /// Its part of the ledger's overdraft.
+    overdraft: usize,
+    /// The client is a stream, which carries the requests that a node forwards.
+    pub is_stream: bool,
     outgrows: bool,
     /// The client may hold something else than was entered.
     pub is_stale: bool,
@@ -80,6 +87,7 @@ impl Charge {
         ledger.change(Account::Replies, old.replies, new.replies);
         ledger.change(Account::Messages, old.messages, new.messages);
         ledger.change(Account::Connections, old.state, new.state);
+        shift(&ledger.gathered, old.gathered, new.gathered);
         shift(&ledger.listeners, old.is_listener.into(), new.is_listener.into());
         let needed = if new.input_needed > SMALL_BYTES { new.input_needed } else { 0 };
         self.input.granted = self.input.granted.min(needed);
@@ -89,8 +97,8 @@ impl Charge {
             let has_read = new.replies + new.largest_piece <= SMALL_BYTES;
             if (has_run && has_read) || (!ledger.is_short() && ledger.fits(needed, needed)) {
                 (self.overdraws, self.outgrows) = (false, false);
-                ledger.overdraft.store(0, Relaxed);
-                ledger.is_overdrawn.store(false, Release);
+                shift(&ledger.overdraft, std::mem::take(&mut self.overdraft), 0);
+                self.overdraft_flag(ledger).store(false, Release);
             }
         }
         self.reserve(ledger);
@@ -105,7 +113,8 @@ impl Charge {
         let Holding { requests, replies, largest_piece, .. } = self.held;
         let mut reserved = self.input.granted.saturating_sub(requests) + self.reply.granted;
         if self.overdraws {
-            ledger.overdraft.store(requests + replies + largest_piece, Relaxed);
+            let held = requests + replies + largest_piece;
+            shift(&ledger.overdraft, std::mem::replace(&mut self.overdraft, held), held);
             reserved = 0;
         }
         shift(&ledger.traffic, std::mem::replace(&mut self.reserved, reserved), reserved);
@@ -126,7 +135,9 @@ impl Charge {
         // Clients that do not read leave half of the room, in which one of them can take its pipeline to the end.
         let is_restrained = self.held.largest_piece > 0 && ledger.is_short();
         let more = size.saturating_sub(held.max(claim.granted));
-        if !self.overdraws && (is_restrained || !ledger.fits(size, more)) {
+        let fits =
+            ledger.fits(size, more) || self.is_stream && ledger.fits_beside_gathered(size, more);
+        if !self.overdraws && (is_restrained || !fits) {
             claim.awaited = size;
             return false;
         }
@@ -147,9 +158,14 @@ impl Charge {
         is_granted
     }
 
-    /// Makes this the one client that may exceed the budget, unless another one is.
+    fn overdraft_flag<'l>(&self, ledger: &'l Ledger) -> &'l AtomicBool {
+        if self.is_stream { &ledger.is_overdrawn_by_stream } else { &ledger.is_overdrawn }
+    }
+
+    /// Makes this the one client or stream that may exceed the budget, unless another one is.
     pub fn overdraw(&mut self, ledger: &Arc<Ledger>) -> bool {
-        if !ledger.is_overdrawn.load(Relaxed) && !ledger.is_overdrawn.swap(true, AcqRel) {
+        let is_taken = self.overdraft_flag(ledger);
+        if !is_taken.load(Relaxed) && !is_taken.swap(true, AcqRel) {
             self.ledger.get_or_insert_with(|| Arc::clone(ledger));
             (self.overdraws, self.is_stale) = (true, true);
             self.reserve(ledger);

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use larder_base::Rng;
+use larder_engine::pubsub::Address;
 
 use super::backlog::Backlog;
 use super::charge::{Charge, Holding, Need};
+use super::gathering::{Gatherer, SILENCE_MS_MAX};
 use super::victims::{Holder, STALL_MS_MAX, STALL_MS_MAX_IN_EXCESS, Verdict};
 use super::*;
 
@@ -180,4 +182,58 @@ fn a_subscriber_does_not_pay_for_one_on_another_worker() {
     ledger.listeners.store(2, Relaxed);
     assert_eq!(ledger.victims(vec![listener(MIB)], NOW), []);
     assert_eq!(ledger.victims(vec![listener(32 * MIB)], NOW), [(1, Verdict::BehindMessages)]);
+}
+
+fn gathering(ledger: &Arc<Ledger>, bytes: usize) -> Charge {
+    let mut charge = Charge::default();
+    charge.enter(ledger, Holding { replies: bytes, gathered: bytes, ..Holding::default() });
+    charge
+}
+
+#[test]
+fn streams_get_room_beside_the_clients_that_wait_for_them() {
+    let ledger = ledger();
+    let mut clients = [(); 4].map(|()| gathering(&ledger, 12 * MIB));
+    assert!(clients[0].overdraw(&ledger) && !clients[1].overdraw(&ledger));
+    let mut streams = [(); 3].map(|()| Charge::default());
+    streams.iter_mut().for_each(|it| it.is_stream = true);
+    assert!(!Charge::default().ask(&ledger, Need::Reply, MIB));
+    assert!(streams[0].ask(&ledger, Need::Reply, MIB));
+    assert!(!streams[1..].iter_mut().any(|it| it.ask(&ledger, Need::Input, 20 * MIB)));
+    assert!(streams[1].ask_again(&ledger) && !streams[2].ask_again(&ledger));
+    drop((clients, streams));
+    assert_eq!(
+        [&ledger.traffic, &ledger.overdraft, &ledger.gathered].map(|it| it.load(Relaxed)),
+        [0; 3]
+    );
+}
+
+#[test]
+fn a_reader_does_not_pay_for_replies_that_are_being_gathered() {
+    let ledger = ledger();
+    let stalled_ms = STALL_MS_MAX_IN_EXCESS;
+    let reader =
+        Holder { token: 1, bytes: MIB, stalled_ms, has_backlog: true, ..Holder::default() };
+    let _gathering = gathering(&ledger, 40 * MIB);
+    assert_eq!(ledger.victims(vec![reader], NOW), []);
+    ledger.change(Account::Replies, 0, 33 * MIB);
+    assert_eq!(ledger.victims(vec![reader], NOW), [(1, Verdict::Stalled)]);
+}
+
+#[test]
+fn the_oldest_client_that_still_asks_gathers_its_reply() {
+    let ledger = ledger();
+    let [first, second, third] =
+        [1, 2, 3].map(|token| Gatherer::join(&ledger, Address { worker: 0, token }, NOW));
+    assert_eq!([&first, &second, &third].map(|it| it.ask(NOW)), [true, false, false]);
+    let later = NOW.saturating_add(SILENCE_MS_MAX);
+    assert_eq!(
+        [&second, &third, &first, &second].map(|it| it.ask(later)),
+        [true, false, true, false]
+    );
+    drop(second);
+    assert_eq!(first.leave(later).map(|next| next.token), Some(3));
+    assert!(third.ask(later));
+    assert_eq!(third.leave(later), None);
+    assert!(ledger.gatherers.lock().is_empty());
 }

@@ -71,9 +71,12 @@ impl Ledger {
             true => SMALL_BYTES.max(messages / self.listeners.load(Relaxed).max(1) / 2),
             false => usize::MAX,
         };
+        // Clients that are reading do not pay for replies that are still arriving from other nodes.
+        let gathered = self.gathered.load(Relaxed);
         let (mut excess, mut wanted) =
-            (self.excess(), if is_awaited { self.room() / 8 } else { 0 });
-        let is_in_danger = self.used().saturating_sub(self.part(1)) > self.part(8);
+            (self.excess().saturating_sub(gathered), if is_awaited { self.room() / 8 } else { 0 });
+        let is_in_danger =
+            self.used().saturating_sub(gathered).saturating_sub(self.part(1)) > self.part(8);
         let mut victims = Vec::new();
         for Holder { token, bytes, unread_messages, stalled_ms, has_backlog, overdraws } in holders
         {
