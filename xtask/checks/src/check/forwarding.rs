@@ -106,7 +106,13 @@ impl Observer for Operator {
     /// The command has been met by the entry node, but must also have reached its owner.
     fn began_waiting(&mut self) -> Result<()> {
         let blocked = |node: &mut Client| -> Result<usize> {
-            Ok(node.try_info("clients")?.parse("blocked_clients")?)
+            // A replica counts its client as soon as it forwards the command.
+            if node.try_ask("ROLE")?[0] != "master" {
+                return Ok(0);
+            }
+            // INFO does not wait for a stalled worker, whose last count may include a client that has since been served.
+            let list = node.try_ask("CLIENT LIST")?.text();
+            Ok(list.split(' ').filter(|it| it.starts_with("flags=") && it.contains('b')).count())
         };
         let mut patience = Patience::of(PATIENCE);
         while blocked(&mut self.oracle)? > self.others.iter_mut().map(blocked).sum::<Result<_>>()? {
