@@ -170,6 +170,7 @@ impl Activity {
                 may_have_deletions: self.has_peers
                     || self.writes.is_none()
                     || self.deletions != earlier.deletions,
+                has_writes: self.writes != earlier.writes,
             },
             has_changed: self
                 .changes

@@ -45,6 +45,8 @@ pub struct Allowance {
     pub may_have_writes: bool,
     /// False only if they prove that no command ran which can remove a key.
     pub may_have_deletions: bool,
+    /// They show a write command that may have changed something.
+    pub has_writes: bool,
 }
 
 /// The allowances whose changes may not have been reported yet, each with the end of its look.
@@ -123,6 +125,17 @@ impl Allowances {
         self.0.iter().any(|entry| entry.counted.keys + entry.counted.fields > 0)
     }
 
+    /// Whether the counters have lately shown a write. Its report passes for that of an expiry which is counted but not yet
+    /// reported, or which is of the same key.
+    pub fn has_writes(&self) -> bool {
+        self.0.iter().any(|entry| entry.counted.has_writes)
+    }
+
+    /// Whether a write that no counter shows may have been taken for an expiry whose report is still to come.
+    pub fn are_unsettled(&self) -> bool {
+        self.has_removals() && self.0.iter().any(|entry| entry.counted.may_have_writes)
+    }
+
     /// Whether a command has lately run that could have made one of these removals.
     pub fn may_hide_deletion(&self, signs: &Signs) -> bool {
         self.0.iter().any(|Entry { counted, .. }| {
@@ -159,13 +172,14 @@ mod tests {
             signs.note(sign, b"k");
             signs
         };
-        let expiry =
-            Allowance { keys: 1, fields: 0, may_have_writes: true, may_have_deletions: true };
+        let expiry = Allowance { keys: 1, may_have_writes: true, ..Allowance::default() };
         allowances.add(now, expiry);
         let signs = [Sign::Written, Sign::FieldsRemoved, Sign::KeyRemoved, Sign::KeyRemoved];
         assert_eq!(signs.map(|sign| allowances.explain(&one(sign))), [false, false, true, false]);
         allowances.add(now, expiry);
+        assert!(allowances.are_unsettled());
         allowances.retire(now);
+        assert!(!allowances.are_unsettled());
         assert!(!allowances.explain(&one(Sign::KeyRemoved)));
         assert!(allowances.explain(&Signs::default()));
     }

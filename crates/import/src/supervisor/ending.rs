@@ -13,6 +13,9 @@ use crate::stop::Result;
 
 /// After Ctrl-C, the workers have so long to confirm that the source has stayed quiet.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A write can hide behind an expiry only while that is counted and not yet reported. If keys never stop expiring, so many more
+/// rounds look for a moment without such an expiry.
+const SETTLING_ROUNDS: u32 = 20;
 
 /// How an import has ended without a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +38,7 @@ impl Supervisor<'_, '_> {
         if self.verdict == Verdict::Safe && is_in_doubt && !self.job.fence.is_closed() {
             self.compare()?;
         }
-        let compared = Instant::now();
+        let (compared, mut settling_rounds) = (Instant::now(), 0..SETTLING_ROUNDS);
         loop {
             let is_early = self.verdict != Verdict::Safe && !self.is_target_in_use;
             if self.plan.allows_stale
@@ -54,7 +57,9 @@ impl Supervisor<'_, '_> {
                     "The source does not confirm that it has had no further writes.",
                 )
                 .into());
-            } else if reached >= Some(compared) {
+            } else if reached >= Some(compared)
+                && !(self.evidence.is_unsettled() && settling_rounds.next().is_some())
+            {
                 break;
             }
             std::thread::sleep(10 * TICK);

@@ -87,6 +87,10 @@ impl Evidence {
             self.example = applied.example.map(|key| format!("key '{}'", shown(&key)));
             self.note_write(None);
         }
+        let may_hide_write = job.selection.is_everything() && self.allowances.has_writes();
+        let suspect = dropped.example.as_deref().filter(|_| may_hide_write).map(|key| {
+            format!("a write among expiries or evictions, possibly of key '{}'", shown(key))
+        });
         if !self.allowances.explain(&dropped) {
             // The counters show that there is a removal too many, but not which one.
             let is_certain = dropped.has_write() || !self.allowances.has_removals();
@@ -125,9 +129,17 @@ impl Evidence {
                 || (job.fence.is_closed() && !is_reported && self.needs_comparison(method));
             self.note_write(is_late.then(|| plan::listed(&look.writers())));
         }
+        if suspect.is_some() {
+            self.note_write(suspect);
+        }
         if look.is_first_of_some {
             self.written = now;
         }
+    }
+
+    /// Whether further reports may yet show that a change was no expiry.
+    pub fn is_unsettled(&self) -> bool {
+        self.allowances.are_unsettled()
     }
 
     pub fn note_reports(&mut self, count: u64) {

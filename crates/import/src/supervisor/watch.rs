@@ -58,6 +58,7 @@ impl Look {
             fields: all().map(|it| it.fields).sum(),
             may_have_writes: self.is_first_of_some || all().any(|it| it.may_have_writes),
             may_have_deletions: self.is_first_of_some || all().any(|it| it.may_have_deletions),
+            has_writes: self.has_writes(),
         }
     }
 

@@ -382,6 +382,20 @@ fn expiries_of_other_keys_do_not_hide_a_late_deletion() {
 }
 
 #[test]
+fn a_write_at_the_moment_of_the_switch_is_not_taken_for_an_expiry() {
+    let (source, target) = (server(&[]), server(&[]));
+    source.ask("SET app:n 1");
+    let folder = folder_of(&source);
+    let line = format!("import {} {} --follow --method scan", source.port, target.port);
+    let mut tool = Tool::start(&folder, &line);
+    tool.says(SAFE);
+    target.ask("SET app:own 1");
+    // The import gets one name for the expiry and both writes.
+    write(&source, "SET app:late 1 PX 1; DEBUG SLEEP 0.003; INCR app:late");
+    tool.interrupted(1, &["written to after the switch"]);
+}
+
+#[test]
 fn a_burst_stops_the_import_before_the_target_evicts() {
     each(["replica", "scan"], |method| {
         let (source, target) = (server(&[]), server(&["--maxmemory-policy", "allkeys-lru"]));
