@@ -126,11 +126,10 @@ pub(super) fn read_state(
     if input.length()? != len {
         return Err(invalid(offset, "a stream of another length than it says"));
     }
-    let greatest = stream.counters().last_id;
     let mut counters = stream.counters();
     counters.last_id = read_id(input)?;
     counters.entries_added = len;
-    if counters.last_id < greatest {
+    if stream.ends().is_some_and(|(_, last)| counters.last_id < last) {
         return Err(invalid(offset, "a stream with entries behind its last one"));
     }
     if kind != code::STREAM {

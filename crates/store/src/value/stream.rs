@@ -118,9 +118,27 @@ impl Stream {
         self.body.counters
     }
 
-    /// Sets the counters.
+    /// Sets the counters. The last id must not be below that of an entry.
     pub fn set_counters(&mut self, counters: Counters) {
+        if counters.last_id < self.body.counters.last_id {
+            self.drop_deleted(|id| id > counters.last_id);
+            // Ids will be used again, so a block may get the id of an earlier one with other entries.
+            for name in self.groups().map(Keyed::mark).collect::<Vec<_>>() {
+                self.group_mut(name.as_bytes()).into_iter().for_each(|group| group.place = None);
+            }
+        }
         self.body.counters = counters;
+    }
+
+    /// Removes deleted entries from the end if their ids are in the way of new ones, because all stored ids must ascend.
+    fn drop_deleted(&mut self, is_in_way: impl Fn(StreamId) -> bool) {
+        while let Some(tail) = self.body.tail.take_if(|tail| is_in_way(tail.last_id())) {
+            self.body.tail = tail.compacted();
+            if self.body.tail.is_some() {
+                return;
+            }
+            self.open_last();
+        }
     }
 
     /// Adds an entry; names and values by turns. False, and nothing is added, if its id is not greater than every one before.
@@ -429,9 +447,16 @@ impl Stream {
 
     /// Adds a block as a file has it. False, and nothing is added, if it contradicts itself or does not follow the others.
     pub fn add_block(&mut self, base: StreamId, bytes: Vec<u8>) -> bool {
-        let Some(block) = Block::checked(base, bytes) else { return false };
-        if self.body.tail.as_ref().is_some_and(|tail| tail.last_id() >= base) {
-            return false;
+        let Some((mut block, ascends)) = Block::checked(base, bytes) else { return false };
+        let overlaps = |body: &Body, id| body.tail.as_ref().is_some_and(|it| it.last_id() >= id);
+        if !ascends || overlaps(&self.body, base) {
+            // Other servers keep the deleted entries beyond an id that XSETID has set.
+            let Some(live) = block.compacted() else { return true };
+            block = live;
+            self.drop_deleted(|id| id >= block.base);
+            if overlaps(&self.body, block.base) {
+                return false;
+            }
         }
         self.body.len += block.live();
         let last = block.last_id();

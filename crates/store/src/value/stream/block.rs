@@ -124,6 +124,8 @@ struct Found<'a> {
     entry: Entry<'a>,
     flags_at: usize,
     flags: i64,
+    /// The listpack elements before the last one, which holds this number.
+    elements: usize,
     end: usize,
 }
 
@@ -211,8 +213,7 @@ impl Block {
             let elements = if is_same { 3 + names } else { 4 + 2 * names };
             listpack::extend(bytes, elements + 1, |bytes| {
                 listpack::push_integer(bytes, if is_same { SAME_NAMES } else { 0 });
-                listpack::push_integer(bytes, id.ms.wrapping_sub(base.ms).cast_signed());
-                listpack::push_integer(bytes, id.seq.wrapping_sub(base.seq).cast_signed());
+                push_id(bytes, id, base);
                 if is_same {
                     fields
                         .iter()
@@ -308,29 +309,54 @@ impl Block {
         found.map_or(self.base, |found| found.entry.id)
     }
 
-    /// Foreign bytes as a block, if they are one in every respect.
-    pub fn checked(base: StreamId, bytes: Vec<u8>) -> Option<Block> {
+    /// Foreign bytes as a block, if they are one in every respect. Also tells whether its ids ascend from its own. After XSETID,
+    /// that may hold only for its live entries.
+    pub fn checked(base: StreamId, bytes: Vec<u8>) -> Option<(Block, bool)> {
         if !listpack::is_whole(&bytes) {
             return None;
         }
         let head = Head::of(&bytes)?;
         let block = Block { base, bytes: Bytes::Open(Arc::new(bytes)) };
-        let (mut at, mut last, mut live, mut deleted) = (head.entries_at, None, 0, 0);
+        let (mut at, mut live, mut deleted) = (head.entries_at, 0, 0);
+        let (mut last, mut last_live, mut ascends) = (None, None, true);
         while next(block.bytes(), at).is_some() {
-            let found = block.entry_at(&head, at)?;
-            let is_later = last.is_none_or(|last| last < found.entry.id);
-            if !is_later || found.entry.id < base || found.entry.count == 0 {
-                return None;
-            }
-            last = Some(found.entry.id);
-            if found.flags & DELETED == 0 {
+            let found = block.entry_at(&head, at).filter(|found| found.entry.count > 0)?;
+            let id = found.entry.id;
+            ascends &= last.replace(id) < Some(id) && id >= base;
+            if found.flags & DELETED != 0 {
+                deleted += 1;
+            } else if last_live.replace(id) < Some(id) {
                 live += 1;
             } else {
-                deleted += 1;
+                return None;
             }
             at = found.end;
         }
-        (live == head.live && deleted == head.deleted && last.is_some()).then_some(block)
+        let is_valid = live == head.live && deleted == head.deleted && last.is_some();
+        (is_valid && (ascends || deleted > 0)).then_some((block, ascends))
+    }
+
+    /// A block of its live entries alone; `None` if it has none. Entries keep sharing their names, so they hardly grow.
+    pub fn compacted(&self) -> Option<Block> {
+        let (old, head) = (self.bytes(), Head::of(self.bytes())?);
+        let (base, mut bytes) = (Cursor::front(self).next()?.id, listpack::empty());
+        let names = old.get(skip(old, head.deleted_at)?..head.entries_at)?;
+        listpack::extend(&mut bytes, head.names + 4, |bytes| {
+            listpack::push_integer(bytes, head.live);
+            listpack::push_integer(bytes, 0);
+            bytes.extend_from_slice(names);
+        });
+        let mut cursor = Cursor::front(self);
+        while let Some(Found { entry, flags_at, flags, elements, end }) = cursor.next_found() {
+            let after_id = (0..3).try_fold(flags_at, |at, _| skip(old, at))?;
+            let rest = old.get(after_id..end)?;
+            listpack::extend(&mut bytes, elements + 1, |bytes| {
+                listpack::push_integer(bytes, flags);
+                push_id(bytes, entry.id, base);
+                bytes.extend_from_slice(rest);
+            });
+        }
+        Some(Block { base, bytes: Bytes::Open(Arc::new(bytes)) })
     }
 
     /// The id of the entry at `at`, deleted or not, and where it ends.
@@ -382,8 +408,14 @@ impl Block {
             return None;
         }
         let names_at = is_same.then_some(head.names_at);
-        Some(Found { entry: Entry { id, bytes, names_at, at, count }, flags_at, flags, end })
+        let entry = Entry { id, bytes, names_at, at, count };
+        Some(Found { entry, flags_at, flags, elements, end })
     }
+}
+
+fn push_id(bytes: &mut Vec<u8>, id: StreamId, base: StreamId) {
+    listpack::push_integer(bytes, id.ms.wrapping_sub(base.ms).cast_signed());
+    listpack::push_integer(bytes, id.seq.wrapping_sub(base.seq).cast_signed());
 }
 
 fn count(number: usize) -> i64 {

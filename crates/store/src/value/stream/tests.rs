@@ -124,6 +124,39 @@ proptest! {
         }
     }
 
+    /// Other servers lower the last id without removing the deleted entries beyond it, and store that.
+    #[test]
+    fn ids_of_deleted_entries_can_be_used_again(
+        rounds in prop::collection::vec((steps(), 1usize..9), 1..4),
+        is_foreign: bool,
+    ) {
+        let (mut stream, mut model) = (Stream::new(), Model::new());
+        for (steps, deleted) in rounds {
+            for (number, step) in steps.iter().enumerate() {
+                apply(&mut stream, &mut model, step, number);
+            }
+            for (id, _) in (0..deleted).filter_map(|_| model.pop_last()) {
+                prop_assert!(stream.delete(id));
+            }
+            let last_id = model.keys().next_back().copied().unwrap_or(StreamId::MIN);
+            if is_foreign && !model.is_empty() {
+                stream.body.counters.last_id = last_id;
+            } else {
+                stream.set_counters(Counters { last_id, ..stream.counters() });
+            }
+            for number in 0..deleted {
+                apply(&mut stream, &mut model, &Step::Add(0, 2, number % 2 == 0), number);
+            }
+            prop_assert_eq!(&contents(&stream), &model);
+            stream = copied(&stream);
+            prop_assert_eq!(&contents(&stream), &model);
+            prop_assert!(model.keys().all(|id| stream.get(*id).is_some()));
+            for (base, bytes) in stream.blocks() {
+                prop_assert!(Block::checked(base, bytes.to_vec()).unwrap().1);
+            }
+        }
+    }
+
     /// A reader that remembers where it stopped finds what one finds that looks from the beginning.
     #[test]
     fn a_reader_goes_on_where_it_stopped(steps in steps(), at_once in 1usize..4) {
