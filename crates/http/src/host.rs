@@ -129,4 +129,6 @@ pub enum Duty {
     Forwarding,
     /// `/readyz?member`: both, for an orchestrator whose one probe routes clients and paces restarts.
     Member,
+    /// `/readyz?primary`: the node can forward requests, and is a primary. In a cluster, it also has slots.
+    Primary,
 }

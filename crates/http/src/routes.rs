@@ -84,6 +84,7 @@ impl Site {
                 ("/healthz", _) => Ok(()),
                 (_, Some("forwarding")) => self.host.readiness(Duty::Forwarding),
                 (_, Some("member")) => self.host.readiness(Duty::Member),
+                (_, Some("primary")) => self.host.readiness(Duty::Primary),
                 _ => self.host.readiness(Duty::Data),
             };
             return Ok(match readiness {

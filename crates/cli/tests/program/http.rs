@@ -138,6 +138,7 @@ fn a_replica_is_ready_only_while_it_is_in_sync() {
     let replica = Web::start(&[]);
     replica.server.ask(format!("REPLICAOF 127.0.0.1 {}", primary.server.port));
     until("the replica is ready", || replica.get("/readyz").0 == 200);
+    assert_eq!([&primary, &replica].map(|it| it.get("/readyz?primary").0), [200, 503]);
     let link = format!(
         "redis_master_link_up{{master_host=\"127.0.0.1\",master_port=\"{}\"}}",
         primary.server.port
@@ -157,6 +158,19 @@ fn the_error_code_of_a_script_cannot_break_a_line_of_info() {
     let error = web.server.ask_error(["EVAL", "return redis.error_reply('#Quota: used up')", "0"]);
     assert!(error.starts_with("#Quota:"));
     assert!(web.server.ask("INFO errorstats").contains("errorstat__Quota_:count=1"));
+}
+
+#[test]
+fn a_node_without_slots_does_not_attract_the_clients_of_the_primary() {
+    let buses = [free_port(), free_port()].map(|port| port.to_string());
+    let [owner, spare] = buses
+        .each_ref()
+        .map(|bus| Web::start(&["--cluster-enabled", "yes", "--cluster-port", bus]));
+    owner.server.ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    owner.server.ask(format!("CLUSTER MEET 127.0.0.1 {} {}", spare.server.port, buses[1]));
+    until("the owner is the primary", || owner.get("/readyz?primary").0 == 200);
+    until("the spare forwards", || spare.get("/readyz?forwarding").0 == 200);
+    until("the spare declines", || spare.get("/readyz?primary").1.contains("has no slots"));
 }
 
 #[test]

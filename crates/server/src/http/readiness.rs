@@ -20,8 +20,10 @@ const REMOVED: &str = "This node was removed from its cluster.";
 
 /// Whether the node is ready, or why not.
 pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
-    if duty == Duty::Member {
-        return of_member(server);
+    match duty {
+        Duty::Member => return of_member(server),
+        Duty::Primary => return of_primary(server),
+        Duty::Data | Duty::Forwarding => {}
     }
     if server.node.is_stopping() || server.shutdown.is_wanted() {
         return Err("The server is shutting down.");
@@ -87,6 +89,19 @@ fn of_member(server: &Server) -> Result<(), &'static str> {
     let grace = timeout.saturating_mul(FAILOVER_TIMEOUTS).saturating_add(PROBE_PERIOD);
     let is_recent = LAST_READY.lock().is_some_and(|at| at.elapsed() < grace);
     if has_copy && is_recent { Ok(()) } else { Err(reason) }
+}
+
+/// A spare or a witness has the role of a primary too, but would forward every request.
+fn of_primary(server: &Server) -> Result<(), &'static str> {
+    of(server, Duty::Forwarding)?;
+    if server.replication.state().primary.is_some() {
+        return Err("This node is a replica.");
+    }
+    let table = server.cluster.table();
+    if server.cluster.is_on() && !(0..).map_while(Slot::new).any(|slot| table.is_own(slot)) {
+        return Err("This node has no slots.");
+    }
+    Ok(())
 }
 
 /// Only this node's own faults count. All nodes see a failed primary at once, so a load balancer would close every client.
