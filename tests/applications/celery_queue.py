@@ -2,9 +2,11 @@
 
 import os
 import re
+import runpy
 import socket
 import sys
 import time
+from pathlib import Path
 
 import celery
 from driven import PASSWORD, PORTS, SERVICE, serve
@@ -14,6 +16,9 @@ scheme = "sentinel" if SERVICE else "redis"
 app = celery.Celery(broker=";".join(f"{scheme}://:{PASSWORD}@127.0.0.1:{port}/0" for port in PORTS))
 if SERVICE:
     app.conf.broker_transport_options = {"master_name": SERVICE}
+if os.environ["APP_RETRIES"]:
+    advice = runpy.run_path(Path(__file__).parents[2] / "packaging/recommended/celery_retry.py")
+    app.steps["consumer"].add(advice["RetryAcknowledgements"])
 
 
 def record(event, job):

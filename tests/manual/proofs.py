@@ -5,6 +5,7 @@ import re
 import signal
 import socket
 import urllib.request
+from functools import partial
 
 import redis
 from pages import Block
@@ -105,19 +106,29 @@ def _from_address(source: str, password: str) -> tuple[int, redis.Redis]:
         raise AssertionError("HAProxy does not serve") from error
 
 
-def _through_balancer(password):
-    """One connection to each node, by the number of its machine."""
+def _through_balancer(stage: Stage, password: str) -> dict[int, redis.Redis]:
+    """One connection to each node, by the number of its machine. Each is made while its node is the primary."""
     clients = {}
-    sources = (f"127.1.{high}.{low}" for high in range(256) for low in range(1, 255))
 
-    def connect():
-        clients.update([_from_address(next(sources), password)])
-        assert len(clients) == 3, f"HAProxy reaches only the nodes {list(clients)}"
+    def connect(primary: int) -> None:
+        reached = dict(_from_address(f"127.1.0.{low}", password) for low in range(1, 11))
+        assert list(reached) == [primary], f"HAProxy sends new connections to {list(reached)}, but {primary} is the primary"
+        clients.update(reached)
 
-    eventually(connect)
-    reached = {_from_address("127.0.0.2", password)[0] for _ in range(10)}
-    assert len(reached) == 1, "HAProxy spreads the connections of one machine"
+    first = _primary(stage, [1, 2, 3])
+    eventually(partial(connect, first))
+    for number in {1, 2, 3} - {first}:
+        eventually(partial(_follows, stage, number, list(clients)[-1]))
+        stage.run(f"larder cli 10.0.0.{number}:7000 cluster failover")
+        eventually(partial(connect, number))
+    for number in list(clients)[:-1]:
+        eventually(partial(_follows, stage, number, list(clients)[-1]))
     return clients
+
+
+def _follows(stage: Stage, replica: int, primary: int) -> None:
+    role = stage.run(f"larder cli 10.0.0.{replica}:7000 role").split()
+    assert role[1].endswith(f".{primary}") and "connected" in role, f"node {replica} reports {role}"
 
 
 def _primary(stage: Stage, numbers: list[int]) -> int:
@@ -127,8 +138,9 @@ def _primary(stage: Stage, numbers: list[int]) -> int:
 
 
 def balancer(stage: Stage, _block: Block) -> None:
-    """The clients of a silent node are closed. Those of the other nodes stay through a long failover."""
-    clients = _through_balancer(stage.variable("APP_PASSWORD"))
+    """New clients go to the primary. Those of a silent node are closed, and the others stay through a long failover."""
+    password = stage.variable("APP_PASSWORD")
+    clients = _through_balancer(stage, password)
     before = {number: client.client_id() for number, client in clients.items()}
     primary = _primary(stage, list(clients))
     stranded = clients.pop(primary)
@@ -149,6 +161,8 @@ def balancer(stage: Stage, _block: Block) -> None:
         raise AssertionError("HAProxy leaves a client on a silent node") from None
     else:
         raise AssertionError("the node is not silent")
+    reached = {_from_address("127.0.0.2", password)[0] for _ in range(10)}
+    assert len(reached) == 1, "without a primary, HAProxy spreads the connections of one machine"
     on_replicas("config set cluster-replica-no-failover no")
     eventually(lambda: _primary(stage, list(clients)))
     for number, client in clients.items():

@@ -49,24 +49,20 @@ pub fn run(args: &Args) -> Result<()> {
         chosen.map(|it| Ok((it, (it.install)().context(it.name)?))).collect::<Result<Vec<_>>>()?;
     let (mut table, mut failures) = (Vec::new(), Vec::new());
     for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name)) {
-        let is_open = |excess: &Excess, played: usize| {
-            played < args.rounds + excess.further_rounds()
-                && excess.known_cause(scene.name).is_none()
-        };
+        let is_open =
+            |excess: &Excess, played: usize| played < args.rounds + excess.further_rounds();
         let mut rounds = Vec::new();
         while rounds.len() < args.rounds
-            || excesses(scene.name, &rounds).iter().any(|excess| is_open(excess, rounds.len()))
+            || excesses(&rounds).iter().any(|excess| is_open(excess, rounds.len()))
         {
             println!("{}, round {}", scene.name, rounds.len() + 1);
             rounds.push(play(args, scene, &installed).context(scene.name)?);
         }
-        for excess in excesses(scene.name, &rounds) {
-            match excess.known_cause(scene.name) {
-                Some(cause) => println!("known fault: {}. {cause}", excess.text),
-                None if excess.is_proven => {
-                    failures.push(format!("{}: {}", scene.name, excess.text))
-                }
-                None => println!("taken for chance: {}", excess.text),
+        for excess in excesses(&rounds) {
+            if excess.is_proven {
+                failures.push(format!("{}: {}", scene.name, excess.text));
+            } else {
+                println!("taken for chance: {}", excess.text);
             }
         }
         table.extend(rounds[0].keys().map(|route| row(scene, *route, &rounds)));
@@ -87,11 +83,8 @@ fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> R
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;
     let stages = side_by_side(sites, |(route, site)| {
-        Ok((
-            route,
-            Load::start(installed, &site.endpoint(scene.is_sharded())).context(route.title())?,
-            site,
-        ))
+        let endpoint = site.endpoint(scene.is_sharded(), scene.cuts_requests());
+        Ok((route, Load::start(installed, &endpoint).context(route.title())?, site))
     })?;
     VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));
     let counted = side_by_side(stages, |(route, mut load, mut site)| {

@@ -42,7 +42,7 @@ pub fn run(args: &Args) -> Result<()> {
             })?;
             let gaps = side_by_side(sites, |site| {
                 let node = (site.primary()? + distance) % NODES;
-                longest_gap(&site.endpoint(false).ports, || fail(&site, node))
+                longest_gap(&site.sentinel_ports(), || fail(&site, node))
             })?;
             let cell = |gap: Option<Duration>| {
                 gap.map_or("no recovery".to_owned(), |it| format!("{:.1}", it.as_secs_f64()))

@@ -20,24 +20,32 @@ impl Scene {
         self.name == FLOOD
     }
 
+    /// Whether the clients' node fails without warning, so that no server could answer the requests under way.
+    pub fn cuts_requests(&self) -> bool {
+        [CRASH, SILENT_PRIMARY, SILENT_DEMOTED].contains(&self.name)
+    }
+
     /// A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
     pub fn has_valkey(&self) -> bool {
         ![FLOOD, FIRST_LOADING, FIRST_CUT_OFF].contains(&self.name)
     }
 }
 
-pub const CRASH: &str = "crash";
+const CRASH: &str = "crash";
+const SILENT_PRIMARY: &str = "silent-primary";
+const SILENT_DEMOTED: &str = "silent-demoted";
 const FLOOD: &str = "flood";
 const FIRST_LOADING: &str = "first-loading";
 const FIRST_CUT_OFF: &str = "first-cut-off";
 
 pub const SCENES: &[Scene] = &[
     Scene { name: CRASH, play: crash },
-    Scene { name: "silent-primary", play: |site, load| silence(site.primary()?, site, load) },
+    Scene { name: SILENT_PRIMARY, play: |site, load| silence(site.primary()?, site, load) },
     Scene {
         name: "silent-replica",
         play: |site, load| silence((site.primary()? + 1) % NODES, site, load),
     },
+    Scene { name: SILENT_DEMOTED, play: silent_demoted },
     Scene { name: "hung-disk", play: |site, load| bad_disk(CHANGES, HANGS, site, load) },
     Scene { name: "full-disk", play: |site, load| bad_disk(WRITE, FULL, site, load) },
     Scene { name: "rolling-restart", play: rolling_restart },
@@ -70,6 +78,13 @@ fn silence(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
         site.signal(node, "-CONT")?;
         settled.and_then(|()| site.settle_without(None))
     })
+}
+
+/// The connections through HAProxy stay on the former primary, so this freezes a node that forwards them.
+fn silent_demoted(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    let node = site.primary()?;
+    load.during(|| site.hand_over(node).and_then(|()| site.settle_without(None)))?;
+    silence(node, site, load)
 }
 
 fn bad_disk(mask: u64, error: u64, site: &mut Site, load: &mut Load<'_>) -> Result<()> {

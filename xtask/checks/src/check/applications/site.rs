@@ -50,6 +50,8 @@ pub struct Endpoint {
     pub service: Option<&'static str>,
     /// The site will get a second shard, so keys that are used together need a hash tag.
     pub is_sharded: bool,
+    /// Requests will stay unanswered, so Celery gets the retries that the manual advises.
+    pub cuts_requests: bool,
 }
 
 impl Endpoint {
@@ -98,19 +100,16 @@ impl Site {
         Ok(site)
     }
 
-    pub fn endpoint(&self, is_sharded: bool) -> Endpoint {
-        match &self.proxy {
-            Some(proxy) => Endpoint {
-                ports: (proxy.port..proxy.port + MACHINES).collect(),
-                service: None,
-                is_sharded,
-            },
-            None => Endpoint {
-                ports: self.nodes.iter().map(sentinel_port).collect(),
-                service: Some(SERVICE),
-                is_sharded,
-            },
-        }
+    pub fn endpoint(&self, is_sharded: bool, cuts_requests: bool) -> Endpoint {
+        let (ports, service) = match &self.proxy {
+            Some(proxy) => ((proxy.port..proxy.port + MACHINES).collect(), None),
+            None => (self.sentinel_ports(), Some(SERVICE)),
+        };
+        Endpoint { ports, service, is_sharded, cuts_requests }
+    }
+
+    pub fn sentinel_ports(&self) -> Vec<u16> {
+        self.nodes.iter().map(sentinel_port).collect()
     }
 
     pub fn primary(&self) -> Result<usize> {
@@ -190,15 +189,20 @@ impl Site {
 
     /// Stops a node in the most careful way that its kind offers. Larder hands over by itself.
     pub fn shut_down(&self, node: usize) -> Result<()> {
-        if let Some(sentinel) = self.sentinels.get(node)
-            && self.primary()? == node
-        {
-            eventually(|| {
-                Ok(sentinel.try_ask(["SENTINEL", "FAILOVER", SERVICE, "COORDINATED"]).map(drop)?)
-            })?;
-            self.settle_without(Some(node))?;
+        if !self.sentinels.is_empty() && self.primary()? == node {
+            self.hand_over(node)?;
         }
         self.signal(node, "-TERM")
+    }
+
+    /// Makes another node the primary by a planned failover.
+    pub fn hand_over(&self, primary: usize) -> Result<()> {
+        let (server, command) = match self.sentinels.get(primary) {
+            Some(sentinel) => (sentinel, format!("SENTINEL FAILOVER {SERVICE} COORDINATED")),
+            None => (&self.nodes[(primary + 1) % NODES], "CLUSTER FAILOVER".to_owned()),
+        };
+        eventually(|| Ok(server.try_ask(command.as_str()).map(drop)?))?;
+        self.settle_without(Some(primary))
     }
 
     /// Starts a node that has ended, and waits until all have settled.
@@ -297,7 +301,7 @@ impl Site {
     }
 
     fn start_proxy(&mut self) -> Result<()> {
-        let (port, mut nodes) = (free_ports(MACHINES), self.nodes.iter());
+        let (port, mut nodes) = (free_ports(MACHINES), self.nodes.iter().cycle());
         let mut lines =
             vec!["defaults\nlog stdout format raw daemon\nlog-format ended:%ts".to_owned()];
         for line in recommended("haproxy.cfg")?.lines() {
@@ -308,7 +312,7 @@ impl Site {
                     port + MACHINES - 1
                 ),
                 ["server", name, address, ref options @ ..] => {
-                    let node = nodes.next().context("haproxy.cfg has too many servers")?;
+                    let node = nodes.next().context("the site has no nodes")?;
                     let (_, target) = address.split_once(':').context("a server has no port")?;
                     let mut line = format!("server {name} 127.0.0.1:{}", own_port(node, target)?);
                     for word in options {

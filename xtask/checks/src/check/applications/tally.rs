@@ -11,8 +11,6 @@ pub enum Count {
     StaleValues,
     LostSessions,
     LostJobs,
-    /// The lost jobs that a worker had received and never gave back.
-    DroppedJobs,
     /// Runs of a job beyond the number of times that its library pushed it.
     DoubledJobs,
     /// Further runs of a job that its library pushed more than once.

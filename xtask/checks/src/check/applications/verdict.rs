@@ -2,24 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::scenes::CRASH;
 use super::site::Route;
-use super::tally::{COLUMNS, Count, Tallies, Tally};
+use super::tally::{COLUMNS, Count, Tallies};
 
 /// What each site counted in one play of a scene.
 pub type Round = BTreeMap<Route, Tallies>;
 
-/// Faults of Larder that are reported without failing the check: scene, route, count and cause. A fix removes its line.
-const KNOWN: &[(&str, Route, Count, &str)] = &[(
-    "silent-replica",
-    Route::Haproxy,
-    Count::Errors,
-    "HAProxy closes the connections to the frozen replica, which Valkey's clients do not use",
-)];
-
 /// A count in which Larder did worse than it may.
 pub struct Excess {
-    route: Route,
     count: Count,
     /// Whether chance is ruled out.
     pub is_proven: bool,
@@ -35,19 +25,15 @@ impl Excess {
             _ => 2,
         }
     }
-
-    pub fn known_cause(&self, scene: &str) -> Option<&'static str> {
-        KNOWN.iter().find(|it| (it.0, it.1, it.2) == (scene, self.route, self.count)).map(|it| it.3)
-    }
 }
 
 /// Without Valkey, only the counts that must then be zero are compared.
-pub fn excesses(scene: &str, rounds: &[Round]) -> Vec<Excess> {
+pub fn excesses(rounds: &[Round]) -> Vec<Excess> {
     let mut found = Vec::new();
     let has_valkey = rounds[0].contains_key(&Route::Valkey);
     for (route, tallies) in rounds[0].iter().filter(|(route, _)| **route != Route::Valkey) {
         for (count, _) in COLUMNS {
-            let of = |application| compare(scene, rounds, *route, count, application);
+            let of = |application| compare(rounds, *route, count, application);
             match count {
                 Count::Errors | Count::Misses | Count::ResentJobs | Count::StuckWorkers
                     if has_valkey =>
@@ -66,7 +52,6 @@ pub fn excesses(scene: &str, rounds: &[Round]) -> Vec<Excess> {
 
 /// Compares one application, or the sum of all.
 fn compare(
-    scene: &str,
     rounds: &[Round],
     route: Route,
     count: Count,
@@ -75,7 +60,7 @@ fn compare(
     let number = |round: &Round, route| {
         let tallies = round.get(&route).into_iter().flatten();
         let chosen = tallies.filter(|(name, _)| application.is_none_or(|it| it == **name));
-        avoidable(scene, &Tally::sum(chosen.map(|(_, tally)| tally)), count)
+        chosen.map(|(_, tally)| tally.get(count)).sum::<usize>()
     };
     let [ours, theirs] = [route, Route::Valkey]
         .map(|route| rounds.iter().map(|round| number(round, route)).collect::<Vec<_>>());
@@ -83,15 +68,7 @@ fn compare(
     let who = application.unwrap_or("all applications");
     let text =
         format!("{}, {who}: {count:?} by round are {ours:?} against {theirs:?}", route.title());
-    Some(Excess { route, count, is_proven, text })
-}
-
-/// A count of one round, without the one job that a worker may have in its hands when any server is killed.
-fn avoidable(scene: &str, tally: &Tally, count: Count) -> usize {
-    match (scene, count) {
-        (CRASH, Count::LostJobs) => tally.get(count) - tally.get(Count::DroppedJobs).min(1),
-        _ => tally.get(count),
-    }
+    Some(Excess { count, is_proven, text })
 }
 
 /// Returns `None` if the sums are within the bound, and otherwise whether chance is ruled out.
@@ -113,16 +90,6 @@ fn judge(count: Count, ours: &[usize], theirs: &[usize]) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_crash_excuses_one_job_and_only_if_the_worker_had_received_it() {
-        let mut tally = Tally::default();
-        tally.add(Count::LostJobs, 3);
-        assert_eq!(avoidable(CRASH, &tally, Count::LostJobs), 3);
-        tally.add(Count::DroppedJobs, 2);
-        assert_eq!(avoidable(CRASH, &tally, Count::LostJobs), 2);
-        assert_eq!(avoidable("hung-disk", &tally, Count::LostJobs), 3);
-    }
 
     #[test]
     fn only_what_a_cut_connection_explains_may_be_chance() {

@@ -183,8 +183,6 @@ impl Jobs {
             let events = histories.entry(job).or_default();
             if !events.contains(&"ran") {
                 tally.note(Count::LostJobs, format!("{job}: {}", events.join(", ")));
-                let is_dropped = events.contains(&"received") && !events.contains(&"requeued");
-                tally.add(Count::DroppedJobs, is_dropped.into());
             }
         }
         for (job, events) in histories {

@@ -33,7 +33,7 @@ impl Site {
         let (folder, port) = (Folder::new("endpoint"), free_port());
         let (head, _) = HAPROXY.split_once("    server ").context("haproxy.cfg names no server")?;
         // Other load balancers spread the connections of one client over the nodes, which is the harder case.
-        let head = head.replace("stick on src", "").replace("hash uuid()", "roundrobin");
+        let head = head.replace("hash uuid()", "roundrobin");
         let mut lines = vec![head.replace("bind :6379", &format!("bind 127.0.0.1:{port}"))];
         let mut spares = Vec::new();
         for first in (0..ALL_NODES).map(|_| free_ports(PORTS)) {
