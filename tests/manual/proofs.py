@@ -168,3 +168,12 @@ def balancer(stage: Stage, _block: Block) -> None:
     for number, client in clients.items():
         assert client.client_id() == before[number], "HAProxy has closed the client of a healthy node"
         assert client.set("after", "failover")
+
+    servers, successor = dict(stage.servers), _primary(stage, list(clients))
+    servers[primary].send_signal(signal.SIGCONT)
+    eventually(partial(_follows, stage, primary, successor))
+    servers[successor].kill()
+    servers[successor].wait()
+    # HAProxy still takes the dead node for healthy, and has to try another.
+    for low in range(1, 201):
+        _from_address(f"127.2.0.{low}", password)
