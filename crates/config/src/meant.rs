@@ -13,7 +13,7 @@ pub fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> Option<
     if typed.len() > NAME_MAX {
         return None;
     }
-    let (steps, best) = names.map(|name| (distance(&typed, name), name)).min()?;
+    let (steps, best) = names.map(|name| (strsim::osa_distance(&typed, name), name)).min()?;
     // Of a name as short as that, everything would be near.
     (steps <= 1 + typed.len() / 5 && steps < best.len()).then_some(best)
 }
@@ -99,29 +99,6 @@ pub fn short_option(word: &str) -> Option<&'static str> {
     }
 }
 
-/// Letters to insert, remove, replace or exchange with their neighbours to get from one name to the other.
-fn distance(from: &str, to: &str) -> usize {
-    let (from, to) = (from.as_bytes(), to.as_bytes());
-    let mut before: Vec<usize> = Vec::new();
-    let mut row: Vec<usize> = (0..=to.len()).collect();
-    for (at, a) in from.iter().enumerate() {
-        let mut next = vec![at + 1];
-        for (column, b) in to.iter().enumerate() {
-            let of = |row: &[usize], column: usize| row.get(column).copied().unwrap_or(usize::MAX);
-            let replaced = of(&row, column) + usize::from(a != b);
-            let mut steps = replaced.min(of(&row, column + 1) + 1).min(of(&next, column) + 1);
-            let are_exchanged = at.checked_sub(1).and_then(|at| from.get(at)) == Some(b)
-                && column.checked_sub(1).and_then(|column| to.get(column)) == Some(a);
-            if are_exchanged {
-                steps = steps.min(of(&before, column - 1) + 1);
-            }
-            next.push(steps);
-        }
-        before = std::mem::replace(&mut row, next);
-    }
-    row.last().copied().unwrap_or(usize::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,11 +115,6 @@ mod tests {
         ];
         for (typed, name) in meant {
             assert_eq!(option(typed), name, "{typed}");
-        }
-        let distances =
-            [("port", "port", 0), ("prot", "port", 1), ("", "port", 4), ("sort", "ports", 2)];
-        for (from, to, steps) in distances {
-            assert_eq!(distance(from, to), steps, "{from} {to}");
         }
     }
 

@@ -149,32 +149,16 @@ pub fn verbose(text: &str) {
 
 /// A Unix time in the zone that is `offset_s` ahead of UTC.
 fn timestamp(form: LogTime, since: Duration, offset_s: i64) -> String {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let local_s = since.as_secs().saturating_add_signed(offset_s);
-    let (days, seconds) = (local_s / 86_400, local_s % 86_400);
-    // Days to a date of the Gregorian calendar, in years that begin in March (so that leap days come last).
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month + 2) / 5 + 1;
-    let index = if month < 10 { month + 2 } else { month - 10 };
-    let year = era * 400 + year_of_era + u64::from(month >= 10);
-    let name = usize::try_from(index).ok().and_then(|at| MONTHS.get(at)).unwrap_or(&"???");
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    let time = format!("{hour:02}:{minute:02}:{second:02}.{:03}", since.subsec_millis());
+    let local_s = i64::try_from(since.as_secs()).unwrap_or(i64::MAX).saturating_add(offset_s);
+    // A clock beyond the year 9999 must not stop the log.
+    let local = jiff::Timestamp::from_second(local_s).unwrap_or(jiff::Timestamp::MAX);
+    let time = format!("{}.{:03}", local.strftime("%T"), since.subsec_millis());
     let (sign, minutes) = (if offset_s < 0 { '-' } else { '+' }, offset_s.unsigned_abs() / 60);
     match form {
-        LogTime::Legacy => format!("{day:02} {name} {year} {time}"),
-        LogTime::Iso8601 => format!(
-            "{year}-{:02}-{day:02}T{time}{sign}{:02}:{:02}",
-            index + 1,
-            minutes / 60,
-            minutes % 60
-        ),
+        LogTime::Legacy => format!("{} {time}", local.strftime("%d %b %Y")),
+        LogTime::Iso8601 => {
+            format!("{}T{time}{sign}{:02}:{:02}", local.strftime("%F"), minutes / 60, minutes % 60)
+        }
         LogTime::Milliseconds => since.as_millis().to_string(),
     }
 }
