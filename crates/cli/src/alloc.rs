@@ -1,6 +1,7 @@
 //! The allocator: jemalloc, and for huge sizes the system itself, behind a front that counts. What is allocated is known exactly, at the size
 //! class that jemalloc really spends, without asking it. Knows nothing of what the memory is for.
 #![allow(unsafe_code)]
+#![cfg_attr(larder_asan, expect(unused, reason = "the sanitizer replaces jemalloc"))]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -362,6 +363,7 @@ pub struct Counting;
 
 // SAFETY: jemalloc's own functions, each given size and alignment as the layout says, or for huge sizes the system's;
 // which of them follows from the layout alone. The counting allocates nothing.
+#[cfg(not(larder_asan))]
 unsafe impl GlobalAlloc for Counting {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -429,6 +431,22 @@ unsafe impl GlobalAlloc for Counting {
         }
         // SAFETY: as above, and the new size is not zero.
         unsafe { jemalloc::rallocx(at.cast(), size, placement(size, layout.align())).cast() }
+    }
+}
+
+// SAFETY: each call goes unchanged to the system's allocator, which AddressSanitizer replaces.
+#[cfg(larder_asan)]
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count(class(layout.size(), layout.align()));
+        // SAFETY: the caller keeps the same contract.
+        unsafe { std::alloc::System.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+        count(-class(layout.size(), layout.align()));
+        // SAFETY: the caller keeps the same contract.
+        unsafe { std::alloc::System.dealloc(at, layout) }
     }
 }
 

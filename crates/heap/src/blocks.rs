@@ -10,7 +10,8 @@
 use std::ptr::NonNull;
 
 use crate::chunk::{CHUNK, Chunk, HEADER};
-use crate::list::List;
+use crate::list::{Links, List};
+use crate::poison::{poison, unpoison};
 use crate::slabs;
 
 /// One for every multiple of 8. The last also has all larger blocks.
@@ -81,6 +82,7 @@ impl Block {
         unsafe {
             (*self.0.as_ptr()).size = size as u32 | u32::from(is_free);
             let next = self.0.byte_add(size);
+            unpoison(next, TAG);
             (*next.as_ptr()).size_before = size as u32;
             Block(next)
         }
@@ -143,6 +145,7 @@ impl Blocks {
             let is_open = !Chunk::of(object).header().is_closed();
             let block = Block::of(object);
             debug_assert!(!block.is_free(), "freed twice");
+            poison(object, block.size() - TAG);
             let before = block.previous().filter(|before| before.is_free());
             let after = Some(block.next()).filter(|after| after.is_free());
             let mut size = block.size();
@@ -209,6 +212,7 @@ impl Blocks {
     unsafe fn cut(&mut self, block: Block, room: usize, size: usize, is_open: bool) {
         // SAFETY: sizes are multiples of 8, so any rest can hold its tag.
         unsafe {
+            unpoison(block.0, size);
             let rest = block.set(size, false);
             if room > size {
                 rest.set(room - size, true);
@@ -235,6 +239,7 @@ impl Blocks {
     unsafe fn list(&mut self, block: Block) {
         if block.size() >= LISTED_MIN {
             let list = list_of(block.size());
+            unpoison(block.object(), size_of::<Links>());
             // SAFETY: by contract the links may lie in it.
             unsafe { self.lists[list].push(block.object()) };
             self.filled[list / 64] |= 1 << (list % 64);

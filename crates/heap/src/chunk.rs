@@ -145,6 +145,7 @@ impl Chunk {
     /// # Safety
     /// It is closed and empty, and not used afterwards.
     pub unsafe fn release(self) {
+        crate::poison::unpoison(self.0, CHUNK);
         // SAFETY: by contract.
         unsafe { (source().give_back)(self.0) };
     }

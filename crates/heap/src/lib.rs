@@ -17,6 +17,7 @@ mod blocks;
 mod chunk;
 mod compaction;
 mod list;
+mod poison;
 mod provisional;
 mod slabs;
 mod stash;

@@ -11,6 +11,7 @@ use std::ptr::NonNull;
 
 use crate::chunk::{CHUNK, Chunk, HEADER};
 use crate::list::{Links, List};
+use crate::poison::{poison, unpoison};
 
 /// The largest small object.
 pub const SIZE_MAX: usize = 512;
@@ -103,9 +104,11 @@ impl Slabs {
                 chunk.at::<u8>(start + usize::from((*slab).fresh) - size)
             } else {
                 let object = chunk.at::<u8>(start + usize::from((*slab).freed));
+                unpoison(object, size);
                 (*slab).freed = object.cast::<u16>().read();
                 object
             };
+            unpoison(object, size);
             (*slab).live += 1;
             if (*slab).live == (*slab).capacity {
                 self.partly_used[class_of(size)].remove(at);
@@ -147,6 +150,7 @@ impl Slabs {
             let slab = at.as_ptr();
             debug_assert_eq!(usize::from((*slab).size), rounded(size), "freed with another size");
             object.cast::<u16>().write((*slab).freed);
+            poison(object, size);
             (*slab).freed = (offset % SLAB) as u16;
             (*slab).live -= 1;
             let is_open = !chunk.header().is_closed();

@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::ptr::NonNull;
 
 use crate::footprint;
+use crate::poison::{poison, unpoison};
 
 /// A prime, so that sizes of any step spread over all lists. Each small size has its own list among the small sizes.
 const LISTS: usize = 257;
@@ -51,6 +52,7 @@ impl Stash {
         let next = self.lists[list_of(size)].replace(object.cast());
         // SAFETY: by contract the object is ours, and has room for a link.
         unsafe { object.cast().write_unaligned(Link { next, size }) };
+        poison(object, size);
         self.bytes += footprint(size);
     }
 
@@ -58,11 +60,13 @@ impl Stash {
     pub fn take(&mut self, size: usize) -> Option<NonNull<u8>> {
         let list = &mut self.lists[list_of(size)];
         let first = (*list)?;
+        unpoison(first, size_of::<Link>());
         // SAFETY: `put` has written the link of every listed object.
         let link = unsafe { first.read_unaligned() };
         (footprint(link.size) == footprint(size)).then(|| {
             *list = link.next;
             self.bytes -= footprint(size);
+            unpoison(first, size);
             first.cast()
         })
     }
@@ -71,6 +75,7 @@ impl Stash {
     pub fn drain(self, mut each: impl FnMut(NonNull<u8>, usize)) {
         for mut next in self.lists {
             while let Some(object) = next {
+                unpoison(object, size_of::<Link>());
                 // SAFETY: as in `take`. The link is read before the object is handed over.
                 let link = unsafe { object.read_unaligned() };
                 next = link.next;
