@@ -584,7 +584,8 @@ mod tests {
 
     /// All of them wait for each other meanwhile.
     #[test]
-    fn many_may_cache_the_same_key() {
+    #[ignore = "measures time"]
+    fn timed_many_may_cache_the_same_key() {
         const MANY: usize = 50_000;
         let readers: Vec<_> = (0..MANY as u64).map(reader).collect();
         let (mut cached, begun) = (Cached::default(), Instant::now());
@@ -592,8 +593,7 @@ mod tests {
             cached.add(reader, b"key", || 0);
         }
         assert_eq!(cached.items, MANY);
-        let is_timed = larder_testing::checks_timing();
-        assert!(!is_timed || begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
+        assert!(begun.elapsed() < Duration::from_secs(3), "{:?}", begun.elapsed());
     }
 
     #[test]

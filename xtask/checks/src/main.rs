@@ -27,8 +27,6 @@ enum Task {
     Clients(check::clients::Args),
     /// The scripts of tests/conformance get the same replies as from Redis.
     Conformance(check::conformance::Args),
-    /// A plain client counts through kills of the primary in no-loss mode.
-    Counting(check::counting::Args),
     /// A server is killed under load, again and again.
     Crash(check::crash::Args),
     /// The append-only file on a simulated disk that fails at every moment.
@@ -116,7 +114,6 @@ fn main() -> Result<()> {
         Task::Cities(args) => check::cities::run(&args),
         Task::Clients(args) => check::clients::run(&args),
         Task::Conformance(args) => check::conformance::run(&args),
-        Task::Counting(args) => check::counting::run(&args),
         Task::Crash(args) => check::crash::run(&args),
         Task::CrashPoints(args) => check::crash_points::run(&args),
         Task::Differential(args) => check::differential::run(&args),

@@ -120,13 +120,12 @@ impl Bench {
         self.missed.extend((!is_met).then(|| what.to_owned()));
     }
 
-    /// Checks the most memory that a process has had since its start. Peaks vary between runs by a few chunks of the heap.
+    /// Checks the most memory that a process has had since its start against the default of `snapshot-memory-limit`.
     fn check_peak(&mut self, what: &str, server: &Server) -> Result<()> {
         let (peak, bound) =
             (peak_resident(server.child.id())?, self.maxmemory * 115 / 100 + 30_000_000);
         let what = format!("peak resident memory {what}");
-        let target = format!("{}, and at most a tenth more", mib(bound));
-        self.check(&what, &mib(peak), &target, peak <= bound + bound / 10);
+        self.check(&what, &mib(peak), &mib(bound), peak <= bound);
         Ok(())
     }
 

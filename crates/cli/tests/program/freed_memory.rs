@@ -7,17 +7,16 @@ use crate::harness::larder;
 #[test]
 fn small_values_give_their_memory_to_large_ones() {
     // With this threshold, only writes that wait cause defragmentation.
-    let options = "maxmemory 64mb\nmaxmemory-policy allkeys-random\nmaxmemory-eviction-tenacity 100\n\
+    let options = "maxmemory 179mb\nmaxmemory-policy allkeys-random\nmaxmemory-eviction-tenacity 100\n\
         active-defrag-ignore-bytes 1gb\nenable-debug-command yes\nworkers 1";
     let server = larder().config(options).start();
     let mut client = server.connect();
-    client.ask("SET first 1");
-    let empty = server.figure("used_memory");
-    client.ask("DEBUG POPULATE 14000 small 4000");
-    client.pipeline((0..500).map(|key| format!("SETRANGE large:{key} 99999 x")));
-    let both = 14_000 * 4000 + 500 * 100_000 + empty;
+    client.ask("DEBUG POPULATE 42000 small 4000");
+    client.pipeline((0..1600).map(|key| format!("SETRANGE large:{key} 99999 x")));
+    // The manual's smallest container, of which `maxmemory` may be 70 %.
+    let container = 256 << 20;
     until("the holes have returned to the system", || {
-        server.figure("active_defrag_hits") > 0 && server.figure("allocator_resident") < both
+        server.figure("active_defrag_hits") > 0 && server.figure("allocator_resident") < container
     });
 }
 

@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use larder_testing::{Client, Folder, PATIENCE, checks_timing, until};
+use larder_testing::{Client, Folder, PATIENCE, until};
 
 use crate::harness::larder;
 
@@ -81,7 +81,8 @@ fn who_sends_more_after_its_end_keeps_nobody_busy() {
 
 /// A message to thousands is work for a whole turn: who came behind its publisher is not behind all his others, too.
 #[test]
-fn who_publishes_to_many_lets_others_in_between() {
+#[ignore = "measures time"]
+fn timed_who_publishes_to_many_lets_others_in_between() {
     const MESSAGES: usize = 20;
     let options = ["--client-output-buffer-limit", "pubsub 0 0 0", "--enable-debug-command", "yes"];
     let server = larder().args(&[&options[..], &["--workers", "1"]].concat()).start();
@@ -105,13 +106,14 @@ fn who_publishes_to_many_lets_others_in_between() {
         (0..MESSAGES).for_each(|_| drop(publishing.read()));
     });
     assert_eq!(other.ask("PING"), "PONG");
-    assert!(!checks_timing() || !publisher.is_finished());
+    assert!(!publisher.is_finished());
     publisher.join().unwrap();
 }
 
 /// Asking for the configuration is what every client library does: it must not wait for the slowest command of all.
 #[test]
-fn who_looks_at_the_configuration_waits_for_nobody() {
+#[ignore = "measures time"]
+fn timed_who_looks_at_the_configuration_waits_for_nobody() {
     const COUNTS: usize = 100;
     let server = larder().args(&["--workers", "2", "--spread-connections", "yes"]).start();
     let mut counting = server.connect();
@@ -129,11 +131,12 @@ fn who_looks_at_the_configuration_waits_for_nobody() {
     (0..COUNTS).for_each(|_| drop(counting.read()));
     let counted = Instant::now();
     let first = asking.into_iter().map(|answered| answered.join().unwrap()).min();
-    assert!(!checks_timing() || first.unwrap() < counted);
+    assert!(first.unwrap() < counted);
 }
 
 #[test]
-fn who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
+#[ignore = "measures time"]
+fn timed_who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
     let server =
         larder().args(&["--workers", "2", "--spread-connections", "yes", "--hz", "1"]).start();
     let (mut pausing, mut held) = (server.connect(), [server.connect(), server.connect()]);
@@ -148,7 +151,7 @@ fn who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
         let begun = Instant::now();
         assert_eq!(pausing.ask("CLIENT UNPAUSE"), "OK");
         held.iter_mut().for_each(|client| drop(client.read()));
-        let limit = if checks_timing() { Duration::from_millis(400) } else { PATIENCE };
+        let limit = Duration::from_millis(400);
         assert!(begun.elapsed() < limit, "{:?}", begun.elapsed());
     }
 }
@@ -184,7 +187,8 @@ fn nothing_is_heard_of_a_channel_after_leaving_it() {
 
 /// The thread that deletes them holds their locks meanwhile.
 #[test]
-fn many_keys_that_somebody_caches_are_deleted_at_once() {
+#[ignore = "measures time"]
+fn timed_many_keys_that_somebody_caches_are_deleted_at_once() {
     const KEYS: usize = 100_000;
     let server = larder().start();
     let (mut caching, mut other) = (server.connect(), server.connect());
@@ -198,7 +202,7 @@ fn many_keys_that_somebody_caches_are_deleted_at_once() {
     assert_eq!(ask(&mut caching, "MGET", "").array().len(), KEYS);
     let begun = Instant::now();
     assert_eq!(ask(&mut other, "DEL", ""), KEYS.to_string());
-    assert!(!checks_timing() || begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
 }
 
 /// Those of a TLS greeting come first on a connection, or are none.

@@ -6,7 +6,7 @@ use std::io::{BufRead, Read, Write};
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use larder_testing::{Client, Folder, Probe, Server, checks_timing, free_port, probe, until};
+use larder_testing::{Client, Folder, Probe, Server, free_port, probe, until};
 
 use crate::harness::{PROGRAM, in_log, larder, launch_exactly, until_backlog_below};
 
@@ -397,7 +397,8 @@ fn an_empty_copy_ends_the_link() {
 
 /// A replica that follows anew is far from where its log was.
 #[test]
-fn a_log_that_begins_anew_far_on_holds_nobody_back() {
+#[ignore = "measures time"]
+fn timed_a_log_that_begins_anew_far_on_holds_nobody_back() {
     let folder = Folder::new("log-far-on");
     let server = larder().dir(&folder).option("appendonly", "yes").start();
     assert_eq!(server.ask("MSET key 1 other 2"), "OK");
@@ -409,7 +410,7 @@ fn a_log_that_begins_anew_far_on_holds_nobody_back() {
             assert_eq!(client.ask("GET key"), "1");
         }
         // A client that is held back waits for a tenth of a second each time.
-        assert!(!checks_timing() || begun.elapsed() < Duration::from_secs(10));
+        assert!(begun.elapsed() < Duration::from_secs(10));
     };
     // The new log's first base is not there for ten minutes.
     assert_eq!(server.ask("CONFIG SET rdb-key-save-delay 600000000"), "OK");

@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 use std::time::{Duration, Instant};
 
-use larder_testing::{Client, Folder, Server, checks_timing, until};
+use larder_testing::{Client, Folder, Server, until};
 
 use crate::harness::larder;
 
@@ -166,7 +166,8 @@ fn scripts_write_to_a_full_cache_that_evicts() {
 }
 
 #[test]
-fn eviction_passes_over_the_slot_of_a_script() {
+#[ignore = "measures time"]
+fn timed_eviction_passes_over_the_slot_of_a_script() {
     let options = ["--workers", "2", "--maxmemory", "12mb", "--maxmemory-policy", "allkeys-lru"];
     let server = larder().args(&options).start();
     let mut client = server.connect();
@@ -185,10 +186,7 @@ fn eviction_passes_over_the_slot_of_a_script() {
     assert_eq!(server.ask(format!("SET one {value}")), "OK");
     let _running = hold(&server, "held");
     let beside = fill(1000);
-    assert!(
-        !checks_timing() || beside < 5 * alone + Duration::from_secs(3),
-        "{beside:?}, and {alone:?} alone"
-    );
+    assert!(beside < 5 * alone + Duration::from_secs(3), "{beside:?}, and {alone:?} alone");
 }
 
 #[test]

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 use clap::builder::PossibleValuesParser;
 use larder_checks::{Subject, is_chosen, positive};
 
+use super::together::expected::Expected;
 use catalog::{APPLICATIONS, Application, Programs};
 use load::{Load, side_by_side};
 use scenes::{SCENES, Scene};
@@ -37,6 +38,12 @@ pub struct Args {
     /// Requires that nothing is lost, stale or delivered twice, and compares no count that depends on the machine's speed.
     #[arg(long)]
     without_valkey: bool,
+    /// Runs Celery without the retries that the manual advises.
+    #[arg(long)]
+    celery_defaults: bool,
+    /// Plays all scenes but the named ones.
+    #[arg(long, requires = "scenes")]
+    except: bool,
     /// The scenes to play; all by default.
     #[arg(value_parser = PossibleValuesParser::new(SCENES.iter().map(|it| it.name)))]
     scenes: Vec<String>,
@@ -48,21 +55,24 @@ pub fn run(args: &Args) -> Result<()> {
     let installed =
         chosen.map(|it| Ok((it, (it.install)().context(it.name)?))).collect::<Result<Vec<_>>>()?;
     let (mut table, mut failures) = (Vec::new(), Vec::new());
-    for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name)) {
-        let is_open =
-            |excess: &Excess, played: usize| played < args.rounds + excess.further_rounds();
+    let known = Expected::load()?;
+    for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name) != args.except) {
         let mut rounds = Vec::new();
-        while rounds.len() < args.rounds
-            || excesses(&rounds).iter().any(|excess| is_open(excess, rounds.len()))
-        {
-            println!("{}, round {}", scene.name, rounds.len() + 1);
-            rounds.push(play(args, scene, &installed).context(scene.name)?);
+        for number in 1..=args.rounds {
+            println!("{}, round {number}", scene.name);
+            match play(args, scene, &installed) {
+                Ok(round) => rounds.push(round),
+                Err(error) => failures.push(format!("{}, round {number}: {error:#}", scene.name)),
+            }
         }
-        for excess in excesses(&rounds) {
-            if excess.is_proven {
-                failures.push(format!("{}: {}", scene.name, excess.text));
-            } else {
-                println!("taken for chance: {}", excess.text);
+        if rounds.is_empty() {
+            continue;
+        }
+        let variant = if args.celery_defaults { "celery-defaults" } else { "applications" };
+        for Excess { count, text } in excesses(&rounds, scene.is_planned()) {
+            match known.description(&format!("{variant}/{}/{count:?}", scene.name)) {
+                Some(fault) => println!("known fault: {text} ({fault})"),
+                None => failures.push(format!("{}: {text}", scene.name)),
             }
         }
         table.extend(rounds[0].keys().map(|route| row(scene, *route, &rounds)));
@@ -70,7 +80,7 @@ pub fn run(args: &Args) -> Result<()> {
     let titles = COLUMNS.map(|(_, title)| title).join(" | ");
     println!("\n| Scene | Set-up | Rounds | {titles} | Slowest request |");
     println!("|---|---|{}\n{}\n", "--:|".repeat(COLUMNS.len() + 2), table.join("\n"));
-    ensure!(failures.is_empty(), "Larder does worse than it may:\n  {}", failures.join("\n  "));
+    ensure!(failures.is_empty(), "these scenes have failed:\n  {}", failures.join("\n  "));
     Ok(())
 }
 
@@ -83,7 +93,8 @@ fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> R
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;
     let stages = side_by_side(sites, |(route, site)| {
-        let endpoint = site.endpoint(scene.is_sharded(), scene.cuts_requests());
+        let endpoint =
+            site.endpoint(scene.is_sharded(), scene.cuts_requests() && !args.celery_defaults);
         Ok((route, Load::start(installed, &endpoint).context(route.title())?, site))
     })?;
     VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));

@@ -7,7 +7,6 @@ pub mod caching;
 pub mod cities;
 pub mod clients;
 pub mod conformance;
-pub mod counting;
 pub mod crash;
 pub mod crash_points;
 pub mod differential;

@@ -2,7 +2,7 @@
 //! role. The swarm runs random combinations of features, clients and faults under one checker. A third part strains the
 //! memory of a full cache.
 
-mod expected;
+pub mod expected;
 mod memory;
 mod swarm;
 mod sweep;

@@ -1,5 +1,6 @@
 //! `cargo xtask check upgrade`: a cluster, a no-loss cluster and two regions of an earlier release are upgraded node by node while
-//! checking clients write. Every handover is planned, so no mode may lose or double an acknowledged write.
+//! checking clients write. Those of the last release then go back to it.
+//! Every handover is planned, so no mode may lose or double an acknowledged write.
 
 mod features;
 mod load;
@@ -25,6 +26,8 @@ enum Release {
     V0_2,
     #[value(name = "0.3")]
     V0_3,
+    #[value(name = "0.4")]
+    V0_4,
 }
 
 impl Release {
@@ -33,6 +36,7 @@ impl Release {
             Release::V0_1 => "0.1",
             Release::V0_2 => "0.2",
             Release::V0_3 => "0.3",
+            Release::V0_4 => "0.4",
         }
     }
 
@@ -41,6 +45,7 @@ impl Release {
             Release::V0_1 => "0a3d442bfdd44b55171f23c92733c19ca3e738c8",
             Release::V0_2 => "f8d9da3759609fd3bfdef37269c856c9126e97f6",
             Release::V0_3 => "6ad5efd6660ce935287f2ad9d3a9452fd2eb67be",
+            Release::V0_4 => "5a5a4edd75b505d25b0d17334eafd710432db588",
         }
     }
 }
@@ -59,11 +64,14 @@ pub struct Args {
     #[command(flatten)]
     subject: Subject,
     /// The release to start from, which is built from the Git history once.
-    #[arg(long, default_value = "0.3")]
+    #[arg(long, default_value = "0.4")]
     release: Release,
     /// A program of that release that is already built.
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
     from: Option<String>,
+    /// Only builds that release.
+    #[arg(long)]
+    build_only: bool,
     /// The deployments to upgrade; all by default.
     #[arg(value_parser = DEPLOYMENTS.map(|(name, _)| name))]
     deployments: Vec<String>,
@@ -80,6 +88,9 @@ pub fn run(args: &Args) -> Result<()> {
         "{old} is {}, not {wanted}: name its release with --release",
         version.trim()
     );
+    if args.build_only {
+        return Ok(());
+    }
     for (name, start) in DEPLOYMENTS.iter().filter(|(name, _)| is_chosen(&args.deployments, name)) {
         let summary =
             start(&old).and_then(|mut sites| upgrade(&mut sites, args.release, &old, &new));
@@ -108,20 +119,23 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
     let mut load = Load::new(sites)?;
     let create = |site| (release != Release::V0_1).then(|| Features::create(site, old)).transpose();
     let mut features = sites.iter().map(create).collect::<Result<Vec<_>>>()?;
+    let programs: &[&str] = if release == Release::V0_4 { &[new, old] } else { &[new] };
     load.run_during(|progress| {
         progress.wait()?;
-        for (site, features) in sites.iter_mut().zip(&mut features) {
-            let mut after_step = |site: &Site| {
-                progress.wait()?;
-                features.as_mut().map_or(Ok(()), |features| features.exercise(site, new))
-            };
-            for (primary, replica) in site.shards()? {
-                site.restart(replica, new, primary)?;
-                after_step(site)?;
-                site.hand_over(primary, replica)?;
-                after_step(site)?;
-                site.restart(primary, new, replica)?;
-                after_step(site)?;
+        for program in programs {
+            for (site, features) in sites.iter_mut().zip(&mut features) {
+                let mut after_step = |site: &Site| {
+                    progress.wait()?;
+                    features.as_mut().map_or(Ok(()), |features| features.exercise(site, program))
+                };
+                for (primary, replica) in site.shards()? {
+                    site.restart(replica, program, primary)?;
+                    after_step(site)?;
+                    site.hand_over(primary, replica)?;
+                    after_step(site)?;
+                    site.restart(primary, program, replica)?;
+                    after_step(site)?;
+                }
             }
         }
         Ok(())

@@ -25,6 +25,11 @@ impl Scene {
         [CRASH, SILENT_PRIMARY, SILENT_DEMOTED].contains(&self.name)
     }
 
+    /// Whether no node fails, so that nothing may be lost or doubled, whatever Valkey does.
+    pub fn is_planned(&self) -> bool {
+        [ROLLING_RESTART, BURST, FLOOD, FIRST_LOADING].contains(&self.name)
+    }
+
     /// A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
     pub fn has_valkey(&self) -> bool {
         ![FLOOD, FIRST_LOADING, FIRST_CUT_OFF].contains(&self.name)
@@ -34,6 +39,8 @@ impl Scene {
 const CRASH: &str = "crash";
 const SILENT_PRIMARY: &str = "silent-primary";
 const SILENT_DEMOTED: &str = "silent-demoted";
+const ROLLING_RESTART: &str = "rolling-restart";
+const BURST: &str = "burst";
 const FLOOD: &str = "flood";
 const FIRST_LOADING: &str = "first-loading";
 const FIRST_CUT_OFF: &str = "first-cut-off";
@@ -48,8 +55,8 @@ pub const SCENES: &[Scene] = &[
     Scene { name: SILENT_DEMOTED, play: silent_demoted },
     Scene { name: "hung-disk", play: |site, load| bad_disk(CHANGES, HANGS, site, load) },
     Scene { name: "full-disk", play: |site, load| bad_disk(WRITE, FULL, site, load) },
-    Scene { name: "rolling-restart", play: rolling_restart },
-    Scene { name: "burst", play: burst },
+    Scene { name: ROLLING_RESTART, play: rolling_restart },
+    Scene { name: BURST, play: burst },
     Scene { name: FLOOD, play: flood },
     Scene { name: FIRST_LOADING, play: first_loading },
     Scene { name: FIRST_CUT_OFF, play: first_cut_off },

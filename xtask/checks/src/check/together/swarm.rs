@@ -138,12 +138,9 @@ fn play(
         findings.entry(finding.name).or_default().push(format!("round {number} ({phase})"));
         has_failed |= !is_expected;
     }
-    let stalls = match report.stalled {
-        0 => String::new(),
-        phases => format!(
-            "; in {phases} phases the machine stalled, which excuses the loss of recent writes"
-        ),
-    };
+    let stalls = report.excused.map_or(String::new(), |phase| {
+        format!("; a failover beside a stalled node excuses the loss of recent writes at {phase}")
+    });
     println!("  {:.0} s{stalls}", begun.elapsed().as_secs_f64());
     if has_failed {
         let lists = [("with", &args.with), ("without", &args.without)];

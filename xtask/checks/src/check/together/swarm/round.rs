@@ -38,8 +38,8 @@ pub struct Report {
     pub events: Vec<&'static str>,
     /// Each finding, with the phase in which it appeared.
     pub findings: Vec<(&'static str, Finding)>,
-    /// The phases in which a stall of the machine has weakened the promises.
-    pub stalled: usize,
+    /// The phase in which a failover beside a stalled node has weakened the promises.
+    pub excused: Option<&'static str>,
 }
 
 struct Actor {
@@ -52,6 +52,8 @@ struct Round {
     actors: Vec<Actor>,
     forwards: bool,
     phases: usize,
+    /// A round excuses only one phase, because the stall may be Larder's own fault.
+    excused: Option<&'static str>,
 }
 
 /// Plays a round in `recipe.folder`.
@@ -66,7 +68,13 @@ pub fn play(plan: &Plan, recipe: Recipe, patience: Duration, vectors: usize) -> 
         actors.push(Actor { name: "filler", client });
     }
     let world = World::new(Arc::clone(&stage), recipe, plan.features.clone(), plan.seed)?;
-    let mut round = Round { world, actors, forwards: plan.cast().contains(&FORWARDING), phases: 0 };
+    let mut round = Round {
+        world,
+        actors,
+        forwards: plan.cast().contains(&FORWARDING),
+        phases: 0,
+        excused: None,
+    };
     let mut report = Report::default();
     let mut close = |round: &mut Round, phase: &'static str, result: Result<()>| {
         // An exit explains whatever else has gone wrong.
@@ -76,7 +84,7 @@ pub fn play(plan: &Plan, recipe: Recipe, patience: Duration, vectors: usize) -> 
         let goes_on = fatal.is_none();
         let mut state = stage.state();
         report.findings.extend(state.findings.drain(..).chain(fatal).map(|it| (phase, it)));
-        report.stalled += usize::from(std::mem::take(&mut state.has_stalled));
+        state.has_stalled = false;
         goes_on
     };
     let begun = round.set_up().and_then(|()| round.phase(None));
@@ -93,7 +101,7 @@ pub fn play(plan: &Plan, recipe: Recipe, patience: Duration, vectors: usize) -> 
         let healthy = round.check_status();
         close(&mut round, "end", healthy);
     }
-    Ok(Report { events, ..report })
+    Ok(Report { events, excused: round.excused, ..report })
 }
 
 fn stage(plan: &Plan, recipe: &Recipe, patience: Duration, vectors: usize) -> Result<Stage> {
@@ -143,7 +151,9 @@ impl Round {
 
     /// Without an event, the phase gives the servers their first data and tries the refused pairs.
     fn phase(&mut self, event: Option<&Event>) -> Result<()> {
-        self.world.log(&format!("== {}", event.map_or("start", |event| event.row.name)));
+        let name = event.map_or("start", |event| event.row.name);
+        self.world.log(&format!("== {name}"));
+        let ids_before = replication_ids(&self.world)?;
         self.world.damage = Damage::NONE;
         self.phases += 1;
         let play = event.map_or(refusals::check as fn(&mut World) -> Result<()>, |it| it.play);
@@ -186,6 +196,12 @@ impl Round {
         world.settle()?;
         snapshots::check_bound(world)?;
         storage::check(world, event.is_none())?;
+        let has_stalled = stage.state().has_stalled;
+        if has_stalled && self.excused.is_none() && may_have_failed_over(world, &ids_before)? {
+            // A stalled replica has not kept up, and a stalled primary may have been replaced.
+            world.weaken(Keeps::Settled);
+            self.excused = Some(name);
+        }
         let promise = promise(world);
         world.log(&format!("audit: local {:?}, shared {:?}", promise.local, promise.shared));
         let mut app = App::new(stage, Port::Usual, 0);
@@ -208,18 +224,28 @@ impl Round {
     }
 }
 
+/// The replication ID of each node of the home site, by port. A promotion changes it for the whole shard.
+fn replication_ids(world: &World) -> Result<BTreeMap<u16, String>> {
+    let id = |port| Ok((port, world.info(port, "replication")?.parse("master_replid")?));
+    world.ports(HOME).into_iter().map(id).collect()
+}
+
+/// Whether the phase had a crash or a failover of the kind that can lose writes which would otherwise be promised.
+fn may_have_failed_over(world: &World, ids_before: &BTreeMap<u16, String>) -> Result<bool> {
+    let damage = world.damage;
+    if damage.home <= Keeps::Settled || (world.features.has(NO_LOSS) && !damage.has_switched) {
+        return Ok(false);
+    }
+    let is_new = |(port, id)| ids_before.get(&port).is_some_and(|before| *before != id);
+    Ok(damage.has_crashed
+        || (world.is_cluster(HOME) && replication_ids(world)?.into_iter().any(is_new)))
+}
+
 /// The one place that says which writes a combination of features must keep after what has happened in a phase.
 fn promise(world: &World) -> Promise {
     let (features, damage) = (&world.features, world.damage);
     let is_no_loss = features.has(NO_LOSS) && !damage.has_switched;
-    let mut local = damage.home;
-    // A stalled replica has not kept up, and a stalled primary may have been replaced.
-    if world.stage.state().has_stalled
-        && !is_no_loss
-        && (world.is_cluster(HOME) || damage.has_crashed)
-    {
-        local = local.min(Keeps::Settled);
-    }
+    let local = damage.home;
     // What had settled is in the other regions too.
     let shared = match features.has(REGIONS) {
         true => local.max(Keeps::Settled).min(damage.abroad),
