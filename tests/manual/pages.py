@@ -47,7 +47,7 @@ def wrong_marks(block: Block) -> Iterator[str]:
         yield "nothing runs this block; CONTRIBUTING.md lists the languages and marks"
     if "quotes" in marks and (ROOT / marks["quotes"]).read_text() != block.text:
         yield f"the block differs from {marks['quotes']}"
-    steps = re.findall(r'step\(\s*"([^"]+)"', (ROOT / "xtask/src/gate/tiers.rs").read_text())
+    steps = re.findall(r'step\(\s*"([^"]+)"', "".join(path.read_text() for path in ROOT.glob("xtask/src/gate/*.rs")))
     if "run by" in marks and marks["run by"] not in steps:
         yield f"no tier has a step '{marks['run by']}'"
 

@@ -232,6 +232,12 @@ pub fn build_measurements() -> Result<()> {
     run(cargo.args(["--config", "profile.dev.package.larder-testing.opt-level=2"]))
 }
 
+/// The compiler's name for this kind of machine.
+pub fn host() -> Result<String> {
+    let host = Command::new("rustc").args(["--print", "host-tuple"]).current_dir(root()).output();
+    Ok(String::from_utf8(host.context("rustc does not start")?.stdout)?.trim().to_owned())
+}
+
 /// The absolute path of a file that cargo has built.
 pub fn built(file: &str) -> String {
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());

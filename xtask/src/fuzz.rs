@@ -54,9 +54,7 @@ fn targets(manifest: &str) -> Vec<&str> {
 
 /// Returns the folder of the programs.
 fn build(targets: &[&str]) -> Result<String> {
-    let host = Command::new("rustc").args(["--print", "host-tuple"]).current_dir(root()).output();
-    let host = String::from_utf8(host.context("rustc does not start")?.stdout)?;
-    let (host, folder) = (host.trim(), built("fuzzing"));
+    let (host, folder) = (&foreign::host()?, built("fuzzing"));
     let mut cargo = Command::new("cargo");
     cargo.current_dir(root()).env("RUSTFLAGS", RUSTFLAGS);
     // For runs this short, compiling takes longer than fuzzing.

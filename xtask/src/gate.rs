@@ -1,47 +1,61 @@
-//! Runs a tier of tests step by step, and ends with a summary of what passed, failed or was skipped.
+//! Runs a tier of tests, and ends with a summary of all its steps. A failed step is never repeated, and stops no other.
 
+mod long;
+mod record;
 mod tiers;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use larder_testing::TIMING_VARIABLE;
 
 use crate::foreign::{self, built, root};
 use crate::setup::{self, Need, Unmet};
-pub use tiers::{CHECK, CI, LONG};
+pub use long::LONG;
+use record::{Entry, Record, Sources};
+pub use tiers::{CHECK, CI};
 
 /// One of `check`, `ci` and `long`.
 pub struct Tier {
+    /// The folder below target/ for the output of its steps.
+    logs: &'static str,
     steps: &'static [Step],
     /// The build of the program that checks run, below target/.
     subject: Option<&'static str>,
-    /// How many steps run at a time after the build. Tests of servers spend most of their time waiting.
-    lanes: usize,
-    /// Whether a failed step lets the others run.
-    keeps_going: bool,
+    /// Whether a step's result stands until its sources change.
+    resumes: bool,
 }
 
 struct Step {
     /// The name by which the step can be run alone.
     name: &'static str,
+    /// What it checks.
+    about: &'static str,
     needs: &'static [Need],
+    /// What it compiles before any step starts a server.
+    builds: &'static [Action],
     actions: &'static [Action],
+    /// The beginnings of the paths of the manual's pages that it reads.
+    pages: &'static [&'static str],
     turn: Turn,
 }
 
 /// When a step runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
-    /// At its place in the list.
-    Listed,
-    /// Beside the tests, if any are run. It only compiles, at the lowest priority, and so uses the time in which they wait.
-    Background,
+    /// Before all others, one at a time.
+    First,
+    /// One at a time, beside the patient steps. It keeps a compiler busy.
+    Compiling,
+    /// Beside a compiler, because it depends on no short timeout.
+    Patient,
+    /// Once all compilers have ended.
+    Usual,
     /// Alone, after the others, because it checks bounds on time.
     Timed,
 }
@@ -64,7 +78,8 @@ enum Outcome {
     Passed,
     /// With the lines of its output that show the cause, if the output was collected.
     Failed(anyhow::Error, String),
-    Skipped(Vec<Need>),
+    /// It has not run for lack of these. That is a failure, unless all of them are optional.
+    Lacks(Vec<Need>),
 }
 
 /// A step's name, its outcome and how long it took.
@@ -73,95 +88,97 @@ type StepResult = (&'static str, Outcome, Duration);
 /// The step that all later steps depend on. It also runs when only some steps are named.
 const BUILD: &str = "build";
 
-const KEEP_GOING: &str = "--keep-going";
+/// So many steps run at a time. Tests of servers spend most of their time waiting.
+const LANES: usize = 3;
+const KNOWN_FAULTS: &str = "tests/together-expected-failures.txt";
+
+const AGAIN: &str = "--again";
 const LARGE: &str = "--large";
+pub const LIST: &str = "--list";
 /// The steps that are named after this option are left out.
 const WITHOUT: &str = "--without";
 
 /// Runs the steps that `args` name, or all.
 pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
-    let keeps_going = tier.keeps_going || args.iter().any(|arg| arg == KEEP_GOING);
-    let is_large = args.iter().any(|arg| arg == LARGE);
-    let steps = tier.choose(args)?;
-    let begun = Instant::now();
+    let has = |flag| args.iter().any(|arg| arg == flag);
+    let mut steps = tier.choose(args)?;
+    if has(LIST) {
+        steps.iter().for_each(|step| println!("{:<20} {}", step.name, step.about));
+        return Ok(());
+    }
+    let (begun, is_large) = (Instant::now(), has(LARGE));
     let to_test = if tier.subject.is_some() { setup::TO_TEST } else { &[] };
     setup::require(&[setup::TO_BUILD, to_test].concat())?;
-    let unmet = setup::provide(&steps.iter().flat_map(|step| step.needs).copied().collect())?;
+    fs::create_dir_all(built(tier.logs))?;
+    let path = built(&format!("{}/results{}.tsv", tier.logs, if is_large { "-large" } else { "" }));
+    let record = tier.resumes.then(|| Record::open(path.into(), Sources::read()?)).transpose()?;
+    let mut results = Vec::new();
+    if let Some(record) = record.as_ref().filter(|_| !has(AGAIN)) {
+        results.extend(steps.iter().filter_map(|step| tier.earlier_result(step, record)));
+        steps.retain(|step| results.iter().all(|(name, ..)| *name != step.name));
+    }
+    let unmet = setup::provide(&steps.iter().flat_map(|step| step.needs).copied().collect());
     for (need, reason) in &unmet {
-        println!("{need} is missing, so its checks will be skipped: {reason}");
+        println!("{need} is missing: {reason}");
     }
-    fs::create_dir_all(built("steps"))?;
-    let mut results = vec![("setup", Outcome::Passed, begun.elapsed())];
-    let has_stopped = AtomicBool::new(false);
-    let run = Run { tier, unmet: &unmet, begun, keeps_going, is_large, has_stopped };
-    let Schedule { first, tests, background, timed } = Schedule::of(&steps);
-    results.extend(run.in_lanes(&first, 1, false));
-    let mut background_results = Vec::new();
-    std::thread::scope(|scope| {
-        scope.spawn(|| background_results = run.in_lanes(&background, 1, true));
-        results.extend(run.in_lanes(&tests, tier.lanes, tests.len() + background.len() > 1));
-    });
-    results.extend(background_results);
-    results.extend(run.in_lanes(&timed, 1, false));
+    results.extend(Run { tier, unmet: &unmet, record, begun, is_large }.all(steps));
     summarize(&results, &unmet, begun.elapsed())
-}
-
-/// The chosen steps, by when they run.
-struct Schedule<'s> {
-    /// One after the other, up to the build.
-    first: Vec<&'s Step>,
-    tests: Vec<&'s Step>,
-    background: Vec<&'s Step>,
-    timed: Vec<&'s Step>,
-}
-
-impl<'s> Schedule<'s> {
-    fn of(steps: &[&'s Step]) -> Schedule<'s> {
-        let first_test =
-            steps.iter().position(|step| step.name == BUILD).map_or(steps.len(), |at| at + 1);
-        let (compiling, testing) = steps.split_at(first_test);
-        let (timed, tests): (Vec<&Step>, Vec<&Step>) =
-            testing.iter().partition(|step| step.turn == Turn::Timed);
-        let (background, first) =
-            compiling.iter().partition(|step| step.turn == Turn::Background && !tests.is_empty());
-        Schedule { first, tests, background, timed }
-    }
 }
 
 /// One run of a tier.
 struct Run<'r> {
     tier: &'r Tier,
     unmet: &'r Unmet,
+    record: Option<Record>,
     begun: Instant,
-    keeps_going: bool,
     is_large: bool,
-    /// A step has failed, and no further one begins.
-    has_stopped: AtomicBool,
 }
 
 impl Run<'_> {
-    /// Runs steps in their order, so many at a time.
-    fn in_lanes(&self, steps: &[&Step], lanes: usize, is_beside_others: bool) -> Vec<StepResult> {
-        let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
-        let lane = || {
-            while !self.has_stopped.load(Ordering::Acquire) {
-                let number = next.fetch_add(1, Ordering::AcqRel);
-                let Some(step) = steps.get(number) else { return };
-                let result = self.step(step, is_beside_others);
-                results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
+    fn all(&self, mut steps: Vec<&Step>) -> Vec<StepResult> {
+        let mut results = self.in_lanes(&steps, Turn::First, 1);
+        if results.iter().any(|(name, outcome, _)| *name == BUILD && outcome.is_failure()) {
+            return results;
+        }
+        steps.retain(|step| {
+            let outcome = self.perform_all(step, step.builds, None);
+            let is_ready = matches!(outcome, Outcome::Passed);
+            if !is_ready && step.turn != Turn::First {
+                results.push((step.name, outcome, Duration::ZERO));
             }
+            is_ready
+        });
+        let mut compiled = Vec::new();
+        std::thread::scope(|scope| {
+            scope.spawn(|| compiled = self.in_lanes(&steps, Turn::Compiling, 1));
+            results.extend(self.in_lanes(&steps, Turn::Patient, LANES));
+        });
+        results.extend(compiled);
+        results.extend(self.in_lanes(&steps, Turn::Usual, LANES));
+        results.extend(self.in_lanes(&steps, Turn::Timed, 1));
+        results
+    }
+
+    /// Runs the steps of one turn in their order, so many at a time.
+    fn in_lanes(&self, steps: &[&Step], turn: Turn, lanes: usize) -> Vec<StepResult> {
+        let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        let lane = || loop {
+            let number = next.fetch_add(1, Ordering::AcqRel);
+            let Some(step) = steps.iter().filter(|it| it.turn == turn).nth(number) else { return };
+            let result = self.step(step);
+            results.lock().unwrap_or_else(PoisonError::into_inner).insert(number, result);
         };
         std::thread::scope(|scope| (0..lanes).for_each(|_| drop(scope.spawn(lane))));
         results.into_inner().unwrap_or_else(PoisonError::into_inner).into_values().collect()
     }
 
-    /// With `is_beside_others`, the step's output is collected in a file and shown when it ends.
-    fn step(&self, step: &Step, is_beside_others: bool) -> StepResult {
+    /// After the build, a step's output is collected in a file and shown when the step ends.
+    fn step(&self, step: &Step) -> StepResult {
         let (name, begun) = (step.name, Instant::now());
-        let log = is_beside_others.then(|| built(&format!("steps/{name}.log")));
+        let log = (step.turn != Turn::First).then(|| self.tier.log_of(step));
         let hint = log.as_ref().map_or(String::new(), |log| format!(" (output in {log})"));
         println!("== {} {name}{hint}", clock(self.begun.elapsed()));
-        let mut outcome = self.run_step(step, log.as_deref());
+        let mut outcome = self.perform_all(step, step.actions, log.as_deref());
         if let Some(Ok(output)) = log.map(fs::read) {
             let (now, output) = (clock(self.begun.elapsed()), String::from_utf8_lossy(&output));
             println!("== {now} {name} has ended\n{}", output.trim_end());
@@ -171,20 +188,29 @@ impl Run<'_> {
         }
         if let Outcome::Failed(error, _) = &outcome {
             println!("{name}: {error:#}");
-            self.has_stopped.fetch_or(!self.keeps_going || name == BUILD, Ordering::AcqRel);
         }
-        (name, outcome, begun.elapsed())
+        let entry = Entry { has_passed: !outcome.is_failure(), took: begun.elapsed() };
+        if let Some(record) = self.record.as_ref().filter(|_| step.turn != Turn::First)
+            && let Err(error) =
+                Sources::read().and_then(|it| record.add(name, step.pages, entry, &it))
+        {
+            println!("The result of {name} is not recorded: {error:#}");
+        }
+        (name, outcome, entry.took)
     }
 
-    fn run_step(&self, step: &Step, log: Option<&str>) -> Outcome {
+    fn perform_all(&self, step: &Step, actions: &[Action], log: Option<&str>) -> Outcome {
         let missing: Vec<Need> =
             step.needs.iter().filter(|need| self.unmet.contains_key(need)).copied().collect();
         if !missing.is_empty() {
-            return Outcome::Skipped(missing);
+            return Outcome::Lacks(missing);
         }
         let perform_all = || {
             let log = log.map(File::create).transpose()?;
-            step.actions.iter().try_for_each(|action| self.perform(step, action, log.as_ref()))
+            let errors = actions.iter().filter_map(|it| self.perform(step, it, log.as_ref()).err());
+            let errors: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
+            ensure!(errors.is_empty(), errors.join("; "));
+            Ok(())
         };
         perform_all()
             .map_or_else(|error| Outcome::Failed(error, String::new()), |()| Outcome::Passed)
@@ -225,12 +251,38 @@ impl Run<'_> {
     }
 }
 
+impl Outcome {
+    fn is_failure(&self) -> bool {
+        match self {
+            Outcome::Passed => false,
+            Outcome::Failed(..) => true,
+            Outcome::Lacks(needs) => !needs.iter().all(|need| need.is_optional()),
+        }
+    }
+}
+
 impl Tier {
+    fn log_of(&self, step: &Step) -> String {
+        built(&format!("{}/{}.log", self.logs, step.name))
+    }
+
+    /// A failure stands too. Otherwise resuming would retry a step until it passes by chance.
+    fn earlier_result(&self, step: &Step, record: &Record) -> Option<StepResult> {
+        let Entry { has_passed, took } = record.find(step.name, step.pages)?;
+        println!("== {} has already run on these sources", step.name);
+        if has_passed {
+            return Some((step.name, Outcome::Passed, took));
+        }
+        let error = anyhow!("it has failed on these sources; {AGAIN} repeats it");
+        let output = fs::read(self.log_of(step)).unwrap_or_default();
+        Some((step.name, Outcome::Failed(error, cause_in(&String::from_utf8_lossy(&output))), took))
+    }
+
     fn choose(&self, args: &[String]) -> Result<Vec<&Step>> {
         let words: Vec<&str> = args
             .iter()
             .map(String::as_str)
-            .filter(|arg| ![KEEP_GOING, LARGE].contains(arg))
+            .filter(|arg| ![AGAIN, LARGE, LIST].contains(arg))
             .collect();
         let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
         if let Some(unknown) = words.iter().find(|word| **word != WITHOUT && !all.contains(word)) {
@@ -258,24 +310,29 @@ fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<(
         let word = match outcome {
             Outcome::Passed => "passed".to_owned(),
             Outcome::Failed(..) => "FAILED".to_owned(),
-            Outcome::Skipped(needs) => {
+            Outcome::Lacks(needs) => {
                 let needs: Vec<String> = needs.iter().map(Need::to_string).collect();
-                format!("skipped (needs {})", needs.join(", "))
+                let word = if outcome.is_failure() { "NOT RUN" } else { "skipped" };
+                format!("{word} (needs {})", needs.join(", "))
             }
         };
-        println!("{} {name:<18} {word}", clock(*took));
+        println!("{} {name:<20} {word}", clock(*took));
     }
     println!("{} in all", clock(total));
     for (need, reason) in unmet {
         println!("to get {need}: {reason}");
+    }
+    let known = fs::read_to_string(root().join(KNOWN_FAULTS))?;
+    for fault in known.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        println!("known fault: {fault}");
     }
     // The causes come last, because a CI service often shows only the end of the output.
     let mut failed = Vec::new();
     for (name, outcome, _) in results {
         if let Outcome::Failed(error, cause) = outcome {
             print!("\n== {name}: {error:#}\n{cause}");
-            failed.push(*name);
         }
+        failed.extend(outcome.is_failure().then_some(*name));
     }
     ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
     Ok(())
@@ -284,17 +341,19 @@ fn summarize(results: &[StepResult], unmet: &Unmet, total: Duration) -> Result<(
 /// The lines of a failed step's output that report a failure, each with the next one, or else its last lines.
 fn cause_in(output: &str) -> String {
     const LINES_MAX: usize = 12;
+    const REPORTS_MAX: usize = 100;
     let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
     let is_report = |line: &str| {
         line.contains("FAILED:")
             || line.contains("FAILED at ")
             || line.contains(" panicked at ")
+            || line.contains("AddressSanitizer:")
             || ["Error: ", "error: ", "error["].iter().any(|start| line.starts_with(start))
     };
     let previous = std::iter::once(&"").chain(&lines);
     let reports =
         lines.iter().zip(previous).filter(|(line, last)| is_report(line) || is_report(last));
-    let mut shown: Vec<&str> = reports.map(|(line, _)| *line).take(LINES_MAX).collect();
+    let mut shown: Vec<&str> = reports.map(|(line, _)| *line).take(REPORTS_MAX).collect();
     if shown.is_empty() {
         shown.extend(lines.iter().skip(lines.len().saturating_sub(LINES_MAX)));
     }
@@ -318,21 +377,29 @@ mod tests {
     fn a_named_step_brings_the_build_only_if_it_comes_later() {
         assert_eq!(chosen(&["sentinel"]).unwrap(), ["build", "sentinel"]);
         assert_eq!(chosen(&["format"]).unwrap(), ["format"]);
-        assert_eq!(chosen(&["--keep-going"]).unwrap().len(), CI.steps.len());
+        assert_eq!(chosen(&["--large"]).unwrap().len(), CI.steps.len());
         assert!(chosen(&["nonsense"]).unwrap_err().to_string().contains("sentinel"));
     }
 
     #[test]
-    fn type_checks_run_beside_the_tests_if_there_are_any() {
-        let scheduled = |line: &str| {
-            let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            let Schedule { first, tests, background, .. } =
-                Schedule::of(&CI.choose(&args).unwrap());
-            [first, tests, background]
-                .map(|steps| steps.iter().map(|step| step.name).collect::<Vec<_>>().join(" "))
-        };
-        assert_eq!(scheduled("tidy clippy search"), ["tidy build", "search", "clippy"]);
-        assert_eq!(scheduled("tidy clippy"), ["tidy clippy", "", ""]);
+    fn a_failure_stops_nothing_and_a_missing_tool_is_a_failure() {
+        const FAILS: Action = Action::Call(|| bail!("broken"));
+        const STEPS: &[Step] = &[
+            tiers::step("fails", "", &[], &[FAILS, FAILS]).at(Turn::First),
+            tiers::step("passes", "", &[], &[]).at(Turn::First),
+            tiers::step("does-not-build", "", &[], &[]).building(&[FAILS]),
+            tiers::step("lacks", "", &[Need::Haproxy], &[]),
+            tiers::step("skipped", "", &[Need::Miri], &[FAILS]),
+        ];
+        let unmet = &Unmet::from([Need::Haproxy, Need::Miri].map(|need| (need, String::new())));
+        let run = Run { tier: &CHECK, unmet, record: None, begun: Instant::now(), is_large: false };
+        let results = run.all(STEPS.iter().collect());
+        assert_eq!(results.len(), STEPS.len());
+        assert!(
+            matches!(&results[0].1, Outcome::Failed(it, _) if it.to_string() == "broken; broken")
+        );
+        let verdict = summarize(&results, unmet, Duration::ZERO).unwrap_err();
+        assert_eq!(verdict.to_string(), "failed: fails, does-not-build, lacks");
     }
 
     #[test]

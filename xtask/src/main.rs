@@ -7,6 +7,8 @@ mod fuzz;
 mod gate;
 mod lint_scripts;
 mod package;
+mod races;
+mod sanitizer;
 mod setup;
 mod targets;
 mod tidy;
@@ -18,8 +20,9 @@ use xtask::foreign;
 
 const USAGE: &str = "\
 cargo xtask check                                     format, lints, tidy and the unit tests: before each commit
-cargo xtask ci [--keep-going] [--without] [STEP ...]  the gate, some of its steps, or all but those
-cargo xtask long [--large] [STEP ...]                 every heavy suite, on a quiet machine
+cargo xtask ci [--list] [--without] [STEP ...]        the gate, some of its steps, or all but those; --list describes them
+cargo xtask long [--list] [--large] [STEP ...]        every heavy suite, on a quiet machine; it resumes unless it gets --again
+cargo xtask races [--rounds N] [TEST ...]             repeats tests of the program under load and with delays
 cargo xtask check NAME [OPTIONS]                      one check of the real program; `check --help` lists them
 cargo xtask together [sweep|memory|swarm] [OPTIONS]   all features in combination
 cargo xtask measure NAME [OPTIONS]                    one measurement; `measure --help` lists them
@@ -42,10 +45,11 @@ fn main() -> Result<()> {
             print!("{USAGE}");
             Ok(())
         }
-        "check" if args.iter().all(|arg| arg == "--keep-going") => gate::run(&gate::CHECK, args),
+        "check" if args.iter().all(|arg| arg == gate::LIST) => gate::run(&gate::CHECK, args),
         "check" => check(args),
         "together" => check(&all),
         "measure" => measure(args),
+        "races" => races::run(args),
         "fuzz" => fuzz::run(args),
         "setup" | "tidy" | "lint-scripts" if !args.is_empty() => bail!("{task} takes no arguments"),
         "ci" => gate::run(&gate::CI, args),

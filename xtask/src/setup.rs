@@ -6,8 +6,8 @@ use std::fmt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail, ensure};
-use larder_testing::{Peer, is_ci};
+use anyhow::{Context, Result, ensure};
+use larder_testing::Peer;
 
 use crate::foreign::{self, path, root, tool_folder};
 
@@ -74,6 +74,8 @@ pub enum Need {
     RabbitMq,
     /// The interpreter that checks unsafe code. Only nightly Rust has it.
     Miri,
+    /// The database of security advisories, which cargo-deny fetches.
+    Advisories,
 }
 
 /// The needs that cannot be met on this machine, each with the reason.
@@ -84,7 +86,7 @@ pub fn run() -> Result<()> {
     let all = Peer::ALL.map(Need::Peer).into_iter();
     let all = all.chain([Need::Node, Need::PythonPackages, Need::CargoDeny]);
     require(&[TO_BUILD, TO_TEST].concat())?;
-    for (need, reason) in provide(&all.collect())? {
+    for (need, reason) in provide(&all.collect()) {
         println!("missing: {need}: {reason}");
     }
     Ok(())
@@ -98,8 +100,8 @@ pub fn require(requirements: &[Requirement]) -> Result<()> {
     Ok(())
 }
 
-/// Fetches what is not here yet. In CI a need that stays unmet is an error.
-pub fn provide(needs: &BTreeSet<Need>) -> Result<Unmet> {
+/// Fetches what is not here yet.
+pub fn provide(needs: &BTreeSet<Need>) -> Unmet {
     let failure = |need: &Need| Some((*need, format!("{:#}", need.provide().err()?)));
     // pip is slow, and shares no cache with the other installers.
     let (python, others): (Vec<&Need>, Vec<&Need>) =
@@ -110,14 +112,15 @@ pub fn provide(needs: &BTreeSet<Need>) -> Result<Unmet> {
         unmet.extend(others.into_iter().filter_map(failure));
     });
     unmet.append(&mut unmet_python);
-    if is_ci() && !unmet.is_empty() {
-        let lines: Vec<String> = unmet.iter().map(|(need, why)| format!("{need}: {why}")).collect();
-        bail!("CI skips nothing, and these are missing:\n  {}", lines.join("\n  "));
-    }
-    Ok(unmet)
+    unmet
 }
 
 impl Need {
+    /// Whether a tier can pass without it. Many machines cannot have these two.
+    pub fn is_optional(self) -> bool {
+        matches!(self, Need::Miri | Need::Advisories)
+    }
+
     fn provide(self) -> Result<()> {
         match self {
             Need::Peer(peer) => provide_peer(peer),
@@ -190,6 +193,10 @@ impl Need {
                 &["rustup", "run", "nightly", "cargo", "miri", "--version"],
                 "Miri (rustup toolchain install nightly --component miri,rust-src)",
             )]),
+            Need::Advisories => {
+                ensure!(works(&["cargo", "deny", "fetch", "db"]), "`cargo deny fetch db` fails");
+                Ok(())
+            }
             Need::CargoDeny if works(&["cargo", "deny", "--version"]) => Ok(()),
             // Compiling it takes minutes, so a built one comes first.
             Need::CargoDeny => conda("cargo-deny", &tool_folder("cargo-deny")).or_else(|_| {
@@ -222,6 +229,7 @@ impl fmt::Display for Need {
             Need::Chromium => out.write_str("Chromium"),
             Need::SeaweedFs => out.write_str("SeaweedFS"),
             Need::RabbitMq => out.write_str("RabbitMQ"),
+            Need::Advisories => out.write_str("the advisory database"),
             Need::Miri => out.write_str("Miri"),
         }
     }

@@ -34,7 +34,7 @@ pub use folder::Folder;
 pub use info::Info;
 pub use passing::is_passing;
 pub use patience::Patience;
-pub use peer::{Peer, is_ci};
+pub use peer::Peer;
 pub use ports::{free_port, free_ports};
 pub use redirected::ClusterClient;
 pub use relay::Relay;

@@ -1,107 +1,166 @@
-//! The steps of `cargo xtask check`, `ci` and `long`. Cheap steps come first. A compiler beside a test would take away its
-//! cores, so all programs are built before the first server starts, and the type checks have the lowest priority.
+//! The steps of `cargo xtask check` and `ci`. Within each turn, the longest steps come first.
 
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use larder_testing::Peer;
 
-use super::Action::{Built, Call, Cargo, Check, Measure};
+use super::Action::{Built, Call, Cargo, Check};
+use super::Turn::{Compiling, First, Patient};
 use super::{Action, BUILD, Step, Tier, Turn};
-use crate::foreign::{self, root};
+use crate::foreign;
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
-use crate::{fuzz, lint_scripts, targets, tidy};
+use crate::{lint_scripts, targets, tidy};
 
-const REDIS_70: Need = Need::Peer(Peer::Redis70);
-const REDIS_74: Need = Need::Peer(Peer::Redis74);
-const REDIS_88: Need = Need::Peer(Peer::Redis88);
-const VALKEY_91: Need = Need::Peer(Peer::Valkey91);
+pub(super) const REDIS_70: Need = Need::Peer(Peer::Redis70);
+pub(super) const REDIS_74: Need = Need::Peer(Peer::Redis74);
+pub(super) const REDIS_88: Need = Need::Peer(Peer::Redis88);
+pub(super) const VALKEY_91: Need = Need::Peer(Peer::Valkey91);
 
 const FORMAT: Step = step(
     "format",
+    "rustfmt has nothing to change",
     &[],
     &[Cargo("fmt --all --check"), Cargo("fmt --manifest-path fuzz/Cargo.toml --check")],
-);
-const TIDY: Step = step("tidy", &[], &[Call(tidy::run)]);
+)
+.at(First);
+const TIDY: Step = step(
+    "tidy",
+    "heads and lengths of files, unsafe code, layers and import cycles",
+    &[],
+    &[Call(tidy::run)],
+)
+.at(First);
 /// It also covers what the gate does not build: the measurements, and the optional features of the client.
-const CLIPPY: Step = background(step("clippy", &[], &[Built(clippy)]));
+const CLIPPY: Step =
+    step("clippy", "all targets and features are free of warnings", &[], &[Built(clippy)])
+        .at(Compiling);
 // No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
-const UNIT_TESTS: Step = step("unit-tests", &[], &[Cargo("test --lib --bins --no-fail-fast")]);
+const UNIT_TESTS: Step = step(
+    "unit-tests",
+    "the unit tests and the simulators",
+    &[],
+    &[Cargo("test --lib --bins --no-fail-fast")],
+)
+.at(First);
 /// The empty variables hide the peers, which a fresh clone does not have.
-const TESTS: Step = step(
+pub(super) const TESTS: Step = step(
     "tests",
+    "`cargo test`, with the peers hidden",
     &[],
     &[Cargo(
         "LARDER_REDIS_70= LARDER_REDIS_74= LARDER_REDIS_88= LARDER_VALKEY_91= test --no-fail-fast",
     )],
-);
-/// The tests that `cargo test` ignores because they need a peer or a tool. Those of the libraries are named, because
-/// their other ignored tests take minutes or run only as a child of another test.
-const PEER_TESTS: Step = step(
-    "peer-tests",
+)
+.reading(&["docs/", "README.md"]);
+/// The tests that `cargo test` ignores because they need several servers, a peer or a tool. Those of the libraries are named,
+/// because their other ignored tests take minutes or run only as a child of another test.
+pub(super) const MORE_TESTS: Step = step("more-tests", "the tests that need several servers, a peer or a tool",
     &[REDIS_70, REDIS_74, REDIS_88, VALKEY_91, Need::Libfaketime, Need::Strace],
     &[
         Cargo(
-            "test --test program --test config_vs_redis --no-fail-fast -- --ignored --skip as_root",
+            "test --test program --test config_vs_redis --no-fail-fast -- --ignored --skip as_root --skip ::timed_",
         ),
-        Cargo("test --lib -- --ignored ipv6_peers openssl_tests:: records_are_what_redis_replies"),
+        Cargo("test --test servers -- --ignored --skip endure:: --skip worker"),
+        Cargo("test --lib --no-fail-fast -- --ignored ipv6_peers openssl_tests:: records_are_what_redis_replies"),
     ],
-);
+).reading(&["docs/", "README.md"]);
 // With the examples, cargo chooses the features that the tests have.
-const BUILD_PROGRAMS: Action =
+pub(super) const BUILD_PROGRAMS: Action =
     Cargo("build --workspace --exclude larder-measure --bins --examples");
-const BUILD_TESTS: Action = Cargo("test --no-run");
+pub(super) const BUILD_TESTS: Action = Cargo("test --no-run");
 
 /// Before each commit.
 pub const CHECK: Tier = Tier {
     steps: &[FORMAT, TIDY, CLIPPY, UNIT_TESTS],
     subject: None,
-    lanes: 1,
-    keeps_going: false,
+    logs: "steps",
+    resumes: false,
 };
 
-/// The gate. No step depends on the machine's speed, and each random test plays a fixed number of cases. After the
-/// build, the longest steps begin first.
+/// The gate. No step asserts a speed, and each random test plays a fixed number of cases.
 pub const CI: Tier = Tier {
     subject: Some("debug/larder"),
-    lanes: 3,
-    keeps_going: false,
+    logs: "steps",
+    resumes: false,
     steps: &[
         FORMAT,
         TIDY,
-        step("dependencies", &[CargoDeny], &[Cargo("deny check licenses bans sources")]),
-        step("script-lints", &[PythonPackages, Node], &[Call(lint_scripts::run)]),
+        step(
+            "dependencies",
+            "licences, sources and duplicate versions",
+            &[CargoDeny],
+            &[Cargo("deny check licenses bans sources")],
+        )
+        .at(First),
+        step(
+            "script-lints",
+            "ruff, mypy, eslint and tsc",
+            &[PythonPackages, Node],
+            &[Call(lint_scripts::run)],
+        )
+        .at(First),
         CLIPPY,
-        background(step("fuzz-targets", &[], &[Built(check_fuzz_targets)])),
-        step(BUILD, &[], &[BUILD_PROGRAMS, BUILD_TESTS, Call(build_redis_rs)]),
+        step("fuzz-targets", "the fuzz targets compile", &[], &[Built(check_fuzz_targets)])
+            .at(Compiling),
+        step("rustdoc", "`cargo doc` has no warnings", &[], &[Built(rustdoc)]).at(Compiling),
+        step(
+            BUILD,
+            "the programs and the tests compile",
+            &[],
+            &[BUILD_PROGRAMS, BUILD_TESTS, Call(build_redis_rs)],
+        )
+        .at(First),
         TESTS,
         step(
+            "verdicts",
+            "the unit tests of the checks",
+            &[],
+            &[Cargo("test --workspace --bin larder-checks")],
+        )
+        .at(Compiling),
+        step(
             "together",
+            "features keep their promises in combination",
             &[Need::Libfaketime],
             &[
                 Check("together sweep"),
                 Check("together memory"),
-                Check("together swarm --seed 1 --rounds 6"),
+                Check("together swarm --seed 1 --rounds 6 --keep-going"),
             ],
         ),
-        PEER_TESTS,
+        MORE_TESTS,
         step(
             "root-tests",
+            "the tests that need a mount namespace",
             &[Need::MountNamespace],
             &[Cargo("test --test program -- --ignored as_root")],
-        ),
+        )
+        .at(Patient),
         step(
             "without-io-uring",
-            &[],
+            "tests of the program where io_uring is forbidden",
+            &[Need::Strace],
             &[Cargo(
-                "LARDER_REFUSE_IO_URING=1 test --test program -- io_uring:: order:: outputs:: pipelines::",
+                "LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip ::timed_ io_uring:: order:: outputs:: pipelines::",
             )],
         ),
-        step("bad-input", &[REDIS_74], &[Check("bad-input")]),
-        step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
+        step(
+            "bad-input",
+            "broken and stalled clients do no harm",
+            &[REDIS_74],
+            &[Check("bad-input")],
+        ),
+        step(
+            "clients",
+            "real clients and job queues work unmodified",
+            &[REDIS_70, PythonPackages, Node],
+            &[Check("clients")],
+        ),
         step(
             "differential",
+            "random commands get the replies of Redis",
             &[REDIS_74, REDIS_88],
             &[
                 Check("differential --seed 1 --commands 1000000"),
@@ -110,34 +169,57 @@ pub const CI: Tier = Tier {
                 Check("differential --seed 1 --commands 8000 --storage"),
                 Check("differential --seed 1 --commands 20000 --all-long"),
             ],
-        ),
+        )
+        .at(Patient),
         step(
             "client-crate",
+            "the Rust library's tests with another server",
             &[REDIS_70],
             &[Cargo(
-                "SERVER=redis-7.0 test --test servers -- --skip regions:: --skip mock:: --skip api:: --skip indexed_tags",
+                "SERVER=redis-7.0 test --test servers -- --include-ignored --skip endure:: --skip worker \
+                 --skip regions:: --skip mock:: --skip api:: --skip indexed_tags",
             )],
         ),
         step(
             "applications",
+            "real applications meet faults on the recommended set-up",
             &[PythonPackages, Node, Need::Haproxy],
             &[Check("applications --without-valkey --only django,bullmq rolling-restart")],
         ),
-        step("operate", &[], &[Check("operate --kills --keys 2000")]),
+        step(
+            "operate",
+            "`larder cluster` under load, and killed halfway",
+            &[],
+            &[Check("operate --kills --keys 2000")],
+        ),
         step(
             "crashes",
+            "crashes and failing disks lose no promised write",
             &[],
             &[Check("crash-points 20000 1"), Check("crash --rounds 5"), Check("faults --count 25")],
         ),
         step(
             "manual",
+            "the manual's blocks work as printed, and its links resolve",
             &[REDIS_70, PythonPackages, Need::Haproxy, Need::OwnNetwork],
             &[Check("manual")],
         ),
-        step("caching", &[VALKEY_91, PythonPackages, Node], &[Check("caching --expiries 10")]),
-        step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
+        step(
+            "caching",
+            "the Python and Node libraries",
+            &[VALKEY_91, PythonPackages, Node],
+            &[Check("caching --expiries 10")],
+        ),
+        step(
+            "conformance",
+            "tests/conformance gets the replies of Redis",
+            &[REDIS_74, REDIS_88, VALKEY_91],
+            &[Check("conformance")],
+        )
+        .at(Patient),
         step(
             "forwarding",
+            "the conformance scripts through the forwarding port",
             &[REDIS_74],
             &[
                 Check("forwarding"),
@@ -145,272 +227,117 @@ pub const CI: Tier = Tier {
                 Check("differential --across-nodes --commands 30000"),
             ],
         ),
-        step("propagation", &[REDIS_74], &[Check("propagation")]),
-        step("memcached", &[Need::Memcached], &[Check("memcached-differential --replies 200000")]),
-        step("search", &[], &[Check("search")]),
-        step("field-ttl", &[REDIS_88, VALKEY_91], &[Check("field-ttl")]),
-        step("slot-moves", &[VALKEY_91], &[Check("slot-moves")]),
+        step(
+            "propagation",
+            "replicas get the commands that Redis sends",
+            &[REDIS_74],
+            &[Check("propagation")],
+        )
+        .at(Patient),
+        step(
+            "memcached",
+            "random requests get the replies of memcached",
+            &[Need::Memcached],
+            &[Check("memcached-differential --replies 200000")],
+        )
+        .at(Patient),
+        step("search", "random queries get the reference's replies", &[], &[Check("search")]),
+        step(
+            "field-ttl",
+            "field TTLs pass between Larder, Redis and Valkey",
+            &[REDIS_88, VALKEY_91],
+            &[Check("field-ttl")],
+        )
+        .at(Patient),
+        step(
+            "slot-moves",
+            "slots move between Larder and Valkey",
+            &[VALKEY_91],
+            &[Check("slot-moves")],
+        ),
         step(
             "import-services",
+            "an application moves in from imitated services",
             &[VALKEY_91],
             &[Check("import-services elasticache serverless dragonfly")],
         ),
-        step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix --sets 20")]),
-        step("aof-matrix", &[REDIS_70], &[Check("aof-matrix --sets 4")]),
+        step(
+            "rdb-matrix",
+            "Larder and Redis read each other's RDB files",
+            &[REDIS_70],
+            &[Check("rdb-matrix --sets 20")],
+        )
+        .at(Patient),
+        step(
+            "aof-matrix",
+            "Larder and Redis read each other's AOFs",
+            &[REDIS_70],
+            &[Check("aof-matrix --sets 4")],
+        )
+        .at(Patient),
         step(
             "replication",
+            "Larder and Redis replicate each other",
             &[REDIS_70],
             &[Check("replication --chains 3 --rounds 3"), Check("replication --restarts 6")],
         ),
-        step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 1")]),
-        step("restarts", &[], &[Check("restarts --rounds 3")]),
-        step("cities", &[PythonPackages], &[Check("cities --seconds 3")]),
+        step(
+            "sentinel",
+            "real Sentinels fail a primary over",
+            &[REDIS_70, PythonPackages],
+            &[Check("sentinel --rounds 1")],
+        ),
+        step(
+            "restarts",
+            "a primary returns with full, older or no data",
+            &[],
+            &[Check("restarts --rounds 3")],
+        ),
+        step(
+            "cities",
+            "examples/cities serves no stale page",
+            &[PythonPackages],
+            &[Check("cities --seconds 3")],
+        ),
     ],
 };
 
-/// The heavy suites against the release build, and the bounds on time that the gate leaves out. The longest steps begin first.
-pub const LONG: Tier = Tier {
-    subject: Some("release/larder"),
-    lanes: 3,
-    keeps_going: true,
-    steps: &[
-        step(
-            BUILD,
-            &[],
-            &[
-                BUILD_PROGRAMS,
-                BUILD_TESTS,
-                Cargo("build --release --bin larder"),
-                Call(build_redis_rs),
-            ],
-        ),
-        step(
-            "together",
-            &[Need::Libfaketime],
-            &[Check("together sweep"), Check("together swarm --seed 2 --minutes 20 --keep-going")],
-        ),
-        // It compiles twice from nothing, so it must not be the last to begin.
-        step("installed", &[], &[Check("installed")]),
-        step("fuzz", &[], &[Call(|| fuzz::run(&[]))]),
-        step(
-            "measure-tests",
-            &[],
-            &[
-                Cargo("test --workspace --bin larder-measure"),
-                Cargo("test --package larder-checks"),
-            ],
-        ),
-        step("without-io-uring", &[], &[Cargo("LARDER_REFUSE_IO_URING=1 test --test program")]),
-        step("upgrade", &[], &[Check("upgrade")]),
-        step(
-            "operate",
-            &[VALKEY_91],
-            &[
-                Check("operate"),
-                Check("operate --kills --seed 2 --rounds 2|8"),
-                Check("operate --kills --mixed"),
-            ],
-        ),
-        step("conformance", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]),
-        step(
-            "differential",
-            &[REDIS_74, REDIS_88],
-            &[
-                Check("differential --seed 2 --commands 1000000|2000000"),
-                Check("differential --seed 3 --commands 500000 --workers 2 --tiny"),
-                Check("differential --seed 4 --commands 200000|500000 --scripts"),
-                Check("differential --seed 5 --commands 200000|500000 --fields"),
-                Check("differential --seed 6 --commands 200000|500000 --redis-8 --tiny"),
-                Check("differential --seed 7 --commands 300000|1000000 --storage --workers 2"),
-                Check("differential --seed 8 --commands 50000|200000 --storage --redis-8"),
-                Check("differential --seed 9 --commands 300000|1000000 --all-long --workers 2"),
-            ],
-        ),
-        step("rdb-matrix", &[REDIS_70], &[Check("rdb-matrix --sets 50|200")]),
-        step("aof-matrix", &[REDIS_70], &[Check("aof-matrix --sets 8|20")]),
-        step(
-            "replication",
-            &[REDIS_70],
-            &[Check("replication --chains 6|20"), Check("replication --restarts 15|50")],
-        ),
-        step("sentinel", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 2|4")]),
-        step(
-            "crashes",
-            &[],
-            &[Check("crash-points 50000|200000 2"), Check("crash --rounds 10|20")],
-        ),
-        step("restarts", &[], &[Check("restarts --rounds 10|40")]),
-        step(
-            "primary-crash",
-            &[],
-            &[Cargo("LARDER_CRASH_ROUNDS=100 test --test program -- primary_crash")],
-        ),
-        step("memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]),
-        step("search", &[], &[Check("search --queries 50000|200000")]),
-        step("memcached-clients", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
-        step("import-services", &[VALKEY_91], &[Check("import-services --rounds 8")]),
-        step("migrating", &[REDIS_88, VALKEY_91], &[Check("migrating")]),
-        step("import", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
-        step("manifests", &[Need::Namespaces], &[Check("manifests")]),
-        step("helm", &[Need::Namespaces, Need::Kubernetes], &[Check("helm")]),
-        step("object-store", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),
-        step("counting", &[], &[Check("counting --kills 10|20")]),
-        step(
-            "endpoint",
-            &[PythonPackages, Node, Need::Haproxy, Need::Ruby],
-            &[Check("endpoint --crashes 6|20")],
-        ),
-        step(
-            "histories",
-            &[],
-            &[Cargo("LARDER_HISTORY_ROUNDS=50|500 test --test program -- histories::")],
-        ),
-        step("flips", &[], &[Check("flips --kilobytes 16|64")]),
-        step("prometheus", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
-        step("status-page", &[Node, Need::Chromium], &[Check("monitoring page")]),
-        step("clients", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
-        step(
-            "caching",
-            &[VALKEY_91, PythonPackages, Node],
-            &[
-                Check("caching --long"),
-                Cargo("LARDER_RACES=50000|200000 test --test program -- cache_races"),
-            ],
-        ),
-        step(
-            "forwarded-clients",
-            &[REDIS_70, PythonPackages, Node],
-            &[Check("clients forwarding")],
-        ),
-        // Only shards with thousands of vectors use their graphs.
-        step(
-            "search-together",
-            &[],
-            &[Check(
-                "together swarm --seed 3 --rounds 2 --vectors 18000 --without all-values-on-disk \
-                 --with searches,three-shards,allkeys-lru,kill-primary,cluster-failover,cluster-add,cluster-rebalance",
-            )],
-        ),
-        step("search-frameworks", &[REDIS_70, PythonPackages], &[Check("clients search")]),
-        step("bus-interop", &[REDIS_70], &[Cargo("test --test interop -- --ignored")]),
-        step(
-            "simulator",
-            &[],
-            &[Cargo(
-                "LARDER_SIM_SEEDS=500|5000 test --release --package larder-cluster --lib -- random_faults \
-                 a_restarted_primary_loses a_replaced_primary no_write_is_lost_when_the_last_step",
-            )],
-        ),
-        step(
-            "simulator-upkeep",
-            &[],
-            &[Cargo(
-                "LARDER_SIM_SEEDS=50|300 test --release --package larder-cluster --lib sim::upkeep",
-            )],
-        ),
-        step(
-            "regions",
-            &[],
-            &[
-                Cargo(
-                    "LARDER_SIM_SEEDS=2000|10000 test --release --package larder-regions --lib -- random_faults",
-                ),
-                Cargo("LARDER_REGION_SECONDS=60 test --test program -- regions::faults"),
-            ],
-        ),
-        step(
-            "simulator-settings",
-            &[],
-            &[Cargo(
-                "LARDER_SIM_SEEDS=3000|30000 test --release --package larder-settings --lib -- random_faults",
-            )],
-        ),
-        step(
-            "simulator-waits",
-            &[],
-            &[Cargo("LARDER_SIM_SEEDS=400|4000 test --lib -- worker::simulation")],
-        ),
-        step(
-            "client-features",
-            &[],
-            &[
-                Cargo("SERVER=SUBJECT test --package larder-client --all-features"),
-                Cargo(
-                    "SERVER=SUBJECT test --package larder-client --all-features --test servers -- --ignored tls::",
-                ),
-            ],
-        ),
-        // The table keeps addresses as integers, about which Miri would warn.
-        step(
-            "miri",
-            &[Need::Miri],
-            &[Cargo(
-                "MIRIFLAGS=-Zmiri-permissive-provenance +nightly miri test --package larder-store --lib \
-                 -- record::tests:: one_word::tests:: indexed::tests:: a_stale_place",
-            )],
-        ),
-        timed(TESTS),
-        timed(PEER_TESTS),
-        timed(step("bad-input", &[REDIS_74], &[Check("bad-input")])),
-        timed(step("disk-faults", &[], &[Check("faults --count 25|50")])),
-        timed(step("partitions", &[Need::Namespaces], &[Check("partitions --faults 20|100")])),
-        timed(step(
-            "storage",
-            &[],
-            &[Call(foreign::build_measurements), Measure("storage memory copies")],
-        )),
-        timed(step(
-            "applications",
-            &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
-            &[
-                Check("applications --rounds 1|3"),
-                // Alone, Celery always makes the write that first meets the fault.
-                Check("applications --without-valkey --only celery --rounds 2 hung-disk full-disk"),
-                Check("outages"),
-            ],
-        )),
-        timed(step("disasters", &[VALKEY_91], &[Check("disasters")])),
-        timed(step("memory-pressure", &[VALKEY_91], &[Check("memory")])),
-        timed(step("key-prefixes", &[], &[Check("key-prefixes")])),
-        timed(step("import-speed", &[REDIS_88], &[Check("import speed")])),
-        timed(step("endure", &[], &[Check("endure")])),
-        timed(step(
-            "client-rabbitmq",
-            &[Need::RabbitMq],
-            &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.02|0.2 test --package larder-client --all-features --test servers \
-                 -- --ignored endure::rabbit:: --test-threads 1",
-            )],
-        )),
-        timed(step(
-            "client-crate",
-            &[REDIS_70],
-            &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.1 test --test servers -- --include-ignored --skip worker --test-threads 1",
-            )],
-        )),
-    ],
-};
-
-const fn step(name: &'static str, needs: &'static [Need], actions: &'static [Action]) -> Step {
-    Step { name, needs, actions, turn: Turn::Listed }
+pub(super) const fn step(
+    name: &'static str,
+    about: &'static str,
+    needs: &'static [Need],
+    actions: &'static [Action],
+) -> Step {
+    Step { name, about, needs, builds: &[], actions, pages: &[], turn: Turn::Usual }
 }
 
-const fn timed(step: Step) -> Step {
-    Step { turn: Turn::Timed, ..step }
+impl Step {
+    pub(super) const fn at(self, turn: Turn) -> Step {
+        Step { turn, ..self }
+    }
+
+    pub(super) const fn building(self, builds: &'static [Action]) -> Step {
+        Step { builds, ..self }
+    }
+
+    pub(super) const fn reading(self, pages: &'static [&'static str]) -> Step {
+        Step { pages, ..self }
+    }
 }
 
-const fn background(step: Step) -> Step {
-    Step { turn: Turn::Background, ..step }
+fn rustdoc() -> Result<Command> {
+    let mut cargo = type_check("doc --workspace --all-features --no-deps --keep-going")?;
+    cargo.env("RUSTDOCFLAGS", "-D warnings");
+    Ok(cargo)
 }
 
 fn clippy() -> Result<Command> {
-    let mut cargo = type_check("clippy --workspace --all-targets --all-features")?;
+    let mut cargo = type_check("clippy --workspace --all-targets --all-features --keep-going")?;
     cargo.args(["--", "-D", "warnings"]);
     Ok(cargo)
 }
 
-fn build_redis_rs() -> Result<()> {
+pub(super) fn build_redis_rs() -> Result<()> {
     foreign::redis_rs().map(drop)
 }
 
@@ -423,10 +350,8 @@ fn check_fuzz_targets() -> Result<Command> {
 /// A cargo command that links nothing, and so builds none of the large C libraries. It has a folder of its own, because
 /// leaving them out would invalidate the real build.
 fn type_check(line: &str) -> Result<Command> {
-    let host = Command::new("rustc").args(["--print", "host-tuple"]).current_dir(root()).output();
-    let host = String::from_utf8(host.context("rustc does not start")?.stdout)?;
     let mut cargo = Command::new("nice");
     cargo.args(["-n", "19", "cargo"]).args(line.split(' ')).args(["--target-dir", "target/check"]);
-    targets::without_c_libraries(&mut cargo, host.trim())?;
+    targets::without_c_libraries(&mut cargo, &foreign::host()?)?;
     Ok(cargo)
 }
