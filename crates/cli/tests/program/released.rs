@@ -166,13 +166,13 @@ fn what_earlier_releases_stored_opens_whole() {
             count += 1;
         }
     }
-    assert!(count >= 8, "a release was not looked at");
+    assert!(count >= 10, "a release was not looked at");
 }
 
 #[test]
 fn memcached_items_of_earlier_releases_keep_their_flags() {
     for (commit, appendonly) in
-        ["f8d9da3", "6ad5efd6"].into_iter().flat_map(|it| [(it, "no"), (it, "yes")])
+        ["f8d9da3", "6ad5efd6", "5a5a4edd"].into_iter().flat_map(|it| [(it, "no"), (it, "yes")])
     {
         let release = releases().find(|release| release.ends_with(commit)).unwrap();
         let folder = Folder::new("released-flags");
@@ -180,6 +180,23 @@ fn memcached_items_of_earlier_releases_keep_their_flags() {
         let server = larder().dir(&folder).option("appendonly", appendonly).start();
         let items = Memcached::of(&server).ask("mg item:base f s|mg item:later f s");
         assert_eq!(items, "HD f17 s600|HD f4294967295 s600", "{commit}, appendonly {appendonly}");
+    }
+}
+
+#[test]
+fn tagged_entries_of_an_earlier_release_are_served_and_invalidated() {
+    for appendonly in ["no", "yes"] {
+        let folder = Folder::new("released-tags");
+        copy(&releases().find(|release| release.ends_with("5a5a4edd")).unwrap(), &folder.0);
+        let setup = larder().dir(&folder).option("cache-tags", "yes");
+        let server = setup.option("appendonly", appendonly).start();
+        let mut client = server.connect();
+        for (db, key) in [(0, "base:page"), (3, "later:page")] {
+            client.ask(format!("SELECT {db}"));
+            assert_eq!(client.ask(["CACHE.GET", key])[0], "hit");
+            assert_eq!(client.ask("CACHE.INVALIDATE TAGS pages"), 1);
+            assert_eq!(client.ask(["EXISTS", key]), 0);
+        }
     }
 }
 
@@ -198,6 +215,7 @@ fn copy_cluster(stored: &Path, folder: &Folder, first: u16) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cluster_that_an_earlier_release_stored_starts_again() {
     let mut count = 0;
     for stored in releases().map(|release| release.join("cluster")).filter(|path| path.is_dir()) {
@@ -235,5 +253,5 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 3, "a cluster was not looked at");
+    assert!(count >= 4, "a cluster was not looked at");
 }
