@@ -50,22 +50,30 @@ pub(super) const TESTS: Step = step(
     "`cargo test`, with the peers hidden",
     &[],
     &[Cargo(
-        "LARDER_REDIS_70= LARDER_REDIS_74= LARDER_REDIS_88= LARDER_VALKEY_91= test --no-fail-fast",
+        "LARDER_REDIS_70= LARDER_REDIS_74= LARDER_REDIS_88= LARDER_VALKEY_91= \
+                 test --no-fail-fast",
     )],
 )
 .reading(&["docs/", "README.md"]);
 /// The tests that `cargo test` ignores because they need several servers, a peer or a tool. Those of the libraries are named,
 /// because their other ignored tests take minutes or run only as a child of another test.
-pub(super) const MORE_TESTS: Step = step("more-tests", "the tests that need several servers, a peer or a tool",
+pub(super) const MORE_TESTS: Step = step(
+    "more-tests",
+    "the tests that need several servers, a peer or a tool",
     &[REDIS_70, REDIS_74, REDIS_88, VALKEY_91, Need::Libfaketime, Need::Strace],
     &[
         Cargo(
-            "test --test program --test config_vs_redis --no-fail-fast -- --ignored --skip as_root --skip ::timed_",
+            "test --test program --test config_vs_redis --no-fail-fast -- --ignored \
+                 --skip as_root --skip ::timed_",
         ),
-        Cargo("test --test servers -- --ignored --skip endure:: --skip worker"),
-        Cargo("test --lib --no-fail-fast -- --ignored ipv6_peers openssl_tests:: records_are_what_redis_replies"),
+        Cargo("test --test servers -- --ignored --skip endure:: --skip the_client_follows"),
+        Cargo(
+            "test --lib --no-fail-fast -- --ignored ipv6_peers openssl_tests:: \
+                 records_are_what_redis_replies",
+        ),
     ],
-).reading(&["docs/", "README.md"]);
+)
+.reading(&["docs/", "README.md"]);
 // With the examples, cargo chooses the features that the tests have.
 pub(super) const BUILD_PROGRAMS: Action =
     Cargo("build --workspace --exclude larder-measure --bins --examples");
@@ -143,7 +151,8 @@ pub const CI: Tier = Tier {
             "tests of the program where io_uring is forbidden",
             &[Need::Strace],
             &[Cargo(
-                "LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip ::timed_ io_uring:: order:: outputs:: pipelines::",
+                "LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip \
+                 ::timed_ io_uring:: order:: outputs:: pipelines::",
             )],
         ),
         step(
@@ -176,8 +185,9 @@ pub const CI: Tier = Tier {
             "the Rust library's tests with another server",
             &[REDIS_70],
             &[Cargo(
-                "SERVER=redis-7.0 test --test servers -- --include-ignored --skip endure:: --skip worker \
-                 --skip regions:: --skip mock:: --skip api:: --skip indexed_tags",
+                "SERVER=redis-7.0 test --test servers -- --include-ignored --skip \
+                 endure:: --skip the_client_follows --skip regions:: --skip mock:: --skip api:: \
+                 --skip indexed_tags",
             )],
         ),
         step(

@@ -24,6 +24,7 @@ fn own_line(port: u16) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn nodes_that_announce_a_host_name_connect_to_each_other() {
     let (folder, first) = (Folder::new("host-name"), free_ports(2));
     let start = |port| start_node(PROGRAM, &folder, port, &["--cluster-announce-ip", "localhost"]);
@@ -44,6 +45,7 @@ fn nodes_that_announce_a_host_name_connect_to_each_other() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_at_a_new_address_reports_that_address() {
     let (folder, first) = (Folder::new("new-address"), free_ports(2));
     let mut nodes = join(&folder, first, 2);

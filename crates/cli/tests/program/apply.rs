@@ -27,6 +27,7 @@ fn declare(cluster: &Operated, fields: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn it_creates_changes_roles_shrinks_and_replaces() {
     let cluster = Operated::start("abca", "");
     let create = "apply @0 @1 @2 --shards 1 --replicas 2";
@@ -59,6 +60,7 @@ fn it_creates_changes_roles_shrinks_and_replaces() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn bad_input_changes_nothing() {
     let mut cluster = Operated::start("aab", "");
     let all = "apply @0 @1 @2 --yes --shards 1 --replicas";
@@ -154,6 +156,7 @@ fn a_watch_takes_the_lock_only_from_a_silent_watch() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
     let mut cluster = Operated::start("abc", "");
     let apply = "apply @0 @1 @2 --shards 3 --replicas 0 --yes";
@@ -177,6 +180,7 @@ fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_lower_limit_waits_for_the_moves_even_if_it_comes_from_the_files() {
     let cluster = Operated::start(
         "aa",
@@ -200,6 +204,7 @@ fn a_lower_limit_waits_for_the_moves_even_if_it_comes_from_the_files() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_was_forgotten_but_not_reset_is_found() {
     let cluster = Operated::start("aa", "");
     cluster.expect("apply @0 @1 --shards 1 --replicas 1 --yes", 0, &[]);
@@ -214,6 +219,7 @@ fn a_replica_that_was_forgotten_but_not_reset_is_found() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn protected_keys_are_evicted_only_with_consent() {
     let cluster = Operated::start(
         "aa",
@@ -237,6 +243,7 @@ fn protected_keys_are_evicted_only_with_consent() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_dropped_group_no_longer_needs_room() {
     let cluster = Operated::start(
         "aa",

@@ -62,6 +62,7 @@ fn all_of(ports: &[u16], databases: u16) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
     let (folder, port) = (Folder::new("backup-shapes"), free_ports(4));
     let _nodes = join(&folder, port, 3);
@@ -103,6 +104,7 @@ fn a_cluster_is_backed_up_from_its_replicas_and_restored_into_other_shapes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn big_keys_arrive_in_pieces_and_an_interrupted_restore_continues() {
     let (from, to) = (Folder::new("backup-big"), Folder::new("backup-big-target"));
     let (source, target) = (
@@ -168,6 +170,7 @@ fn other_data_is_overwritten_only_on_request() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_damaged_backup_or_an_unfit_target_is_refused_before_anything_is_written() {
     let (folder, other) = (Folder::new("backup-damaged"), Folder::new("backup-unfit"));
     let (server, backup) = (larder().dir(&folder).start(), folder.path("backup"));
@@ -208,6 +211,7 @@ fn a_damaged_backup_or_an_unfit_target_is_refused_before_anything_is_written() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_slot_that_moves_between_two_snapshots_keeps_its_keys() {
     let (folder, port) = (Folder::new("backup-move"), free_ports(2));
     let _nodes = join(&folder, port, 2);
@@ -272,6 +276,7 @@ fn a_stored_backup_of_the_first_version_is_restored() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_target_that_evicts_restored_keys_says_so() {
     let (from, to) = (Folder::new("backup-many"), Folder::new("backup-evicting"));
     let source = larder().dir(&from).start();

@@ -29,6 +29,7 @@ fn put(path: &Path, text: &str) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn keep_deletes_only_our_older_backups_and_restore_takes_the_newest_complete_one() {
     let it = servers(&["", ""]);
     let series = it.folder.path("series");
@@ -104,6 +105,7 @@ fn a_wrong_url_or_missing_keys_are_refused_with_their_cure() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_age_of_the_last_backup_survives_a_restart_and_a_failover() {
     let mut it = servers(&["", ""]);
     it[1].ask(format!("REPLICAOF 127.0.0.1 {}", it[0].port));
@@ -135,6 +137,7 @@ fn a_node_that_leaves_its_cluster_forgets_the_last_backup() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
     let it = servers(&[
         "masterauth hunter1\ncluster-secret hunter2hunter2hunter2\nmaxmemory 77mb\nmaxmemory-policy allkeys-lfu\n\

@@ -56,6 +56,7 @@ fn copy_to_the_end(primary: &Server, replica: &Server, keys: &str) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn data_of_another_history_comes_back_when_the_link_breaks() {
     let folders = ["beside-primary", "beside-replica"].map(Folder::new);
     let (primary, replica) = (primary(&folders[0]), replica(&folders[1]));
@@ -71,6 +72,7 @@ fn data_of_another_history_comes_back_when_the_link_breaks() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn data_of_the_same_history_is_served_meanwhile() {
     let folders = ["same-primary", "same-replica"].map(Folder::new);
     let (primary, replica) = (primary(&folders[0]), replica(&folders[1]));

@@ -28,6 +28,7 @@ fn folder_with(name: &str) -> Folder {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_file_of_redis_with_all_modules_loads() {
     let folder = folder_with("redis-7.4.rdb");
     let server = larder().dir(&folder).option("loadmodule", "/usr/lib/redisbloom.so").start();
@@ -77,6 +78,7 @@ fn a_filter_of_valkey_keeps_its_family() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn replicas_and_the_aof_get_the_same_bits_whatever_their_options() {
     let (folder, other) = (Folder::new("bloom-primary"), Folder::new("bloom-replica"));
     let options =

@@ -96,6 +96,7 @@ fn move_slot(cluster: &Operated, ports: &[u16]) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn no_value_loaded_before_an_acknowledged_del_is_stored_after_it() {
     let races = std::env::var("LARDER_RACES").map_or(2 * RACES_PER_FAULT, |it| it.parse().unwrap());
     let mut cluster = Operated::start("abcabc", "cluster-node-timeout 2000\ncluster-balance no");

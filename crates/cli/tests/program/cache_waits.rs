@@ -95,6 +95,7 @@ fn hits_are_served_when_memory_is_full_and_misses_are_refused() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_token_moves_with_its_key_and_waiters_are_redirected() {
     let (folder, target) = (Folder::new("cache-moves"), free_ports(2));
     let _nodes = join(&folder, target, 2);

@@ -86,6 +86,7 @@ fn replies_and_failures_have_their_output_and_exit_status() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn redirects_are_followed_with_the_database_and_whole_transactions() {
     let (folder, port) = (Folder::new("cli-cluster"), free_ports(2));
     let _nodes = join(&folder, port, 2);

@@ -151,6 +151,7 @@ fn a_redis_server_is_a_fellow_member() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn sort_reads_no_keys_that_other_nodes_may_have() {
     let folder = Folder::new("sort");
     let port = free_ports(2);
@@ -170,6 +171,7 @@ fn sort_reads_no_keys_that_other_nodes_may_have() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_flood_of_messages_reaches_another_node_in_order() {
     const MESSAGES: usize = 100_000;
     let folder = Folder::new("flood");
@@ -185,6 +187,7 @@ fn a_flood_of_messages_reaches_another_node_in_order() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_that_has_lost_its_links_acknowledges_no_write() {
     let setup =
         larder().option("cluster-node-timeout", 15_000).option("enable-debug-command", "yes");

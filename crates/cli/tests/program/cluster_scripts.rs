@@ -5,6 +5,7 @@ use larder_testing::{Client, Folder, free_ports, until};
 use crate::harness::nodes::{ask, join};
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_that_is_cut_off_answers_scripts_that_read_and_none_that_wrote() {
     let folder = Folder::new("scripts-cut-off");
     let port = free_ports(2);

@@ -98,6 +98,7 @@ fn a_writable_replica_goes_on_when_its_own_data_is_in_the_way() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_diverged_replica_does_not_stand_for_election() {
     let cluster = larder().option("cluster-node-timeout", 5000).cluster(1, 1).start();
     cluster[0].ask("SET {k}0 v");
@@ -166,6 +167,7 @@ fn an_aof_with_writes_that_do_not_fit_the_data_still_loads() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_first_part_of_an_aof_is_not_taken_for_the_whole() {
     let (folder, elsewhere) = (Folder::new("half"), Folder::new("half-target"));
     let target = larder().dir(&elsewhere).start();

@@ -11,6 +11,7 @@ use crate::harness::web::Web;
 const USERS: &str = "user shop on >first ~* +@all\nuser watch on >eyes +info +cluster";
 
 #[test]
+#[ignore = "needs several servers"]
 fn status_add_and_restart_name_what_differs() {
     let mut cluster = Operated::start("abc", &format!("{USERS}\nmaxmemory-samples 7"));
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
@@ -54,6 +55,7 @@ fn status_add_and_restart_name_what_differs() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_page_and_the_metrics_show_a_replica_that_differs_or_never_synced() {
     let primary = Web::start(&["--requirepass", "word"]);
     let port = primary.server.port.to_string();

@@ -12,6 +12,7 @@ fn figure(server: &Server, name: &str) -> i64 {
 
 /// What a replica has yet to be sent is none of the data: were keys to go for it, their ends had to be sent, too.
 #[test]
+#[ignore = "needs several servers"]
 fn no_key_goes_because_a_replica_does_not_read() {
     let folders = ["lag-primary", "lag-replica"].map(Folder::new);
     let primary = larder()
@@ -47,6 +48,7 @@ fn no_key_goes_because_a_replica_does_not_read() {
 
 /// Eight bytes are noted of each change, for a replica that was away for long: no key is worth less than they.
 #[test]
+#[ignore = "needs several servers"]
 fn no_key_goes_for_the_list_of_those_that_changed() {
     let folders = ["noted-primary", "noted-replica"].map(Folder::new);
     let primary = larder().dir(&folders[0]).option("maxmemory-policy", "allkeys-random").start();

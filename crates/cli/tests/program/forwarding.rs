@@ -185,6 +185,7 @@ fn outside_a_cluster_the_port_is_like_the_usual_one() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn up_opens_and_prints_the_port() {
     let (folder, first) = (Folder::new("forward-up"), free_ports(6));
     let mut command = std::process::Command::new(PROGRAM);

@@ -14,6 +14,7 @@ fn fill(cluster: &Operated, node: usize, tags: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_full_cache_gives_up_a_shard_if_its_policy_can_make_room() {
     let cluster = Operated::start("ab", "maxmemory 10mb\nmaxmemory-policy volatile-lru");
     cluster.expect("create @0 @1 --yes", 0, &[]);

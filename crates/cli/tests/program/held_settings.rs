@@ -87,6 +87,7 @@ fn knows(port: u16, count: usize) -> bool {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
     let (folder, first) = (Folder::new("settings"), free_ports(12));
     let ports: Vec<u16> = (first..first + 12).step_by(2).collect();
@@ -167,6 +168,7 @@ fn no_member_that_starts_or_joins_after_a_change_accepts_the_old_logins() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_follows_the_settings_of_its_primary_also_after_a_rotation() {
     let (folder, primary) = (Folder::new("settings-replica"), free_ports(6));
     let replica = primary + 2;

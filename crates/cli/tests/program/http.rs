@@ -95,6 +95,7 @@ fn without_a_password_the_host_header_must_name_the_node() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_port_follows_bind_and_a_taken_port_stops_the_start() {
     let web = Web::start(&[]);
     let is_open = |host| TcpStream::connect((host, web.port)).is_ok();
@@ -133,6 +134,7 @@ fn idle_connections_and_bad_requests_do_not_keep_a_probe_out() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_is_ready_only_while_it_is_in_sync() {
     let primary = Web::start(&["--repl-diskless-sync-delay", "0"]);
     let replica = Web::start(&[]);
@@ -161,6 +163,7 @@ fn the_error_code_of_a_script_cannot_break_a_line_of_info() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_without_slots_does_not_attract_the_clients_of_the_primary() {
     let buses = [free_port(), free_port()].map(|port| port.to_string());
     let [owner, spare] = buses

@@ -79,6 +79,7 @@ fn fill(source: &Server) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn each_method_copies_all_types_and_compare_names_what_differs() {
     let (folder, source) = (Folder::new("import-methods"), server(&[]));
     fill(&source);
@@ -123,6 +124,7 @@ fn each_method_copies_all_types_and_compare_names_what_differs() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush() {
     let (folder, first) = (Folder::new("import-follow"), free_ports(2));
     let _nodes = join(&folder, first, 2);
@@ -165,6 +167,7 @@ fn following_into_a_cluster_survives_a_kill_and_a_slot_move_and_stops_at_a_flush
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn tracking_follows_new_databases_and_groups_until_a_switch_is_safe() {
     let (folder, source, target) = (Folder::new("import-tracking"), server(&[]), server(&[]));
     write(
@@ -188,6 +191,7 @@ fn tracking_follows_new_databases_and_groups_until_a_switch_is_safe() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn documents_and_filters_are_followed_and_compared() {
     let (folder, source) = (Folder::new("import-modules"), server(&[]));
     let target = server(&["--bf.bloom-memory-usage-limit", "10kb"]);
@@ -209,6 +213,7 @@ fn documents_and_filters_are_followed_and_compared() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn memcached_items_keep_their_flags() {
     let [from, to] = [free_port(), free_port()];
     let servers = [from, to].map(|port| server(&["--memcached-port", &port.to_string()]));
@@ -222,6 +227,7 @@ fn memcached_items_keep_their_flags() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn bad_input_is_refused_with_its_cure_and_nothing_is_written() {
     let (folder, source) = (Folder::new("import-refusals"), server(&[]));
     let (target, small) = (server(&["--databases", "2"]), server(&["--maxmemory", "6mb"]));

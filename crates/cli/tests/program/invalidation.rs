@@ -159,6 +159,7 @@ fn refusals_name_their_cause_and_delete_nothing() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_token_does_not_outlast_a_change_of_role() {
     let first = with_tags().start();
     first.ask(tagged("stored"));
@@ -173,6 +174,7 @@ fn a_token_does_not_outlast_a_change_of_role() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn every_node_reaches_all_shards() {
     let cluster = cluster(2, 1);
     let mut client = cluster.client();
@@ -186,6 +188,7 @@ fn every_node_reaches_all_shards() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn other_shards_follow_the_selected_database() {
     let cluster = cluster(2, 0);
     cluster[0].connect().pipeline(["SET b v", "SELECT 1", "MSET {b}1 v {b}2 v"]);
@@ -197,6 +200,7 @@ fn other_shards_follow_the_selected_database() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn moving_slots_hide_neither_a_load_nor_an_entry() {
     let cluster = cluster(2, 0);
     // The slot of `b` belongs to the first node.
@@ -214,6 +218,7 @@ fn moving_slots_hide_neither_a_load_nor_an_entry() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_slot_that_leaves_between_two_turns_is_invalidated_on_its_new_owner() {
     let cluster = cluster(2, 0);
     let (home, away) = (&cluster[0], &cluster[1]);

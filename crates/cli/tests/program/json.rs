@@ -20,6 +20,7 @@ pub fn document(items: usize) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn every_form_reaches_files_and_replicas() {
     let folders = [Folder::new("json"), Folder::new("json-replica")];
     let [server, replica] = [0, 1].map(|at| larder().dir(&folders[at]).args(&OPTIONS).start());
@@ -116,6 +117,7 @@ fn the_stored_files_of_the_first_release_with_these_types_load() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn tools_and_the_memcached_port_know_both_types() {
     let folders = [Folder::new("json-tools"), Folder::new("json-restored")];
     let (port, backup) = (free_port(), folders[0].path("backup"));

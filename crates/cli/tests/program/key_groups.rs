@@ -78,6 +78,7 @@ fn an_old_name_of_the_policy_reads_back_and_is_logged() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn plans_refuse_targets_that_cannot_keep_the_keys() {
     const GROUPS: &str = "jobs prefix=job: keep";
     let start = || cache("allkeys-adaptive").option("cluster-enabled", "yes").start();

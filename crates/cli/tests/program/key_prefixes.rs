@@ -120,6 +120,7 @@ fn sample_a_cluster_node(setup: Setup) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cluster_counts_each_shard_once_and_names_a_missing_one() {
     let mut cluster = Operated::start("ab", "cluster-node-timeout 60000");
     cluster.expect("create @0 @1 --yes --allow-risk", 0, &[]);

@@ -274,6 +274,7 @@ fn a_client_that_is_listed_as_blocked_can_be_unblocked() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_script_that_only_reads_does_not_hold_up_a_promotion() {
     let cluster = larder().option("workers", "2").cluster(1, 1).start();
     let mut reading = cluster[1].connect();
@@ -391,6 +392,7 @@ fn function_stats_names_a_function_that_runs() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_with_long_work_still_votes_in_a_failover() {
     let options =
         ["--workers", "2", "--cluster-node-timeout", "5000", "--busy-reply-threshold", "0"];
@@ -406,6 +408,7 @@ fn a_primary_with_long_work_still_votes_in_a_failover() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_script_that_has_written_runs_to_its_end_when_the_cluster_goes_down() {
     let options =
         ["--workers", "2", "--cluster-node-timeout", "5000", "--busy-reply-threshold", "0"];
@@ -423,6 +426,7 @@ fn a_script_that_has_written_runs_to_its_end_when_the_cluster_goes_down() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_with_long_work_pings_its_replicas_and_shows_who_waits() {
     let primary = server("yes");
     primary.ask("CONFIG SET repl-ping-replica-period 1");

@@ -92,6 +92,7 @@ fn a_wrong_shell_is_answered_with_the_right_ones() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn help_and_wrong_arguments_have_their_exit_statuses() {
     for line in [
         "up help",

@@ -66,6 +66,7 @@ fn flags_survive_snapshots_the_log_and_dump() {
 
 /// Other servers do not guarantee that they accept these forms, so this test detects a change.
 #[test]
+#[ignore = "needs several servers"]
 fn replicas_keep_the_flags() {
     replicate_to_larder_and(&[]);
 }
@@ -106,6 +107,7 @@ fn replicate_to_larder_and(others: &[Setup]) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn any_node_of_a_cluster_serves_any_key_through_moves_and_a_failover() {
     let (folder, first) = (Folder::new("memcached-cluster"), free_ports(3));
     let nodes = join(&folder, first, 3);

@@ -172,6 +172,7 @@ fn a_lone_server_answers_each_form_of_auto_discovery() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn auto_discovery_lists_the_addresses_that_the_nodes_announce() {
     let (folder, first) = (Folder::new("memcached-announced"), free_ports(2));
     let (nodes, ports) = (join(&folder, first, 2), [free_port(), free_port()]);

@@ -38,6 +38,7 @@ fn answer(mut client: Client) -> Reply {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_key_that_is_deleted_on_its_way_is_neither_read_nor_overwritten_by_its_old_value() {
     let folder = Folder::new("migrate-deleted");
     let keys = ["{b}gone", "{b}again", "{b}same"];
@@ -56,6 +57,7 @@ fn a_key_that_is_deleted_on_its_way_is_neither_read_nor_overwritten_by_its_old_v
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn changes_that_watch_ignores_arrive_with_their_key() {
     let folder = Folder::new("migrate-groups");
     let (_nodes, source, target) = open_slot(&folder, &["{b}bits"]);
@@ -79,6 +81,7 @@ fn changes_that_watch_ignores_arrive_with_their_key() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_key_that_two_commands_move_arrives() {
     let folder = Folder::new("migrate-twice");
     let (_nodes, source, target) = open_slot(&folder, &["{b}key"]);
@@ -91,6 +94,7 @@ fn a_key_that_two_commands_move_arrives() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_server_that_has_become_a_replica_deletes_nothing() {
     let folders =
         ["source", "target", "replica"].map(|name| Folder::new(&format!("migrate-{name}")));
@@ -112,6 +116,7 @@ fn a_server_that_has_become_a_replica_deletes_nothing() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_kept_connection_that_the_target_has_closed_is_replaced() {
     let folder = Folder::new("migrate-closed");
     let (_nodes, source, target) = open_slot(&folder, &["{b}1", "{b}2"]);
@@ -158,6 +163,7 @@ fn a_key_that_is_called_keys_hides_no_other_from_the_rights() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_target_serves_a_transaction_that_names_one_new_key_twice() {
     let folder = Folder::new("migrate-twice");
     let (_nodes, _, target) = open_slot(&folder, &[]);

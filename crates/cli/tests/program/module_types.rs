@@ -132,6 +132,7 @@ fn values_survive_the_aof_with_either_kind_of_base() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn values_reach_a_replica_by_full_sync_and_by_the_stream() {
     let folders = [Folder::new("module-primary"), Folder::new("module-replica")];
     let options = [&DEBUG[..], &["--repl-diskless-sync-delay", "0"]].concat();
@@ -146,6 +147,7 @@ fn values_reach_a_replica_by_full_sync_and_by_the_stream() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn values_move_with_their_slot_and_by_migrate() {
     let (folder, first) = (Folder::new("module-slots"), free_ports(2));
     let _nodes = join(&folder, first, 2);
@@ -164,6 +166,7 @@ fn values_move_with_their_slot_and_by_migrate() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn values_survive_a_backup_and_a_repeated_restore() {
     let folders = [Folder::new("module-source"), Folder::new("module-target")];
     let options = [&DEBUG[..], &["--repl-diskless-sync-delay", "0"]].concat();

@@ -84,6 +84,7 @@ impl Trial {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn with_keepers_one_shard_and_a_witness_fail_over() {
     let mut trial = Trial::create("abc", "cluster-balance no", 2, "--replicas 1");
     let cluster = &trial.cluster;
@@ -102,6 +103,7 @@ fn with_keepers_one_shard_and_a_witness_fail_over() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn no_reply_shows_a_write_that_no_replica_has() {
     let mut trial = Trial::one_shard("");
     trial.await_members();
@@ -132,6 +134,7 @@ fn no_reply_shows_a_write_that_no_replica_has() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_paused_primary_is_replaced_and_shows_nothing_stale() {
     let mut trial = Trial::one_shard("");
     trial.await_members();
@@ -152,6 +155,7 @@ fn a_paused_primary_is_replaced_and_shows_nothing_stale() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_shard_without_members_stays_down_until_the_loss_is_accepted() {
     let mut trial = Trial::one_shard("save 3600 1");
     trial.run("SET k saved");
@@ -169,6 +173,7 @@ fn a_shard_without_members_stays_down_until_the_loss_is_accepted() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn nodes_that_sync_every_write_survive_a_crash_of_all() {
     let mut trial = Trial::one_shard("appendonly yes\nappendfsync always");
     trial.await_members();
@@ -190,6 +195,7 @@ fn nodes_that_sync_every_write_survive_a_crash_of_all() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn writes_are_refused_with_fewer_copies_than_required() {
     let mut trial = Trial::one_shard("no-loss-copies 3");
     let (primary, _) = trial.run("SET k 1");
@@ -206,6 +212,7 @@ fn writes_are_refused_with_fewer_copies_than_required() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_commands_of_an_operator_work_in_no_loss_mode() {
     operate(|_| {});
 }
@@ -241,6 +248,7 @@ fn operate(meanwhile: impl FnOnce(&Trial)) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_rolling_restart_of_larder_up_keeps_the_data_and_the_mode() {
     let (folder, port) = (Folder::new("up-no-loss"), free_ports(3));
     let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 2 --no-loss"));
@@ -255,6 +263,7 @@ fn a_rolling_restart_of_larder_up_keeps_the_data_and_the_mode() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn unfit_nodes_and_damaged_files_are_refused() {
     let mut trial = Trial::create("abc", "", 3, "--replicas 2");
     let cluster = &mut trial.cluster;

@@ -47,6 +47,7 @@ fn with_witness(lines: &str) -> (Trial, Vec<u16>) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn members_with_shortened_files_leave_the_shard_to_the_one_that_is_further() {
     let mut trial =
         Trial::one_shard("appendonly yes\nappendfsync always\ncluster-node-timeout 5000");
@@ -66,6 +67,7 @@ fn members_with_shortened_files_leave_the_shard_to_the_one_that_is_further() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_sole_member_with_an_aof_recovers_by_itself() {
     let (mut trial, _) = with_witness("appendonly yes\nappendfsync no");
     let (primary, _) = trial.run("INCR n");
@@ -90,6 +92,7 @@ fn a_sole_member_with_an_aof_recovers_by_itself() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_is_ready_only_as_a_member_and_a_witness_is_ready() {
     let (mut trial, ports) = with_witness("");
     let is_ready = |node: usize| get(ports[node], "/readyz").0 == 200;
@@ -105,6 +108,7 @@ fn a_replica_is_ready_only_as_a_member_and_a_witness_is_ready() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_removed_node_is_not_ready_until_it_is_added_again() {
     let (mut cluster, ports) = with_probes("abc", "");
     let readiness = || get(ports[2], "/readyz");

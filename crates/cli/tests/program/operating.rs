@@ -12,6 +12,7 @@ use crate::harness::operated::Operated;
 use crate::harness::{PROGRAM, run};
 
 #[test]
+#[ignore = "needs several servers"]
 fn status_names_the_risk_of_a_failover_and_rebalance_cures_it() {
     let mut cluster = Operated::start("abcabc", "cluster-balance no");
     cluster.expect("create @0 @1 @2 @3 @4 @5 --dry-run", 0, &["Make", "nothing was changed"]);
@@ -38,6 +39,7 @@ fn status_names_the_risk_of_a_failover_and_rebalance_cures_it() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn fix_completes_open_moves_without_losing_a_write() {
     let cluster = Operated::start("abc", "");
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
@@ -83,6 +85,7 @@ fn fix_completes_open_moves_without_losing_a_write() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn fix_gives_up_a_dead_shard_only_when_told() {
     let mut cluster = Operated::start("abc", "");
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
@@ -96,6 +99,7 @@ fn fix_gives_up_a_dead_shard_only_when_told() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn rebalance_separates_heavy_slots() {
     let cluster = Operated::start("abc", "");
     cluster.expect("create @0 @1 @2 --yes", 0, &[]);
@@ -137,6 +141,7 @@ fn a_redis_shard_gives_up_its_keys_and_functions_and_can_return() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn options_and_passwords_last_over_a_restart_by_command() {
     let mut cluster = Operated::start("ab", "requirepass old\nmasterauth old");
     cluster.expect("create @0 @1 --replicas 1 --yes -a old", 0, &[]);
@@ -182,6 +187,7 @@ fn options_and_passwords_last_over_a_restart_by_command() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn options_and_passwords_change_on_nodes_that_cannot_write_their_files() {
     let cluster = Operated::start("ab", "requirepass old\nmasterauth old");
     cluster.expect("create @0 @1 --replicas 1 --yes -a old", 0, &[]);
@@ -209,6 +215,7 @@ fn options_and_passwords_change_on_nodes_that_cannot_write_their_files() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn commands_work_over_tls_with_a_user_and_host_names() {
     let mut cluster = Operated::start("", "");
     let tls = cluster.folder.path("tls").display().to_string();

@@ -3,6 +3,7 @@
 use crate::harness::operated::Operated;
 
 #[test]
+#[ignore = "needs several servers"]
 fn no_command_that_needs_all_nodes_passes_over_one_that_refuses_the_login() {
     let cluster = Operated::start("abcd", "");
     cluster.expect("create @0 @1 @2 --replicas 2 --yes", 0, &[]);
@@ -34,6 +35,7 @@ fn no_command_that_needs_all_nodes_passes_over_one_that_refuses_the_login() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_lasting_refusal_is_not_answered_with_a_repetition() {
     let cluster = Operated::start("ab", "rename-command FLUSHALL \"\"\nrename-command CONFIG \"\"");
     cluster.expect("create @0 --yes", 0, &[]);

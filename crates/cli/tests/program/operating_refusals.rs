@@ -11,6 +11,7 @@ use crate::harness::operated::Operated;
 const UNCHANGED: &str = "Nothing was changed.";
 
 #[test]
+#[ignore = "needs several servers"]
 fn unfit_nodes_are_refused() {
     let mut cluster = Operated::start("abcd", "");
     cluster.add(PROGRAM, "cluster-enabled no");
@@ -47,6 +48,7 @@ fn unfit_nodes_are_refused() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn two_zones_are_too_few() {
     let cluster = Operated::start("ababab", "");
     let create = "create @0 @1 @2 @3 @4 @5 --replicas 1 --dry-run";
@@ -55,6 +57,7 @@ fn two_zones_are_too_few() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_second_command_is_refused_while_the_first_runs() {
     let cluster = Operated::start("ab", "");
     cluster.expect("create @0 @1 --yes", 0, &[]);
@@ -71,6 +74,7 @@ fn a_second_command_is_refused_while_the_first_runs() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_standalone_server_has_a_status_and_takes_a_first_password() {
     let mut cluster = Operated::start("a", "cluster-enabled no");
     let primary = cluster[0].port;

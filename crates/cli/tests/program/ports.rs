@@ -46,6 +46,7 @@ fn both_ports_need_a_cluster() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn up_opens_both_ports_with_tls_and_can_fail_over() {
     let (folder, first) = (Folder::new("ports-up"), free_ports(12));
     let [forward, reader, sentinel] = [3, 6, 9].map(|distance| first + distance);

@@ -44,17 +44,20 @@ fn count_until_crash(mut client: Client, key: usize, depth: usize, acknowledged:
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_killed_primary_has_sent_every_acknowledged_write() {
     crash_under_load(&larder(), [1; 4]);
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_killed_primary_with_four_busy_workers_has_sent_every_acknowledged_write() {
     let setup = larder().option("workers", 4).option("spread-connections", "yes");
     crash_under_load(&setup, [1, 1, 4, 4, 16, 16, 16, 16]);
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_killed_primary_with_an_aof_has_sent_every_acknowledged_write() {
     crash_under_load(&larder().option("appendonly", "yes"), [1, 1, 4, 16]);
 }
@@ -86,6 +89,7 @@ fn crash_under_load<const CLIENTS: usize>(primary: &Setup, depths: [usize; CLIEN
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_applies_what_its_socket_holds_when_the_link_breaks() {
     let mut pair = Pair::start();
     pair.replica.signal("-STOP").unwrap();
@@ -97,6 +101,7 @@ fn a_replica_applies_what_its_socket_holds_when_the_link_breaks() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_promotion_reads_what_the_socket_of_the_dead_primary_still_holds() {
     for _ in 0..5 {
         let mut pair = Pair::start();
@@ -114,6 +119,7 @@ fn a_promotion_reads_what_the_socket_of_the_dead_primary_still_holds() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_promotion_does_not_wait_for_a_frozen_primary() {
     let pair = Pair::start();
     let last = pair.count(100);
@@ -124,6 +130,7 @@ fn a_promotion_does_not_wait_for_a_frozen_primary() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn writes_that_a_pause_holds_back_outlive_the_link() {
     for end_of_pause in ["CLIENT UNPAUSE", "REPLICAOF NO ONE"] {
         let mut pair = Pair::start();
@@ -138,6 +145,7 @@ fn writes_that_a_pause_holds_back_outlive_the_link() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_promotion_beside_a_live_primary_keeps_what_has_arrived() {
     let pair = Pair::start();
     assert_eq!(pair.replica.ask("CLIENT PAUSE 600000 WRITE"), "OK");
@@ -151,6 +159,7 @@ fn a_promotion_beside_a_live_primary_keeps_what_has_arrived() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_reads_nothing_delays_no_client_and_catches_up() {
     let mut pair = Pair::start();
     pair.replica.signal("-STOP").unwrap();

@@ -132,6 +132,7 @@ fn servers_without_these_commands_follow_larder() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn every_copy_in_larder_keeps_producers_and_released_entries() {
     let folders = ["primary", "replica"].map(|name| Folder::new(&format!("keeps-8-{name}")));
     let primary =
@@ -158,6 +159,7 @@ fn every_copy_in_larder_keeps_producers_and_released_entries() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_slot_move_keeps_producers_and_released_entries() {
     use crate::harness::nodes::{ask, id_of, join};
 

@@ -124,6 +124,7 @@ fn a_replica_that_asks_is_shown_out() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn what_clients_write_into_a_replica_goes_when_it_is_due() {
     let (folder, other) = (Folder::new("of-replica"), Folder::new("of-replica-primary"));
     let primary = larder().dir(&other).start();
@@ -161,6 +162,7 @@ fn writable_replica(folders: &[Folder; 2]) -> (Server, Server) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn debug_deletes_no_due_key_behind_the_back_of_a_replica() {
     let folders = [Folder::new("debugged-replica"), Folder::new("debugged-primary")];
     let (replica, primary) = writable_replica(&folders);
@@ -199,6 +201,7 @@ fn what_a_primary_sends_counts_as_commands_and_bytes() {
 
 /// What is due is hidden in a replica until its primary says that it goes; a write must not bring its deadline back.
 #[test]
+#[ignore = "needs several servers"]
 fn a_write_into_a_replica_begins_where_what_is_due_ends() {
     let folders = ["of-writer", "of-writer-primary"].map(Folder::new);
     let (replica, primary) = writable_replica(&folders);
@@ -219,6 +222,7 @@ fn a_write_into_a_replica_begins_where_what_is_due_ends() {
 
 /// A client that is served after a wait writes as any other: beside a hidden key there would be a second one of its name.
 #[test]
+#[ignore = "needs several servers"]
 fn a_late_move_into_a_replica_begins_where_what_is_due_ends() {
     let folders = ["of-waiter", "of-waiter-primary"].map(Folder::new);
     let (replica, primary) = writable_replica(&folders);
@@ -238,6 +242,7 @@ fn a_late_move_into_a_replica_begins_where_what_is_due_ends() {
 
 /// A pause is to keep the data still, whichever client writes.
 #[test]
+#[ignore = "needs several servers"]
 fn a_paused_replica_holds_its_primarys_writes_back() {
     let folders = ["pause-primary", "pause-replica"].map(Folder::new);
     let primary = larder().dir(&folders[0]).start();
@@ -277,6 +282,7 @@ fn who_wants_the_stream_alone_gets_no_data() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_shows_what_its_primary_sends() {
     let (folder, other) = (Folder::new("shown-stream"), Folder::new("shown-stream-primary"));
     let primary = larder().dir(&other).start();
@@ -291,6 +297,7 @@ fn a_replica_shows_what_its_primary_sends() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_pop_of_more_members_than_a_request_may_name_reaches_replicas_and_the_log() {
     let (folder, other) = (Folder::new("long-repeat"), Folder::new("long-repeat-replica"));
     let options = ["--appendonly", "yes"];
@@ -515,6 +522,7 @@ fn pair(folders: &[Folder; 2]) -> [Server; 2] {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn who_watches_or_caches_hears_of_what_changed_while_a_replica_was_away() {
     let folders = ["changes-replica", "changes-primary"].map(Folder::new);
     let [replica, primary] = pair(&folders);
@@ -553,6 +561,7 @@ fn a_new_primary_knows_what_changed_since_its_replicas_came_over() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn who_waits_at_a_replica_is_served_by_its_primary() {
     let folders = ["fed-waiter", "fed-waiter-primary"].map(Folder::new);
     let (replica, primary) = writable_replica(&folders);
@@ -576,6 +585,7 @@ fn who_is_silent_after_its_copy_goes() {
 
 /// As Valkey 8 does for who said so.
 #[test]
+#[ignore = "needs several servers"]
 fn who_follows_redirections_is_sent_to_the_primary() {
     let folders = [Folder::new("sent-from"), Folder::new("sent-to")];
     let primary = larder().dir(&folders[0]).start();
@@ -601,6 +611,7 @@ fn who_follows_redirections_is_sent_to_the_primary() {
 
 /// Neither the append-only file nor the backlog nor the replica's input keeps what one command made grow.
 #[test]
+#[ignore = "needs several servers"]
 fn a_huge_command_leaves_no_memory_behind() {
     const ROOM: u64 = 8 << 20;
     let folders = ["huge-primary", "huge-replica"].map(Folder::new);

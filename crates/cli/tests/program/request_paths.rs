@@ -72,6 +72,7 @@ fn cached_values_are_served_while_saves_fail() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_shared_key_refuses_cache_get_even_if_it_holds_an_entry() {
     let folders = ["paths-eu", "paths-us"].map(Folder::new);
     let [eu, us] = folders.each_ref().map(|folder| larder().dir(folder).start());
@@ -89,6 +90,7 @@ fn a_shared_key_refuses_cache_get_even_if_it_holds_an_entry() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_listing_covers_the_node_that_is_asked_in_every_role() {
     let (folder, first) = (Folder::new("paths-listing"), free_ports(4));
     let nodes = join(&folder, first, 4);

@@ -84,6 +84,7 @@ fn is_refusal(reply: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_that_restarts_with_older_data_never_serves_it() {
     let mut cluster = Cluster::start("5000", &[PROGRAM], &[]);
     cluster.set("old");
@@ -96,6 +97,7 @@ fn a_primary_that_restarts_with_older_data_never_serves_it() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_restarted_replica_keeps_its_data_from_an_empty_primary() {
     let mut cluster = Cluster::start(NEVER, &[PROGRAM], &[]);
     cluster.set("kept");
@@ -110,6 +112,7 @@ fn a_restarted_replica_keeps_its_data_from_an_empty_primary() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_returns_after_new_writes_waits_for_an_operator() {
     let mut cluster = Cluster::start("1000", &[PROGRAM], &[]);
     cluster.set("old");
@@ -129,6 +132,7 @@ fn a_replica_that_returns_after_new_writes_waits_for_an_operator() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_restarted_replica_resumes_with_a_partial_resync_in_its_database() {
     let mut cluster = Cluster::start("5000", &[PROGRAM], &["--cluster-databases", "2"]);
     cluster.await_link(3);
@@ -145,6 +149,7 @@ fn a_restarted_replica_resumes_with_a_partial_resync_in_its_database() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_with_expired_keys_returns_to_a_primary_that_has_restarted_earlier() {
     for aof in ["no", "yes"] {
         // The slow load lets the workers start before the node knows its role.
@@ -172,6 +177,7 @@ fn a_replica_with_expired_keys_returns_to_a_primary_that_has_restarted_earlier()
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_says_why_it_does_not_stand_for_election() {
     let mut cluster = Cluster::start("1000", &[PROGRAM], &[]);
     cluster.set("1");
@@ -183,6 +189,7 @@ fn a_replica_says_why_it_does_not_stand_for_election() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replaced_primary_serves_no_read_even_if_it_cannot_save_its_configuration() {
     let cluster = Cluster::start("2000", &[PROGRAM], &[]);
     cluster.set("old");
@@ -231,6 +238,7 @@ const REPLICATION_ONLY: [&str; 13] = [
 ];
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_handover_needs_no_client_port_and_skips_a_no_failover_replica() {
     let mut cluster = Cluster::start(NEVER, &[PROGRAM; 2], &REPLICATION_ONLY);
     assert_eq!(cluster[3].ask("CONFIG SET cluster-replica-no-failover yes"), "OK");

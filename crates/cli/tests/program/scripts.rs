@@ -301,6 +301,7 @@ fn scripts_of_several_workers_are_atomic() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_script_chooses_which_copies_get_its_writes() {
     let (folder, other) = (Folder::new("set-repl"), Folder::new("set-repl-replica"));
     let options = ["--appendonly", "yes", "--appendfsync", "always"];

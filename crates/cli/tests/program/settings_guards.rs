@@ -47,6 +47,7 @@ fn a_category_grants_an_own_command_only_with_the_commands_that_it_stands_for() 
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn renaming_a_command_switches_off_those_that_stand_for_it() {
     let hardened = template().config("rename-command CONFIG \"\"\nrename-command SCAN hidden");
     let server = hardened.start();
@@ -61,6 +62,7 @@ fn renaming_a_command_switches_off_those_that_stand_for_it() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cluster_with_an_index_grows_although_config_is_renamed() {
     for secret in ["", "cluster-secret of-this-test-alone"] {
         let hardened = || template().config("rename-command CONFIG \"\"").config(secret);
@@ -73,6 +75,7 @@ fn a_cluster_with_an_index_grows_although_config_is_renamed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn plans_do_not_warn_of_refusals_that_they_end() {
     let mut nodes = operated(template().cluster(1, 0).start().nodes);
     nodes[0].ask("CONFIG SET min-replicas-to-write 1");
@@ -84,6 +87,7 @@ fn plans_do_not_warn_of_refusals_that_they_end() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_plan_warns_if_primaries_will_have_too_few_replicas() {
     let nodes = operated(template().cluster(1, 1).start().nodes);
     for (options, warns) in [
@@ -117,6 +121,7 @@ fn a_rotation_keeps_a_hashed_password_out_of_the_options() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_password_in_the_arguments_is_rotated_also_past_a_failing_disk() {
     let setup = template().args(&["--requirepass", "old", "--masterauth", "old"]);
     let mut nodes = operated(setup.cluster(3, 0).start().nodes);
@@ -159,6 +164,7 @@ fn changes_that_would_end_forwarding_or_shut_everybody_out_are_refused() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn plans_warn_of_sentinels_and_region_links() {
     let nodes = operated(vec![template().start(), template().start()]);
     let create = nodes.fill_in("geo create --shared s: eu=@0 us=@1 --yes -a old");
@@ -176,6 +182,7 @@ fn plans_warn_of_sentinels_and_region_links() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_that_was_removed_from_a_region_is_not_taken_for_it() {
     let mut nodes = operated(template().cluster(2, 0).start().nodes);
     nodes.nodes.extend([template().start(), template().start()]);

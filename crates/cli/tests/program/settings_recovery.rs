@@ -56,6 +56,7 @@ fn pair() -> Operated {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_returns_alone_takes_over_as_fix_advises() {
     let mut nodes = operated(template().cluster(1, 1).start().nodes);
     run(&nodes, "user delete @0 leaver", 0, &[]);
@@ -71,6 +72,7 @@ fn a_replica_that_returns_alone_takes_over_as_fix_advises() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_loading_node_compares_its_users_and_answers_probes() {
     let slow = |setup: Setup| setup.config("key-load-delay 100000");
     let mut nodes = operated(template().cluster(3, 0).node(0, slow).start().nodes);
@@ -88,6 +90,7 @@ fn a_loading_node_compares_its_users_and_answers_probes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_member_by_meet_fetches_the_secret_or_is_not_promoted() {
     let mut nodes = operated(template().cluster(1, 0).start().nodes);
     run(&nodes, "user delete @0 leaver", 0, &[]);
@@ -114,6 +117,7 @@ fn a_member_by_meet_fetches_the_secret_or_is_not_promoted() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_without_the_secret_shows_nothing_even_after_a_restart_without_its_primary() {
     let mut nodes = operated(vec![template().start()]);
     run(&nodes, "user delete @0 leaver", 0, &[]);
@@ -142,6 +146,7 @@ fn a_replica_without_the_secret_shows_nothing_even_after_a_restart_without_its_p
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_takes_its_lost_settings_back_after_a_rotation() {
     let mut pair = pair();
     let patterns: Vec<String> = (0..40).map(|number| format!("~{number:0500}")).collect();
@@ -158,6 +163,7 @@ fn a_primary_takes_its_lost_settings_back_after_a_rotation() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_limited_replica_returns_the_secret_only_to_a_primary_with_its_requirepass() {
     let primary = template().config(LIMITED).start();
     let replica = template().config(LIMITED).start_replica_of(&primary);
@@ -178,6 +184,7 @@ fn a_limited_replica_returns_the_secret_only_to_a_primary_with_its_requirepass()
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_former_primary_gets_the_rotation_that_it_has_missed() {
     let mut pair = pair();
     pair.nodes[0].kill().unwrap();
@@ -202,6 +209,7 @@ fn a_former_primary_gets_the_rotation_that_it_has_missed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn settings_that_have_diverged_block_changes_until_one_side_is_kept() {
     let pair = pair();
     pair[1].ask("REPLICAOF NO ONE");
@@ -218,6 +226,7 @@ fn settings_that_have_diverged_block_changes_until_one_side_is_kept() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_copy_of_a_cluster_cannot_change_the_original_and_can_be_renewed() {
     let mut nodes = operated(template().cluster(2, 0).start().nodes);
     run(&nodes, "user delete @0 leaver", 0, &[]);
@@ -251,6 +260,7 @@ fn a_copy_of_a_cluster_cannot_change_the_original_and_can_be_renewed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_recipe_for_a_lost_password_keeps_replication_working() {
     let mut pair = pair();
     run(&pair, "rotate-password @0 --for-user default --new-pass forgotten", 0, &[]);
@@ -268,6 +278,7 @@ fn the_recipe_for_a_lost_password_keeps_replication_working() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_last_keeper_recovers_the_cluster_with_its_data() {
     let mut nodes = operated(template().cluster(1, 2).start().nodes);
     run(&nodes, "user delete @0 leaver", 0, &[]);

@@ -19,6 +19,7 @@ fn ask_as(cluster: &Operated, node: usize, login: &str, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn nodes_that_return_or_join_from_the_first_template_get_the_changes() {
     let mut cluster = Operated::start("ab", TEMPLATE);
     cluster.expect("create @0 @1 --replicas 1 --yes -a old", 0, &["secret"]);
@@ -58,6 +59,7 @@ fn nodes_that_return_or_join_from_the_first_template_get_the_changes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn bad_changes_and_lockouts_alter_no_node() {
     let mut pair = Operated::start("a", &format!("cluster-enabled no\n{TEMPLATE}"));
     let follow = format!("cluster-enabled no\n{TEMPLATE}\nreplicaof 127.0.0.1 {}", pair[0].port);

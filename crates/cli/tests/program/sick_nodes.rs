@@ -40,6 +40,7 @@ fn await_equal(primary: &Server, replica: &Server) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_stalled_replica_catches_up_from_disk() {
     let primary = full_cache();
     let replica = larder().option("enable-debug-command", "yes").start_replica_of(&primary);
@@ -52,6 +53,7 @@ fn a_stalled_replica_catches_up_from_disk() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_first_sync_succeeds_although_the_cache_turns_over_meanwhile() {
     let (primary, replica) = (full_cache(), larder().option("enable-debug-command", "yes").start());
     primary.ask("CONFIG SET repl-diskless-sync-delay 600");
@@ -82,6 +84,7 @@ fn a_replica_that_never_keeps_up_is_named() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_that_cannot_save_hands_over() {
     let cluster = larder().option("cluster-node-timeout", 6000).cluster(3, 1).start();
     let (primary, replica) = (&cluster[0], &cluster[3]);
@@ -95,6 +98,7 @@ fn a_primary_that_cannot_save_hands_over() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_that_is_cut_off_tells_its_clients() {
     let cluster = larder().option("cluster-node-timeout", 3000).cluster(3, 0).start();
     let port = free_port();

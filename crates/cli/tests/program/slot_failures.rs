@@ -32,6 +32,7 @@ fn open_slot(source: u16, target: u16) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_target_that_was_paused_in_the_last_step_does_not_take_the_slot_later() {
     let (folder, source) = (Folder::new("move-paused"), free_ports(2));
     let (nodes, target) = (join(&folder, source, 2), source + 1);
@@ -52,6 +53,7 @@ fn a_target_that_was_paused_in_the_last_step_does_not_take_the_slot_later() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_source_resumes_its_writes_when_the_target_dies_in_the_last_step() {
     let (folder, source) = (Folder::new("move-dies"), free_ports(2));
     let (mut nodes, target) = (join(&folder, source, 2), source + 1);
@@ -69,6 +71,7 @@ fn a_source_resumes_its_writes_when_the_target_dies_in_the_last_step() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_source_that_gives_its_last_slots_to_an_empty_node_becomes_its_replica() {
     let (folder, source) = (Folder::new("move-last"), free_ports(3));
     let (_nodes, target) = (join(&folder, source, 3), source + 2);
@@ -83,6 +86,7 @@ fn a_source_that_gives_its_last_slots_to_an_empty_node_becomes_its_replica() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_move_waits_for_the_replica_of_the_target() {
     let (folder, source) = (Folder::new("move-replica"), free_ports(3));
     let (_nodes, target, replica) = (join(&folder, source, 3), source + 1, source + 2);
@@ -99,6 +103,7 @@ fn a_move_waits_for_the_replica_of_the_target() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn migrate_keeps_a_key_until_the_replica_of_the_target_has_it() {
     let (folder, source) = (Folder::new("migrate-replica"), free_ports(3));
     let (_nodes, target, replica) = (join(&folder, source, 3), source + 1, source + 2);
@@ -119,6 +124,7 @@ fn migrate_keeps_a_key_until_the_replica_of_the_target_has_it() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn clients_that_wait_for_a_migrated_key_are_woken() {
     let (folder, source) = (Folder::new("migrate-blocked"), free_ports(2));
     let (_nodes, target) = (join(&folder, source, 2), source + 1);
@@ -146,6 +152,7 @@ fn clients_that_wait_for_a_migrated_key_are_woken() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_consumer_is_woken_when_its_stream_leaves_a_standalone_server() {
     let folders = ["source", "target"].map(|name| Folder::new(&format!("migrate-blocked-{name}")));
     let [source, target] = folders.each_ref().map(|folder| larder().dir(folder).start());
@@ -158,6 +165,7 @@ fn a_consumer_is_woken_when_its_stream_leaves_a_standalone_server() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn keys_that_move_with_their_slot_raise_no_keyspace_events() {
     let (folder, source) = (Folder::new("move-events"), free_ports(2));
     let (_nodes, target) = (join(&folder, source, 2), source + 1);
@@ -179,6 +187,7 @@ fn keys_that_move_with_their_slot_raise_no_keyspace_events() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_target_that_is_too_small_keeps_its_keys_under_noeviction() {
     let (folder, source) = (Folder::new("move-small"), free_ports(2));
     let (_nodes, target) = (join(&folder, source, 2), source + 1);

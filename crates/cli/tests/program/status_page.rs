@@ -80,6 +80,7 @@ fn a_user_sees_no_key_name_that_the_permissions_hide() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_status_covers_all_nodes_and_the_timeline_records_a_move_and_a_failover() {
     let ports = [(); 3].map(|()| free_port());
     let setup = larder()

@@ -58,6 +58,7 @@ pub fn limit_memory(server: &Server, mib: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn commands_answer_the_same_for_cold_values() {
     let folders = [Folder::new("tier-same"), Folder::new("tier-plain")];
     let compression = ["--value-compression", "lz4", "--enable-debug-command", "yes"];
@@ -196,6 +197,7 @@ fn a_filter_moves_to_disk_unless_it_is_probed_all_the_time() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn migrate_moves_cold_values_and_keeps_those_that_it_cannot_read() {
     let folders = [Folder::new("tier-source"), Folder::new("tier-target")];
     let [source, target] = [0, 1].map(|at| tiered(&folders[at], &[]));
@@ -219,6 +221,7 @@ fn migrate_moves_cold_values_and_keeps_those_that_it_cannot_read() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn data_larger_than_memory_is_written_saved_synced_and_loaded_within_the_limit() {
     const KEYS: usize = 3000;
     const LEN: usize = 16_000;
@@ -311,6 +314,7 @@ fn the_policy_applies_only_when_the_disk_is_full() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_folder_belongs_to_one_server_which_deletes_only_its_own_files() {
     let folder = Folder::new("tier-folder");
     std::fs::create_dir(folder.path("cold")).unwrap();

@@ -89,6 +89,7 @@ fn a_failed_write_leaves_the_values_in_memory() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_deletes_damaged_keys_and_a_replica_syncs_again() {
     let folders = [Folder::new("tier-damage"), Folder::new("tier-damage-replica")];
     let [primary, replica] =
@@ -114,6 +115,7 @@ fn a_primary_deletes_damaged_keys_and_a_replica_syncs_again() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn in_no_loss_mode_a_damaged_value_comes_back_from_another_member() {
     let trial = Trial::one_shard(
         "storage-provider flash cold\nenable-debug-command yes\nrepl-diskless-sync-delay 0",

@@ -63,6 +63,7 @@ fn writes_are_refused_if_only_cold_keys_could_be_evicted() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_stops_reading_while_its_disk_fails_and_then_catches_up() {
     let folders = [Folder::new("tier-pause"), Folder::new("tier-pause-replica")];
     let [primary, replica] = [0, 1].map(|at| {

@@ -17,6 +17,7 @@ fn replicate(nodes: &Operated) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn concurrent_changes_of_cold_keys_reach_the_replica_and_the_aof_once() {
     const WRITERS: usize = 4;
     let mut nodes = lone("ab", "workers 2\nspread-connections yes\nappendonly yes\nmaxstorage 4mb");
@@ -58,6 +59,7 @@ fn concurrent_changes_of_cold_keys_reach_the_replica_and_the_aof_once() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_damaged_value_is_deleted_everywhere_and_does_not_block_saving() {
     let nodes = lone("ab", "");
     let port = nodes[0].port;
@@ -74,6 +76,7 @@ fn a_damaged_value_is_deleted_everywhere_and_does_not_block_saving() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_with_a_damaged_value_becomes_equal_to_its_primary_again() {
     let nodes = lone("ab", "");
     fill(nodes[0].port, "k", 0..20);
@@ -85,6 +88,7 @@ fn a_replica_with_a_damaged_value_becomes_equal_to_its_primary_again() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_hanging_disk_holds_up_only_the_clients_of_cold_keys_on_every_port() {
     let forwarding = free_port();
     let mut cluster = Operated::start("", "");
@@ -199,6 +203,7 @@ fn a_snapshot_does_not_make_a_half_full_tier_look_full() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn regions_merge_changes_of_cold_keys() {
     let nodes = lone("ab", "");
     let line = nodes.fill_in("geo create --yes --shared s: eu=@0 us=@1");

@@ -25,6 +25,7 @@ fn tool(nodes: &Operated, line: &str) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_shard_is_merged_into_a_node_whose_disk_has_room() {
     let cluster = Operated::start("ab", SMALL);
     cluster.expect("create @0 @1 --yes", 0, &[]);
@@ -42,6 +43,7 @@ fn a_shard_is_merged_into_a_node_whose_disk_has_room() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn backups_imports_and_the_census_count_the_values_on_disk() {
     let nodes = Operated::start("abc", &format!("cluster-enabled no\n{SMALL}"));
     let ports = [0, 1, 2].map(|node| nodes[node].port);
@@ -149,6 +151,7 @@ fn larder_memcached_keeps_items_on_disk_with_extstores_options() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn each_node_of_larder_up_gets_a_folder_of_its_own() {
     let (folder, first) = (Folder::new("storage-up"), free_ports(2));
     let disk = folder.path("disk");

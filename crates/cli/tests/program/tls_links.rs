@@ -62,6 +62,7 @@ fn tls_init_makes_files_once_and_keeps_keys_to_their_owner() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn replicas_and_primaries_speak_tls() {
     replicate(PROGRAM, PROGRAM);
 }
@@ -93,6 +94,7 @@ fn replicate(first: &str, second: &str) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_of_another_authority_is_not_followed() {
     let (folder, foreign) = (certificates("tls-own"), certificates("tls-foreign"));
     let (primary, port) = server(PROGRAM, &foreign, &[]);
@@ -110,6 +112,7 @@ fn a_primary_of_another_authority_is_not_followed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn keys_move_by_tls_between_servers_that_are_no_cluster() {
     migrate_to_and_from(PROGRAM);
 }
@@ -148,6 +151,7 @@ fn encrypted_cluster(folder: &Folder, port: u16) -> Up<'_> {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn one_command_starts_a_cluster_that_speaks_only_tls() {
     let (folder, port) = (Folder::new("tls-up"), free_ports(3));
     let _up = encrypted_cluster(&folder, port);

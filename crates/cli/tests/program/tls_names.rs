@@ -24,6 +24,7 @@ fn named(folder: &Folder) -> (Setup, String) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_tools_check_the_name_unless_a_ca_is_given() {
     let (folder, port) = (Folder::new("tls-names-tools"), free_port());
     let (setup, cert) = named(&folder);
@@ -63,6 +64,7 @@ fn the_tools_check_the_name_unless_a_ca_is_given() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_checks_the_name_of_its_primary_on_demand() {
     let (folder, port) = (Folder::new("tls-names-links"), free_port());
     let setup = named(&folder).0.option("tls-replication", "yes");

@@ -72,6 +72,7 @@ fn a_server_is_seen_by_a_user_over_tls() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_encrypted_cluster_is_found_from_one_node() {
     let folder = Folder::new("top-cluster");
     let first = free_ports(3);
@@ -95,6 +96,7 @@ fn an_encrypted_cluster_is_found_from_one_node() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cluster_that_has_lost_a_shard_is_called_down() {
     let (folder, port) = (Folder::new("top-down"), free_ports(2));
     let mut nodes = join(&folder, port, 2);

@@ -95,6 +95,7 @@ fn keeps_data(folder: &Folder, starts: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn passwords_users_and_renamed_commands_do_not_lock_it_out() {
     let (folder, port) = (Folder::new("up-users"), free_ports(2));
     let users = format!(
@@ -119,6 +120,7 @@ fn passwords_users_and_renamed_commands_do_not_lock_it_out() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_cannot_log_in_is_shown_with_the_cure() {
     let (folder, port) = (Folder::new("up-no-login"), free_ports(2));
     let up =
@@ -134,6 +136,7 @@ fn a_replica_that_cannot_log_in_is_shown_with_the_cure() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs the address 127.0.0.2")]
+#[ignore = "needs several servers"]
 fn the_nodes_move_to_the_address_of_each_start() {
     move_through(&[("127.0.0.2", "127.0.0.2"), ("localhost -::1", "127.0.0.1")]);
 }
@@ -163,6 +166,7 @@ fn move_through(starts: &[(&str, &str)]) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn ports_count_up_and_each_node_gets_files_of_its_own() {
     let (folder, port) = (Folder::new("up-own"), free_ports(4));
     let place = folder.0.display();
@@ -186,6 +190,7 @@ fn ports_count_up_and_each_node_gets_files_of_its_own() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn tls_comes_with_its_own_certificates_or_with_given_ones() {
     let (folder, port) = (Folder::new("up-tls"), free_ports(4));
     let files = "--tls-cert-file larder-cluster/tls/server.crt --tls-key-file larder-cluster/tls/server.key \
@@ -202,6 +207,7 @@ fn tls_comes_with_its_own_certificates_or_with_given_ones() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_announced_shape_is_the_one_that_runs() {
     let (folder, port) = (Folder::new("up-shape"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD}"));
@@ -221,6 +227,7 @@ fn the_announced_shape_is_the_one_that_runs() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_wrong_option_is_named_before_anything_is_written() {
     let (folder, port) = (Folder::new("up-wrong"), free_ports(7));
     folder.file("bad.conf", &format!("\nrequirepas {SECRET}\n"));
@@ -252,6 +259,7 @@ fn a_wrong_option_is_named_before_anything_is_written() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
     let (folder, port) = (Folder::new("up-unsaved"), free_ports(1));
     let options = format!("--port {port} --shards 1 --replicas 0");
@@ -271,6 +279,7 @@ fn a_node_that_is_paused_or_cannot_save_is_not_killed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_restarts_after_a_kill_or_a_shutdown_with_its_rewritten_configuration() {
     let (folder, port) = (Folder::new("up-restart"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD} --maxmemory 100mb"));
@@ -294,6 +303,7 @@ fn a_node_restarts_after_a_kill_or_a_shutdown_with_its_rewritten_configuration()
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
     let (folder, port) = (Folder::new("up-removed"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} {ONE_SHARD}"));
@@ -315,6 +325,7 @@ fn a_removed_node_stays_down_and_does_not_hinder_the_next_start() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn all_nodes_start_with_the_same_secret() {
     let (folder, port) = (Folder::new("up-secret"), free_ports(2));
     let up = Up::start(&folder, &format!("--port {port} --shards 1 --replicas 1"));

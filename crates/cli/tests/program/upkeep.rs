@@ -66,6 +66,7 @@ fn seeds(first: u16, count: u16) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cluster_finds_itself_at_new_addresses_and_replaces_a_node_that_lost_its_files() {
     let (folder, old) = (Folder::new("seeds"), free_ports(8));
     let (new, seeds) = (old + 4, seeds(old, 8));
@@ -95,6 +96,7 @@ fn a_cluster_finds_itself_at_new_addresses_and_replaces_a_node_that_lost_its_fil
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_joins_only_with_the_secret_and_stays_out_after_a_reset() {
     let (folder, first) = (Folder::new("secret"), free_ports(2));
     let (guest, seeds) = (first + 1, seeds(first, 1));
@@ -118,6 +120,7 @@ fn a_node_joins_only_with_the_secret_and_stays_out_after_a_reset() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_leaves_its_shard_is_still_empty_after_a_restart() {
     for command in ["CLUSTER RESET HARD", "CLUSTER REPLICATE NO ONE"] {
         let (folder, first) = (Folder::new("reset-replica"), free_ports(3));
@@ -142,6 +145,7 @@ fn lopsided(folder: &Folder, first: u16) -> Vec<Server> {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn balancing_waits_for_the_connection_of_an_administrators_command() {
     let (folder, first) = (Folder::new("balance"), free_ports(4));
     let (_nodes, replica) = (lopsided(&folder, first), first + 3);
@@ -174,6 +178,7 @@ fn a_member_of_another_kind_stops_balancing() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_new_shard_gets_the_functions_with_its_first_slots() {
     let (folder, first) = (Folder::new("shard-functions"), free_ports(4));
     let (_nodes, whole, by_key) = (join(&folder, first, 4), first + 2, first + 3);

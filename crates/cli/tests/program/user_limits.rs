@@ -144,6 +144,7 @@ fn a_user_has_no_more_connections_than_its_limit() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_limits_of_the_default_user_spare_replicas_and_administration() {
     let (folder, other) = (Folder::new("default-limits"), Folder::new("default-replica"));
     let limits = "default max-connections=1 max-rate=1";
@@ -250,6 +251,7 @@ fn only_an_administrator_gets_in_at_maxclients() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn clients_keep_no_command_of_the_operator_out() {
     let users =
         "user ops on >pw ~* &* +@all\nuser tenant on >pw ~tenant:* +@read +@write +@connection";
@@ -271,6 +273,7 @@ fn clients_keep_no_command_of_the_operator_out() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_move_that_the_replication_user_may_not_make_is_found_in_the_plan() {
     let lines = "user copier on >pw +psync +replconf +ping\nmasteruser copier\nmasterauth pw";
     let cluster = Operated::start("aaaa", lines);

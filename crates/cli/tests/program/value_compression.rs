@@ -13,6 +13,7 @@ fn field(server: &Server, name: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn files_and_replicas_get_the_original_bytes() {
     for method in ["zstd", "lz4"] {
         let folders = [Folder::new("compressed"), Folder::new("compressed-replica")];

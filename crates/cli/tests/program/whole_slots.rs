@@ -131,6 +131,7 @@ fn a_move_that_breaks_off_leaves_all_at_the_source() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn what_makes_no_sense_is_refused_in_valkeys_words() {
     let folder = Folder::new("refused");
     let first = free_ports(2);
@@ -188,6 +189,7 @@ fn what_makes_no_sense_is_refused_in_valkeys_words() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn slots_tell_what_they_take() {
     let folder = Folder::new("taken");
     let first = free_ports(2);
@@ -220,6 +222,7 @@ fn slots_tell_what_they_take() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_scan_of_the_cluster_finds_all_keys_while_slots_move() {
     let folder = Folder::new("scanned");
     let first = free_ports(2);
@@ -277,6 +280,7 @@ fn a_scan_of_the_cluster_finds_all_keys_while_slots_move() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_word_of_valkey_cli_moves_slots() {
     let folder = Folder::new("whole-cli");
     let first = free_ports(2);
@@ -287,6 +291,7 @@ fn the_word_of_valkey_cli_moves_slots() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn keys_of_a_moving_slot_are_looked_for_in_their_own_database() {
     let folder = Folder::new("whole-databases");
     let first = free_ports(2);
@@ -333,6 +338,7 @@ fn a_safe_shutdown_needs_a_replica_that_takes_the_slots() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_flush_at_the_target_leaves_the_slots_with_their_keys_at_the_source() {
     let folder = Folder::new("whole-flush");
     let first = free_ports(2);

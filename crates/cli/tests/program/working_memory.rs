@@ -248,6 +248,7 @@ fn the_tracking_table_sheds_entries_and_says_so() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_stalled_replica_is_dropped_at_its_share_and_catches_up_later() {
     // Otherwise its lag would move to disk.
     let primary = limited().option("repl-throttle-writes", "yes").start();
@@ -269,6 +270,7 @@ fn idle_workers_take_no_memory_to_speak_of() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_statistics_of_many_workers_take_no_room_from_data() {
     const WORKERS: usize = 64;
     let start = || limited().option("workers", WORKERS).option("spread-connections", "yes").start();

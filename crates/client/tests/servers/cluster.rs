@@ -73,6 +73,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs several servers"]
 async fn a_cluster_that_changes() {
     let mut cluster = Setup::subject().cluster(3, 1).start();
     // Without periodic refreshes this client learns of every change by a redirect or an error.
@@ -183,6 +184,7 @@ async fn killed_primary(cluster: &mut Cluster, client: &Client) {
 }
 
 #[tokio::test]
+#[ignore = "needs several servers"]
 async fn a_primary_and_its_replica() {
     let primary = Setup::subject().start();
     let mut replica = Setup::subject().start_replica_of(&primary);

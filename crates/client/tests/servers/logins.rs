@@ -35,6 +35,7 @@ async fn a_single_word_is_a_user_or_else_the_password() {
 }
 
 #[tokio::test]
+#[ignore = "needs several servers"]
 async fn outside_of_a_cluster_rights_to_the_data_are_enough() {
     let primary = Setup::subject().start();
     let replica = Setup::subject().start_replica_of(&primary);

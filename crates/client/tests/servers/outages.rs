@@ -13,6 +13,7 @@ use crate::support::{Seed, lasting, patient, read, read_during_load, until};
 const SHORT: Duration = Duration::from_millis(400);
 
 #[tokio::test]
+#[ignore = "needs several servers"]
 async fn a_hung_primary_leaves_the_other_shards_cached() {
     let shards = three_shards().start();
     let config = shards[0].config().timeout(SHORT);

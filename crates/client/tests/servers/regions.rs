@@ -6,6 +6,7 @@ use larder_testing::{PATIENCE, Setup};
 use crate::support::{Seed, lasting, patient, read, until};
 
 #[tokio::test]
+#[ignore = "needs several servers"]
 async fn every_kind_of_invalidation_reaches_the_near_cache_of_another_region() {
     let servers = [Setup::subject().start(), Setup::subject().start()];
     let [eu, us] = [0, 1].map(|at| servers[at].address());

@@ -8,6 +8,7 @@ use crate::shards::{SlotMove, slot_of, three_shards};
 use crate::support::{Seed, lasting, read, until};
 
 #[tokio::test]
+#[ignore = "needs several servers"]
 async fn blocking_commands_and_watch_follow_ask() {
     let shards = three_shards().start();
     let client = shards[0].client().await;

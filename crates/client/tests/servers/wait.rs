@@ -10,6 +10,7 @@ async fn wait(client: &Client, millis: u64) -> larder_client::Result<u64> {
 }
 
 #[tokio::test]
+#[ignore = "needs several servers"]
 async fn wait_follows_the_write() {
     let primary = Setup::subject().start();
     let replica = Setup::subject().start_replica_of(&primary);

@@ -47,6 +47,7 @@ async fn read(client: &Client, history: &History, writes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs several servers"]
 async fn reads_stay_near_and_fresh() {
     let primary = Setup::subject().start();
     let replicas = [(); 2].map(|()| Setup::subject().start_replica_of(&primary));

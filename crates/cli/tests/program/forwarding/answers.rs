@@ -8,6 +8,7 @@ const ONE_NODE: &str = "in a script would cover only one node";
 const CALL: &str = r#"EVAL "return redis.call(unpack(ARGV))""#;
 
 #[test]
+#[ignore = "needs several servers"]
 fn several_shards_give_whole_answers() {
     let cluster = Cluster::of_two(1, &[]);
     for check in [scripts, scripts_by_digest, subscribers, aborts, options, migrate] {
@@ -113,6 +114,7 @@ fn migrate(cluster: &Cluster) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
     let cluster = Cluster::start(&["0 16383"], 1, &[]);
     let mut listener = cluster.connect(1);
@@ -136,6 +138,7 @@ fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn sets_are_combined_across_slots_as_on_a_lone_server() {
     let (cluster, folder) = (Cluster::of_two(0, &[]), Folder::new("forward-lone"));
     let server = larder().dir(&folder).start();

@@ -7,6 +7,7 @@ use std::thread;
 use super::{Cluster, SLOT_OF_A, until};
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_blocked_reader_keeps_its_position_and_its_timeout_on_a_new_owner() {
     let cluster = Cluster::of_two(1, &[]);
     let [mut reader, mut remote, mut local] = [2, 2, 1].map(|entry| cluster.connect(entry));
@@ -34,6 +35,7 @@ fn a_blocked_reader_keeps_its_position_and_its_timeout_on_a_new_owner() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn client_unblock_reaches_a_client_wherever_it_waits() {
     let cluster = Cluster::of_two(0, &[]);
     let [mut client, mut admin] = [0; 2].map(|entry| cluster.connect(entry));
@@ -55,6 +57,7 @@ fn client_unblock_reaches_a_client_wherever_it_waits() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_half_closed_connection_gets_what_is_there_and_does_not_wait() {
     let cluster = Cluster::of_two(0, &[]);
     let mut other = cluster.connect(0);
@@ -82,6 +85,7 @@ fn a_half_closed_connection_gets_what_is_there_and_does_not_wait() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn pipelined_cache_reads_wait_for_a_lease_and_keep_their_order() {
     let cluster = Cluster::of_two(0, &[]);
     let [mut loader, mut reader] = [0; 2].map(|entry| cluster.connect(entry));
@@ -97,6 +101,7 @@ fn pipelined_cache_reads_wait_for_a_lease_and_keep_their_order() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_pop_across_slots_takes_from_the_first_list_that_has_an_element() {
     let cluster = Cluster::of_two(0, &[]);
     let [mut client, mut other] = [0, 1].map(|entry| cluster.connect(entry));
@@ -129,6 +134,7 @@ fn a_pop_across_slots_takes_from_the_first_list_that_has_an_element() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn pops_across_slots_lose_and_double_nothing_while_a_slot_moves() {
     const JOBS: usize = 300;
     let cluster = &Cluster::of_two(0, &[]);
@@ -158,6 +164,7 @@ fn pops_across_slots_lose_and_double_nothing_while_a_slot_moves() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_pop_on_the_only_shard_follows_each_of_its_keys() {
     let cluster = Cluster::start(&["", "0 16383"], 0, &[]);
     let mut clients = [0, 1].map(|entry| cluster.connect(entry));

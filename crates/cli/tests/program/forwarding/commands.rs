@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use super::{Cluster, Plain, SLOT_OF_A, until};
 
 #[test]
+#[ignore = "needs several servers"]
 fn each_kind_of_command_finds_its_nodes() {
     let cluster = Cluster::of_two(1, &[]);
     for entry in [0, 2] {
@@ -18,6 +19,7 @@ fn each_kind_of_command_finds_its_nodes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_caller_waits_for_a_load_through_another_node() {
     let cluster = Cluster::of_two(0, &[]);
     let (mut loader, mut waiter) = (cluster.connect(0), cluster.connect(0));
@@ -147,6 +149,7 @@ fn lone_server(_: &Cluster, client: &mut Plain) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn any_keys_go_together_while_one_shard_has_all_slots() {
     let cluster = Cluster::start(&["", "0 16383"], 1, &[]);
     let script = r##""#!lua\nreturn redis.call('MGET', KEYS[1], 'c')""##;
@@ -167,6 +170,7 @@ fn any_keys_go_together_while_one_shard_has_all_slots() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_blocked_command_follows_its_slot_and_ends_with_its_client() {
     let cluster = Cluster::of_two(0, &[]);
     let [mut remote, mut other, mut leaving] = [0; 3].map(|entry| cluster.connect(entry));
@@ -191,6 +195,7 @@ fn a_blocked_command_follows_its_slot_and_ends_with_its_client() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn scripts_on_a_hot_key_and_transactions_are_pipelined() {
     let cluster = Cluster::of_two(0, super::PATIENT);
     let (mut client, mut owner) = (cluster.connect(0), cluster[1].connect());

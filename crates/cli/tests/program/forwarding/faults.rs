@@ -23,6 +23,7 @@ impl Drop for Stop<'_> {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn counters_stay_exact_and_in_order_through_slot_moves() {
     let cluster = &Cluster::of_two(1, &[]);
     let ends = &AtomicBool::new(false);
@@ -79,6 +80,7 @@ pub(super) fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
 /// With `appendfsync always` no acknowledged INCR is lost, so each reply must exceed the last one by 1, plus at most the INCRs
 /// that were not answered in between.
 #[test]
+#[ignore = "needs several servers"]
 fn a_crash_of_the_owner_doubles_no_write() {
     let mut cluster = Cluster::of_two(0, &["--appendonly", "yes", "--appendfsync", "always"]);
     let (ends, last) = (&AtomicBool::new(false), &AtomicU64::new(0));
@@ -126,6 +128,7 @@ fn a_crash_of_the_owner_doubles_no_write() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_failover_delays_reads_and_closes_the_client_of_an_unanswered_write() {
     let cluster = Cluster::of_two(1, &[]);
     let [mut reader, mut writer, mut other] = [0; 3].map(|entry| cluster.connect(entry));
@@ -149,6 +152,7 @@ fn a_failover_delays_reads_and_closes_the_client_of_an_unanswered_write() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
     let cluster = Cluster::of_two(0, &["--cluster-node-timeout", "60000"]);
     let [mut deaf, mut client] = [0; 2].map(|entry| cluster.connect(entry));
@@ -180,6 +184,7 @@ fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_entry_node_that_is_short_of_memory_keeps_its_trunks() {
     let cluster = Cluster::of_two(0, &["--maxmemory", "100mb"]);
     let mut client = cluster.connect(0);

@@ -5,6 +5,7 @@ use larder_testing::Client;
 use super::Cluster;
 
 #[test]
+#[ignore = "needs several servers"]
 fn each_part_of_a_split_request_gets_its_path() {
     let cluster = Cluster::of_two(0, &[]);
     let mut client = Client::to(cluster.first + cluster.count);

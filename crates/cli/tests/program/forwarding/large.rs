@@ -24,6 +24,7 @@ fn together(cluster: &Cluster, work: impl Fn(&mut Client) + Sync) {
 
 /// Node 0 gathers the replies, and must also find room to answer its own parts.
 #[test]
+#[ignore = "needs several servers"]
 fn large_reads_of_both_shards_do_not_wait_for_each_other() {
     let cluster = small_cluster();
     let keys: Vec<String> = (0..300).map(|number| format!("{number:05}")).collect();
@@ -41,6 +42,7 @@ fn large_reads_of_both_shards_do_not_wait_for_each_other() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn large_writes_to_both_shards_do_not_wait_for_each_other() {
     let (cluster, value) = (small_cluster(), "x".repeat(10_000_000));
     together(&cluster, |client| {

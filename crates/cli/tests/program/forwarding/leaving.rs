@@ -4,6 +4,7 @@ use super::{Client, Cluster, Folder, PATIENT, Plain, free_port, larder, settled,
 use crate::harness::web::get;
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_that_leaves_answers_what_it_has_forwarded_and_closes_its_clients() {
     let mut cluster = Cluster::start(&["0 16383"], 2, PATIENT);
     for entry in [1, 2] {
@@ -37,6 +38,7 @@ fn a_node_that_leaves_answers_what_it_has_forwarded_and_closes_its_clients() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_node_without_its_files_is_ready_only_with_its_copy() {
     let secret = "s".repeat(32);
     let common = larder().option("cluster-secret", &secret).cluster_enabled();
@@ -52,6 +54,7 @@ fn a_node_without_its_files_is_ready_only_with_its_copy() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_former_primary_delivers_unread_replies_before_it_ends() {
     let mut cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     let mut client = cluster.connect(1);
@@ -94,6 +97,7 @@ fn a_node_that_loads_its_files_sends_clients_to_other_nodes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_stale_replica_answers_ping_on_the_ports_that_forward() {
     let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     settled(&cluster.nodes);

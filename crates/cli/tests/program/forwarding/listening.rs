@@ -8,6 +8,7 @@ use super::faults::{Stop, move_key_by_key};
 use super::{Cluster, PATIENT, SLOT_OF_A, until};
 
 #[test]
+#[ignore = "needs several servers"]
 fn events_and_messages_arrive_once_from_every_shard() {
     let cluster = Cluster::of_two(1, &[]);
     let mut writer = cluster.connect(0);
@@ -37,6 +38,7 @@ fn events_and_messages_arrive_once_from_every_shard() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn invalidations_are_relayed() {
     let cluster = Cluster::of_two(0, &[]);
     let mut client = cluster.connect(0);
@@ -68,6 +70,7 @@ fn invalidations_are_relayed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn planned_changes_lose_and_double_no_shard_message() {
     let (cluster, ends) = (Cluster::of_two(1, PATIENT), AtomicBool::new(false));
     let mut listeners = [0, 1, 2].map(|entry| cluster.connect(entry));
@@ -92,6 +95,7 @@ fn planned_changes_lose_and_double_no_shard_message() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cached_miss_ends_when_its_slot_moves_and_pushes_pass_a_blocked_command() {
     let cluster = Cluster::of_two(1, PATIENT);
     let mut clients = [0, 1, 2].map(|entry| cluster.connect(entry));

@@ -11,6 +11,7 @@ fn number(cluster: &Cluster, at: u16, field: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_paused_write_holds_no_other_client_and_is_cancelled_at_its_timeout() {
     let cluster = Cluster::of_two(0, &["--workers", "1"]);
     let [mut writer, mut reader] = [0; 2].map(|entry| cluster.connect(entry));
@@ -26,6 +27,7 @@ fn a_paused_write_holds_no_other_client_and_is_cancelled_at_its_timeout() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_slow_script_holds_only_its_own_slot() {
     let cluster = Cluster::of_two(0, &["--workers", "2", "--busy-reply-threshold", "50"]);
     let [mut slow, mut other] = [0; 2].map(|entry| cluster.connect(entry));
@@ -40,6 +42,7 @@ fn a_slow_script_holds_only_its_own_slot() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_owner_with_one_worker_tells_old_and_new_clients_of_its_slow_script() {
     let cluster = Cluster::of_two(0, &["--workers", "1", "--busy-reply-threshold", "50"]);
     let [mut slow, mut old, mut new] = [0; 3].map(|entry| cluster.connect(entry));
@@ -57,6 +60,7 @@ fn an_owner_with_one_worker_tells_old_and_new_clients_of_its_slow_script() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn clients_that_do_not_read_evict_nothing_and_their_requests_end_with_them() {
     let options = ["--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru", "--workers", "1"];
     let cluster = Cluster::of_two(0, &options);
@@ -78,6 +82,7 @@ fn clients_that_do_not_read_evict_nothing_and_their_requests_end_with_them() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_client_may_send_a_long_pipeline_before_it_reads() {
     let cluster = Cluster::of_two(0, &["--maxmemory", "200mb"]);
     let mut client = cluster.connect(0);
@@ -90,6 +95,7 @@ fn a_client_may_send_a_long_pipeline_before_it_reads() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn forwarding_clients_take_no_connections_of_their_own() {
     let cluster = Cluster::of_two(0, &["--workers", "1"]);
     assert_eq!(cluster[1].ask("CONFIG SET maxclients 10"), "OK");
@@ -104,6 +110,7 @@ fn forwarding_clients_take_no_connections_of_their_own() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_trunks_of_many_workers_leave_maxclients_to_clients() {
     let cluster = Cluster::of_two(0, &["--workers", "16", "--spread-connections", "yes"]);
     assert_eq!(cluster[1].ask("CONFIG SET maxclients 8"), "OK");
@@ -114,6 +121,7 @@ fn the_trunks_of_many_workers_leave_maxclients_to_clients() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn forwarded_pipelines_keep_their_order_while_their_clients_move() {
     let cluster = Cluster::of_two(0, &crate::workers::SHUFFLED);
     let mut clients: Vec<Plain> = (0..4).map(|_| cluster.connect(0)).collect();
@@ -130,6 +138,7 @@ fn forwarded_pipelines_keep_their_order_while_their_clients_move() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_script_whose_error_reads_like_a_refusal_runs_once() {
     let cluster = Cluster::of_two(0, &[]);
     let mut client = cluster.connect(0);
@@ -141,6 +150,7 @@ fn a_script_whose_error_reads_like_a_refusal_runs_once() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_shard_that_has_long_been_failed_fails_requests_at_once() {
     let options = ["--cluster-node-timeout", "500", "--cluster-require-full-coverage", "no"];
     let mut cluster = Cluster::start(&["0 4999", "8192 16383", "5000 8191"], 0, &options);

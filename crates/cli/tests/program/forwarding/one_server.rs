@@ -19,6 +19,7 @@ fn listen(listener: &mut Plain) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn invalidations_reach_a_listener_on_any_node() {
     let (cluster, [mut writer, ..]) = one_shard(PATIENT);
     for (reads_at, listens_at, mode) in [(0, 1, ""), (1, 0, ""), (1, 2, ""), (2, 1, " BCAST")] {
@@ -35,6 +36,7 @@ fn invalidations_reach_a_listener_on_any_node() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_dead() {
     let (cluster, [_, mut reader, mut listener]) = one_shard(&[]);
     reader.ask(listen(&mut listener));
@@ -45,6 +47,7 @@ fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_dead() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn messages_from_a_pool_keep_their_order_across_channels_and_shards() {
     let cluster = Cluster::of_two(1, PATIENT);
     let (mut pool, mut listener) = ([0, 1, 2].map(|at| cluster.connect(at)), cluster.connect(2));
@@ -61,6 +64,7 @@ fn messages_from_a_pool_keep_their_order_across_channels_and_shards() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn clients_are_listed_everywhere_and_killed_elsewhere_only_by_id_or_address() {
     let (cluster, mut pool) = one_shard(PATIENT);
     pool.iter_mut().for_each(|client| client.expect("CLIENT SETNAME worker; DEL a", "OK; 0"));
@@ -86,6 +90,7 @@ fn clients_are_listed_everywhere_and_killed_elsewhere_only_by_id_or_address() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn every_node_shows_the_replicas_that_wait_counts() {
     let (cluster, mut pool) = one_shard(PATIENT);
     let port = (cluster.first + cluster.count + 2).to_string();
@@ -98,6 +103,7 @@ fn every_node_shows_the_replicas_that_wait_counts() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn requests_with_keys_of_two_slots_are_pipelined_and_keep_their_order_in_a_failover() {
     let (cluster, [_, mut client, _]) = one_shard(PATIENT);
     let digest = client.ask("SCRIPT LOAD return(redis.call([[INCR]],KEYS[2]))");
@@ -114,6 +120,7 @@ fn requests_with_keys_of_two_slots_are_pipelined_and_keep_their_order_in_a_failo
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_waiting_consumer_claims_idle_entries_and_replicas_follow() {
     let (cluster, [_, mut client, _]) = one_shard(PATIENT);
     client.ask("XADD s 1 f 1; XADD s 2 f 2; XADD s 3 f 3; XGROUP CREATE s g 0");
@@ -132,6 +139,7 @@ fn a_waiting_consumer_claims_idle_entries_and_replicas_follow() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
     let (cluster, [_, mut impatient, mut other]) = one_shard(PATIENT);
     cluster[0].ask("CLIENT PAUSE 600000 WRITE");
@@ -147,6 +155,7 @@ fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_job_is_not_lost_to_a_worker_that_was_just_killed_on_another_node() {
     let (cluster, [mut admin, ..]) = one_shard(PATIENT);
     for _ in 0..20 {
@@ -162,6 +171,7 @@ fn a_job_is_not_lost_to_a_worker_that_was_just_killed_on_another_node() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn script_flush_on_the_primary_reaches_the_ports_of_its_replicas() {
     let (_cluster, mut pool) = one_shard(PATIENT);
     let call = format!("EVALSHA {} 1 a", pool[1].ask("SCRIPT LOAD return(1)"));
@@ -170,6 +180,7 @@ fn script_flush_on_the_primary_reaches_the_ports_of_its_replicas() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn messages_keep_their_order_while_a_failed_primary_is_replaced() {
     let options = ["--cluster-node-timeout", "2000", "--cluster-replica-no-failover", "yes"];
     let mut cluster = Cluster::start(&["8192 9999", "10000 16383", "0 8191"], 1, &options);

@@ -6,6 +6,7 @@ use super::{Client, Cluster, PATIENT, until};
 
 /// Node 0 forwards to the new owner, and node 2 becomes it.
 #[test]
+#[ignore = "needs several servers"]
 fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() {
     let mut cluster = Cluster::of_two(1, PATIENT);
     cluster.nodes[1].kill().unwrap();
@@ -53,6 +54,7 @@ fn waiting_requests_keep_their_order_and_only_quiet_ones_outlive_their_client() 
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_unanswered_write_spoils_no_other_request() {
     let cluster = Cluster::of_two(1, PATIENT);
     // The owner holds the first write of a client, and then loses its links.

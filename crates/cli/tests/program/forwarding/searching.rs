@@ -34,6 +34,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn every_node_answers_for_all_shards_on_both_ports() {
     let cluster = Cluster::of_two(1, &[]);
     let mut writer = cluster.connect(2);
@@ -85,6 +86,7 @@ fn every_node_answers_for_all_shards_on_both_ports() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
     let mut cluster = Cluster::of_two(1, &[]);
     assert_eq!(cluster[0].ask(CREATE), "OK");
@@ -120,6 +122,7 @@ fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn nodes_that_join_or_were_down_get_the_indexes() {
     let mut cluster = Cluster::of_two(1, &[]);
     assert_eq!(cluster[0].ask("FT.CREATE old SCHEMA n TAG"), "OK");
@@ -160,6 +163,7 @@ fn a_redis_member_prevents_changes_of_indexes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn backups_and_imports_carry_indexes_into_another_shape() {
     let cluster = Cluster::of_two(0, &["--repl-diskless-sync-delay", "0"]);
     let folder = Folder::new("search-copies-lone");

@@ -10,6 +10,7 @@ use super::{Client, Cluster, PATIENT, until};
 const FREEZE: Duration = Duration::from_millis(1500);
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_pop_through_a_frozen_node_leaves_its_element_and_goes_on_afterwards() {
     let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     let pops = [
@@ -41,6 +42,7 @@ fn a_pop_through_a_frozen_node_leaves_its_element_and_goes_on_afterwards() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_thawed_node_forwards_no_write_that_was_given_up() {
     let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     let memcached = cluster.open(1, "memcached-port");
@@ -67,6 +69,7 @@ fn a_thawed_node_forwards_no_write_that_was_given_up() {
 
 /// To the trunk, a frozen owner is the same as a network that is cut and heals.
 #[test]
+#[ignore = "needs several servers"]
 fn no_part_of_a_pipeline_runs_that_was_given_up_on_a_silent_link() {
     let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     let [mut impatient, mut patient] = [1, 1].map(|at| cluster.connect(at));
@@ -84,6 +87,7 @@ fn no_part_of_a_pipeline_runs_that_was_given_up_on_a_silent_link() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_pipeline_is_given_up_too_if_its_first_request_was_never_sent() {
     let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     let [mut impatient, mut patient] = [1, 1].map(|at| cluster.connect(at));
@@ -99,6 +103,7 @@ fn a_pipeline_is_given_up_too_if_its_first_request_was_never_sent() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replaced_primary_publishes_no_message_that_was_given_up() {
     let options = ["--cluster-node-timeout", "2000"];
     let cluster = Cluster::start(&["8192 9999", "10000 16383", "0 8191"], 1, &options);

@@ -11,6 +11,7 @@ use crate::harness::{larder, run};
 use crate::user_limits::user_figure;
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_link_acts_as_its_clients_user_only_with_a_rule_of_its_own() {
     let cluster = Cluster::of_two(0, &["--masteruser", "link", "--masterauth", "secret"]);
     for at in 0..2 {
@@ -36,6 +37,7 @@ fn a_link_acts_as_its_clients_user_only_with_a_rule_of_its_own() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn links_use_tls_host_names_and_the_password() {
     let (folder, first) = (Folder::new("forward-tls"), free_ports(6));
     let path = |name: &str| folder.path(name).display().to_string();
@@ -95,6 +97,7 @@ fn valkey_serves_forwarded_requests_but_no_scripts_of_limited_users() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_forwarded_request_counts_once_against_its_user() {
     let cluster = Cluster::of_two(0, &["--user", "app", "on", ">pw", "~*", "+@all"]);
     // At the owner, these limits would stop the link, or let its requests take minutes.
@@ -115,6 +118,7 @@ fn a_forwarded_request_counts_once_against_its_user() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_documented_replication_user_can_do_all_that_nodes_need() {
     let mut lines = include_str!("../../../../../docs/security.md").lines();
     let rule = lines.find_map(|line| line.strip_prefix("user replication ")).unwrap();

@@ -15,6 +15,7 @@ fn leave_free(server: &Server, bytes: u64) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn replace_makes_room_in_a_full_target() {
     let cases = [
         ("allkeys-lru", "--method replica"),
@@ -37,6 +38,7 @@ fn replace_makes_room_in_a_full_target() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn replace_deletes_early_only_what_the_source_lacks_and_the_copy_needs() {
     let (source, target) = (server(&[]), server(&[]));
     write(&source, "DEBUG POPULATE 300 both 20000; DEBUG POPULATE 3000 new");
@@ -52,6 +54,7 @@ fn replace_deletes_early_only_what_the_source_lacks_and_the_copy_needs() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn allowed_evictions_have_a_status_of_their_own() {
     let (source, target) = (server(&[]), server(&["--maxmemory-policy", "allkeys-lru"]));
     source.ask("DEBUG POPULATE 400 key 20000");
@@ -63,6 +66,7 @@ fn allowed_evictions_have_a_status_of_their_own() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_copy_of_a_source_in_use_fails_unless_stale_values_are_allowed() {
     let cases = [
         ("", "INCR n", 1, "--allow-stale accepts"),
@@ -83,6 +87,7 @@ fn a_copy_of_a_source_in_use_fails_unless_stale_values_are_allowed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cache_may_switch_without_stopping_its_writes() {
     let (source, target) = (server(&[]), server(&[]));
     let folder = folder_of(&source);
@@ -95,6 +100,7 @@ fn a_cache_may_switch_without_stopping_its_writes() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn commands_that_change_nothing_neither_delay_nor_spoil_a_switch() {
     each(["replica", "scan", "events"], |method| {
         let (source, target) = (server(&["--notify-keyspace-events", "KEA"]), server(&[]));
@@ -120,6 +126,7 @@ fn commands_that_change_nothing_neither_delay_nor_spoil_a_switch() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_late_exchange_of_pending_entries_is_reported() {
     let (source, target) = (server(&[]), server(&[]));
     write(&source, "XADD log 1 f v; XADD log 2 f v; XGROUP CREATE log g 0");
@@ -137,6 +144,7 @@ fn a_late_exchange_of_pending_entries_is_reported() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_small_or_empty_source_suggests_swapped_addresses() {
     let (source, target) = (server(&[]), server(&[]));
     source.ask("SET probe 1");

@@ -100,6 +100,7 @@ fn a_guard_needs_the_rights_of_tracking_and_watch_and_has_limits() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_late_write_is_followed_until_a_client_writes_and_is_reported_afterwards() {
     let cases = [
         ("replica", "", "DEL app:n"),
@@ -135,6 +136,7 @@ fn a_late_write_is_followed_until_a_client_writes_and_is_reported_afterwards() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn writes_to_another_database_neither_delay_nor_spoil_a_switch() {
     each(["replica", "scan", "events"], |method| {
         let (source, target) = (server(&["--notify-keyspace-events", "KEA"]), server(&[]));
@@ -156,6 +158,7 @@ fn writes_to_another_database_neither_delay_nor_spoil_a_switch() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn events_that_are_switched_off_are_not_taken_for_quiet() {
     let (source, target) = (server(&["--notify-keyspace-events", "K$"]), server(&[]));
     source.ask("ACL SETUSER default -config");
@@ -172,6 +175,7 @@ fn events_that_are_switched_off_are_not_taken_for_quiet() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_interrupted_large_key_leaves_the_old_value_and_no_staging_key() {
     let (source, target) = (server(&[]), server(&[]));
     source.ask("EVAL \"for i=1,30000 do redis.call('rpush','big',string.rep('x',100)) end\" 0");
@@ -186,6 +190,7 @@ fn an_interrupted_large_key_leaves_the_old_value_and_no_staging_key() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_merge_keeps_keys_whose_names_change_in_another_database() {
     let (source, target) = (server(&[]), server(&[]));
     write(&source, "SELECT 1; DEBUG POPULATE 100");
@@ -205,6 +210,7 @@ fn a_merge_keeps_keys_whose_names_change_in_another_database() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_named_replica_is_read_in_place_of_its_primary() {
     each([(false, "replica"), (true, "replica"), (true, "scan")], |(is_cluster, method)| {
         let mut nodes =
@@ -227,6 +233,7 @@ fn a_named_replica_is_read_in_place_of_its_primary() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_quiet_source_that_was_replaced_or_cut_off_is_not_safe() {
     each([true, false], |is_replaced| {
         let (source, target) = (server(&[]), server(&[]));
@@ -244,6 +251,7 @@ fn a_quiet_source_that_was_replaced_or_cut_off_is_not_safe() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_second_run_keeps_the_writes_of_clients_that_switched_without_a_safe_moment() {
     let (source, target) = (server(&[]), server(&[]));
     let (folder, sides) = (folder_of(&source), format!("{} {}", source.port, target.port));
@@ -258,6 +266,7 @@ fn a_second_run_keeps_the_writes_of_clients_that_switched_without_a_safe_moment(
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_unguarded_target_whose_queue_was_emptied_during_the_copy_is_not_safe() {
     let (source, target) = (server(&[]), server(&[]));
     source.ask("RPUSH jobs 1");
@@ -272,6 +281,7 @@ fn an_unguarded_target_whose_queue_was_emptied_during_the_copy_is_not_safe() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_late_deletion_is_not_blamed_on_an_evicted_key() {
     let (source, target) = (server(&["--maxmemory-policy", "volatile-lru"]), server(&[]));
     write(&source, "SET app:evicted 1 EX 100000; SET app:deleted 1");
@@ -289,6 +299,7 @@ fn a_late_deletion_is_not_blamed_on_an_evicted_key() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn compare_warns_of_a_pattern_that_selects_nothing() {
     let (source, target) = (server(&[]), server(&[]));
     source.ask("SET app:1 1");
@@ -307,6 +318,7 @@ fn slow_import(folder: &Folder, source: &Server, target: &Server, options: &str)
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_write_to_the_target_during_the_copy_stops_the_import_and_is_kept() {
     each(["--follow", ""], |options| {
         let (source, target) = (server(&[]), server(&[]));
@@ -322,6 +334,7 @@ fn a_write_to_the_target_during_the_copy_stops_the_import_and_is_kept() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_killed_import_is_repeated_only_if_no_client_has_written_since() {
     each([("GET hot", 0, "later"), ("SET hot own", 1, "own")], |(request, code, value)| {
         let (source, target) = (server(&[]), server(&[]));
@@ -337,6 +350,7 @@ fn a_killed_import_is_repeated_only_if_no_client_has_written_since() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_complete_copy_without_a_guard_is_not_repeated_after_a_kill() {
     let (source, target) = (server(&[]), server(&[]));
     target.ask("ACL SETUSER default -client|import-guard");
@@ -351,6 +365,7 @@ fn a_complete_copy_without_a_guard_is_not_repeated_after_a_kill() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn expiries_of_other_keys_do_not_hide_a_late_deletion() {
     let cases = [
         ("replica", "DEL app:session", 1),
@@ -382,6 +397,7 @@ fn expiries_of_other_keys_do_not_hide_a_late_deletion() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_write_at_the_moment_of_the_switch_is_not_taken_for_an_expiry() {
     let (source, target) = (server(&[]), server(&[]));
     source.ask("SET app:n 1");
@@ -396,6 +412,7 @@ fn a_write_at_the_moment_of_the_switch_is_not_taken_for_an_expiry() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_burst_stops_the_import_before_the_target_evicts() {
     each(["replica", "scan"], |method| {
         let (source, target) = (server(&[]), server(&["--maxmemory-policy", "allkeys-lru"]));

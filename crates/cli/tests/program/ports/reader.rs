@@ -19,6 +19,7 @@ fn readers(nodes: &[Server], client: &mut Client, lines: &str, expected: &str) -
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn reads_stay_in_their_zone_while_it_has_a_copy() {
     let zones = ["east", "east", "west", "west"];
     let cluster = larder().option("workers", 1).cluster(2, 1);
@@ -67,6 +68,7 @@ fn reads_stay_in_their_zone_while_it_has_a_copy() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn clients_are_spread_over_equally_near_copies() {
     let nodes = start(larder().option("workers", 1).cluster(1, 1).primary(""));
     nodes[0].connect().pipeline(["SET hot 1", "WAIT 1 0"]);
@@ -77,6 +79,7 @@ fn clients_are_spread_over_equally_near_copies() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_primary_refuses_the_writes_of_a_reader_and_applies_its_rights() {
     let nodes = start(larder().password("secret").cluster(2, 0));
     for node in &nodes {

@@ -66,6 +66,7 @@ fn replies_have_the_shapes_of_a_real_sentinel() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
     let nodes = start(larder().option("cluster-manual-failover-timeout", 60_000).cluster(1, 1));
     let mut clients = [0, 1].map(|at| informed(nodes[at].port + SENTINEL, 1));
@@ -94,6 +95,7 @@ fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary() {
     let mut nodes = start(larder().option("cluster-node-timeout", 15_000).cluster(1, 2));
     until("keepers are on", || nodes[0].ask_any("CLUSTER KEEPERS ON") == "OK");
@@ -127,6 +129,7 @@ fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary(
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_can_refuse_promotion_and_be_unlisted() {
     let nodes = start(larder().option("replica-priority", 10).cluster(1, 1));
     until("the log warns", || nodes[1].log().contains("replica-priority 10 has no effect"));

@@ -28,6 +28,7 @@ fn back_up(site: &Site, folder: &Folder) -> PathBuf {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_backup_of_a_region_is_an_ordinary_file() {
     use_a_backup(|_| {});
 }
@@ -77,6 +78,7 @@ fn use_a_backup(inspect: impl FnOnce(&Path)) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_restore_says_what_it_does_to_the_other_regions() {
     let ((a, mut b), folder) = (pair(PREFIXES), Folder::new("region-restore"));
     b.ask("MSET s:cart old s:session x local x");
@@ -116,6 +118,7 @@ fn a_restore_says_what_it_does_to_the_other_regions() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_key_that_a_region_cannot_share_is_refused_before_anything_is_written() {
     let ((a, _b), plain, folder) = (pair(PREFIXES), Site::start(&[]), Folder::new("region-list"));
     plain.ask("RPUSH s:list x");

@@ -86,6 +86,7 @@ fn a_link_is_refused_for_wrong_clocks_and_foreign_keys() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_link_names_different_prefixes_and_peers_that_are_no_regions() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     configure(&a, &b.address(), "c:", "r0");
@@ -106,6 +107,7 @@ fn a_link_names_a_peer_that_is_not_larder() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_second_server_with_the_name_of_a_region_is_refused() {
     let (a, b) = pair(PREFIX);
     let twin = Site::start(&[]);
@@ -118,6 +120,7 @@ fn a_second_server_with_the_name_of_a_region_is_refused() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_region_restored_from_an_old_backup_drops_its_cached_keys() {
     let (a, mut b) = pair(PREFIX);
     b.ask("MSET c:deleted old local kept");
@@ -130,6 +133,7 @@ fn a_region_restored_from_an_old_backup_drops_its_cached_keys() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_full_memory_refuses_tombstones_until_the_cut_ends() {
     let (a, b) = pair(PREFIX);
     set_cut(&[&a, &b], true);
@@ -144,6 +148,7 @@ fn a_full_memory_refuses_tombstones_until_the_cut_ends() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_region_refuses_what_would_not_reach_the_others() {
     let (a, _b) = pair(PREFIX);
     for line in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "PSYNC ? -1"] {
@@ -157,6 +162,7 @@ fn a_region_refuses_what_would_not_reach_the_others() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn links_log_in_with_a_right_of_their_own() {
     let options =
         ["--user", "link", "on", ">secret", "+region|link", "--user", "idle", "on", ">secret"];
@@ -176,6 +182,7 @@ fn links_log_in_with_a_right_of_their_own() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn links_over_tls_verify_the_name_of_the_peer() {
     let folder = Folder::new("regions-tls");
     let place = folder.path("tls").display().to_string();

@@ -92,6 +92,7 @@ fn contents(region: &[Site]) -> BTreeMap<String, [String; 2]> {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn three_regions_converge_after_cuts_crashes_and_a_slot_move() {
     let seconds = std::env::var("LARDER_REGION_SECONDS").map_or(3, |it| it.parse().unwrap());
     let (step, delay) = (Duration::from_secs(seconds) / 8, Duration::from_millis(40));
@@ -132,6 +133,7 @@ fn three_regions_converge_after_cuts_crashes_and_a_slot_move() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn expired_keys_that_wait_for_a_cut_link_give_way_before_writes_are_refused() {
     let (a, b) = super::pair("--shared s:");
     (0..40).for_each(|key| _ = a.ask(format!("SETRANGE s:{key} 50000 x")));

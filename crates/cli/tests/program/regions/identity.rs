@@ -61,6 +61,7 @@ fn assert_sends_nothing(copy: &Site, real: &mut Site, other: &Site) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_takes_the_region_and_the_stamps_of_each_new_primary() {
     let ((a, b), plain) = (pair(PREFIXES), Site::start(&[]));
     a.ask("INCRBY s:n 10");
@@ -83,6 +84,7 @@ fn a_replica_takes_the_region_and_the_stamps_of_each_new_primary() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_resync_by_changed_keys_crosses_a_change_of_the_group() {
     let (a, b) = (Site::start(&["--repl-backlog-size", "16kb"]), Site::start(&[]));
     (0..50).for_each(|number| drop(a.ask(format!("SET local:{number} x"))));
@@ -111,6 +113,7 @@ fn a_resync_by_changed_keys_crosses_a_change_of_the_group() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_server_started_from_copied_data_files_is_not_the_region() {
     let options = ["--appendonly", "yes", "--appendfsync", "always"];
     let (a, b) = (Site::start(&options), Site::start(&[]));
@@ -139,6 +142,7 @@ fn a_server_started_from_copied_data_files_is_not_the_region() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_copy_of_the_whole_folder_sends_nothing_and_can_leave_alone() {
     let ((mut a, b), mut copy) = (pair(PREFIXES), Site::start(&[]));
     assert_eq!(a.ask("SAVE"), "OK");
@@ -156,6 +160,7 @@ fn a_copy_of_the_whole_folder_sends_nothing_and_can_leave_alone() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_region_that_has_only_its_data_files_goes_on_at_its_own_address() {
     let (a, mut b) = pair(PREFIXES);
     set_cut(&[&a, &b], true);
@@ -171,6 +176,7 @@ fn a_region_that_has_only_its_data_files_goes_on_at_its_own_address() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_files_of_another_region_do_not_change_which_region_a_server_is() {
     let ((a, mut b), (foreign, _peer)) = (pair(PREFIXES), pair(PREFIXES));
     foreign.ask("MSET s:foreign x local x");
@@ -183,6 +189,7 @@ fn the_files_of_another_region_do_not_change_which_region_a_server_is() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn reloading_files_keeps_the_identity_of_a_server() {
     let (a, b) = (Site::start(&["--appendonly", "yes"]), Site::start(&[]));
     create(PREFIXES, &[&a, &b]);
@@ -203,6 +210,7 @@ fn reloading_files_keeps_the_identity_of_a_server() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_replica_that_is_detached_from_a_live_primary_sends_nothing() {
     let (mut a, b) = pair(PREFIXES);
     let mut replica = Site::start(&["--replicaof", "127.0.0.1", &a.relay.port.to_string()]);
@@ -227,6 +235,7 @@ fn a_replica_that_is_detached_from_a_live_primary_sends_nothing() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_reset_node_leaves_its_region_and_a_region_joins_no_other_cluster() {
     let options = ["--cluster-enabled", "yes", "--appendonly", "yes"];
     let (mut sites, other) = (cluster(1, Duration::ZERO, &options[2..]), Site::start(&[]));
@@ -272,6 +281,7 @@ fn a_reset_node_leaves_its_region_and_a_region_joins_no_other_cluster() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_region_that_refuses_the_login_is_not_taken_for_lost() {
     let (a, b) = pair(PREFIXES);
     b.ask("CONFIG SET requirepass secret");
@@ -287,6 +297,7 @@ fn a_region_that_refuses_the_login_is_not_taken_for_lost() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn the_nodes_of_a_removed_region_leave_even_if_one_is_down() {
     let (mut sites, other) = (cluster(2, Duration::ZERO, &[]), Site::start(&[]));
     create(PREFIXES, &[&sites[0], &other]);
@@ -305,6 +316,7 @@ fn the_nodes_of_a_removed_region_leave_even_if_one_is_down() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_repeated_command_fails_as_long_as_the_links_are_down() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     a.ask("CONFIG SET region-user nobody region-auth wrong");

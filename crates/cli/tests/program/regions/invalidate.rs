@@ -10,6 +10,7 @@ use crate::harness::memcached::Memcached;
 const PREFIX: &str = "--invalidate c:";
 
 #[test]
+#[ignore = "needs several servers"]
 fn only_deletions_of_the_agreed_keys_travel() {
     let (a, b) = pair(PREFIX);
     let deletions = [
@@ -46,6 +47,7 @@ fn only_deletions_of_the_agreed_keys_travel() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_memcached_delete_travels_and_ends_a_lease() {
     let port = free_port();
     let (a, b) = (Site::start(&["--memcached-port", &port.to_string()]), Site::start(&[]));
@@ -62,6 +64,7 @@ fn a_memcached_delete_travels_and_ends_a_lease() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn deletions_survive_a_cut_and_a_restart_in_every_file_format() {
     let formats: [&[&str]; 3] = [
         &[],
@@ -89,6 +92,7 @@ fn deletions_survive_a_cut_and_a_restart_in_every_file_format() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_short_cut_resumes_without_a_comparison() {
     let (a, b) = pair(PREFIX);
     b.ask("SET c:k b");
@@ -102,6 +106,7 @@ fn a_short_cut_resumes_without_a_comparison() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn links_follow_a_failover_on_both_sides() {
     let (mut a, mut b) = (Site::start(&[]), Site::start(&[]));
     let replica_a = Site::replica_of(&a, &[]);
@@ -130,6 +135,7 @@ fn links_follow_a_failover_on_both_sides() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn tombstones_and_marks_move_with_their_slots() {
     let (nodes, b) = (cluster(2, Duration::ZERO, &[]), Site::start(&[]));
     create(PREFIX, &[&nodes[0], &b]);

@@ -6,6 +6,7 @@ use super::{Site, create, set_cut};
 use crate::json::document;
 
 #[test]
+#[ignore = "needs several servers"]
 fn documents_travel_whole() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     assert_eq!(a.ask("JSON.SET s:old $ [1]"), "OK");

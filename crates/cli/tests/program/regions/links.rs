@@ -47,6 +47,7 @@ fn only_link(site: &Site) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn nothing_leaves_a_no_loss_shard_before_its_members_have_it() {
     let shard = Operated::start("abc", "cluster-node-timeout 60000");
     shard.expect("create @0 @1 @2 --no-loss --yes", 0, &[]);
@@ -205,6 +206,7 @@ fn link_figure(site: &Site, name: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_large_key_is_sent_once_to_a_receiver_that_is_held_up() {
     let (a, mut b) = pair(SHARED);
     let digest = |site: &Site| site.ask("DEBUG DIGEST-VALUE s:large");
@@ -228,6 +230,7 @@ fn a_large_key_is_sent_once_to_a_receiver_that_is_held_up() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_link_gives_back_the_memory_of_a_large_write() {
     let (a, b) = pair(SHARED);
     a.ask(format!("SET s:large {}", "x".repeat(20 << 20)));
@@ -241,6 +244,7 @@ fn a_link_gives_back_the_memory_of_a_large_write() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_link_resumes_inside_a_large_key() {
     let (a, b) = pair(SHARED);
     b.ask("CLIENT PAUSE 600000 WRITE");
@@ -295,6 +299,7 @@ fn links_and_replicas_try_every_address_of_a_name_as_root() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_link_is_a_client_and_ends_with_the_rights_of_its_user() {
     let folder = Folder::new("link-users");
     fs::write(folder.path("users.acl"), "user default on nopass ~* &* +@all\n").unwrap();
@@ -322,6 +327,7 @@ fn a_link_is_a_client_and_ends_with_the_rights_of_its_user() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_slot_import_is_a_client_and_ends_with_the_rights_of_its_user() {
     let sites = cluster(2, Duration::ZERO, &["--masteruser", "mover", "--masterauth", "secret"]);
     let (source, target) = (&sites[0], &sites[1]);

@@ -5,6 +5,7 @@ use larder_testing::{free_port, until};
 use super::{Site, create, geo, pair, set_cut, settle};
 
 #[test]
+#[ignore = "needs several servers"]
 fn regions_join_and_leave() {
     let ((a, mut b), c) = (pair("--invalidate c:"), Site::start(&[]));
     let (seed, new) = (a.address(), c.address());
@@ -45,6 +46,7 @@ fn regions_join_and_leave() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_interrupted_removal_is_finished_by_the_next_run() {
     for failing in 0..2 {
         let sites = <[Site; 2]>::from(pair("--shared s:"));
@@ -60,6 +62,7 @@ fn an_interrupted_removal_is_finished_by_the_next_run() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_link_finds_a_replica_that_was_away_at_the_last_discovery() {
     let (a, mut b) = (Site::start(&[]), Site::start(&[]));
     let replica = Site::replica_of(&b, &[]);

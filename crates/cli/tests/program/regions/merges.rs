@@ -75,6 +75,7 @@ const CONFLICTS: &[[&str; 4]] = &[
 ];
 
 #[test]
+#[ignore = "needs several servers"]
 fn counts_scores_and_ttls_survive_concurrent_writes() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     let replica = Site::replica_of(&a, &[]);
@@ -109,6 +110,7 @@ fn counts(sum: u32, steps: u32) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn early_writes_after_a_restart_add_to_what_the_region_has_lost() {
     let (mut a, b) = (Site::start(&[]), Site::start(&[]));
     a.ask("PFADD s:older-than-the-group x y z");
@@ -132,6 +134,7 @@ fn early_writes_after_a_restart_add_to_what_the_region_has_lost() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn early_writes_after_a_failover_add_to_what_the_replica_has_missed() {
     let (mut a, b) = (Site::start(&[]), Site::start(&[]));
     let replica = Site::replica_of(&a, &[]);
@@ -153,6 +156,7 @@ fn early_writes_after_a_failover_add_to_what_the_replica_has_missed() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_key_that_is_due_ends_everywhere_unless_it_was_extended() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     join(&[&a, &b]);
@@ -177,6 +181,7 @@ fn a_key_that_is_due_ends_everywhere_unless_it_was_extended() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn keys_from_before_the_group_keep_a_value_and_its_ttl() {
     let (a, b, c) = (Site::start(&[]), Site::start(&[]), Site::start(&[]));
     let replica = Site::replica_of(&b, &[]);
@@ -208,6 +213,7 @@ fn keys_from_before_the_group_keep_a_value_and_its_ttl() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn create_refuses_what_would_arrive_changed_and_takes_the_rest() {
     let port = free_port();
     let options = ["--memcached-port", &port.to_string(), "--value-compression", "lz4"];
@@ -231,6 +237,7 @@ fn create_refuses_what_would_arrive_changed_and_takes_the_rest() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn every_write_that_removes_a_key_invalidates_it() {
     let port = free_port();
     let (a, b) = (Site::start(&["--memcached-port", &port.to_string()]), Site::start(&[]));
@@ -278,6 +285,7 @@ fn old_replica(primary: &Site) -> (Client, String) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn new_rules_wait_for_an_old_replica_and_then_refuse_it() {
     let (a, b) = (cluster(2, Duration::ZERO, &[]), Site::start(&[]));
     let (link, _) = old_replica(&a[1]);
@@ -303,6 +311,7 @@ fn new_rules_wait_for_an_old_replica_and_then_refuse_it() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_region_that_joins_later_adopts_the_rules() {
     let ((a, _b), c) = (pair(PREFIX), Site::start(&[]));
     until_rules(&a, "2");

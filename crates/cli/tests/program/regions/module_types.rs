@@ -7,6 +7,7 @@ use crate::harness::run;
 use crate::module_types::store;
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_module_value_is_refused_on_a_shared_prefix() {
     let (a, b, folder) = (Site::start(&[]), Site::start(&[]), Folder::new("region-module"));
     let mut client = a.server.connect();

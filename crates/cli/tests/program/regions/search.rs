@@ -3,6 +3,7 @@
 use super::{Site, create};
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_index_follows_the_writes_of_another_region() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     create("--shared s:", &[&a, &b]);

@@ -33,6 +33,7 @@ const CONFLICTS: &[[&str; 6]] = &[
 ];
 
 #[test]
+#[ignore = "needs several servers"]
 fn conflicts_end_as_the_table_says() {
     let (a, b) = pair(PREFIX);
     let line =
@@ -57,6 +58,7 @@ fn conflicts_end_as_the_table_says() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn what_cannot_be_merged_is_refused() {
     let (a, b) = (Site::start(&[]), Site::start(&[]));
     a.ask("RPUSH s:list x");
@@ -83,6 +85,7 @@ fn what_cannot_be_merged_is_refused() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_write_from_another_region_is_seen_like_a_local_one() {
     let (a, b) = pair(PREFIX);
     b.ask("CONFIG SET notify-keyspace-events KA");
@@ -113,6 +116,7 @@ fn a_write_from_another_region_is_seen_like_a_local_one() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_extension_outlasts_a_cut_and_other_keys_expire() {
     let (a, b) = pair(PREFIX);
     a.ask("SET s:extended x");
@@ -134,6 +138,7 @@ fn an_extension_outlasts_a_cut_and_other_keys_expire() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_eviction_reaches_all_regions_and_a_full_region_says_so() {
     let (a, b) = pair(PREFIX);
     a.ask("SET s:evicted x");
@@ -147,6 +152,7 @@ fn an_eviction_reaches_all_regions_and_a_full_region_says_so() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn an_old_backup_brings_no_deleted_key_back() {
     let (a, mut b) = pair(PREFIX);
     for line in ["MSET s:deleted old s:changed old s:kept x", "SADD s:set gone stays", "INCR s:n"] {
@@ -191,6 +197,7 @@ fn random_command(rng: &mut Rng) -> String {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_region_that_writes_alone_answers_as_a_plain_server() {
     let (mut a, b) = (Site::start(&["--appendonly", "yes"]), Site::start(&[]));
     let (replica, plain) = (Site::replica_of(&a, &[]), Site::start(&[]));
@@ -222,6 +229,7 @@ fn a_region_that_writes_alone_answers_as_a_plain_server() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn up_runs_two_regions_and_finds_them_again() {
     let (folder, port) = (Folder::new("up-regions"), free_ports(101));
     for (count, options) in [(1, "--regions 2"), (2, "")] {
@@ -235,6 +243,7 @@ fn up_runs_two_regions_and_finds_them_again() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn increx_counts_in_every_region_and_its_ttl_travels() {
     let (a, b) = pair(PREFIX);
     a.ask("INCREX s:gone BYINT 5");

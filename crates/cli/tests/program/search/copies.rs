@@ -62,6 +62,7 @@ fn definitions_survive_a_restart() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn replicas_answer_like_their_primary() {
     let folders = ["search-primary", "search-replica", "search-swapping"].map(Folder::new);
     let primary = larder()

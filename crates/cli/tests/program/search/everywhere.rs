@@ -39,6 +39,7 @@ fn everywhere(test: impl Fn(&mut [Client; 3])) {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_user_changes_only_indexes_whose_prefixes_it_may_write() {
     everywhere(|[first, second, admin]| {
         first.ask("FT.ALIASADD goods shop");
@@ -73,6 +74,7 @@ fn a_user_changes_only_indexes_whose_prefixes_it_may_write() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_cursor_gives_each_row_once_on_any_node_and_only_to_its_user() {
     const OPEN: &str = "FT.AGGREGATE shop * LOAD 1 @__key WITHCURSOR COUNT 4";
     let read = |id: i64| format!("FT.CURSOR READ shop {id}");
@@ -111,6 +113,7 @@ fn a_cursor_gives_each_row_once_on_any_node_and_only_to_its_user() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn tags_and_dialects_are_those_of_the_client_and_its_node() {
     const QUERY: &str = "FT.SEARCH shop '@g:{g0} w1|w2*' LIMIT 0 0";
     everywhere(|clients| {
@@ -127,6 +130,7 @@ fn tags_and_dialects_are_those_of_the_client_and_its_node() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn fields_that_are_added_in_a_row_cover_all_keys() {
     everywhere(|[client, ..]| {
         let replies = client.pipeline([
