@@ -3,6 +3,7 @@
 #![no_main]
 
 use larder_base::time::Millis;
+use larder_cluster::layout::Work;
 use larder_cluster::membership::{Action, Core, Settings, Start};
 use larder_cluster::nodes_conf::NodesConf;
 use libfuzzer_sys::fuzz_target;
@@ -30,6 +31,10 @@ fn changed(input: &str) -> String {
 fuzz_target!(|input: &str| {
     let text = input.strip_prefix('=').map_or_else(|| changed(input), str::to_owned);
     let text = &*text;
+    // The tools read this field of INFO from the same nodes.
+    let work = Work::decode(text);
+    assert_eq!(Work::decode(&Work::encode(&work)), work);
+    assert!(work.iter().all(|it| !it.to_string().is_empty()));
     let Ok(Some(mut conf)) = NodesConf::parse(text) else { return };
     conf.skipped.clear();
     assert_eq!(NodesConf::parse(&conf.render()), Ok(Some(conf)));

@@ -73,7 +73,7 @@ impl Pool {
         let mut others: Vec<&mut Node> =
             nodes.iter_mut().filter(|node| node.id != me && node.address.is_known()).collect();
         let addresses: Vec<Address> = others.iter().map(|node| node.address.clone()).collect();
-        for (node, answer) in others.iter_mut().zip(self.each(&addresses, inspect)) {
+        for (node, answer) in others.iter_mut().zip(self.each(&addresses, inspect_member)) {
             let state = accept(node, answer);
             states.insert(node.id, state);
         }
@@ -139,7 +139,14 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
     if info.text("cluster_enabled") != "1" {
         return Ok(NodeState { info: Some(info), ..NodeState::default() });
     }
-    let view = view(connection)?;
+    let view = view(connection).map_err(|mut error| {
+        if let (true, Some(work), Cause::Reply(text)) =
+            (error.has_code("LOADING"), info.work().first(), &mut error.cause)
+        {
+            *text = format!("LOADING The node is {work}");
+        }
+        error
+    })?;
     let is_serving =
         Info::parse(&connection.text(&["CLUSTER", "INFO"])?).text("cluster_state") == "ok";
     // Asking a server that lacks the command would raise its error counters with every survey.
@@ -152,14 +159,23 @@ fn inspect(connection: &mut Connection) -> Result<NodeState, Error> {
     };
     Ok(NodeState {
         info: Some(info),
-        error: None,
-        is_refusing: false,
-        is_starting: false,
         view,
         is_serving,
         moves_whole_slots: migrations.is_some(),
         migrations: migrations.unwrap_or_default(),
+        ..NodeState::default()
     })
+}
+
+/// The same for a member that may be loading its files, and whose progress is then of interest.
+fn inspect_member(connection: &mut Connection) -> Result<NodeState, Error> {
+    match inspect(connection) {
+        Err(error) if error.has_code("LOADING") => {
+            let starting_info = connection.text(&["INFO"]).ok().map(|text| Info::parse(&text));
+            Ok(NodeState { starting_info, ..NodeState::failed(&error) })
+        }
+        result => result,
+    }
 }
 
 /// The lines of CLUSTER NODES.
@@ -176,6 +192,7 @@ fn view(connection: &mut Connection) -> Result<Vec<NodeLine>, Error> {
 fn accept(node: &mut Node, answer: Result<NodeState, Error>) -> NodeState {
     let (state, is_gone) = match answer {
         Ok(state) if state.myself().is_some_and(|line| line.id == node.id) => return state,
+        Ok(state) if state.is_starting => return state,
         Ok(_) => {
             let error = Some("another node answers at its address".to_owned());
             (NodeState { error, ..NodeState::default() }, true)
@@ -192,6 +209,7 @@ fn accept(node: &mut Node, answer: Result<NodeState, Error>) -> NodeState {
 fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
     node.role = line.primary.map_or(Role::Primary, Role::Replica);
     node.may_fail_over = line.flags & flags::NOFAILOVER == 0;
+    node.work = state.info.iter().chain(&state.starting_info).flat_map(Info::work).collect();
     if let Some(info) = &state.info {
         let is_ready = info.is_ready() && (state.is_serving || !node.is_primary());
         node.is_member = info.text("no_loss_in_sync") != "0";

@@ -1,8 +1,9 @@
 //! The fields of a reply to INFO or CLUSTER INFO. It must never know connections.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
-use larder_cluster::layout::Address;
+use larder_cluster::layout::{Address, Work};
 
 /// The keys that a `maxmemory-policy` may evict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +201,20 @@ impl Info {
         Some(self.text("replicas_too_slow"))
             .filter(|it| !matches!(*it, "" | "none"))
             .map(str::to_owned)
+    }
+
+    /// Its running loads, syncs, saves and slot moves.
+    #[must_use]
+    pub fn work(&self) -> Vec<Work> {
+        Work::decode(self.text("long_work"))
+    }
+
+    /// The time that the server gets to save or free all its data, during which it answers nothing and so shows no progress.
+    pub(crate) fn time_for_all_data(&self) -> Duration {
+        const SLOW_BYTES_PER_SECOND: u64 = 10 << 20;
+        let bytes = ["used_memory", "storage_live_bytes"]
+            .map(|name| self.number(name).unwrap_or(0) / SLOW_BYTES_PER_SECOND);
+        Duration::from_secs(60 + bytes.iter().sum::<u64>())
     }
 
     /// Whether the server is a replica whose link to its primary has never been up.

@@ -93,6 +93,7 @@ fn assign_roles(survey: &mut Survey, ids: &BTreeMap<Address, NodeId>) {
             node.is_mostly_kept = info.is_mostly_kept();
             node.write_refusal = info.write_refusal();
             node.slow_replicas = info.slow_replicas();
+            node.work = info.work();
             node.storage_fault = info.storage_fault();
             node.has_never_synced = info.has_never_synced();
         }

@@ -7,7 +7,7 @@ use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Layout, Node};
 use larder_cluster::nodes_conf::NodeLine;
-use larder_remote::Error;
+use larder_remote::{Cause, Error};
 
 use crate::info::{Info, SettingsState};
 use crate::replies::Migration;
@@ -34,6 +34,10 @@ pub struct NodeState {
     pub is_refusing: bool,
     /// It accepts no login yet, because it loads its data or compares its settings.
     pub is_starting: bool,
+    /// The INFO of a starting node, which can answer nothing else.
+    pub starting_info: Option<Info>,
+    /// It has neither answered nor refused the connection.
+    pub is_silent: bool,
     /// Its reply to CLUSTER NODES.
     pub view: Vec<NodeLine>,
     /// Whether it reports `cluster_state:ok`.
@@ -92,6 +96,7 @@ impl NodeState {
             error: Some(error.cause.to_string()),
             is_refusing,
             is_starting,
+            is_silent: matches!(error.cause, Cause::TimedOut),
             ..NodeState::default()
         }
     }

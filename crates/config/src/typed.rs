@@ -432,6 +432,10 @@ config! {
     key_load_delay: i64 = "key-load-delay",
     /// It ends with a checksum.
     rdbchecksum: bool = "rdbchecksum",
+    /// It is flushed to the disk while it is written.
+    rdb_save_incremental_fsync: bool = "rdb-save-incremental-fsync",
+    /// The same for the base of an AOF.
+    aof_rewrite_incremental_fsync: bool = "aof-rewrite-incremental-fsync",
     /// Refuses writes after a failed save.
     stop_writes_on_bgsave_error: bool = "stop-writes-on-bgsave-error",
     /// A log of changes is written.

@@ -258,6 +258,8 @@ struct Tail {
     names: VecDeque<Named>,
     /// Bytes always kept for replicas that come back (`repl-backlog-size`).
     backlog: usize,
+    /// See [`Journal::set_reach`].
+    reach: usize,
     /// Where its readers are.
     readers: Vec<Arc<Place>>,
     /// How often the journal began anew.
@@ -316,10 +318,10 @@ impl Journal {
     pub fn set_mode(&self, mode: Mode, from: Option<Offset>) {
         let mut tail = self.lock_alone();
         if let Some(start) = from {
-            let backlog = tail.backlog;
+            let (backlog, reach) = (tail.backlog, tail.reach);
             // Readers of what was before learn that it is out of reach.
             let generation = tail.generation + 1;
-            *tail = Tail { open_start: start, backlog, generation, ..Tail::default() };
+            *tail = Tail { open_start: start, backlog, reach, generation, ..Tail::default() };
             self.lanes.set_end(&tail.lanes, start);
             self.slot_ends.reset(start);
             self.trim_held(&mut tail);
@@ -417,6 +419,13 @@ impl Journal {
     pub fn set_backlog(&self, bytes: usize) {
         let mut tail = self.tail.lock();
         tail.backlog = bytes;
+        self.trim_held(&mut tail);
+    }
+
+    /// Keeps at least so many bytes too. What exceeds the backlog counts as [surplus](Journal::surplus), and so evicts no key.
+    pub fn set_reach(&self, bytes: usize) {
+        let mut tail = self.tail.lock();
+        tail.reach = bytes;
         self.trim_held(&mut tail);
     }
 
@@ -716,7 +725,7 @@ impl Tail {
                 ..OPEN_MAX => self.end().since(end),
                 OPEN_MAX.. => self.end().since(block.start).saturating_sub(FULL as u64),
             };
-            if end > needed || kept < self.backlog as u64 {
+            if end > needed || kept < self.backlog.max(self.reach) as u64 {
                 break;
             }
             self.held -= footprint(block.bytes.len());

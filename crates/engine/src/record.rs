@@ -320,10 +320,10 @@ fn repeats(command: &Command) -> bool {
 
 /// Notes that a command changed its keys.
 #[inline]
-fn note_keys(log: EffectLog<'_>, end: Offset, request: &Request<'_>) {
-    if log.changed.is_on() {
+pub fn note_keys(changed: &Changed, end: Offset, request: &Request<'_>) {
+    if changed.is_on() {
         // A key that was only read among them costs its bytes in a copy, no more.
-        log.changed.note(
+        changed.note(
             end,
             request.keys.iter().map(|key| KeyFingerprint::in_slot(key.name, key.at.slot)),
         );
@@ -345,7 +345,7 @@ pub fn record(
             let end = log
                 .journal
                 .append_request(context.keys.db(), request.args.all(), || Scope::of(request));
-            note_keys(log, end, request);
+            note_keys(log.changed, end, request);
         }
         return;
     }
@@ -356,7 +356,7 @@ pub fn record(
         // A single request needs no transaction, and its buffer can serve the next command.
         let (db, bytes) = (context.keys.db(), context.effects.bytes());
         let end = log.journal.append_marked(db, bytes, &[], || Scope::of(request));
-        return note_keys(log, end, request);
+        return note_keys(log.changed, end, request);
     }
     let mut unit = Unit::of(log);
     unit.add_gone(&mut context.keys);

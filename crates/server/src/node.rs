@@ -16,6 +16,7 @@ pub mod functions;
 pub mod handed_over;
 pub mod held_victims;
 pub mod listening;
+pub mod long_work;
 pub mod memcached;
 pub mod memory;
 pub mod reclaiming;
@@ -25,7 +26,7 @@ pub mod settings;
 pub mod slot_wait;
 pub mod slow_scripts;
 pub mod spread;
-mod tags;
+pub mod tags;
 mod waking;
 pub mod worker_messages;
 
@@ -89,6 +90,8 @@ pub struct Node {
     pub scripts: AllScripts,
     /// The bound on the memory that snapshots add.
     pub budget: Budget,
+    /// The running syncs, saves and slot moves.
+    pub long_work: long_work::LongWork,
     /// The accounts of working memory.
     pub ledger: Arc<Ledger>,
     /// Counts the configurations that were in force: a thread that keeps a copy of options can see that the copy is old.
@@ -171,6 +174,7 @@ impl Node {
             functions: FunctionRegistry::default(),
             scripts: AllScripts::default(),
             budget: Budget::default(),
+            long_work: long_work::LongWork::default(),
             ledger,
             revision: AtomicU64::new(0),
             config: RwLock::new(Arc::new(Config::default())),

@@ -225,13 +225,10 @@ impl Server {
         crate::system::log::set_role(config.replicaof.is_some());
         self.node.evictions.configure(config.maxmemory_policy);
         if self.replication.kept.load(Ordering::Acquire) {
-            self.node.engine.journal.set_backlog(config.repl_backlog_size);
+            self.node.keep_backlog(&config);
         }
         if self.node.engine.changed.is_on() {
-            self.node
-                .engine
-                .changed
-                .start(self.node.changed_keys_max(&config), self.node.engine.journal.end());
+            self.node.log_changed_keys(&config);
         }
         self.replication.refresh(&config);
         if config.spread_connections {
@@ -269,6 +266,16 @@ impl Server {
             return usize::MAX;
         }
         most.saturating_sub(session.delivery.backlog.len())
+    }
+
+    /// The running loads, syncs, saves and slot moves.
+    pub fn long_work(&self) -> Vec<larder_cluster::layout::Work> {
+        let mut all = self.node.long_work.list();
+        if self.node.engine.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
+        {
+            all.push(self.durability.load_progress.as_work());
+        }
+        all
     }
 
     /// Whether a failed save is a reason to refuse writes.
@@ -351,8 +358,12 @@ impl Server {
             self.durability.gate.set_taken(None);
         }
         self.name_history();
-        if mode != Mode::Own || from.is_some() {
+        if mode == Mode::Off || from.is_some() {
             self.node.engine.changed.start(0, self.node.engine.journal.end());
+        }
+        if mode == Mode::Follows {
+            // After a promotion, the old primary and the other replicas may return from before it.
+            self.node.log_changed_keys(&self.node.config());
         }
         self.node.engine.keyspace.set_journaled(mode == Mode::Own);
         // A thread in no section may find a pause over just now.

@@ -132,7 +132,7 @@ fn run(
         daemon::tell_starter();
     }
     let mut workers = Workers { idle: reactors, running: Vec::new() };
-    let has_loaded = load_unless_ended(&server, &signalled, &mut workers)?;
+    let has_loaded = load_unless_ended(&server, &signalled, &mut workers, supervisor)?;
     let mut bus = None;
     if has_loaded {
         regions::begin(&*server)?;
@@ -309,6 +309,7 @@ fn keep_running(
     /// Each round costs an idle server a waking.
     const ROUND: Duration = Duration::from_millis(100);
     let mut rounds = 0u32;
+    let mut shown = None;
     let mut unaware = Some(supervisor);
     while !server.node.stopping.load(Ordering::Acquire) {
         // A supervisor would kill a node that waits for its secret, and so keep the operator from bringing it.
@@ -319,6 +320,7 @@ fn keep_running(
         }
         rounds = rounds.wrapping_add(1);
         if rounds.is_multiple_of(10) {
+            report_work(server, supervisor, &mut shown);
             save::tick(&**server);
             server.node.key_stats.tick(std::time::Instant::now());
             server.node.certificates.look(&server.node.config(), &server.listeners);
@@ -358,9 +360,11 @@ fn load_unless_ended(
     server: &Arc<Server>,
     signalled: &AtomicUsize,
     workers: &mut Workers,
+    supervisor: Supervisor,
 ) -> Result<bool, String> {
     const LOOK: Duration = Duration::from_millis(100);
     let has_files = has_data_files(&server.node.config());
+    let mut shown = None;
     let (done, result) = sync_channel(1);
     let theirs = Arc::clone(server);
     threads::spawn("load", move || done.send(load(&theirs)))
@@ -383,9 +387,19 @@ fn load_unless_ended(
             return Ok(false);
         }
         if has_files {
+            report_work(server, supervisor, &mut shown);
             shutdown::review_drain(server);
             workers.start(server)?;
         }
+    }
+}
+
+/// Shows the supervisor how far the oldest long work is. `shown` is what it has last been told.
+fn report_work(server: &Server, supervisor: Supervisor, shown: &mut Option<String>) {
+    let status = server.long_work().iter().find(|work| work.is_long()).map(ToString::to_string);
+    if status != *shown {
+        supervisor.show(&status.as_deref().unwrap_or("Running"));
+        *shown = status;
     }
 }
 

@@ -110,9 +110,19 @@ pub(super) fn calm(survey: &Survey, ignored: &[NodeId]) -> Option<String> {
         .or_else(|| in_sync(survey, ignored, |_| true))
 }
 
-/// A number that changes while a full sync or a load makes progress.
-pub(super) fn transferred(survey: &Survey) -> u64 {
-    let infos = survey.states.values().filter_map(|state| state.info.as_ref());
-    let fields = ["master_sync_read_bytes", "loading_loaded_bytes"];
-    infos.flat_map(|info| fields.map(|name| info.number(name))).flatten().fold(0, u64::wrapping_add)
+/// Whether a load, a sync or a slot move has advanced between two surveys, or a replica that is far behind has gained ground.
+pub(super) fn has_advanced(before: &Survey, now: &Survey) -> bool {
+    const FAR_BYTES: u64 = 16 << 20;
+    let counted = |survey: &Survey, id| {
+        let state = survey.state(id)?;
+        let info = state.info.as_ref().or(state.starting_info.as_ref())?;
+        let work = info.work().into_iter().filter(|it| !it.is_routine()).map(|it| it.done);
+        // Other products and earlier releases have only these.
+        let fields = ["master_sync_read_bytes", "loading_loaded_bytes"].map(|it| info.number(it));
+        Some(work.chain(fields.into_iter().flatten()).fold(0, u64::wrapping_add))
+    };
+    now.layout.nodes.iter().any(|Node { id, .. }| {
+        counted(now, *id) > counted(before, *id).or(Some(0))
+            || now.lag(*id).is_some_and(|lag| lag > FAR_BYTES && Some(lag) < before.lag(*id))
+    })
 }

@@ -4,11 +4,11 @@
 //! A restart empties a node's script cache. Two empty scripts therefore record on the nodes themselves which of them an
 //! interrupted run has yet to restart.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
-use larder_cluster::layout::{Health, Node};
+use larder_cluster::layout::{Health, Node, WorkKind};
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
@@ -23,7 +23,7 @@ const PENDING: (&str, &str) =
 /// Loaded only once all nodes have the first. Without it, a node that lacks the first may just not have been reached.
 const MARKED: (&str, &str) =
     ("-- larder cluster restart: all nodes are marked", "5b048603b6f2986b6c609327a814605c69655bba");
-/// A node that has run for longer is restarted whatever the marks say.
+/// A node that has run for longer, besides the time that the run itself may have taken, is restarted whatever the marks say.
 const RECENT: Duration = Duration::from_secs(3600);
 
 /// Stops a node and starts it again.
@@ -114,6 +114,10 @@ fn downtime(node: &Node, options: RestartOptions<'_>) -> Result<String, Failure>
 /// The nodes that are still to be restarted.
 fn pending(session: &mut Session, starts_over: bool) -> Result<Vec<Node>, Failure> {
     let nodes = session.layout().nodes.clone();
+    let recent = nodes
+        .iter()
+        .map(|node| session.patience_for(node.id))
+        .fold(RECENT, Duration::saturating_add);
     let (mut unfinished, mut is_continued) = (Vec::new(), false);
     for node in &nodes {
         // A user who may not run SCRIPT restarts all nodes each time.
@@ -123,7 +127,7 @@ fn pending(session: &mut Session, starts_over: bool) -> Result<Vec<Node>, Failur
         let uptime =
             session.survey().info(node.id).and_then(|info| info.number("uptime_in_seconds"));
         is_continued |= has(1) == Some(1);
-        if has(0) != Some(0) || uptime.is_none_or(|seconds| seconds > RECENT.as_secs()) {
+        if has(0) != Some(0) || uptime.is_none_or(|seconds| seconds > recent.as_secs()) {
             unfinished.push(node.clone());
         }
     }
@@ -164,11 +168,15 @@ fn restart_node(
     };
     if old_run.is_some() {
         session.wait_until(|survey| {
-            conditions::all_answer(survey).or_else(|| conditions::calm(survey, &[]))
+            conditions::all_answer(survey)
+                .or_else(|| conditions::calm(survey, &[]))
+                .or_else(|| writes_new_aof(survey, id))
         })?;
     }
     if not_back(session.survey()).is_some() {
+        let patience = session.patience_for(id);
         stop(session, id, options)?;
+        await_exit(session, id, patience, not_back);
     }
     session.wait_until(not_back).map_err(|failure| {
         failure.advise(format!(
@@ -179,6 +187,32 @@ fn restart_node(
         conditions::silence(survey, id)
             .or_else(|| conditions::in_sync(survey, &[], |node| node.id == id))
     })
+}
+
+/// After a sync, a node refuses SHUTDOWN until its new AOF is complete.
+fn writes_new_aof(survey: &Survey, id: NodeId) -> Option<String> {
+    let is_writing = survey.layout.node(id)?.work.iter().any(|it| it.kind == WorkKind::NewAof);
+    is_writing.then(|| "The node cannot shut down before its AOF is complete.".to_owned())
+}
+
+/// Waits for as long as the old process holds its port without answering, which it does during its final snapshot.
+fn await_exit(
+    session: &mut Session,
+    id: NodeId,
+    patience: Duration,
+    not_back: impl Fn(&Survey) -> Option<String>,
+) {
+    let begun = Instant::now();
+    session.wait_at_most(patience, |survey| {
+        let state = survey.state(id)?;
+        let is_stopping =
+            state.is_silent || (state.info.is_some() && begun.elapsed() < steps::SETTLE);
+        not_back(survey).filter(|_| is_stopping)?;
+        Some(format!(
+            "Node {} is shutting down. Its log shows how far its last save is.",
+            survey.layout.name(id)
+        ))
+    });
 }
 
 fn stop(session: &mut Session, id: NodeId, options: RestartOptions<'_>) -> Result<(), Failure> {
@@ -201,8 +235,9 @@ fn stop(session: &mut Session, id: NodeId, options: RestartOptions<'_>) -> Resul
     if let Some(restarter) = options.restarter {
         if node.owns_slots() && session.option(id, "appendonly")?.as_deref() != Some("yes") {
             // The command may stop a node that is not set up to save.
+            let patience = session.patience_for(id);
             let connection = session.pool.connection(&node.address)?;
-            connection.set_timeout(session.options.timeout);
+            connection.set_timeout(patience);
             connection.call(&["SAVE"])?;
         }
         return restarter(&node);

@@ -13,6 +13,7 @@ use larder_remote::Error;
 
 use super::failure::Failure;
 use super::{conditions, lock};
+use crate::info::Info;
 use crate::pool::Pool;
 use crate::replies;
 use crate::survey::Survey;
@@ -297,17 +298,20 @@ impl Session {
     ) -> Option<String> {
         let (mut since, mut pause) = (Instant::now(), POLL_MIN);
         loop {
-            let transferred = conditions::transferred(&self.survey);
+            let before = self.survey.clone();
             let obstacle = match self.refresh() {
                 Ok(()) => missing(&self.survey)?,
                 Err(failure) => failure.problem,
             };
-            if conditions::transferred(&self.survey) > transferred {
+            if conditions::has_advanced(&before, &self.survey) {
                 since = Instant::now();
             } else if since.elapsed() >= limit {
                 return Some(obstacle);
             }
-            self.operator.progress(&format!("Waiting. {obstacle}"));
+            // A terminal shows only one line, so the progress comes first.
+            let work = self.layout().long_work().map(|it| it.sentence(self.layout()) + " ");
+            let text = format!("Waiting. {}{obstacle}", work.take(2).collect::<String>());
+            self.operator.progress(&text);
             std::thread::sleep(pause);
             pause = (pause * 2).min(POLL_MAX);
         }
@@ -321,6 +325,13 @@ impl Session {
         self.layout()
             .node(id)
             .ok_or_else(|| Failure::passing(format!("Node {id} has left the cluster.")))
+    }
+
+    /// How long a node may be silent while it saves or flushes all its data.
+    pub(crate) fn patience_for(&self, id: NodeId) -> Duration {
+        self.options
+            .timeout
+            .saturating_add(self.survey.info(id).map_or(Duration::ZERO, Info::time_for_all_data))
     }
 
     /// The present primary of a node's shard. A failover may have replaced the one that a plan names.
@@ -362,7 +373,7 @@ impl Session {
         words: &[&str],
         is_temporary: impl Fn(&str) -> bool,
     ) -> Result<Value, Error> {
-        let begun = Instant::now();
+        let (mut begun, mut loaded) = (Instant::now(), None);
         loop {
             match self.pool.call(address, words) {
                 Err(error)
@@ -373,6 +384,12 @@ impl Session {
                 {
                     self.operator.progress(&format!("Waiting. {error}"));
                     std::thread::sleep(POLL_MAX);
+                    let info = self.pool.text(address, &["INFO", "persistence"]).ok();
+                    let now =
+                        info.and_then(|text| Info::parse(&text).number("loading_loaded_bytes"));
+                    if now > std::mem::replace(&mut loaded, now) {
+                        begun = Instant::now();
+                    }
                 }
                 result => return result,
             }

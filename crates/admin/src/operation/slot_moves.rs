@@ -1,7 +1,7 @@
 //! Moves slots to another shard in batches: atomically where both nodes can, and otherwise key by key. It must never choose
 //! which slots move.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use larder_cluster::layout::Address;
 use larder_cluster::{NodeId, SlotSet};
@@ -31,7 +31,7 @@ pub(super) fn move_slots(
     slots: &SlotSet,
 ) -> Result<(), Failure> {
     let leaving = session.leaving.clone();
-    let mut failures = 0;
+    let (mut failures, mut start) = (0, None);
     loop {
         session.wait_until(|survey| {
             let target = survey.layout.node(to).map_or(to, |node| node.primary().unwrap_or(to));
@@ -52,7 +52,13 @@ pub(super) fn move_slots(
         else {
             return Ok(());
         };
-        let progress = format!("{} of {} slots moved.", slots.len() - rest.len(), slots.len());
+        let (begun, at_first) = *start.get_or_insert((Instant::now(), rest.len() as u64));
+        let mut progress = format!("{} of {} slots moved.", slots.len() - rest.len(), slots.len());
+        let moved = at_first.saturating_sub(rest.len() as u64);
+        if let Some(left @ 1..) = (begun.elapsed().as_secs() * rest.len() as u64).checked_div(moved)
+        {
+            progress += &format!(" About {left} s left.");
+        }
         session.operator.progress(&progress);
         let earlier = imports_without_room(session, to);
         match move_some(session, from, to, &batch) {

@@ -359,12 +359,14 @@ pub(super) fn fail_over(
         FailoverMode::Force => &["CLUSTER", "FAILOVER", "FORCE"],
         FailoverMode::Takeover => &["CLUSTER", "FAILOVER", "TAKEOVER"],
     };
-    let begun = Instant::now();
+    let mut first_attempt = None;
     loop {
         match mode {
             FailoverMode::Coordinated => session.wait_until(not_ready)?,
             FailoverMode::Force | FailoverMode::Takeover => session.refresh()?,
         }
+        // The wait for a sync has its own timeout.
+        let begun = *first_attempt.get_or_insert_with(Instant::now);
         // The request of an interrupted run may succeed at any moment, so a refusal is judged by its outcome.
         let refusal = not_primary(session.survey()).and_then(|_| session.call(id, words).err());
         let limit = if refusal.is_some() { Duration::from_secs(1) } else { FAILOVER_ATTEMPT };

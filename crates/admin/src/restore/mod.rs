@@ -194,8 +194,10 @@ fn connection<'s>(
     session: &'s mut Session,
     address: &Address,
 ) -> Result<&'s mut Connection, Error> {
+    let node = session.layout().nodes.iter().find(|node| node.address == *address);
+    let patience = node.map_or(session.options.timeout, |node| session.patience_for(node.id));
     let connection = session.pool.connection(address)?;
-    connection.set_timeout(session.options.timeout + std::time::Duration::from_secs(60));
+    connection.set_timeout(patience);
     Ok(connection)
 }
 

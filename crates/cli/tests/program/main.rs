@@ -43,6 +43,7 @@ mod key_groups;
 mod key_prefixes;
 mod large_values;
 mod long_requests;
+mod long_work;
 mod manual;
 mod many_cores;
 mod memcached;

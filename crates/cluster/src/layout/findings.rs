@@ -2,7 +2,8 @@
 //! shown.
 
 use super::{
-    Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, StorageFault, ranges_text,
+    Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, StorageFault, Work,
+    ranges_text,
 };
 use crate::{NodeId, SlotSet};
 
@@ -58,6 +59,8 @@ pub enum Finding {
     Syncing(NodeId),
     /// This primary has no slots.
     Idle(NodeId),
+    /// This node is busy with long work.
+    Working(NodeId, Work),
 }
 
 impl Layout {
@@ -108,8 +111,16 @@ impl Layout {
         }
         findings.extend(self.differences.iter().cloned().map(Finding::Differs));
         findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
+        findings.extend(self.long_work());
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
         findings
+    }
+
+    /// The findings that say how far the nodes' long work is.
+    pub fn long_work(&self) -> impl Iterator<Item = Finding> {
+        self.nodes.iter().flat_map(|node| {
+            node.work.iter().filter(|it| it.is_long()).map(|it| Finding::Working(node.id, *it))
+        })
     }
 
     /// The verdict of the worst finding.
@@ -176,6 +187,7 @@ impl Finding {
             }
             Finding::OpenMove(OpenMove { is_atomic: true, .. })
             | Finding::Syncing(_)
+            | Finding::Working(..)
             | Finding::Idle(_) => Verdict::Healthy,
             Finding::Loss(_)
             | Finding::OneCopy(_)
@@ -221,6 +233,7 @@ impl Finding {
             Finding::NeverSynced(_) => "replica_never_synced",
             Finding::Syncing(_) => "replica_syncing",
             Finding::Idle(_) => "idle_primary",
+            Finding::Working(..) => "long_work",
         }
     }
 
@@ -279,6 +292,7 @@ impl Finding {
                 format!("Replica {} is not in sync with its primary.", name(id))
             }
             Finding::Idle(id) => format!("Primary {} has no slots.", name(id)),
+            Finding::Working(id, work) => format!("Node {} is {work}.", name(id)),
         }
     }
 }

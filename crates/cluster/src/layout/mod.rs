@@ -7,6 +7,7 @@ mod findings;
 mod losses;
 #[cfg(test)]
 mod tests;
+mod work;
 
 use std::net::IpAddr;
 
@@ -14,6 +15,7 @@ pub use differences::{Definitions, Difference, Topic, differences};
 pub use findings::{Finding, Verdict};
 pub use larder_base::address::{Address, BadAddress};
 pub use losses::{Domain, Loss, Share};
+pub use work::{Work, WorkKind};
 
 use crate::roster::{Candidate, place_keepers};
 use crate::{NodeId, SlotSet};
@@ -74,6 +76,8 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
+    /// Its running loads, syncs, saves and slot moves.
+    pub work: Vec<Work>,
 }
 
 /// A state of a node's storage tier that needs an operator.
@@ -236,6 +240,7 @@ impl Node {
             is_keeper: false,
             is_member: true,
             has_never_synced: false,
+            work: Vec::new(),
         }
     }
 

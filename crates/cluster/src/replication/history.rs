@@ -21,17 +21,26 @@ pub struct ReplicationHistory {
     pub previous: ReplicationId,
     /// The first offset that is no longer common with `previous`; `None` while there is none.
     pub fork: Option<Offset>,
+    /// The histories before `previous` with their forks, the latest first. A node that loads for minutes can miss several failovers.
+    earlier: [(ReplicationId, Option<Offset>); 3],
 }
 
 impl ReplicationHistory {
     /// A history that begins here.
     #[must_use]
     pub const fn new(id: ReplicationId) -> ReplicationHistory {
-        ReplicationHistory { id, previous: ReplicationId::NONE, fork: None }
+        ReplicationHistory {
+            id,
+            previous: ReplicationId::NONE,
+            fork: None,
+            earlier: [(ReplicationId::NONE, None); 3],
+        }
     }
 
     /// A replica becomes a primary: what it followed up to `end` stays known as the previous history.
     pub fn promote(&mut self, fresh: ReplicationId, end: Offset) {
+        let [first, second, _] = self.earlier;
+        self.earlier = [(self.previous, self.fork), first, second];
         self.previous = self.id;
         self.fork = Some(end.plus(1));
         self.id = fresh;
@@ -52,13 +61,13 @@ impl ReplicationHistory {
     /// Whether a node of this history, which still holds the bytes from `first` (an offset) up to `end`, can
     /// go on from where a replica stands that asks for the byte after `asked.offset`.
     ///
-    /// As Redis: the id is the present one, or the previous one up to the fork.
+    /// The ID must be the present one, or an earlier one up to its fork.
     #[must_use]
     pub fn can_continue(&self, asked: Position, first: Offset, end: Offset) -> bool {
+        let mut ended = [(self.previous, self.fork)].into_iter().chain(self.earlier);
         let known = asked.id == self.id
-            || (asked.id == self.previous
-                && self.previous != ReplicationId::NONE
-                && self.fork.is_some_and(|fork| asked.offset < fork));
+            || (asked.id != ReplicationId::NONE
+                && ended.any(|(id, fork)| id == asked.id && Some(asked.offset) < fork));
         known && asked.offset >= first && asked.offset <= end
     }
 }
@@ -100,6 +109,21 @@ mod tests {
         assert!(!ask(id(2), 49), "the backlog no longer reaches");
         assert!(!ask(id(3), 100));
         assert!(!ask(ReplicationId::NONE, 100));
+    }
+
+    #[test]
+    fn a_node_that_has_missed_two_failovers_continues_up_to_its_own_fork() {
+        let mut history = ReplicationHistory::new(id(1));
+        history.promote(id(2), Offset(100));
+        history.promote(id(3), Offset(200));
+        let ask = |offset| {
+            history.can_continue(
+                Position { id: id(1), offset: Offset(offset) },
+                Offset(0),
+                Offset(300),
+            )
+        };
+        assert_eq!([100, 101].map(ask), [true, false]);
     }
 
     #[test]

@@ -261,6 +261,6 @@ Row::new(
         "client-output-buffer-limit",
         Kind::OutputLimits,
         "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
-        "A client of this class is disconnected when its pending output reaches the first size, or stays above the second for so many seconds; 0 = no limit.",
+        "A client of this class is disconnected when its pending output reaches the first size, or stays above the second for so many seconds; 0 = no limit. With maxmemory and the default values for replicas, free disk space limits their lag instead.",
     ),
 ];

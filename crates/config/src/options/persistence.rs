@@ -51,9 +51,8 @@ pub(super) static ROWS: &[Row] = &[
         "rdb-save-incremental-fsync",
         Kind::Bool,
         "yes",
-        "Fsyncs an RDB file in steps while it is written.",
-    )
-    .harmless("a snapshot is fsynced once, at its end"),
+        "Flushes an RDB file to the disk in steps while it is written.",
+    ),
     Row::new(
         "rdb-key-save-delay",
         Kind::Integer(-2_147_483_648, INT),
@@ -96,9 +95,8 @@ pub(super) static ROWS: &[Row] = &[
         "aof-rewrite-incremental-fsync",
         Kind::Bool,
         "yes",
-        "Fsyncs an AOF rewrite in steps while it is written.",
-    )
-    .harmless("a rewrite is fsynced once, at its end"),
+        "Flushes an AOF rewrite to the disk in steps while it is written.",
+    ),
     Row::new(
         "aof-load-truncated",
         Kind::Bool,

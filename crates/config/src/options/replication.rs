@@ -83,13 +83,13 @@ pub(super) static ROWS: &[Row] = &[
         "repl-backlog-size",
         Kind::Memory(1, LONG),
         "1mb",
-        "Size of the replication backlog, which allows partial resyncs.",
+        "Size of the replication backlog, which allows partial resyncs. With the default value, it grows to up to 1 % of maxmemory, outside of maxmemory.",
     ),
     Row::new(
         "repl-changed-keys",
         Kind::Integer(0, 1 << 30),
         "4194304",
-        "Number of key changes remembered (8 bytes each), so that a Larder replica beyond the backlog needs only the changed keys; 0 = none.",
+        "Number of key changes remembered (8 bytes each), so that a Larder replica beyond the backlog needs only the changed keys; 0 = none. With the default value, the number follows maxmemory.",
     ),
     Row::new(
         "repl-throttle-writes",

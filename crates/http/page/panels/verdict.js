@@ -35,7 +35,9 @@ export const verdict = {
     );
     const all = status.has_verdict ? status.survey.findings : [];
     // While the cluster is down, its further risks would only distract from the cause.
-    const urgent = all.filter((finding) => look !== LOOKS.down || finding.verdict === "down").slice(0, SHOWN);
+    const worst = all.filter((finding) => look !== LOOKS.down || finding.verdict === "down").slice(0, SHOWN);
+    const work = all.filter((finding) => finding.kind === "long_work").slice(0, SHOWN);
+    const urgent = [...new Set([...worst, ...work])];
     const findings = (isExpanded ? all : urgent).map((finding) => {
       const className = finding.verdict === "healthy" ? "plain" : LOOKS[finding.verdict].className;
       return html("li", { class: className }, withCode(finding.text));

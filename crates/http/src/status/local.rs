@@ -93,6 +93,7 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
         own.is_mostly_kept = info.is_mostly_kept();
         own.write_refusal = info.write_refusal();
         own.slow_replicas = info.slow_replicas();
+        own.work = info.work();
         own.storage_fault = info.storage_fault();
         own.has_never_synced = info.has_never_synced();
     }

@@ -30,6 +30,9 @@ pub trait Repeat {
     /// The AOF is cut behind this: a transaction that has begun is forgotten.
     fn give_up_transaction(&mut self);
 
+    /// So much of a file was scanned, which comes before its commands.
+    fn scanned(&mut self, _read: u64, _len: u64) {}
+
     /// So much of a file was read.
     fn progress(&mut self, name: &str, read: u64);
 }
@@ -95,7 +98,9 @@ pub fn load<D: Disk>(
     let has_base = set.manifest().base.is_some();
     for (number, name) in files.iter().enumerate() {
         loaded.last = None;
-        let file = set.disk().read(name).map_err(io(name))?;
+        let mut file = set.disk().read(name).map_err(io(name))?;
+        let len = file.seek(SeekFrom::End(0)).map_err(io(name))?;
+        file.rewind().map_err(io(name))?;
         let mut source = BufReader::with_capacity(BUFFER_BYTES, file);
         let mut offset = 0;
         if matches!(first_byte(&mut source).map_err(io(name))?, Some(b'R' | b'V')) {
@@ -103,8 +108,10 @@ pub fn load<D: Disk>(
                 .snapshot(name, &mut source)
                 .map_err(|reason| LoadError::Snapshot(name.clone(), reason))?;
         }
+        let report = |read| repeat.scanned(read, len);
+        let mut watched = Watched { source: &mut source, at: offset, report };
         let found =
-            scan(&mut source, offset).map_err(|error| LoadError::Log(name.clone(), error))?;
+            scan(&mut watched, offset).map_err(|error| LoadError::Log(name.clone(), error))?;
         if let Some(torn) = &found.cut {
             if is_followed(set, files.get(number + 1..).unwrap_or_default())? {
                 return Err(LoadError::TornInside(name.clone(), copy(torn)));
@@ -131,6 +138,46 @@ pub fn load<D: Disk>(
         }
     }
     Ok(loaded)
+}
+
+/// A source that reports its position once for each buffer.
+struct Watched<R, F> {
+    source: R,
+    at: u64,
+    report: F,
+}
+
+impl<R, F: FnMut(u64)> Watched<R, F> {
+    fn advance(&mut self, count: usize) {
+        let before = self.at / BUFFER_BYTES as u64;
+        self.at += count as u64;
+        if self.at / BUFFER_BYTES as u64 != before {
+            (self.report)(self.at);
+        }
+    }
+}
+
+impl<R: io::Read, F: FnMut(u64)> io::Read for Watched<R, F> {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        self.source.read(out).inspect(|count| self.advance(*count))
+    }
+}
+
+impl<R: BufRead, F: FnMut(u64)> BufRead for Watched<R, F> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        self.source.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.source.consume(count);
+        self.advance(count);
+    }
+}
+
+impl<R: Seek, F> Seek for Watched<R, F> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        self.source.seek(to).inspect(|at| self.at = *at)
+    }
 }
 
 /// Follows the notes of places through a file. What no sum vouches for may have come from elsewhere, another program
@@ -191,7 +238,7 @@ fn commands<R: BufRead + Seek>(
             let refuse = |reason| LoadError::Command(name.to_owned(), offset, reason);
             repeat.command(&args).map_err(refuse)?;
             count += 1;
-            if count.is_multiple_of(1024) {
+            if count.is_multiple_of(64) {
                 repeat.progress(name, reader.offset());
             }
         }

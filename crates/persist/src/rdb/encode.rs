@@ -55,7 +55,7 @@ impl<W: Write> Output<W> {
         if self.held.len() >= WRITE_BYTES { self.hand_on() } else { Ok(()) }
     }
 
-    fn hand_on(&mut self) -> Result<(), WriteError> {
+    pub fn hand_on(&mut self) -> Result<(), WriteError> {
         let mut held = std::mem::take(&mut self.held);
         self.hand_over(&held)?;
         held.clear();

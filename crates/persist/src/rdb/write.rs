@@ -107,6 +107,17 @@ impl<W: Write> Writer<W> {
         self.out.bytes(text)
     }
 
+    /// Gives the sink all bytes so far. Between two keys it first adds an empty note of this name, so that there are some.
+    ///
+    /// # Errors
+    /// If the sink fails.
+    pub fn keep_alive(&mut self, name: &[u8]) -> Result<(), WriteError> {
+        if self.open.is_none() {
+            self.aux(name, &[])?;
+        }
+        self.out.hand_on()
+    }
+
     /// The source of a library of functions.
     ///
     /// # Errors

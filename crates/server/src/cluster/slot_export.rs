@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_cluster::SlotSet;
+use larder_cluster::layout::WorkKind;
 use larder_cluster::membership::Command;
 use larder_cluster::replication::Offset;
 use larder_cluster::routing::Role;
@@ -298,7 +299,11 @@ impl<'s> Export<'s> {
         let set_budgeted = |is| reader.iter().for_each(|reader| reader.set_budgeted(is));
         set_budgeted(true);
         let mut wire = Wire { export: self, from, end: None };
-        let progress = |seen, all| transfer.advance(seen, all);
+        let meter = server.node().long_work.begin(WorkKind::Move);
+        let progress = |seen, all| {
+            transfer.advance(seen, all);
+            meter.advance(seen as u64, all as u64);
+        };
         let written =
             aof_base::write_slots(server.node(), &mut snapshot, &slots, &mut wire, progress);
         let end = wire.end.take();
@@ -550,7 +555,7 @@ impl<'s> Export<'s> {
             return End::failed("The target node is too slow (memory-headroom)");
         }
         let behind = self.server.engine().journal.end().since(from);
-        match self.lag.is_too_long(&self.server.node().config(), behind, now()) {
+        match self.lag.is_too_long(self.server.node(), behind, now()) {
             true => End::failed("The target node is too slow (client-output-buffer-limit replica)"),
             false => Ok(()),
         }

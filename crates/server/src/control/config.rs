@@ -254,7 +254,7 @@ pub(super) fn check_here(server: &Server, fresh: &Config, names: &[&str]) -> Res
     Ok(())
 }
 
-/// Turning tags on reads every value while all clients wait.
+/// Turning tags on reads every value. With the storage tier, all clients would wait for that.
 fn check_tags(server: &Server, fresh: &Config) -> Result<(), SetError> {
     if !fresh.cache_tags || server.node.config().cache_tags {
         return Ok(());

@@ -17,7 +17,9 @@ use larder_forward::gather::{Answer, Step};
 
 use self::sweep::Sweep;
 use super::all_slots;
+use crate::client::flow::Wait;
 use crate::client::view::ClientView;
+use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::server::Server;
 
@@ -85,12 +87,25 @@ pub fn admit<'b>(
     }
 }
 
+/// Lets the request wait while the index lacks entries from before tags were turned on.
+fn awaits_index(call: &mut Call<'_, '_, '_>, selection: Selection<'_>) -> bool {
+    let tags = call.runner.server.node.engine.keyspace.tags();
+    let waits = matches!(selection, Selection::Tags(_)) && tags.unindexed_slots() > 0;
+    if waits {
+        call.retry = Some(Retry::After(Wait::Background));
+    }
+    waits
+}
+
 fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let earlier = call.session.running.take_unfinished::<Sweep>();
     if !all_slots::has_all_keys(call, args)? {
         return Ok(());
     }
     let selection = admit(call.runner.server, call.client(), args.from(1), call.runner.now)?;
+    if awaits_index(call, selection) {
+        return Ok(());
+    }
     let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, SlotSet::all()));
     if let Some((_, deleted)) = sweep.resume(call, Duration::MAX)? {
         call.reply().integer(deleted);
@@ -109,6 +124,9 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
         }
         let selection = admit(server, call.client(), args.from(3), call.runner.now)?;
         let earlier = call.session.running.take_unfinished::<Sweep>();
+        if awaits_index(call, selection) {
+            return Ok(());
+        }
         let earlier = earlier.and_then(|sweep| sweep.within(&served));
         let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, served));
         // The two ends of a migration must each cover all that they are asked for.

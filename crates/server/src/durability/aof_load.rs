@@ -5,8 +5,10 @@
 use std::fs;
 use std::io::{self, BufRead};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use larder_cluster::layout::WorkKind;
 use larder_cluster::nodes_conf::NodesConf;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
 use larder_commands::Args;
@@ -31,8 +33,10 @@ use super::{databases, region_state, save};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::node::compression::Arrivals;
+use crate::node::long_work::Meter;
 use crate::system::clock::now;
 use crate::system::log::{escaped, notice, warning};
+use crate::system::writeback::Flushing;
 
 /// Commands repeated before others get to look at the data.
 const TURN: u64 = 256;
@@ -49,7 +53,7 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
         return first(server, &config, disk);
     };
     let (loaded, database) = load(server, &config, &set)?;
-    let torn_place = || loaded.torn_place.as_ref().filter(|_| was_in_no_loss_mode(&config));
+    let torn_place = || loaded.torn_place.as_ref().filter(|_| has_roster(&config));
     let (reader, history) = join(server, loaded.place.as_ref().or_else(torn_place), database)?;
     let mark = reader.position().0;
     let cut = loaded.cut.as_ref().map(|(name, len)| (name.as_str(), *len));
@@ -64,15 +68,15 @@ pub fn start(server: &dyn DurabilityHost) -> Result<Started, String> {
     Ok(Started { set, reader, before })
 }
 
-/// A member of a shard in no-loss mode stays one only if it knows its position. Other servers do not keep the roster in
-/// nodes.conf, so the roster also proves that the last process with these files was Larder.
-fn was_in_no_loss_mode(config: &Config) -> bool {
+/// A node that does not know its position needs a full sync. Other servers do not keep the roster in
+/// nodes.conf, so the roster proves that the last process with these files was Larder.
+fn has_roster(config: &Config) -> bool {
     let roster = || {
         // The cluster bus reports a file that cannot be read.
         let text = fs::read_to_string(&config.cluster_config_file).ok()?;
         NodesConf::parse(&text).ok()??.roster
     };
-    config.cluster_enabled && roster().is_some_and(|saved| saved.is_no_loss())
+    config.cluster_enabled && roster().is_some()
 }
 
 /// Repeats the files of a log while workers answer that data is loading; returns the database that it ends in, too.
@@ -137,6 +141,7 @@ fn repeat_files(
         since_turn: 0,
         told: begun,
         places,
+        check: None,
     };
     let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
     let database = repeater.applier.database();
@@ -232,8 +237,20 @@ fn first(
     let temporary = format!("{TEMPORARY}first-{}.aof", std::process::id());
     let attempt = |snapshot: &mut _| -> Result<u64, SaveError> {
         let mut file = set.disk().create(&temporary)?;
-        let none = |_, _| Ok(());
-        rdb_file::write_data_file(server, config, snapshot, &[("aof-base", "1")], &mut file, none)?;
+        let mut sink = Flushing::new(&file.file, config.aof_rewrite_incremental_fsync);
+        let meter = server.node().long_work.begin(WorkKind::NewAof);
+        let progress = |seen, all| {
+            meter.advance(seen as u64, all as u64);
+            Ok(())
+        };
+        rdb_file::write_data_file(
+            server,
+            config,
+            snapshot,
+            &[("aof-base", "1")],
+            &mut sink,
+            progress,
+        )?;
         file.sync()?;
         Ok(set.disk().read(&temporary)?.metadata()?.len())
     };
@@ -284,6 +301,8 @@ struct Repeater<'s, 'a, 'g> {
     told: Instant,
     /// The files, and how many bytes all before them have.
     places: Vec<(String, u64)>,
+    /// Set while a file is scanned.
+    check: Option<Arc<Meter>>,
 }
 
 impl Repeat for Repeater<'_, '_, '_> {
@@ -322,7 +341,16 @@ impl Repeat for Repeater<'_, '_, '_> {
         self.applier.give_up_transaction();
     }
 
+    fn scanned(&mut self, read: u64, len: u64) {
+        let begin = || self.server.node().long_work.begin(WorkKind::Check);
+        self.check.get_or_insert_with(begin).advance(read, len);
+        if self.shares {
+            MutexGuard::bump(self.applier_state);
+        }
+    }
+
     fn progress(&mut self, name: &str, read: u64) {
+        self.check = None;
         let before = self.places.iter().find(|(of, _)| of == name).map_or(0, |(_, before)| *before);
         self.server.durability().load_progress.reach(before + read);
         if self.told.elapsed() > Duration::from_secs(5) {

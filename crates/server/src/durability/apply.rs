@@ -12,6 +12,7 @@ use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_commands::rules::Replay;
 use larder_commands::{Args, CommandError, Flags, Run};
 use larder_engine::Engine;
+use larder_engine::record::note_keys;
 use larder_engine::registry::Entry;
 use larder_engine::reporting::Ready;
 use larder_engine::request::{self, OwnedArgs};
@@ -516,7 +517,10 @@ impl<'s> Applier<'s> {
             }
         }
         if let Some(raw) = raw.filter(|_| records && goes_on(&result)) {
-            server.engine().journal.append_raw(*selected, raw);
+            let end = server.engine().journal.append_raw(*selected, raw);
+            requests
+                .iter()
+                .for_each(|(_, request)| note_keys(&server.engine().changed, end, request));
         }
         execution.commit(&mut state.stats, ready);
         drop(execution);
@@ -586,6 +590,8 @@ impl<'s> Applier<'s> {
             }
             Replay::Cluster if self.rehearses => {}
             Replay::Cluster => {
+                // The end of an import can delete the keys of whole slots.
+                server.engine().changed.forget(server.engine().journal.end().plus(1));
                 server.replay_cluster_command(args).map_err(|_| ApplyError::Arguments(name))?
             }
             Replay::Publish => {
@@ -631,7 +637,10 @@ impl<'s> Applier<'s> {
                 if self.generation.is_some_and(|generation| generation != wanted) {
                     return Err(ApplyError::Outdated);
                 }
-                change(self, &mut own)
+                let result = change(self, &mut own);
+                // No list of keys describes a flush or a swap of databases.
+                server.engine().changed.forget(server.engine().journal.end());
+                result
             })
         });
         applier_state.add_counts(&own);

@@ -13,6 +13,9 @@ use larder_persist::disk::{Disk, DiskWriter};
 /// What is written to see whether there is room.
 const TRIAL_BYTES: usize = 64 << 10;
 
+/// A file of this size is deleted in the background.
+const LARGE_BYTES: u64 = 64 << 20;
+
 /// A folder of the file system.
 #[derive(Clone, Debug)]
 pub struct FolderDisk {
@@ -22,7 +25,7 @@ pub struct FolderDisk {
 /// An open file in it, to write.
 #[derive(Debug)]
 pub struct FolderFile {
-    file: File,
+    pub(super) file: File,
 }
 
 impl FolderDisk {
@@ -83,7 +86,16 @@ impl Disk for FolderDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path(name)?)
+        let path = self.path(name)?;
+        let is_large = fs::metadata(&path).is_ok_and(|it| it.len() >= LARGE_BYTES);
+        let open = is_large.then(|| File::open(&path));
+        fs::remove_file(path)?;
+        if let Some(Ok(file)) = open {
+            // Closing it frees its blocks. For gigabytes that takes seconds, in which the AOF's disk would seem to hang. If
+            // no thread can be had, the file is closed here.
+            let _ = crate::system::threads::spawn("unlink", move || drop(file));
+        }
+        Ok(())
     }
 
     fn list(&self) -> io::Result<Vec<String>> {

@@ -3,13 +3,14 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use larder_base::number;
+use larder_cluster::layout::{Work, WorkKind};
 
 use crate::system::clock::now;
 
 /// See the head of this file.
 #[derive(Debug, Default)]
 pub struct Progress {
-    started_s: AtomicI64,
+    started_ms: AtomicI64,
     total: AtomicU64,
     loaded: AtomicU64,
     used_mem: AtomicU64,
@@ -31,7 +32,7 @@ pub struct Figures {
 impl Progress {
     /// So many bytes are about to be read; 0 = nobody says.
     pub fn begin(&self, total: u64) {
-        self.started_s.store(now().0 / 1000, Ordering::Relaxed);
+        self.started_ms.store(now().0, Ordering::Relaxed);
         for (place, value) in [(&self.total, total), (&self.loaded, 0), (&self.used_mem, 0)] {
             place.store(value, Ordering::Relaxed);
         }
@@ -51,11 +52,23 @@ impl Progress {
         }
     }
 
+    /// The load as a piece of long work.
+    pub fn as_work(&self) -> Work {
+        let figures = self.figures();
+        let elapsed_ms = (now().0 - self.started_ms.load(Ordering::Relaxed)).max(0).unsigned_abs();
+        Work { kind: WorkKind::Load, done: figures.loaded, total: figures.expected(), elapsed_ms }
+    }
+
     /// What it is now.
     pub fn figures(&self) -> Figures {
         let [total, loaded, used_mem] =
             [&self.total, &self.loaded, &self.used_mem].map(|place| place.load(Ordering::Relaxed));
-        Figures { started_s: self.started_s.load(Ordering::Relaxed), total, loaded, used_mem }
+        Figures {
+            started_s: self.started_ms.load(Ordering::Relaxed) / 1000,
+            total,
+            loaded,
+            used_mem,
+        }
     }
 }
 

@@ -47,6 +47,9 @@ const BREATH: Duration = Duration::from_micros(50);
 const STAGED: usize = 1 << 20;
 /// The note that names changed keys.
 const CHANGED: &[u8] = b"larder-changed";
+/// The longest silence of a walk that finds none of its keys. The receiver would time out, and the sender moves the waiting stream
+/// to the disk only between two writes.
+const SILENCE_MAX: Duration = Duration::from_millis(20);
 /// Tags in one such note.
 const TAGS_TOGETHER: usize = 4096;
 /// Keys that are put into the keyspace in one go.
@@ -142,7 +145,7 @@ fn write_keys(
     }
     write_notes(server, &mut writer, only, notes)?;
     let (mut selected, mut failed) = (None, None);
-    let mut wanted = true;
+    let (mut wanted, mut sent) = (true, Instant::now());
     // Without the notes of its region, no server would load the shadow database.
     let has_stamps = snapshot.region_state.is_some();
     let is_wanted = |db: DbIndex, key: &[u8]| {
@@ -170,7 +173,12 @@ fn write_keys(
         if let Some(error) = failed {
             return Err(error.into());
         }
-        staging.0.lock().pour(sink, staged)?;
+        let is_overdue = only.is_some() && sent.elapsed() >= SILENCE_MAX;
+        if is_overdue {
+            sent = Instant::now();
+            writer.keep_alive(CHANGED)?;
+        }
+        staging.0.lock().pour(sink, if is_overdue { 0 } else { staged })?;
         if snapshot.disturbs() {
             std::thread::sleep(BREATH);
         }
@@ -445,6 +453,7 @@ fn read(
     let is_served = std::ptr::eq(putting.keyspace, &server.engine().keyspace);
     let mut pace = Pace::of(server.node().config().key_load_delay);
     while let Some(item) = reader.next_item().map_err(refuse)? {
+        server.durability().load_progress.reach(reader.offset());
         let precedes_keys = is_served && loaded.keys == 0;
         if loaded.definitions.read(server, &item, precedes_keys)? {
             continue;
@@ -484,7 +493,6 @@ fn read(
             if is_served && !changes {
                 stored::defer_if_full(server);
             }
-            server.durability().load_progress.reach(reader.offset());
             if told.elapsed() > Duration::from_secs(5) {
                 told = Instant::now();
                 notice(&format!("Loading: {} keys, {} bytes read", loaded.keys, reader.offset()));
@@ -558,7 +566,10 @@ fn tell_gone(server: &dyn DurabilityHost, loaded: &Loaded, entry: &Entry) {
     }
     let mut effect = Vec::new();
     encode_command(&mut effect, &[deletion(server.engine().settings.lazily.expired), &entry.key]);
-    server.engine().journal.append(DbIndex(u8::try_from(entry.db).unwrap_or(0)), &effect);
+    let end = server.engine().journal.append(DbIndex(u8::try_from(entry.db).unwrap_or(0)), &effect);
+    if server.engine().changed.is_on() {
+        server.engine().changed.note(end, [KeyFingerprint::of(&entry.key)]);
+    }
 }
 
 /// Removes the keys that a note names, in all databases.

@@ -1,22 +1,22 @@
 //! Rewriting the append-only file: when it is due, the thread that writes a snapshot as the new base, and how it
 //! ends. Nothing forks, and nobody waits: what happens meanwhile is in the increment that began at the cut.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use larder_cluster::layout::WorkKind;
 use larder_engine::restrictions::Restriction;
 use larder_persist::aof::set::{LogSet, TEMPORARY};
-use larder_persist::disk::{Disk, DiskWriter};
+use larder_persist::disk::Disk;
 use larder_persist::rdb::WriteError;
 use larder_store::snapshot::Snapshot;
 use parking_lot::Mutex;
 
 use super::aof_files::{notes, open, reason_of};
 use super::aof_log::Log;
-use super::files::FolderDisk;
+use super::files::{FolderDisk, FolderFile};
 use super::host::DurabilityHost;
 use super::save_state::SaveError;
 use super::{aof_base, cut, rdb_file};
@@ -25,6 +25,7 @@ use crate::node::Node;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;
+use crate::system::writeback::Flushing;
 
 /// After so many failures in a row the automatic rewrites become rarer.
 const FAILURES_FREE: u64 = 3;
@@ -164,10 +165,20 @@ fn base(
 ) -> Result<u64, SaveError> {
     let mut attempt = || {
         let disk = FolderDisk::new(Path::new(&config.appenddirname))?;
-        let mut file = Counted { inner: disk.create(name)?, bytes: 0 };
-        let progress = |_, _| match cancelled.load(Ordering::Relaxed) {
-            true => Err(super::pace::given_up()),
-            false => Ok(()),
+        let FolderFile { file } = disk.create(name)?;
+        let mut sink = Flushing::new(&file, config.aof_rewrite_incremental_fsync);
+        let is_new = server.durability().aof.status().begins;
+        let meter = server.node().long_work.begin(if is_new {
+            WorkKind::NewAof
+        } else {
+            WorkKind::Rewrite
+        });
+        let progress = |seen, all| {
+            meter.advance(seen as u64, all as u64);
+            match cancelled.load(Ordering::Relaxed) {
+                true => Err(super::pace::given_up()),
+                false => Ok(()),
+            }
         };
         if rdb {
             rdb_file::write_data_file(
@@ -175,37 +186,20 @@ fn base(
                 config,
                 snapshot,
                 &[("aof-base", "1")],
-                &mut file,
+                &mut sink,
                 progress,
             )?;
         } else {
-            aof_base::write(server, snapshot, &mut file, progress)?;
+            aof_base::write(server, snapshot, &mut sink, progress)?;
         }
-        file.inner.sync()?;
-        Ok(file.bytes)
+        file.sync_data()?;
+        Ok(file.metadata()?.len())
     };
     let result = attempt();
     if let Err(error) = &result {
         server.durability().saves.note_failure(error);
     }
     result
-}
-
-/// A file that knows its length.
-struct Counted<W> {
-    inner: W,
-    bytes: u64,
-}
-
-impl<W: io::Write> io::Write for Counted<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.inner.write(bytes)?;
-        self.bytes += count as u64;
-        Ok(count)
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        self.inner.flush()
-    }
 }
 
 impl Rewrite {

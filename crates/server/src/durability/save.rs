@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
 use std::time::{Duration, Instant};
 
+use larder_cluster::layout::WorkKind;
 use larder_engine::restrictions::Restriction;
 use larder_persist::aof::halves;
 use larder_persist::rdb::WriteError;
@@ -26,8 +27,10 @@ use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::system::clock::now;
 use crate::system::log::{notice, warning};
+use crate::system::supervisor::Supervisor;
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;
+use crate::system::writeback::Flushing;
 
 /// Where the file is.
 fn path(config: &Config) -> PathBuf {
@@ -292,18 +295,25 @@ fn write(
     snapshot: &mut Snapshot,
     point: Option<Point>,
 ) -> Result<(), SaveError> {
-    let mut file = leftovers::create(path)?;
+    let file = leftovers::create(path)?;
+    let mut sink = Flushing::new(&file, config.rdb_save_incremental_fsync);
+    let meter = server.node().long_work.begin(WorkKind::Save);
     let mut told = Instant::now();
     let named = point.map(|point| point.notes());
     let mut notes = vec![("aof-base", "0")];
     notes.extend(named.iter().flatten().map(|(name, text)| (*name, text.as_str())));
-    rdb_file::write_data_file(server, config, snapshot, &notes, &mut file, |seen, all| {
+    rdb_file::write_data_file(server, config, snapshot, &notes, &mut sink, |seen, all| {
+        meter.advance(seen as u64, all as u64);
         for (place, count) in server.durability().saves.progress.iter().zip([seen, all]) {
             place.store(count, Ordering::Relaxed);
         }
         if told.elapsed() > Duration::from_secs(5) {
             told = Instant::now();
             notice(&format!("Saving: {seen} of {all} keys"));
+            if server.durability().saves.is_wanted_at_end() {
+                // The main thread, which reports all other work, is blocked meanwhile.
+                Supervisor::find(config.supervised).show(&meter.read());
+            }
         }
         match server.durability().saves.cancelled.load(Ordering::Relaxed) {
             true => Err(super::pace::given_up()),

@@ -25,7 +25,10 @@ pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
         Duty::Primary => return of_primary(server),
         Duty::Data | Duty::Forwarding => {}
     }
-    if server.node.is_stopping() || server.shutdown.is_wanted() {
+    if server.node.is_stopping()
+        || server.shutdown.is_wanted()
+        || server.durability.saves.is_wanted_at_end()
+    {
         return Err("The server is shutting down.");
     }
     if server.node.engine.restrictions.has(Restriction::Loading) {

@@ -44,6 +44,10 @@ const RESERVED_AT_END: usize = 200;
 /// The part of the budget for working memory that undelivered messages may take, and the list of changed keys.
 const MAIL_PART: usize = 8;
 const CHANGED_KEYS_PART: usize = 8;
+/// A returning replica hears nothing while this list is sorted, so that must take far less than `repl-timeout`.
+const CHANGED_KEYS_BYTES_MAX: usize = 512 << 20;
+/// The part of the budget for the backlog.
+const BACKLOG_PART: usize = 16;
 /// The same for the published messages that wait for a node of the cluster. All links share their copies.
 const BUS_PART: usize = 4;
 
@@ -119,6 +123,10 @@ pub fn limit_of(option: MemoryLimit, maxmemory: u64) -> u64 {
     option.resolve(maxmemory).map_or(0, |bytes| bytes.saturating_add(base).max(LIMIT_BYTES_MIN))
 }
 
+fn part_of_maxmemory(config: &Config, divisor: u64) -> usize {
+    usize::try_from(config.maxmemory / divisor).unwrap_or(usize::MAX)
+}
+
 impl Budget {
     /// Registers a transfer for as long as the result lives.
     pub fn begin_transfer(&self) -> Arc<Transfer> {
@@ -169,12 +177,37 @@ impl Node {
         self.review_budget();
     }
 
-    /// How many changed keys are remembered for replicas.
-    pub fn changed_keys_max(&self, config: &Config) -> usize {
-        match config.repl_changed_keys {
-            count if count != DEFAULTS.repl_changed_keys => count,
-            count => count.min(self.ledger.part(CHANGED_KEYS_PART) / size_of::<u64>()),
+    /// Starts the log of changed keys in the exclusive section, or gives a running one its size.
+    pub fn log_changed_keys(&self, config: &Config) {
+        let mut count = config.repl_changed_keys;
+        if count == DEFAULTS.repl_changed_keys {
+            // A larger node takes longer to restart, and misses more changes meanwhile.
+            let bytes = part_of_maxmemory(config, 200)
+                .clamp(count * size_of::<u64>(), CHANGED_KEYS_BYTES_MAX);
+            count = bytes.min(self.ledger.part(CHANGED_KEYS_PART)) / size_of::<u64>();
         }
+        self.engine.changed.start(count, self.engine.journal.end());
+    }
+
+    /// How far back a partial resync can reach.
+    pub fn backlog_bytes(&self, config: &Config) -> usize {
+        match config.repl_backlog_size {
+            bytes if bytes != DEFAULTS.repl_backlog_size => bytes,
+            bytes => part_of_maxmemory(config, 100).min(self.ledger.part(BACKLOG_PART)).max(bytes),
+        }
+    }
+
+    /// Lets the journal keep the backlog.
+    pub fn keep_backlog(&self, config: &Config) {
+        self.engine.journal.set_reach(self.backlog_bytes(config));
+        self.engine.journal.set_backlog(config.repl_backlog_size);
+    }
+
+    /// Whether `client-output-buffer-limit replica` applies. Its default gives way where the budget protects the memory.
+    pub fn has_fixed_lag_limit(&self, config: &Config) -> bool {
+        config.client_output_buffer_limit.replica != DEFAULTS.client_output_buffer_limit.replica
+            || self.lag_room().is_none()
+            || self.snapshot_threshold() == 0
     }
 
     /// The limit for the send queue of a link of the cluster bus; 0 for the queue's own.

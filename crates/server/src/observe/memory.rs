@@ -244,7 +244,10 @@ pub const MEMORY: &[Metric] = &[
         "What is kept for replicas that lag behind alone.",
         |s| match s.server.replication.replicas.is_empty() {
             true => Count(0),
-            false => of(beyond_backlog(s)),
+            false => {
+                let grown = s.server.node.backlog_bytes(&s.options) - s.options.repl_backlog_size;
+                of(beyond_backlog(s).saturating_sub(grown))
+            }
         },
     ),
     Metric::gauge("mem_clients_normal", Bytes, "Bytes of connections of clients.", |s| {

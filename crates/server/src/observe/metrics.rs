@@ -191,6 +191,11 @@ pub const CLIENTS: &[Metric] = &[
         "The replicas that were repeatedly dropped for their lag, or none.",
         |s| Text(s.server.replication.replicas.drops.describe().unwrap_or_else(|| "none".into())),
     ),
+    Metric::text(
+        "long_work",
+        "The running loads, syncs, saves and slot moves, each as KIND=DONE/TOTAL/MILLISECONDS, or none.",
+        |s| Text(larder_cluster::layout::Work::encode(&s.server.long_work())),
+    ),
     Metric::text("paused_reason", "Why commands are held back, if they are.", |s| {
         Word(Paused::now(s).reason)
     }),

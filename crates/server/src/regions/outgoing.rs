@@ -86,7 +86,7 @@ impl Session {
                 "the link lags by more than 'memory-headroom' has room for",
             ));
         }
-        if self.lag.is_too_long(&server.node().config(), behind, uptime_ms()) {
+        if self.lag.is_too_long(server.node(), behind, uptime_ms()) {
             return Err(LinkError::new(
                 "the link lags by more than 'client-output-buffer-limit replica'",
             ));

@@ -33,7 +33,7 @@ use crate::client::session::Role;
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::save_state::SaveError;
 use crate::node::budget::Transfer;
-use crate::system::clock::now;
+use crate::system::clock::{now, uptime_ms};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 use sharing::Waiting;
@@ -56,6 +56,8 @@ enum End {
     Silent,
     #[error("it is too far behind (client-output-buffer-limit replica)")]
     Behind,
+    #[error("it is far behind, and has not gained ground for a minute")]
+    FallsBehind,
     #[error("its sync keeps writes waiting for memory (snapshot-memory-limit)")]
     OverBudget,
     #[error("it does not keep up, and its lag has used up its working memory (memory-headroom)")]
@@ -179,7 +181,7 @@ impl<'s> ReplicaSender<'s> {
             return self.turn_away(End::OtherTerm);
         }
         let Err(end) = self.serve(request, before);
-        if matches!(end, End::Behind | End::OverBudget | End::OutOfMemory)
+        if matches!(end, End::Behind | End::FallsBehind | End::OverBudget | End::OutOfMemory)
             && !self.replica.replica_state.lock().snapshot_only
         {
             replication.replicas.drops.note(self.address());
@@ -299,7 +301,13 @@ impl<'s> ReplicaSender<'s> {
             reader.release();
         }
         server.replication().counts.full.fetch_add(1, Ordering::Relaxed);
-        if request.position.is_some() {
+        if let Some(asked) = request.position {
+            notice(&format!(
+                "Replica {} cannot continue from offset {} of {}",
+                self.address(),
+                asked.offset,
+                asked.id
+            ));
             server.replication().counts.refused.fetch_add(1, Ordering::Relaxed);
         }
         let peer = self.replica.client.connection.stream.peer();
@@ -514,8 +522,14 @@ impl<'s> ReplicaSender<'s> {
         if let Some(reader) = reader {
             let behind = self.server.engine().journal.end().since(reader.position())
                 + self.relief.stream.len();
-            if self.lag.is_too_long(&config, behind, moment) {
+            if self.lag.is_too_long(self.server.node(), behind, moment) {
                 return Err(End::Behind);
+            }
+            if self.transfer.is_none()
+                && !self.server.node().has_fixed_lag_limit(&config)
+                && self.lag.keeps_growing(config.maxmemory, behind, uptime_ms())
+            {
+                return Err(End::FallsBehind);
             }
             self.review_pace();
             if !self.may_throttle() {

@@ -29,7 +29,7 @@ pub fn point(server: &dyn ReplicationHost) -> Option<Point> {
 /// From now on the history is kept for those who come back. Only in the exclusive section.
 pub fn keep_history(server: &dyn ReplicationHost) {
     if !server.replication().kept.swap(true, Ordering::AcqRel) {
-        server.engine().journal.set_backlog(server.node().config().repl_backlog_size);
+        server.node().keep_backlog(&server.node().config());
     }
     if !server.engine().journal.is_active() {
         server.set_journal(Mode::Own, None);
@@ -48,6 +48,8 @@ pub(super) fn forget_history(server: &dyn ReplicationHost) {
         }
         replication.kept.store(false, Ordering::Release);
         server.engine().journal.set_backlog(0);
+        server.engine().journal.set_reach(0);
+        server.engine().changed.start(0, server.engine().journal.end());
         replication.begin_history();
         server.name_history();
         if !server.engine().journal.has_readers() {

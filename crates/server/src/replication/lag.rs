@@ -13,6 +13,11 @@ const PROGRESS_BYTES: u64 = 1 << 20;
 const PROGRESS_MS: i64 = 1_000;
 /// Writes slow down for a reader for at most this long.
 const PACED_MS_MAX: i64 = 60_000;
+/// A replica is far behind if it lags by this part of `maxmemory`, and by so many bytes. Below that, a new sync would cost more.
+const FAR_PART: u64 = 4;
+const FAR_BYTES_MIN: u64 = 64 << 20;
+/// The time between two comparisons of such a lag.
+const TREND_MS: i64 = 60_000;
 
 /// Keeps the times for the limits.
 #[derive(Default)]
@@ -22,6 +27,8 @@ pub struct Lag {
     progress: Option<(Offset, Millis)>,
     /// Since when it has filled half of its room.
     paced: Option<Millis>,
+    /// While it is far behind: its lag at the last comparison, and when that was.
+    far: Option<(u64, Millis)>,
 }
 
 impl Lag {
@@ -45,8 +52,28 @@ impl Lag {
         self.exceeds_room(room, position, node.engine.journal.end().since(position), uptime_ms())
     }
 
-    /// Whether it is too far behind. What the backlog keeps anyway is never too far.
-    pub fn is_too_long(&mut self, config: &Config, bytes: u64, now: Millis) -> bool {
+    /// Whether it is further behind than `client-output-buffer-limit replica` allows.
+    pub fn is_too_long(&mut self, node: &Node, bytes: u64, now: Millis) -> bool {
+        let config = node.config();
+        node.has_fixed_lag_limit(&config) && self.exceeds_limit(&config, bytes, now)
+    }
+
+    /// Whether a replica that is online has been far behind for a minute without gaining ground, and so would fill any disk.
+    pub fn keeps_growing(&mut self, maxmemory: u64, bytes: u64, now: Millis) -> bool {
+        if bytes < FAR_BYTES_MIN.max(maxmemory / FAR_PART) {
+            self.far = None;
+            return false;
+        }
+        let (before, since) = *self.far.get_or_insert((bytes, now));
+        if now.since(since) < TREND_MS {
+            return false;
+        }
+        self.far = Some((bytes, now));
+        bytes >= before
+    }
+
+    /// What the backlog keeps anyway is never too far.
+    fn exceeds_limit(&mut self, config: &Config, bytes: u64, now: Millis) -> bool {
         let limit = config.client_output_buffer_limit.replica;
         let kept = config.repl_backlog_size as u64;
         if limit.hard > 0 && bytes >= limit.hard.max(kept) {
@@ -85,6 +112,19 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_may_be_far_behind_for_as_long_as_it_gains_ground() {
+        let dropped_at = |megabytes: fn(u64) -> u64| {
+            let mut lag = Lag::default();
+            (0..900_u64).find(|it| {
+                lag.keeps_growing(1000 << 20, megabytes(*it) << 20, Millis(1000 * it.cast_signed()))
+            })
+        };
+        assert_eq!(dropped_at(|second| 5000 - second), None);
+        assert_eq!(dropped_at(|_| 249), None);
+        assert_eq!(dropped_at(|second| second), Some(310));
+    }
+
+    #[test]
     fn the_hard_limit_holds_at_once_and_the_soft_one_after_a_while() {
         let set = |limits: &str| {
             let pairs: &[(&[u8], &[u8])] = &[
@@ -95,14 +135,14 @@ mod tests {
         };
         let config = set("replica 2000 1000 5");
         let mut lag = Lag::default();
-        assert!(!lag.is_too_long(&config, 1999, Millis(0)));
-        assert!(!lag.is_too_long(&config, 1000, Millis(5_900)));
-        assert!(lag.is_too_long(&config, 1000, Millis(6_000)));
-        assert!(!lag.is_too_long(&config, 999, Millis(7_000)));
-        assert!(!lag.is_too_long(&config, 1000, Millis(8_000)), "it was below meanwhile");
-        assert!(lag.is_too_long(&config, 2000, Millis(8_000)));
+        assert!(!lag.exceeds_limit(&config, 1999, Millis(0)));
+        assert!(!lag.exceeds_limit(&config, 1000, Millis(5_900)));
+        assert!(lag.exceeds_limit(&config, 1000, Millis(6_000)));
+        assert!(!lag.exceeds_limit(&config, 999, Millis(7_000)));
+        assert!(!lag.exceeds_limit(&config, 1000, Millis(8_000)), "it was below meanwhile");
+        assert!(lag.exceeds_limit(&config, 2000, Millis(8_000)));
         let config = set("replica 50 50 0");
-        assert!(!lag.is_too_long(&config, 99, Millis(9_000)), "the backlog holds as much");
-        assert!(lag.is_too_long(&config, 100, Millis(9_000)));
+        assert!(!lag.exceeds_limit(&config, 99, Millis(9_000)), "the backlog holds as much");
+        assert!(lag.exceeds_limit(&config, 100, Millis(9_000)));
     }
 }

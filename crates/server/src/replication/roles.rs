@@ -170,6 +170,10 @@ pub fn resume(server: &dyn ReplicationHost, point: Point) {
         server.engine().journal.append_raw(point.database, &[]);
     } else {
         keep_history(server);
+        if server.engine().settings.in_cluster {
+            // Its replicas may be loading too, and return long after its first writes.
+            server.node().log_changed_keys(&server.node().config());
+        }
     }
 }
 

@@ -29,10 +29,11 @@ impl Spool {
         self.len
     }
 
-    /// Appends all of the bytes, or none.
-    pub fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+    /// Appends all of the bytes, or none. A large spool leaves `reserve` bytes of the disk free.
+    pub fn push(&mut self, bytes: &[u8], reserve: impl FnOnce() -> u64) -> io::Result<()> {
         if self.segments.back().is_none_or(|(_, len)| *len >= SEGMENT_BYTES) {
-            self.segments.push_back((create(self.len)?, 0));
+            let reserve = if self.len >= FREE_BYTES_MIN { reserve() } else { 0 };
+            self.segments.push_back((create(self.len.max(reserve))?, 0));
         }
         let Some((file, len)) = self.segments.back_mut() else {
             unreachable!("there is a segment")
@@ -71,10 +72,10 @@ impl Spool {
     }
 }
 
-fn create(spooled: u64) -> io::Result<File> {
+fn create(free_bytes: u64) -> io::Result<File> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let disk = rustix::fs::statvfs(".")?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN.max(spooled) {
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN.max(free_bytes) {
         return Err(io::ErrorKind::StorageFull.into());
     }
     #[cfg(target_os = "linux")]

@@ -233,6 +233,7 @@ pub fn review_drain(server: &Server) {
     let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
     let is_on = server.cluster.is_on()
         && (matches!(phase, Some(Phase::Clients | Phase::Replicas))
+            || server.durability.saves.is_wanted_at_end()
             || !server.cluster.is_started()
             || server.cluster.table().is_removed()
             || crate::cluster::disk::has_dropped_out(server));
@@ -277,6 +278,12 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     tell_of_replicas(server);
     let wanted = options.save.unwrap_or(!server.node.config().save.is_empty());
     let saves = wanted && !server.node.engine.restrictions.has(Restriction::Loading);
+    server.durability.saves.ask_at_end(saves);
+    if saves && server.cluster.is_on() {
+        // Nothing is served during the save, and a refused client tries another node.
+        server.listeners.close_forwarding();
+        server.shutdown.drain.is_on.store(true, Ordering::Relaxed);
+    }
     let prepared = match options.force {
         true => Ok(()),
         false if is_unsafe(server, options) => Err(Refused::OwnsSlots),
@@ -285,13 +292,18 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     if let Err(reason) = prepared {
         warning(&reason.to_string());
         warning("Errors trying to shut down the server. Check the logs for more information.");
+        server.durability.saves.ask_at_end(false);
         call_off(server);
         return Err(reason);
     }
-    server.durability.saves.ask_at_end(saves);
     // Replicas that were waited for are not waited for again: nothing was changed since.
     let hurries = options.now || server.shutdown.is_underway();
     server.replication.hurries.store(hurries, Ordering::Release);
+    if saves {
+        // The workers finish their turns, and one more write would make the server save all its data again.
+        server.shutdown.underway.store(true, Ordering::Release);
+        server.refresh_pause();
+    }
     server.node.stop();
     Ok(())
 }

@@ -16,3 +16,4 @@ pub mod supervisor;
 pub mod thread_priority;
 pub mod threads;
 pub mod watchdog;
+pub mod writeback;

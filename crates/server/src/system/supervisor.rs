@@ -45,6 +45,11 @@ impl Supervisor {
         self.tell("READY=1\nSTATUS=Ready to accept connections\n");
     }
 
+    /// Sets the line that `systemctl status` shows.
+    pub fn show(self, status: &dyn std::fmt::Display) {
+        self.tell(&format!("STATUS={status}\n"));
+    }
+
     /// Tells that the end has begun.
     pub fn stopping(self) {
         self.tell("STOPPING=1\nSTATUS=Shutting down\n");

@@ -9,7 +9,7 @@ mod log;
 pub mod names;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use larder_base::{KeyHasher, Slot, SlotSet};
 use parking_lot::RwLock;
@@ -21,10 +21,15 @@ use crate::keyspace::subscribers::{BulkChange, Filter, KeyChange, Subscriber};
 use crate::keyspace::{DbIndex, Keyspace, Located};
 use crate::{Readable, Text};
 
+const SLOTS: u16 = 16_384;
+const _: () = assert!(SLOTS as usize == Slot::COUNT);
+
 /// The index and the log of one keyspace.
 pub struct Tags {
     hasher: KeyHasher,
     is_on: AtomicBool,
+    /// The slots below this number may have entries from before tags were turned on, which the index still lacks.
+    unindexed: AtomicU16,
     log: RwLock<Log>,
     index: Index,
 }
@@ -38,13 +43,24 @@ pub struct Invalidated {
 
 impl Tags {
     pub(crate) fn new(hasher: KeyHasher) -> Tags {
-        Tags { hasher, is_on: AtomicBool::new(false), log: RwLock::default(), index: Index::new() }
+        Tags {
+            hasher,
+            is_on: AtomicBool::new(false),
+            unindexed: AtomicU16::new(0),
+            log: RwLock::default(),
+            index: Index::new(),
+        }
     }
 
     /// Whether entries are indexed.
     #[inline]
     pub fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// The number of slots whose older entries are not indexed yet. An invalidation must wait until it is 0.
+    pub fn unindexed_slots(&self) -> u16 {
+        self.unindexed.load(Ordering::Acquire)
     }
 
     /// An estimate of the index's memory. It is 0 exactly if no entry is indexed.
@@ -166,12 +182,13 @@ impl Keyspace {
         &self.tags
     }
 
-    /// Turns tags on, which reads all keys, or off. `random` sets this node's tickets apart from all others. Only in the
-    /// exclusive section, or while data is loading.
-    pub fn switch_tags(&self, on: bool, random: u64) {
+    /// Turns tags on or off. `random` sets this node's tickets apart from all others. Turning them on reads all keys, unless the
+    /// caller `defers` that to [`Keyspace::index_next_slot`]. Only in the exclusive section, or while data is loading.
+    pub fn switch_tags(&self, on: bool, random: u64, defers: bool) {
         if self.tags.is_on.swap(on, Ordering::Relaxed) == on {
             return;
         }
+        self.tags.unindexed.store(if on && defers { SLOTS } else { 0 }, Ordering::Release);
         *self.tags.log.write() = Log::starting_at(random);
         let subscriber: Arc<dyn Subscriber> = self.tags.clone();
         if !on {
@@ -182,7 +199,21 @@ impl Keyspace {
         // A thread that loads data may hold a slot with changes from before the subscription.
         let slots = self.stored_databases().filter_map(|db| self.slots(db)).flatten();
         slots.for_each(|slot| drop(slot.lock()));
-        self.tags.bulk_changed(BulkChange::Filled(&|visit| self.visit_all(visit)));
+        if !defers {
+            self.tags.bulk_changed(BulkChange::Filled(&|visit| self.visit_all(visit)));
+        }
+    }
+
+    /// Indexes the older entries of one more slot, in all databases. No value may be cold, and the exclusive section must not
+    /// begin meanwhile.
+    pub fn index_next_slot(&self) {
+        let Some(slot) = self.tags.unindexed_slots().checked_sub(1).and_then(Slot::new) else {
+            return;
+        };
+        for db in self.stored_databases().filter(|db| !self.is_empty(*db)) {
+            self.visit_slots(db, [slot], &mut |db, it| self.tags.update(db, it.key(), Some(it)));
+        }
+        self.tags.unindexed.store(slot.get(), Ordering::Release);
     }
 }
 

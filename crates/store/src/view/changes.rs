@@ -265,21 +265,31 @@ impl Keyspace {
 
     /// Visits every record, even one that is due or hidden.
     pub(crate) fn visit_all(&self, visit: &mut Visitor<'_>) {
-        let settings = Settings::default();
         for db in self.stored_databases() {
-            let (mut reader, see) =
-                (BulkReader::default(), &mut |record: Readable<'_>| visit(db, record));
-            for slot in self.occupied_slots(db).into_iter().filter_map(Slot::new) {
-                let keys = self.keys_in_slot(db, slot, usize::MAX);
-                let mut view = self.view_slots(&settings, db, &[slot.get()], Millis(0));
-                view.set_expiry_mode(ExpiryMode::Keep);
-                for key in keys {
-                    view.stored_record(&key).into_iter().for_each(|record| reader.add(record, see));
-                }
-            }
-            // The tier has reported such a value, and there is nothing to show of it.
-            let _ = reader.finish(see);
+            self.visit_slots(db, self.occupied_slots(db).into_iter().filter_map(Slot::new), visit);
         }
+    }
+
+    /// The same for some slots of one database. A value in memory is shown while its slot is locked.
+    pub(crate) fn visit_slots(
+        &self,
+        db: DbIndex,
+        slots: impl IntoIterator<Item = Slot>,
+        visit: &mut Visitor<'_>,
+    ) {
+        let settings = Settings::default();
+        let (mut reader, see) =
+            (BulkReader::default(), &mut |record: Readable<'_>| visit(db, record));
+        for slot in slots {
+            let keys = self.keys_in_slot(db, slot, usize::MAX);
+            let mut view = self.view_slots(&settings, db, &[slot.get()], Millis(0));
+            view.set_expiry_mode(ExpiryMode::Keep);
+            for key in keys {
+                view.stored_record(&key).into_iter().for_each(|record| reader.add(record, see));
+            }
+        }
+        // The tier has reported such a value, and there is nothing to show of it.
+        let _ = reader.finish(see);
     }
 }
 

@@ -176,7 +176,8 @@ impl Applier<'_> {
             }
             execution.reply().truncate(0);
             if records && super::goes_on(&result) {
-                engine.journal.append_raw(*db, parsed.raw);
+                let end = engine.journal.append_raw(*db, parsed.raw);
+                super::note_keys(&engine.changed, end, &request);
             }
             execution.commit(&mut state.stats, ready);
             let ended = Ticks::now();

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::sync::atomic::Ordering;
 
+use larder_cluster::layout::WorkKind;
 use larder_cluster::replication::{Offset, Position, ReplicationId, Stage, SyncRequest};
 use larder_persist::rdb;
 use larder_store::DbIndex;
@@ -22,7 +23,7 @@ use crate::system::log::notice;
 pub(super) fn note_from_now(node: &Node, is_larder: bool) {
     let writes = node.engine.journal.records_effects();
     if is_larder && writes && !node.engine.changed.is_on() {
-        node.engine.changed.start(node.changed_keys_max(&node.config()), node.engine.journal.end());
+        node.log_changed_keys(&node.config());
     }
 }
 
@@ -76,8 +77,8 @@ impl ReplicaSender<'_> {
         let tags = server.engine().changed.complete(gathered)?;
         let dbs = (0..server.engine().keyspace.databases()).filter_map(|db| u8::try_from(db).ok());
         let keys: usize = dbs.map(|db| server.engine().keyspace.len(DbIndex(db))).sum();
-        // With most of them changed, all of them are simpler.
-        let few = tags.len() <= keys / 2;
+        // In a full cache, half of the changed keys were evicted, and cost only their fingerprints.
+        let few = tags.len() < 2 * keys;
         few.then(|| cut(server.node()).ok()).flatten().map(|taken| (taken, tags, history.id))
     }
 
@@ -116,7 +117,11 @@ impl ReplicaSender<'_> {
             ("larder-slot-imports", &*imports),
         ];
         let transfer = self.transfer.clone();
-        let progress = |seen, all| transfer.iter().for_each(|it| it.advance(seen, all));
+        let meter = server.node().long_work.begin(WorkKind::Changes);
+        let progress = |seen, all| {
+            transfer.iter().for_each(|it| it.advance(seen, all));
+            meter.advance(seen as u64, all as u64);
+        };
         let mut wire = Wire { feed: self, reader, end: None };
         let written = rdb_file::write_changes(
             &**server, snapshot, tags, options, &notes, &mut wire, progress,

@@ -14,6 +14,7 @@ use larder_engine::journal::Reader;
 use larder_net::Until;
 
 use super::{End, LOOK_SOON, ReplicaSender};
+use crate::replication::host::ReplicationHost;
 use crate::replication::spool::Spool;
 use crate::system::log::warning;
 
@@ -78,7 +79,7 @@ impl ReplicaSender<'_> {
         while lag() > room / SPOOL_FROM_PART && self.has_disk() {
             let parts = reader.read(journal, PORTION_BYTES)?;
             let Some(part) = parts.first() else { break };
-            let spooled = self.relief.stream.push(part.bytes());
+            let spooled = self.relief.stream.push(part.bytes(), || disk_reserve(&**self.server));
             if self.check_spooled(spooled) {
                 reader.advance(part.end());
             }
@@ -107,7 +108,7 @@ impl ReplicaSender<'_> {
                 || room > 0 && preserved > room / SPOOL_FROM_PART
                 || node.are_writes_waiting())
         {
-            let spooled = self.relief.snapshot.push(bytes);
+            let spooled = self.relief.snapshot.push(bytes, || disk_reserve(&**self.server));
             return Ok(self.check_spooled(spooled));
         }
         if !self.has_disk() && node.are_writes_waiting() {
@@ -165,4 +166,12 @@ impl ReplicaSender<'_> {
         let state = self.replica.replica_state.lock();
         format!("{}:{}", self.replica.host(&state), state.port)
     }
+}
+
+/// The free space that the node's own files will need: for the AOF to grow and be rewritten, and for the next save.
+fn disk_reserve(server: &dyn ReplicationHost) -> u64 {
+    let aof = server.durability().aof.status();
+    let saved =
+        if server.node().config().save.is_empty() { 0 } else { (server.node().memory.used)() };
+    (3 * aof.base_size).saturating_sub(aof.size).max(aof.size / 2) + saved as u64
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Instant;
 
+use larder_cluster::layout::WorkKind;
 use larder_cluster::replication::Position;
 use larder_persist::rdb::Options;
 use larder_regions::Settings;
@@ -30,6 +31,7 @@ use crate::replication::lifecycle::mark_full_sync;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;
+use crate::system::writeback::Flushing;
 
 /// Bytes of a piece.
 const PIECE: usize = 1 << 20;
@@ -209,8 +211,9 @@ impl Copy {
         let (pid, number) = (std::process::id(), NUMBERS.fetch_add(1, Ordering::Relaxed));
         let path = Temporary(PathBuf::from(format!("temp-replica-{pid}-{number}.rdb")));
         let watched: Vec<_> = self.takers.iter().map(|taker| Arc::clone(&taker.gone)).collect();
-        let mut file = leftovers::create(&path.0)?;
-        self.write(snapshot, &watched, &mut file)?;
+        let file = leftovers::create(&path.0)?;
+        let flushes = self.server.node().config().rdb_save_incremental_fsync;
+        self.write(snapshot, &watched, &mut Flushing::new(&file, flushes))?;
         Ok(Some(Arc::new(path)))
     }
 
@@ -258,8 +261,10 @@ impl Copy {
                 |_, _| {},
             );
         }
+        let meter = self.server.node().long_work.begin(WorkKind::Sync);
         rdb_file::write(&*self.server, snapshot, options, &notes, sink, |seen, all| {
             self.transfer.advance(seen, all);
+            meter.advance(seen as u64, all as u64);
             match watched.iter().all(|gone| gone.load(Ordering::Relaxed)) {
                 true => Err(nobody()),
                 false => Ok(()),

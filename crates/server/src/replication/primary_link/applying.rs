@@ -45,9 +45,8 @@ impl Call<'_, '_> {
         self.held_back = false;
         while !stream.is_empty() {
             MutexGuard::bump(&mut state);
-            if self.server.replication().state().generation != self.generation {
-                return Err(End::Changed);
-            }
+            // A write after the final snapshot would make the server save all its data again.
+            self.check()?;
             if batch.is_done() {
                 batch.read(&node.engine, self.applier.database(), stream);
                 _values = self.read_ahead(&batch);

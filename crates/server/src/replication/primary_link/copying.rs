@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use larder_cluster::layout::WorkKind;
 use larder_cluster::replication::{Output, Position};
-use larder_engine::Engine;
 use larder_engine::restrictions::Restriction;
 use larder_persist::rdb::Reader;
 use larder_store::{DbIndex, Keyspace};
@@ -24,6 +24,7 @@ use crate::durability::journal::Mode;
 use crate::durability::rdb_file::{self, Due, Loaded};
 use crate::durability::region_state;
 use crate::durability::{databases, leftovers};
+use crate::node::Node;
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
 use crate::system::clock::now;
@@ -233,13 +234,14 @@ impl<'s> Call<'s, '_> {
             // What is loaded as it comes was taken when its first byte came.
             return Err(End::Snapshot("it is empty".to_owned()));
         };
-        file.sync_all().map_err(no_file)?;
+        // The file is deleted after the load, so it needs no fsync.
+        let len = file.metadata().map_err(no_file)?.len();
         let server = self.server;
         let mut source = BufReader::with_capacity(1 << 20, File::open(path).map_err(no_file)?);
-        verify(server.engine(), &mut source).map_err(End::Snapshot)?;
+        verify(server.node(), &mut source, len).map_err(End::Snapshot)?;
         // Nothing may fail between the end of the old data and `take_over`.
         source.rewind().map_err(no_file)?;
-        server.durability().load_progress.begin(file.metadata().map_err(no_file)?.len());
+        server.durability().load_progress.begin(len);
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
             true => rdb_file::load_changes(server, source),
@@ -378,10 +380,13 @@ fn no_file(error: io::Error) -> End {
 }
 
 /// Reads all of it and keeps nothing: whether it is whole.
-fn verify(engine: &Engine, source: impl BufRead) -> Result<(), String> {
+fn verify(node: &Node, source: impl BufRead, len: u64) -> Result<(), String> {
     let refuse = |error: larder_persist::rdb::Error| error.to_string();
-    let mut reader = Reader::new(source, &engine.settings.thresholds).map_err(refuse)?;
-    while reader.next_item().map_err(refuse)?.is_some() {}
+    let mut reader = Reader::new(source, &node.engine.settings.thresholds).map_err(refuse)?;
+    let meter = node.long_work.begin(WorkKind::Check);
+    while reader.next_item().map_err(refuse)?.is_some() {
+        meter.advance(reader.offset(), len);
+    }
     Ok(())
 }
 

@@ -10,7 +10,7 @@ const DB: DbIndex = DbIndex(0);
 
 fn node(random: u64) -> Keyspace {
     let keyspace = Keyspace::new(KeyHasher::new(1, 2), 2);
-    keyspace.switch_tags(true, random);
+    keyspace.switch_tags(true, random, false);
     keyspace
 }
 
