@@ -23,6 +23,8 @@ x-node: &node
     - ${LARDER_PASSWORD}
     - --appendonly
     - "yes"
+    - --save
+    - ""
     - --cluster-databases
     - "16"
     - --cluster-require-full-coverage

@@ -52,7 +52,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # A primary hands its slots to a replica on SIGTERM, and then saves.
+      # A primary hands its slots to a replica on SIGTERM. With save points, add 100 seconds for each GiB of memory.
       terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
@@ -101,6 +101,8 @@ spec:
             - $(LARDER_PASSWORD)
             - --appendonly
             - "yes"
+            - --save
+            - ""
             # The rest is for snapshots (15% of maxmemory plus 30 MB), client buffers and the program.
             - --maxmemory
             - 70%

@@ -48,7 +48,7 @@ nodes:
     requests: {cpu: "1", memory: 2Gi}
     limits: {memory: 2Gi}
   # Keepers need a volume even with `appendonly no`. Kubernetes allows no later change of these two values. The size must
-  # hold five copies of `maxmemory` and the tier: three for the AOF, and two for snapshots.
+  # hold three copies of `maxmemory` and the tier for the AOF, and two more if the option `save` has save points.
   volume: {size: 8Gi, storageClass: ""}
   annotations: {}
   labels: {}

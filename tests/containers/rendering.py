@@ -54,7 +54,7 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"notify-keyspace-events": "kea"}}, "KEA or Ex"),
     ({"options": {"client-output-buffer-limit": "pubsub 32Mi 8Mi 60"}}, "pubsub 32mb"),
     ({"nodes": {"config": "save 900\nsave 60 1000"}}, "save needs"),
-    ({"tier": {"enabled": True}}, "needs 167Gi"),
+    ({"tier": {"enabled": True}}, "needs 101Gi"),
     ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
 ]
 
@@ -74,7 +74,7 @@ def check(kubelet: Kubelet) -> None:
     render(plane, {"options": RIGHT, "nodes": {"config": "\n".join(lines)}})
     render(plane, {"tier": {"enabled": True}}, "--is-upgrade")
     render(plane, {"tier": {"enabled": True}, "options": {"appendonly": False, "save": ""}})
-    assert "needs 14Gi" in plane.helm("install", "other", CHART, "--set=nodes.resources.limits.memory=4Gi", succeeds=False)
+    assert "needs 9Gi" in plane.helm("install", "other", CHART, "--set=nodes.resources.limits.memory=4Gi", succeeds=False)
 
     text = render(plane, USUAL)
     assert text == render(plane, USUAL) and "keepOptions" in text

@@ -1,4 +1,4 @@
-{{/* The nodes' configuration. A change restarts them, so it must not depend on the shape, the users or `options`. */}}
+{{/* The nodes' configuration. A change restarts them, so it must not depend on the shape, the users or `options`, apart from `appendonly`. */}}
 {{- define "larder.conf" -}}
 {{- $tls := ternary "" "tls-" (empty .Values.tls.secret) -}}
 dir /data
@@ -34,15 +34,21 @@ masteruser larder
 {{- if not (include "larder.hasPassword" .) }}
 protected-mode no
 {{- end }}
+{{- $present := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" (include "larder.name" $))).data | default dict }}
 {{- if not (include "larder.hasVolume" .) }}
 save ""
 {{- else }}
 appendonly yes
+{{- /* A release that began with save points keeps them, and so does one without an AOF, which would otherwise store nothing. */}}
+{{- $aof := dig "appendonly" "yes" (include "larder.parse" .Values.nodes.config | fromJson) }}
+{{- range $name, $value := .Values.options }}{{ if eq (lower $name) "appendonly" }}{{ $aof = include "larder.text" $value }}{{ end }}{{ end }}
+{{- if and (eq (lower $aof) "yes") (or (empty $present) (contains "appendonly yes\nsave \"\"" (get $present "larder.conf"))) }}
+save ""
+{{- end }}
 {{- end }}
 # The rest is for snapshots, client buffers and the program.
 maxmemory 70%
 {{- /* A release that began with the former default keeps it, because its keys may have no TTL. */}}
-{{- $present := (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-nodes" (include "larder.name" $))).data | default dict }}
 {{- if or (contains "70%\nmaxmemory-policy allkeys-lru" (get $present "larder.conf")) (include "larder.hasOldImage" .) }}
 maxmemory-policy allkeys-lru
 {{- else }}

@@ -34,8 +34,10 @@ spec:
     spec:
       {{- include "larder.pod" (list . .Values.nodes) | nindent 6 }}
       automountServiceAccountToken: false
-      # A primary hands its slots to a replica on SIGTERM, and then saves.
-      terminationGracePeriodSeconds: 120
+      # A primary hands its slots to a replica on SIGTERM, and may then have to save all its data, at 10 MiB/s or more.
+      {{- $bytes := dig "limits" "memory" "64Gi" (default dict .Values.nodes.resources) | include "larder.bytes" | int64 }}
+      {{- if .Values.tier.enabled }}{{ $bytes = include "larder.bytes" .Values.tier.size | add $bytes }}{{ end }}
+      terminationGracePeriodSeconds: {{ div $bytes 10485760 | add 120 }}
       affinity: {{ include "larder.affinity" . }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
