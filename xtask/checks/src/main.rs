@@ -96,6 +96,8 @@ enum Task {
     SemanticCache(check::semantic_cache::Args),
     /// Real Sentinels fail a Larder primary over.
     Sentinel(check::sentinel::Args),
+    /// A full cache of any size goes through a crash, restarts, syncs, a resize, a backup and a restore.
+    Size(check::size::Args),
     /// Whole slots move between Larder and Valkey 9 under load.
     SlotMoves(check::slot_moves::Args),
     /// All features in combination.
@@ -148,6 +150,7 @@ fn main() -> Result<()> {
         Task::Search(args) => check::search::run(&args),
         Task::SemanticCache(args) => check::semantic_cache::run(&args),
         Task::Sentinel(args) => check::sentinel::run(&args),
+        Task::Size(args) => check::size::run(&args),
         Task::SlotMoves(args) => check::slot_moves::run(&args),
         Task::Together(args) => check::together::run(&args),
         Task::Upgrade(args) => check::upgrade::run(&args),

@@ -15,9 +15,12 @@ const BUILD_CLIENT_FEATURES: Action = Cargo("test --package larder-client --all-
 /// The heavy suites against the release build, and the bounds on time that the gate leaves out.
 pub const LONG: Tier = Tier {
     subject: Some("release/larder"),
-logs: "long", resumes: true,
+    logs: "long",
+    resumes: true,
     steps: &[
-        step(BUILD, "the programs and the tests compile",
+        step(
+            BUILD,
+            "the programs and the tests compile",
             &[],
             &[
                 BUILD_PROGRAMS,
@@ -25,26 +28,65 @@ logs: "long", resumes: true,
                 Cargo("build --release --bin larder"),
                 Call(build_redis_rs),
             ],
-        ).at(First),
-        step("together", "features keep their promises in combination",
+        )
+        .at(First),
+        step(
+            "together",
+            "features keep their promises in combination",
             &[Need::Libfaketime],
             &[Check("together swarm --seed 2 --minutes 20 --keep-going")],
         ),
-        step("sweep", "every command on every port of every role", &[], &[Check("together sweep")]).reading(&["docs/forwarding.md"]),
-        step("sanitizer", "the crates with unsafe code under AddressSanitizer", &[], &[Built(sanitizer::unit_tests)]).at(Compiling),
-        step("sanitized-server", "the conformance scripts under AddressSanitizer", &[REDIS_74, REDIS_88, VALKEY_91], &[Built(sanitizer::conformance)]).building(&[Built(sanitizer::build_program)]),
-        step("advisories", "no dependency has a known vulnerability", &[CargoDeny, Need::Advisories], &[Cargo("deny check advisories")]).at(Patient),
-        step("installed", "the README's install command", &[], &[Check("installed")]).at(Compiling).reading(&["README.md"]),
+        step("sweep", "every command on every port of every role", &[], &[Check("together sweep")])
+            .reading(&["docs/forwarding.md"]),
+        step(
+            "sanitizer",
+            "the crates with unsafe code under AddressSanitizer",
+            &[],
+            &[Built(sanitizer::unit_tests)],
+        )
+        .at(Compiling),
+        step(
+            "sanitized-server",
+            "the conformance scripts under AddressSanitizer",
+            &[REDIS_74, REDIS_88, VALKEY_91],
+            &[Built(sanitizer::conformance)],
+        )
+        .building(&[Built(sanitizer::build_program)]),
+        step(
+            "advisories",
+            "no dependency has a known vulnerability",
+            &[CargoDeny, Need::Advisories],
+            &[Cargo("deny check advisories")],
+        )
+        .at(Patient),
+        step("installed", "the README's install command", &[], &[Check("installed")])
+            .at(Compiling)
+            .reading(&["README.md"]),
         step("fuzz", "each fuzz target, briefly", &[], &[Call(|| fuzz::run(&[]))]).at(Compiling),
-        step("measure-tests", "the unit tests of the measurements",
+        step(
+            "measure-tests",
+            "the unit tests of the measurements",
             &[],
             &[
-                Cargo("test --workspace --bin larder-measure"), Cargo("test --package larder-checks --lib"),
+                Cargo("test --workspace --bin larder-measure"),
+                Cargo("test --package larder-checks --lib"),
             ],
-        ).at(Compiling),
-        step("without-io-uring", "tests of the program where io_uring is forbidden", MORE_TESTS.needs, &[Cargo("LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip as_root --skip ::timed_ --skip io_uring::")]),
-        step("upgrade", "from the last release and back, under load", &[], &[Check("upgrade")]).building(&[Check("upgrade --build-only")]),
-        step("operate", "`larder cluster` under load, and killed halfway",
+        )
+        .at(Compiling),
+        step(
+            "without-io-uring",
+            "tests of the program where io_uring is forbidden",
+            MORE_TESTS.needs,
+            &[Cargo(
+                "LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip \
+                 as_root --skip ::timed_",
+            )],
+        ),
+        step("upgrade", "from the last release and back, under load", &[], &[Check("upgrade")])
+            .building(&[Check("upgrade --build-only")]),
+        step(
+            "operate",
+            "`larder cluster` under load, and killed halfway",
             &[VALKEY_91],
             &[
                 Check("operate"),
@@ -52,8 +94,16 @@ logs: "long", resumes: true,
                 Check("operate --kills --mixed"),
             ],
         ),
-        step("conformance", "tests/conformance gets the replies of Redis", &[REDIS_74, REDIS_88, VALKEY_91], &[Check("conformance")]).at(Patient),
-        step("differential", "random commands get the replies of Redis",
+        step(
+            "conformance",
+            "tests/conformance gets the replies of Redis",
+            &[REDIS_74, REDIS_88, VALKEY_91],
+            &[Check("conformance")],
+        )
+        .at(Patient),
+        step(
+            "differential",
+            "random commands get the replies of Redis",
             &[REDIS_74, REDIS_88],
             &[
                 Check("differential --seed 2 --commands 1000000|2000000"),
@@ -65,156 +115,398 @@ logs: "long", resumes: true,
                 Check("differential --seed 8 --commands 50000|200000 --storage --redis-8"),
                 Check("differential --seed 9 --commands 300000|1000000 --all-long --workers 2"),
             ],
-        ).at(Patient),
-        step("rdb-matrix", "Larder and Redis read each other's RDB files", &[REDIS_70], &[Check("rdb-matrix --sets 50|200")]).at(Patient),
-        step("aof-matrix", "Larder and Redis read each other's AOFs", &[REDIS_70], &[Check("aof-matrix --sets 8|20")]).at(Patient),
-        step("replication", "Larder and Redis replicate each other",
+        )
+        .at(Patient),
+        step(
+            "rdb-matrix",
+            "Larder and Redis read each other's RDB files",
+            &[REDIS_70],
+            &[Check("rdb-matrix --sets 50|200")],
+        )
+        .at(Patient),
+        step(
+            "aof-matrix",
+            "Larder and Redis read each other's AOFs",
+            &[REDIS_70],
+            &[Check("aof-matrix --sets 8|20")],
+        )
+        .at(Patient),
+        step(
+            "replication",
+            "Larder and Redis replicate each other",
             &[REDIS_70],
             &[Check("replication --chains 6|20"), Check("replication --restarts 15|50")],
         ),
-        step("sentinel", "real Sentinels fail a primary over", &[REDIS_70, PythonPackages], &[Check("sentinel --rounds 2|4")]),
-        step("crashes", "crashes and failing disks lose no promised write",
+        step(
+            "sentinel",
+            "real Sentinels fail a primary over",
+            &[REDIS_70, PythonPackages],
+            &[Check("sentinel --rounds 2|4")],
+        ),
+        step(
+            "crashes",
+            "crashes and failing disks lose no promised write",
             &[],
             &[Check("crash-points 50000|200000 2"), Check("crash --rounds 10|20")],
         ),
-        step("restarts", "a primary returns with full, older or no data", &[], &[Check("restarts --rounds 10|40")]),
-        step("primary-crash", "a hundred crashes of a primary",
+        step(
+            "restarts",
+            "a primary returns with full, older or no data",
             &[],
-            &[Cargo("LARDER_CRASH_ROUNDS=100 test --test program -- --include-ignored primary_crash")],
+            &[Check("restarts --rounds 10|40")],
         ),
-        step("memcached", "random requests get the replies of memcached", &[Need::Memcached], &[Check("memcached-differential --seed 2")]).at(Patient),
-        step("search", "random queries get the reference's replies", &[], &[Check("search --queries 50000|200000")]),
-        step("memcached-clients", "memcached's clients work unmodified", &[Need::MemcachedClients, Node], &[Check("memcached-clients")]),
-        step("import-services", "an application moves in from imitated services", &[VALKEY_91], &[Check("import-services --rounds 8")]),
-        step("migrating", "the migration guide, in and back out", &[REDIS_88, VALKEY_91], &[Check("migrating")]).reading(&["docs/migrating.md", "docs/import.md"]),
-        step("import", "data moves between real servers under load", &[REDIS_88, VALKEY_91, Need::Memcached], &[Check("import")]),
-        step("manifests", "the compose file and the Kubernetes manifests", &[Need::Namespaces], &[Check("manifests")]),
-        step("helm", "the chart on a real control plane", &[Need::Namespaces, Need::Kubernetes], &[Check("helm")]),
-        step("object-store", "backups in S3, with broken uploads", &[Need::SeaweedFs], &[Check("object-store --megabytes 40|200")]),
-        step("no-loss-crash", "forwarded clients lose nothing in no-loss mode", &[Need::Libfaketime], &[Check("together swarm --seed 4 --rounds 5|20 --keep-going --with no-loss,one-shard,forwarding-port,kill-primary")]),
-        step("endpoint", "four plain clients while three shards restart, resize and crash",
+        step(
+            "primary-crash",
+            "a hundred crashes of a primary",
+            &[],
+            &[Cargo(
+                "LARDER_CRASH_ROUNDS=100 test --test program -- --include-ignored \
+                 primary_crash",
+            )],
+        ),
+        step(
+            "memcached",
+            "random requests get the replies of memcached",
+            &[Need::Memcached],
+            &[Check("memcached-differential --seed 2")],
+        )
+        .at(Patient),
+        step(
+            "search",
+            "random queries get the reference's replies",
+            &[],
+            &[Check("search --queries 50000|200000")],
+        ),
+        step(
+            "memcached-clients",
+            "memcached's clients work unmodified",
+            &[Need::MemcachedClients, Node],
+            &[Check("memcached-clients")],
+        ),
+        step(
+            "import-services",
+            "an application moves in from imitated services",
+            &[VALKEY_91],
+            &[Check("import-services --rounds 8")],
+        ),
+        step(
+            "migrating",
+            "the migration guide, in and back out",
+            &[REDIS_88, VALKEY_91],
+            &[Check("migrating")],
+        )
+        .reading(&["docs/migrating.md", "docs/import.md"]),
+        step(
+            "import",
+            "data moves between real servers under load",
+            &[REDIS_88, VALKEY_91, Need::Memcached],
+            &[Check("import")],
+        ),
+        step(
+            "manifests",
+            "the compose file and the Kubernetes manifests",
+            &[Need::Namespaces],
+            &[Check("manifests")],
+        ),
+        step(
+            "helm",
+            "the chart on a real control plane",
+            &[Need::Namespaces, Need::Kubernetes],
+            &[Check("helm")],
+        ),
+        step(
+            "object-store",
+            "backups in S3, with broken uploads",
+            &[Need::SeaweedFs],
+            &[Check("object-store --megabytes 40|200")],
+        ),
+        step(
+            "no-loss-crash",
+            "forwarded clients lose nothing in no-loss mode",
+            &[Need::Libfaketime],
+            &[Check(
+                "together swarm --seed 4 --rounds 5|20 --keep-going --with \
+                 no-loss,one-shard,forwarding-port,kill-primary",
+            )],
+        ),
+        step(
+            "endpoint",
+            "four plain clients while three shards restart, resize and crash",
             &[PythonPackages, Node, Need::Haproxy, Need::Ruby],
             &[Check("endpoint --crashes 6|20")],
         ),
-        step("histories", "long and short requests are linearizable",
+        step(
+            "histories",
+            "long and short requests are linearizable",
             &[],
-            &[Cargo("LARDER_HISTORY_ROUNDS=50|500 test --test program -- --include-ignored histories::")],
+            &[Cargo(
+                "LARDER_HISTORY_ROUNDS=50|500 test --test program -- --include-ignored \
+                 histories::",
+            )],
         ),
-        step("flips", "each byte of a data file is damaged in turn", &[], &[Check("flips --kilobytes 16|64")]).at(Patient),
-        step("prometheus", "a real Prometheus scrapes a cluster", &[Node, Need::Prometheus], &[Check("monitoring prometheus")]),
-        step("status-page", "Chromium shows the status page", &[Node, Need::Chromium], &[Check("monitoring page")]),
-        step("clients", "real clients and job queues work unmodified", &[REDIS_70, PythonPackages, Node], &[Check("clients")]),
-        step("caching", "the Python and Node libraries",
+        step(
+            "flips",
+            "each byte of a data file is damaged in turn",
+            &[],
+            &[Check("flips --kilobytes 16|64")],
+        )
+        .at(Patient),
+        step(
+            "prometheus",
+            "a real Prometheus scrapes a cluster",
+            &[Node, Need::Prometheus],
+            &[Check("monitoring prometheus")],
+        ),
+        step(
+            "status-page",
+            "Chromium shows the status page",
+            &[Node, Need::Chromium],
+            &[Check("monitoring page")],
+        ),
+        step(
+            "clients",
+            "real clients and job queues work unmodified",
+            &[REDIS_70, PythonPackages, Node],
+            &[Check("clients")],
+        ),
+        step(
+            "caching",
+            "the Python and Node libraries",
             &[VALKEY_91, PythonPackages, Node],
             &[
                 Check("caching --long"),
-                Cargo("LARDER_RACES=50000|200000 test --test program -- --include-ignored cache_races"),
+                Cargo(
+                    "LARDER_RACES=50000|200000 test --test program -- --include-ignored \
+                 cache_races",
+                ),
             ],
-        ).reading(&["docs/cach"]),
-        step("forwarded-clients", "real clients on the forwarding port",
+        )
+        .reading(&["docs/cach"]),
+        step(
+            "forwarded-clients",
+            "real clients on the forwarding port",
             &[REDIS_70, PythonPackages, Node],
             &[Check("clients forwarding")],
         ),
         // Only shards with thousands of vectors use their graphs.
-        step("search-together", "vector search through failovers and slot moves",
+        step(
+            "search-together",
+            "vector search through failovers and slot moves",
             &[],
             &[Check(
-                "together swarm --seed 3 --rounds 2 --vectors 18000 --without all-values-on-disk \
-                 --with searches,three-shards,allkeys-lru,kill-primary,cluster-failover,cluster-add,cluster-rebalance",
+                "together swarm --seed 3 --rounds 2 --vectors 18000 --without \
+                 all-values-on-disk --with \
+                 searches,three-shards,allkeys-lru,kill-primary,cluster-failover,cluster-add,cluster-rebalance",
             )],
         ),
-        step("search-frameworks", "RedisVL, LangGraph, LangChain and Redis OM", &[REDIS_70, PythonPackages], &[Check("clients search")]),
-        step("bus-interop", "the membership protocol among Redis nodes", &[REDIS_70], &[Cargo("test --test interop -- --ignored")]),
-        step("simulator", "more simulated failovers",
+        step(
+            "search-frameworks",
+            "RedisVL, LangGraph, LangChain and Redis OM",
+            &[REDIS_70, PythonPackages],
+            &[Check("clients search")],
+        ),
+        step(
+            "bus-interop",
+            "the membership protocol among Redis nodes",
+            &[REDIS_70],
+            &[Cargo("test --test interop -- --ignored")],
+        ),
+        step(
+            "simulator",
+            "more simulated failovers",
             &[],
             &[Cargo(
-                "LARDER_SIM_SEEDS=500|5000 test --release --package larder-cluster --lib -- random_faults \
-                 a_restarted_primary_loses a_replaced_primary no_write_is_lost_when_the_last_step",
+                "LARDER_SIM_SEEDS=500|5000 test --release --package larder-cluster --lib \
+                 -- random_faults a_restarted_primary_loses a_replaced_primary \
+                 no_write_is_lost_when_the_last_step",
             )],
-        ).at(Compiling),
-        step("simulator-upkeep", "more simulated balancing and seeds",
+        )
+        .at(Compiling),
+        step(
+            "simulator-upkeep",
+            "more simulated balancing and seeds",
             &[],
             &[Cargo(
-                "LARDER_SIM_SEEDS=50|300 test --release --package larder-cluster --lib sim::upkeep",
+                "LARDER_SIM_SEEDS=50|300 test --release --package larder-cluster --lib \
+                 sim::upkeep",
             )],
-        ).at(Compiling),
-        step("regions", "faults between simulated and real regions",
+        )
+        .at(Compiling),
+        step(
+            "regions",
+            "faults between simulated and real regions",
             &[],
             &[
                 Cargo(
-                    "LARDER_SIM_SEEDS=2000|10000 test --release --package larder-regions --lib -- random_faults",
+                    "LARDER_SIM_SEEDS=2000|10000 test --release --package larder-regions \
+                 --lib -- random_faults",
                 ),
-                Cargo("LARDER_REGION_SECONDS=60 test --test program -- --include-ignored regions::faults"),
+                Cargo(
+                    "LARDER_REGION_SECONDS=60 test --test program -- --include-ignored \
+                 regions::faults",
+                ),
             ],
-        ).building(&[Cargo("test --release --package larder-regions --lib --no-run")]),
-        step("simulator-settings", "more simulated changes of settings",
+        )
+        .building(&[Cargo("test --release --package larder-regions --lib --no-run")]),
+        step(
+            "simulator-settings",
+            "more simulated changes of settings",
             &[],
             &[Cargo(
-                "LARDER_SIM_SEEDS=3000|30000 test --release --package larder-settings --lib -- random_faults",
+                "LARDER_SIM_SEEDS=3000|30000 test --release --package larder-settings \
+                 --lib -- random_faults",
             )],
-        ).at(Compiling),
-        step("simulator-waits", "more simulated waiting requests",
+        )
+        .at(Compiling),
+        step(
+            "simulator-waits",
+            "more simulated waiting requests",
             &[],
             &[Cargo("LARDER_SIM_SEEDS=400|4000 test --lib -- worker::simulation")],
-        ).at(Patient),
-        step("client-features", "the Rust library with TLS and compression",
+        )
+        .at(Patient),
+        step(
+            "client-features",
+            "the Rust library with TLS and compression",
             &[],
             &[
                 Cargo("SERVER=SUBJECT test --package larder-client --all-features"),
                 Cargo(
-                    "SERVER=SUBJECT test --package larder-client --all-features --test servers -- --ignored --skip endure:: --skip worker",
+                    "SERVER=SUBJECT test --package larder-client --all-features --test \
+                 servers -- --ignored --skip endure:: --skip the_client_follows",
                 ),
             ],
-        ).building(&[BUILD_CLIENT_FEATURES]),
+        )
+        .building(&[BUILD_CLIENT_FEATURES]),
         // The table keeps addresses as integers, about which Miri would warn.
-        step("miri", "the unsafe code of `store` under Miri",
+        step(
+            "miri",
+            "the unsafe code of `store` under Miri",
             &[Need::Miri],
             &[Cargo(
-                "MIRIFLAGS=-Zmiri-permissive-provenance +nightly miri test --package larder-store --lib \
-                 -- record::tests:: one_word::tests:: indexed::tests:: a_stale_place",
+                "MIRIFLAGS=-Zmiri-permissive-provenance +nightly miri test --package \
+                 larder-store --lib -- record::tests:: one_word::tests:: indexed::tests:: \
+                 a_stale_place",
             )],
-        ).at(Compiling),
+        )
+        .at(Compiling),
         TESTS.at(Timed),
         MORE_TESTS.at(Timed),
-step("timed-tests", "the tests whose subject is a bound on time", &[], &[Cargo("test --lib --test program --no-fail-fast -- --ignored ::timed_ --test-threads 1")]).at(Timed),
-        step("bad-input", "broken and stalled clients do no harm", &[REDIS_74], &[Check("bad-input")]).at(Timed),
-        step("disk-faults", "a real server's disk fails", &[], &[Check("faults --count 25|50")]).at(Timed),
-        step("partitions", "no-loss mode while zones fail", &[Need::Namespaces], &[Check("partitions --faults 20|100")]).at(Timed),
-        step("storage", "ten times maxmemory passes through the storage tier",
+        step(
+            "timed-tests",
+            "the tests whose subject is a bound on time",
+            &[],
+            &[Cargo(
+                "test --lib --test program --no-fail-fast -- --ignored ::timed_ \
+                 --test-threads 1",
+            )],
+        )
+        .at(Timed),
+        step(
+            "bad-input",
+            "broken and stalled clients do no harm",
+            &[REDIS_74],
+            &[Check("bad-input")],
+        )
+        .at(Timed),
+        step("disk-faults", "a real server's disk fails", &[], &[Check("faults --count 25|50")])
+            .at(Timed),
+        step(
+            "partitions",
+            "no-loss mode while zones fail",
+            &[Need::Namespaces],
+            &[Check("partitions --faults 20|100")],
+        )
+        .at(Timed),
+        step(
+            "storage",
+            "ten times maxmemory passes through the storage tier",
             &[],
             &[Measure("storage memory copies")],
-        ).building(&[Call(foreign::build_measurements)]).at(Timed),
-        step("applications", "real applications meet faults on the recommended set-up",
+        )
+        .building(&[Call(foreign::build_measurements)])
+        .at(Timed),
+        step(
+            "applications",
+            "real applications meet faults on the recommended set-up",
             &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
             &[
                 Check("applications --rounds 1|3 --except crash silent-primary silent-demoted"),
                 // Alone, Celery always makes the write that first meets the fault.
-                Check("applications --without-valkey --only celery --rounds 2 hung-disk full-disk"),
+                Check(
+                    "applications --without-valkey --only celery --rounds 2 hung-disk \
+                 full-disk",
+                ),
                 Check("outages"),
             ],
-        ).at(Timed),
+        )
+        .at(Timed),
         // Ten rounds find a fault that strikes in every fourth round with a probability of 94 %.
-        step("failovers", "applications lose no more in a failover than on Valkey", &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications], &[
-            Check("applications --rounds 10 crash silent-primary silent-demoted"),
-            Check("applications --rounds 3|10 --only celery --celery-defaults crash silent-primary silent-demoted"),
-        ]).at(Timed),
-        step("disasters", "recovery from lost majorities, folders and addresses", &[VALKEY_91], &[Check("disasters")]).at(Timed),
-        step("memory-pressure", "resident memory under demanding clients", &[VALKEY_91], &[Check("memory")]).at(Timed),
-        step("key-prefixes", "`larder keys` on five million keys", &[], &[Check("key-prefixes")]).at(Timed),
-        step("import-speed", "an import against a full sync", &[REDIS_88], &[Check("import speed")]).at(Timed),
+        step(
+            "failovers",
+            "applications lose no more in a failover than on Valkey",
+            &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
+            &[
+                Check("applications --rounds 10 crash silent-primary silent-demoted"),
+                Check(
+                    "applications --rounds 3|10 --only celery --celery-defaults crash \
+                 silent-primary silent-demoted",
+                ),
+            ],
+        )
+        .at(Timed),
+        step(
+            "size",
+            "long work outlasts its timeouts in a full cache",
+            &[],
+            &[Check("size --crashes 20 crash"), Check("size --slow")],
+        )
+        .at(Timed),
+        step(
+            "disasters",
+            "recovery from lost majorities, folders and addresses",
+            &[VALKEY_91],
+            &[Check("disasters")],
+        )
+        .at(Timed),
+        step(
+            "memory-pressure",
+            "resident memory under demanding clients",
+            &[VALKEY_91],
+            &[Check("memory")],
+        )
+        .at(Timed),
+        step("key-prefixes", "`larder keys` on five million keys", &[], &[Check("key-prefixes")])
+            .at(Timed),
+        step(
+            "import-speed",
+            "an import against a full sync",
+            &[REDIS_88],
+            &[Check("import speed")],
+        )
+        .at(Timed),
         step("endure", "careless clients", &[], &[Check("endure")]).at(Timed),
-        step("client-rabbitmq", "the Rust library with a real broker",
+        step(
+            "client-rabbitmq",
+            "the Rust library with a real broker",
             &[Need::RabbitMq],
             &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.02|0.2 test --package larder-client --all-features --test servers \
-                 -- --ignored endure::rabbit:: --test-threads 1",
+                "SERVER=SUBJECT ENDURE=0.02|0.2 test --package larder-client \
+                 --all-features --test servers -- --ignored endure::rabbit:: \
+                 --test-threads 1",
             )],
-        ).building(&[BUILD_CLIENT_FEATURES]).at(Timed),
-        step("client-crate", "the Rust library's tests with another server",
+        )
+        .building(&[BUILD_CLIENT_FEATURES])
+        .at(Timed),
+        step(
+            "client-crate",
+            "the Rust library's tests with another server",
             &[REDIS_70],
             &[Cargo(
-                "SERVER=SUBJECT ENDURE=0.1 test --test servers -- --include-ignored --skip worker --test-threads 1",
+                "SERVER=SUBJECT ENDURE=0.1 test --test servers -- --include-ignored \
+                 --skip worker --test-threads 1",
             )],
-        ).at(Timed),
+        )
+        .at(Timed),
     ],
 };

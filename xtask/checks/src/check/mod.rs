@@ -39,6 +39,7 @@ pub mod restarts;
 pub mod search;
 pub mod semantic_cache;
 pub mod sentinel;
+pub mod size;
 pub mod slot_moves;
 pub mod together;
 pub mod upgrade;

@@ -3,7 +3,7 @@
 //! memory of a full cache.
 
 pub mod expected;
-mod memory;
+pub mod memory;
 mod swarm;
 mod sweep;
 
