@@ -6,6 +6,7 @@ import { Cache } from "../../clients/node/src/index.js";
 const kind = process.argv[2];
 const library = createRequire(import.meta.url)({ "node-redis": "redis", "node-redis-6": "redis-client-6" }[kind] ?? kind);
 const loads = [];
+const calls = new Map();
 let cache, policy;
 
 async function connect(port, mode, options) {
@@ -50,6 +51,25 @@ const verbs = {
   many(...keys) {
     cache.getManyOrLoad(keys, loader, policy).then((values) => [...values.values()], (error) => [error.name]).then(report);
   },
+  call(id, ...keys) {
+    const tagged = { ...policy, tags: ["t"] };
+    const load = async (wanted) => {
+      console.log("load", id);
+      const answer = await new Promise((resolve) => calls.set(id, resolve));
+      if (answer === "cancel") AbortSignal.abort().throwIfAborted();
+      if (answer === "fail") throw new Error();
+      const value = answer.startsWith("@") ? await cache.getOrLoad(answer.slice(1), () => 0, tagged) : Number(answer);
+      return keys.length > 1 ? new Map(wanted.map((key) => [key, value])) : value;
+    };
+    const result = keys.length > 1 ? cache.getManyOrLoad(keys, load, tagged).then((all) => all.get(keys[0])) : cache.getOrLoad(keys[0], load, tagged);
+    result.catch(() => "fail").then((value) => calls.get(id) === null || report([id, value]));
+  },
+  finish: (id, answer) => calls.get(id)(answer),
+  cancel(id) {
+    calls.get(id)("cancel");
+    calls.set(id, null);
+  },
+  waits: () => `${cache.stats().waits}`,
   answer: (...words) => loads.shift()(words),
   invalidate: (key) => cache.invalidate(key),
   tag: (tag) => cache.invalidateTags(tag),
@@ -59,8 +79,7 @@ const verbs = {
 for await (const line of createInterface({ input: process.stdin })) {
   const [verb, ...words] = line.trim().split(" ");
   try {
-    await verbs[verb](...words);
-    console.log("ok");
+    console.log((await verbs[verb](...words)) ?? "ok");
   } catch (error) {
     console.log(error.name);
   }

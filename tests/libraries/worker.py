@@ -42,6 +42,7 @@ class Worker:
     def __init__(self):
         self.loop, self.answers, self.tasks = asyncio.get_running_loop(), [], []
         self.loop.set_default_executor(ThreadPoolExecutor(200))
+        self.calls, self.named_answers = {}, {}
         self.loader = self.load_async if IS_ASYNC else self.load
 
     async def ask(self, keys):
@@ -64,6 +65,31 @@ class Worker:
         shown = (type(it).__name__ if isinstance(it, Exception) else it for it in values)
         say("got", *({None: "none", "LookupError": "fail"}.get(it, it) for it in shown))
 
+    async def call(self, name: str, keys: list[str]) -> None:
+        cache, policy = self.cache, {**self.policy, "tags": ["t"]}
+
+        async def ask() -> str:
+            say("load", name)
+            self.named_answers[name] = self.loop.create_future()
+            return await self.named_answers[name]
+
+        def load(wanted: object) -> object:
+            answer = asyncio.run_coroutine_threadsafe(ask(), self.loop).result()
+            if answer == "cancel":
+                raise GeneratorExit  # Like gevent's kill, this is no Exception.
+            return result(wanted, cache.get_or_load(answer[1:], lambda _: 0, **policy) if answer[0] == "@" else answer)
+
+        async def load_async(wanted: object) -> object:
+            answer = await ask()
+            return result(wanted, await cache.get_or_load(answer[1:], lambda _: asyncio.sleep(0, 0), **policy) if answer[0] == "@" else answer)
+
+        method, wanted = (cache.get_many_or_load, keys) if len(keys) > 1 else (cache.get_or_load, keys[0])
+        try:
+            value = await self.run(method, wanted, load_async if IS_ASYNC else load, **policy)
+            say("got", name, value[keys[0]] if len(keys) > 1 else value)
+        except (LookupError, ValueError, CacheError):
+            say("got", name, "fail")
+
     def open(self, name, port, *, mode="", python=None, node=None, ttl=600, request_timeout=120, **options):
         self.policy = {"ttl": ttl, "stale": 600}
         client = connect(int(port), mode, {"socket_timeout": 120 if IS_ASYNC else request_timeout, **(python or {})})
@@ -82,6 +108,16 @@ class Worker:
             case ["many", *keys]:
                 call = self.run(self.cache.get_many_or_load, keys, self.loader, **self.policy)
                 self.tasks.append(asyncio.create_task(self.report([call])))
+            case ["call", name, *keys]:
+                self.calls[name] = asyncio.create_task(self.call(name, keys))
+            case ["finish", name, answer]:
+                self.named_answers.pop(name).set_result(answer)
+            case ["cancel", name]:
+                self.calls[name].cancel()
+                await asyncio.wait([self.calls[name]])
+                self.named_answers.pop(name).set_result("cancel")
+            case ["waits"]:
+                return str(self.cache.stats()["waits"])
             case ["answer", *answer]:
                 self.answers.pop(0).set_result(answer)
             case [verb, word]:
@@ -93,8 +129,7 @@ async def main():
     worker = Worker()
     while line := await asyncio.to_thread(sys.stdin.readline):
         try:
-            await worker.obey(line.split())
-            say("ok")
+            say(await worker.obey(line.split()) or "ok")
         except CacheError as error:
             say(type(error).__name__)
 

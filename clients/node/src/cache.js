@@ -1,15 +1,16 @@
-// Shares requests and loads among the callers in one process.
+// Serves hits and invalidations, and shares requests among the callers in one process.
 //
 // A caller may join a request that began before an invalidation, even one by another process. It therefore accepts the result
 // only if its `validAt` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
-import { AsyncLocalStorage } from "node:async_hooks";
-import { setTimeout as sleep } from "node:timers/promises";
-import { driverFor } from "./driver.js";
-import { CacheError, CacheTimeout } from "./errors.js";
-import { Local } from "./local.js";
-import { settingsFor } from "./settings.js";
-import { Store, TAGS_MAX } from "./store.js";
-import { Semaphore, now, within } from "./waiting.js";
+"use strict";
+const { driverFor } = require("./driver.js");
+const { CacheError, CacheTimeout } = require("./errors.js");
+const { outerLoads } = require("./loading.js");
+const { Local } = require("./local.js");
+const { Miss } = require("./miss.js");
+const { settingsFor } = require("./settings.js");
+const { Store, empty, ownsLease } = require("./store.js");
+const { Semaphore, now, within } = require("./waiting.js");
 
 /**
  * @import { Cache as Api, Client, Key, Loader, Options, Policy } from "./index.js"
@@ -18,22 +19,32 @@ import { Semaphore, now, within } from "./waiting.js";
 /**
  * @typedef {Required<Policy> & {loader: Loader<any, any>, isBatch: boolean, began: number, deadline: number}} Call
  * @typedef {{key: Key, name: string, entry: Entry}} Item
- * @typedef {{entry?: Entry, error?: unknown}} Outcome With neither, a waiter takes over.
- * @typedef {{outcome?: Promise<Outcome>, resolve?: (outcome: Outcome) => void}} Flight A shared request.
+ */
+/**
+ * @typedef {object} Parts What the misses and loads of a cache work with.
+ * @property {Store} store
+ * @property {import("./settings.js").Settings} settings
+ * @property {Map<string, import("./crowd.js").Crowd>} crowds
+ * @property {Semaphore} fallbackLoads
+ * @property {Local | undefined} local
+ * @property {(key: Key) => string} name
+ * @property {(tags: string[]) => string[]} scoped
  */
 
-const POLL_MS = 20;
-const hasPermit = new AsyncLocalStorage();
+const REFRESH_CHECKS_MAX = 1000;
 
 /** @implements {Api} */
-export class Cache {
-  /** @type {Map<string, Flight>} */
+class Cache {
+  /** The shared requests. @type {Map<string, Promise<Entry>>} */
   #flights = new Map();
+  /** When the refresh of a stale key is next examined. @type {Map<string, number>} */
+  #refreshChecks = new Map();
+  /** @type {Parts} */
+  #parts;
   #store;
   #prefix;
   #scope;
   #timeout;
-  #fallbackLoads;
   #local;
 
   /** @param {Client} client @param {string} name @param {Options} options */
@@ -44,45 +55,42 @@ export class Cache {
     this.#prefix = `${driver.prefix}${name}:`;
     this.#scope = driver.prefix + settings.tagScope;
     this.#timeout = settings.timeout;
-    this.#fallbackLoads = new Semaphore(settings.maxFallbackLoads);
     this.#local = settings.localTtl ? new Local(settings.localTtl, settings.localSize) : undefined;
+    this.#parts = {
+      store: this.#store,
+      settings,
+      crowds: new Map(),
+      fallbackLoads: new Semaphore(settings.maxFallbackLoads),
+      local: this.#local,
+      name: (key) => this.#name(key),
+      scoped: (tags) => this.#scoped(tags),
+    };
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
   async getOrLoad(key, loader, policy) {
     const call = this.#call(loader, policy, false);
     const name = this.#name(key);
-    const kept = this.#local?.get(name, call.ttl);
-    if (kept) return this.#store.decode(kept.data);
+    const kept = this.#kept(name, call);
+    if (kept) return this.#hit(this.#store.decode(kept.data));
     for (let running; (running = this.#flights.get(name)); ) {
-      const shared = await this.#join(name, running, call);
-      if (shared && shared.validAt > call.began) return this.#store.decode(shared.data);
+      const shared = await running.catch(() => undefined);
+      if (shared && shared.state !== "hit") return this.#miss({ key, name, entry: shared.token ? empty("busy") : shared }, call);
+      if (shared && shared.validAt > call.began) return this.#hit(this.#store.decode(shared.data));
     }
 
-    /** @type {Flight} */
-    const flight = {};
+    const flight = this.#store.read(name, call.tags.length > 0);
     this.#flights.set(name, flight);
     let entry;
     try {
-      while ((entry = await this.#store.read(name, call.tags.length > 0)).state === "busy") await pause(call);
-    } catch (error) {
-      this.#land(name, flight, {});
-      throw error;
+      entry = await flight;
+    } finally {
+      if (this.#flights.get(name) === flight) this.#flights.delete(name);
     }
-    if (entry.state === "hit") {
-      this.#local?.put(name, entry);
-      this.#land(name, flight, { entry });
-      if (entry.token) [{ entry }] = await this.#loadOrStale([{ key, name, entry }], call);
-      return entry.value;
-    }
-    // Without its lease the value will be refused, so the waiters ask the server again.
-    const loading = this.#load([{ key, name, entry }], call, () => this.#land(name, flight, {}));
-    loading.then(
-      ([loaded]) => this.#land(name, flight, loaded),
-      (error) => this.#land(name, flight, { error }),
-    );
-    const [loaded] = await within(loading, call.deadline - now()).finally(() => this.#detach(name, flight));
-    return loaded.entry.value;
+    if (entry.isStale) entry = await this.#checkRefresh(name, entry);
+    if (entry.state !== "hit" || entry.token) return this.#miss({ key, name, entry }, call);
+    this.#local?.put(name, entry);
+    return this.#hit(entry.value);
   }
 
   /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
@@ -91,31 +99,37 @@ export class Cache {
     const byName = new Map(keys.map((key) => [this.#name(key), key]));
     const values = new Map();
     for (const name of byName.keys()) {
-      const kept = this.#local?.get(name, call.ttl);
-      if (kept) values.set(name, this.#store.decode(kept.data));
+      const kept = this.#kept(name, call);
+      if (kept) values.set(name, this.#hit(this.#store.decode(kept.data)));
     }
-    while (values.size < byName.size) {
-      const missing = [...byName].filter(([name]) => !values.has(name));
-      const items = await Promise.all(missing.map(async ([name, key]) => ({ key, name, entry: await this.#store.read(name, call.tags.length > 0) })));
-      // Loading before waiting keeps two overlapping batches from waiting for each other.
-      const own = items.filter(({ entry }) => entry.token || entry.state === "miss" || entry.state === "down");
-      const loaded = own.length ? await this.#loadOrStale(own, call) : [];
-      for (const { name, entry } of [...items, ...loaded]) {
-        if (entry.state !== "hit") continue;
-        values.set(name, entry.value);
-        this.#local?.put(name, entry);
+    const names = [...byName.keys()].filter((name) => !values.has(name));
+    let entries = await this.#store.readAll(names, call.tags.length > 0);
+    if (entries.some((it) => it.isStale)) entries = await Promise.all(entries.map((it, at) => this.#checkRefresh(names[at], it)));
+    const unserved = [];
+    for (const [at, name] of names.entries()) {
+      const entry = entries[at];
+      if (entry.state !== "hit" || entry.token) {
+        unserved.push({ key: byName.get(name), name, entry });
+        continue;
       }
-      if (values.size < byName.size && !own.length) await pause(call);
+      values.set(name, this.#hit(entry.value));
+      this.#local?.put(name, entry);
     }
+    if (unserved.length) for (const [name, value] of await new Miss(this.#parts, call).values(unserved)) values.set(name, value);
     return new Map(keys.map((key) => [key, values.get(this.#name(key))]));
   }
 
-  /** @template {unknown[]} A @param {(...args: A) => unknown} fn @param {(...args: A) => Policy & {key: Key}} describe */
+  /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe */
   cached(fn, describe) {
-    return async (/** @type {A} */ ...args) => {
-      const { key, ...policy } = describe(...args);
-      return this.getOrLoad(key, () => fn(...args), policy);
+    const cache = this;
+    return /** @this {unknown} @param {unknown[]} args */ async function (...args) {
+      const { key, ...policy } = describe.apply(this, args);
+      return cache.getOrLoad(key, () => fn.apply(this, args), policy);
     };
+  }
+
+  stats() {
+    return { ...this.#store.counts };
   }
 
   /** @param {Key[]} keys */
@@ -145,6 +159,7 @@ export class Cache {
       throw new CacheError(`the invalidation failed and must be repeated: ${cause}`, { cause });
     } finally {
       for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
+      for (const name of names ?? []) this.#parts.crowds.delete(name);
       this.#local?.forget(names);
     }
   }
@@ -175,80 +190,33 @@ export class Cache {
     return { loader, ttl, stale, tags, isBatch, began, deadline: began + this.#timeout };
   }
 
-  /** @param {string} name @param {Flight} flight @param {Call} call */
-  async #join(name, flight, call) {
-    flight.outcome ??= new Promise((resolve) => (flight.resolve = resolve));
-    try {
-      const outcome = await within(flight.outcome, call.deadline - now());
-      if ("error" in outcome) throw outcome.error;
-      return outcome.entry;
-    } finally {
-      // A loader that never returns must not block its key for ever.
-      this.#detach(name, flight);
-    }
+  /** @param {string} name @param {Call} call */
+  #kept(name, call) {
+    // A local copy may have missed an invalidation, and a loader would store what it builds from it for a whole TTL.
+    return this.#local && !outerLoads().length ? this.#local.get(name, call.ttl) : undefined;
   }
 
-  /** @param {string} name @param {Flight} flight */
-  #detach(name, flight) {
-    if (this.#flights.get(name) === flight) this.#flights.delete(name);
+  /** @param {any} value */
+  #hit(value) {
+    this.#store.count("hits");
+    return value;
   }
 
-  /** @param {string} name @param {Flight} flight @param {Outcome} outcome */
-  #land(name, flight, outcome) {
-    this.#detach(name, flight);
-    flight.resolve?.(outcome);
+  /** @param {Item} item @param {Call} call */
+  async #miss(item, call) {
+    return (await new Miss(this.#parts, call).values([item])).get(item.name);
   }
 
-  /** @param {Item[]} items @param {Call} call */
-  async #loadOrStale(items, call) {
-    try {
-      return await within(this.#load(items, call), call.deadline - now());
-    } catch (error) {
-      if (items.some(({ entry }) => entry.state !== "hit")) throw error;
-      this.#store.warn("A refresh failed, so the cached value is served", error);
-      return items;
-    }
-  }
-
-  /** @param {Item[]} items @param {Call} call @returns {Promise<Item[]>} */
-  async #load(items, call, onLeaseEnd = () => {}) {
-    const renewal = this.#store.renew(items, onLeaseEnd);
-    try {
-      // A nested load takes no permit, because the outer loads might hold them all.
-      if (items.every(({ entry }) => entry.state !== "down") || hasPermit.getStore()) return await this.#loadAndStore(items, call);
-      await this.#fallbackLoads.acquire(call.deadline);
-      return await hasPermit.run(true, () => this.#loadAndStore(items, call)).finally(() => this.#fallbackLoads.release());
-    } catch (error) {
-      await Promise.all(items.map(({ name, entry }) => this.#store.release(name, entry.token)));
-      throw error;
-    } finally {
-      clearInterval(renewal);
-    }
-  }
-
-  /** @param {Item[]} items @param {Call} call @returns {Promise<Item[]>} */
-  async #loadAndStore(items, call) {
-    const validAt = now();
-    const tags = [...call.tags];
-    const keys = items.map(({ key }) => key);
-    const result = await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more) });
-    const byName = call.isBatch && new Map([...result].map(([key, value]) => [this.#name(key), value]));
-    const scoped = this.#scoped(tags);
-    if (scoped.length > TAGS_MAX) throw new RangeError(`an entry may have at most ${TAGS_MAX} tags`);
-    const stores = items.map(async ({ key, name, entry: { state, token } }) => {
-      const data = this.#store.encode(byName ? byName.get(name) : result);
-      /** @type {Entry} */
-      const entry = { state: "hit", validAt, data, token, value: this.#store.decode(data) };
-      if (state !== "down") await this.#store.write(name, entry, call, scoped);
-      this.#local?.put(name, entry);
-      return { key, name, entry };
-    });
-    return Promise.all(stores);
+  /** Gets a token if the refresh of a stale entry is overdue, so that a hung one does not keep it stale. @param {string} name @param {Entry} entry */
+  async #checkRefresh(name, entry) {
+    const { crowds, settings: { maxWait } } = this.#parts;
+    if (!entry.isStale || entry.token || maxWait === Infinity) return entry;
+    if (now() < (this.#refreshChecks.get(name) ?? 0) || crowds.get(name)?.loads.some((load) => load.entry.lease)) return entry;
+    if (this.#refreshChecks.size >= REFRESH_CHECKS_MAX) this.#refreshChecks.clear();
+    this.#refreshChecks.set(name, now() + maxWait / 4);
+    const again = await this.#store.read(name, false, true);
+    return ownsLease(again) || (again.state === "hit" && again.lease && now() >= again.lease.began + maxWait) ? again : entry;
   }
 }
 
-/** @param {Call} call */
-async function pause(call) {
-  if (now() >= call.deadline) throw new CacheTimeout();
-  await sleep(POLL_MS);
-}
+module.exports = { Cache };

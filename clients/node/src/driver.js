@@ -1,4 +1,5 @@
 // One interface to ioredis and node-redis. Commands carry whole keys, and strings in replies are Buffers.
+"use strict";
 
 /**
  * @typedef {string | Buffer} Word
@@ -14,7 +15,7 @@ const AS_BUFFERS = { typeMapping: { ["$".charCodeAt(0)]: Buffer } };
 const BUILDER = { options: {}, sendCommand: (/** @type {unknown} */ command) => command };
 
 /** @param {any} client @returns {Driver} */
-export function driverFor(client) {
+function driverFor(client) {
   if (typeof client?.callBuffer === "function") return ioredis(client);
   if (typeof client?.withTypeMapping === "function") return nodeRedis(client);
   throw new TypeError("the client must be one of ioredis 5, or of node-redis 5 or later");
@@ -56,3 +57,5 @@ function text(prefix) {
   if (Buffer.isBuffer(prefix) && !prefix.equals(Buffer.from(`${prefix}`))) throw new TypeError("the client's keyPrefix must be UTF-8");
   return `${prefix ?? ""}`;
 }
+
+module.exports = { driverFor };

@@ -1,10 +1,11 @@
 // The errors that index.d.ts describes.
+"use strict";
 
-export class CacheError extends Error {
+class CacheError extends Error {
   name = "CacheError";
 }
 
-export class CacheTimeout extends CacheError {
+class CacheTimeout extends CacheError {
   name = "CacheTimeout";
 
   constructor(message = "no answer arrived in time: check the server and the loader, or raise the timeout") {
@@ -12,10 +13,12 @@ export class CacheTimeout extends CacheError {
   }
 }
 
-export class TagsUnsupported extends CacheError {
+class TagsUnsupported extends CacheError {
   name = "TagsUnsupported";
 
   constructor() {
     super("tags need Larder 0.4 or later with 'cache-tags yes' on every node");
   }
 }
+
+module.exports = { CacheError, CacheTimeout, TagsUnsupported };

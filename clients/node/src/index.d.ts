@@ -11,21 +11,36 @@ export interface Codec {
   decode(data: Uint8Array): unknown;
 }
 
+/** How `typedJson` stores the instances of a class. `encode` may return anything that the codec can store. */
+export interface Conversion {
+  type: abstract new (...args: any[]) => unknown;
+  encode(value: any): unknown;
+  decode(stored: any): unknown;
+}
+
+/** JSON that keeps Date, Set, Map, Buffer, bigint, NaN, undefined and the given classes, and refuses others. It also reads plain JSON. */
+export function typedJson(classes?: Record<string, Conversion>): Codec;
+
+/** The counters of a cache, which the caching guide describes. */
+export type Stats = Record<"hits" | "misses" | "loads" | "loadErrors" | "waits" | "fallbacks" | "refusedStores", number>;
+
 /** Times are seconds. */
 export interface Options {
   /** JSON by default. */
   codec?: Codec;
   /** Caches with the same scope share their tags. The default is the cache's name. */
   tagScope?: string;
-  /** The deadline of each call: 30. */
+  /** After this time the waiters for another caller's load share one of their own, and after twice this time each loads: 2. */
+  maxWait?: number;
+  /** The deadline of each call: 30, or three times `maxWait` if that is more. Setting it without `maxWait` makes waiters wait this long. */
   timeout?: number;
   /** A read goes to the loader if the server has not answered in this time: 2. */
   requestTimeout?: number;
-  /** How long others wait for a loading process that has died: 10. */
+  /** How long the lease of a process that has died remains: 10. */
   lease?: number;
   /** How long a running load keeps extending its lease: 300. */
   maxLoadTime?: number;
-  /** The most concurrent loads while the server is unavailable: 16. */
+  /** The most concurrent loads while the server is unavailable, or of callers that have waited twice: 16. */
   maxFallbackLoads?: number;
   /** The largest share by which a TTL is shortened at random: 0.1. */
   jitter?: number;
@@ -33,6 +48,8 @@ export interface Options {
   localTtl?: number;
   /** The most entries in the local cache: 1,000. */
   localSize?: number;
+  /** Receives the name of a counter whenever it grows by one. */
+  onEvent?: (counter: keyof Stats) => void;
   /** Receives warnings, instead of `console.warn`. */
   onWarning?: (message: string) => void;
 }
@@ -62,7 +79,12 @@ export class Cache {
   /** Loads the missing keys together. A key that the loader leaves out is cached as `null`. */
   getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy): Promise<Map<K, Cached<V> | null>>;
   /** Caches a function under the key and policy that `describe` derives from its arguments. */
-  cached<A extends unknown[], V>(fn: (...args: A) => V | PromiseLike<V>, describe: (...args: A) => Policy & { key: Key }): (...args: A) => Promise<Cached<V>>;
+  cached<A extends unknown[], V, This = unknown>(
+    fn: (this: This, ...args: A) => V | PromiseLike<V>,
+    describe: (this: This, ...args: A) => Policy & { key: Key },
+  ): (this: This, ...args: A) => Promise<Cached<V>>;
+  /** Returns this object's counters. */
+  stats(): Stats;
   /** Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`. */
   invalidate(...keys: Key[]): Promise<void>;
   /** Invalidates the entries with any of the tags, in all caches of the tag scope. */

@@ -1,2 +1,6 @@
-export { Cache } from "./cache.js";
-export { CacheError, CacheTimeout, TagsUnsupported } from "./errors.js";
+"use strict";
+const { Cache } = require("./cache.js");
+const { typedJson } = require("./codecs.js");
+const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+
+module.exports = { Cache, CacheError, CacheTimeout, TagsUnsupported, typedJson };

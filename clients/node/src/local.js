@@ -1,7 +1,8 @@
 // The optional cache in the memory of the process.
-import { now } from "./waiting.js";
+"use strict";
+const { now } = require("./waiting.js");
 
-export class Local {
+class Local {
   /** The least recently used comes first. @type {Map<string, {validAt: number, data: Buffer | null}>} */
   #entries = new Map();
   #invalidatedAt = -Infinity;
@@ -40,3 +41,5 @@ export class Local {
     else this.#entries.clear();
   }
 }
+
+module.exports = { Local };

@@ -1,15 +1,22 @@
 // The defaults and limits of the options.
+"use strict";
+const { json } = require("./codecs.js");
+
+const MAX_WAIT = 2;
 
 /** @typedef {Required<import("./index.js").Options>} Settings */
 
 /** @param {string} name @param {import("./index.js").Options} options @returns {Settings} */
-export function settingsFor(name, options) {
+function settingsFor(name, options) {
   if (typeof name !== "string") throw new TypeError("a cache needs a name");
   /** @type {Settings} */
   const settings = {
-    codec: { encode: JSON.stringify, decode: (data) => JSON.parse(data.toString()) },
+    codec: json,
     tagScope: name,
-    timeout: 30,
+    // Programs that were written before `maxWait` existed chose their longest wait with `timeout`.
+    maxWait: options.timeout === undefined ? MAX_WAIT : Infinity,
+    // The default deadline must leave time for both waits and a load.
+    timeout: Math.max(30, 3 * (options.maxWait ?? 0)),
     requestTimeout: 2,
     lease: 10,
     maxLoadTime: 300,
@@ -17,13 +24,14 @@ export function settingsFor(name, options) {
     jitter: 0.1,
     localTtl: 0,
     localSize: 1000,
+    onEvent: () => {},
     onWarning: (message) => console.warn(`larder-cache: ${message}`),
   };
   for (const [option, value] of Object.entries(options)) {
     if (!(option in settings)) throw new TypeError(`unknown option '${option}'`);
     if (value !== undefined) Object.assign(settings, { [option]: value });
   }
-  for (const option of /** @type {const} */ (["timeout", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "localSize"])) {
+  for (const option of /** @type {const} */ (["maxWait", "timeout", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "localSize"])) {
     if (!(settings[option] > 0)) throw new RangeError(`${option} must be above 0`);
   }
   if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
@@ -32,3 +40,5 @@ export function settingsFor(name, options) {
   settings.requestTimeout = Math.min(settings.requestTimeout, settings.timeout);
   return settings;
 }
+
+module.exports = { MAX_WAIT, settingsFor };

@@ -1,18 +1,23 @@
 // The commands for Larder, the fallback for other servers, and the meaning of their errors.
-import { CacheError, CacheTimeout, TagsUnsupported } from "./errors.js";
-import { millis, now, within } from "./waiting.js";
+"use strict";
+const { changedByJson, json } = require("./codecs.js");
+const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { Orphans, isRefusal } = require("./orphans.js");
+const { millis, now, within } = require("./waiting.js");
 
 /**
  * @typedef {import("./driver.js").Word} Word
  * @typedef {object} Entry What is known of a key.
- * @property {"hit" | "miss" | "busy" | "down"} state
+ * @property {"hit" | "miss" | "busy" | "down" | "nested"} state
  * @property {number} validAt It reflects every invalidation that was acknowledged before this time.
  * @property {Buffer | null} data
  * @property {Buffer | null} token
  * @property {any} value
+ * @property {boolean} [isStale]
+ * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
 
-export const TAGS_MAX = 1024;
+const TAGS_MAX = 1024;
 const ENTRY_MAGIC = "L\x01";
 const PLAIN_ABSENT = Buffer.from("\0absent");
 const FAILURES_BEFORE_PAUSE = 3;
@@ -23,10 +28,12 @@ const SERVER_LEASE = 10;
 const UNKNOWN = /unknown command|unsupported command/;
 const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged|tags are off/;
 
-/** @param {Entry["state"]} state @param {Buffer | null} token @returns {Entry} */
-const empty = (state, token = null) => ({ state, validAt: -Infinity, data: null, token, value: null });
+/** @param {Entry["state"]} state @param {number} validAt @param {Buffer | null} token @returns {Entry} */
+const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, data: null, token, value: null });
+/** @param {Entry} entry */
+const ownsLease = (entry) => Boolean(entry.token && !entry.lease);
 
-export class Store {
+class Store {
   #driver;
   #settings;
   #lease;
@@ -34,11 +41,16 @@ export class Store {
   #pausedUntil = 0;
   #plainUntil = 0;
   #quietUntil = 0;
+  #unsharedUntil = 0;
+  #warned = new Set();
+  #orphans;
+  counts = { hits: 0, misses: 0, loads: 0, loadErrors: 0, waits: 0, fallbacks: 0, refusedStores: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
   constructor(driver, settings) {
     this.#driver = driver;
     this.#settings = settings;
+    this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
     this.#lease = settings.lease === SERVER_LEASE ? [] : ["LEASE", `${millis(settings.lease)}`];
   }
 
@@ -54,9 +66,38 @@ export class Store {
     this.#settings.onWarning(`${what}: ${error}`);
   }
 
+  /** @param {string} topic @param {string} message */
+  warnOnce(topic, message) {
+    if (this.#warned.has(topic)) return;
+    this.#warned.add(topic);
+    this.#settings.onWarning(message);
+  }
+
+  /** @param {keyof import("./index.js").Stats} counter */
+  count(counter) {
+    this.counts[counter]++;
+    try {
+      this.#settings.onEvent(counter);
+    } catch (error) {
+      this.warn("The hook 'onEvent' failed", error);
+    }
+  }
+
   /** @param {unknown} value */
   encode(value) {
-    return value === null || value === undefined ? null : Buffer.from(this.#settings.codec.encode(value));
+    if (value === null || value === undefined) return null;
+    const data = Buffer.from(this.#settings.codec.encode(value));
+    const type = this.#settings.codec === json && !this.#warned.has("json") && changedByJson(value);
+    if (type) this.warnOnce("json", `JSON changes a value of type ${type}, so callers do not get what the loader returned. Use the option codec: typedJson().`);
+    return data;
+  }
+
+  /** @param {string[]} tags */
+  acceptsTags(tags) {
+    if (tags.length <= TAGS_MAX) return true;
+    this.warnOnce("tags", `A value with more than ${TAGS_MAX} tags is not cached. Give it fewer, broader tags.`);
+    this.count("refusedStores");
+    return false;
   }
 
   /** @param {Buffer | null} data @returns {any} */
@@ -64,8 +105,8 @@ export class Store {
     return data && this.#settings.codec.decode(data);
   }
 
-  /** @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
-  async read(name, hasTags) {
+  /** With `shares`, the entry also describes another caller's lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
+  async read(name, hasTags, shares = false) {
     const sent = now();
     // After several timeouts in a row, only one read per pause tries the server.
     if (this.#failures >= FAILURES_BEFORE_PAUSE) {
@@ -75,21 +116,43 @@ export class Store {
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
     try {
-      request = this.#driver.send(["CACHE.GET", name, ...this.#lease], name);
-      const [state, data, token] = await within(request, this.#settings.requestTimeout);
+      const words = ["CACHE.GET", name, ...this.#lease];
+      if (shares && sent >= this.#unsharedUntil) words.push("SHARE", "0");
+      request = this.#driver.send(words, name);
+      const [state, data, token, ageMs, id] = await within(request, this.#settings.requestTimeout);
       this.#failures = 0;
-      if (!data && `${state}` !== "absent") return empty(token ? "miss" : "busy", token);
-      return this.#hit(sent, data, token) ?? this.#discard(name);
+      const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token);
+      if (!entry) return this.#discard(name);
+      if (state.length === "stale".length) entry.isStale = true;
+      if (id) entry.lease = { id: `${id}`, began: now() - ageMs / 1000 };
+      return entry;
     } catch (error) {
-      // A late reply may bring a lease that nobody will use.
-      request?.then((reply) => this.release(name, reply[2])).catch(() => {});
+      // A late or lost reply may have a lease that nobody will use.
+      request?.then(
+        ([, , token, , id]) => token && !id && this.#orphans.add(name, token),
+        (cause) => isRefusal(cause) || this.#orphans.add(name, null, sent),
+      ).catch(() => {});
+      if (/syntax error/.test(`${error}`)) {
+        // Larder 0.4 lacks SHARE.
+        this.#unsharedUntil = now() + PROBE_INTERVAL;
+        return empty("busy");
+      }
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
     }
     if (hasTags) throw new TagsUnsupported();
-    if (!this.#plainUntil) this.#settings.onWarning("The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.");
+    this.warnOnce("plain", "The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.");
     // The server is probed again later, because the application may be moved while it runs.
     this.#plainUntil = now() + PROBE_INTERVAL;
     return this.#readPlain(name);
+  }
+
+  /** If one read is refused, the leases of the others are released. @param {string[]} names @param {boolean} hasTags */
+  readAll(names, hasTags, shares = false) {
+    const reads = names.map((name) => this.read(name, hasTags, shares));
+    return Promise.all(reads).catch(async (error) => {
+      await Promise.allSettled(reads.map(async (read, at) => this.release(names[at], await read)));
+      throw error;
+    });
   }
 
   /** @param {string} name */
@@ -98,8 +161,8 @@ export class Store {
     try {
       const data = await this.#send("GET", name);
       this.#failures = 0;
-      if (!data || data.toString("latin1", 0, ENTRY_MAGIC.length) === ENTRY_MAGIC) return empty("miss");
-      return this.#hit(sent, PLAIN_ABSENT.equals(data) ? null : data, null) ?? empty("miss");
+      if (!data || data.toString("latin1", 0, ENTRY_MAGIC.length) === ENTRY_MAGIC) return empty("miss", sent);
+      return this.#hit(sent, PLAIN_ABSENT.equals(data) ? null : data, null) ?? empty("miss", sent);
     } catch (error) {
       return this.#failed(error);
     }
@@ -146,35 +209,33 @@ export class Store {
     try {
       if (!token) await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(ttl)}`);
       else if (Number(await this.#send("CACHE.SET", name, data ?? "", "TOKEN", token, ...options)) === 1) entry.validAt = sent;
+      else this.count("refusedStores");
     } catch (error) {
       if (tags.length && /tags are off|syntax error/.test(`${error}`)) throw new TagsUnsupported();
       this.warn("A loaded value was not stored", error);
-      void this.release(name, token);
+      void this.release(name, entry);
     }
   }
 
-  /** If this fails, the lease expires. @param {string} name @param {Buffer | null} token */
-  async release(name, token) {
-    if (token) await this.#send("CACHE.RELEASE", name, token).catch(() => {});
+  /** @param {string} name @param {Entry} entry */
+  async release(name, { token, lease }) {
+    if (token && !lease) await this.#send("CACHE.RELEASE", name, token).catch(() => this.#orphans.add(name, token));
   }
 
-  /** Extends the leases until the returned timer is cleared. @param {{name: string, entry: Entry}[]} items @param {() => void} onEnd */
-  renew(items, onEnd) {
-    const lease = millis(this.#settings.lease);
+  /** @param {string} name @param {Entry} entry */
+  extend(name, { token }) {
+    if (token) this.#send("CACHE.EXTEND", name, token, `${millis(this.#settings.lease)}`).catch((error) => this.warn("A lease was not extended", error));
+  }
+
+  /** Extends the leases until the returned timer is cleared. @param {{name: string, entry: Entry}[]} items */
+  renew(items) {
     const end = now() + this.#settings.maxLoadTime;
+    // The owner of a shared lease may have died, and its lease may be about to end.
+    for (const { name, entry } of items) if (entry.lease) this.extend(name, entry);
     const timer = setInterval(() => {
-      if (now() >= end) {
-        clearInterval(timer);
-        return onEnd();
-      }
-      for (const { name, entry: { token } } of items) {
-        if (!token) continue;
-        this.#send("CACHE.EXTEND", name, token, `${lease}`).then(
-          (held) => Number(held) || onEnd(),
-          (error) => this.warn("A lease was not extended", error),
-        );
-      }
-    }, lease / 3);
+      if (now() >= end) clearInterval(timer);
+      else for (const { name, entry } of items) this.extend(name, entry);
+    }, millis(this.#settings.lease) / 3);
     return timer.unref();
   }
 
@@ -186,6 +247,13 @@ export class Store {
   /** @param {string[]} tags @param {string[]} stamps */
   async deleteTagged(tags, stamps) {
     await this.delete(stamps);
+    await this.deleteIndexed(tags);
+    // A load that began during the first pass may have read an entry that the pass had yet to delete.
+    await this.deleteIndexed(tags);
+  }
+
+  /** @param {string[]} tags */
+  async deleteIndexed(tags) {
     for (let start = 0; start < tags.length; start += TAGS_MAX) {
       if (!(await this.#invalidate("TAGS", ...tags.slice(start, start + TAGS_MAX)))) throw new TagsUnsupported();
     }
@@ -215,3 +283,5 @@ export class Store {
     }
   }
 }
+
+module.exports = { Store, TAGS_MAX, empty, ownsLease };

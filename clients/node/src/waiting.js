@@ -1,12 +1,14 @@
 // Deadlines, and the bound on concurrent loads. Times are seconds.
-import { performance } from "node:perf_hooks";
-import { CacheTimeout } from "./errors.js";
+"use strict";
+const { performance } = require("node:perf_hooks");
+const { CacheTimeout } = require("./errors.js");
 
+const POLL = 0.02;
 const TIMER_MAX = 2 ** 31 - 1;
 
-export const now = () => performance.now() / 1000;
+const now = () => performance.now() / 1000;
 /** @param {number} seconds */
-export const millis = (seconds) => Math.ceil(seconds * 1000);
+const millis = (seconds) => Math.ceil(seconds * 1000);
 
 /**
  * Rejects when the time is over. The work itself goes on.
@@ -15,7 +17,7 @@ export const millis = (seconds) => Math.ceil(seconds * 1000);
  * @param {number} seconds
  * @returns {Promise<T>}
  */
-export function within(work, seconds) {
+function within(work, seconds) {
   return new Promise((resolve, reject) => {
     // After a stall of the event loop, replies that have already arrived are read first.
     const expire = () => setImmediate(() => reject(new CacheTimeout()));
@@ -33,7 +35,7 @@ export function within(work, seconds) {
   });
 }
 
-export class Semaphore {
+class Semaphore {
   /** @type {Set<() => void>} */
   #waiters = new Set();
   #free;
@@ -43,12 +45,15 @@ export class Semaphore {
     this.#free = permits;
   }
 
+  tryAcquire() {
+    if (this.#free <= 0) return false;
+    this.#free--;
+    return true;
+  }
+
   /** @param {number} deadline */
   async acquire(deadline) {
-    if (this.#free > 0) {
-      this.#free--;
-      return;
-    }
+    if (this.tryAcquire()) return;
     let wake = () => {};
     const woken = new Promise((resolve) => this.#waiters.add((wake = () => resolve(null))));
     await within(woken, deadline - now()).catch(() => {
@@ -62,3 +67,5 @@ export class Semaphore {
     else this.#free++;
   }
 }
+
+module.exports = { POLL, Semaphore, TIMER_MAX, millis, now, within };

@@ -7,14 +7,12 @@ from datetime import date
 from enum import Enum
 from numbers import Number
 from string import Formatter
-from typing import Any, ParamSpec, TypeVar, Unpack
+from typing import Any, ParamSpec, Protocol, TypeVar, Unpack
 from uuid import UUID
 
-import redis
-import redis.asyncio
-
-from ._engine import Call, Engine
-from ._options import Options, Settings
+from ._engine import Engine
+from ._loading import Call
+from ._options import Options, settings_for
 from ._runtime import Tasks, Threads, Work, finish
 from ._store import Store
 
@@ -23,8 +21,14 @@ V = TypeVar("V")
 P = ParamSpec("P")
 
 
+class Client(Protocol):
+    """A client of redis-py or valkey-py, for one server, Sentinel or a cluster."""
+
+    def execute_command(self, *args: Any, **options: Any) -> Any: ...
+
+
 def open_engine(runtime: Threads | Tasks, name: str, options: Options) -> Engine:
-    settings = Settings(**options)
+    settings = settings_for(**options)
     return Engine(Store(runtime, settings), name + ":", settings.tag_scope or name)
 
 
@@ -53,7 +57,7 @@ def formatter(function: Callable[..., Any], key: str, tags: Sequence[str]) -> Ca
 class Cache:
     """The keys that begin with `name:`. Create it once, and share it among threads. Times are seconds."""
 
-    def __init__(self, client: redis.Redis | redis.RedisCluster, name: str, **options: Unpack[Options]) -> None:
+    def __init__(self, client: Client, name: str, **options: Unpack[Options]) -> None:
         self._engine = open_engine(Threads(client), name, options)
         self._timeout = self._engine.settings.timeout
 
@@ -88,6 +92,10 @@ class Cache:
 
         return decorate
 
+    def stats(self) -> dict[str, int]:
+        """Returns this object's counters, which the caching guide describes."""
+        return dict(self._engine.store.counts)
+
     def invalidate(self, *keys: str | int) -> None:
         """Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`."""
         finish(self._engine.invalidate(keys))
@@ -105,7 +113,7 @@ class AsyncCache:
     """A `Cache` for the tasks of one event loop."""
 
     def __init__(
-        self, client: redis.asyncio.Redis | redis.asyncio.RedisCluster, name: str, *,
+        self, client: Client, name: str, *,
         request_timeout: float = 2, **options: Unpack[Options],
     ) -> None:
         request_timeout = min(request_timeout, options.get("timeout", request_timeout))
@@ -142,6 +150,10 @@ class AsyncCache:
             return wrapper
 
         return decorate
+
+    def stats(self) -> dict[str, int]:
+        """Returns this object's counters, which the caching guide describes."""
+        return dict(self._engine.store.counts)
 
     async def invalidate(self, *keys: str | int) -> None:
         """Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`."""

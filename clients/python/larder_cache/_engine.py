@@ -1,58 +1,35 @@
-"""Shares requests and loads among the callers in one process.
+"""Serves hits and invalidations, and shares requests among the callers in one process.
 
 A caller may join a request that began before an invalidation, even one by another process. It therefore accepts the result
 only if `Entry.valid_at` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 """
 
+import math
 import os
 import re
 import threading
-from collections.abc import Callable, Iterable, Sequence
-from contextvars import ContextVar
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 from weakref import WeakSet
 
+from ._crowd import Crowd
+from ._loading import TOO_LATE, Call, outer_loads
 from ._local import Local
+from ._miss import Miss
 from ._options import CacheError, CacheTimeout
 from ._runtime import Work, now
-from ._store import FAILURES, POLL, TAGS_MAX, Entry, Store
+from ._store import Entry, Store
 
-TOO_LATE = "no value arrived in time: check the loader, or raise the option 'timeout'"
-load_tags: ContextVar[list[str]] = ContextVar("larder_cache.tags")
-
-
-def add_tags(*tags: str) -> None:
-    """Adds tags to what the running loader returns."""
-    current = load_tags.get(None)
-    if current is None:
-        raise RuntimeError("add_tags must be called by a loader, in its own thread or task")
-    current.extend(tags)
-
-
-class Call:
-    __slots__ = ("began", "deadline", "is_batch", "loader", "stale", "tags", "ttl")
-
-    def __init__(self, loader: Callable[[Any], Any], ttl: float, stale: float | None, tags: Sequence[str], timeout: float) -> None:
-        if stale is None:
-            stale = ttl / 2
-        if not (ttl > 0 and stale >= 0):
-            raise ValueError("ttl must be above 0, and stale at least 0")
-        if isinstance(tags, str):
-            raise TypeError("tags must be a list of strings")
-        self.loader, self.ttl, self.stale, self.tags = loader, ttl, stale, tags
-        self.is_batch = False
-        self.began = now()
-        self.deadline = self.began + timeout
+REFRESH_CHECKS_MAX = 1000
 
 
 @dataclass(slots=True)
 class Flight:
-    """A shared request. If it ends with neither an entry nor an error, a waiter takes over."""
+    """A shared request. If it ends without an entry, a waiter takes over."""
 
     event: Any = None
     entry: Entry | None = None
-    error: Exception | None = None
 
 
 class Engine:
@@ -65,6 +42,9 @@ class Engine:
     def reset(self) -> None:
         self.lock = threading.Lock()
         self.flights: dict[str, Flight] = {}
+        self.crowds: dict[str, Crowd] = {}
+        self.refresh_checks: dict[str, float] = {}
+        self.store.orphans.reset()
         self.fallback_loads = self.runtime.semaphore(self.settings.max_fallback_loads)
         self.local = Local(self.settings.local_ttl, self.settings.local_size) if self.settings.local_ttl else None
 
@@ -79,13 +59,19 @@ class Engine:
             raise ValueError("a tag with its scope may have at most 255 bytes")
         return names
 
+    def crowd(self, name: str) -> Crowd:
+        return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())
+
+    def dismiss(self, name: str, crowd: Crowd) -> None:
+        if not crowd.waiters and not crowd.loads and self.crowds.get(name) is crowd:
+            del self.crowds[name]
+
     async def get(self, key: str | int, call: Call) -> Any:
         name = self.name(key)
-        if self.local and (kept := self.local.get(name, call.ttl)):
+        # A local copy may have missed an invalidation, and a loader would store what it builds from it for a whole TTL.
+        if self.local and not outer_loads() and (kept := self.local.get(name, call.ttl)):
+            self.store.count("hits")
             return self.store.decode(kept.data)
-        if (self, name) in loading.get():
-            # The outer load holds the lease, and would wait for itself.
-            return await self.runtime.call(call.loader, key)
         while True:
             with self.lock:
                 flight = self.flights.get(name)
@@ -94,30 +80,30 @@ class Engine:
                     break
                 flight.event = flight.event or self.runtime.event()
             if not await self.runtime.wait(flight.event, call.deadline):
-                # A loader that never returns must not block its key for ever.
+                # A request that never returns must not block its key for ever.
                 self.detach(name, flight)
                 raise CacheTimeout(TOO_LATE)
-            if flight.error:
-                raise flight.error
+            if flight.entry and flight.entry.state != "hit":
+                entry = Entry("busy") if flight.entry.token else flight.entry
+                return (await Miss(self, call, {name: key}).values({name: entry}))[name]
             if flight.entry and flight.entry.valid_at > call.began:
+                self.store.count("hits")
                 return self.store.decode(flight.entry.data)
 
         try:
-            while (entry := (await self.store.read((name,), bool(call.tags)))[0]).state == "busy":
-                await self.pause(call)
-        except BaseException:
-            self.land(name, flight, None)
-            raise
-        if entry.state == "hit":
-            self.land(name, flight, entry)
-            if entry.token:
-                entry = (await self.load_or_stale({name: key}, {name: entry}, call))[name]
-            return entry.value
-        loaded = await self.runtime.within(self.load_shared(name, key, entry, call, flight), call.deadline)
-        if loaded is None:
+            entry = flight.entry = (await self.store.read((name,), bool(call.tags)))[0]
+        finally:
             self.detach(name, flight)
-            raise CacheTimeout(TOO_LATE)
-        return loaded.value
+            if flight.event:
+                flight.event.set()
+        if entry.is_stale:
+            entry = (await self.check_refreshes({name: entry}, call))[name]
+        if entry.state != "hit" or entry.token:
+            return (await Miss(self, call, {name: key}).values({name: entry}))[name]
+        if self.local:
+            self.local.put(name, entry)
+        self.store.count("hits")
+        return entry.value
 
     async def get_many(self, keys: Iterable[Any], call: Call) -> dict[Any, Any]:
         if isinstance(keys, str):
@@ -125,109 +111,50 @@ class Engine:
         call.is_batch = True
         names = {key: self.name(key) for key in keys}
         by_name = {name: key for key, name in names.items()}
-        values = {}
-        for name in by_name:
-            if self.local and (kept := self.local.get(name, call.ttl)):
-                values[name] = self.store.decode(kept.data)
-        while missing := [name for name in by_name if name not in values]:
-            entries = dict(zip(missing, await self.store.read(missing, bool(call.tags))))
-            # Loading before waiting keeps two overlapping batches from waiting for each other.
-            if own := {name: it for name, it in entries.items() if it.token or it.state in ("miss", "down")}:
-                entries |= await self.load_or_stale(by_name, own, call)
-            for name, entry in entries.items():
-                if entry.state == "hit":
-                    values[name] = entry.value
-                    if self.local:
-                        self.local.put(name, entry)
-            if len(values) < len(by_name) and not own:
-                await self.pause(call)
+        values, unserved = {}, {}
+        if self.local and not outer_loads():
+            values = {name: self.store.decode(kept.data) for name in by_name if (kept := self.local.get(name, call.ttl))}
+        missing = [name for name in by_name if name not in values]
+        entries = dict(zip(missing, await self.store.read(missing, bool(call.tags)))) if missing else {}
+        for name, entry in (await self.check_refreshes(entries, call)).items():
+            if entry.state != "hit" or entry.token:
+                unserved[name] = entry
+                continue
+            values[name] = entry.value
+            if self.local:
+                self.local.put(name, entry)
+        for _ in values:
+            self.store.count("hits")
+        if unserved:
+            values |= await Miss(self, call, by_name).values(unserved)
         return {key: values[name] for key, name in names.items()}
 
-    async def pause(self, call: Call) -> None:
-        if now() >= call.deadline:
-            raise CacheTimeout(TOO_LATE)
-        await self.runtime.sleep(POLL)
+    async def check_refreshes(self, entries: dict[str, Entry], call: Call) -> dict[str, Entry]:
+        """Gets tokens for the stale entries whose refresh is overdue, so that a hung one does not keep them stale."""
+        max_wait = self.settings.max_wait
+        stale = [name for name, entry in entries.items() if entry.is_stale]
+        if not stale or max_wait == math.inf or any(entry.token for entry in entries.values()):
+            return entries
+        due = [name for name in stale if self.claim_refresh_check(name)]
+        for name, entry in zip(due, await self.store.read(due, bool(call.tags), shares=True)):
+            if entry.owns_lease() or entry.state == "hit" and now() >= entry.leased_at + max_wait:
+                entries[name] = entry
+        return entries
+
+    def claim_refresh_check(self, name: str) -> bool:
+        with self.lock:
+            crowd = self.crowds.get(name)
+            if now() < self.refresh_checks.get(name, -math.inf) or crowd and any(load.entry.lease for load in crowd.loads):
+                return False
+            if len(self.refresh_checks) >= REFRESH_CHECKS_MAX:
+                self.refresh_checks.clear()
+            self.refresh_checks[name] = now() + self.settings.max_wait / 4
+            return True
 
     def detach(self, name: str, flight: Flight) -> None:
         with self.lock:
             if self.flights.get(name) is flight:
                 del self.flights[name]
-
-    def land(self, name: str, flight: Flight, entry: Entry | None) -> None:
-        flight.entry = entry
-        if self.local and entry:
-            self.local.put(name, entry)
-        self.detach(name, flight)
-        if flight.event:
-            flight.event.set()
-
-    async def load_shared(self, name: str, key: Any, entry: Entry, call: Call, flight: Flight) -> Entry:
-        loaded = None
-        try:
-            loaded = (await self.load({name: key}, {name: entry}, call, flight))[name]
-            return loaded
-        except Exception as error:
-            flight.error = error
-            raise
-        finally:
-            self.land(name, flight, loaded)
-
-    async def load_or_stale(self, keys: dict[str, Any], entries: dict[str, Entry], call: Call) -> dict[str, Entry]:
-        try:
-            loaded = await self.runtime.within(self.load(keys, entries, call), call.deadline)
-            if loaded is None:
-                raise CacheTimeout(TOO_LATE)
-        except Exception as error:
-            if any(entry.state != "hit" for entry in entries.values()):
-                raise
-            self.store.warn("A refresh failed, so the cached value is served", error)
-            return entries
-        if self.local:
-            for name, entry in loaded.items():
-                self.local.put(name, entry)
-        return loaded
-
-    async def keep_leases(self, entries: dict[str, Entry], done: Any, flight: Flight | None) -> None:
-        await self.store.renew(entries, done)
-        if flight and not done.is_set():
-            # The value will be refused, so the waiters ask the server again.
-            self.land(next(iter(entries)), flight, None)
-
-    async def load(self, keys: dict[str, Any], entries: dict[str, Entry], call: Call, flight: Flight | None = None) -> dict[str, Entry]:
-        tags, done, permits = list(call.tags), self.runtime.event(), None
-        outer = load_tags.set(tags)
-        outer_names = loading.set(loading.get() | {(self, name) for name in entries})
-        try:
-            if any(entry.token for entry in entries.values()):
-                self.runtime.spawn(self.keep_leases(entries, done, flight))
-            # A nested load takes no permit, because the outer loads might hold them all.
-            if any(entry.state == "down" for entry in entries.values()) and not has_permit.get():
-                if not await self.runtime.acquire(self.fallback_loads, call.deadline):
-                    raise CacheTimeout("the cache is unavailable, and 'max_fallback_loads' loads are already running")
-                permits = self.fallback_loads
-                has_permit.set(True)
-            began, wanted, loaded = now(), [keys[name] for name in entries], {}
-            result = await self.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
-            if call.is_batch:
-                result = {self.name(key): value for key, value in result.items()}
-            for name, entry in entries.items():
-                data = self.store.encode(result.get(name) if call.is_batch else result)
-                loaded[name] = Entry("hit", began, data, entry.token, self.store.decode(data))
-            if len(scoped := self.scoped(tags)) > TAGS_MAX:
-                raise ValueError(f"an entry may have at most {TAGS_MAX} tags")
-            storable = {name: it for name, it in loaded.items() if entries[name].state != "down"}
-            await self.store.write(storable, call.ttl, call.stale, scoped)
-            return loaded
-        except BaseException:
-            await self.store.release(entries)
-            raise
-        finally:
-            done.set()
-            load_tags.reset(outer)
-            loading.reset(outer_names)
-            if permits:
-                has_permit.set(False)
-                permits.release()
 
     async def invalidate(self, keys: Sequence[str | int]) -> None:
         names = [self.name(key) for key in keys]
@@ -244,18 +171,18 @@ class Engine:
     async def invalidating(self, work: Work[None], names: Sequence[str] | None) -> None:
         try:
             await work
-        except FAILURES as error:
+        except self.store.errors as error:
             raise CacheError(f"the invalidation failed and must be repeated: {type(error).__name__}: {error}") from error
         finally:
             with self.lock:
                 for name in list(self.flights) if names is None else names:
                     self.flights.pop(name, None)
+                for name in names or ():
+                    self.crowds.pop(name, None)
             if self.local:
                 self.local.forget(names)
 
 
-has_permit: ContextVar[bool] = ContextVar("larder_cache.permit", default=False)
-loading: ContextVar[frozenset[tuple[Engine, str]]] = ContextVar("larder_cache.loading", default=frozenset())
 engines: WeakSet[Engine] = WeakSet()
 
 

@@ -1,8 +1,13 @@
-"""Options, codecs and errors."""
+"""Options and errors."""
 
-import json
+import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypedDict
+from typing import Any, TypedDict
+
+from ._codecs import Codec, Json
+
+MAX_WAIT = 2
 
 
 class CacheError(Exception):
@@ -17,27 +22,12 @@ class TagsUnsupported(CacheError):
     """The server is not Larder, or has tags turned off."""
 
 
-class Codec(Protocol):
-    """Converts values to bytes and back. The module `pickle` is an example."""
-
-    def dumps(self, value: Any, /) -> bytes: ...
-    def loads(self, data: bytes, /) -> Any: ...
-
-
-class Json:
-    def dumps(self, value: Any) -> bytes:
-        # Other languages cannot read NaN.
-        return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
-
-    def loads(self, data: bytes) -> Any:
-        return json.loads(data.decode())
-
-
 class Options(TypedDict, total=False):
     """The keyword arguments of a cache, which the README describes. Times are seconds."""
 
     codec: Codec
     tag_scope: str
+    max_wait: float
     timeout: float
     lease: float
     max_load_time: float
@@ -45,12 +35,14 @@ class Options(TypedDict, total=False):
     jitter: float
     local_ttl: float
     local_size: int
+    on_event: Callable[[str], object]
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
     codec: Codec = field(default_factory=Json)
     tag_scope: str | None = None
+    max_wait: float = MAX_WAIT
     timeout: float = 30
     lease: float = 10
     max_load_time: float = 300
@@ -58,10 +50,21 @@ class Settings:
     jitter: float = 0.1
     local_ttl: float = 0
     local_size: int = 1000
+    on_event: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
-        for name in ("timeout", "lease", "max_load_time", "max_fallback_loads", "local_size"):
+        for name in ("max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "local_size"):
             if not getattr(self, name) > 0:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
             raise ValueError("lease must be at most 3600, jitter from 0 to 1, and local_ttl at least 0")
+
+
+def settings_for(**options: Any) -> Settings:
+    if "timeout" in options:
+        # Programs that were written before `max_wait` existed chose their longest wait with `timeout`.
+        options.setdefault("max_wait", math.inf)
+    elif "max_wait" in options:
+        # The default deadline must leave time for both waits and a load.
+        options["timeout"] = max(30, min(3 * options["max_wait"], 86_400))
+    return Settings(**options)

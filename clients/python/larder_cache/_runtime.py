@@ -68,6 +68,9 @@ class Threads:
     async def acquire(self, semaphore: Any, deadline: float) -> bool:
         return bool(semaphore.acquire(timeout=max(0, deadline - now())))
 
+    async def try_acquire(self, semaphore: Any) -> bool:
+        return bool(semaphore.acquire(blocking=False))
+
     def spawn(self, work: Work[None]) -> None:
         threading.Thread(target=finish, args=(work,), name="larder-lease", daemon=True).start()
 
@@ -141,6 +144,10 @@ class Tasks:
     async def acquire(self, semaphore: Any, deadline: float) -> bool:
         return await succeeds(semaphore.acquire(), deadline)
 
+    async def try_acquire(self, semaphore: Any) -> bool:
+        """Never suspends."""
+        return not semaphore.locked() and bool(await semaphore.acquire())
+
     def spawn(self, work: Work[T]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         self.tasks.add(task)
@@ -150,6 +157,8 @@ class Tasks:
     async def within(self, work: Work[T], deadline: float) -> T | None:
         """Returns None at the deadline. The work outlives that and a cancellation, because others may wait for it."""
         task = self.spawn(work)
+        # The error of an abandoned load is counted, and asyncio need not log it as lost.
+        task.add_done_callback(lambda _: task.cancelled() or task.exception())
         await asyncio.wait([task], timeout=max(0, deadline - now()))
         return task.result() if task.done() else None
 

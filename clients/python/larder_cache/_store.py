@@ -4,16 +4,17 @@ import logging
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from importlib import import_module
 from typing import Any
 
-from redis import exceptions
-
+from ._codecs import Json, changed_by_json
 from ._options import CacheError, Settings, TagsUnsupported
+from ._orphans import Orphan, Orphans
 from ._runtime import Command, Tasks, Threads, now
 
 log = logging.getLogger("larder_cache")
 
-FAILURES = (exceptions.RedisError, exceptions.RedisClusterException, OSError)
+COUNTERS = ("hits", "misses", "loads", "load_errors", "waits", "fallbacks", "refused_stores")
 ENTRY_MAGIC = b"L\x01"
 PLAIN_ABSENT = b"\0absent"
 POLL = 0.02
@@ -23,6 +24,7 @@ PROBE_INTERVAL = 5
 WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
+CHANGED = "JSON changes %s, so callers do not get what the loader returned. Use the option codec=TypedJson()."
 NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node"
 
 
@@ -30,11 +32,22 @@ NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node"
 class Entry:
     """What is known of a key. It reflects every invalidation that was acknowledged before `valid_at`."""
 
-    state: str  # hit, miss, busy or down
+    state: str  # hit, miss, busy, down, or nested within a load of the same key
     valid_at: float = -math.inf
     data: bytes | None = None
     token: bytes | None = None
     value: Any = None
+    is_stale: bool = False
+    # The ID and the start of another caller's lease. A token beside them may store, but must not release.
+    lease: bytes | None = None
+    leased_at: float = math.inf
+
+    def owns_lease(self) -> bool:
+        return bool(self.token and not self.lease)
+
+    def with_lease(self, age_ms: int, lease: bytes) -> "Entry":
+        self.lease, self.leased_at = lease, now() - age_ms / 1000
+        return self
 
 
 def millis(seconds: float) -> int:
@@ -55,7 +68,30 @@ class Store:
         self.settings = settings
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
         self.failures = 0
-        self.paused_until = self.plain_until = self.quiet_until = -math.inf
+        self.paused_until = self.plain_until = self.unshared_until = self.quiet_until = -math.inf
+        self.counts = dict.fromkeys(COUNTERS, 0)
+        self.warned: set[str] = set()
+        # valkey-py has its own copies of redis-py's exceptions.
+        library = "Valkey" if any(kind.__module__.startswith("valkey.") for kind in type(runtime.client).__mro__) else "Redis"
+        self.exceptions = import_module(f"{library.lower()}.exceptions")
+        self.errors: tuple[type[Exception], ...] = (
+            getattr(self.exceptions, f"{library}Error"), getattr(self.exceptions, f"{library}ClusterException"), OSError,
+        )
+        self.orphans = Orphans(runtime, settings.lease, self.errors)
+
+    def count(self, counter: str) -> None:
+        self.counts[counter] += 1
+        if self.settings.on_event:
+            try:
+                self.settings.on_event(counter)
+            except Exception as error:  # noqa: BLE001 - metrics must not fail a call
+                self.warn("The hook 'on_event' failed", error)
+
+    def is_pool_full(self, error: Exception) -> bool:
+        return isinstance(error, self.exceptions.MaxConnectionsError) or says(error, "Too many connections")
+
+    def is_outage(self, error: Exception) -> bool:
+        return not isinstance(error, (self.exceptions.ResponseError, self.exceptions.AuthenticationError)) and not is_unknown(error)
 
     async def send(self, commands: Sequence[Command], patience: float | None = None) -> list[Any]:
         """Returns a reply or an error for each command."""
@@ -63,11 +99,11 @@ class Store:
         while commands:
             try:
                 replies: list[Any] = await self.runtime.send(commands, patience)
-            except FAILURES as error:
-                if isinstance(error, exceptions.MaxConnectionsError) and now() < began + self.settings.timeout:
+            except self.errors as error:
+                if self.is_pool_full(error) and now() < began + self.settings.timeout:
                     await self.runtime.sleep(POLL)
                     continue
-                if not isinstance(error, exceptions.ResponseError | exceptions.AuthenticationError) and not is_unknown(error):
+                if self.is_outage(error):
                     self.failures += 1
                     self.paused_until = now() + PAUSE
                 return [error] * len(commands)
@@ -80,6 +116,11 @@ class Store:
             self.quiet_until = now() + WARNING_INTERVAL
             log.warning("%s: %s: %s", what, type(error).__name__, error)
 
+    def warn_once(self, message: str, *arguments: object) -> None:
+        if message not in self.warned:
+            self.warned.add(message)
+            log.warning(message, *arguments)
+
     def is_paused(self) -> bool:
         """After several failures in a row, only one read per pause tries the server."""
         if self.failures < FAILURES_BEFORE_PAUSE:
@@ -91,26 +132,36 @@ class Store:
 
     def fall_back(self) -> None:
         """The server is probed again later, because the application may be moved while it runs."""
-        before, self.plain_until = self.plain_until, now() + PROBE_INTERVAL
-        if before == -math.inf:
-            log.warning("The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.")
+        self.plain_until = now() + PROBE_INTERVAL
+        self.warn_once("The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.")
 
-    async def read(self, names: Sequence[str], has_tags: bool) -> list[Entry]:
+    def read_options(self, shares: bool) -> Command:
+        return (*self.lease, "SHARE", 0) if shares and now() >= self.unshared_until else self.lease
+
+    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False) -> list[Entry]:
+        """With `shares`, an entry also describes another caller's lease."""
         if self.failures and self.is_paused():
             return [Entry("down") for _ in names]
         sent = now()
         if sent < self.plain_until and not has_tags:
             return await self.read_plain(names)
-        entries = []
-        for name, reply in zip(names, await self.send([("CACHE.GET", name, *self.lease) for name in names])):
-            if isinstance(reply, Exception):
-                entries.append(await self.recover(name, reply, has_tags))
-                continue
-            state, data, token = reply
-            if state in (b"miss", b"busy"):
-                entries.append(Entry(state.decode(), token=token))
-            else:
-                entries.append(self.hit(sent, data, token) or await self.discard(name))
+        entries, options = [], self.read_options(True) if shares else self.lease
+        try:
+            for name, reply in zip(names, await self.send([("CACHE.GET", name, *options) for name in names])):
+                if isinstance(reply, Exception):
+                    entries.append(await self.recover(name, reply, has_tags, sent))
+                    continue
+                if reply[0] in (b"miss", b"busy"):
+                    entry = Entry(reply[0].decode(), sent, token=reply[2])
+                else:
+                    entry = self.hit(sent, reply[1], reply[2], reply[0] == b"stale") or await self.discard(name)
+                entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
+        except BaseException as error:
+            # A refused read of a single key has taken no lease.
+            if len(names) > 1 or not isinstance(error, CacheError):
+                for name in names:
+                    self.orphans.add(Orphan(name, None, sent))
+            raise
         return entries
 
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
@@ -119,25 +170,33 @@ class Store:
             if isinstance(reply, Exception):
                 entries.append(self.failed(reply))
             elif reply is None or reply.startswith(ENTRY_MAGIC):
-                entries.append(Entry("miss"))
+                entries.append(Entry("miss", sent))
             else:
-                entries.append(self.hit(sent, None if reply == PLAIN_ABSENT else reply, None) or Entry("miss"))
+                entries.append(self.hit(sent, None if reply == PLAIN_ABSENT else reply, None) or Entry("miss", sent))
         return entries
 
     def encode(self, value: Any) -> bytes | None:
-        return None if value is None else self.settings.codec.dumps(value)
+        data = None if value is None else self.settings.codec.dumps(value)
+        if type(self.settings.codec) is Json and CHANGED not in self.warned and (part := changed_by_json(value)):
+            self.warn_once(CHANGED, part)
+        return data
 
     def decode(self, data: bytes | None) -> Any:
         return None if data is None else self.settings.codec.loads(data)
 
-    def hit(self, sent: float, data: bytes | None, token: bytes | None) -> Entry | None:
+    def hit(self, sent: float, data: bytes | None, token: bytes | None, is_stale: bool = False) -> Entry | None:
         try:
-            return Entry("hit", sent, data, token, self.decode(data))
+            return Entry("hit", sent, data, token, None if data is None else self.settings.codec.loads(data), is_stale)
         except Exception as error:  # noqa: BLE001 - a codec may raise anything
             self.warn("Replacing a value that cannot be decoded", error)
             return None
 
-    async def recover(self, name: str, error: Exception, has_tags: bool) -> Entry:
+    async def recover(self, name: str, error: Exception, has_tags: bool, sent: float) -> Entry:
+        if says(error, "syntax error"):  # Larder 0.4 lacks SHARE.
+            self.unshared_until = now() + PROBE_INTERVAL
+            return Entry("busy")
+        if self.is_outage(error):
+            self.orphans.add(Orphan(name, None, sent))
         if is_unknown(error):
             if has_tags:
                 raise TagsUnsupported(NO_TAGS) from error
@@ -153,7 +212,7 @@ class Store:
         return self.failed(reply) if isinstance(reply, Exception) else Entry("busy")
 
     def failed(self, error: Exception) -> Entry:
-        if isinstance(error, exceptions.NoPermissionError | exceptions.AuthenticationError) or says(error, "WRONGTYPE"):
+        if isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError)) or says(error, "WRONGTYPE"):
             raise CacheError(f"the server refuses the read: {error}") from error
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
@@ -180,16 +239,23 @@ class Store:
                 unstored[name] = entry
             elif entry.token and reply == 1:
                 entry.valid_at = sent
+            elif entry.token:
+                self.count("refused_stores")
         await self.release(unstored)
 
     async def release(self, entries: dict[str, Entry]) -> None:
-        # If this fails, the leases expire.
-        await self.send([("CACHE.RELEASE", name, it.token) for name, it in entries.items() if it.token])
+        owned = [(name, it.token) for name, it in entries.items() if it.token and it.owns_lease()]
+        for lease, reply in zip(owned, await self.send([("CACHE.RELEASE", *lease) for lease in owned])):
+            if isinstance(reply, Exception):
+                self.orphans.add(Orphan(*lease))
 
     async def renew(self, entries: dict[str, Entry], loaded: Any) -> None:
         """Extends the leases until the event `loaded` is set, or they have ended."""
         lease, end = self.settings.lease, now() + self.settings.max_load_time
         commands = [("CACHE.EXTEND", name, it.token, millis(lease)) for name, it in entries.items() if it.token]
+        if any(entry.lease for entry in entries.values()):
+            # The owner may have died, and its lease may be about to end.
+            await self.send(commands)
         while not await self.runtime.wait(loaded, now() + lease / 3) and now() < end:
             replies = await self.send(commands)
             if not any(replies):
@@ -205,7 +271,8 @@ class Store:
 
     async def delete_tagged(self, tags: Sequence[str], stamps: Sequence[str]) -> None:
         await self.delete(stamps)
-        for start in range(0, len(tags), TAGS_MAX):
+        # A load that begins during the first pass may read an entry that the pass has yet to delete.
+        for start in 2 * list(range(0, len(tags), TAGS_MAX)):
             if not await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]):
                 raise TagsUnsupported(NO_TAGS)
 
@@ -227,9 +294,9 @@ class Store:
             try:
                 await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), deadline - now())
                 return True
-            except FAILURES as error:
+            except self.errors as error:
                 if is_unknown(error) or says(error, "tags are off"):
                     return False
-                if not isinstance(error, exceptions.MaxConnectionsError) or now() >= deadline:
+                if not self.is_pool_full(error) or now() >= deadline:
                     raise
             await self.runtime.sleep(POLL)

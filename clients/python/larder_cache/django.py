@@ -14,15 +14,17 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.cache.backends.redis import RedisCache, RedisCacheClient
 from django.core.exceptions import ImproperlyConfigured
+from django.db import transaction
 
-from ._engine import Call, Engine
-from ._options import Settings, TagsUnsupported
+from ._engine import Engine
+from ._loading import Call, outer_loads
+from ._options import TagsUnsupported, settings_for
 from ._runtime import Command, Threads, finish, now
-from ._store import ENTRY_MAGIC, FAILURES, Entry, Store, is_unknown, millis, says
+from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
 
 __all__ = ["LarderCache"]
 
-OPTIONS = {"timeout", "lease", "max_load_time", "max_fallback_loads"}
+OPTIONS = {"max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "on_event", "take_leases"}
 END_LEASE = r"if redis.pcall('GETRANGE', KEYS[1], 0, 1) == 'L\1' then redis.call('DEL', KEYS[1]) end "
 RUN = END_LEASE + "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
 # The result is read as text, because Lua's numbers cannot hold 64 bits.
@@ -40,7 +42,7 @@ engines: dict[str, Engine] = {}
 
 
 class PlainValues(Store):
-    async def read(self, names: Sequence[str], has_tags: bool) -> list[Entry]:
+    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False) -> list[Entry]:
         [name] = names
         if self.is_paused():
             return [Entry("down")]
@@ -50,19 +52,23 @@ class PlainValues(Store):
             return [self.failed(data)]
         if is_value(data):
             return [self.hit(sent, data, None) or await self.discard(name)]
-        return [Entry("miss") if sent < self.plain_until else await self.take_lease(name)]
+        return [Entry("miss", sent) if sent < self.plain_until else await self.take_lease(name, shares)]
 
-    async def take_lease(self, name: str) -> Entry:
-        [reply] = await self.send([("CACHE.GET", name, *self.lease)])
+    async def take_lease(self, name: str, shares: bool) -> Entry:
+        sent = now()
+        [reply] = await self.send([("CACHE.GET", name, *self.read_options(shares))])
         if is_unknown(reply):
             self.fall_back()
-            return Entry("miss")
+            return Entry("miss", sent)
         if says(reply, "not a cache entry"):  # The value has just arrived.
             return Entry("busy")
         if isinstance(reply, Exception):
-            return await self.recover(name, reply, False)
-        state, _, token = reply
-        return Entry(state.decode(), token=token) if state in (b"miss", b"busy") else await self.discard(name)
+            return await self.recover(name, reply, False, sent)
+        state, _, token, *lease = reply
+        if state not in (b"miss", b"busy"):
+            return await self.discard(name)
+        entry = Entry(state.decode(), sent, token=token)
+        return entry.with_lease(*lease) if lease else entry
 
     def encode(self, value: Any) -> bytes:
         data: object = self.settings.codec.dumps(value)
@@ -82,6 +88,10 @@ def is_value(data: bytes | None) -> bool:
 
 
 class LeaseAwareClient(RedisCacheClient):
+    def _get_connection_pool_index(self, write: bool) -> int:
+        # A loader must not build its value from a replica, which may have missed a deletion.
+        return int(super()._get_connection_pool_index(write or len(self._servers) > 1 and bool(outer_loads())))
+
     def _run(self, command: str, key: str, *arguments: Any) -> bool:
         return bool(self.get_client(key, write=True).eval(RUN, 1, key, command, *arguments))
 
@@ -118,13 +128,16 @@ class LarderCache(RedisCache):
 
     def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
         super().__init__(server, params)
-        options = params.get("LARDER", {})
+        options = dict(params.get("LARDER", {}))
         if unknown := options.keys() - OPTIONS:
             raise ImproperlyConfigured(f"LARDER takes {sorted(OPTIONS)}, not {sorted(unknown)}")
         identity = repr((server, self._options, options))
+        self._takes_leases = options.pop("take_leases", True)
         if identity not in engines:
-            settings = Settings(codec=self._cache._serializer, **options)
+            settings = settings_for(codec=self._cache._serializer, **options)
             store = PlainValues(Threads(self._cache.get_client(write=True)), settings)
+            if not self._takes_leases:
+                store.plain_until = math.inf
             engines.setdefault(identity, Engine(store, "", ""))
         self._engine = engines[identity]
 
@@ -146,10 +159,18 @@ class LarderCache(RedisCache):
         value = finish(self._engine.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
         if has_loaded and not store.failures:
             # Django's callers expect that a value which was set during the load wins.
-            with suppress(*FAILURES):
+            with suppress(*store.errors):
                 data = store.runtime.client.get(name)
                 return store.decode(data) if is_value(data) else value
         return value
 
     async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
         return await sync_to_async(self.get_or_set)(key, default, timeout, version)
+
+    def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
+        """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction."""
+        transaction.on_commit(lambda: self.delete(key, version), using=using)
+
+    def stats(self) -> dict[str, int]:
+        """Returns this process's counters, which the caching guide describes."""
+        return dict(self._engine.store.counts)

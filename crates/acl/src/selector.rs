@@ -283,12 +283,22 @@ impl Selector {
 
     /// Whether a key may be used so. As in Redis, one pattern must allow all of it.
     pub(crate) fn allows_key(&self, key: &[u8], reads: bool, writes: bool) -> bool {
-        let fits = |known: &KeyPattern| {
-            (known.reads || !reads)
-                && (known.writes || !writes)
-                && glob::matches(&known.pattern, key)
+        let allows = |name: &[u8]| {
+            self.keys.iter().any(|known| {
+                (known.reads || !reads)
+                    && (known.writes || !writes)
+                    && glob::matches(&known.pattern, name)
+            })
         };
-        self.all_keys || self.keys.iter().any(fits)
+        self.all_keys || allows(key) || Self::tag_of_stamp(key).is_some_and(|tag| allows(&tag))
+    }
+
+    /// The caching libraries keep the stamp of the tag `SCOPE:NAME` in the key `SCOPE\0tag:NAME`. The right to a tag includes its
+    /// stamp, or a user with `~SCOPE:*` could invalidate only some of the tag's entries.
+    #[cold]
+    fn tag_of_stamp(key: &[u8]) -> Option<Vec<u8>> {
+        let (scope, rest) = key.split_at_checked(key.iter().position(|byte| *byte == 0)?)?;
+        Some([scope, b":", rest.strip_prefix(b"\0tag:")?].concat())
     }
 
     /// Whether one pattern allows writing every key that begins with `prefix`.

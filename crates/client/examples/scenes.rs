@@ -1,5 +1,6 @@
 //! The Rust worker of the scenes that the libraries of all languages share. tests/libraries/README.md describes its input.
 
+use std::collections::HashMap;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use larder_client::cache::{Cache, CacheOptions, Policy};
 use larder_client::{Client, Config};
 use tokio::sync::{Mutex, mpsc};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 type Failure = Box<dyn Error + Send + Sync>;
 type Answers = Arc<Mutex<mpsc::Receiver<String>>>;
@@ -28,6 +29,63 @@ async fn call(cache: Cache<u64>, key: String, policy: Policy, answers: Answers) 
     }
 }
 
+/// A call whose loader is answered by its ID.
+#[derive(Clone)]
+struct Named {
+    id: String,
+    cache: Cache<u64>,
+    policy: Policy,
+    answers: Answers,
+}
+
+impl Named {
+    async fn load(self) -> Result<u64, Failure> {
+        println!("load {}", self.id);
+        let answer = self.answers.lock().await.recv().await.ok_or("the input has ended")?;
+        let Some(key) = answer.strip_prefix('@') else { return Ok(answer.parse()?) };
+        let nested = self.cache.get_or_load(key, &self.policy, || async { Ok::<u64, Failure>(0) });
+        Ok(*nested.await?.ok_or("no value")?)
+    }
+
+    async fn call(self, keys: Vec<String>) {
+        let named = self.clone();
+        let value = if let [key] = keys.as_slice() {
+            self.cache.get_or_load(key, &self.policy, || named.load()).await
+        } else {
+            let load = |keys: Vec<String>| {
+                let value = named.clone().load();
+                async {
+                    value
+                        .await
+                        .map(|it| keys.into_iter().map(|key| (key, it)).collect::<HashMap<_, _>>())
+                }
+            };
+            let values = self.cache.get_many_or_load(&keys, &self.policy, load).await;
+            values.map(|all| all.into_iter().next().flatten())
+        };
+        println!(
+            "got {} {}",
+            self.id,
+            value.ok().flatten().map_or("fail".into(), |it| it.to_string())
+        );
+    }
+}
+
+async fn open(name: &str, port: &str, json: &str) -> Result<(Cache<u64>, Policy), Failure> {
+    let options: serde_json::Value = serde_json::from_str(json)?;
+    let seconds = |name| options.get(name)?.as_f64().map(Duration::from_secs_f64);
+    let mut policy = Policy::new(seconds("ttl").unwrap_or(LONG)).absent(LONG).timeout(LONG);
+    if let Some(max_wait) = seconds("max_wait") {
+        policy = policy.max_wait(max_wait).stale_while_revalidate(LONG);
+    }
+    let mut config = Config::new(&format!("redis://127.0.0.1:{port}"))?;
+    if let Some(user) = options.pointer("/python/username").and_then(|it| it.as_str()) {
+        config = config.login(Some(user), user);
+    }
+    let client = Client::connect(config.timeout(LONG).connect_timeout(LONG)).await?;
+    Ok((CacheOptions::new(name).patience(LONG).open(&client), policy))
+}
+
 async fn report(callers: JoinSet<String>) {
     let results = callers.join_all().await;
     println!("got {}", results.join(" "));
@@ -39,17 +97,42 @@ async fn main() -> Result<(), Failure> {
     let (sender, receiver) = mpsc::channel::<String>(16);
     let answers: Answers = Arc::new(Mutex::new(receiver));
     let mut opened: Option<Cache<u64>> = None;
+    let mut policy = Policy::new(LONG);
+    let mut calls: HashMap<String, (mpsc::Sender<String>, AbortHandle)> = HashMap::new();
     for line in std::io::stdin().lines() {
         let line = line?;
         let words: Vec<&str> = line.split_whitespace().collect();
         match (words.as_slice(), opened.clone()) {
-            (["open", name, port, _], _) => {
-                let config = Config::new(&format!("redis://127.0.0.1:{port}"))?;
-                let client = Client::connect(config.timeout(LONG).connect_timeout(LONG)).await?;
-                opened = Some(CacheOptions::new(name).patience(LONG).open(&client));
+            (["open", name, port, json], _) => {
+                let (cache, chosen) = open(name, port, json).await?;
+                (opened, policy) = (Some(cache), chosen);
+            }
+            (["call", id, keys @ ..], Some(cache)) => {
+                let (sender, receiver) = mpsc::channel(1);
+                let (policy, answers) =
+                    (policy.clone().tags(&["t"]), Arc::new(Mutex::new(receiver)));
+                let named = Named { id: (*id).to_owned(), cache, policy, answers };
+                let task =
+                    tokio::spawn(named.call(keys.iter().map(|key| (*key).to_owned()).collect()));
+                calls.insert((*id).to_owned(), (sender, task.abort_handle()));
+            }
+            (["finish", id, answer], _) => {
+                calls.get(*id).ok_or("no such call")?.0.send((*answer).to_owned()).await?;
+            }
+            (["cancel", id], _) => {
+                let (sender, task) = calls.remove(*id).ok_or("no such call")?;
+                task.abort();
+                while !task.is_finished() {
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+                drop(sender);
+            }
+            (["waits"], Some(cache)) => {
+                println!("{}", cache.stats().waits);
+                continue;
             }
             (["get", key, count, tags @ ..], Some(cache)) => {
-                let policy = Policy::new(LONG).absent(LONG).timeout(LONG).tags(tags);
+                let policy = policy.clone().tags(tags);
                 let mut callers = JoinSet::new();
                 for number in 0..count.parse::<u32>()? {
                     let key = key.replace('#', &number.to_string());

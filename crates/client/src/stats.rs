@@ -1,14 +1,35 @@
 //! What the driver counts. Counters are plain atomics, read all at once.
 
+use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+type OnCount = dyn Fn(&'static str, u64) + Send + Sync;
+
+/// An application's function that receives the name of a counter and its increment.
+#[derive(Clone)]
+pub(crate) struct Hook(pub(crate) Arc<OnCount>);
+
+impl fmt::Debug for Hook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Hook")
+    }
+}
 
 /// A number that only grows.
 #[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
+pub(crate) struct Count(AtomicU64, Option<Box<(&'static str, Hook)>>);
 
 impl Count {
+    pub(crate) fn with_hook(name: &'static str, hook: &Hook) -> Self {
+        Self(AtomicU64::new(0), Some(Box::new((name, hook.clone()))))
+    }
+
     pub(crate) fn add(&self, n: u64) {
         self.0.fetch_add(n, Ordering::Relaxed);
+        if let Some((name, Hook(hook))) = self.1.as_deref() {
+            hook(name, n);
+        }
     }
 
     pub(crate) fn get(&self) -> u64 {
@@ -23,6 +44,12 @@ macro_rules! counters {
         #[derive(Debug, Default)]
         pub(crate) struct $counters {
             $(pub(crate) $name: $crate::stats::Count,)+
+        }
+
+        impl From<$crate::stats::Hook> for $counters {
+            fn from(hook: $crate::stats::Hook) -> Self {
+                Self { $($name: $crate::stats::Count::with_hook(stringify!($name), &hook),)+ }
+            }
         }
 
         impl $counters {

@@ -49,7 +49,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
-        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds]",
+        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds]",
         ..Command::data(
             Group::String,
             get,
@@ -146,6 +146,17 @@ impl Head {
         self.token == token.id && self.is_leased(now)
     }
 
+    /// The age of the running lease, and whether further loads may store under it. They must not while `larder-client` reserves
+    /// the key for a write to the database. Such a reservation differs from a load in that its token lacks the entry's time.
+    fn lease_age(&self, now: u64) -> (u64, bool) {
+        let token = Token { id: self.token, ticket: None };
+        if self.kind == LOADING {
+            let is_load = token.age_since(self.stored, self.stored).is_some();
+            return (now.saturating_sub(self.stored), is_load);
+        }
+        token.age_since(self.stored, now).map_or((0, false), |age| (age, true))
+    }
+
     /// Whether this caller should load a new value. Before the value is stale, that follows XFetch (Vattani, Chierichetti
     /// and Lowenstein, 2015): the longer a load takes, the earlier. Among very many callers one always draws a large
     /// number, so none refreshes before the last quarter of the TTL.
@@ -225,6 +236,25 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
+    if let Some(share_ms) = options.share_ms
+        && let Some(entry @ (head, _)) = entry
+        && head.is_leased(now)
+        && ctx.write_refusal.is_none()
+    {
+        let is_servable = head.is_servable(now, keyspace)?;
+        if !is_servable || now >= head.fresh_until {
+            if is_servable {
+                begin_stale_with_lease(&mut ctx.reply, entry, ctx.settings.text_max)?;
+            } else {
+                ctx.keys.tally.hits -= 1;
+                ctx.reply.array(WITH_LEASE);
+                ctx.reply.bulk(b"busy");
+                ctx.reply.null();
+            }
+            describe_lease(&mut ctx.reply, &head, share_ms, now, keyspace);
+            return Ok(Outcome::Done);
+        }
+    }
     match (entry, &ctx.write_refusal) {
         (Some(entry @ (head, _)), refusal) if head.is_servable(now, keyspace)? => {
             begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max, Reply::bulk)?;
@@ -259,7 +289,8 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     }
     let token = Token::draw(ctx.rng, now, keyspace.tags().ticket());
     let lease_until = now + options.lease_ms;
-    if head.is_some() {
+    // An entry without a value is replaced, because its time tells the age of its lease.
+    if head.is_some_and(|head| head.kind != LOADING) {
         lease_to(ctx, key, token, lease_until)?;
     } else {
         let (token, stored, until) = (token.id, now, NEVER);
@@ -269,6 +300,47 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     count(&mut ctx.cache_counts.loads);
     ctx.reply.bulk(token.text().as_bytes());
     Ok(Outcome::Done)
+}
+
+/// The length of a reply that also has the age and the ID of a lease.
+const WITH_LEASE: usize = 5;
+
+fn begin_stale_with_lease(
+    reply: &mut Reply<'_>,
+    (head, body): (Head, &[u8]),
+    limit: usize,
+) -> Result<(), CommandError> {
+    if matches!(head.kind, ABSENT | TAGGED_ABSENT) {
+        reply.array(WITH_LEASE);
+        reply.bulk(b"absent");
+        reply.null();
+        return Ok(());
+    }
+    let body = if head.kind == TAGGED_VALUE { names::skip(body) } else { Some(body) };
+    let value = body.and_then(|body| body::value(head.packing, body, limit)).ok_or(UNREADABLE)?;
+    reply.array(WITH_LEASE);
+    reply.bulk(b"stale");
+    reply.bulk(&value);
+    Ok(())
+}
+
+/// Ends the reply to SHARE. All tokens of a lease have its ID, so the entry does not change, and whatever ends the lease voids
+/// them all. The ticket is new, because an earlier invalidation of a tag does not concern a load that begins now.
+fn describe_lease(
+    reply: &mut Reply<'_>,
+    head: &Head,
+    share_ms: u64,
+    now: u64,
+    keyspace: &Keyspace,
+) {
+    let (id, (age, is_shareable)) = (head.token, head.lease_age(now));
+    if is_shareable && age >= share_ms {
+        reply.bulk(Token { id, ticket: keyspace.tags().ticket() }.text().as_bytes());
+    } else {
+        reply.null();
+    }
+    reply.integer(age.cast_signed());
+    reply.bulk(Token { id, ticket: None }.text().as_bytes());
 }
 
 /// The store counts a hit for any key that exists, also for an entry without a value.

@@ -13,11 +13,13 @@ use crate::join::join_all;
 
 use super::change::Changed;
 use super::entry::TagStamp;
-use super::lease::{FAILED_PAUSE, Held};
+use super::flight::Flight;
+use super::lease::{FAILED_PAUSE, Held, Holder, Unused};
 use super::loading::loader_error;
 use super::policy::Policy;
 use super::reading::{Lease, Seen};
 use super::storing::{Encoded, panicked};
+use super::waiting::{Outer, Permit, Wait};
 use super::{Cache, CacheError, Cached, Loaded};
 
 /// Reads that are on their way together.
@@ -30,13 +32,15 @@ struct Missing {
     at: usize,
     /// Its key on the server.
     whole: Vec<u8>,
-    /// The lease, if this process has it.
+    /// The token under which a value may be stored.
     token: Option<u64>,
+    /// Another caller has the lease.
+    is_contended: bool,
 }
 
 impl Missing {
     fn lease(&self) -> Option<Held<'_>> {
-        Some(Held { key: &self.whole, token: self.token? })
+        Some(Held { key: &self.whole, token: self.token?, is_shared: self.is_contended })
     }
 }
 
@@ -45,11 +49,17 @@ struct Batch<'k, K, V> {
     keys: &'k [K],
     whole: Vec<Vec<u8>>,
     values: Vec<Option<Arc<V>>>,
+    /// The wait of a key that has not been looked at.
+    start: Wait,
+    waits: HashMap<usize, Wait>,
 }
+
+/// The right of a batch to load keys whose leases others hold.
+type Turn<V> = (Vec<Flight<V>>, Option<Permit>);
 
 impl<V: Cached> Cache<V> {
     /// The values of several keys in their order. `load` gets those that are not cached, all at once, and returns a
-    /// value for each that it finds. Keys that somebody else is loading are waited for; if that takes too long
+    /// value for each that it finds. Keys that somebody else is loading are waited for; after [`Policy::max_wait`]
     /// `load` is called again for them.
     ///
     /// ```no_run
@@ -92,8 +102,10 @@ impl<V: Cached> Cache<V> {
         L: Into<Loaded<V>>,
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
-        let began = Instant::now();
+        let (shared, mut has_waited) = (&*self.shared, false);
         let mut batch = Batch {
+            start: Wait::new(policy, Instant::now()),
+            waits: HashMap::new(),
             keys,
             whole: keys.iter().map(|key| self.shared.key(key.as_ref(), 0)).collect(),
             values: keys.iter().map(|key| self.queued(key.as_ref(), policy)?.value).collect(),
@@ -103,27 +115,59 @@ impl<V: Cached> Cache<V> {
         while !open.is_empty() {
             let seen = self.look_many(&batch.whole, &open, policy).await;
             let missed = self.take_hits(&mut batch, open, seen);
-            let mut missing = self.lease_many(&batch, missed).await;
-            if began.elapsed() < policy.timeout / 4 {
-                // Other processes load these; what is ours comes first.
-                let (ours, others): (Vec<_>, Vec<_>) = missing
-                    .into_iter()
-                    .partition(|(missing, contended)| missing.token.is_some() || !contended);
-                open = others.into_iter().map(|(missing, _)| missing.at).collect();
-                missing = ours;
-            } else {
-                open = Vec::new();
-            }
+            let mut unused = Unused { store: &shared.store, leases: Vec::new() };
+            let mut missing = self.lease_many(&mut batch, missed, &mut unused).await;
+            // Loading its own keys before it waits keeps two overlapping batches from waiting for each other.
+            let turn = self.turn(&batch, &missing, policy);
+            let awaited = missing.extract_if(.., |it| it.is_contended && turn.is_none());
+            open = awaited.map(|it| it.at).collect();
+            let leases: Vec<_> = missing.iter().filter_map(Missing::lease).collect();
+            let own = leases.iter().filter(|it| !it.is_shared);
+            unused.leases = own.map(|it| (it.key.to_vec(), it.token)).collect();
             if !missing.is_empty() {
-                let missing: Vec<_> = missing.into_iter().map(|(missing, _)| missing).collect();
-                let leases: Vec<_> = missing.iter().filter_map(Missing::lease).collect();
-                let work = self.load_many(&mut batch, &missing, policy, &load);
-                self.shared.store.holding(&leases, work).await?;
+                if unused.leases.len() < missing.len() {
+                    shared.counters.fallbacks.add(1);
+                }
+                let (_flights, permit) = turn.unwrap_or_default();
+                let keys = missing.iter().map(|it| it.whole.clone()).collect();
+                let outer = batch.start.load_of(shared, keys, permit);
+                let work = self.load_many(&mut batch, &missing, policy, outer, &load);
+                let outcome = shared.store.holding(&leases, work).await;
+                unused.leases.clear();
+                outcome?;
             } else if !open.is_empty() {
+                if !std::mem::replace(&mut has_waited, true) {
+                    shared.counters.waits.add(1);
+                }
                 sleep(POLL).await;
             }
         }
         Ok(batch.values)
+    }
+
+    /// Decides whether a batch stops waiting. It then takes all its keys along, because a load for each in turn would add up.
+    fn turn<K>(
+        &self,
+        batch: &Batch<'_, K, V>,
+        missing: &[Missing],
+        policy: &Policy,
+    ) -> Option<Turn<V>> {
+        let (shared, began) = (&*self.shared, batch.start.began);
+        let (mut flights, mut is_alone) = (Vec::new(), false);
+        for key in missing {
+            let Some(wait) = batch.waits.get(&key.at) else { continue };
+            if key.is_contended {
+                wait.warn_if_long(shared);
+                is_alone |= wait.alone_at(false).is_some_and(|at| at <= Instant::now());
+            }
+            if wait.gives_up() {
+                flights.extend(shared.flights.crowd(&key.whole).lead(Some(began)));
+            }
+        }
+        flights.iter().for_each(|flight| flight.begin_load(policy.wait_limit(), true));
+        let permit = if is_alone && flights.is_empty() { batch.start.permit(shared) } else { None };
+        let is_late = policy.wait_limit().is_none() && began.elapsed() >= policy.timeout / 4;
+        (is_late || !flights.is_empty() || permit.is_some()).then_some((flights, permit))
     }
 
     /// Takes over the values that may be served, and returns the other places.
@@ -146,25 +190,33 @@ impl<V: Cached> Cache<V> {
         missed
     }
 
-    /// Tries to get the leases of all keys; tells of each also whether somebody else has it.
+    /// Tries to get the leases of all keys. They are in `unused` before they are asked for, because the call may be cancelled.
     async fn lease_many<K>(
         &self,
-        batch: &Batch<'_, K, V>,
+        batch: &mut Batch<'_, K, V>,
         missed: Vec<(usize, Seen<V>)>,
-    ) -> Vec<(Missing, bool)> {
-        let leases = missed.into_iter().filter_map(|(at, seen)| {
-            let whole = batch.whole.get(at)?.clone();
-            Some(async move {
-                if seen.unusable || seen.lease == Lease::Held {
-                    return (Missing { at, whole, token: None }, !seen.unusable);
+        unused: &mut Unused<'_>,
+    ) -> Vec<Missing> {
+        let (store, mut leases) = (&self.shared.store, Vec::new());
+        for (at, seen) in missed {
+            let Some(whole) = batch.whole.get(at).cloned() else { continue };
+            batch.waits.entry(at).or_insert_with(|| batch.start.clone()).observe(seen.holder);
+            let is_usable = !seen.unusable && !batch.start.is_nested(&self.shared, &whole);
+            let token = (is_usable && seen.lease != Lease::Held).then(|| store.token());
+            unused.leases.extend(token.map(|token| (whole.clone(), token)));
+            leases.push(async move {
+                let Some(token) = token else {
+                    let token = seen.holder.filter(|_| is_usable).and_then(Holder::shared_token);
+                    return Missing { at, whole, token, is_contended: is_usable };
+                };
+                let taken = store.take(Held::own(&whole, token), seen.entry()).await.ok();
+                if taken.is_none() {
+                    store.abandon(Held::own(&whole, token));
                 }
-                let store = &self.shared.store;
-                let token = store.token();
-                let taken = store.take(Held { key: &whole, token }, seen.entry()).await.ok();
                 let token = (taken == Some(Changed::Yes)).then_some(token);
-                (Missing { at, whole, token }, taken == Some(Changed::No))
-            })
-        });
+                Missing { at, whole, token, is_contended: taken == Some(Changed::No) }
+            });
+        }
         join_all(leases).await
     }
 
@@ -187,6 +239,7 @@ impl<V: Cached> Cache<V> {
         batch: &mut Batch<'_, K, V>,
         missing: &[Missing],
         policy: &Policy,
+        outer: Outer,
         load: &impl Fn(Vec<K>) -> F,
     ) -> Result<(), CacheError>
     where
@@ -203,7 +256,7 @@ impl<V: Cached> Cache<V> {
         let started = Instant::now();
         let keys =
             missing.iter().filter_map(|missing| batch.keys.get(missing.at).cloned()).collect();
-        let outcome = tokio::spawn(load(keys)).await.map_err(panicked);
+        let outcome = outer.spawn(load(keys)).await.map_err(panicked);
         let load_time = started.elapsed();
         let loaded = outcome.and_then(|found| found.map_err(|error| loader_error(error.into())));
         let encoded = match loaded.map(|found| batch.take_loaded(missing, found)) {

@@ -16,9 +16,8 @@ const PIECES_MAX: u64 = 1 << 20;
 
 impl Store {
     /// Stores the pieces, and returns the list of them.
-    pub(super) async fn scatter(&self, body: Vec<u8>, size: usize, ttl: u64) -> Result<Vec<u8>> {
+    pub(super) async fn scatter(&self, body: &Bytes, size: usize, ttl: u64) -> Result<Vec<u8>> {
         let id = (self.client.inner.random(), self.client.inner.random());
-        let body = Bytes::from(body);
         let mut pieces = Vec::new();
         for (at, from) in (0_u64..).zip((0..body.len()).step_by(size)) {
             let piece = body.slice(from..body.len().min(from.saturating_add(size)));

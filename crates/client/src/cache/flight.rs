@@ -1,8 +1,8 @@
-//! Loads under way in this process: one for each key, however many callers want it.
+//! The callers and loads of each missing key in this process.
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::time::Instant;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -17,18 +17,9 @@ pub(super) struct Outcome<V> {
     pub(super) as_of: Instant,
 }
 
-impl<V> Clone for Outcome<V> {
-    fn clone(&self) -> Self {
-        Self { result: self.result.clone(), as_of: self.as_of }
-    }
-}
-
-/// Receives the outcome of a load.
-pub(super) type Waiter<V> = watch::Receiver<Option<Outcome<V>>>;
-
-/// The loads under way.
+/// The crowds of a cache.
 pub(super) struct Flights<V> {
-    open: Mutex<HashMap<Box<[u8]>, Waiter<V>>>,
+    open: Mutex<HashMap<Box<[u8]>, Weak<Crowd<V>>>>,
 }
 
 impl<V> Default for Flights<V> {
@@ -37,44 +28,134 @@ impl<V> Default for Flights<V> {
     }
 }
 
-/// The right and duty to load: dropped without an outcome it lets the waiters go.
-pub(super) struct Flight<V> {
+/// The callers and loads of one key. Each waiter holds a receiver of the state.
+pub(super) struct Crowd<V> {
     flights: Arc<Flights<V>>,
-    key: Box<[u8]>,
-    sender: watch::Sender<Option<Outcome<V>>>,
+    pub(super) key: Box<[u8]>,
+    pub(super) state: watch::Sender<State<V>>,
+}
+
+/// What the waiters of a key decide by.
+pub(super) struct State<V> {
+    value: Option<Outcome<V>>,
+    error: Option<Outcome<V>>,
+    /// When an awaited load last failed or lost its lease.
+    pub(super) voided_at: Option<Instant>,
+    running: Vec<Running>,
+    next_id: u64,
+}
+
+struct Running {
+    id: u64,
+    /// Other callers start no flight until then. `None` means until this one ends.
+    exclusive_until: Option<Instant>,
+    /// The start of a load that replaces an awaited one. It is the last shared load of the callers from before.
+    second_since: Option<Instant>,
+}
+
+/// The right and duty to get a value for the crowd. Dropping it lets another waiter take over.
+pub(super) struct Flight<V> {
+    crowd: Arc<Crowd<V>>,
+    id: u64,
 }
 
 impl<V> Flights<V> {
-    /// Joins the load of a key, or begins it.
-    pub(super) fn join(self: &Arc<Self>, key: &[u8]) -> (Waiter<V>, Option<Flight<V>>) {
+    pub(super) fn crowd(self: &Arc<Self>, key: &[u8]) -> Arc<Crowd<V>> {
         let mut open = self.open.lock();
-        if let Some(waiter) = open.get(key) {
-            return (waiter.clone(), None);
+        if let Some(crowd) = open.get(key).and_then(Weak::upgrade) {
+            return crowd;
         }
-        let (sender, waiter) = watch::channel(None);
-        open.insert(key.into(), waiter.clone());
-        (waiter, Some(Flight { flights: self.clone(), key: key.into(), sender }))
+        let state =
+            State { value: None, error: None, voided_at: None, running: Vec::new(), next_id: 0 };
+        let state = watch::Sender::new(state);
+        let crowd = Arc::new(Crowd { flights: self.clone(), key: key.into(), state });
+        open.insert(key.into(), Arc::downgrade(&crowd));
+        crowd
+    }
+}
+
+impl<V> Drop for Crowd<V> {
+    fn drop(&mut self) {
+        let mut open = self.flights.open.lock();
+        // Another crowd may already have taken the place.
+        if open.get(&self.key).is_some_and(|crowd| crowd.strong_count() == 0) {
+            open.remove(&self.key);
+        }
+    }
+}
+
+impl<V> State<V> {
+    /// A value from before a call began may be older than an invalidation that the caller knows of, and an error from before
+    /// says nothing about now.
+    pub(super) fn result_for(&self, began: Instant) -> Option<Result<Fetched<V>, CacheError>> {
+        let mut outcomes = self.value.iter().chain(&self.error);
+        outcomes.find(|it| it.as_of >= began).map(|it| it.result.clone())
+    }
+
+    /// When the next running load becomes overdue.
+    pub(super) fn next_overdue(&self, now: Instant) -> Option<Instant> {
+        self.running.iter().filter_map(|it| it.exclusive_until).filter(|at| *at > now).min()
+    }
+}
+
+impl<V> Crowd<V> {
+    /// Starts a flight, unless a call that `began` then must wait for a running flight. A refresh passes `None`.
+    pub(super) fn lead(self: &Arc<Self>, began: Option<Instant>) -> Option<Flight<V>> {
+        let (now, mut id) = (Instant::now(), None);
+        let serves = |it: &Running| {
+            it.exclusive_until.is_none_or(|until| now < until)
+                || it.second_since.is_some() && it.second_since >= began
+        };
+        self.state.send_if_modified(|state| {
+            if !state.running.iter().any(serves) {
+                state.next_id += 1;
+                let id = *id.insert(state.next_id);
+                state.running.push(Running { id, exclusive_until: None, second_since: None });
+            }
+            false
+        });
+        id.map(|id| Flight { crowd: self.clone(), id })
+    }
+
+    pub(super) fn publish(&self, outcome: Outcome<V>) {
+        self.state.send_modify(|state| {
+            let place = if outcome.result.is_ok() { &mut state.value } else { &mut state.error };
+            if place.as_ref().is_none_or(|old| old.as_of <= outcome.as_of) {
+                *place = Some(outcome);
+            }
+        });
+    }
+
+    pub(super) fn note_voided(&self) {
+        self.state.send_modify(|state| state.voided_at = Some(Instant::now()));
     }
 }
 
 impl<V> Flight<V> {
-    pub(super) fn key(&self) -> &[u8] {
-        &self.key
+    /// Notes that the loader starts now, and is overdue after `max_wait`.
+    pub(super) fn begin_load(&self, max_wait: Option<Duration>, is_second: bool) {
+        let now = Instant::now();
+        self.change(|it| {
+            it.exclusive_until = max_wait.map(|wait| now + wait);
+            it.second_since = is_second.then_some(now);
+        });
     }
 
-    /// Tells all who wait.
-    pub(super) fn land(self, outcome: Outcome<V>) {
-        // First out of the list: callers from now on begin anew.
-        self.flights.open.lock().remove(&self.key);
-        self.sender.send_replace(Some(outcome));
+    /// Lets the callers go on that need a load with a valid lease.
+    pub(super) fn lose_lease(&self) {
+        self.crowd.note_voided();
+        self.change(|it| it.exclusive_until = Some(Instant::now()));
+    }
+
+    fn change(&self, change: impl Fn(&mut Running)) {
+        self.crowd.state.send_modify(|state| {
+            state.running.iter_mut().filter(|it| it.id == self.id).for_each(change);
+        });
     }
 }
 
 impl<V> Drop for Flight<V> {
     fn drop(&mut self) {
-        // After `land` another load of this key may be open, which is not ours to remove.
-        if self.sender.borrow().is_none() {
-            self.flights.open.lock().remove(&self.key);
-        }
+        self.crowd.state.send_modify(|state| state.running.retain(|it| it.id != self.id));
     }
 }

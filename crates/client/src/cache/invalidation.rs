@@ -95,7 +95,12 @@ impl Store {
         if name.len() > usize::from(u8::MAX) {
             return Ok(());
         }
-        match self.client.invalidate_tags([name]).await {
+        // A load that begins during the first pass may read an entry that the pass has yet to delete.
+        let twice = async {
+            self.client.invalidate_tags([name]).await?;
+            self.client.invalidate_tags([name]).await
+        };
+        match twice.await {
             Err(Error::Server(it)) if UNSUPPORTED.iter().any(|text| it.text().contains(text)) => {
                 Ok(())
             }

@@ -1,18 +1,24 @@
 //! `get_or_load`: who loads, who waits, and whose result may be stored.
 
+use std::convert::Infallible;
 use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
+
+use crate::error::Error;
+use crate::join::beside;
 
 use super::change::Changed;
 use super::entry::{TagStamp, millis};
-use super::flight::{Flight, Outcome};
-use super::lease::{FAILED_PAUSE, Held};
-use super::policy::Policy;
+use super::flight::{Crowd, Flight, Outcome};
+use super::lease::{FAILED_PAUSE, Held, Holder};
+use super::policy::{MAX_WAIT, Policy};
 use super::reading::{Lease, Seen, Worth};
 use super::storing::{Encoded, panicked};
+use super::waiting::{Permit, Wait, is_in_loader};
 use super::{Cache, CacheError, Cached, Fetched, Loaded, Source};
 
 /// A task that waits for another process's load looks again after a sixteenth of the time waited so far: nobody waits much
@@ -26,7 +32,8 @@ const GATHER: Duration = Duration::from_millis(1);
 impl<V: Cached> Cache<V> {
     /// The value of a key: from the cache, or from `load`, whose result is cached as `policy` says.
     ///
-    /// However many tasks and processes ask at once, one loads. `load` runs in a task of its own and finishes even
+    /// However many tasks and processes ask at once, one loads, unless it takes longer than [`Policy::max_wait`].
+    /// `load` runs in a task of its own and finishes even
     /// if its caller goes away. If the server cannot be reached, values come from `load` alone.
     ///
     /// A value that was loaded before an acknowledged invalidation is never stored after it. A value that a hit would
@@ -68,6 +75,7 @@ impl<V: Cached> Cache<V> {
         let client = &shared.store.client.inner;
         let copy = match shared.copies {
             0 | 1 => 0,
+            _ if is_in_loader() => 0,
             // The copies are invalidated only after the first one.
             _ if client.backlog.is_used() && client.backlog.holds(&shared.key(key, 0)) => 0,
             n => u32::try_from(client.chance()).unwrap_or(0) % n,
@@ -106,7 +114,7 @@ impl<V: Cached> Cache<V> {
         let shared = &*self.shared;
         let max_stale = millis(policy.near?);
         // Before the lookup: a repeated invalidation ends the near entry first, and leaves the backlog afterwards.
-        if shared.is_invalidated(key, policy) {
+        if shared.is_invalidated(key, policy) || is_in_loader() {
             return None;
         }
         let kept = shared.near.get(&shared.store.client.inner, key, max_stale)?;
@@ -142,43 +150,31 @@ impl<V: Cached> Cache<V> {
     {
         let counters = &self.shared.counters;
         let began = Instant::now();
-        let mut load = Some(load);
-        let mut exact = false;
-        loop {
-            let looked = Instant::now();
-            let seen = self.look(key, policy, exact).await;
-            if let Some(found) = seen.servable() {
-                let stale = found.source == Source::Stale;
-                if stale { &counters.stale_hits } else { &counters.hits }.add(1);
-                if matches!(seen.worth, Worth::Due | Worth::Revalidate)
-                    && seen.lease == Lease::Free
-                    && let (_, Some(flight)) = self.shared.flights.join(key)
-                    && let Some(load) = load.take()
-                {
-                    counters.refreshes.add(1);
-                    tokio::spawn(Load::new(self, policy, (seen, looked), true).run(flight, load));
-                }
-                return Ok(found);
-            }
+        let seen = self.look(key, policy, false).await;
+        let Some(found) = seen.servable() else {
             counters.misses.add(1);
-            let (mut waiter, flight) = self.shared.flights.join(key);
-            // A load of somebody else's leaves ours for the next round.
-            if let Some(flight) = flight
-                && let Some(load) = load.take()
-            {
-                tokio::spawn(Load::new(self, policy, (seen, looked), false).run(flight, load));
+            let mut own = Box::new(Load::new(self, key, policy, seen, began));
+            if let Some(result) = own.wait_in_process().await {
+                return result;
             }
-            let Ok(outcome) = waiter.wait_for(Option::is_some).await.map(|outcome| outcome.clone())
-            else {
-                return Err(CacheError::Panicked("the task that loads has ended".into()));
-            };
-            match outcome {
-                // A value from before this call began may be older than an invalidation that the caller knows of, and
-                // an error from before says nothing about now.
-                Some(outcome) if outcome.as_of >= began => return outcome.result,
-                _ => exact = true,
+            let (caller, result) = oneshot::channel();
+            tokio::spawn(own.run(Some(caller), load));
+            let ended = |_| Err(CacheError::Panicked("the task that loads has ended".into()));
+            return result.await.unwrap_or_else(ended);
+        };
+        if found.source == Source::Stale { &counters.stale_hits } else { &counters.hits }.add(1);
+        let is_overdue = |it: Holder| policy.wait_limit().is_some_and(|limit| it.age >= limit);
+        if matches!(seen.worth, Worth::Due | Worth::Revalidate) && seen.lease == Lease::Free
+            || seen.worth == Worth::Revalidate && seen.holder.is_some_and(is_overdue)
+        {
+            let mut refresh = Box::new(Load::new(self, key, policy, seen, began));
+            refresh.flight = refresh.crowd.lead(None);
+            if refresh.flight.is_some() {
+                counters.refreshes.add(1);
+                tokio::spawn(refresh.run(None, load));
             }
         }
+        Ok(found)
     }
 }
 
@@ -201,10 +197,15 @@ struct Load<V> {
     seen: Seen<V>,
     /// Just before the server was asked for `seen`: what it says may have changed since.
     looked: Instant,
-    background: bool,
-    token: u64,
-    began: Instant,
+    wait: Wait,
+    has_waited: bool,
+    crowd: Arc<Crowd<V>>,
+    /// Without it, the caller loads for itself.
+    flight: Option<Flight<V>>,
+    permit: Option<Permit>,
 }
+
+type Caller<V> = oneshot::Sender<Result<Fetched<V>, CacheError>>;
 
 /// What a loader returned.
 struct Finished<V> {
@@ -216,7 +217,10 @@ struct Finished<V> {
 
 /// Whether this process may store what it loads.
 enum Right<V> {
-    Lease,
+    Lease {
+        token: u64,
+        is_shared: bool,
+    },
     /// No lease is to be had; the value goes to the callers only.
     None,
     /// Another process has loaded meanwhile.
@@ -224,46 +228,134 @@ enum Right<V> {
 }
 
 impl<V: Cached> Load<V> {
-    fn new(
-        cache: &Cache<V>,
-        policy: &Policy,
-        (seen, looked): (Seen<V>, Instant),
-        background: bool,
-    ) -> Self {
+    fn new(cache: &Cache<V>, key: &[u8], policy: &Policy, seen: Seen<V>, began: Instant) -> Self {
+        let mut wait = Wait::new(policy, began);
+        wait.observe(seen.holder);
         Self {
             cache: cache.clone(),
             policy: policy.clone(),
             seen,
-            looked,
-            background,
-            token: cache.shared.store.token(),
-            began: Instant::now(),
+            looked: began,
+            wait,
+            has_waited: false,
+            crowd: cache.shared.flights.crowd(key),
+            flight: None,
+            permit: None,
         }
     }
 
-    async fn run<F, L, E>(mut self, flight: Flight<V>, load: impl FnOnce() -> F + Send + 'static)
-    where
+    /// Waits for the other callers in this process. Returns their result, or `None` when it is this caller's turn.
+    async fn wait_in_process(&mut self) -> Option<Result<Fetched<V>, CacheError>> {
+        let (shared, began) = (self.cache.shared.clone(), self.wait.began);
+        if self.wait.is_nested(&shared, &self.crowd.key) {
+            self.seen.unusable = true;
+            return None;
+        }
+        let mut changes = self.crowd.state.subscribe();
+        loop {
+            let now = Instant::now();
+            let overdue_at = {
+                let state = changes.borrow_and_update();
+                if let Some(result) = state.result_for(began) {
+                    return Some(result);
+                }
+                self.wait.is_voided |= state.voided_at > Some(began);
+                state.next_overdue(now)
+            };
+            self.flight = self.crowd.lead(Some(began));
+            let is_crowded = self.crowd.state.receiver_count() > shared.max_fallback_loads;
+            let mut alone_at = self.wait.alone_at(is_crowded);
+            if self.flight.is_none() && alone_at.is_some_and(|at| at <= now) {
+                (self.permit, alone_at) = (self.wait.permit(&shared), Some(now + POLL_MAX));
+            }
+            if self.flight.is_some() || self.permit.is_some() {
+                // The load that has made room may have left a result.
+                return changes.borrow().result_for(began);
+            }
+            self.note_wait();
+            let next = alone_at.into_iter().chain(overdue_at).min();
+            let _ = timeout(next.map_or(MAX_WAIT, |at| at - now), changes.changed()).await;
+        }
+    }
+
+    fn note_wait(&mut self) {
+        if !std::mem::replace(&mut self.has_waited, true) {
+            self.cache.shared.counters.waits.add(1);
+        }
+        self.wait.warn_if_long(&self.cache.shared);
+    }
+
+    /// A refresh in the background has no caller.
+    async fn run<F, L, E>(
+        mut self: Box<Self>,
+        caller: Option<Caller<V>>,
+        load: impl FnOnce() -> F + Send + 'static,
+    ) where
         F: Future<Output = Result<L, E>> + Send + 'static,
         L: Into<Loaded<V>> + Send + 'static,
         E: Into<Box<dyn StdError + Send + Sync>> + Send + 'static,
     {
-        let key = flight.key().to_vec();
-        let outcome = match self.right(&key).await {
+        let crowd = self.crowd.clone();
+        let outcome = match self.right(&crowd.key, caller.is_none()).await {
             Right::Done(outcome) => outcome,
-            Right::Lease => {
-                let lease = Held { key: &key, token: self.token };
+            Right::Lease { token, is_shared } => {
+                self.begin(is_shared);
+                let lease = Held { key: &crowd.key, token, is_shared };
                 self.cache.shared.store.holding(&[lease], self.load_and_store(lease, load)).await
             }
             Right::None => {
                 sleep(GATHER).await;
+                self.begin(true);
                 let started = Instant::now();
-                match self.load(load).await {
+                match beside(self.load(load), self.watch(None)).await {
                     Ok(done) => Outcome { result: Ok(done.found), as_of: started },
                     Err(error) => self.failed(error, started),
                 }
             }
         };
-        flight.land(outcome);
+        // A load that outlives its caller may fail only because that caller's connections are closed.
+        let is_abandoned = caller.as_ref().is_some_and(Caller::is_closed);
+        let result = outcome.result.clone();
+        let is_own_error = is_abandoned || matches!(result, Err(CacheError::Timeout(_)));
+        if result.is_ok() || self.flight.is_some() && !is_own_error {
+            crowd.publish(outcome);
+        }
+        // The caller's next call must not find this flight.
+        drop(self);
+        if let Some(caller) = caller {
+            let _ = caller.send(result);
+        }
+    }
+
+    fn begin(&self, is_fallback: bool) {
+        if is_fallback {
+            self.cache.shared.counters.fallbacks.add(1);
+        }
+        if let Some(flight) = &self.flight {
+            flight.begin_load(self.policy.wait_limit(), self.wait.gives_up());
+        }
+    }
+
+    /// While the loader runs, tells its waiters of a value from elsewhere, and of the loss of the lease.
+    async fn watch(&self, mut token: Option<u64>) -> Infallible {
+        let is_wanted = self.policy.wait_limit().is_some() && !self.seen.unusable;
+        let Some(flight) = self.flight.as_ref().filter(|_| is_wanted) else {
+            return std::future::pending().await;
+        };
+        loop {
+            sleep(POLL_MAX).await;
+            if self.crowd.state.receiver_count() == 0 {
+                continue;
+            }
+            let as_of = Instant::now();
+            let seen = self.cache.look(&self.crowd.key, &self.policy, true).await;
+            let holder = seen.holder.map(|it| it.token);
+            if let Some(found) = seen.servable() {
+                self.crowd.publish(Outcome { result: Ok(found), as_of });
+            } else if !seen.unusable && token.take_if(|it| holder != Some(*it)).is_some() {
+                flight.lose_lease();
+            }
+        }
     }
 
     async fn load_and_store<F, L, E>(
@@ -280,13 +372,17 @@ impl<V: Cached> Load<V> {
         // A tag that changes during the load ends what is loaded.
         let stamps = shared.stamps(&self.policy).await;
         let started = Instant::now();
-        match (self.load(load).await, stamps) {
+        match (beside(self.load(load), self.watch(Some(lease.token))).await, stamps) {
             (Ok(done), Ok(stamps)) if done.encoded.is_wanted(&self.policy) => {
                 let current = self.store(lease, done.encoded, stamps, done.took).await;
+                if current.is_none() {
+                    self.crowd.note_voided();
+                }
                 Outcome { result: Ok(done.found), as_of: current.unwrap_or(started) }
             }
             (done, _) => {
                 shared.store.release(lease, FAILED_PAUSE).await;
+                self.crowd.note_voided();
                 match done {
                     Ok(done) => Outcome { result: Ok(done.found), as_of: started },
                     Err(error) => self.failed(error, started),
@@ -295,47 +391,71 @@ impl<V: Cached> Load<V> {
         }
     }
 
-    /// Gets the lease, or waits until somebody else has loaded.
-    async fn right(&mut self, key: &[u8]) -> Right<V> {
+    /// Gets the lease, or waits until another process has loaded or has had its time.
+    async fn right(&mut self, key: &[u8], is_refresh: bool) -> Right<V> {
+        let (shared, mut has_given_up) = (self.cache.shared.clone(), false);
         loop {
+            if self.has_waited
+                && let Some(found) = self.look_again(key).await
+            {
+                return Right::Done(Outcome { result: Ok(found), as_of: self.looked });
+            }
             if self.seen.unusable {
                 return Right::None;
             }
-            let lease = Held { key, token: self.token };
-            match self.cache.shared.store.take(lease, self.seen.entry()).await {
-                Ok(Changed::Yes) => return Right::Lease,
+            let lease = Held::own(key, shared.store.token());
+            match shared.store.take(lease, self.seen.entry()).await {
+                Ok(Changed::Yes) => return Right::Lease { token: lease.token, is_shared: false },
                 Ok(Changed::Foreign) => return Right::None,
                 Ok(Changed::No) => {}
                 Err(error) => {
                     tracing::debug!(%error, "cannot take a lease");
-                    self.cache.shared.counters.store_errors.add(1);
+                    shared.counters.store_errors.add(1);
+                    if !matches!(error, Error::Server(_)) {
+                        shared.store.abandon(lease);
+                    }
                     return Right::None;
                 }
             }
-            if self.background {
-                // Another process refreshes; the tasks that wait here look for themselves.
-                let result = match self.seen.found.clone() {
-                    Some(found) => Ok(found),
-                    None => Err(CacheError::Timeout(self.began.elapsed())),
-                };
-                return Right::Done(Outcome { result, as_of: self.looked });
+            if self.wait.gives_up() {
+                self.wait.warn_if_long(&shared);
+                if let Some(token) = self.seen.holder.and_then(Holder::shared_token) {
+                    return Right::Lease { token, is_shared: true };
+                }
+                // Another look shows the token of a lease that was taken just now.
+                if std::mem::replace(&mut has_given_up, true) {
+                    return Right::None;
+                }
             }
-            // The holder renews its lease while it lives. One that takes longer than this caller will wait gets
-            // company, whose value is not stored.
-            if self.began.elapsed() > self.policy.timeout / 2 {
+            if is_refresh && let Some(found) = self.seen.found.clone() {
+                // Another process refreshes; the tasks that wait here look for themselves.
+                return Right::Done(Outcome { result: Ok(found), as_of: self.looked });
+            }
+            // A holder that takes longer than this caller will wait gets company, whose value is not stored.
+            let waited = self.wait.began.elapsed();
+            if waited > self.policy.timeout / 2 {
                 return Right::None;
             }
-            sleep((self.began.elapsed() / POLL_SHARE).clamp(POLL_MIN, POLL_MAX)).await;
-            self.looked = Instant::now();
-            self.seen = self.cache.look(key, &self.policy, true).await;
-            if let Some(found) = self.seen.servable() {
-                return Right::Done(Outcome { result: Ok(found), as_of: self.looked });
+            self.note_wait();
+            if !has_given_up {
+                sleep((waited / POLL_SHARE).clamp(POLL_MIN, POLL_MAX)).await;
             }
         }
     }
 
-    /// Runs the loader in a task of its own, so that a panic or a blocked thread stays there. Its value is encoded even
-    /// if it will not be stored: whether a call fails must not depend on the state of the cache server.
+    async fn look_again(&mut self, key: &[u8]) -> Option<Fetched<V>> {
+        self.looked = Instant::now();
+        self.seen = self.cache.look(key, &self.policy, true).await;
+        let was_voided = self.wait.is_voided;
+        self.wait.observe(self.seen.holder);
+        if self.wait.is_voided && !was_voided {
+            self.crowd.note_voided();
+        }
+        self.seen.servable()
+    }
+
+    /// Runs the loader. Its value is encoded even if it will not be stored: whether a call fails must not depend on the state
+    /// of the cache server.
     async fn load<F, L, E>(
         &self,
         load: impl FnOnce() -> F + Send + 'static,
@@ -347,9 +467,11 @@ impl<V: Cached> Load<V> {
     {
         self.cache.shared.counters.loads.add(1);
         // A little before the callers give up, so that they hear why or get the old value.
-        let left = self.policy.timeout.mul_f64(0.9).saturating_sub(self.began.elapsed());
+        let left = self.policy.timeout.mul_f64(0.9).saturating_sub(self.wait.began.elapsed());
         let task = async move { load().await.map(Into::into).map_err(|error| error.into()) };
-        let (started, mut task) = (Instant::now(), AbortOnDrop(tokio::spawn(task)));
+        let keys = [self.crowd.key.to_vec()].into();
+        let outer = self.wait.load_of(&self.cache.shared, keys, self.permit.clone());
+        let (started, mut task) = (Instant::now(), AbortOnDrop(outer.spawn(task)));
         let Ok(loaded) = timeout(left, &mut task.0).await else {
             return Err(CacheError::Timeout(self.policy.timeout));
         };

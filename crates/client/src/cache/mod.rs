@@ -22,21 +22,24 @@ mod reading;
 mod store;
 mod storing;
 pub(crate) mod tracking;
+mod waiting;
 mod write_behind;
 mod writing;
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
 
 use crate::bounds::bounded;
 use crate::client::Client;
 use crate::error::Error;
-use crate::stats::counters;
+use crate::stats::{Hook, counters};
 
 pub use batch::{WarmProgress, WarmReport};
 pub use codec::{Codec, CodecError};
@@ -82,6 +85,9 @@ struct Shared<V> {
     encoding: Encoding<V>,
     store: Store,
     flights: Arc<Flights<V>>,
+    max_fallback_loads: usize,
+    fallback_loads: Arc<Semaphore>,
+    warned_of_wait: AtomicBool,
     near: Near<V>,
     /// Writes that the database has yet to get.
     queued: OnceLock<Arc<Pending<V>>>,
@@ -104,6 +110,8 @@ pub struct CacheOptions<V> {
     near_bytes: usize,
     scripts: bool,
     patience: Duration,
+    max_fallback_loads: usize,
+    on_event: Option<Hook>,
     encoding: Encoding<V>,
 }
 
@@ -118,6 +126,8 @@ impl<V: Cached> CacheOptions<V> {
             near_bytes: 64 << 20,
             scripts: true,
             patience: Duration::from_millis(500),
+            max_fallback_loads: 16,
+            on_event: None,
             encoding: Encoding(None),
         }
     }
@@ -169,6 +179,18 @@ impl<V: Cached> CacheOptions<V> {
         self
     }
 
+    /// The most callers that load for themselves at one time, after they have waited twice for [`Policy::max_wait`]. Default: 16.
+    pub fn max_fallback_loads(mut self, loads: usize) -> Self {
+        self.max_fallback_loads = loads.clamp(1, Semaphore::MAX_PERMITS);
+        self
+    }
+
+    /// Calls `hook` with the name of a field of [`CacheStats`] and its increment, whenever it grows. It must not block or panic.
+    pub fn on_event(mut self, hook: impl Fn(&'static str, u64) + Send + Sync + 'static) -> Self {
+        self.on_event = Some(Hook(Arc::new(hook)));
+        self
+    }
+
     /// The cache.
     #[must_use]
     pub fn open(self, client: &Client) -> Cache<V> {
@@ -180,9 +202,12 @@ impl<V: Cached> CacheOptions<V> {
             encoding: self.encoding,
             store: Store::new(client.clone(), self.scripts, self.patience),
             flights: Arc::default(),
+            max_fallback_loads: self.max_fallback_loads,
+            fallback_loads: Arc::new(Semaphore::new(self.max_fallback_loads)),
+            warned_of_wait: AtomicBool::new(false),
             near: Near::new(self.near_bytes),
             queued: OnceLock::new(),
-            counters: CacheCounters::default(),
+            counters: self.on_event.map(CacheCounters::from).unwrap_or_default(),
         };
         Cache { shared: Arc::new(shared) }
     }
@@ -336,6 +361,10 @@ counters! { CacheCounters, CacheStats, "larder_cache_", "What a cache has done s
     loads
     /// Loaders that failed, panicked or took too long.
     load_errors
+    /// Calls that waited for another caller's load.
+    waits
+    /// Loaders run without a lease of their own, after a wait or in an outage.
+    fallbacks
     /// Loads begun in the background before or after the end of a TTL.
     refreshes
     /// Loaded values not stored because the key was invalidated or changed meanwhile.

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use crate::bounds::{bounded, fraction};
 
+/// The default of [`Policy::max_wait`].
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(10);
+
 /// How to cache: how long a value counts as fresh, what may be served after that, and who loads it.
 ///
 /// Only the TTL must be chosen. The rest is set so that a popular key costs one load for each TTL, with nobody
@@ -36,6 +40,8 @@ pub struct Policy {
     pub(super) compress_min: usize,
     pub(super) chunk: usize,
     pub(super) timeout: Duration,
+    has_timeout: bool,
+    max_wait: Option<Duration>,
     pub(super) max_lag: Option<Duration>,
 }
 
@@ -72,7 +78,9 @@ impl Policy {
             compression: Compression::None,
             compress_min: 1024,
             chunk: 8 << 20,
-            timeout: Duration::from_secs(10),
+            timeout: TIMEOUT,
+            has_timeout: false,
+            max_wait: None,
             max_lag: None,
         }
     }
@@ -137,9 +145,25 @@ impl Policy {
     }
 
     /// How long a call may take in all, the loader included. Default: 10 seconds. `Duration::MAX` means no limit.
+    /// Set [`Policy::max_wait`] too, or callers wait for another caller's load for much of this time.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = bounded(timeout);
+        (self.timeout, self.has_timeout) = (bounded(timeout), true);
         self
+    }
+
+    /// How long callers wait for another caller's load, counted from its start. Then the waiters of this process share a load
+    /// of their own, and after the same time again each loads for itself. Default: 2 seconds. The default timeout grows with it.
+    pub fn max_wait(mut self, max_wait: Duration) -> Self {
+        self.max_wait = Some(bounded(max_wait));
+        if !self.has_timeout {
+            self.timeout = bounded(max_wait.saturating_mul(5)).max(TIMEOUT);
+        }
+        self
+    }
+
+    /// Programs that were written before `max_wait` existed chose their longest wait with `timeout`.
+    pub(super) fn wait_limit(&self) -> Option<Duration> {
+        self.max_wait.or((!self.has_timeout).then_some(MAX_WAIT))
     }
 
     /// Reads from replicas that lag no more than this: an invalidation is seen that much later at worst.

@@ -6,21 +6,27 @@ use bytes::Bytes;
 
 use crate::command::Command;
 use crate::config::ReadFrom;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::replicas::clock;
 use crate::value::Value;
 
 use super::entry::{Entry, FAILED, Kind, TagStamp, millis, name_hash, now, unpack};
+use super::lease::Holder;
 use super::near::Kept;
 use super::policy::Policy;
 use super::tracking::{Guard, Tracker};
+use super::waiting::is_in_loader;
 use super::{Cache, Cached, Fetched, Shared, Source};
+
+/// The most tags that the head of an entry can count.
+const TAGS_MAX: usize = 0xffff;
 
 /// An entry as a caller sees it.
 pub(super) struct Seen<V> {
     pub(super) found: Option<Fetched<V>>,
     pub(super) worth: Worth,
     pub(super) lease: Lease,
+    pub(super) holder: Option<Holder>,
     /// There is an entry, whatever it is worth: a lease goes into it, and not into a new one.
     there: bool,
     /// The end of its freshness, by which a lease knows that nobody has stored another one.
@@ -62,6 +68,7 @@ impl<V> Seen<V> {
             found: None,
             worth: Worth::Nothing,
             lease: Lease::Free,
+            holder: None,
             there,
             fresh_until: 0,
             unusable,
@@ -81,6 +88,13 @@ impl<V: Cached> Cache<V> {
     pub(super) async fn look(&self, key: &[u8], policy: &Policy, exact: bool) -> Seen<V> {
         let shared = &*self.shared;
         if shared.is_invalidated(key, policy) {
+            return Seen::nothing(true, true);
+        }
+        if policy.tags.len() > TAGS_MAX {
+            tracing::warn!(
+                cache = &*shared.name,
+                "a value with more than {TAGS_MAX} tags is not cached"
+            );
             return Seen::nothing(true, true);
         }
         let answer = match policy.near {
@@ -129,7 +143,7 @@ impl<V: Cached> Cache<V> {
     /// Reads entry and stamps in one go.
     async fn ask(&self, key: &[u8], policy: &Policy, exact: bool) -> Answer {
         let from = match policy.max_lag {
-            Some(max_lag) if !exact => ReadFrom::Replicas { max_lag },
+            Some(max_lag) if !exact && !is_in_loader() => ReadFrom::Replicas { max_lag },
             _ => ReadFrom::Primary,
         };
         let tags = policy.tags.iter().map(|tag| self.shared.tag_key(tag));
@@ -172,6 +186,7 @@ impl<V: Cached> Cache<V> {
             FAILED => Lease::Failed,
             _ => Lease::Held,
         };
+        seen.holder = (seen.lease == Lease::Held).then(|| Holder::of(head, now));
         seen.fresh_until = head.fresh_until;
         if !current || now >= head.until {
             return seen;
@@ -280,6 +295,9 @@ impl<V> Shared<V> {
 
     /// The stamps of the policy's tags, from their primaries. A tag without one gets a new one, which was never used.
     pub(super) async fn stamps(&self, policy: &Policy) -> Result<Vec<TagStamp>> {
+        if policy.tags.len() > TAGS_MAX {
+            return Err(Error::usage("an entry may have at most 65,535 tags"));
+        }
         let mut stamps = Vec::new();
         for tag in policy.tags.iter() {
             let key = self.tag_key(tag);

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use larder_base::Slot;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use crate::client::Client;
@@ -24,6 +25,8 @@ use super::entry::HEAD;
 const LEASELESS: u64 = 600_000;
 /// The slowest transfer that is waited for, in bytes per millisecond: a large value gets more time than the patience.
 const BYTES_PER_MILLI: usize = 2048;
+/// The most tasks that release leases in the background. Further leases expire by themselves.
+const RELEASES_MAX: usize = 1000;
 
 /// Access to the entries of a cache.
 pub(super) struct Store {
@@ -39,6 +42,7 @@ pub(super) struct Store {
     scriptless: AtomicBool,
     /// A missing right has been logged.
     warned: AtomicBool,
+    pub(super) releases: Arc<Semaphore>,
 }
 
 impl Store {
@@ -51,7 +55,13 @@ impl Store {
             only_watch: !scripts,
             scriptless: AtomicBool::new(false),
             warned: AtomicBool::new(false),
+            releases: Arc::new(Semaphore::new(RELEASES_MAX)),
         }
+    }
+
+    /// A store with the same settings, for a background task.
+    pub(super) fn sibling(&self) -> Self {
+        Self::new(self.client.clone(), !self.only_watch, self.patience)
     }
 
     /// How long a step may take that transfers so many bytes.

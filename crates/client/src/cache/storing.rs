@@ -4,11 +4,13 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::error::Result as StoreResult;
 
 use super::change::Changed;
 use super::entry::{Entry, Head, Kind, TagStamp, millis, now, pack};
-use super::lease::Held;
+use super::lease::{FAILED_PAUSE, Held};
 use super::policy::Policy;
 use super::store::ttl_millis;
 use super::{Cache, CacheError, Cached, Loaded};
@@ -80,12 +82,16 @@ impl<V: Cached> Cache<V> {
         head.until = now.saturating_add(millis(life).max(1));
         head.load_ms = u32::try_from(load_time.as_millis()).unwrap_or(u32::MAX);
         let ttl = ttl_millis(life);
-        let mut body = encoded.body.unwrap_or_default();
+        let mut body = Bytes::from(encoded.body.unwrap_or_default());
         if body.len() > policy.chunk {
-            body = self.shared.store.scatter(body, policy.chunk, ttl).await?;
-            head.kind = Kind::Chunked;
+            match self.shared.store.scatter(&body, policy.chunk, ttl).await {
+                Ok(list) => (body, head.kind) = (list.into(), Kind::Chunked),
+                // The chunks lie outside the prefix to which a user may be confined. The value is then stored whole.
+                Err(error) if error.has_code("NOPERM") => {}
+                Err(error) => return Err(error),
+            }
         }
-        Ok((Entry { head, tags, names: Vec::new(), body: body.into() }.encode(), ttl))
+        Ok((Entry { head, tags, names: Vec::new(), body }.encode(), ttl))
     }
 
     /// Stores a loaded entry under its lease, and counts the outcome. Tells whether it was stored.
@@ -93,10 +99,15 @@ impl<V: Cached> Cache<V> {
         let counters = &self.shared.counters;
         match self.shared.store.fill(lease, entry, ttl).await {
             Ok(Changed::Yes) => return true,
-            Ok(Changed::No | Changed::Foreign) => counters.superseded.add(1),
+            Ok(Changed::No | Changed::Foreign) => {
+                counters.superseded.add(1);
+                // The lease is still there if the value's version was too old.
+                self.shared.store.release(lease, FAILED_PAUSE).await;
+            }
             Err(error) => {
                 tracing::debug!(%error, "cannot store a value");
                 counters.store_errors.add(1);
+                self.shared.store.abandon(lease);
             }
         }
         false

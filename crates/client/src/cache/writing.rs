@@ -146,7 +146,7 @@ impl<V: Cached> Cache<V> {
         let encoded = self.encode(&loaded, policy)?;
         let stamps = self.shared.stamps(policy).await?;
         let whole = self.shared.key(key, 0);
-        let lease = Held { key: &whole, token: store.token() };
+        let lease = Held::own(&whole, store.reservation_token());
         self.reserve(lease, policy.timeout * 2).await?;
 
         let task = tokio::spawn(async move { write(value).await.map_err(Into::into) });

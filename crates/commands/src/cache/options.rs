@@ -21,13 +21,19 @@ pub(super) struct GetOptions {
     pub(super) wait_until: u64,
     /// The caller has waited before, and the server sends its request again.
     pub(super) is_repeated: bool,
+    /// The age from which the caller wants a token for another caller's lease.
+    pub(super) share_ms: Option<u64>,
 }
 
 impl GetOptions {
     #[inline]
     pub(super) fn parse(args: Args<'_>, now: u64) -> Result<GetOptions, CommandError> {
-        let mut options =
-            GetOptions { lease_ms: LEASE_DEFAULT_MS, wait_until: 0, is_repeated: false };
+        let mut options = GetOptions {
+            lease_ms: LEASE_DEFAULT_MS,
+            wait_until: 0,
+            is_repeated: false,
+            share_ms: None,
+        };
         for at in (2..args.len()).step_by(2) {
             if args.is(at, "LEASE") {
                 options.lease_ms = number(args, at, "LEASE", 0, LEASE_MAX_MS)?;
@@ -36,9 +42,16 @@ impl GetOptions {
             } else if args.is(at, "WAITUNTIL") {
                 let moment = number(args, at, "WAITUNTIL", 0, i64::MAX.cast_unsigned())?;
                 (options.wait_until, options.is_repeated) = (moment.min(now + WAIT_MAX_MS), true);
+            } else if args.is(at, "SHARE") {
+                options.share_ms = Some(number(args, at, "SHARE", 0, LEASE_MAX_MS)?);
             } else {
                 return Err(CommandError::SYNTAX);
             }
+        }
+        if options.share_ms.is_some() && (options.wait_until != 0 || options.lease_ms == 0) {
+            return Err(CommandError::text(
+                "ERR SHARE cannot be combined with WAIT, WAITUNTIL or LEASE 0",
+            ));
         }
         Ok(options)
     }
@@ -135,6 +148,13 @@ impl Token {
 
     pub(super) fn age_ms(self, now: u64) -> u32 {
         u32::try_from(now.wrapping_sub(self.id) & Token::CLOCK_BITS).unwrap_or(u32::MAX)
+    }
+
+    /// The age of a lease that began at `earliest` or later. `None` if the ID holds no such time, as the random ones of
+    /// `larder-client` 0.4 do not.
+    pub(super) fn age_since(self, earliest: u64, now: u64) -> Option<u64> {
+        let age = u64::from(self.age_ms(now));
+        (self.id >> 62 == 1 && age <= now.saturating_sub(earliest).min(LEASE_MAX_MS)).then_some(age)
     }
 
     /// Tokens travel as text, since JavaScript's numbers have too few bits.

@@ -1,0 +1,136 @@
+// The rules for waiting: when a caller stops waiting for another caller's load. Nothing here sends a request.
+//
+// A load may have begun before an invalidation, even one by another process. A caller therefore accepts a result only if its
+// `validAt` is later than the start of the call.
+"use strict";
+const { empty, ownsLease } = require("./store.js");
+const { TIMER_MAX, millis, now } = require("./waiting.js");
+
+/**
+ * @import { Entry } from "./store.js"
+ * @typedef {{entry: Entry, began: number}} Running A load of one key in this process.
+ */
+
+const LEASE_ID_LENGTH = 16;
+
+/** The callers and loads of one missing key in this process. */
+class Crowd {
+  /** @type {Set<() => void>} */
+  #sleepers = new Set();
+  waiters = 0;
+  /** @type {Running[]} */
+  loads = [];
+  /** One waiter asks the server for all. @type {object | undefined} */
+  poller;
+  seen = empty("busy");
+  /** When a load of this process last took or ended a lease, which outdates earlier replies. */
+  changedAt = -Infinity;
+  result = empty("busy");
+  /** @type {{error: unknown, validAt: number} | undefined} */
+  failure;
+
+  /** @param {() => void} onEmpty */
+  constructor(onEmpty) {
+    this.onEmpty = onEmpty;
+  }
+
+  dismissIfEmpty() {
+    if (!this.waiters && !this.loads.length) this.onEmpty();
+  }
+
+  /** @param {number} until @returns {Promise<void>} */
+  sleep(until) {
+    return new Promise((resolve) => {
+      const wake = () => {
+        clearTimeout(timer);
+        this.#sleepers.delete(wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, Math.min(Math.max(millis(until - now()), 1), TIMER_MAX));
+      this.#sleepers.add(wake);
+    });
+  }
+
+  wake() {
+    for (const wake of this.#sleepers) wake();
+  }
+
+  /** @param {Entry} entry */
+  observe(entry) {
+    const { seen } = this;
+    if (entry.state === "hit") {
+      if (entry.validAt > this.result.validAt) this.result = entry;
+      this.wake();
+    } else if (ownsLease(entry)) {
+      this.seen = empty("busy");
+      this.changedAt = now();
+    } else if (entry.validAt >= seen.validAt || entry.state === "down") {
+      if (entry.state !== seen.state || entry.lease?.id !== seen.lease?.id || (seen.validAt <= this.changedAt && this.changedAt < entry.validAt)) this.wake();
+      this.seen = entry;
+    }
+  }
+}
+
+/** One call's wait for one key. */
+class Waiter {
+  /** @type {string | undefined} */
+  #awaited;
+  #isVoided = false;
+
+  /** @param {Crowd} crowd @param {import("./settings.js").Settings} settings @param {number} began @param {number} waited By outer calls. */
+  constructor(crowd, settings, began, waited) {
+    this.crowd = crowd;
+    this.settings = settings;
+    this.began = began;
+    this.shareAt = began - waited + settings.maxWait;
+  }
+
+  isInformed() {
+    // Asking an unreachable server again would only add its timeout to the call.
+    const { seen, changedAt } = this.crowd;
+    return seen.state === "down" || seen.validAt > Math.max(this.began, changedAt);
+  }
+
+  aloneAt() {
+    // An invalidation makes loads start over. A crowd that is too large to load one by one gives them the time for that.
+    const isPatient = this.#isVoided && this.crowd.waiters > this.settings.maxFallbackLoads;
+    return this.shareAt + this.settings.maxWait * (isPatient ? 2 : 1);
+  }
+
+  /** When the passing of time alone may change the step. @param {number} after */
+  nextChange(after) {
+    return Math.min(...[this.shareAt, this.aloneAt(), ...this.crowd.loads.map((load) => this.#overdueAt(load))].filter((it) => it > after));
+  }
+
+  step() {
+    if (this.isInformed() && this.#shouldLoadForAll()) return "load for all";
+    return now() >= this.aloneAt() ? "load alone" : "wait";
+  }
+
+  /** @param {Running} load */
+  #overdueAt(load) {
+    return load.began + Math.min(this.settings.maxWait, this.settings.timeout);
+  }
+
+  #shouldLoadForAll() {
+    const { seen, loads } = this.crowd;
+    // Without leases, only the loads of this process count.
+    if (seen.state !== "busy") return !loads.length || (now() < this.aloneAt() && loads.every((load) => now() >= this.#overdueAt(load)));
+    if (this.settings.maxWait === Infinity) return false;
+    if (seen.lease) {
+      this.#awaited ??= seen.lease.id;
+      this.#isVoided ||= seen.lease.id !== this.#awaited;
+      this.shareAt = Math.min(this.shareAt, Math.max(this.began, seen.lease.began + this.settings.maxWait));
+    }
+    return (this.#isVoided || now() >= this.shareAt) && !loads.some((load) => this.#isSecondChance(load));
+  }
+
+  /** Whether a load is not the one that this waiter has given up on, and can still give it a valid value. @param {Running} load */
+  #isSecondChance(load) {
+    const lease = load.entry.lease?.id ?? load.entry.token?.toString("latin1", 0, LEASE_ID_LENGTH);
+    if (ownsLease(load.entry) && (this.#awaited ?? lease) === lease) return false;
+    return load.began > this.began || (lease === this.crowd.seen.lease?.id && now() < this.#overdueAt(load));
+  }
+}
+
+module.exports = { Crowd, Waiter };

@@ -1,0 +1,156 @@
+// Takes a call from its first replies to its values, by waiting, polling and loading.
+"use strict";
+const { Crowd, Waiter } = require("./crowd.js");
+const { CacheTimeout } = require("./errors.js");
+const { Load, outerLoads } = require("./loading.js");
+const { MAX_WAIT } = require("./settings.js");
+const { empty, ownsLease } = require("./store.js");
+const { POLL, now } = require("./waiting.js");
+
+/**
+ * @import { Call, Item, Parts } from "./cache.js"
+ * @import { Entry } from "./store.js"
+ * @typedef {{key: Item["key"], name: string, crowd: Crowd, waiter: Waiter, reply?: Entry}} Place A key that has no value yet.
+ */
+
+const PERMIT_POLL = 0.1;
+
+class Miss {
+  /** @type {Set<Place>} */
+  #places = new Set();
+  /** @type {Map<string, any>} */
+  #values = new Map();
+  #outer = outerLoads();
+  #hasWaited = false;
+  #pollAt = -Infinity;
+
+  /** @param {Parts} parts @param {Call} call */
+  constructor(parts, call) {
+    this.parts = parts;
+    this.call = call;
+  }
+
+  /** @param {Item[]} items */
+  async values(items) {
+    try {
+      for (const item of items) this.#join(item);
+      while (this.#places.size) {
+        const decided = now();
+        const load = this.#chooseLoad(this.#collect());
+        if (load) for (const { name, entry } of await load.values()) this.#values.set(name, entry.value);
+        else if (this.#places.size) await this.#wait(decided);
+      }
+      return this.#values;
+    } finally {
+      for (const place of this.#places) this.#leave(place);
+    }
+  }
+
+  /** @param {Item} item */
+  #join({ key, name, entry }) {
+    const { crowds, settings, store } = this.parts;
+    store.count(entry.state === "hit" ? "hits" : "misses");
+    /** @type {Crowd} */
+    const crowd = crowds.get(name) ?? new Crowd(() => crowds.get(name) === crowd && crowds.delete(name));
+    crowds.set(name, crowd);
+    crowd.waiters++;
+    const waiter = new Waiter(crowd, settings, this.call.began, this.#outer.reduce((sum, load) => sum + load.waited, 0));
+    // The first reply does not describe the lease, so it must not replace one that does.
+    this.#places.add({ key, name, crowd, waiter, reply: entry.state === "busy" ? empty("busy") : entry });
+  }
+
+  /** @param {Place} place */
+  #leave(place) {
+    const { crowd } = place;
+    this.#places.delete(place);
+    crowd.waiters--;
+    if (crowd.poller === this) {
+      crowd.poller = undefined;
+      crowd.wake();
+    }
+    crowd.dismissIfEmpty();
+  }
+
+  /** @param {Entry} entry */
+  #mustLoad(entry) {
+    if (ownsLease(entry)) return true;
+    return entry.state === "hit" ? entry.token && !this.#hasWaited : this.call.isBatch && entry.state !== "busy";
+  }
+
+  /** Tells the crowds what the server has answered, and takes the valid results. Returns the keys that this call must load. */
+  #collect() {
+    const { began, isBatch } = this.call;
+    /** @type {Map<Place, Entry>} */
+    const own = new Map();
+    for (const place of this.#places) {
+      const { name, crowd, reply } = place;
+      place.reply = undefined;
+      if (reply) crowd.observe(reply);
+      if (reply && this.#mustLoad(reply)) {
+        own.set(place, reply);
+      } else if (crowd.result.validAt > began) {
+        this.#values.set(name, this.parts.store.decode(crowd.result.data));
+        this.#leave(place);
+      } else if (crowd.failure && crowd.failure.validAt > began && !isBatch) {
+        throw crowd.failure.error;
+      } else if (this.#outer.some((load) => load.parts === this.parts && load.names.has(name))) {
+        // The outer load holds the lease, and would wait for itself.
+        own.set(place, empty("nested"));
+      }
+    }
+    return own;
+  }
+
+  /** Loading its own keys before it waits keeps two overlapping batches from waiting for each other. @param {Map<Place, Entry>} own */
+  #chooseLoad(own) {
+    const { fallbackLoads, settings, store } = this.parts;
+    const others = [...this.#places].filter((place) => !own.has(place));
+    const steps = others.map(({ waiter }) => waiter.step());
+    let givesUp = steps.includes("load for all");
+    let hasPermit = false;
+    if (!givesUp && steps.includes("load alone")) {
+      givesUp = own.size > 0 || this.#outer.some((load) => load.hasPermit) || (hasPermit = fallbackLoads.tryAcquire());
+    }
+    // A batch takes all its keys along, because a load for each in turn would add up.
+    for (const place of givesUp ? others : []) {
+      own.set(place, place.crowd.seen);
+      if (place.crowd.seen.state !== "busy" || now() < place.waiter.shareAt) continue;
+      store.warnOnce("wait", `A load took longer than 'maxWait' (${settings.maxWait} s), so other callers load too. Raise that option if your loads are this slow.`);
+    }
+    if (!own.size) return undefined;
+    const load = new Load(this.parts, this.call, [...own].map(([{ key, name, crowd }, entry]) => ({ key, name, crowd, entry })), hasPermit);
+    for (const place of own.keys()) this.#leave(place);
+    return load;
+  }
+
+  /** Returns when the decision may have changed. A batch polls for itself. @param {number} decided */
+  async #wait(decided) {
+    const { call, parts: { settings, store } } = this;
+    const [{ crowd, waiter }] = this.#places;
+    if (!this.#hasWaited) store.count("waits");
+    this.#hasWaited = true;
+    if (settings.maxWait === Infinity && now() > call.began + MAX_WAIT) {
+      store.warnOnce("wait", `A call has waited ${MAX_WAIT} s for another caller's load. Set 'maxWait' beside 'timeout', so that it loads for itself.`);
+    }
+    if (now() >= call.deadline) throw new CacheTimeout();
+    let until = Infinity;
+    if (call.isBatch || ((crowd.poller ??= this) === this && crowd.seen.state !== "down")) {
+      if (now() >= this.#pollAt || crowd.changedAt > this.#pollAt - POLL) return this.#poll();
+      until = this.#pollAt;
+    } else if (!waiter.isInformed()) {
+      until = now() + POLL;
+    } else if (now() >= waiter.aloneAt()) {
+      until = now() + PERMIT_POLL;
+    }
+    return crowd.sleep(Math.min(until, call.deadline, waiter.nextChange(decided)));
+  }
+
+  async #poll() {
+    const places = [...this.#places];
+    const replies = await this.parts.store.readAll(places.map(({ name }) => name), this.call.tags.length > 0, true);
+    places.forEach((place, at) => (place.reply = replies[at]));
+    this.#pollAt = now() + POLL;
+  }
+}
+
+module.exports = { Miss };

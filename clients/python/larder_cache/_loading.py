@@ -1,0 +1,147 @@
+"""Runs a loader, stores its values, and gives its result to the waiters."""
+
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from ._crowd import Crowd, Running
+from ._options import CacheTimeout
+from ._runtime import now
+from ._store import TAGS_MAX, Entry
+
+if TYPE_CHECKING:
+    from ._engine import Engine
+
+TOO_LATE = "no value arrived in time: check the loader, or raise the option 'timeout'"
+current: ContextVar["Load | None"] = ContextVar("larder_cache.load", default=None)
+
+
+def add_tags(*tags: str) -> None:
+    """Adds tags to what the running loader returns."""
+    load = current.get()
+    if load is None:
+        raise RuntimeError("add_tags must be called by a loader, in its own thread or task")
+    load.tags.extend(tags)
+
+
+def outer_loads() -> list["Load"]:
+    """The running loads on whose behalf this code runs, innermost first."""
+    load = current.get()
+    return [it for it in (load, *load.outer) if not it.done.is_set()] if load else []
+
+
+class Call:
+    __slots__ = ("began", "deadline", "is_batch", "loader", "stale", "tags", "ttl")
+
+    def __init__(self, loader: Callable[[Any], Any], ttl: float, stale: float | None, tags: Sequence[str], timeout: float) -> None:
+        if stale is None:
+            stale = ttl / 2
+        if not (ttl > 0 and stale >= 0):
+            raise ValueError("ttl must be above 0, and stale at least 0")
+        if isinstance(tags, str):
+            raise TypeError("tags must be a list of strings")
+        self.loader, self.ttl, self.stale, self.tags = loader, ttl, stale, tags
+        self.is_batch = False
+        self.began = now()
+        self.deadline = self.began + timeout
+
+
+class Load:
+    """One call of a loader. It is created under the engine's lock, so that no other waiter starts the same load."""
+
+    def __init__(
+        self, engine: "Engine", call: Call, keys: dict[str, Any], entries: dict[str, Entry], crowds: dict[str, Crowd], has_permit: bool,
+    ) -> None:
+        self.engine, self.store, self.call, self.keys, self.entries = engine, engine.store, call, keys, entries
+        self.outer, self.tags, self.done = outer_loads(), list(call.tags), engine.runtime.event()
+        self.waited = now() - call.began
+        self.permits, self.has_permit = engine.fallback_loads, has_permit
+        self.shares_error = not call.is_batch and not has_permit
+        self.places = {name: (crowds[name], Running(it)) for name, it in entries.items()}
+        for crowd, running in self.places.values():
+            crowd.loads.append(running)
+
+    async def values(self) -> dict[str, Entry]:
+        """Returns the loaded entries, or the cached ones if a refresh fails."""
+        try:
+            loaded = await self.engine.runtime.within(self.run(), self.call.deadline)
+            if loaded is None:
+                raise CacheTimeout(TOO_LATE)
+            return loaded
+        except Exception as error:
+            if any(entry.state != "hit" for entry in self.entries.values()):
+                raise
+            self.store.warn("A refresh failed, so the cached value is served", error)
+            return self.entries
+        finally:
+            # A load that outlives its caller may fail only because that caller's connections are closed.
+            self.shares_error = False
+
+    async def run(self) -> dict[str, Entry]:
+        context, loaded, failure = current.set(self), {}, None
+        try:
+            await self.prepare()
+            loaded = await self.load_and_store()
+            return loaded
+        except BaseException as error:
+            failure = error if isinstance(error, Exception) else None
+            self.store.count("load_errors")
+            await self.store.release(self.entries)
+            raise
+        finally:
+            self.done.set()
+            self.publish(loaded, failure)
+            if self.has_permit:
+                self.permits.release()
+            current.reset(context)
+
+    async def prepare(self) -> None:
+        runtime, entries = self.engine.runtime, self.entries.values()
+        if any(entry.token for entry in entries):
+            runtime.spawn(self.store.renew(self.entries, self.done))
+        # A nested load takes no permit, because the outer loads might hold them all.
+        if any(entry.state == "down" for entry in entries) and not any(load.has_permit for load in (self, *self.outer)):
+            self.has_permit = await runtime.acquire(self.permits, self.call.deadline)
+            if not self.has_permit:
+                self.shares_error = False
+                raise CacheTimeout("the cache is unavailable, and 'max_fallback_loads' loads are already running")
+        self.store.count("loads")
+        if any(entry.lease or entry.state in ("busy", "down") for entry in entries):
+            self.store.count("fallbacks")
+
+    async def load_and_store(self) -> dict[str, Entry]:
+        call, store, began, loaded = self.call, self.store, now(), {}
+        for _, running in self.places.values():
+            running.began = began
+        wanted = [self.keys[name] for name in self.entries]
+        result = await self.engine.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
+        if call.is_batch:
+            result = {self.engine.name(key): value for key, value in result.items()}
+        for name, entry in self.entries.items():
+            data = store.encode(result.get(name) if call.is_batch else result)
+            loaded[name] = replace(entry, state="hit", valid_at=began, data=data, value=store.decode(data))
+        if len(tags := self.engine.scoped(self.tags)) > TAGS_MAX:
+            store.warn_once("A value with more than %d tags is not cached. Give it fewer, broader tags.", TAGS_MAX)
+            store.count("refused_stores")
+            await store.release(self.entries)
+            return loaded
+        # A miss has no token only on a server without leases.
+        storable = {name: it for name, it in loaded.items() if it.token or self.entries[name].state == "miss"}
+        await store.write(storable, call.ttl, call.stale, tags)
+        if self.engine.local:
+            for name, entry in loaded.items():
+                self.engine.local.put(name, entry)
+        return loaded
+
+    def publish(self, loaded: dict[str, Entry], error: Exception | None) -> None:
+        with self.engine.lock:
+            for name, (crowd, running) in self.places.items():
+                crowd.loads.remove(running)
+                crowd.changed_at = now()
+                if name in loaded:
+                    crowd.observe(loaded[name])
+                elif error and self.shares_error:
+                    crowd.error, crowd.error_valid_at = error, min(running.began, now())
+                crowd.wake()
+                self.engine.dismiss(name, crowd)

@@ -1,0 +1,148 @@
+"""Takes a call from its first replies to its values, by waiting, polling and loading."""
+
+import math
+from typing import TYPE_CHECKING, Any
+
+from ._crowd import Waiter
+from ._loading import TOO_LATE, Call, Load, outer_loads
+from ._options import MAX_WAIT, CacheTimeout
+from ._runtime import now
+from ._store import POLL, Entry
+
+if TYPE_CHECKING:
+    from ._engine import Engine
+
+SLOW = "A load took longer than 'max_wait' (%g s), so other callers load too. Raise that option if your loads are this slow."
+UNBOUNDED = "A call has waited %g s for another caller's load. Set 'max_wait' beside 'timeout', so that it loads for itself."
+PERMIT_POLL = 0.1
+
+
+class Miss:
+    def __init__(self, engine: "Engine", call: Call, keys: dict[str, Any]) -> None:
+        self.engine, self.store, self.runtime, self.call, self.keys = engine, engine.store, engine.runtime, call, keys
+        self.outer = outer_loads()
+        self.waiters: dict[str, Waiter] = {}
+        self.has_waited = self.is_overdue = False
+        self.poll_at = -math.inf
+
+    async def values(self, replies: dict[str, Entry]) -> dict[str, Any]:
+        values: dict[str, Any] = {}
+        try:
+            self.join(replies)
+            while self.waiters:
+                with self.engine.lock:
+                    decided = now()
+                    found, load = self.collect(replies), await self.choose_load(replies)
+                    event = self.enlist() if self.waiters and not load else None
+                replies = {}
+                if load:
+                    if self.is_overdue:
+                        self.store.warn_once(SLOW, self.store.settings.max_wait)
+                    values |= {name: entry.value for name, entry in (await load.values()).items()}
+                elif event:
+                    replies = await self.wait(event, decided)
+                values |= {name: self.store.decode(entry.data) for name, entry in found.items()}
+            return values
+        finally:
+            with self.engine.lock:
+                for name in list(self.waiters):
+                    self.leave(name)
+
+    def join(self, replies: dict[str, Entry]) -> None:
+        waited = sum(load.waited for load in self.outer)
+        for name, entry in replies.items():
+            self.store.count("hits" if entry.state == "hit" else "misses")
+            if entry.state == "busy":
+                # The first reply does not describe the lease, so it must not replace one that does.
+                entry.valid_at = -math.inf
+            with self.engine.lock:
+                crowd = self.engine.crowd(name)
+                crowd.waiters += 1
+                self.waiters[name] = Waiter(crowd, self.store.settings, self.call.began, waited)
+
+    def leave(self, name: str) -> None:
+        crowd = self.waiters.pop(name).crowd
+        crowd.waiters -= 1
+        if crowd.poller is self:
+            crowd.poller = None
+            crowd.wake()
+        self.engine.dismiss(name, crowd)
+
+    def must_load(self, entry: Entry | None) -> bool:
+        if entry is None:
+            return False
+        if entry.state == "hit":
+            return entry.owns_lease() or bool(entry.token) and not self.has_waited
+        return entry.owns_lease() or self.call.is_batch and entry.state != "busy"
+
+    def collect(self, replies: dict[str, Entry]) -> dict[str, Entry]:
+        """Tells the crowds what the server has answered, and takes the valid results."""
+        found = {}
+        for name, waiter in list(self.waiters.items()):
+            crowd = waiter.crowd
+            if name in replies:
+                crowd.observe(replies[name])
+            if self.must_load(replies.get(name)):
+                continue
+            if crowd.result.valid_at > self.call.began:
+                found[name] = crowd.result
+                self.leave(name)
+            elif crowd.error and crowd.error_valid_at > self.call.began and not self.call.is_batch:
+                raise crowd.error
+        return found
+
+    async def choose_load(self, replies: dict[str, Entry]) -> Load | None:
+        """Never suspends. Loading its own keys before it waits keeps two overlapping batches from waiting for each other."""
+        entries = {name: entry for name, entry in replies.items() if self.must_load(entry)}
+        for name in self.waiters:
+            if any(load.engine is self.engine and name in load.entries for load in self.outer):
+                # The outer load holds the lease, and would wait for itself.
+                entries.setdefault(name, Entry("nested"))
+        steps = {waiter.step() for name, waiter in self.waiters.items() if name not in entries}
+        gives_up, has_permit = "load for all" in steps, False
+        if "load alone" in steps and not gives_up:
+            gives_up = bool(entries) or any(load.has_permit for load in self.outer)
+            if not gives_up:
+                gives_up = has_permit = await self.runtime.try_acquire(self.engine.fallback_loads)
+        if gives_up:
+            # A batch takes all its keys along, because a load for each in turn would add up.
+            entries = {name: entries.get(name, waiter.crowd.seen) for name, waiter in self.waiters.items()}
+            self.is_overdue = any(now() >= waiter.share_at for waiter in self.waiters.values() if waiter.crowd.seen.state == "busy")
+        if not entries:
+            return None
+        load = Load(self.engine, self.call, self.keys, entries, {name: self.waiters[name].crowd for name in entries}, has_permit)
+        for name in entries:
+            self.leave(name)
+        return load
+
+    def enlist(self) -> Any:
+        """Returns the event to wait for. A batch polls for itself."""
+        crowd = next(iter(self.waiters.values())).crowd
+        if not self.call.is_batch:
+            crowd.poller = crowd.poller or self
+        crowd.event = crowd.event or self.runtime.event()
+        return crowd.event
+
+    async def wait(self, event: Any, decided: float) -> dict[str, Entry]:
+        """Returns when the decision may have changed, with the server's replies if it was asked."""
+        call, waiter = self.call, next(iter(self.waiters.values()))
+        if not self.has_waited:
+            self.has_waited = True
+            self.store.count("waits")
+        if self.store.settings.max_wait == math.inf and now() > call.began + MAX_WAIT:
+            self.store.warn_once(UNBOUNDED, MAX_WAIT)
+        if now() >= call.deadline:
+            raise CacheTimeout(TOO_LATE)
+        until = min(call.deadline, waiter.next_change(decided))
+        if call.is_batch or waiter.crowd.poller is self and waiter.crowd.seen.state != "down":
+            if now() >= self.poll_at or waiter.crowd.changed_at > self.poll_at - POLL:
+                entries = await self.store.read(list(self.waiters), bool(call.tags), shares=True)
+                self.poll_at = now() + POLL
+                return dict(zip(self.waiters, entries))
+            until = min(until, self.poll_at)
+        elif not waiter.is_informed():
+            until = min(until, now() + POLL)
+        elif now() >= waiter.alone_at():
+            until = min(until, now() + PERMIT_POLL)
+        await self.runtime.wait(event, until)
+        return {}
