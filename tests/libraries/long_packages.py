@@ -10,6 +10,15 @@ import test_manual
 from stage import ROOT, Server, folder
 
 DJANGO = f"django=={version('django')}"
+JEST = """
+const { Cache } = require("larder-cache");
+test("a load", async () => {
+  const [client, onWarning] = [new (require("ioredis"))(Number(process.env.PORT)), jest.fn()];
+  const value = await new Cache(client, "c", { onWarning, requestTimeout: 120 }).getOrLoad(1, () => structuredClone({ a: [1] }), { ttl: 60 });
+  await client.quit();
+  expect([value, onWarning.mock.calls]).toEqual([{ a: [1] }, []]);
+});
+"""
 
 
 class Packages(unittest.TestCase):
@@ -22,6 +31,13 @@ class Packages(unittest.TestCase):
             script = script.replace("/path/to/larder", str(ROOT))
             subprocess.run(["sh", "-ec", script], cwd=project, env=env, check=True, stdout=subprocess.DEVNULL)
             test_manual.run_examples(project / "venv/bin/python", project, env)
+
+    def test_jest(self) -> None:
+        project = folder()
+        (project / "package.json").write_text("{}")
+        (project / "a.test.js").write_text(JEST)
+        subprocess.run(["npm", "install", "--silent", "--install-links", ROOT / "clients/node", "jest@30", "ioredis@5"], cwd=project, check=True)
+        subprocess.run(["npx", "jest", "--testTimeout=120000"], cwd=project, env={**os.environ, "PORT": str(Server().port)}, check=True)
 
     def test_djangos_own_tests(self):
         place = folder()

@@ -24,10 +24,17 @@ def blocks(language):
     return found
 
 
+def file_of(language: str, first_line: str) -> str:
+    """A block that is a file of an application. The tests of the frameworks run it."""
+    return next(block for block in blocks(language) if block.startswith(first_line))
+
+
 def run_examples(python, project, env=None):
     server = Server()
     for language, command in [("python", [python, "example.py"]), ("js", ["node", "example.mjs"])]:
         for block in blocks(language):
+            if re.match(r"(#|//) \S+\n", block):
+                continue
             server.client.flushall()
             assert "6379" in block
             (project / command[1]).write_text(block.replace("6379", str(server.port)) + USE_DJANGO * ("CACHES" in block))

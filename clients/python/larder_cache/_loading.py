@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from ._crowd import Crowd, Running
 from ._options import CacheTimeout
 from ._runtime import now
-from ._store import TAGS_MAX, Entry
+from ._store import Entry
 
 if TYPE_CHECKING:
     from ._engine import Engine
@@ -121,9 +121,7 @@ class Load:
         for name, entry in self.entries.items():
             data = store.encode(result.get(name) if call.is_batch else result)
             loaded[name] = replace(entry, state="hit", valid_at=began, data=data, value=store.decode(data))
-        if len(tags := self.engine.scoped(self.tags)) > TAGS_MAX:
-            store.warn_once("A value with more than %d tags is not cached. Give it fewer, broader tags.", TAGS_MAX)
-            store.count("refused_stores")
+        if not store.accepts_tags(tags := self.engine.scoped(self.tags)):
             await store.release(self.entries)
             return loaded
         # A miss has no token only on a server without leases.

@@ -217,6 +217,12 @@ class Store:
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
 
+    def accepts_tags(self, tags: Sequence[str]) -> bool:
+        if len(tags) > TAGS_MAX:
+            self.warn_once("A value with more than %d tags is not cached. Give it fewer, broader tags.", TAGS_MAX)
+            self.count("refused_stores")
+        return len(tags) <= TAGS_MAX
+
     def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
         if not entry.token:
             if tags:

@@ -1,0 +1,108 @@
+// The handler for Next.js. Its instances serve pages, routes and `fetch`, and its static methods serve "use cache".
+"use strict";
+const { readFileSync } = require("node:fs");
+const { join } = require("node:path");
+const { performance } = require("node:perf_hooks");
+const { Functions } = require("./functions.js");
+const { Renders, handlerSettings } = require("./renders.js");
+const { digest } = require("./revalidations.js");
+
+// Next.js treats `Date.now()` during a render as a sign of dynamic content.
+const clock = () => performance.timeOrigin + performance.now();
+
+/** @param {string} serverDistDir @returns {{id: string, notFound: string[]}} */
+function describeBuild(serverDistDir) {
+  const read = (/** @type {string} */ file) => readFileSync(join(serverDistDir, "..", file), "utf8");
+  // With a deployment ID, all builds have the same BUILD_ID.
+  const ids = [read("BUILD_ID"), JSON.parse(read("required-server-files.json")).config.deploymentId];
+  return { id: digest(ids.join()).slice(0, 16), notFound: JSON.parse(read("prerender-manifest.json")).notFoundRoutes };
+}
+
+/** @param {() => import("../index.js").Client} connect @param {string} name @param {import("./index.js").HandlerOptions} options */
+function createHandler(connect, name, options = {}) {
+  if (typeof connect !== "function") throw new TypeError("createHandler needs a function that returns the client");
+  const settings = handlerSettings(name, options);
+  /** @type {Functions | undefined} */
+  let opened;
+  /** @type {ReturnType<typeof describeBuild> | undefined} */
+  let build;
+  const isOff = () => process.env.NEXT_PHASE === "phase-production-build" || process.env.NODE_ENV === "development";
+  const functions = () => (opened ??= new Functions(new Renders(connect(), settings)));
+  /** @param {string | string[]} tags */
+  const revalidate = async (tags) => (isOff() || !tags.length ? undefined : functions().renders.revalidations.revalidate([tags].flat()));
+
+  return class Handler {
+    /** @param {string} key @param {string[]} softTags */
+    static get = async (key, softTags = []) => (isOff() ? undefined : functions().get(key, softTags));
+    /** @param {string} key @param {Promise<any>} pending */
+    static set = async (key, pending) => (isOff() ? undefined : functions().set(key, pending));
+    static refreshTags = async () => {};
+    /** Infinity makes Next.js leave the tags of paths to `get`. */
+    static getExpiration = async () => Infinity;
+    static updateTags = revalidate;
+
+    /**
+     * The misses that await their `set`. Next.js creates a handler for each request. If misses of one key still overlap, only the
+     * first one's token is old enough for all of them.
+     * @type {Map<string, {render?: import("./renders.js").Render, count: number}>}
+     */
+    #open = new Map();
+    #context;
+    revalidateTag = revalidate;
+
+    /** @param {{serverDistDir: string, _requestHeaders?: Record<string, unknown>}} context */
+    constructor(context) {
+      this.#context = context;
+    }
+
+    resetRequestCache() {}
+
+    /** @param {string} key */
+    #name(key) {
+      build ??= describeBuild(this.#context.serverDistDir);
+      return `${build.id}:${key}`;
+    }
+
+    /** @param {string} key @param {{kind: string, revalidate?: number | false, tags?: string[], softTags?: string[]}} context */
+    async get(key, { kind, revalidate, tags = [], softTags = [] }) {
+      if (isOff()) return null;
+      const { renders } = functions();
+      const read = () => renders.read(this.#name(key), kind === "FETCH" ? [...tags, ...softTags] : undefined, !this.#open.has(key));
+      let { value: cached, render } = await read();
+      if (cached && revalidate && clock() > cached.lastModified + revalidate * 1000) {
+        // Another caller has stored this `fetch` for longer than this one accepts.
+        ({ value: cached, render } = await renders.delete(this.#name(key)).then(read, () => ({ value: undefined, render: undefined })));
+      }
+      // Next.js renders whatever looks stale, so only the holder of a token may see an entry's age.
+      if (cached && !render) return { ...cached, lastModified: clock() };
+      const open = this.#open.get(key) ?? { render, count: 0 };
+      open.count++;
+      this.#open.set(key, open);
+      const seconds = cached?.cacheControl?.revalidate;
+      if (seconds) return { ...cached, lastModified: Math.min(cached.lastModified, clock() - seconds * 1000 - 1) };
+      // After a plain miss, Next.js would bring back the "not found" of the build without a render.
+      return kind === "PAGES" && build?.notFound.some((path) => key === path || key.endsWith(`/$${path}`)) ? { value: null, lastModified: -1 } : null;
+    }
+
+    /** @param {string} key @param {any} value @param {{tags?: string[], cacheControl?: {revalidate: number | false, expire?: number}}} context */
+    async set(key, value, { tags = [], cacheControl }) {
+      if (isOff()) return;
+      const { renders } = functions();
+      const open = this.#open.get(key);
+      if (open && !--open.count) this.#open.delete(key);
+      // `res.revalidate()` renders without a token. The deletion also voids older renders, and the next request stores the page.
+      if (this.#context._requestHeaders?.["x-prerender-revalidate"]) return renders.delete(this.#name(key));
+      const render = open?.render;
+      if (!render) return;
+      const all = [...tags, ...(value?.headers?.["x-next-cache-tags"]?.split(",") ?? [])];
+      if (await functions().suspicionOf(render.began, all)) return renders.store.release(render.name, render.entry);
+      const seconds = cacheControl?.revalidate ?? value?.revalidate;
+      const ttl = typeof seconds === "number" ? seconds : settings.maxTtl;
+      // Data has no stale period, or a page could be rebuilt from stale data.
+      const stale = cacheControl ? (cacheControl.expire ?? Infinity) - ttl : 0;
+      await renders.write(render, { value, cacheControl, lastModified: clock() }, { ttl, stale, tags: all });
+    }
+  };
+}
+
+module.exports = { createHandler };

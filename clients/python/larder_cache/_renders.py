@@ -1,0 +1,71 @@
+"""Reads and stores pages, whose render ends outside any loader and may turn out to be private.
+
+A result reaches other callers only through the server. A page that cannot be cached leaves a marker, which is an entry without a
+value that is always stale. Its readers get a token at once, so they do not wait, and a cacheable page replaces it.
+"""
+
+import math
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from ._engine import Engine
+from ._miss import SLOW
+from ._options import MAX_WAIT
+from ._runtime import now
+from ._store import POLL, Entry
+
+MARKER_LIFE = 120
+CLAIMS_MAX = 1000
+
+
+class Renders:
+    def __init__(self, engine: Engine) -> None:
+        self.engine, self.store = engine, engine.store
+        # A render may be dropped without notice, so even a program that sets only `timeout` gets a bound.
+        self.max_wait = MAX_WAIT if engine.settings.max_wait == math.inf else engine.settings.max_wait
+        self.claims: dict[tuple[str, bytes | None], float] = {}
+
+    async def read(self, name: str, has_tags: bool, began: float) -> Entry:
+        """Returns an entry with a value and no token if the caller need not render."""
+        share_at, leases, has_waited = began + self.max_wait, set(), False
+        while (entry := (await self.store.read([name], has_tags, shares=True))[0]).state == "busy":
+            if entry.lease:
+                leases.add(entry.lease)
+                share_at = min(share_at, max(began, entry.leased_at + self.max_wait))
+            if now() >= share_at:
+                self.store.warn_once(SLOW, self.max_wait)
+            gives_up = len(leases) > 1 or now() >= share_at
+            if len(leases) > 2 or now() >= share_at + self.max_wait or gives_up and self.claim(name, entry):
+                break
+            if not has_waited:
+                has_waited = True
+                self.store.count("waits")
+            await self.engine.runtime.sleep(POLL)
+        if entry.value and entry.lease and not (now() >= entry.leased_at + self.max_wait and self.claim(name, entry)):
+            entry.token = None
+        return entry
+
+    def claim(self, name: str, entry: Entry) -> bool:
+        """Lets one caller of this process per `max_wait` render beside the holder of a lease."""
+        with self.engine.lock:
+            if now() < self.claims.get((name, entry.lease), -math.inf):
+                return False
+            if len(self.claims) >= CLAIMS_MAX:
+                self.claims.clear()
+            self.claims[name, entry.lease] = now() + self.max_wait
+            return True
+
+    async def write(self, name: str, entry: Entry, value: Any, ttl: float, stale: float, tags: Sequence[str]) -> None:
+        scoped = self.engine.scoped(tags)
+        if not self.store.accepts_tags(scoped):
+            await self.decline(name, entry)
+        elif entry.token or entry.state == "miss":
+            await self.store.write({name: replace(entry, data=self.store.encode(value))}, ttl, stale, scoped)
+
+    async def decline(self, name: str, entry: Entry, is_gone: bool = False) -> None:
+        """Ends a render that stores no page. A stale page stays in service, unless it `is_gone`."""
+        if entry.value and not is_gone:
+            await self.store.release({name: entry})
+        elif entry.token and (entry.value or entry.state != "hit"):
+            await self.store.write({name: replace(entry, data=None)}, 0.001, MARKER_LIFE, ())

@@ -1,0 +1,113 @@
+// What only the Node package has, loaded as CommonJS. test_values.py runs this in an empty folder, with a server at PORT.
+const { deepEqual, equal, ok, throws } = require("node:assert/strict");
+const { mkdirSync, writeFileSync } = require("node:fs");
+const { after, test } = require("node:test");
+const { setTimeout: sleep } = require("node:timers/promises");
+const Redis = require("ioredis");
+const { Cache, typedJson } = require("../../clients/node");
+const { createHandler } = require("../../clients/node/src/next");
+
+const client = new Redis(Number(process.env.PORT), "127.0.0.1");
+const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
+after(() => client.quit());
+
+/** A client that fails each of these commands once. CACHE.GET reaches the server first. @param {string[]} commands */
+function flaky(...commands) {
+  const errors = new Set(commands);
+  const sendCommand = async (words) => {
+    if (!errors.delete(words[0])) return client.callBuffer(...words);
+    if (words[0] === "CACHE.GET") await client.call(...words);
+    throw new Error("connection lost");
+  };
+  return { withTypeMapping() {}, sendCommand };
+}
+
+test("typed values come back unchanged, and JSON warns once", async () => {
+  const codec = typedJson({ URL: { type: URL, encode: String, decode: (text) => new URL(text) } });
+  const values = [new Date(7), new Set([1]), new Map([[1, new Date(0)]]), Buffer.from([255]), NaN, [undefined], new URL("a:b")];
+  const all = [values, 2n ** 70n, { $larder: "Date", value: 1 }, JSON.parse('{"__proto__": 1}')];
+  deepEqual(codec.decode(Buffer.from(codec.encode(all))), all);
+  throws(() => codec.encode(/a/), /RegExp/);
+  for (const [at, value] of [{ a: [1, null], b: undefined }, ...values].entries()) {
+    let warnings = 0;
+    const cache = new Cache(client, `json${at}`, { ...patient, onWarning: () => warnings++ });
+    for (const key of "ab") await cache.getOrLoad(key, () => ({ value }), policy);
+    equal(warnings, at ? 1 : 0);
+  }
+});
+
+test("cached keeps this, and counts", async () => {
+  const events = [];
+  const cache = new Cache(client, "this", { ...patient, onEvent: (name) => events.push(name) });
+  const shop = { id: 7, read: cache.cached(function () { return this.id; }, function () { return { key: this.id, ...policy }; }) };
+  deepEqual([await shop.read(), await shop.read(), events, cache.stats().hits], [7, 7, ["misses", "loads", "hits"], 1]);
+});
+
+test("a lease is released after a lost connection", async () => {
+  for (const commands of [["CACHE.GET"], ["CACHE.SET", "CACHE.RELEASE"]]) {
+    equal(await new Cache(flaky(...commands), "lost", { ...patient, lease: 600 }).getOrLoad("k", String, policy), "k");
+    while (await client.exists("lost:k")) await sleep(10);
+  }
+});
+
+/** Returns an instance of Next.js, and a function that starts a request to it. @param {string} name */
+function instance(name, build = "one", connection = client) {
+  mkdirSync(build, { recursive: true });
+  const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: [] } };
+  for (const [file, content] of Object.entries(files)) writeFileSync(`${build}/${file}`, JSON.stringify(content));
+  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
+  return [Handler, () => new Handler({ serverDistDir: `${build}/server` })];
+}
+
+const TAG = "t".repeat(256);
+const getPage = async (request) => (await request.get("/", { kind: "APP_PAGE" }))?.value.html;
+const setPage = (request, html) => request.set("/", { html, headers: { "x-next-cache-tags": TAG } }, { cacheControl: { revalidate: false } });
+const result = (text) => ({ value: new Response(text).body, tags: [TAG], timestamp: performance.timeOrigin + performance.now(), revalidate: 600, expire: 600 });
+
+async function visit(request, html) {
+  return (await getPage(request)) ?? setPage(request, html).then(() => html);
+}
+
+test("a page from before a revalidation is not stored, however the renders overlap", async () => {
+  for (const isOneRequest of [false, true]) {
+    const [, request] = instance(`overlap${isOneRequest}`);
+    const first = request();
+    await getPage(first);
+    await request().revalidateTag(TAG);
+    await getPage(isOneRequest ? first : request());
+    await setPage(first, "old");
+    await setPage(request(), "without a miss");
+    deepEqual([await visit(request(), "new"), await visit(request(), "newer")], ["new", "new"]);
+  }
+});
+
+test("a function from before a revalidation is not stored, nor is a page that has joined it", async () => {
+  const [Handler, request] = instance("joined");
+  await Handler.get("f", []);
+  const [old, page] = [result("old"), request()];
+  await Handler.updateTags([TAG]);
+  await Promise.all([Handler.get("f", []), getPage(page)]);
+  await Handler.set("f", old);
+  await setPage(page, "old");
+  deepEqual([await Handler.get("f", []), await getPage(request())], [undefined, undefined]);
+});
+
+test("data is shared by paths, until the reader's path is revalidated or the record is lost", async () => {
+  const [Handler] = instance("paths");
+  for (const end of [() => Handler.updateTags(["/b"]), () => client.del("paths:revalidations"), () => {}]) {
+    equal(await Handler.get("f", ["/b"]), undefined);
+    await Handler.set("f", result("data"));
+    await Handler.updateTags(["/c"]);
+    for (const path of ["/a", "/b"]) equal(await new Response((await Handler.get("f", [path])).value).text(), "data");
+    await end();
+  }
+});
+
+test("builds have their own pages, and a failed revalidation reaches both in the end", async () => {
+  const [[, one], [, two]] = [instance("builds", "one", flaky("EVAL")), instance("builds", "two")];
+  deepEqual([await visit(one(), "one"), await visit(two(), "two"), await getPage(one())], ["one", "two", "one"]);
+  await one().revalidateTag([TAG]);
+  equal(await getPage(one()), undefined);
+  while (await getPage(two())) await sleep(10);
+  for (const key of await client.keys("builds:*")) ok((await client.ttl(key)) !== -1);
+});

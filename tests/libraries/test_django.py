@@ -1,0 +1,178 @@
+"""Pages, fragments, transactions, and the move from other back ends."""
+
+import asyncio
+import itertools
+import unittest
+from collections.abc import Callable
+from typing import Any
+
+import django
+from django.conf import settings
+from django.contrib.sessions.backends.signed_cookies import SessionStore
+from django.core.cache import cache, caches
+from django.core.cache.backends.redis import RedisCache
+from django.core.cache.utils import make_template_fragment_key
+from django.core.exceptions import ImproperlyConfigured
+from django.db import transaction
+from django.http import HttpResponse
+from django.middleware.csrf import get_token
+from django.template import engines
+from django.template.response import SimpleTemplateResponse
+from django.test import RequestFactory
+from django_redis import get_redis_connection
+from django_redis.cache import RedisCache as DjangoRedis
+from larder_cache.django import LarderCache, cache_page
+from stage import cluster, names, reserve_port, server, until
+from test_manual import file_of
+
+numbers = itertools.count()
+
+
+def url(port: int = 0) -> str:
+    return f"redis://127.0.0.1:{port or server().port}"
+
+
+def setUpModule() -> None:
+    server().ask("ACL", "SETUSER", "site", "on", ">site", "~site:*", "+@all", "-@dangerous", "+info", "+role")
+    backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": url(), "KEY_PREFIX": "site"}
+    loader = ("django.template.loaders.locmem.Loader", {"product.html": "{% lorem 20 w random %}"})
+    settings.configure(
+        SECRET_KEY="test", ALLOWED_HOSTS=["*"], INSTALLED_APPS=["larder_cache"],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+        TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": {"loaders": [loader]}}],
+        CACHES={
+            "default": {**backend, "OPTIONS": {"USERNAME": "site", "PASSWORD": "site"}},
+            "hasty": {**backend, "LARDER": {"max_wait": 0.05}},
+            "down": {**backend, "LOCATION": url(reserve_port()), "OPTIONS": {"IGNORE_EXCEPTIONS": True}},
+            "valkey": {**backend, "LOCATION": url(server("valkey").port)},
+            "local": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
+        },
+    )
+    django.setup()
+
+
+def page(change: Callable[[Any, Any], object] = lambda *_: None, timeout: float = 600, **options: Any) -> Callable[..., bytes]:
+    """Returns a function that requests a new page, whose content differs with each render."""
+
+    @cache_page(timeout, key_prefix=next(names), **options)
+    def view(request: Any) -> HttpResponse:
+        response = HttpResponse(str(next(numbers)))
+        change(request, response)
+        return response
+
+    def get(method: str = "GET", **headers: str) -> bytes:
+        request = RequestFactory().generic(method, "/", headers=headers)
+        request.session = SessionStore()
+        return view(request).content
+
+    return get
+
+
+class Pages(unittest.TestCase):
+    def test_the_guides_page_is_invalidated_at_the_commit(self) -> None:
+        views: dict[str, Any] = {}
+        exec(file_of("python", "# views.py"), views)  # noqa: S102 - the guide's own example
+
+        def state() -> tuple[bytes, int]:
+            return views["product"](RequestFactory().get("/7"), number=7).content, cache.get_or_set("price:7", next(numbers))
+
+        old = state()
+        with transaction.atomic():
+            views["product_changed"](7)
+            assert state() == old
+        assert not set(state()) & set(old)
+
+    def test_the_guides_fragment(self) -> None:
+        render = engines["django"].from_string(file_of("django", "{% load")).render
+        for end in [lambda: cache.invalidate_tags("menu"), lambda: cache.delete(make_template_fragment_key("menu", [7])), cache.clear, str]:
+            number = next(numbers)
+            assert [render({"number": 7, "menu": it}).strip() for it in [f"<{number}", "other"]] == [f"&lt;{number}"] * 2
+            end()
+
+    def test_private_responses_are_neither_shared_nor_waited_for(self) -> None:
+        waits = cache.stats()["waits"]
+        for change in [
+            lambda _, response: response.headers.setdefault("Cache-Control", "private"),
+            lambda _, response: response.headers.setdefault("Vary", "*"),
+            lambda _, response: response.set_cookie("a"),
+            lambda _, response: setattr(response, "status_code", 500),
+            lambda request, _: get_token(request),
+            lambda request, _: request.session.update({"a": 1}),
+        ]:
+            get = page(lambda request, response, change=change: "user" in request.headers and change(request, response))
+            assert len({get(user="a") for _ in range(3)}) == 3
+            until(lambda get=get: len({get(), get()}) == 1)
+        assert cache.stats()["waits"] == waits
+
+    def test_each_variant_has_its_own_page(self) -> None:
+        for header, get in [
+            ("accept", page(lambda _, response: response.headers.setdefault("Vary", "Accept"))),
+            ("cookie", page(lambda request, _: request.session.get("user"))),
+            ("authorization", page()),
+        ]:
+            first, second = ([get(), get(**{header: "a"}), get(**{header: "b"})] for _ in range(2))
+            assert first == second and len({*first, get("POST")}) == 4
+
+    def test_requests_and_invalidations_during_a_render(self) -> None:
+        meanwhile, seen = [lambda: cache.invalidate_tags("t")], []
+
+        def change(*_: object) -> None:
+            seen.extend([meanwhile.pop()()] if meanwhile else [])
+
+        get = page(change, tags=["t"])
+        assert len({get(), get(), get()}) == 2
+        meanwhile.append(get := page(change, cache="hasty"))
+        assert get() != seen[-1] == get(), "the page is cached beside a hung render"
+        old = (get := page(change, timeout=0.001, stale=600))()
+        meanwhile.append(get)
+        until(lambda: get() != old)
+        assert seen[-1] == old
+
+    def test_async_views_and_late_renders(self) -> None:
+        @cache_page(600, key_prefix=next(names))
+        async def view(request: Any) -> SimpleTemplateResponse:
+            return SimpleTemplateResponse(engines["django"].from_string("{{ late }}"), {})
+
+        response = asyncio.run(view(RequestFactory().get("/")))
+        response.context_data["late"] = "added"
+        response.render()
+        assert asyncio.run(view(RequestFactory().get("/"))).content == b"added"
+
+    def test_an_outage_and_other_servers(self) -> None:
+        with self.assertLogs("larder_cache"):
+            for alias, renders in [("down", 2), ("valkey", 1), ("local", 1)]:
+                get = page(cache=alias)
+                fragment = engines["django"].from_string("{% load larder_cache %}{% cache None f using=alias %}{{ it }}{% endcache %}")
+                assert len({get(), get()}) == len({fragment.render({"alias": alias, "it": it}) for it in "ab"}) == renders
+        assert (caches["down"].get("k", 1), caches["down"].get_many("k"), caches["down"].set("k", 1)) == (1, {}, None)
+
+
+class Moving(unittest.TestCase):
+    def test_each_step_of_the_switch_runs_beside_the_next(self) -> None:
+        formats = {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor", "SERIALIZER": "django_redis.serializers.json.JSONSerializer"}
+        for kind, options in [(RedisCache, {}), (DjangoRedis, {"CLIENT_CLASS": "django_redis.client.DefaultClient"}), (DjangoRedis, formats)]:
+            params = {"KEY_PREFIX": next(names), "OPTIONS": options}
+            old, first, second = kind(url(), params), LarderCache(url(), {**params, "LARDER": {"take_leases": False}}), LarderCache(url(), params)
+            for (one, other), value in itertools.product([(old, first), (first, old), (first, second), (second, first)], [7, True, "long" * 50]):
+                key = next(names)
+                assert one.get_or_set(key, lambda other=other, key=key, value=value: other.get(key, value)) == other.get(key) == value
+            second.get_or_set("k", lambda first=first: first.delete("k"))
+            assert "k" not in second
+
+    def test_the_methods_of_django_redis(self) -> None:
+        for one in [cache, caches["valkey"]]:
+            one.set_many({"a1": 1, "a2": 2}, 600)
+            assert one.set("b", 1, None, nx=True) and not one.set("b", 2, nx=True)
+            assert 0 < one.ttl("a1") <= 600 and one.ttl("b") is None
+            assert one.delete_pattern("a?") == 2 and one.ttl("a1") == 0 and "b" in one
+            with one.lock("lock", timeout=600):
+                assert not one.lock("lock").acquire(blocking=False)
+        assert get_redis_connection().acl_whoami() == "site"
+
+    def test_the_options_of_django_redis(self) -> None:
+        options = {"SENTINELS": [("127.0.0.1", cluster().sentinel)], "SOCKET_TIMEOUT": 99, "CONNECTION_POOL_KWARGS": {"max_connections": 3}}
+        one = LarderCache("redis://mymaster/0", {"OPTIONS": {"CLIENT_CLASS": "django_redis.client.SentinelClient", **options}})
+        pool = one.client.get_client().connection_pool
+        assert (one.get_or_set("k", 1), one.get("k"), pool.max_connections, pool.connection_kwargs["socket_timeout"]) == (1, 1, 3, 99)
+        for name, value in [("CLIENT_CLASS", "django_redis.client.ShardClient"), ("CLOSE_CONNECTION", True)]:
+            self.assertRaisesRegex(ImproperlyConfigured, name, LarderCache, url(), {"OPTIONS": {name: value}})
