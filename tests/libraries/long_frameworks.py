@@ -58,9 +58,8 @@ class Cluster:
             self.urls.append(f"redis://default:test@127.0.0.1:{ports['forward-port']}")
         self.start()
         addresses = [f"127.0.0.1:{port}" for port in self.nodes]
-        for words in [["create", *addresses, "--replicas", "2", "--allow-risk"], ["keepers", addresses[0], "on"]]:
-            command = [os.environ["LARDER"], "cluster", *words, "--yes", "--user", "larder"]
-            subprocess.run(command, env={**os.environ, "LARDER_PASSWORD": "test"}, check=True, stdout=subprocess.DEVNULL)
+        command = [os.environ["LARDER"], "cluster", "apply", *addresses, "--shards", "1", "--replicas", "2", "--allow-risk", "--yes"]
+        subprocess.run(command, env={**os.environ, "LARDER_USER": "larder", "LARDER_PASSWORD": "test"}, check=True, stdout=subprocess.DEVNULL)
         self.admins = [redis.Redis("127.0.0.1", port, username="larder", password="test") for port in self.nodes]
         self.client = redis.Redis.from_url(self.urls[0], socket_timeout=PATIENCE)
 

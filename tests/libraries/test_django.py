@@ -6,8 +6,7 @@ import unittest
 from collections.abc import Callable
 from typing import Any
 
-import django
-from django.conf import settings
+import django.conf
 from django.contrib.sessions.backends.signed_cookies import SessionStore
 from django.core.cache import cache, caches
 from django.core.cache.backends.redis import RedisCache
@@ -36,7 +35,7 @@ def setUpModule() -> None:
     server().ask("ACL", "SETUSER", "site", "on", ">site", "~site:*", "+@all", "-@dangerous", "+info", "+role")
     backend = {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": url(), "KEY_PREFIX": "site"}
     loader = ("django.template.loaders.locmem.Loader", {"product.html": "{% lorem 20 w random %}"})
-    settings.configure(
+    django.conf.settings.configure(
         SECRET_KEY="test", ALLOWED_HOSTS=["*"], INSTALLED_APPS=["larder_cache"],
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
         TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": {"loaders": [loader]}}],

@@ -104,7 +104,9 @@ class Waiter {
 
   step() {
     if (this.isInformed() && this.#shouldLoadForAll()) return "load for all";
-    return now() >= this.aloneAt() ? "load alone" : "wait";
+    // A load before the first poll would have no token.
+    const hasPolled = this.crowd.seen.state !== "busy" || this.crowd.seen.validAt > this.began;
+    return hasPolled && now() >= this.aloneAt() ? "load alone" : "wait";
   }
 
   /** @param {Running} load */

@@ -92,7 +92,9 @@ class Waiter:
     def step(self) -> Step:
         if self.is_informed() and self.should_load_for_all():
             return "load for all"
-        return "load alone" if now() >= self.alone_at() else "wait"
+        # A load before the first poll would have no token.
+        has_polled = self.crowd.seen.state != "busy" or self.crowd.seen.valid_at > self.began
+        return "load alone" if has_polled and now() >= self.alone_at() else "wait"
 
     def should_load_for_all(self) -> bool:
         seen, loads = self.crowd.seen, self.crowd.loads

@@ -93,3 +93,13 @@ pub async fn rights_in_a_cluster(cluster: &Cluster) {
         assert_eq!(server.ask("ACL DRYRUN shop asking"), "OK");
     }
 }
+
+#[tokio::test]
+async fn a_user_without_the_right_to_chunks_stores_values_whole() {
+    let server = Setup::subject().start();
+    server.ask("acl setuser shop on >secret ~shop:* +@all -@dangerous +info +role");
+    let client = connect("shop:secret", &[&server]).await.unwrap();
+    let texts: Cache<String> = crate::support::patient(&client, "shop");
+    assert!(texts.put("k", "x".repeat(3000), 1, &lasting().chunk(1024)).await.unwrap());
+    assert!(texts.get("k", &lasting()).await.unwrap().is_some());
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use larder_client::cache::{Cache, CacheOptions, Source};
 use larder_testing::{PATIENCE, Setup};
 
-use crate::support::{Seed, lasting, patient, read, read_during_load, until};
+use crate::support::{Io, Seed, lasting, patient, read, read_during_load, until};
 
 #[tokio::test]
 async fn a_read_after_invalidate_tag_does_not_get_an_older_load() {
@@ -56,4 +56,35 @@ async fn copies_follow_a_plain_del_within_their_ttl() {
     for _ in 0..30 {
         assert_eq!(read(&cache, "k", &lasting(), 2).await.0, 2);
     }
+}
+
+#[tokio::test]
+async fn a_loader_bypasses_near_values_and_copies() {
+    let server = Setup::subject().start();
+    let client = server.client().await;
+    let options = CacheOptions::new("in").copies(3).copy_ttl(Duration::MAX).patience(PATIENCE);
+    let (cache, near): (Cache<u64>, _) = (options.open(&client), lasting().near(PATIENCE));
+    until("it is near", || async { read(&cache, "k", &near, 1).await.1 == Source::Near }).await;
+    client.del(&["in:k"]).await.unwrap();
+    for page in 0..20 {
+        let (inner, near) = (cache.clone(), near.clone());
+        let load = || async move {
+            let (value, source) = read(&inner, "k", &near, 2).await;
+            assert_ne!(source, Source::Near);
+            Io::Ok(value)
+        };
+        let value = cache.get_or_load(page.to_string(), &lasting(), load).await.unwrap();
+        assert_eq!(value.as_deref(), Some(&2));
+    }
+}
+
+#[tokio::test]
+async fn a_value_with_too_many_tags_is_counted_as_a_fallback() {
+    let server = Setup::subject().start();
+    let (sender, events) = std::sync::mpsc::channel();
+    let options = CacheOptions::new("many").on_event(move |name, _| sender.send(name).unwrap());
+    let cache = options.open(&server.client().await);
+    assert_eq!(read(&cache, "k", &lasting().tags(&vec!["t"; 1 << 16]), 1).await.0, 1);
+    assert!(!cache.is_stored("k").await.unwrap());
+    assert_eq!(events.try_iter().collect::<Vec<_>>(), ["misses", "fallbacks", "loads"]);
 }
