@@ -182,7 +182,7 @@ class Frameworks(unittest.TestCase):
             for part in ["common", build]:
                 shutil.copytree(HERE / "next" / part, place / build, dirs_exist_ok=True)
             (place / build / "larder.cjs").write_text(file_of("js", "// larder.cjs").replace('"shop")', PATIENT))
-            (place / build / "next.config.js").write_text(file_of("js", "// next.config.js") + "module.exports.cacheComponents = true;" * (build != "classic"))
+            (place / build / "next.config.js").write_text(file_of("js", "// next.config.js") + "module.exports.cacheComponents = module.exports.partialPrefetching = true;" * (build != "classic"))
             self.shell(f"LARDER_URL=redis://127.0.0.1:{reserve_port()} ../node_modules/.bin/next build", place / build)
         self.cluster = Cluster()
         classic, components = (self.instances("../node_modules/.bin/next start -H 127.0.0.1 -p ", place / it) for it in builds)

@@ -52,6 +52,7 @@ const verbs = {
     cache.getManyOrLoad(keys, loader, policy).then((values) => [...values.values()], (error) => [error.name]).then(report);
   },
   call(id, ...keys) {
+    calls.delete(id);
     const tagged = { ...policy, tags: ["t"] };
     const load = async (wanted) => {
       console.log("load", id);

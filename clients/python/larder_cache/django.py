@@ -11,24 +11,34 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
-from typing import Any
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.conf import settings as site
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.cache.backends.redis import RedisCache, RedisCacheClient
 from django.core.exceptions import ImproperlyConfigured
-from django.db import transaction
 from redis.exceptions import NoPermissionError, ResponseError
 
 from ._django_redis import translate
 from ._engine import Engine
 from ._loading import Call, outer_loads
 from ._options import TagsUnsupported, settings_for
-from ._pages import cache_page
 from ._renders import Renders
 from ._runtime import Command, Threads, finish, now
 from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
+
+if TYPE_CHECKING:
+    from ._pages import cache_page
+else:
+
+    def __getattr__(name: str) -> Any:
+        """Pages need Django's HTTP and database layers, which a script that only uses the cache should not have to import."""
+        if name != "cache_page":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return import_module("._pages", __package__).cache_page
+
 
 __all__ = ["LarderCache", "cache_page"]
 
@@ -240,7 +250,7 @@ class LarderCache(RedisCache):
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
         """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction."""
-        transaction.on_commit(lambda: self.delete(key, version), using=using)
+        import_module("django.db.transaction").on_commit(lambda: self.delete(key, version), using=using)
 
     def stats(self) -> dict[str, int]:
         """Returns this process's counters, which the caching guide describes."""
