@@ -154,7 +154,7 @@ class Frameworks(unittest.TestCase):
             assert all(is_current(it, "/item/a") for it in ports)
 
     def outage(self, ports: list[int]) -> None:
-        assert all(0 < self.cluster.client.ttl(key) <= 2 * 86_400 for key in self.cluster.client.keys())
+        assert all(0 < self.cluster.client.ttl(key) <= 2 * 86_400 for key in self.cluster.client.keys("*"))
         self.cluster.stop()
         assert all(is_current(port, "/item/a") for port in ports)
         self.cluster.start()

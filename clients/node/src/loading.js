@@ -63,9 +63,10 @@ class Load {
       return await this.#loadAndStore();
     } catch (error) {
       store.count("loadErrors");
-      await this.#release();
+      // The waiters must have the error before the release lets one of them take the lease.
       const [{ crowd, began }] = this.items;
       if (this.#sharesError && began < Infinity && !isCancellation(error)) crowd.failure = { error, validAt: began };
+      await this.#release();
       throw error;
     } finally {
       clearInterval(renewal);

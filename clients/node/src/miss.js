@@ -86,13 +86,15 @@ class Miss {
       const { name, crowd, reply } = place;
       place.reply = undefined;
       if (reply) crowd.observe(reply);
+      if (crowd.result.validAt <= began && crowd.failure && crowd.failure.validAt > began && !isBatch) {
+        if (reply) void this.parts.store.release(name, reply);
+        throw crowd.failure.error;
+      }
       if (reply && this.#mustLoad(reply)) {
         own.set(place, reply);
       } else if (crowd.result.validAt > began) {
         this.#values.set(name, this.parts.store.decode(crowd.result.data));
         this.#leave(place);
-      } else if (crowd.failure && crowd.failure.validAt > began && !isBatch) {
-        throw crowd.failure.error;
       } else if (this.#outer.some((load) => load.parts === this.parts && load.names.has(name))) {
         // The outer load holds the lease, and would wait for itself.
         own.set(place, empty("nested"));

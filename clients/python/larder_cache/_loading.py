@@ -79,19 +79,23 @@ class Load:
             self.shares_error = False
 
     async def run(self) -> dict[str, Entry]:
-        context, loaded, failure = current.set(self), {}, None
+        context, loaded = current.set(self), {}
         try:
             await self.prepare()
             loaded = await self.load_and_store()
             return loaded
         except BaseException as error:
-            failure = error if isinstance(error, Exception) else None
+            # The waiters must have the error before the release lets one of them take the lease.
+            if isinstance(error, Exception) and self.shares_error:
+                with self.engine.lock:
+                    for crowd, running in self.places.values():
+                        crowd.error, crowd.error_valid_at = error, min(running.began, now())
             self.store.count("load_errors")
             await self.store.release(self.entries)
             raise
         finally:
             self.done.set()
-            self.publish(loaded, failure)
+            self.publish(loaded)
             if self.has_permit:
                 self.permits.release()
             current.reset(context)
@@ -132,14 +136,12 @@ class Load:
                 self.engine.local.put(name, entry)
         return loaded
 
-    def publish(self, loaded: dict[str, Entry], error: Exception | None) -> None:
+    def publish(self, loaded: dict[str, Entry]) -> None:
         with self.engine.lock:
             for name, (crowd, running) in self.places.items():
                 crowd.loads.remove(running)
                 crowd.changed_at = now()
                 if name in loaded:
                     crowd.observe(loaded[name])
-                elif error and self.shares_error:
-                    crowd.error, crowd.error_valid_at = error, min(running.began, now())
                 crowd.wake()
                 self.engine.dismiss(name, crowd)

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 from ._crowd import Waiter
 from ._loading import TOO_LATE, Call, Load, outer_loads
 from ._options import MAX_WAIT, CacheTimeout
+from ._orphans import Orphan
 from ._runtime import now
 from ._store import POLL, Entry
 
@@ -68,9 +69,7 @@ class Miss:
             crowd.wake()
         self.engine.dismiss(name, crowd)
 
-    def must_load(self, entry: Entry | None) -> bool:
-        if entry is None:
-            return False
+    def must_load(self, entry: Entry) -> bool:
         if entry.state == "hit":
             return entry.owns_lease() or bool(entry.token) and not self.has_waited
         return entry.owns_lease() or self.call.is_batch and entry.state != "busy"
@@ -82,13 +81,14 @@ class Miss:
             crowd = waiter.crowd
             if name in replies:
                 crowd.observe(replies[name])
-            if self.must_load(replies.get(name)):
-                continue
-            if crowd.result.valid_at > self.call.began:
+            reply, has_result = replies.get(name), crowd.result.valid_at > self.call.began
+            if not has_result and crowd.error and crowd.error_valid_at > self.call.began and not self.call.is_batch:
+                if reply and reply.owns_lease():
+                    self.store.orphans.add(Orphan(name, reply.token))
+                raise crowd.error
+            if has_result and not (reply and self.must_load(reply)):
                 found[name] = crowd.result
                 self.leave(name)
-            elif crowd.error and crowd.error_valid_at > self.call.began and not self.call.is_batch:
-                raise crowd.error
         return found
 
     async def choose_load(self, replies: dict[str, Entry]) -> Load | None:
