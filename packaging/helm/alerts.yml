@@ -111,6 +111,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory and does not evict."
 
+      - alert: LarderMostlyUnevictable
+        # The finding mostly_kept has the same figure and the same threshold.
+        expr: >-
+          redis_unevictable_ratio{job=~"larder.*"} > 0.8
+          and on (job, instance) redis_instance_info{role="master"}
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Keys that cannot be evicted take {{ $value | humanizePercentage }} of the room on {{ $labels.instance }}."
+          description: "Writes fail once these keys fill it. `larder cluster status` names their prefixes and the cure."
+
       - alert: LarderStorageFailing
         expr: redis_storage_state_info{job=~"larder.*", value="failing"}
         for: 1m

@@ -46,6 +46,24 @@ tests:
           - exp_labels: { severity: warning, job: larder, instance: a }
             exp_annotations: { summary: a uses 95% of maxmemory and does not evict. }
 
+  - name: unevictable keys raise an alert on the primary before they fill it
+    interval: 1m
+    input_series:
+      - { series: 'redis_instance_info{job="larder", instance="a", role="master"}', values: 1+0x20 }
+      - { series: 'redis_instance_info{job="larder", instance="b", role="slave"}', values: 1+0x20 }
+      - { series: 'redis_unevictable_ratio{job="larder", instance="a"}', values: 0.75+0x9 0.85+0x10 }
+      - { series: 'redis_unevictable_ratio{job="larder", instance="b"}', values: 0.75+0x9 0.85+0x10 }
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: LarderMostlyUnevictable
+      - eval_time: 12m
+        alertname: LarderMostlyUnevictable
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, instance: a }
+            exp_annotations:
+              summary: Keys that cannot be evicted take 85% of the room on a.
+              description: Writes fail once these keys fill it. `larder cluster status` names their prefixes and the cure.
+
   - name: the newest backup that any node knows of counts, and a cluster without backups raises no alert
     interval: 1m
     input_series:

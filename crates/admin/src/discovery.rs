@@ -201,7 +201,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         node.health = if is_ready { Health::Up } else { Health::Unready };
         node.zone = info.zone();
         node.is_full = info.is_full();
-        node.is_mostly_kept = info.is_mostly_kept();
+        node.unevictable = info.mostly_unevictable();
         node.write_refusal = info.write_refusal();
         node.slow_replicas = info.slow_replicas();
         node.storage_fault = info.storage_fault();

@@ -1,45 +1,57 @@
-//! The keys that the option `key-groups` exempts from eviction. It must never know connections.
+//! The keys that a node cannot evict: those that `key-groups` keeps, and those without a TTL under a volatile policy.
+//! It must never know connections.
 
 use std::collections::BTreeSet;
 
+use larder_cluster::layout::Unevictable;
 use larder_config::key_groups::KeyGroups;
 use larder_store::kept::Kept;
 use serde::Serialize;
 
 use crate::info::Info;
+use crate::keys::whole;
 
 /// From this share of a node's room on, kept keys need an operator.
 const WARNING_SHARE: f64 = 0.8;
 
-/// How much a node keeps.
+/// How much a node cannot evict.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct KeptFigures {
     /// The number of keys.
     pub keys: u64,
     /// Their size in both tiers.
     pub bytes: u64,
+    /// The part of that size which stays only for lack of a TTL.
+    pub bytes_without_ttl: u64,
     /// Their share of the room for data, if the node has a limit.
     pub share: Option<f64>,
 }
 
 impl Info {
-    /// How much the node keeps; nothing for other products.
+    /// How much the node cannot evict; nothing for other products. Without eviction, and on 0.4, only `key-groups` counts.
     #[must_use]
     pub fn kept(&self) -> KeptFigures {
-        let [keys, bytes] = ["kept_keys", "kept_data"].map(|name| self.number(name).unwrap_or(0));
+        let [keys, grouped] = ["kept_keys", "kept_data"].map(|name| self.number(name).unwrap_or(0));
+        let keys = self.number("unevictable_keys").unwrap_or(keys);
+        let bytes = self.number("unevictable_data").unwrap_or(grouped);
         let share = self.memory_limit().map(|limit| {
             let memory = limit.saturating_sub(self.fixed_bytes(limit));
             let room = memory.saturating_add(self.storage().map_or(0, |tier| tier.capacity()));
             // In a tiny cache the estimate of the overhead can exceed the limit.
             bytes as f64 / room.max(limit.div_ceil(8)) as f64
         });
-        KeptFigures { keys, bytes, share }
+        KeptFigures { keys, bytes, bytes_without_ttl: bytes.saturating_sub(grouped), share }
     }
 
-    /// Whether kept keys will soon fill the node.
+    /// The keys that the node cannot evict, if they will soon fill it.
     #[must_use]
-    pub fn is_mostly_kept(&self) -> bool {
-        self.kept().share.is_some_and(|share| share > WARNING_SHARE)
+    pub fn mostly_unevictable(&self) -> Option<Unevictable> {
+        let KeptFigures { bytes, bytes_without_ttl, share, .. } = self.kept();
+        share.filter(|share| *share > WARNING_SHARE).map(|share| Unevictable {
+            percent: whole(100.0 * share).min(100),
+            lacks_ttl: bytes_without_ttl > bytes / 2,
+            prefixes: Vec::new(),
+        })
     }
 }
 

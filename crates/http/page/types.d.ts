@@ -96,7 +96,7 @@ export interface Details {
   evictions: number | null;
   errors: number | null;
   oom_errors: number;
-  kept: { keys: number; bytes: number; share: number | null };
+  kept: { keys: number; bytes: number; bytes_without_ttl: number; share: number | null };
   latency: Record<string, number> | null;
   keys: KeyStats | null;
   slow: SlowCommand[];

@@ -8,6 +8,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use larder_admin::Info;
 use larder_cluster::layout::Layout;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, prometheus_text};
@@ -53,6 +54,18 @@ pub(crate) fn encode(samples: Vec<Sample>) -> Result<String, fmt::Error> {
     let mut text = String::new();
     prometheus_text::encode(&mut text, &registry)?;
     Ok(text)
+}
+
+/// The figure behind the finding `mostly_kept`. It is 0 without `maxmemory`.
+pub(crate) fn unevictable_ratio(info: &Info) -> Sample {
+    Sample {
+        name: "unevictable_ratio".to_owned(),
+        help: "The share of the room for data that is taken by keys which cannot be evicted."
+            .to_owned(),
+        unit: Unit::Plain,
+        labels: Labels::new(),
+        value: Value::Gauge(info.kept().share.unwrap_or(0.0)),
+    }
 }
 
 /// The verdict and the findings of `larder cluster status`, as far as this node can tell them.

@@ -103,7 +103,10 @@ impl Site {
             "/metrics" => {
                 let scrape = move || {
                     let mut samples = admitted.viewer.samples();
-                    let layout = status::local::layout_with_memory(&*host, &*admitted.viewer);
+                    let info = status::local::memory_info(&*admitted.viewer);
+                    samples.push(metrics::unevictable_ratio(&info));
+                    let layout =
+                        status::local::layout_with_memory(&*host, &*admitted.viewer, &info);
                     samples.extend(layout.iter().flat_map(metrics::of_layout));
                     metrics::encode(samples).ok()
                 };

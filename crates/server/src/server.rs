@@ -187,6 +187,9 @@ impl Server {
             skip_checksums: self.node.engine.settings.skip_checksums,
             ..settings_of(&config, self.node.engine.settings.thresholds.hasher)
         };
+        let (old_bits, now) =
+            (self.node.engine.settings.eviction_bits, crate::system::clock::now());
+        self.node.engine.keyspace.change_eviction_bits(old_bits, settings.eviction_bits, now);
         self.node.engine.settings.set(&settings);
         // What is to go, the primary says, if there is one.
         let evicts = !(config.replica_ignore_maxmemory && self.replication.is_replica());

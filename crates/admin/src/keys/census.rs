@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use larder_base::Rng;
-use larder_cluster::layout::Address;
+use larder_cluster::layout::{Address, Node};
 use larder_remote::{Cause, Connection, Error};
 use serde::Serialize;
 
@@ -98,6 +98,9 @@ struct Sources {
     missing_shards: Vec<String>,
 }
 
+/// Selects keys by their database, name and measures.
+type Filter<'f> = &'f (dyn Fn(u32, &[u8], &Measured) -> bool + Sync);
+
 /// What all threads of one pass add to.
 #[derive(Default)]
 struct Tally {
@@ -112,6 +115,7 @@ struct Tally {
 /// One pass over all sources.
 struct Pass<'p> {
     request: &'p Request<'p>,
+    counts: Filter<'p>,
     /// The share of the keys to measure.
     rate: f64,
     planned: u64,
@@ -131,7 +135,7 @@ impl Census {
             Extent::Sample(size) => size,
             Extent::All => u64::MAX,
         };
-        let first = sources.measure(pool, request, size)?;
+        let first = sources.measure(pool, request, size, &|_, _, _| true)?;
         let errors = first.breakdown.prefixes.iter().map(|row| row.byte_share_error);
         let error = errors.fold(0.0, f64::max);
         let affordable = TIME_BUDGET.div_duration_f64(began.elapsed()) - 1.0;
@@ -139,7 +143,24 @@ impl Census {
             return Ok(first);
         }
         let larger = whole(size as f64 * (error / ERROR_WANTED).powi(2).min(affordable));
-        sources.measure(pool, request, larger.min(SAMPLE_MAX))
+        sources.measure(pool, request, larger.min(SAMPLE_MAX), &|_, _, _| true)
+    }
+
+    /// Takes a small sample on one primary, and counts only the selected keys.
+    pub(super) fn of_primary(
+        pool: &mut Pool,
+        node: &Node,
+        info: &Info,
+        counts: Filter<'_>,
+    ) -> Result<Census, Error> {
+        const SAMPLE: u64 = 5000;
+        let slots = (info.text("cluster_enabled") == "1").then_some(&node.slots);
+        let (address, order) = (node.address.clone(), Order::of(info, slots));
+        let source = Source { address, info: info.clone(), order, needs_readonly: false };
+        let request =
+            Request { extent: Extent::Sample(SAMPLE), db: None, levels: 1, progress: &|_| {} };
+        Sources { answering: vec![source], ..Sources::default() }
+            .measure(pool, &request, SAMPLE, counts)
     }
 }
 
@@ -172,12 +193,18 @@ impl Sources {
         Ok(sources)
     }
 
-    fn measure(&self, pool: &mut Pool, request: &Request<'_>, size: u64) -> Result<Census, Error> {
+    fn measure(
+        &self,
+        pool: &mut Pool,
+        request: &Request<'_>,
+        size: u64,
+        counts: Filter<'_>,
+    ) -> Result<Census, Error> {
         let sources = &self.answering;
         let databases = sources.iter().flat_map(|source| source.databases(request));
         let keys: u64 = databases.map(|(_, keys)| keys).sum();
         let rate = if size >= keys { 1.0 } else { size as f64 / keys as f64 };
-        let pass = Pass { request, rate, planned: size.min(keys), tally: Mutex::default() };
+        let pass = Pass { request, counts, rate, planned: size.min(keys), tally: Mutex::default() };
         let addresses: Vec<Address> = sources.iter().map(|it| it.address.clone()).collect();
         let results = pool.each_numbered(&addresses, |number, connection| {
             sources.get(number).map_or(Ok(()), |source| pass.visit(source, connection))
@@ -281,7 +308,9 @@ impl Pass<'_> {
         for (name, answer) in names.iter().zip(answers) {
             match answer {
                 Ok(Some(key)) => {
-                    tally.tree.add_key(reader.db, name, key, weight);
+                    if (self.counts)(reader.db, name, &key) {
+                        tally.tree.add_key(reader.db, name, key, weight);
+                    }
                     tally.measured += 1;
                 }
                 // The key has expired, or has left with its slot.

@@ -11,9 +11,11 @@ mod sampling;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unevictable;
 
 pub use census::{Census, Extent, Progress, Request};
 pub use figures::{Event, IDLE_BOUNDS, Measured};
 pub use pattern::{DEPTH_MAX, printable};
+pub(crate) use rows::whole;
 pub use rows::{Breakdown, Row};
 pub use tree::Tree;

@@ -37,7 +37,9 @@ fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
 
 /// Lowers a node's kept data to the part that a new value of `key-groups` still keeps, going by a random sample.
 fn assume_groups(info: &mut Info, new: Option<&str>, node: &mut Connection) -> Result<(), Error> {
-    let Some(new) = new.filter(|_| info.kept().keys > 0) else { return Ok(()) };
+    let Some(new) = new.filter(|_| info.number("kept_keys").is_some_and(|keys| keys > 0)) else {
+        return Ok(());
+    };
     let reply = node.call(&["CONFIG", "GET", key_groups::OPTION])?;
     let old = replies::items(&reply).get(1).map_or("", replies::text);
     let Some(old) = kept::rules(old).filter(|_| kept::keeps_less(old, new)) else { return Ok(()) };

@@ -121,7 +121,7 @@ impl Step {
             Step::Detach(node) => {
                 if let Some(node) = layout.node_mut(*node) {
                     (node.role, node.health, node.is_full) = (Role::Primary, Health::Up, false);
-                    node.is_mostly_kept = false;
+                    node.unevictable = None;
                 }
             }
             Step::FailOver(replica, _) => layout.fail_over(*replica),
@@ -175,7 +175,7 @@ fn give(layout: &mut Layout, owner: NodeId, slots: &SlotSet) {
             node.slots = node.slots.union(slots);
         } else if node.slots.intersects(slots) {
             node.slots = node.slots.difference(slots);
-            (node.is_full, node.is_mostly_kept) = (false, false);
+            (node.is_full, node.unevictable) = (false, None);
         }
     }
 }

@@ -39,6 +39,7 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
             (format!("{failure}\n{}", failure.advice()), code)
         })?;
         pool.compare(&mut survey, &|_| true);
+        pool.name_unevictable(&mut survey);
         Ok(survey)
     });
     let survey = match survey {

@@ -1,7 +1,8 @@
 //! Keys that `key-groups` keeps, and the adaptive policy, on real servers.
 
-use larder_testing::{Folder, Server, until};
+use larder_testing::{Folder, Server, free_port, until};
 
+use crate::harness::web::get;
 use crate::harness::{PROGRAM, larder};
 
 fn cache(policy: &str) -> larder_testing::Setup {
@@ -40,10 +41,45 @@ fn kept_keys_outlast_a_flood_and_then_fill_the_memory() {
     assert_eq!(server.ask("KEYS page:*").texts().len(), 0);
     server.ask("CONFIG SET maxmemory 26mb");
     let status = format!("cluster status {}", server.address());
-    until("status warns", || tool(&status).1.contains("Kept keys take over 80 %"));
+    until("status warns", || {
+        tool(&status).1.contains("key-groups keeps them. Largest prefixes: job:")
+    });
 
     server.ask(["CONFIG", "SET", "key-groups", ""]);
     fill(&server, "page:", 500);
+}
+
+#[test]
+fn keys_without_a_ttl_are_reported_before_they_fill_the_memory() {
+    let http = free_port();
+    let server = cache("volatile-adaptive")
+        .option("key-groups", "sessions prefix=session: keep")
+        .option("http-port", http)
+        .start();
+    fill(&server, "session:", 5);
+    fill(&server, "page:", 1000);
+    let (mut client, status) = (server.connect(), format!("cluster status {}", server.address()));
+    let mut add = |number| client.try_ask(format!("SETRANGE views/{number} 10000 x")).err();
+    let mut stored = 0;
+    while tool(&status).0 {
+        let more = if stored == 0 { 1200 } else { 150 };
+        assert!((stored..stored + more).find_map(&mut add).is_none(), "OOM without a warning");
+        stored += more;
+        until("they are counted", || server.figure("unevictable_keys") == stored + 5);
+    }
+    let (_, text) = tool(&status);
+    assert!(text.contains("have no TTL. Largest prefixes: views/* (100 %). Give"), "{text}");
+    let (_, metrics) = get(http, "/metrics");
+    let ratio = metrics.lines().find_map(|line| line.strip_prefix("redis_unevictable_ratio "));
+    assert!((0.79..1.0).contains(&ratio.unwrap().parse::<f64>().unwrap()), "{ratio:?}");
+
+    let refusal = (stored..4000).find_map(&mut add).unwrap().to_string();
+    assert!(refusal.contains("without a TTL") && !refusal.contains("key-groups"), "{refusal}");
+    for number in 0..4000 {
+        client.ask(format!("EXPIRE views/{number} 9000"));
+    }
+    until("the cure is noticed", || server.figure("unevictable_keys") == 5);
+    assert!(tool(&status).0);
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub enum Finding {
     NodeUnknown(NodeId),
     /// This node refuses writes for lack of memory.
     Full(NodeId),
-    /// Kept keys will soon fill this node.
+    /// Keys that cannot be evicted will soon fill this node.
     MostlyKept(NodeId),
     /// This primary refuses all writes with this error code.
     RefusesWrites(NodeId, String),
@@ -147,6 +147,25 @@ impl Verdict {
     }
 }
 
+/// Further sentences on the keys that fill a node, and on the cure. Empty if nothing is known of them.
+fn unevictable(layout: &Layout, id: NodeId) -> String {
+    let Some(keys) = layout.node(id).and_then(|node| node.unevictable.as_ref()) else {
+        return String::new();
+    };
+    let (cause, cure) = match keys.lacks_ttl {
+        true => ("they have no TTL", "Give cache entries a TTL and delete the old ones"),
+        false => ("key-groups keeps them", "Shorten their TTLs, narrow key-groups"),
+    };
+    let largest = match keys.prefixes.as_slice() {
+        [] => "`larder keys --all` shows their prefixes".to_owned(),
+        prefixes => format!("Largest prefixes: {}", prefixes.join(", ")),
+    };
+    format!(
+        " Unevictable keys take {} % of its room, mostly because {cause}. {largest}. {cure}, or raise maxmemory.",
+        keys.percent
+    )
+}
+
 impl Finding {
     fn of_node(node: &Node) -> Option<Finding> {
         let finding = match node.health {
@@ -156,7 +175,7 @@ impl Finding {
             Health::Suspected | Health::Failed => Finding::NodeDown,
             Health::Unknown => Finding::NodeUnknown,
             Health::Up if node.is_full && node.owns_slots() => Finding::Full,
-            Health::Up if node.is_mostly_kept && node.owns_slots() => Finding::MostlyKept,
+            Health::Up if node.unevictable.is_some() && node.owns_slots() => Finding::MostlyKept,
             Health::Up | Health::Unready if node.is_primary() && node.slots.is_empty() => {
                 Finding::Idle
             }
@@ -239,11 +258,16 @@ impl Finding {
             Finding::NodeDown(id) => format!("Node {} does not answer.", name(id)),
             Finding::NodeUnknown(id) => format!("Node {} could not be inspected.", name(id)),
             Finding::Full(id) => {
-                format!("Primary {} has reached maxmemory and refuses writes.", name(id))
+                format!(
+                    "Primary {} has reached maxmemory and refuses writes.{}",
+                    name(id),
+                    unevictable(layout, *id)
+                )
             }
             Finding::MostlyKept(id) => format!(
-                "Kept keys take over 80 % of the room on primary {}, which refuses writes once they fill it. Raise maxmemory, or narrow key-groups.",
-                name(id)
+                "Primary {} is filling with keys that it cannot evict, and will then refuse writes.{}",
+                name(id),
+                unevictable(layout, *id)
             ),
             Finding::RefusesWrites(id, code) => refuses_writes(&name(id), code),
             Finding::SlowReplicas(id, replicas) => format!(

@@ -58,8 +58,8 @@ pub struct Node {
     pub may_fail_over: bool,
     /// It is at `maxmemory` and has nothing to evict, so it refuses writes.
     pub is_full: bool,
-    /// Keys that `key-groups` keeps take most of its room for data.
-    pub is_mostly_kept: bool,
+    /// The keys that it cannot evict, if they take most of its room for data.
+    pub unevictable: Option<Unevictable>,
     /// The error code with which it refuses all writes for another reason, such as `MISCONF`.
     pub write_refusal: Option<String>,
     /// The addresses of the replicas that it has repeatedly dropped for their lag.
@@ -74,6 +74,17 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
+}
+
+/// Keys that fill a node, and that its policy cannot evict.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unevictable {
+    /// Their percentage of the room for data.
+    pub percent: u64,
+    /// Most of their bytes stay for lack of a TTL, and not because of `key-groups`.
+    pub lacks_ttl: bool,
+    /// Their largest prefixes as printable text, if those have been measured.
+    pub prefixes: Vec<String>,
 }
 
 /// A state of a node's storage tier that needs an operator.
@@ -228,7 +239,7 @@ impl Node {
             health: Health::Up,
             may_fail_over: true,
             is_full: false,
-            is_mostly_kept: false,
+            unevictable: None,
             write_refusal: None,
             slow_replicas: None,
             storage_fault: None,

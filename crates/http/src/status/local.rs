@@ -37,14 +37,18 @@ pub fn layout(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
     Some(layout)
 }
 
-/// The same, and whether this node is full or its storage tier has a fault. Gossip does not tell that of the others.
-pub fn layout_with_memory(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
-    let mut layout = layout(host, viewer)?;
+/// The sections of INFO that tell how full this node is.
+pub fn memory_info(viewer: &dyn Viewer) -> Info {
     let info = viewer.read(&["INFO", "server", "memory", "keyspace", "storage", "replication"]);
-    let info = info.map(|reply| Info::parse(text(&reply))).unwrap_or_default();
+    info.map(|reply| Info::parse(text(&reply))).unwrap_or_default()
+}
+
+/// The [`layout`], and whether this node is full or its storage tier has a fault. Gossip does not tell that of the others.
+pub fn layout_with_memory(host: &dyn Host, viewer: &dyn Viewer, info: &Info) -> Option<Layout> {
+    let mut layout = layout(host, viewer)?;
     if let Some(own) = host.id().and_then(|id| layout.node_mut(id)) {
         (own.is_full, own.storage_fault) = (info.is_full(), info.storage_fault());
-        own.is_mostly_kept = info.is_mostly_kept();
+        own.unevictable = info.mostly_unevictable();
     }
     Some(layout)
 }
@@ -90,7 +94,7 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
         }
         own.health = if info.is_ready() { Health::Up } else { Health::Unready };
         (own.zone, own.is_full) = (info.zone(), info.is_full());
-        own.is_mostly_kept = info.is_mostly_kept();
+        own.unevictable = info.mostly_unevictable();
         own.write_refusal = info.write_refusal();
         own.slow_replicas = info.slow_replicas();
         own.storage_fault = info.storage_fault();

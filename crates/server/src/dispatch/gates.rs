@@ -32,8 +32,16 @@ const NOT_SAVED: CommandError = CommandError::text(
      the Redis logs for details about the RDB error.",
 );
 const FULL_OF_KEPT_KEYS: CommandError = CommandError::text(
-    "OOM command not allowed when used memory > 'maxmemory'. Nothing is left to evict but the keys that 'key-groups' keeps: \
+    "OOM command not allowed when used memory > 'maxmemory'. Memory is full of keys that 'key-groups' keeps: \
      raise 'maxmemory', delete keys, or narrow the groups.",
+);
+const FULL_OF_KEYS_WITHOUT_TTL: CommandError = CommandError::text(
+    "OOM command not allowed when used memory > 'maxmemory'. The 'maxmemory-policy' cannot evict keys without a TTL: \
+     give cache entries a TTL, delete keys, or raise 'maxmemory'.",
+);
+const FULL_OF_UNCOUNTED_KEYS: CommandError = CommandError::text(
+    "OOM command not allowed when used memory > 'maxmemory'. The remaining keys have no TTL or are kept, so the \
+     'maxmemory-policy' cannot evict them: see 'larder cluster status', or raise 'maxmemory'.",
 );
 
 /// Memory is short, and the command would take more.
@@ -42,9 +50,18 @@ pub fn out_of_memory(server: &Server) -> CommandError {
     let settings = &server.node.engine.settings;
     // Cold keys also stay while a snapshot needs them.
     let spares_cold = server.tier.get().is_some() && server.node.engine.keyspace.has_snapshot();
-    match settings.eviction.is_some() && settings.kept.is_some() && !spares_cold {
-        true => FULL_OF_KEPT_KEYS,
-        false => CommandError::OUT_OF_MEMORY,
+    let Some(eviction) = settings.eviction.filter(|_| !spares_cold) else {
+        return CommandError::OUT_OF_MEMORY;
+    };
+    let totals = *server.node.evictions.kept.lock();
+    // The count lags behind a cache that has filled within seconds.
+    let is_counted = totals.unevictable_bytes() > server.node.config().maxmemory / 3;
+    match (eviction.volatile_only, settings.kept.is_some()) {
+        (false, false) => CommandError::OUT_OF_MEMORY,
+        (false, true) => FULL_OF_KEPT_KEYS,
+        (true, true) if !is_counted => FULL_OF_UNCOUNTED_KEYS,
+        (true, true) if totals.bytes >= totals.persistent_bytes => FULL_OF_KEPT_KEYS,
+        (true, _) => FULL_OF_KEYS_WITHOUT_TTL,
     }
 }
 

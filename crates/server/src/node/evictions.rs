@@ -19,7 +19,7 @@ const POLICIES: usize = 12;
 pub struct Evictions {
     /// The estimated hit ratios with other amounts of memory.
     pub hit_ratios: Mutex<Option<[f64; larder_store::eviction::estimate::SIZES.len()]>>,
-    /// What `key-groups` keeps.
+    /// The keys that cannot be evicted, as last counted.
     pub kept: Mutex<KeptTotals>,
     has_old_name: AtomicBool,
     pub(crate) evictors: PerThread<Mutex<Option<Box<Evictor>>>>,

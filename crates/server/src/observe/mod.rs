@@ -8,7 +8,6 @@ pub mod collect;
 mod definitions;
 mod forwarding;
 pub mod info;
-pub mod key_groups;
 mod key_sample;
 pub mod key_scan;
 pub mod lists;
@@ -34,6 +33,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 pub mod turns;
+pub mod unevictable;
 mod users;
 mod working_memory;
 

@@ -3,9 +3,9 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, forwarding, key_groups, lists, long_requests, memcached, memory, metrics,
-    modules, no_loss, persistence, regions, replication, search, settings, sizing, storage, turns,
-    users, working_memory,
+    caching, definitions, forwarding, lists, long_requests, memcached, memory, metrics, modules,
+    no_loss, persistence, regions, replication, search, settings, sizing, storage, turns,
+    unevictable, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -57,7 +57,7 @@ pub const SECTIONS: &[Section] = &[
         Shown::Usually,
         &[
             &memory::MEMORY,
-            &key_groups::KEPT,
+            &unevictable::UNEVICTABLE,
             &sizing::COMPRESSION,
             &working_memory::WORKING_MEMORY,
         ],

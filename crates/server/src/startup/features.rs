@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crate::control::search::definitions::drop_abandoned;
 use crate::node::{compression, defragmentation, reclaiming};
-use crate::observe::{key_groups, sizing};
+use crate::observe::{sizing, unevictable};
 use crate::search::upkeep;
 use crate::server::Server;
 
@@ -26,8 +26,11 @@ impl Features {
             Feature { is_used: has_limit, start: reclaiming::start },
             Feature { is_used: has_limit, start: sizing::start },
             Feature {
-                is_used: |server| server.node.engine.settings.kept.is_some(),
-                start: key_groups::start,
+                is_used: |server| {
+                    let settings = &server.node.engine.settings;
+                    settings.kept.is_some() || settings.eviction.is_some()
+                },
+                start: unevictable::start,
             },
             Feature {
                 is_used: |server| server.node.engine.settings.compression.is_some(),

@@ -2,17 +2,20 @@
 //! from the load. It knows keys only by their hashes, so the real cache and its miniatures use the same code.
 //!
 //! It combines hit density (Beckmann et al., "LHD", NSDI 2018) with a ghost of departed keys (Yang et al., SOSP 2023). Time is
-//! logical: [`TICKS_PER_TURN`] ticks pass while as many keys are born as the cache holds.
+//! logical: [`TICKS_PER_TURN`] ticks pass while as many keys are born as the cache holds. Whatever the model has learned, the
+//! most recently used half of the bytes goes last (`floor`).
 //!
 //! A read writes only its record and its thread's counters. Births reach the shared state in batches, and samples once per
 //! round. The locks come after those of slots, in this order: a batch, then `shared` or a set of the ghost.
 
 mod counts;
+mod floor;
 mod ghost;
 mod model;
+mod ring;
 
-use std::collections::VecDeque;
 use std::mem::take;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -21,8 +24,12 @@ use larder_base::time::Millis;
 
 pub use self::counts::Samples;
 use self::counts::{Counters, Counts, Sizes};
+use self::floor::Floor;
+pub use self::floor::Sighting;
 use self::ghost::Ghost;
-use self::model::{CLASSES, Evidence, Model, Usage};
+use self::model::{CLASSES, Evidence, Model, TICK_MASK, Usage};
+pub use self::ring::KeyId;
+use self::ring::Ring;
 use crate::lock::Brief;
 use crate::per_thread::{Padded, PerThread};
 
@@ -31,8 +38,16 @@ const TICKS_PER_TURN: usize = 1024;
 const FRACTION_WIDTH: u32 = 32;
 /// The model is updated after so many ticks.
 const PERIOD_TICKS: u32 = 256;
-/// Small keys go last up to this age. Locks, sessions and markers are small, and may not be read for a while.
-const GRACE_TICKS: u32 = 512;
+/// The keys that the floor protects have lower scores than this, and all others have higher ones.
+const UNPROTECTED: u64 = 1 << 32;
+/// Until the median age is known, all keys are protected, and so go in the order of LRU.
+const UNKNOWN_MEDIAN: Range<u32> = 0..TICK_MASK + 1;
+/// A round is repeated so often while it finds only keys of the more recent half.
+pub const REDRAWS_MAX: usize = 16;
+/// One huge key must not decide the median age. So a sample weighs at most this multiple of the mean size, and a key of the
+/// ring at most this fraction of the cache.
+const SAMPLE_WEIGHT_CAP: usize = 64;
+const LISTED_WEIGHT_SHARE: usize = 16;
 /// Sizes count up to this multiple of the mean. Without a cap, many more bytes would be missed.
 const SIZE_CAP: usize = 8;
 /// Keys above this multiple of the mean are too rare for the samples, so a ring lists them.
@@ -45,14 +60,6 @@ const KEYS_MIN: usize = 64;
 const BATCH_MAX: usize = 64;
 /// Recent ticks whose beginning is known.
 const TIMES: u32 = 4096;
-
-/// Finds a key again without its name.
-#[derive(Clone, Copy, Debug)]
-pub struct KeyId {
-    pub hash: u64,
-    pub slot: u16,
-    pub db: u8,
-}
 
 /// The policy's state for one cache. It takes no memory until it is used.
 #[derive(Default)]
@@ -67,6 +74,8 @@ struct State {
     /// The bits of [`Model::waits`].
     waits: [AtomicU32; CLASSES],
     mean_bytes: Padded<AtomicUsize>,
+    /// The median age of the bytes is at least the first of these ages, and below the second.
+    median: Padded<[AtomicU32; 2]>,
     shared: Padded<Brief<Shared>>,
 }
 
@@ -88,6 +97,8 @@ struct Events {
 struct Batch {
     born: Sizes,
     large: Vec<KeyId>,
+    /// The births by which the clock advances. A very large key counts as several, because it displaces many others.
+    steps: usize,
     /// The batch is reported at this size, which is at most a tick's worth.
     limit: usize,
     /// The thread's own handle of the common ghost, from the first eviction on.
@@ -99,6 +110,10 @@ struct Batch {
 struct Shared {
     clock: u64,
     period_began: u32,
+    /// The ticks of this period that uses have caused. They bring no samples, so they do not count towards its end.
+    ticks_by_uses: u32,
+    /// The last tick that [`Adaptive::age_by_uses`] has seen, and the sum of the threads' hits when it first saw that tick.
+    uses_seen: (u32, u32),
     /// Keys in the policy's scope, and the births until they are counted again.
     in_scope: usize,
     count_in: usize,
@@ -107,7 +122,8 @@ struct Shared {
     sizes: Sizes,
     /// There were samples in this period or the last.
     is_evicting: bool,
-    large: VecDeque<KeyId>,
+    large: Ring,
+    floor: Floor,
     ghost_entries: usize,
     sampled: Counts,
     /// The sums of the threads' counters when the period began.
@@ -133,12 +149,51 @@ impl Shared {
 
 impl State {
     fn new() -> Box<State> {
-        Box::new(State {
+        let state = Box::new(State {
             threads: PerThread::default(),
             waits: Model::default().waits().map(|wait| AtomicU32::new(wait.to_bits())),
             mean_bytes: Padded::default(),
+            median: Padded::default(),
             shared: Padded::default(),
-        })
+        });
+        state.publish_median(UNKNOWN_MEDIAN);
+        state
+    }
+
+    fn publish_median(&self, ages: Range<u32>) {
+        let [from, to] = &*self.median;
+        from.store(ages.start, Relaxed);
+        to.store(ages.end, Relaxed);
+    }
+
+    fn forget_median(&self, shared: &mut Shared) {
+        shared.floor = Floor::default();
+        self.publish_median(UNKNOWN_MEDIAN);
+    }
+
+    /// The size above which a key belongs in the ring. No key does while the mean is unknown.
+    #[inline]
+    fn large_above(&self) -> usize {
+        match self.mean_bytes.load(Relaxed) {
+            0 => usize::MAX,
+            mean => LARGE * mean,
+        }
+    }
+
+    /// Counts a round's samples for the floor. Large ones join the ring, which thus learns of keys that have grown.
+    fn note_ages(&self, shared: &mut Shared, samples: &Samples, tick: u32) {
+        let (keys, cap) = (shared.keys(), SAMPLE_WEIGHT_CAP * self.mean_bytes.load(Relaxed));
+        let Shared { floor, large, .. } = shared;
+        floor.sampled.count_draws(samples.sizes.keys);
+        samples.small.iter().for_each(|(age, bytes)| floor.sampled.add(*age, *bytes));
+        for (key, seen) in &samples.large {
+            if large.add(*key, keys) {
+                floor.sampled.add(seen.age, seen.bytes.min(cap) as f32);
+            }
+        }
+        if let Some(ages) = floor.renew(tick, keys, large.len()) {
+            self.publish_median(ages);
+        }
     }
 
     fn note_sizes(&self, shared: &mut Shared, sizes: Sizes, window: usize) {
@@ -156,6 +211,9 @@ impl State {
         let ghosts = shared.ghosts.catch_up(events().map(|it| &it.ghosts));
         let (sampled, keys) = (take(&mut shared.sampled), shared.keys() as f32);
         shared.is_evicting = sampled.total() > 0.0;
+        if !shared.is_evicting {
+            self.forget_median(shared);
+        }
         if sampled.total() < keys / 8.0 {
             return;
         }
@@ -220,10 +278,13 @@ impl Adaptive {
         let mut batch = state.threads.own().batch.lock();
         batch.born.keys += 1;
         batch.born.bytes += bytes;
-        if bytes > LARGE * state.mean_bytes.load(Relaxed) {
+        batch.steps += 1;
+        let large_above = state.large_above();
+        if bytes > large_above {
             batch.large.push(key);
+            batch.steps += bytes / large_above / 2;
         }
-        if batch.born.keys >= batch.limit {
+        if batch.steps >= batch.limit {
             self.report(&mut batch, now, in_scope);
         }
         let past = batch.ghost.as_ref().and_then(|ghost| ghost.take(key.hash, self.tick()));
@@ -242,11 +303,41 @@ impl Adaptive {
             state.note_sizes(shared, born, BIRTHS_WINDOW);
         }
         let keys = shared.keys();
-        shared.large.extend(batch.large.drain(..));
-        shared.large.drain(..shared.large.len().saturating_sub(keys / 16 + 16));
+        for key in batch.large.drain(..) {
+            shared.large.add(key, keys);
+        }
         shared.unspilled = (shared.unspilled + born.keys).min(keys / 16);
         batch.limit = (keys / TICKS_PER_TURN).min(BATCH_MAX);
-        self.advance(shared, born.keys, keys, now);
+        self.advance(shared, take(&mut batch.steps).min(keys), keys, now);
+    }
+
+    /// Ends the tick if a quarter of the `keys` have been used in it. Where no key is born, as when all reads hit or only
+    /// collections grow, all keys would otherwise come to have the same age.
+    pub fn age_by_uses(&self, now: Millis, keys: usize) {
+        let state = self.state();
+        let shared = &mut *state.shared.lock();
+        let events = state.threads.used().filter_map(|thread| thread.events.get());
+        let hits = events.map(|it| it.hits.sum()).fold(0, u32::wrapping_add);
+        let (tick, before) = shared.uses_seen;
+        let is_crowded = hits.wrapping_sub(before) as usize > keys / 4;
+        if is_crowded {
+            shared.ticks_by_uses += 1;
+            self.advance(shared, 1, TICKS_PER_TURN, Some(now));
+        }
+        if tick != self.tick() {
+            shared.uses_seen = (self.tick(), hits);
+        }
+    }
+
+    /// Takes over from another policy, whose records have rising bits up to `newest`. Read as ticks, they keep their order.
+    pub fn succeed(&self, newest: u32, now: Millis) {
+        let (state, tick) = (self.state(), newest + 1);
+        let shared = &mut *state.shared.lock();
+        (shared.clock, shared.period_began) = (u64::from(tick) << FRACTION_WIDTH, tick);
+        (shared.ticks_by_uses, shared.count_in) = (0, 0);
+        self.tick.store(tick, Relaxed);
+        self.times(now).iter().for_each(|time| time.store(now.0, Relaxed));
+        state.forget_median(shared);
     }
 
     /// Counts a value that moves to disk. Reads alone can turn over the memory above a storage tier, and keys must age then too.
@@ -273,9 +364,12 @@ impl Adaptive {
             times.for_each(|time| time.store(now.0, Relaxed));
         }
         self.tick.store(tick, Relaxed);
+        // Protected keys stay protected until new samples tell otherwise.
+        let [_, protected] = &*self.state().median;
+        protected.store(protected.load(Relaxed).saturating_add(passed), Relaxed);
         let period = tick.wrapping_sub(shared.period_began);
-        if period >= PERIOD_TICKS {
-            shared.period_began = tick;
+        if period.saturating_sub(shared.ticks_by_uses) >= PERIOD_TICKS {
+            (shared.period_began, shared.ticks_by_uses) = (tick, 0);
             self.state().end_period(shared, period as f32);
         }
     }
@@ -316,9 +410,10 @@ impl Adaptive {
     pub fn score(&self, usage: Usage, bytes: usize) -> u64 {
         let (state, age) = (self.state(), u64::from(usage.age));
         let mean = state.mean_bytes.load(Relaxed).max(1);
-        // Where all values have one size, a slightly longer name must not cost a key its grace.
-        if usage.age < GRACE_TICKS && bytes <= mean + mean / 16 {
-            return age;
+        let [_, protected] = &*state.median;
+        if usage.age < protected.load(Relaxed) {
+            // The ring offers large keys far more often than others, so they must not lose ties too.
+            return age << 1 | u64::from(bytes <= LARGE * mean);
         }
         let (Some(progress), Some([from, to, ..])) =
             (usage.progress(), state.waits.get(usage.class()..))
@@ -328,17 +423,29 @@ impl Adaptive {
         let [from, to] = [from, to].map(|wait| f32::from_bits(wait.load(Relaxed)));
         let cost = bytes.min(SIZE_CAP * mean) as f32 * (from + (to - from) * progress);
         // Positive floats have the order of their bits.
-        u64::from(GRACE_TICKS) + u64::from(cost.to_bits())
+        UNPROTECTED | u64::from(cost.to_bits())
+    }
+
+    /// At least half of the bytes have this score or a higher one. Further samples are better than a victim below it.
+    pub fn least_due_score(&self) -> u64 {
+        let [from, _] = &*self.state().median;
+        u64::from(from.load(Relaxed)) << 1
+    }
+
+    /// Begins a round of about so many samples.
+    pub fn begin_round(&self, samples: usize) -> Samples {
+        let small = Vec::with_capacity(samples + samples / 2);
+        Samples { small, large_above: self.state().large_above(), ..Samples::default() }
     }
 
     /// Counts a round's samples of the `in_scope` keys. Then it shows the next large key to `offer` for each of the round's
-    /// victims. That returns whether the key still exists.
+    /// victims. That returns `None` if the key is gone.
     pub fn end_round(
         &self,
         samples: &Samples,
         in_scope: usize,
         victims: usize,
-        offer: impl FnMut(&KeyId) -> bool,
+        mut offer: impl FnMut(KeyId) -> Option<Sighting>,
     ) {
         let state = self.state();
         let mut shared = state.shared.lock();
@@ -346,8 +453,9 @@ impl Adaptive {
         shared.sampled.add(samples.classes.0);
         let keys = shared.keys();
         state.note_sizes(&mut shared, samples.sizes, SAMPLES_WINDOW.min(4 * keys));
-        let (keys, count) = (shared.keys(), victims.min(shared.large.len()));
-        let mut large: Vec<KeyId> = shared.large.drain(..count).collect();
+        state.note_ages(&mut shared, samples, self.tick());
+        let keys = shared.keys();
+        let mut large: Vec<_> = shared.large.lend(victims).map(|key| (key, None)).collect();
         let ghost_fits = (keys / 3 * 2..=keys * 2).contains(&shared.ghost_entries);
         if !ghost_fits {
             shared.ghost_entries = keys;
@@ -357,9 +465,20 @@ impl Adaptive {
             let ghost = Arc::new(Ghost::new(keys));
             state.threads.all().for_each(|it| it.batch.lock().ghost = Some(Arc::clone(&ghost)));
         }
-        large.retain(offer);
-        if !large.is_empty() {
-            state.shared.lock().large.extend(large);
+        if large.is_empty() {
+            return;
+        }
+        for (key, seen) in &mut large {
+            *seen = offer(*key);
+        }
+        let cap = state.mean_bytes.load(Relaxed).saturating_mul(keys) / LISTED_WEIGHT_SHARE;
+        let shared = &mut *state.shared.lock();
+        shared.floor.listed.count_draws(large.len());
+        for (key, seen) in large {
+            shared.large.give_back(key, seen.is_some());
+            if let Some(seen) = seen.filter(|seen| seen.bytes > samples.large_above) {
+                shared.floor.listed.add(seen.age, seen.bytes.min(cap) as f32);
+            }
         }
     }
 
@@ -368,7 +487,8 @@ impl Adaptive {
         let Some(theirs) = other.state.get() else { return };
         let Shared { clock, period_began, in_scope, large, .. } = take(&mut *theirs.shared.lock());
         let ours = &mut *self.state().shared.lock();
-        *ours = Shared { clock, period_began, in_scope, large, ..take(ours) };
+        *ours = Shared { clock, period_began, in_scope, large, ticks_by_uses: 0, ..take(ours) };
+        self.state().forget_median(ours);
         self.tick.store(other.tick(), Relaxed);
         if let Some(theirs) = other.times.get() {
             for (ours, theirs) in self.times(Millis(0)).iter().zip(theirs) {

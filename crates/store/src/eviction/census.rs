@@ -1,10 +1,12 @@
-//! Measures the kept keys. It walks through all keys in small steps, because samples would miss the one queue that fills the
-//! memory.
+//! Measures the keys that cannot be evicted. It walks through all keys in small steps, because samples would miss the one queue
+//! that fills the memory.
+
+use std::sync::Arc;
 
 use super::sampling::Held;
 use super::walk::Walk;
 use crate::kept::Kept;
-use crate::keyspace::{Keyspace, SlotGuard};
+use crate::keyspace::{DbIndex, Keyspace, SlotGuard};
 
 /// The buckets of one step, which takes a millisecond or two.
 const STEP_BUCKETS: usize = 4096;
@@ -20,6 +22,26 @@ pub struct KeptTotals {
     pub bytes: u64,
     /// The bytes of those with a deadline.
     pub volatile_bytes: u64,
+    /// The number of further keys, which stay only because they have no deadline.
+    pub persistent_keys: u64,
+    /// Their bytes.
+    pub persistent_bytes: u64,
+}
+
+impl KeptTotals {
+    /// The bytes that cannot be evicted, for either reason.
+    pub fn unevictable_bytes(&self) -> u64 {
+        self.bytes + self.persistent_bytes
+    }
+}
+
+/// The keys that cannot be evicted.
+#[derive(Default, PartialEq, Eq)]
+pub struct Exempt {
+    /// The rules of `key-groups`.
+    pub kept: Option<Arc<Kept>>,
+    /// Keys without a deadline stay too.
+    pub persistent: bool,
 }
 
 /// A walk in progress.
@@ -31,10 +53,18 @@ pub struct Census {
 
 impl Census {
     /// Takes one step. Returns the totals if that ends the walk; the next step then begins another.
-    pub fn step(&mut self, keyspace: &Keyspace, kept: &Kept) -> Option<KeptTotals> {
+    pub fn step(&mut self, keyspace: &Keyspace, exempt: &Exempt) -> Option<KeptTotals> {
         let (Census { walk, totals }, mut read) = (self, 0);
+        let kept = exempt.kept.as_deref();
+        let databases = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
+        let wanted: Vec<DbIndex> = databases
+            .filter(|db| {
+                kept.is_some_and(|kept| kept.has_some_of(db.0))
+                    || (exempt.persistent && keyspace.len(*db) > keyspace.volatile_len(*db))
+            })
+            .collect();
         while read < STEP_BUCKETS {
-            let Some((db, slot)) = walk.slot(keyspace, |db| kept.has_some_of(db.0)) else {
+            let Some((db, slot)) = walk.slot(keyspace, |db| wanted.contains(&db)) else {
                 return Some(std::mem::take(totals));
             };
             let data = keyspace.lock_physical_soon(keyspace.physical(db), slot)?;
@@ -42,13 +72,16 @@ impl Census {
             read += buckets.len().max(1);
             data.table.prefetch_heads(buckets.clone(), false);
             data.table.sample(buckets, false, |record, _| {
-                if kept.has(db.0, record.key()) {
+                if kept.is_some_and(|kept| kept.has(db.0, record.key())) {
                     let bytes = Held::footprint(record) as u64;
                     let volatile = u64::from(record.deadline().is_some());
                     totals.keys += 1;
                     totals.volatile_keys += volatile;
                     totals.bytes += bytes;
                     totals.volatile_bytes += volatile * bytes;
+                } else if exempt.persistent && record.deadline().is_none() {
+                    totals.persistent_keys += 1;
+                    totals.persistent_bytes += Held::footprint(record) as u64;
                 }
             });
             SlotGuard::unlock_fair(data);

@@ -10,7 +10,7 @@ use std::ops::Range;
 use larder_base::rng::Rng;
 use smallvec::SmallVec;
 
-use super::adaptive::{KeyId, Samples};
+use super::adaptive::{KeyId, Samples, Sighting};
 use super::giants::Giants;
 use super::patience::Patience;
 use super::{Choice, Policy, weight};
@@ -119,21 +119,21 @@ impl<'a> Draw<'a> {
             .find(|slot| !self.choice.keyspace.is_hidden(*slot) && self.lock(*slot).is_none())
     }
 
-    /// Adds one of the adaptive policy's large keys. Returns whether it may still exist.
-    pub fn offer(&mut self, KeyId { hash, slot, db }: KeyId) -> bool {
+    /// Adds one of the adaptive policy's large keys. Returns `None` if it is gone, and no bytes if it cannot be evicted now.
+    pub fn offer(&mut self, KeyId { hash, slot, db }: KeyId) -> Option<Sighting> {
         let (choice, db) = (self.choice, DbIndex(db));
         self.db = db;
-        let Some(data) = self.try_lock(slot) else { return true };
+        let Some(data) = self.try_lock(slot) else { return Some(Sighting::default()) };
         let place = data.table.find_by_hash(hash, choice.keyspace.hasher());
-        let Some((record, identity)) = place.and_then(|it| data.table.identify(it)) else {
-            return false;
-        };
-        if choice.may_take(db, record) {
-            let (adaptive, bits) = (choice.keyspace.adaptive(), record.eviction_bits());
-            let score = adaptive.score(adaptive.usage(bits), weight(record));
-            self.found.push(Candidate { score, db, slot, record: identity, bits });
+        let (record, identity) = data.table.identify(place?)?;
+        if !choice.may_take(db, record) {
+            return Some(Sighting::default());
         }
-        true
+        let (adaptive, bits) = (choice.keyspace.adaptive(), record.eviction_bits());
+        let (usage, bytes) = (adaptive.usage(bits), weight(record));
+        let score = adaptive.score(usage, bytes);
+        self.found.push(Candidate { score, db, slot, record: identity, bits });
+        Some(Sighting { age: usage.age, bytes })
     }
 
     /// Scores some buckets of a slot that the caller holds.
@@ -183,7 +183,10 @@ impl<'a> Draw<'a> {
             let bits = record.eviction_bits();
             let score = if choice.eviction.policy == Policy::Adaptive {
                 let (usage, bytes) = (moment.adaptive.usage(bits), weight(record));
-                samples.count(usage.class(), bytes);
+                samples.count(usage, bytes, || {
+                    let hash = choice.keyspace.hasher().hash(record.key());
+                    KeyId { hash, slot: visit.slot, db: db.0 }
+                });
                 moment.adaptive.score(usage, bytes)
             } else {
                 choice.score(record, moment).unwrap_or_else(|| rng.next_u64())

@@ -10,7 +10,7 @@ use larder_base::time::Millis;
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
 
-use super::adaptive::{Adaptive, KeyId, Samples};
+use super::adaptive::{Adaptive, KeyId, REDRAWS_MAX, Samples, Sighting};
 use super::bits::Moment;
 use super::sampling::Held;
 use super::{Eviction, POOL, Policy, score};
@@ -163,29 +163,55 @@ impl Miniature {
     }
 
     fn victim(&mut self, eviction: Eviction, now: Millis, settings: &Settings) -> Option<u64> {
+        for redraws_left in (0..=REDRAWS_MAX).rev() {
+            self.fill_pool(eviction, now, settings);
+            if self.pool.is_empty() {
+                break;
+            }
+            let has_floor = eviction.policy == Policy::Adaptive && redraws_left > 0;
+            let least = if has_floor { self.adaptive.least_due_score() } else { 0 };
+            while let Some((_, best)) = self.pool.pop_if(|(score, _)| *score >= least) {
+                if self.get(best.hash).is_some_and(|entry| entry.bits == best.bits) {
+                    return Some(best.hash);
+                }
+            }
+        }
+        None
+    }
+
+    /// Runs one round.
+    fn fill_pool(&mut self, eviction: Eviction, now: Millis, settings: &Settings) {
         /// Draws for each sample, where only some keys may go.
         const TRIES: usize = 16;
-        let (mut samples, mut drawn) = (Samples::default(), SmallVec::<[Entry; 8]>::new());
+        let is_adaptive = eviction.policy == Policy::Adaptive;
+        let mut samples = if is_adaptive {
+            self.adaptive.begin_round(eviction.samples)
+        } else {
+            Samples::default()
+        };
+        let mut drawn = SmallVec::<[Entry; 8]>::new();
         for _ in 0..TRIES * eviction.samples {
-            let entry = self.draw()?;
+            let Some(entry) = self.draw() else { return };
             if !entry.may_go(eviction) {
                 samples.sizes.kept += 1;
                 continue;
             }
-            samples.count(self.adaptive.usage(entry.bits).class(), entry.held.bytes as usize);
+            if is_adaptive {
+                let key = || KeyId { hash: entry.hash, slot: 0, db: 0 };
+                samples.count(self.adaptive.usage(entry.bits), entry.held.bytes as usize, key);
+            }
             drawn.push(entry);
-            if drawn.len() == eviction.samples {
+            if drawn.len() == eviction.samples || eviction.policy == Policy::Random {
                 break;
             }
         }
-        match eviction.policy {
-            Policy::Random => return drawn.first().map(|entry| entry.hash),
-            Policy::Adaptive => self.adaptive.end_round(&samples, self.len(), 1, |key| {
-                let large = self.get(key.hash).filter(|entry| entry.may_go(eviction));
-                drawn.extend(large);
-                large.is_some()
-            }),
-            _ => {}
+        if is_adaptive {
+            self.adaptive.end_round(&samples, self.len(), 1, |key| {
+                let large = self.get(key.hash).filter(|entry| entry.may_go(eviction))?;
+                drawn.push(large);
+                let age = self.adaptive.usage(large.bits).age;
+                Some(Sighting { age, bytes: large.held.bytes as usize })
+            });
         }
         for entry in drawn {
             let score = match eviction.policy {
@@ -199,12 +225,6 @@ impl Miniature {
                 let at = self.pool.partition_point(|(other, _)| *other <= score);
                 self.pool.insert(at, (score, entry));
                 self.pool.drain(..self.pool.len().saturating_sub(POOL));
-            }
-        }
-        loop {
-            let (_, best) = self.pool.pop()?;
-            if self.get(best.hash).is_some_and(|entry| entry.bits == best.bits) {
-                return Some(best.hash);
             }
         }
     }

@@ -20,7 +20,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use smallvec::SmallVec;
 
-use self::adaptive::Samples;
+use self::adaptive::{REDRAWS_MAX, Samples};
 use self::bits::Moment;
 use self::draw::{Candidate, Draw};
 use self::patience::Patience;
@@ -175,7 +175,7 @@ impl Pool {
         }
         for _ in 0..ROUNDS_MAX {
             if self.chosen == 0 {
-                self.choose(choice, wanted, rng)?;
+                self.choose_above_floor(choice, wanted, rng)?;
             }
             while self.chosen > 0 {
                 self.chosen -= 1;
@@ -203,6 +203,31 @@ impl Pool {
         }
     }
 
+    /// Runs rounds until one has victims that the adaptive policy does not protect. Most keys can be small and recently used,
+    /// while the older half of the bytes belongs to a few.
+    fn choose_above_floor(
+        &mut self,
+        choice: &Choice<'_>,
+        wanted: usize,
+        rng: &mut Rng,
+    ) -> Result<(), NoVictim> {
+        self.choose(choice, wanted, rng)?;
+        if choice.eviction.policy != Policy::Adaptive {
+            return Ok(());
+        }
+        for _ in 0..REDRAWS_MAX.min(2 * ROUND_VICTIMS_MAX / wanted) {
+            let least = choice.keyspace.adaptive().least_due_score();
+            let due =
+                self.candidates.len() - self.candidates.partition_point(|it| it.score < least);
+            self.chosen = self.chosen.min(due);
+            if due > 0 {
+                break;
+            }
+            self.choose(choice, wanted, rng)?;
+        }
+        Ok(())
+    }
+
     /// Runs one round.
     fn choose(
         &mut self,
@@ -220,8 +245,11 @@ impl Pool {
         let has_kept =
             |db: DbIndex| choice.settings.kept.as_ref().is_some_and(|it| it.has_some_of(db.0));
         let sifts = choice.spares.is_none() && databases.iter().any(|(db, _)| has_kept(*db));
-        let mut draw =
-            Draw { choice, db: DbIndex(0), patience, samples: Samples::default(), rng, found };
+        let counts = match choice.eviction.policy {
+            Policy::Adaptive => choice.keyspace.adaptive().begin_round(samples),
+            _ => Samples::default(),
+        };
+        let mut draw = Draw { choice, db: DbIndex(0), patience, samples: counts, rng, found };
         if let Err(held) = sample_databases(&mut draw, &databases, samples) {
             draw.found.truncate(before);
             return Err(held);
@@ -248,7 +276,7 @@ impl Pool {
             choice
                 .keyspace
                 .adaptive()
-                .end_round(&samples, keys.sum(), victims, |key| draw.offer(*key));
+                .end_round(&samples, keys.sum(), victims, |key| draw.offer(key));
         }
         let worse = found.len().saturating_sub(victims + POOL);
         if worse > 0 {
@@ -382,6 +410,8 @@ pub(crate) fn score(
     }
 }
 
+#[cfg(test)]
+mod floor_tests;
 #[cfg(test)]
 #[path = "tests.rs"]
 mod tests;

@@ -8,18 +8,18 @@ use crate::kept::Kept;
 use crate::value::Hash;
 use crate::view::Deadline;
 
-struct Cache {
-    keyspace: Keyspace,
-    settings: Settings,
+pub(super) struct Cache {
+    pub keyspace: Keyspace,
+    pub settings: Settings,
     pool: Pool,
     /// Victims of one round.
-    batch: usize,
+    pub batch: usize,
     rng: Rng,
-    now: Millis,
+    pub now: Millis,
 }
 
 impl Cache {
-    fn new(policy: Policy, volatile_only: bool) -> Cache {
+    pub fn new(policy: Policy, volatile_only: bool) -> Cache {
         let eviction = Eviction { policy, volatile_only, samples: 5 };
         let settings = Settings {
             eviction: Some(eviction),
@@ -55,7 +55,7 @@ impl Cache {
     }
 
     /// Evicts one key and says which.
-    fn evict(&mut self) -> Option<String> {
+    pub fn evict(&mut self) -> Option<String> {
         let eviction = self.settings.eviction.expect("a policy");
         let (keyspace, settings, now) = (&self.keyspace, &self.settings, self.now);
         let choice = Choice { keyspace, settings, eviction, now, spares: None, is_urgent: false };
@@ -365,8 +365,8 @@ fn cold_keys_under_hash_tags_go_before_hot_keys_without() {
     }
 }
 
-/// The delay is longer than the grace period, so the policy must learn it. Keys get their TTL in a second step.
-/// Keys that were just read have their grace too, so not all fit: LRU misses two thirds, and the initial guess nearly all.
+/// The delay is longer than the floor protects, so the policy must learn it. Keys get their TTL in a second step.
+/// Keys that were just read are protected too, so not all fit: LRU misses two thirds, and the initial guess nearly all.
 #[test]
 fn adaptive_learns_that_keys_are_read_once_after_a_delay() {
     let (mut cache, mut missed) = (Cache::new(Policy::Adaptive, true), 0);

@@ -2,8 +2,12 @@
 
 use std::sync::Arc;
 
+use larder_base::time::Millis;
+
 use super::{DbIndex, Keyspace, SlotData};
 use crate::eviction::giants::Giants;
+use crate::eviction::{Policy, bits};
+use crate::settings::{EvictionBits, Settings};
 
 impl SlotData {
     pub(crate) fn in_scope(&self, volatile_only: bool) -> usize {
@@ -12,6 +16,33 @@ impl SlotData {
 }
 
 impl Keyspace {
+    /// Lets keys age under the adaptive policy even if none is born. Call it about once a second.
+    pub fn age_by_uses(&self, settings: &Settings, now: Millis) {
+        if let Some(eviction) = settings.eviction.filter(|it| it.policy == Policy::Adaptive) {
+            let keys = eviction.databases(self, settings).map(|(_, keys)| keys);
+            self.adaptive().age_by_uses(now, keys.sum());
+        }
+    }
+
+    /// Prepares for a change of policy, so that the adaptive policy knows which keys were used last.
+    pub fn change_eviction_bits(&self, old: EvictionBits, new: EvictionBits, now: Millis) {
+        let newest = match (old, new) {
+            (EvictionBits::LastAccess, EvictionBits::Usage) => bits::last_access(now),
+            (EvictionBits::Frequency, EvictionBits::Usage) => bits::frequency(now, u8::MAX),
+            _ => return,
+        };
+        self.adaptive().succeed(newest, now);
+    }
+
+    /// How many keys have ever been added to or removed from any database.
+    pub fn total_turnover(&self) -> u64 {
+        let databases = (0..=u8::MAX).take(self.databases());
+        databases
+            .map(|db| self.turnover(DbIndex(db), false))
+            .map(|(added, gone)| added + gone)
+            .sum()
+    }
+
     /// How many keys have ever entered the scope, and how many have left it.
     pub(crate) fn turnover(&self, db: DbIndex, volatile_only: bool) -> (u64, u64) {
         let counters = self.database(db).and_then(|database| database.counters.get());

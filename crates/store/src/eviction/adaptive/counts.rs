@@ -3,7 +3,9 @@
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::model::CLASSES;
+use super::floor::Sighting;
+use super::model::{CLASSES, Usage};
+use super::ring::KeyId;
 
 /// A number for each class, and a last one for events without a class.
 #[derive(Debug)]
@@ -46,6 +48,11 @@ impl Default for Counters {
 }
 
 impl Counters {
+    /// The sum wraps, as the counts do.
+    pub fn sum(&self) -> u32 {
+        self.0.iter().map(|count| count.load(Relaxed)).fold(0, u32::wrapping_add)
+    }
+
     #[inline]
     pub fn count(&self, class: usize) {
         if let Some(count) = self.0.get(class) {
@@ -80,15 +87,25 @@ impl Sizes {
 pub struct Samples {
     pub classes: Counts,
     pub sizes: Sizes,
+    /// The age and bytes of each sample that is not large.
+    pub(super) small: Vec<(u32, f32)>,
+    pub(super) large: Vec<(KeyId, Sighting)>,
+    pub(super) large_above: usize,
 }
 
 impl Samples {
     #[inline]
-    pub fn count(&mut self, class: usize, bytes: usize) {
-        if let Some(count) = self.classes.0.get_mut(class) {
+    pub fn count(&mut self, usage: Usage, bytes: usize, key: impl FnOnce() -> KeyId) {
+        if let Some(count) = self.classes.0.get_mut(usage.class()) {
             *count += 1;
         }
         self.sizes.keys += 1;
         self.sizes.bytes += bytes;
+        if bytes > self.large_above {
+            self.large.push((key(), Sighting { age: usage.age, bytes }));
+        } else {
+            // A signed number converts in one instruction.
+            self.small.push((usage.age, bytes.cast_signed() as f32));
+        }
     }
 }

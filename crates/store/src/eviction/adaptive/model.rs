@@ -2,7 +2,8 @@
 //! key and no thread.
 
 const TICK_WIDTH: u32 = 21;
-const TICK_MASK: u32 = (1 << TICK_WIDTH) - 1;
+/// No age is greater.
+pub const TICK_MASK: u32 = (1 << TICK_WIDTH) - 1;
 const USES_MAX: u32 = 7;
 /// Ages fall into buckets: 0 to 7 ticks, 8 to 15, 16 to 31 and so on.
 const BUCKETS: u32 = 16;

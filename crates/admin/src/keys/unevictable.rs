@@ -1,0 +1,49 @@
+//! Names the prefixes that fill a node with keys that it cannot evict. INFO does not carry them, because a user who may read
+//! INFO need not be allowed to see the names of keys.
+
+use larder_cluster::layout::Node;
+use larder_config::key_groups;
+
+use super::{Census, Measured, Row};
+use crate::info::Evicts;
+use crate::{Info, Pool, Survey, kept, replies};
+
+const PREFIXES_MAX: usize = 3;
+const SHARE_MIN: f64 = 0.05;
+
+impl Pool {
+    /// Adds the largest prefixes to the findings about unevictable keys, as far as the user may measure those keys.
+    pub fn name_unevictable(&mut self, survey: &mut Survey) {
+        let owners = survey.layout.nodes.iter_mut().filter(|node| node.owns_slots());
+        for node in owners.filter(|node| node.unevictable.is_some()) {
+            if let Some(info) = survey.states.get(&node.id).and_then(|state| state.info.as_ref())
+                && let Some(prefixes) = self.unevictable_prefixes(node, info)
+                && let Some(unevictable) = &mut node.unevictable
+            {
+                unevictable.prefixes = prefixes;
+            }
+        }
+    }
+
+    fn unevictable_prefixes(&mut self, node: &Node, info: &Info) -> Option<Vec<String>> {
+        let option = self.call(&node.address, &["CONFIG", "GET", key_groups::OPTION]).ok();
+        let rules = option.and_then(|it| kept::rules(replies::field_text(&it, key_groups::OPTION)));
+        let needs_ttl = info.evicts() == Evicts::KeysWithTtl;
+        let stays = |db: u32, name: &[u8], key: &Measured| {
+            (needs_ttl && !key.has_ttl)
+                || rules
+                    .as_ref()
+                    .zip(u8::try_from(db).ok())
+                    .is_some_and(|(it, db)| it.has(db, name))
+        };
+        let found = Census::of_primary(self, node, info, &stays).ok()?.breakdown;
+        let describe = |row: &Row| {
+            let db = row.db.filter(|db| *db > 0).map(|db| format!(" in database {db}"));
+            format!("{}{} ({:.0} %)", row.prefix, db.unwrap_or_default(), 100.0 * row.byte_share)
+        };
+        let largest =
+            found.prefixes.iter().take(PREFIXES_MAX).filter(|it| it.byte_share >= SHARE_MIN);
+        // A sample that has missed the one huge queue would blame the wrong keys.
+        (found.total.bytes > info.kept().bytes / 2).then(|| largest.map(describe).collect())
+    }
+}

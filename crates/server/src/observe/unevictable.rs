@@ -1,0 +1,130 @@
+//! How much data cannot be evicted, and the thread that measures it.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use larder_store::eviction::census::{Census, Exempt, KeptTotals};
+
+use crate::node::chores;
+use crate::observe::metric::Metric;
+use crate::observe::metric::Unit::{Bytes, Number};
+use crate::observe::metric::Value::{self, Absent, Count};
+use crate::server::Server;
+
+const STEP_PAUSE: Duration = Duration::from_millis(100);
+const REVIEW_PAUSE: Duration = Duration::from_secs(1);
+/// Compression changes sizes without changing a key. So a walk is also due once memory has changed by this fraction.
+const MEMORY_CHANGE_SHARE: usize = 16;
+
+/// Walks through the keys whenever they have changed.
+#[derive(Default)]
+struct Surveyor {
+    exempt: Exempt,
+    walk: Option<Census>,
+    /// The counts of changes, and the memory in use, when the last walk began.
+    changes: [u64; 2],
+    memory: usize,
+}
+
+impl Surveyor {
+    fn begin_if_changed(&mut self, server: &Server) {
+        let (totals, _) = server.reports.totals(server.applier_number());
+        // Loading adds keys without counting them as modifications.
+        let changes = [totals.stats.dirty, server.node.engine.keyspace.total_turnover()];
+        let memory = (server.node.memory.estimate)();
+        let has_changed =
+            changes != self.changes || memory.abs_diff(self.memory) > memory / MEMORY_CHANGE_SHARE;
+        if has_changed && self.walk.is_none() {
+            (self.walk, self.changes, self.memory) = (Some(Census::default()), changes, memory);
+        }
+    }
+
+    fn step(&mut self, server: &Server) {
+        let engine = &server.node.engine;
+        let exempt = Exempt {
+            kept: engine.settings.kept.clone(),
+            persistent: evicts(server)
+                && engine.settings.eviction.is_some_and(|it| it.volatile_only),
+        };
+        if exempt != self.exempt {
+            (self.walk, self.exempt) = (Some(Census::default()), exempt);
+        }
+        if let Some(walk) = &mut self.walk
+            && let Some(totals) = walk.step(&engine.keyspace, &self.exempt)
+        {
+            *server.node.evictions.kept.lock() = totals;
+            self.walk = None;
+        }
+    }
+}
+
+/// Whether the server has a limit and a policy. A replica counts, because it may be promoted at any time.
+fn evicts(server: &Server) -> bool {
+    server.node.engine.settings.eviction.is_some() && server.node.config().maxmemory > 0
+}
+
+/// Starts the thread, which ends with the server. It also lets keys age for the adaptive policy.
+///
+/// # Errors
+/// If the system has no thread.
+pub fn start(server: &Arc<Server>) -> io::Result<()> {
+    let (mut surveyor, mut due) = (Surveyor::default(), Instant::now());
+    chores::start("census", STEP_PAUSE, server, move |server| {
+        if Instant::now() >= due {
+            due = Instant::now() + REVIEW_PAUSE;
+            surveyor.begin_if_changed(server);
+            let engine = &server.node.engine;
+            engine.keyspace.age_by_uses(&engine.settings, crate::system::clock::now());
+        }
+        surveyor.step(server);
+    })
+}
+
+fn if_evicting(server: &Server, figure: fn(&KeptTotals) -> u64) -> Value {
+    if evicts(server) { Count(figure(&totals(server))) } else { Absent }
+}
+
+fn totals(server: &Server) -> KeptTotals {
+    *server.node.evictions.kept.lock()
+}
+
+/// They are part of `INFO memory`.
+pub const UNEVICTABLE: &[Metric] = &[
+    Metric::gauge(
+        "unevictable_keys",
+        Number,
+        "Keys that key-groups keeps, or that lack a TTL under a volatile policy, as last counted.",
+        |s| if_evicting(s.server, |totals| totals.keys + totals.persistent_keys),
+    ),
+    Metric::gauge(
+        "unevictable_data",
+        Bytes,
+        "The size of the keys that the policy cannot evict, in memory and in the storage tier.",
+        |s| if_evicting(s.server, KeptTotals::unevictable_bytes),
+    ),
+    Metric::gauge(
+        "kept_keys",
+        Number,
+        "Keys that key-groups exempts from eviction, as last counted.",
+        |s| Count(totals(s.server).keys),
+    ),
+    Metric::gauge(
+        "kept_keys_with_ttl",
+        Number,
+        "Keys that are exempt from eviction and have a TTL.",
+        |s| Count(totals(s.server).volatile_keys),
+    ),
+    Metric::gauge(
+        "kept_data",
+        Bytes,
+        "The size of the keys that are exempt from eviction, in memory and in the storage tier.",
+        |s| Count(totals(s.server).bytes),
+    ),
+    Metric::gauge(
+        "kept_data_with_ttl",
+        Bytes,
+        "The size of the keys that are exempt from eviction and have a TTL.",
+        |s| Count(totals(s.server).volatile_bytes),
+    ),
+];
