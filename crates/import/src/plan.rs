@@ -75,6 +75,8 @@ pub struct Lacks {
     /// The options that matter and have other values, with both values.
     pub differences: BTreeSet<String>,
     pub users: BTreeSet<String>,
+    /// The target's primaries that have tags off, if the source has cache entries with tags.
+    pub without_tags: BTreeSet<String>,
     /// What could not be looked at.
     unchecked: BTreeSet<String>,
 }
@@ -304,6 +306,11 @@ impl Lacks {
                 &self.differences,
                 "These options differ",
                 "An import copies no options; set them before the switch.",
+            ),
+            (
+                &self.without_tags,
+                "The source has cache entries with tags, but tags are off on the target",
+                "CACHE.GET refuses those entries until every node has 'cache-tags yes', which needs Larder outside a region.",
             ),
             (
                 &self.users,

@@ -10,7 +10,7 @@ use larder_store::Thresholds;
 use super::source::Source;
 use super::{Existing, in_batches, now, primaries, values};
 use crate::backup::{counted, total};
-use crate::info::Evicts;
+use crate::info::{Evicts, Info};
 use crate::memory::{Amount, Room, mib};
 use crate::operation::{Failure, Session};
 use crate::{kept, replies};
@@ -49,6 +49,21 @@ pub fn require_fit(
         require_no_kept_keys(source)?;
     }
     Ok(warnings)
+}
+
+/// A warning if the backup has cache entries with tags, and some primary would refuse to serve them.
+pub fn tags_warning(session: &mut Session, source: &Source) -> Option<String> {
+    let survey = source.has_tags.then(|| session.survey().clone())?;
+    let lacks_tags = |owner: &&Node| {
+        let option = session.option(owner.id, "cache-tags").ok().flatten();
+        option.is_none_or(|value| value != "yes")
+            || survey.info(owner.id).is_some_and(Info::is_region)
+    };
+    let address = &survey.layout.owners().find(lacks_tags)?.address;
+    Some(format!(
+        "The backup has cache entries with tags, but tags are off on {address}. CACHE.GET refuses those entries until \
+         every node has 'cache-tags yes', which needs Larder outside a region."
+    ))
 }
 
 /// Refuses a backup with kept keys, for a target that will evict and keeps nothing.

@@ -123,6 +123,7 @@ fn plan_data<'a>(
     let mut plan = Plan { tasks: Vec::new(), warnings: source.warnings.iter().cloned().collect() };
     plan.warnings.extend(region_warnings);
     plan.warnings.extend(evictions);
+    plan.warnings.extend(checks::tags_warning(session, source));
     if source.expired > 0 {
         plan.warnings.push(format!(
             "Left out because their TTL has passed: {}.",

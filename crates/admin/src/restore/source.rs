@@ -7,7 +7,9 @@ use std::hash::{BuildHasher, RandomState};
 use larder_base::{Millis, Slot, SlotTable};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
+use larder_store::ValueRef;
 use larder_store::kept::Kept;
+use larder_store::keyspace::tags::names;
 
 use super::{values, whole};
 use crate::backup::files::{Checksum, Content, Snapshot};
@@ -38,6 +40,8 @@ pub struct Source {
     pub slot_bytes: SlotTable<Amount>,
     pub databases: BTreeSet<u64>,
     pub has_field_ttl: bool,
+    /// Some keys are cache entries with tags.
+    pub has_tags: bool,
     /// The length of the longest argument that cannot be split, and its key.
     pub longest: (usize, Vec<u8>),
     /// The source code of each library of functions, by name.
@@ -127,6 +131,7 @@ impl Source {
             slot_bytes: SlotTable::default(),
             databases: BTreeSet::new(),
             has_field_ttl: false,
+            has_tags: false,
             longest: (0, Vec::new()),
             libraries: BTreeMap::new(),
             indexes: Vec::new(),
@@ -273,6 +278,9 @@ impl Source {
         *bytes = bytes.plus(Amount { all, without_ttl, movable, ..Amount::default() });
         self.databases.insert(entry.db);
         self.has_field_ttl |= values::has_field_ttl(&entry.value);
+        if let ValueRef::Text(text) = entry.value.as_ref() {
+            self.has_tags |= names::of_entry(text).next().is_some();
+        }
         if size.longest > self.longest.0 {
             self.longest = (size.longest, entry.key);
         }

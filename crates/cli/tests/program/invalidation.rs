@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use larder_testing::{Cluster, Server, Setup, until};
+use larder_testing::{Cluster, Folder, Server, Setup, until};
 
-use crate::harness::larder;
+use crate::harness::{larder, run};
 
 const INDEX: &str = "cache_tag_index_bytes";
 
@@ -52,6 +52,31 @@ fn move_slot(from: &Server, to: &Server, key: &str) {
     let end = migrate(from, to, key);
     to.ask(&end);
     from.ask(&end);
+}
+
+#[test]
+fn import_and_restore_warn_of_tagged_entries_for_a_target_with_tags_off() {
+    let (source, target, folder) = (with_tags().start(), larder().start(), Folder::new("tags"));
+    let (from, to) = (source.address(), target.address());
+    let warns = |line: String| {
+        let output = run(&line.split(' ').collect::<Vec<_>>());
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap().contains("tags are off")
+    };
+    let warnings = |name: &str| {
+        let backup = folder.path(name).display().to_string();
+        warns(format!("cluster backup {from} {backup} --yes"));
+        [
+            warns(format!("cluster restore {to} {backup} --dry-run")),
+            warns(format!("import redis://{from} redis://{to} --dry-run")),
+        ]
+    };
+    source.ask("CACHE.SET plain v TTL 3600000");
+    assert_eq!(warnings("untagged"), [false; 2]);
+    source.ask(tagged("a"));
+    assert_eq!(warnings("off"), [true; 2]);
+    target.ask("CONFIG SET cache-tags yes");
+    assert_eq!(warnings("on"), [false; 2]);
 }
 
 #[test]
