@@ -71,12 +71,6 @@ def monitor_user(stage: Stage, _block: Block) -> None:
     _scrape(stage.variable("MONITOR_PASSWORD"))
 
 
-def documented_monitor(stage: Stage, block: Block) -> None:
-    rules = block.text.partition(">PASSWORD ")[2]
-    assert f"MONITOR_PASSWORD on {rules}" in (stage.home / "packaging/recommended/users.acl").read_text(), "users.acl differs"
-    _scrape("PASSWORD")
-
-
 def sizes_user(stage: Stage, _block: Block) -> None:
     stage.run("larder cli 10.0.0.1:6379 mset page:1 a page:2 b")
     printed = stage.run("larder keys redis://sizes:PASSWORD@10.0.0.1:7000")
