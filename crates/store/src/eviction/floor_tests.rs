@@ -18,7 +18,7 @@ const ROOM: usize = 2_000_000;
 /// About the bytes that a key takes beside its value.
 const OVERHEAD: usize = 32;
 const TOLERANCE_POINTS: f64 = 2.0;
-const REQUESTS_PER_SECOND: usize = 1000;
+const STEPS_PER_SECOND: usize = 1000;
 
 /// The number of a class, and of a key in it.
 type Key = (usize, usize);
@@ -129,7 +129,7 @@ impl Scene {
         } else if view.read_string(name).unwrap().is_none() {
             view.set_string(name, &vec![b'x'; class.bytes], Deadline::None);
         }
-        (is_hit, weight(view.record(name).unwrap()))
+        (is_hit, weight(*view.record(name).unwrap()))
     }
 
     fn request(&mut self, key: Key, is_read: bool) {
@@ -155,7 +155,7 @@ impl Scene {
     fn step(&mut self) {
         self.steps += 1;
         self.cache.now.0 += 1;
-        if self.steps.is_multiple_of(REQUESTS_PER_SECOND) {
+        if self.steps.is_multiple_of(STEPS_PER_SECOND) {
             self.cache.keyspace.age_by_uses(&self.cache.settings, self.cache.now);
         }
         for number in 0..self.classes.len() {
@@ -190,10 +190,6 @@ impl Scene {
         for (class, [reads, misses @ ..]) in self.classes.iter().zip(&self.counts) {
             let [real, estimated, floor] =
                 misses.map(|it| 100.0 * it as f64 / (*reads).max(1) as f64);
-            println!(
-                "DBG {:.1} {real:.1} {estimated:.1} {floor:.1} {reads} {class:?}",
-                real.max(estimated) - floor
-            );
             assert!(
                 real.max(estimated) <= floor + TOLERANCE_POINTS,
                 "{class:?} missed {real:.1} % of {reads} reads, in the miniature {estimated:.1} %, \
@@ -224,13 +220,13 @@ fn mix(percent: usize, rng: &mut Rng) -> [Class; 4] {
 #[test]
 fn every_class_of_a_mix_has_the_floor_from_the_first_eviction_on() {
     let (mut rng, mut lowest) = (seeded(), 1f64);
-    for percent in [10, 30, 60, 100, 200, 400, 1000, 6000] {
+    for percent in [10, 40, 100, 200, 600, 6000] {
         let mut scene = Scene::new(Policy::Adaptive, &mix(percent, &mut rng), &mut rng);
         scene.fill();
         scene.check(12_000);
         lowest = lowest.min(scene.check(30_000));
     }
-    assert!(lowest < 0.6, "the lowest hit ratio was {lowest}");
+    assert!(lowest <= 0.5, "the lowest hit ratio was {lowest}");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The ring lists large keys, which are too rare for the samples. Eviction looks at them in turn.
 
-use std::collections::VecDeque;
+use std::collections::{HashSet, VecDeque};
 
-use rustc_hash::FxHashSet;
+use rustc_hash::FxBuildHasher;
 
 /// Finds a key again without its name.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +23,7 @@ impl KeyId {
 pub struct Ring {
     queue: VecDeque<KeyId>,
     /// The keys of the queue, and those that are lent.
-    listed: FxHashSet<u64>,
+    listed: HashSet<u64, FxBuildHasher>,
 }
 
 impl Ring {
