@@ -22,7 +22,7 @@ export const kept = {
   render({ status }) {
     const rows = status.survey.nodes.flatMap(({ id, address }) => {
       const { keys = 0, bytes = 0, bytes_without_ttl: withoutTtl = 0, share = null } = status.details[id]?.kept ?? {};
-      const filled = share === null ? "No limit" : [format.percent(share), bar(Math.min(1, share))];
+      const filled = share === null ? "No limit" : [format.percent(Math.min(1, share)), bar(Math.min(1, share))];
       return keys > 0 ? [[address, format.count(keys), format.bytes(bytes), format.bytes(withoutTtl), filled]] : [];
     });
     return rows.length > 0 ? scrolling("Unevictable keys by node", table(COLUMNS, rows)) : null;
