@@ -17,6 +17,10 @@ x-node: &node
     - larder-nodes
     - --cluster-secret
     - ${LARDER_CLUSTER_SECRET:?set it to a long random text}
+    - --cluster-require-secret
+    - "yes"
+    - --acl-filter-listings
+    - "yes"
     - --requirepass
     - ${LARDER_PASSWORD}
     - --masterauth

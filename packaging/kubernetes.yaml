@@ -86,6 +86,8 @@ spec:
             - "3000"
             - --cluster-seeds
             - larder-nodes
+            - --cluster-require-secret
+            - "yes"
             - --cluster-secret
             - $(CLUSTER_SECRET)
             - --cluster-announce-ip

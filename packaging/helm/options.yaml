@@ -99,6 +99,7 @@ client-output-buffer-limit: {"example":"'pubsub 32mb 8mb 60'","pattern":" *((nor
 requirepass: {"fileOnly":true}
 aclfile: {"fileOnly":true}
 acl-pubsub-default: {"pattern":"allchannels|resetchannels"}
+acl-filter-listings: {"pattern":"yes|no"}
 stored-settings: {"fileOnly":true,"pattern":"compare|require|trust|ignore"}
 settings-file: {"fileOnly":true}
 acllog-max-len: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
@@ -275,6 +276,7 @@ cluster-balance-delay: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 no-loss-copies: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 cluster-seeds: {}
 cluster-secret: {"fileOnly":true}
+cluster-require-secret: {"pattern":"yes|no"}
 cluster-allow-reads-when-down: {"pattern":"yes|no"}
 cluster-allow-pubsubshard-when-down: {"pattern":"yes|no"}
 cluster-link-sendbuf-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","18446744073709551615"]}

@@ -4,6 +4,7 @@ import base64
 import re
 import signal
 import socket
+import ssl
 import urllib.request
 from functools import partial
 
@@ -53,14 +54,41 @@ def shop_user(stage: Stage, _block: Block) -> None:
     client = _application("shop", (stage.home / "shop.txt").read_text().strip())
     _refuses(client, "GET", "other")
     _refuses(client, "FLUSHALL")
+    _refuses(client, "FUNCTION", "FLUSH")
+    _refuses(client, "SCRIPT", "FLUSH")
+    stage.run("larder cli -n 1 10.0.0.1:6379 set session:other 1")
+    assert {key[:5] for key in client.scan_iter()} == {b"shop:"}
 
 
-def _scrape(password: str) -> None:
+def generated_logins(stage: Stage, _block: Block) -> None:
+    """Prometheus, the backup service, and Sentinel and cluster clients get in with the files of `init`."""
+    profile = stage.home / "prod"
+    _scrape((profile / "monitoring/password").read_text().strip(), ssl.create_default_context(cafile=profile / "monitoring/ca.crt"))
+    backup = "larder cluster backup $BACKUP_ADDRESS saved --yes $BACKUP_OPTIONS"
+    stage.run(f"(unset LARDER_PROFILE; set -a; . prod/backup.env; {backup})", 1)
+    assert not stage.run("larder cli --user backup config get masterauth").strip()
+    tls = {"ssl": True, "ssl_ca_certs": str(profile / "application/ca.crt"), "ssl_check_hostname": True, "socket_timeout": PATIENCE}
+    login = {"password": (profile / "passwords/default").read_text().strip(), **tls}
+    sentinel = redis.Sentinel([("10.0.0.3", 26379)], sentinel_kwargs=tls)
+    for client in sentinel.master_for("mymaster", **login), redis.RedisCluster("10.0.0.2", 7000, **login):
+        assert client.set("kept", "value")
+
+
+def replaced_at_old_address(stage: Stage, _block: Block) -> None:
+    """The first machine returns with an empty disk, and with the files from before the passwords were rotated."""
+    stage.run("kill -9 $(cat 10.0.0.1.pid); rm -r 10.0.0.1.pid /var/lib/larder/*", 1)
+    stage.run("ssh 10.0.0.1 sudo systemctl restart larder; larder cluster apply --yes")
+    eventually(lambda: stage.run("larder cluster status"))
+    assert stage.run("larder cli get kept").strip() == "value"
+
+
+def _scrape(password: str, tls: ssl.SSLContext | None = None) -> None:
     login = base64.b64encode(f"monitor:{password}".encode()).decode()
-    request = urllib.request.Request("http://10.0.0.1:8080/metrics", headers={"Authorization": f"Basic {login}"})
+    scheme = "https" if tls else "http"
+    request = urllib.request.Request(f"{scheme}://10.0.0.1:8080/metrics", headers={"Authorization": f"Basic {login}"})
 
     def is_healthy() -> None:
-        metrics = urllib.request.urlopen(request, timeout=PATIENCE).read().decode()
+        metrics = urllib.request.urlopen(request, timeout=PATIENCE, context=tls).read().decode()
         assert "\nredis_cluster_verdict 0" in metrics, re.findall(r"(?m)^redis_cluster_(?:verdict|findings).*", metrics)
         assert "\nredis_cluster_state 1" in metrics and "\nredis_slowlog_length" in metrics
 

@@ -1,5 +1,6 @@
 """What a page assumes before a block. The mark `given` names these functions."""
 
+import shlex
 from pathlib import Path
 
 from pages import Block, blocks
@@ -23,6 +24,15 @@ def up(stage: Stage) -> None:
     stage.serve("larder up")
 
 
+def hosts(stage: Stage) -> None:
+    """Four machines that `ssh` reaches. host.sh stands in for their package manager and for systemd."""
+    script = shlex.quote(str(Path(__file__).with_name("host.sh")))
+    cases = "".join(f'10.0.0.{it}) exec {shlex.join(stage.enter(it))} sh {script} "$@";;\n' for it in range(1, 5))
+    ssh = stage.folder / "bin/ssh"
+    ssh.write_text(f"#!/bin/sh\ncase $1 in\n{cases}esac\nexit 255\n")
+    ssh.chmod(0o755)
+
+
 def nodes(stage: Stage) -> None:
     stage.play(_deployment("> secrets.env"))
     stage.play(_deployment("larder server"))
@@ -31,7 +41,7 @@ def nodes(stage: Stage) -> None:
 
 def recommended(stage: Stage) -> None:
     nodes(stage)
-    stage.play(_deployment("larder cluster apply"))
+    stage.play(_deployment("larder cluster apply 10."))
     eventually(lambda: stage.run("larder cluster status 10.0.0.1:7000"))
 
 

@@ -90,6 +90,8 @@ class Stage:
             subprocess.run(["mount", "--no-mtab", "--rbind", source, target], check=True)
 
     def reset(self) -> None:
+        for daemon in self.home.glob("*.pid"):
+            os.kill(int(daemon.read_text()), signal.SIGKILL)
         for _, process in self.servers:
             # `larder up` stops its nodes before it exits.
             process.send_signal(signal.SIGTERM)
@@ -163,7 +165,7 @@ class Stage:
                 for command, shown in typed:
                     self.type_in(block, command, shown, on)
         elif block.language == "conf":
-            self.run(f"larder check {name}")
+            self.run(f"larder check --elsewhere {name}")
         elif block.language == "python":
             shown = "\n".join(re.findall(r"(?m)^print\(.*  # (.*)", block.text))
             compare(shown, self.run(shlex.join([sys.executable, name])), "varies" in block.marks)

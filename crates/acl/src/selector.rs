@@ -293,12 +293,20 @@ impl Selector {
 
     /// Whether one pattern allows writing every key that begins with `prefix`.
     pub(crate) fn writes_prefix(&self, prefix: &[u8]) -> bool {
+        self.covers_prefix(prefix, true)
+    }
+
+    /// Whether every key with this prefix may be written, or else read.
+    pub(crate) fn covers_prefix(&self, prefix: &[u8], is_write: bool) -> bool {
         let covers = |pattern: &[u8]| {
             // The longer keys show that the last `*` is neither escaped nor within brackets.
             let fits = |tail: &[u8]| glob::matches(pattern, &[prefix, tail].concat());
             pattern == b"*" || pattern.ends_with(b"*") && fits(b"") && fits(b"\0") && fits(b"*")
         };
-        self.all_keys || self.keys.iter().any(|known| known.writes && covers(&known.pattern))
+        self.all_keys
+            || self.keys.iter().any(|known| {
+                (if is_write { known.writes } else { known.reads }) && covers(&known.pattern)
+            })
     }
 
     /// Whether every key may be read.

@@ -234,6 +234,11 @@ impl User {
                 .any(|selector| selector.writes_prefix(prefix) && judge(selector, call).is_ok())
     }
 
+    /// Whether it may read every key that begins with `prefix`, in some database.
+    pub fn reads_prefix(&self, prefix: &[u8]) -> bool {
+        self.unlimited || self.all_selectors().any(|selector| selector.covers_prefix(prefix, false))
+    }
+
     /// Whether it may listen to a channel, or to a pattern of channels.
     pub fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.unlimited || self.all_selectors().any(|own| own.allows_channel(name, is_pattern))

@@ -86,15 +86,24 @@ impl Pool {
     /// A forwarding port shows a cluster as one server. A backup of that server would hold a single shard, so the survey
     /// starts again at the node's own port.
     fn survey_behind(&mut self, seed: &Address, info: &Info) -> Result<Survey, Error> {
-        let own = Address::new(&seed.host, info.text("tcp_port").parse().unwrap_or(0));
+        let own = self.own_address(seed, info);
         let there = self.text(&own, &["INFO"]).map(|text| Info::parse(&text));
         if there
             .is_ok_and(|it| it.text("run_id") == info.text("run_id") && !it.is_forwarding_port())
         {
             return self.survey_from(&own);
         }
-        let reason = "this is its forwarding port, and the tools need its own port";
+        let reason =
+            format!("this is its forwarding port, and the tools need its own port, {}", own.port);
         Err(Error { address: seed.clone(), cause: Cause::Io(std::io::Error::other(reason)) })
+    }
+
+    /// The cluster port of the node whose forwarding port has answered with `info`.
+    pub(crate) fn own_address(&self, forwarding: &Address, info: &Info) -> Address {
+        let [plain, tls] =
+            ["tcp_port", "tls_port"].map(|name| info.text(name).parse().unwrap_or(0));
+        let is_tls = tls != 0 && (plain == 0 || self.access().tls.is_some());
+        Address::new(&forwarding.host, if is_tls { tls } else { plain })
     }
 
     /// A node as the seed describes it. A node that has met no other does not know its own host.
@@ -206,6 +215,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         node.slow_replicas = info.slow_replicas();
         node.storage_fault = info.storage_fault();
         node.has_never_synced = info.has_never_synced();
+        (node.has_open_bus, node.unencrypted) = (info.has_open_bus(), info.unencrypted());
     }
 }
 

@@ -130,6 +130,18 @@ impl Info {
         self.text("cluster_enabled") == "0" && self.number("forwarded_requests").is_some()
     }
 
+    /// Whether any host that reaches the bus port can join.
+    #[must_use]
+    pub fn has_open_bus(&self) -> bool {
+        self.text("open_cluster_bus") == "1"
+    }
+
+    /// The ports and links without TLS, if others have TLS.
+    #[must_use]
+    pub fn unencrypted(&self) -> Option<String> {
+        Some(self.text("unencrypted_ports").to_owned()).filter(|it| !it.is_empty())
+    }
+
     /// Whether the server is a region.
     #[must_use]
     pub fn is_region(&self) -> bool {

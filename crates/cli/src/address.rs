@@ -12,12 +12,15 @@ use larder_base::sort::CompactSort;
 
 use crate::endpoint::DEFAULT_PORT;
 pub use crate::endpoint::Endpoint;
+use crate::profile::Profile;
 use crate::{complain, login};
 
 /// The names of the argument that `-h` and `-p` stand for.
 const ADDRESS_IDS: [&str; 2] = ["address", "addresses"];
 /// Ignoring the database of a URL would make these subcommands overwrite more than the user expects.
 const OVERWRITE_ALL_DATABASES: [&str; 1] = ["restore"];
+/// These subcommands act on the very node that they are given, so a profile must not choose one.
+const NEED_NAMED_NODE: [&str; 2] = ["failover", "keep"];
 
 /// Declares `-h` and `-p` for each subcommand that takes an address, for help and completions.
 pub fn with_host_and_port(command: Command) -> Command {
@@ -63,6 +66,7 @@ pub fn normalize(subcommand: &Command, words: Vec<OsString>) -> Result<Vec<OsStr
     let mut subcommand = subcommand.clone();
     subcommand.build();
     let mut line = Line::split(&subcommand, words);
+    line.take_address_of_profile()?;
     line.insert_host_and_port()?;
     if line.takes_rules() {
         line.move_rules_to_end();
@@ -246,6 +250,40 @@ impl<'c> Line<'c> {
         let takes_many = |arg: &&Arg| matches!(arg.get_action(), ArgAction::Append);
         let declared = self.command.get_positionals().nth(index);
         declared.or_else(|| self.command.get_positionals().last().filter(takes_many))
+    }
+
+    /// Lets a profile supply the address, if the arguments name none.
+    fn take_address_of_profile(&mut self) -> Result<(), String> {
+        let Some(arg) = address_of(self.command).filter(|arg| arg.get_id() == "address") else {
+            return Ok(());
+        };
+        let (mut flag, mut first) = (None, None);
+        for word in &self.words {
+            match word {
+                Word::Value { option, text, .. } if option.get_id() == "profile" => {
+                    flag = Some(text.as_ref())
+                }
+                Word::Positional(text) => first = first.or(text.to_str()),
+                Word::Other(text) if text == "--help" => return Ok(()),
+                _ => {}
+            }
+        }
+        let required = self.command.get_positionals().filter(|it| it.is_required_set()).count();
+        let is_positional = arg.is_positional()
+            && self.positionals() >= required
+            && (first.is_some_and(|it| it.parse::<Endpoint>().is_ok())
+                || self.positional(self.positionals()).is_none());
+        let is_named = is_positional
+            || self.has_address_option()
+            || self.host.is_some()
+            || self.port.is_some();
+        if !is_named
+            && !NEED_NAMED_NODE.contains(&self.command.get_name())
+            && let Some(profile) = Profile::find(flag)?
+        {
+            self.host = Some(profile.member()?.to_string());
+        }
+        Ok(())
     }
 
     /// Puts the address that `-h` and `-p` name where the subcommand expects it.

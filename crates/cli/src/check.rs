@@ -12,9 +12,9 @@ use larder_admin::backup::{Place, manifest};
 use larder_admin::restore;
 use larder_persist::check::{CheckError, Summary, check};
 use larder_server::config::{RawConfig, meant, text};
-use larder_server::control::table::catalog;
-use larder_server::server::acl_file;
-use larder_server::startup::{registry, rehearsal};
+use larder_server::control::table::{catalog, registry};
+use larder_server::server::{acl_file, validation};
+use larder_server::startup::rehearsal;
 
 use crate::cluster::console;
 
@@ -28,6 +28,9 @@ pub struct Arguments {
     /// Cut off the incomplete tail of an append-only file
     #[arg(long)]
     fix: bool,
+    /// The configuration is for another machine: do not look for its files, folders and addresses
+    #[arg(long)]
+    elsewhere: bool,
     /// The file to verify; or a backup, as a folder or s3://BUCKET/PATH
     file: PathBuf,
 }
@@ -39,7 +42,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         return verify_backup(folder, arguments.fix);
     }
     if is_configuration(path) {
-        return verify_configuration(path);
+        return verify_configuration(path, arguments.elsewhere);
     }
     match verify(path) {
         Ok(summary) => {
@@ -117,8 +120,8 @@ fn is_configuration(path: &Path) -> bool {
     path.extension().is_some_and(|end| end == "conf") || name.is_some_and(meant::is_directive)
 }
 
-fn verify_configuration(path: &Path) -> ExitCode {
-    match notices_of(path) {
+fn verify_configuration(path: &Path, is_elsewhere: bool) -> ExitCode {
+    match notices_of(path, is_elsewhere) {
         Ok(notices) => {
             let sound =
                 format!("{}: sound. A configuration that Larder starts with", path.display());
@@ -134,19 +137,20 @@ fn verify_configuration(path: &Path) -> ExitCode {
 }
 
 /// What a server would log about a configuration, or why it would not start.
-fn notices_of(path: &Path) -> Result<Vec<String>, String> {
+fn notices_of(path: &Path, is_elsewhere: bool) -> Result<Vec<String>, String> {
     let raw = RawConfig::from_file(path).map_err(|error| error.to_string())?;
-    let config = raw.parse().map_err(|error| error.to_string())?;
-    registry::check(&config.renamed_commands)?;
-    let mut all = acl_file::check_lines(catalog(), &raw, &config)?;
+    let (config, mut all) = validation::parse(&raw, &registry(&[]), catalog())?;
+    validation::check_options(&config)?;
     let mut notices = [raw.notices(), config.notices()].concat();
-    if let Some(name) = &config.aclfile {
-        let file = Path::new(&config.dir).join(name).display().to_string();
-        // A configuration is often checked on another machine than the one that has its files.
-        match File::open(&file) {
-            Ok(_) => all = acl_file::read(catalog(), &config, &file, all.default_user())?,
-            Err(error) => notices.push(format!("The ACL file {file} was not checked: {error}")),
-        }
+    if is_elsewhere {
+        notices.push("Its files, folders and addresses were not checked".to_owned());
+    } else {
+        let dir = Path::new(&config.dir);
+        all = validation::check_machine(&config, dir)
+            .and_then(|()| validation::users(catalog(), &config, dir, all))
+            .map_err(|reason| {
+                format!("{reason}\nIf the configuration is for another machine, add --elsewhere.")
+            })?;
     }
     notices.extend(acl_file::overridden_password(&config, &all));
     Ok(notices)

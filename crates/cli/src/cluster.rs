@@ -12,16 +12,18 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{
-    self, AddOptions, CreateOptions, NodeLogin, Promotion, RestartOptions,
+    self, AddOptions, CreateOptions, NodeLogin, Outcome, Promotion, RestartOptions, Session,
 };
 use larder_admin::plan::FailoverMode;
-use larder_admin::{Access, Address};
+use larder_admin::{Access, Address, Pool};
 use larder_cluster::layout::Node;
 
 use crate::finish;
 use crate::login::{self, Login};
 use console::Conduct;
 
+/// The exit status for wrong arguments. `status` exits with 1 and 2 for a cluster that is at risk or down.
+pub const USAGE_STATUS: u8 = 3;
 const NODE_PASSWORD_VARIABLE: &str = "LARDER_NODE_PASSWORD";
 
 #[derive(Args)]
@@ -52,6 +54,8 @@ enum Action {
     Fix(Fix),
     /// Restart all nodes in turn while the cluster serves
     Restart(Restart),
+    /// Stop all nodes at once without losing a write, for example to switch TLS on
+    Shutdown(Target),
     /// Let a few nodes decide failovers, so that one or two shards can fail over too
     Keepers(Switch),
     /// Acknowledge a write only when every in-sync replica has it
@@ -207,9 +211,17 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     let access = arguments.login.access();
     finish(match &arguments.action {
         Action::Status(status) => return status::run(status, access),
+        Action::Apply(apply)
+            if apply.needs_profile() && matches!(arguments.login.profile(), Ok(None)) =>
+        {
+            crate::complain(&apply::NO_NODES);
+            return ExitCode::from(USAGE_STATUS);
+        }
         Action::Apply(apply) => access.and_then(|access| apply.run(&access, &arguments.login)),
         Action::Create(create) => access.and_then(|access| create.run(access)),
-        Action::Add(add) => access.and_then(|access| add.run(access)),
+        Action::Add(add) => {
+            access.and_then(|access| add.run(pool_for_new_nodes(access, &arguments.login)?))
+        }
         Action::Remove(remove) => access.and_then(|access| remove.run(access)),
         Action::Rebalance(Rebalance { target, moves }) => access.and_then(|access| {
             target.conduct.run(access, &target.address, |session| {
@@ -222,6 +234,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             target.conduct.run(access, &target.address, |it| operation::fix(it, *accept_loss))
         }),
         Action::Restart(restart) => access.and_then(|access| restart.run(access)),
+        Action::Shutdown(target) => access.and_then(|access| target.shut_down(access)),
         Action::Keepers(Switch { target, state }) => access.and_then(|access| {
             target.conduct.run(access, &target.address, |it| operation::keepers(it, state == "on"))
         }),
@@ -231,10 +244,36 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         Action::User(user) => access.and_then(|access| user.run(access)),
         Action::Config(config) => access.and_then(|access| config.run(access)),
         Action::Settings(settings) => access.and_then(|access| settings.run(access)),
-        Action::RotatePassword(rotate) => access.and_then(|access| rotate.run(access)),
+        Action::RotatePassword(rotate) => {
+            access.and_then(|access| rotate.run(access, arguments.login.profile()?))
+        }
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
         Action::Restore(restore) => access.and_then(|access| restore.run(access)),
     })
+}
+
+/// Connections that also reach a new node whose files have an earlier password of the profile.
+fn pool_for_new_nodes(access: Access, login: &Login) -> Result<Pool, String> {
+    let mut pool = console::pool(access);
+    if let Some(profile) = login.profile()? {
+        profile.retired_passwords()?.into_iter().for_each(|it| pool.set_second_password(it));
+    }
+    Ok(pool)
+}
+
+impl Target {
+    /// Unlike the other commands, it leaves no cluster whose state could be reported.
+    fn shut_down(&self, access: Access) -> Result<(), String> {
+        let (options, operator) = self.conduct.operator();
+        let outcome = Session::open(console::pool(access), &self.address, options, operator)
+            .and_then(|mut session| operation::shutdown(&mut session))
+            .map_err(|failure| console::explain(&failure, "The shutdown is not complete."))?;
+        console::say(match outcome {
+            Outcome::DryRun => "This was a dry run: nothing was changed.",
+            Outcome::Done | Outcome::NothingToDo => "Done. All nodes have stopped.",
+        });
+        Ok(())
+    }
 }
 
 impl Create {
@@ -253,13 +292,13 @@ impl Create {
 }
 
 impl Add {
-    fn run(&self, access: Access) -> Result<(), String> {
+    fn run(&self, pool: Pool) -> Result<(), String> {
         let (replicas, replica_of) = (self.replicas.map(usize::from), self.replica_of.clone());
         self.node_pass.iter().for_each(|secret| login::hide_argument(secret));
         let password =
             self.node_pass.clone().or_else(|| std::env::var(NODE_PASSWORD_VARIABLE).ok());
         let login = NodeLogin { user: self.node_user.clone(), password };
-        self.target.conduct.run(access, &self.target.address, |session| {
+        self.target.conduct.run_with(pool, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
             operation::add(session, &self.new, &AddOptions { replicas, replica_of, login })
         })

@@ -7,7 +7,9 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use crate::{address, complain};
-use crate::{check, cli, cluster, finish, geo, import, keys, manual, memcached, tls_init, top, up};
+use crate::{
+    check, cli, cluster, finish, geo, import, init, keys, manual, memcached, tls_init, top, up,
+};
 
 const HELP: &str = "{usage-heading} {usage}\n\n{about-with-newline}\n{all-args}{after-help}";
 
@@ -21,6 +23,8 @@ enum Command {
     Server,
     /// Run a whole cluster on this machine
     Up(up::Arguments),
+    /// Write the files of a secured cluster: configuration, certificates, passwords and a profile
+    Init(init::Arguments),
     /// Create, inspect and operate a cluster
     Cluster(cluster::Arguments),
     /// Run a cache that takes memcached's flags and speaks its protocols
@@ -65,7 +69,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let tree = tree();
     let subcommand = tree.find_subcommand(name)?;
     if let Some(first) = rest.first_mut().filter(|first| *first == "help")
-        && matches!(name, "up" | "top" | "keys" | "tls-init")
+        && matches!(name, "up" | "init" | "top" | "keys" | "tls-init")
     {
         *first = "--help".into();
     }
@@ -104,6 +108,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Server => return None,
         Command::Up(arguments) => finish(up::run(arguments, for_nodes)),
         Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
+        Command::Init(arguments) => finish(init::run(&arguments)),
         Command::Geo(arguments) => geo::run(&arguments),
         Command::Cli(arguments) => cli::run(arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
@@ -123,8 +128,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
 fn usage_status(subcommand: &str) -> u8 {
     match subcommand {
         "up" | "top" => 1,
-        // Their `status` exits with 1 and 2 for a cluster that is at risk or down.
-        "cluster" | "geo" => 3,
+        "cluster" | "geo" => cluster::USAGE_STATUS,
         _ => 2,
     }
 }

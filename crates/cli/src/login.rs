@@ -9,6 +9,7 @@ use larder_server::system::arguments::blot_out;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::endpoint::Endpoint;
+use crate::profile::{CA_FILE, OPERATOR, Profile};
 
 /// The environment variables that may hold the password. The first one that is set counts.
 const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
@@ -17,6 +18,9 @@ const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
 #[derive(clap::Args, Clone, Default)]
 #[command(next_help_heading = "Login")]
 pub struct Login {
+    /// The folder of `larder init`, for the address, the login and TLS [default: the environment variable LARDER_PROFILE]
+    #[arg(long, global = true, value_name = "FOLDER")]
+    profile: Option<PathBuf>,
     /// The user to log in as [default: the environment variable LARDER_USER]
     #[arg(long, global = true, value_name = "NAME", allow_hyphen_values = true)]
     user: Option<String>,
@@ -56,8 +60,22 @@ pub struct Login {
 }
 
 impl Login {
-    /// Finds the password, reads the certificates, and hides the secrets from `ps`. Options override a URL, and a URL overrides
-    /// the environment.
+    /// The profile in use. Its passwords must never travel unencrypted, so it does not apply to a `redis://` URL.
+    ///
+    /// # Errors
+    /// The profile cannot be read, or was named beside such a URL.
+    pub fn profile(&self) -> Result<Option<Profile>, String> {
+        match (!self.tls && self.login_url.as_ref().is_some_and(|url| !url.is_tls), &self.profile) {
+            (true, Some(_)) => {
+                Err("--profile connects with TLS, so the URL must begin with rediss://".to_owned())
+            }
+            (true, None) => Ok(None),
+            (false, flag) => Profile::find(flag.as_deref()),
+        }
+    }
+
+    /// Finds the password, reads the certificates, and hides the secrets from `ps`. Options override a URL, a URL overrides
+    /// a profile, and a profile overrides the environment.
     ///
     /// # Errors
     /// The options contradict each other, or a file cannot be used.
@@ -77,8 +95,11 @@ impl Login {
             .filter(|name| !name.is_empty() && in_url.password.is_none());
         let user = self.user.clone().or(in_url.user);
         let source = if user.is_some() { "--user" } else { "LARDER_USER" };
-        let user = user.or(inherited_user);
-        let password = given.or(in_url.password).or(inherited);
+        let profile = self.profile()?.filter(|_| in_url.password.is_none());
+        let user = user.or(profile.as_ref().map(|_| OPERATOR.to_owned())).or(inherited_user);
+        let stored =
+            profile.zip(user.as_ref()).map(|(profile, user)| profile.password(user)).transpose()?;
+        let password = given.or(in_url.password).or(stored.flatten()).or(inherited);
         if user.is_some() && password.is_none() {
             return Err(format!(
                 "{source} needs a password: set LARDER_PASSWORD, or give --askpass"
@@ -92,7 +113,10 @@ impl Login {
     /// # Errors
     /// The options contradict each other, or a file cannot be used.
     pub fn read_tls(&self) -> Result<Option<TlsConfig>, String> {
-        let is_wanted = self.tls || self.login_url.as_ref().is_some_and(|url| url.is_tls);
+        let of_profile = self.profile()?.map(|profile| profile.folder.join(CA_FILE));
+        let is_wanted = self.tls
+            || of_profile.is_some()
+            || self.login_url.as_ref().is_some_and(|url| url.is_tls);
         if !is_wanted {
             let given = [
                 ("--cacert", self.cacert.is_some()),
@@ -108,7 +132,11 @@ impl Login {
                 None => Ok(None),
             };
         }
-        let trust = trust(self.cacert.as_ref(), self.verify_hostname, self.insecure)?;
+        let trust = trust(
+            self.cacert.as_ref().or(of_profile.as_ref()),
+            self.verify_hostname,
+            self.insecure,
+        )?;
         let shown = match (&self.cert, &self.key) {
             (None, None) if self.key_pass.is_none() => None,
             (Some(certificate), key) => Some(KeyFile {

@@ -15,6 +15,7 @@ mod hints;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod hosts;
 mod import;
+mod init;
 mod keys;
 mod login;
 mod manual;
@@ -23,6 +24,7 @@ mod memcached;
 mod pages;
 #[cfg(target_os = "linux")]
 mod pieces;
+mod profile;
 mod tls_init;
 mod top;
 mod up;

@@ -58,47 +58,66 @@ pub fn client_options(folder: &Path) -> String {
 /// # Errors
 /// What is in the way; nothing that was there has changed.
 pub fn make(folder: &Path, hosts: &[&str]) -> Result<(), String> {
-    let failed = |error| format!("Can't use the folder {}: {error}", folder.display());
+    let unusable = |error| format!("Can't use the folder {}: {error}", folder.display());
     let create = fs::DirBuilder::new().recursive(true).mode(0o755).create(folder);
-    create.map_err(failed)?;
+    create.map_err(unusable)?;
     if let Some(there) = FILES.iter().flatten().find(|name| folder.join(name).exists()) {
         let path = folder.join(there);
         return Err(format!("{} is there already: nothing was changed", path.display()));
     }
-    let failed = |error: rcgen::Error| format!("Can't make a certificate: {error}");
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     // Of two authorities with one name nobody could say which one is meant: a certificate would have a bad signature, instead
     // of a foreign authority.
     let number =
         getrandom::u32().map_err(|error| format!("The system gives no randomness: {error}"))?;
     let name = format!("Larder test authority {number:08x}");
-    let key = set(&mut params, &name, AUTHORITY_DAYS).map_err(failed)?;
+    let (params, key) = (authority_params(&name), KeyPair::generate().map_err(failed)?);
     let own = params.self_signed(&key).map_err(failed)?;
     let [authority, server, client] = FILES;
     write(folder, authority, &own.pem(), &key)?;
     let authority = Issuer::new(params, key);
 
+    let (certificate, key) = server_certificate(&authority, hosts)?;
+    write(folder, server, &certificate, &key)?;
+
+    let mut params = CertificateParams::default();
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    set(&mut params, "client", CERTIFICATE_DAYS);
+    let key = KeyPair::generate().map_err(failed)?;
+    let made = params.signed_by(&key, &authority).map_err(failed)?;
+    write(folder, client, &made.pem(), &key)
+}
+
+/// The description of a CA with this name.
+pub fn authority_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    set(&mut params, name, AUTHORITY_DAYS);
+    params
+}
+
+/// Issues a certificate for localhost and these hosts, and returns it with its new key.
+pub fn server_certificate(
+    authority: &Issuer<'_, KeyPair>,
+    hosts: &[&str],
+) -> Result<(String, KeyPair), String> {
     let local = ["localhost", "127.0.0.1", "::1"];
     let names = local.iter().chain(hosts).map(|host| (*host).to_owned());
     let mut params = CertificateParams::new(names.collect::<Vec<_>>()).map_err(failed)?;
     // Servers are clients of each other.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let key = set(&mut params, "server", CERTIFICATE_DAYS).map_err(failed)?;
-    let made = params.signed_by(&key, &authority).map_err(failed)?;
-    write(folder, server, &made.pem(), &key)?;
-
-    let mut params = CertificateParams::default();
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    let key = set(&mut params, "client", CERTIFICATE_DAYS).map_err(failed)?;
-    let made = params.signed_by(&key, &authority).map_err(failed)?;
-    write(folder, client, &made.pem(), &key)
+    set(&mut params, "server", CERTIFICATE_DAYS);
+    let key = KeyPair::generate().map_err(failed)?;
+    Ok((params.signed_by(&key, authority).map_err(failed)?.pem(), key))
 }
 
-/// Gives a certificate its name, its time and a key of its own.
-fn set(params: &mut CertificateParams, name: &str, days: u32) -> Result<KeyPair, rcgen::Error> {
+pub fn failed(error: rcgen::Error) -> String {
+    format!("Can't make a certificate: {error}")
+}
+
+/// Gives a certificate its name and its time.
+fn set(params: &mut CertificateParams, name: &str, days: u32) {
     let now = SystemTime::now();
     params.distinguished_name = rcgen::DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -106,7 +125,6 @@ fn set(params: &mut CertificateParams, name: &str, days: u32) -> Result<KeyPair,
     params.not_before = (now - DAY).into();
     params.not_after = (now + DAY * days).into();
     params.use_authority_key_identifier_extension = true;
-    KeyPair::generate()
 }
 
 fn write(

@@ -92,7 +92,7 @@ fn watch(mut fleet: Fleet) -> Result<(), String> {
         std::thread::sleep(PERIOD);
         fleet.refresh();
         for line in screen::draw(&fleet, PLAIN_WIDTH, usize::MAX, false) {
-            println!("{}", line.trim_end());
+            crate::cluster::console::say(line.trim_end());
         }
         return Ok(());
     };

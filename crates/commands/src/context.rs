@@ -9,6 +9,9 @@ use crate::effects::Effects;
 use crate::error::CommandError;
 use crate::omitted::Omitted;
 
+/// Decides whether a listing may show a key.
+pub type KeyFilter = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
+
 /// The surroundings of one command. The fields are public so that handlers can borrow them apart.
 pub struct Context<'a> {
     /// The locked keys, at the moment of the command.
@@ -41,6 +44,8 @@ pub struct Context<'a> {
     pub write_refusal: Option<CommandError>,
     /// What the CACHE commands did.
     pub cache_counts: CacheCounts,
+    /// The keys that a listing may show; `None` stands for all.
+    pub listable: Option<KeyFilter>,
 }
 
 impl Context<'_> {

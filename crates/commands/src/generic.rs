@@ -403,7 +403,7 @@ fn keys(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
     let mut count = 0usize;
     let (reply, reply_max) = (&mut ctx.reply, ctx.reply_max);
     ctx.keys.list_keys(pattern, |key| {
-        if reply.len() <= reply_max {
+        if reply.len() <= reply_max && ctx.listable.as_ref().is_none_or(|shows| shows(key)) {
             reply.bulk(key);
             count += 1;
         }
@@ -413,7 +413,18 @@ fn keys(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
 }
 
 fn randomkey(ctx: &mut Context<'_>, _: Args<'_>) -> Result<Outcome, CommandError> {
-    match ctx.keys.random_key(ctx.rng) {
+    const DRAWS_MAX: usize = 100;
+    let draws = std::iter::from_fn(|| ctx.keys.random_key(ctx.rng));
+    let mut found =
+        draws.take(DRAWS_MAX).find(|key| ctx.listable.as_ref().is_none_or(|shows| shows(key)));
+    if let Some(shows) = ctx.listable.as_ref().filter(|_| found.is_none()) {
+        // Draws can miss a rare key even in a small database.
+        let wants = |record: RecordRef<'_>| shows(record.key());
+        ctx.keys.scan_within(None, 0, ScanLimits::new(1, true), wants, |key| {
+            found = Some(key.to_vec())
+        });
+    }
+    match found {
         Some(key) => ctx.reply.bulk(&key),
         None => ctx.reply.null(),
     }
@@ -446,9 +457,11 @@ fn scan(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> 
         let kind = || record.type_name().as_bytes();
         pattern.is_none_or(|pattern| glob::matches(pattern, record.key()))
             && wanted.is_none_or(|wanted| wanted.eq_ignore_ascii_case(kind()))
+            && ctx.listable.as_ref().is_none_or(|shows| shows(record.key()))
     };
     // Scripts and transactions, which may not block, keep other clients waiting.
-    let limits = ScanLimits::new(count, ctx.may_block && (pattern.is_some() || wanted.is_some()));
+    let has_filter = pattern.is_some() || wanted.is_some() || ctx.listable.is_some();
+    let limits = ScanLimits::new(count, ctx.may_block && has_filter);
     let next = ctx.keys.scan_within(None, cursor, limits, wants, |key| {
         list.bulk(key);
         found += 1;

@@ -49,7 +49,7 @@ mod testing;
 
 pub use access::Access;
 pub use args::Args;
-pub use context::{CacheCounts, Context, Outcome, Wait};
+pub use context::{CacheCounts, Context, KeyFilter, Outcome, Wait};
 pub use dump::{dump_record, with_item_restore};
 pub use effects::{Effects, deletion};
 pub use error::CommandError;

@@ -109,6 +109,7 @@ impl CommandHarness {
             lacks_memory: false,
             write_refusal: None,
             cache_counts: crate::CacheCounts::default(),
+            listable: None,
         };
         let result = context.run(handler, view);
         let changes = context.keys.tally.changes();

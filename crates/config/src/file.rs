@@ -21,6 +21,10 @@ const LINES_MAX: usize = 1_000_000;
 const RETIRED: [&str; 3] =
     ["list-max-ziplist-entries", "list-max-ziplist-value", "lua-replicate-commands"];
 
+/// The packaged service keeps its data apart from its configuration.
+const SERVICE_CONFIG_DIR: &str = "/etc/larder";
+const SERVICE_DATA_DIR: &str = "/var/lib/larder";
+
 /// The source of options that are arguments of the program.
 const COMMAND_LINE: &str = "command line";
 
@@ -38,6 +42,22 @@ impl Line {
     fn names(&self, name: &str) -> bool {
         let own = self.words.first().and_then(|own| options::find(own)).map(|(id, ..)| id);
         own.is_some() && own == options::find(name).map(|(id, ..)| id)
+    }
+
+    /// Replaces the placeholders with which a folder of files works wherever it is copied.
+    fn expand_folders(&mut self) {
+        let [name, value] = self.words.as_mut_slice() else { return };
+        let Some((placeholder, rest)) = value.split_once('}') else { return };
+        let file = std::path::absolute(&self.source).unwrap_or_default();
+        let folder = match (placeholder, file.parent()) {
+            ("${DATA_DIR", Some(folder)) if folder == Path::new(SERVICE_CONFIG_DIR) => {
+                Path::new(SERVICE_DATA_DIR)
+            }
+            ("${CONFIG_DIR" | "${DATA_DIR", Some(folder)) => folder,
+            _ => return,
+        };
+        *value = format!("{}{rest}", folder.display());
+        self.text = format!("{name} {}", quote(value));
     }
 
     /// The reason, and what was probably meant.
@@ -203,6 +223,11 @@ impl RawConfig {
         Ok(raw)
     }
 
+    /// The folder in which the program was started, to which a relative `dir` refers.
+    pub fn starting_folder(&self) -> &Path {
+        &self.first_folder
+    }
+
     fn read_main_file(&mut self, path: &Path) -> Result<(), LoadError> {
         self.read(Source::File(std::path::absolute(path).unwrap_or_else(|_| path.to_owned())))
     }
@@ -250,7 +275,9 @@ impl RawConfig {
             let words: Result<Vec<String>, _> = words.into_iter().map(String::from_utf8).collect();
             let words = words.map_err(|_| fault("The line is not valid UTF-8"))?;
             let text = String::from_utf8_lossy(line).into_owned();
-            self.take(Line { source: source.to_owned(), number: at + 1, text, words }, depth)?;
+            let mut line = Line { source: source.to_owned(), number: at + 1, text, words };
+            line.expand_folders();
+            self.take(line, depth)?;
         }
         Ok(())
     }

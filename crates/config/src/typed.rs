@@ -232,6 +232,8 @@ config! {
     acl_pubsub_default: PubsubDefault = "acl-pubsub-default",
     /// Entries.
     acllog_max_len: usize = "acllog-max-len",
+    /// Listings leave out what the user may not read.
+    acl_filter_listings: bool = "acl-filter-listings",
     /// The limits of the users that have some.
     user_limits: LimitsByUser = "user-limits",
     /// 1 to 16.
@@ -356,6 +358,8 @@ config! {
     cluster_seeds: Vec<String> = "cluster-seeds",
     /// What a node and its seeds prove to each other.
     cluster_secret: Secret = "cluster-secret",
+    /// Unknown nodes must prove it.
+    cluster_require_secret: bool = "cluster-require-secret",
     /// In no-loss mode, writes are refused while the shard has fewer in-sync members.
     no_loss_copies: usize = "no-loss-copies",
     /// Reads are served while the cluster is down.

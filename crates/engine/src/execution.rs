@@ -6,7 +6,9 @@ use std::sync::Arc;
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_commands::omitted::Omitted;
-use larder_commands::{CacheCounts, Command, CommandError, Context, Effects, Flags, Outcome, Run};
+use larder_commands::{
+    CacheCounts, Command, CommandError, Context, Effects, Flags, KeyFilter, Outcome, Run,
+};
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
 use larder_store::{DbIndex, ExpiryMode, View};
@@ -120,6 +122,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                 lacks_memory: caller.lacks_memory,
                 write_refusal: caller.write_refusal.take(),
                 cache_counts: CacheCounts::default(),
+                listable: None,
             },
             origin,
             caller,
@@ -154,6 +157,12 @@ impl<'e, 'a> Execution<'e, 'a> {
     /// Lets the following call leave large strings out of its reply.
     pub fn omit_into(&mut self, omitted: &'a mut Omitted) {
         self.context.omitted = Some(omitted);
+    }
+
+    /// Limits the keys that the following calls list.
+    #[inline]
+    pub fn set_listable(&mut self, filter: Option<KeyFilter>) {
+        self.context.listable = filter;
     }
 
     /// Chooses the copies that get the effects of the following calls of a script.

@@ -236,6 +236,11 @@ impl Registry {
         self.entries.iter().copied()
     }
 
+    /// The names that the commands have without `rename-command`.
+    pub fn original_names(&self) -> impl Iterator<Item = &'static str> {
+        self.all.iter().map(|entry| entry.command.name)
+    }
+
     /// Positions in per-command statistics.
     pub fn numbers(&self) -> usize {
         self.numbers

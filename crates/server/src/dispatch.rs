@@ -8,6 +8,7 @@ pub mod forwarding;
 pub mod gates;
 pub mod health;
 pub mod limits;
+pub mod listings;
 pub mod long;
 mod lookups;
 pub mod order;

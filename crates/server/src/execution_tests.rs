@@ -121,3 +121,22 @@ fn a_log_and_a_stream_are_refused() {
         assert!(!holds(&server, "b"), "{lines:?}");
     }
 }
+
+#[test]
+fn commands_are_renamed_line_by_line() {
+    use crate::control::table::registry;
+    let check = |lines: &[_]| crate::server::renames::check(&registry(&[]), lines);
+    let pair = |from: &str, to: &str| (from.to_owned(), to.to_owned());
+    let lines = [pair("get", "fetch"), pair("set", "get"), pair("fetch", "f"), pair("del", "")];
+    assert_eq!(check(&lines), Ok(()));
+    let renamed = registry(&lines);
+    let name = |called: &str| renamed.find(called.as_bytes()).map(|entry| entry.command.name);
+    assert_eq!((name("f"), name("GET"), name("fetch")), (Some("get"), Some("set"), None));
+    assert_eq!((name("del"), name("")), (None, None));
+    // Logs and streams hold what any server records of itself.
+    let recorded = |name: &[u8]| renamed.find_recorded(name).map(|entry| entry.command.name);
+    assert_eq!((recorded(b"DEL"), recorded(b"get")), (Some("del"), Some("set")));
+    assert_eq!(recorded(b"gett"), None);
+    assert!(check(&[pair("gett", "x")]).is_err_and(|text| text.ends_with("rename-command")));
+    assert!(check(&[pair("get", "set")]).is_err_and(|text| text.ends_with("already exists")));
+}

@@ -14,9 +14,11 @@ mod kept_keys;
 pub mod leaving;
 mod memory_accounts;
 pub mod password_file;
+pub mod renames;
 pub mod shutdown;
 pub mod shutdown_state;
 pub mod users;
+pub mod validation;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

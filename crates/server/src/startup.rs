@@ -4,7 +4,7 @@
 mod features;
 pub mod launcher;
 pub mod memcached;
-pub mod registry;
+mod plain_members;
 pub mod rehearsal;
 
 use std::io;
@@ -31,6 +31,7 @@ use crate::node::memory::MemoryProbe;
 use crate::node::worker_messages::WorkerHandle;
 use crate::regions;
 use crate::replication::lifecycle;
+use crate::server::validation::{self, without_tls};
 use crate::server::{Server, acl_file, held_settings, shutdown};
 use crate::system::delays::{Passing, stretch};
 use crate::system::descriptors::clients_possible;
@@ -49,9 +50,7 @@ pub fn serve(
     memory: MemoryProbe,
     mut memcached: Option<AsMemcached>,
 ) -> Result<(), String> {
-    let config = raw.parse().map_err(|error| error.to_string())?;
-    registry::check(&config.renamed_commands)?;
-    acl_file::check_lines(table::catalog(), raw, &config)?;
+    let (config, _) = validation::parse(raw, &table::registry(&[]), table::catalog())?;
     let supervisor = Supervisor::find(config.supervised);
     // A supervised server stays where the supervisor sees it, as in Redis.
     let background = config.daemonize && supervisor == Supervisor::Nobody;
@@ -196,6 +195,7 @@ fn open(
     memory: MemoryProbe,
     tls: Option<TlsConfig>,
 ) -> Result<(Arc<Server>, Vec<Reactor>), String> {
+    validation::check_options(&config)?;
     let count = worker_count(&config);
     lower_maxclients(&mut config, count);
     let stamps = certificates::stamps(&config);
@@ -203,6 +203,9 @@ fn open(
         Some(tls) => Some(tls),
         None => certificates::read(&config).map_err(|reason| without_tls(&reason))?,
     };
+    if let Some(tls) = tls.as_ref().filter(|_| config.cluster_enabled && config.tls_cluster) {
+        plain_members::require_none(&config, tls)?;
+    }
     let listeners = BoundListeners::open(&config, tls.as_ref())?;
     let (mut reactors, mut workers) = (Vec::new(), Vec::new());
     for _ in 0..count {
@@ -223,10 +226,6 @@ fn open(
 fn worker_count(config: &Config) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     if config.workers == 0 { cores } else { config.workers }
-}
-
-fn without_tls(reason: &str) -> String {
-    format!("TLS cannot be offered: {reason}")
 }
 
 /// Gives the process the memory and the score that are configured.

@@ -53,6 +53,10 @@ key-groups sessions prefix=session: prefix=:1:django.contrib.sessions keep
 {{- if not (include "larder.hasOldImage" .) }}
 cache-tags yes
 {{- end }}
+{{- if not (regexMatch `^v?0\.[1-4]($|[^0-9])` (toString .Values.image.tag)) }}
+cluster-require-secret yes
+acl-filter-listings yes
+{{- end }}
 {{- if .Values.tier.enabled }}
 storage-provider flash /tier
 {{- end }}

@@ -8,6 +8,7 @@ mod stateful_set;
 use std::collections::{BTreeMap, BTreeSet};
 
 use larder_base::Slot;
+use larder_cluster::bus::flags;
 use larder_cluster::layout::Address;
 
 pub use self::declaration::Declaration;
@@ -98,9 +99,38 @@ pub fn locate(
     let Some(seed) = choose_seed(&nodes)? else {
         return Err(first_error.map_or_else(|| Failure::new("No node is declared."), Failure::from));
     };
+    if first_error.is_none() {
+        expect_dead_members(pool, &nodes, &seed, operator);
+    }
     let others =
         nodes.into_iter().map(|(address, _)| address).filter(|it| !declaration.nodes.contains(it));
     Ok(Some(Start { seed, others: others.collect(), oversized, rollout }))
+}
+
+/// A dead machine refuses no connection, so the first survey would wait for it in silence.
+fn expect_dead_members(
+    pool: &mut Pool,
+    nodes: &[(Address, NodeState)],
+    seed: &Address,
+    operator: &mut dyn Operator,
+) {
+    let answering: BTreeSet<_> =
+        nodes.iter().filter_map(|(_, state)| Some(state.myself()?.id)).collect();
+    let view =
+        nodes.iter().filter(|(address, _)| address == seed).flat_map(|(_, state)| &state.view);
+    let mut dead = Vec::new();
+    for line in view.filter(|it| {
+        !answering.contains(&it.id) && it.flags & (flags::NOADDR | flags::HANDSHAKE) == 0
+    }) {
+        let address = Address::new(&line.host, line.port);
+        operator.note(&format!("Contacting {address}, which is a member but is not declared."));
+        if line.flags & (flags::FAIL | flags::PFAIL) != 0
+            && nodes.iter().all(|(it, _)| *it != address)
+        {
+            dead.extend([address, Address::new(&line.hostname, line.port)]);
+        }
+    }
+    pool.expect_silence(dead);
 }
 
 /// The node that is most surely a member. A removed node still knows the members, but they do not know it.

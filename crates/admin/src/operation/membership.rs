@@ -218,6 +218,11 @@ pub(super) fn inspect(
     let mut nodes: Vec<(Node, NodeState)> = Vec::new();
     for address in addresses {
         let (node, state) = session.pool.inspect_alone(address)?;
+        if let Some(info) = state.info.as_ref().filter(|info| info.is_forwarding_port()) {
+            let own = session.pool.own_address(address, info);
+            let failure = Failure::new(format!("{address} is a forwarding port."));
+            return Err(failure.advise(format!("Name each node by its own port, such as {own}.")));
+        }
         if state.view.is_empty() {
             let failure = Failure::new(format!("Node {address} is not in cluster mode."));
             return Err(failure.advise("Start it with `--cluster-enabled yes`."));

@@ -23,6 +23,7 @@ mod restart_risks;
 mod room;
 mod session;
 mod settings;
+mod shutdown;
 mod slot_moves;
 mod steps;
 
@@ -42,3 +43,4 @@ pub use settings::{
     Change, Listed, Rotation, change_settings, keep_settings, list_options, list_users,
     plan_changes, renew_settings, rotate_password,
 };
+pub use shutdown::shutdown;

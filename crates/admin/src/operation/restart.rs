@@ -66,7 +66,7 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
             layout.nodes.len()
         ));
     }
-    plan.warnings.extend(restart_risks::warnings(session, &pending));
+    plan.warnings.extend(restart_risks::check(session, &pending, restart_risks::Order::InTurn)?);
     plan.tasks.extend(draft.steps.drain(..).map(|step| steps::task(&layout, step)));
     let ids: Vec<NodeId> = pending.iter().map(|node| node.id).collect();
     plan.tasks.push(Task::new(

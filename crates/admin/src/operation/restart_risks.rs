@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Difference, Node};
 
+use super::failure::Failure;
 use super::session::Session;
 use crate::info::Info;
 use crate::replies::{self, lossy};
@@ -19,26 +20,74 @@ const LOCAL_CHANGES: [&str; 3] =
 enum Risk {
     Users(Vec<String>),
     Options(Vec<String>),
-    /// It cannot use its files, for this reason.
+    /// It cannot use its files, for this reason. They may be meant for the newer program that the restart brings.
     BadFiles(String),
+    /// No release would start with its ports, folders or certificates, for this reason.
+    CannotStart(String),
     /// It cannot tell, and has run commands that change users or options.
     Unknown,
 }
 
-/// The warnings for a restart of these nodes.
-pub(super) fn warnings(session: &mut Session, nodes: &[Node]) -> Vec<String> {
+/// How the nodes stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    InTurn,
+    AllAtOnce,
+}
+
+/// Refuses a restart of these nodes that would break the cluster, and returns the warnings for any other.
+pub(super) fn check(
+    session: &mut Session,
+    nodes: &[Node],
+    order: Order,
+) -> Result<Vec<String>, Failure> {
     let mut found: BTreeMap<Risk, Vec<NodeId>> = BTreeMap::new();
     for node in nodes {
         risks(session, node)
             .into_iter()
             .for_each(|risk| found.entry(risk).or_default().push(node.id));
     }
-    let writes = refused_writes(session, nodes);
-    found
-        .iter()
-        .map(|(risk, ids)| risk.sentence(&session.layout().names(ids)))
-        .chain(writes)
-        .collect()
+    let mut warnings = Vec::new();
+    for (risk, ids) in &found {
+        let sentence = risk.sentence(&session.layout().names(ids));
+        if let (Risk::CannotStart(_), _) | (Risk::BadFiles(_), Order::AllAtOnce) = (risk, order) {
+            return Err(Failure::new(sentence)
+                .advise("Correct the files, and test them with `larder check`."));
+        }
+        warnings.push(sentence);
+    }
+    check_tls_switch(session, &found, order)?;
+    if order == Order::InTurn {
+        warnings.extend(refused_writes(session, nodes));
+    }
+    Ok(warnings)
+}
+
+/// Nodes with and without TLS on their links cannot reach each other.
+fn check_tls_switch(
+    session: &Session,
+    found: &BTreeMap<Risk, Vec<NodeId>>,
+    order: Order,
+) -> Result<(), Failure> {
+    let changing = |option: &str| -> Vec<NodeId> {
+        let changes = |risk: &Risk| matches!(risk, Risk::Options(names) if names.iter().any(|it| it == option));
+        found.iter().filter(|(risk, _)| changes(risk)).flat_map(|(_, ids)| ids.clone()).collect()
+    };
+    let (layout, switching) = (session.layout(), changing("tls-cluster"));
+    let moves_replication =
+        !changing("tls-replication").is_empty() && !changing("tls-port").is_empty();
+    let problem = match order {
+        Order::InTurn if layout.nodes.len() > 1 && (!switching.is_empty() || moves_replication) => {
+            "The files switch TLS between the nodes on or off. A rolling restart would split the cluster, and lose writes.".to_owned()
+        }
+        Order::AllAtOnce if (1..layout.nodes.len()).contains(&switching.len()) => {
+            format!("Only the files of {} change tls-cluster.", layout.names(&switching))
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::new(problem).advise(
+        "Change the files of all nodes, run `larder cluster shutdown`, and start the nodes again.",
+    ))
 }
 
 impl Risk {
@@ -53,8 +102,7 @@ impl Risk {
         match self {
             Risk::Users(names) => changes("users", names, "user"),
             Risk::Options(names) => changes("options", names, "config set"),
-            // No refusal, because the files may be meant for the newer program that the restart brings.
-            Risk::BadFiles(reason) => {
+            Risk::BadFiles(reason) | Risk::CannotStart(reason) => {
                 format!("The program on {nodes} would not start from its present files: {reason}")
             }
             Risk::Unknown => format!(
@@ -70,6 +118,9 @@ fn risks(session: &mut Session, node: &Node) -> Vec<Risk> {
     let can_tell = info.settings_state().is_some();
     let reply = match can_tell.then(|| session.pool.call(&node.address, &["SETTINGS", "UNSAVED"])) {
         Some(Ok(reply)) => reply,
+        Some(Err(error)) if error.has_code("CANTSTART") => {
+            return vec![Risk::CannotStart(error.cause.to_string())];
+        }
         Some(Err(error)) if error.has_code("BADFILES") => {
             return vec![Risk::BadFiles(error.cause.to_string())];
         }

@@ -17,7 +17,10 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use super::console::{self, Conduct};
 use super::settings::password_in;
 use crate::login::Login;
+use crate::profile::{DECLARATION_FILE, OPERATOR};
 
+pub const NO_NODES: &str =
+    "Name the nodes with --shards and --replicas, or give --file or --profile.";
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// How often a watch reads its files.
 const FILE_PERIOD: Duration = Duration::from_millis(500);
@@ -26,18 +29,18 @@ const PAUSE: Duration = Duration::from_secs(5);
 /// A refused plan has held the lock and measured the slots, so the pause doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(80);
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub struct Arguments {
     /// All nodes that the cluster is to have, as HOST:PORT; other members are removed
-    #[arg(value_name = "NODE", required_unless_present = "file")]
+    #[arg(value_name = "NODE", requires_all = ["shards", "replicas"])]
     addresses: Vec<Address>,
     /// The number of shards
-    #[arg(long, value_name = "N", required_unless_present = "file")]
+    #[arg(long, value_name = "N", requires = "addresses")]
     shards: Option<u16>,
     /// Replicas per shard
-    #[arg(long, value_name = "N", required_unless_present = "file")]
+    #[arg(long, value_name = "N", requires = "addresses")]
     replicas: Option<u16>,
-    /// A JSON file with the nodes and the shape, and optionally no-loss mode, options and users
+    /// A JSON file with the nodes and the shape, and optionally no-loss mode, options and users [default: the profile's cluster.json]
     #[arg(long, conflicts_with_all = ["addresses", "shards", "replicas"])]
     file: Option<PathBuf>,
     /// A member of the cluster, if all declared nodes are new
@@ -66,13 +69,22 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    pub fn needs_profile(&self) -> bool {
+        self.file.is_none() && self.addresses.is_empty()
+    }
+
     pub fn run(&self, access: &Access, login: &Login) -> Result<(), String> {
+        if self.needs_profile() {
+            let profile = login.profile()?.ok_or(NO_NODES)?;
+            let file = Some(profile.folder.join(DECLARATION_FILE));
+            return Arguments { file, ..self.clone() }.run(access, login);
+        }
         if self.watch {
             return self.keep_applying(access, login);
         }
         let explain = |failure| console::explain(&failure, "The cluster was not changed.");
         let (declaration, mut pool) =
-            (self.declaration().map_err(explain)?, console::pool(access.clone()));
+            (self.declaration().map_err(explain)?, pool(access.clone(), login)?);
         let Some(start) = self.start(&mut pool, &declaration).map_err(explain)? else {
             console::say(
                 "This was a dry run: nothing was changed. The rest of the plan depends on the new pods.",
@@ -134,10 +146,11 @@ impl Arguments {
             listener = listener.filter(|_| declaration.as_ref().ok() == applied.as_ref());
             let result = declaration.clone().and_then(|it| {
                 // A watch outlives its certificates.
-                let tls = login
-                    .read_tls()
-                    .map_err(|reason| Failure::new(reason).advise("Check the TLS files."))?;
-                self.round(&Access { tls, ..access.clone() }, &mut applier, &it)
+                let pool =
+                    login.read_tls().and_then(|tls| pool(Access { tls, ..access.clone() }, login));
+                let pool =
+                    pool.map_err(|reason| Failure::new(reason).advise("Check the TLS files."))?;
+                self.round(pool, &mut applier, &it)
             });
             listener = match (&result, &self.ready_at) {
                 (Ok(_), Some(address)) => Some(listener.map_or_else(|| listen(address), Ok)?),
@@ -172,11 +185,10 @@ impl Arguments {
     /// Returns the state of the cluster too. The connections end with the round, which releases the lock.
     fn round(
         &self,
-        access: &Access,
+        mut pool: Pool,
         applier: &mut Applier,
         declaration: &Declaration,
     ) -> Result<(Outcome, String), Failure> {
-        let mut pool = console::pool(access.clone());
         let Some(start) = self.start(&mut pool, declaration)? else {
             unreachable!("a watch is no dry run")
         };
@@ -186,6 +198,21 @@ impl Arguments {
         let outcome = applier.run(&mut session, declaration, &start)?;
         Ok((outcome, console::summary(session.layout())))
     }
+}
+
+fn pool(access: Access, login: &Login) -> Result<Pool, String> {
+    let mut pool = super::pool_for_new_nodes(access, login)?;
+    if let Ok(password) = std::env::var(super::NODE_PASSWORD_VARIABLE) {
+        pool.set_second_password(password);
+    }
+    // A watch outlives a rotation of its own password.
+    if let Some(password) = login.profile()?.map(|it| it.password(OPERATOR)).transpose()?.flatten()
+        && pool.access().user.as_deref() == Some(OPERATOR)
+        && pool.access().password.as_ref() != Some(&password)
+    {
+        pool.set_second_password(password);
+    }
+    Ok(pool)
 }
 
 fn listen(address: &Address) -> Result<TcpListener, String> {

@@ -19,7 +19,7 @@ const LOG_PERIOD: Duration = Duration::from_secs(5);
 const TERMINAL_DELAY: Duration = Duration::from_millis(300);
 
 // No doc comment: clap would show it as the description of each subcommand that includes the group.
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub struct Conduct {
     /// Do not ask before running the plan
     #[arg(short, long)]

@@ -10,6 +10,7 @@ use larder_admin::{Access, Address, Pool, is_secret_option};
 use super::console::{self, say};
 use super::{NODE_PASSWORD_VARIABLE, Target};
 use crate::login;
+use crate::profile::{self, Profile};
 
 const NEW_PASSWORD_VARIABLE: &str = "LARDER_NEW_PASSWORD";
 
@@ -130,7 +131,7 @@ pub struct ConfigGet {
 pub struct RotatePassword {
     #[command(flatten)]
     target: Target,
-    /// The new password; prefer the environment variable LARDER_NEW_PASSWORD, a file, or the prompt
+    /// The new password; prefer the environment variable LARDER_NEW_PASSWORD, a file, or the prompt [default with a profile: a random one]
     #[arg(
         long,
         value_name = "PASSWORD",
@@ -300,10 +301,27 @@ impl ConfigSet {
 }
 
 impl RotatePassword {
-    pub fn run(&self, access: Access) -> Result<(), String> {
-        let password = self.new_password()?;
+    pub fn run(&self, access: Access, profile: Option<Profile>) -> Result<(), String> {
         let own = own_user(&access).to_owned();
         let user = self.for_user.as_deref().unwrap_or(&own);
+        if profile.is_some() && self.saving.no_save {
+            return Err(
+                "With --no-save, the profile would be wrong after a restart. Leave it out."
+                    .to_owned(),
+            );
+        }
+        // A profile in the environment must not record the password of another cluster.
+        if profile
+            .as_ref()
+            .is_some_and(|it| it.addresses().all(|own| own.host != self.target.address.host))
+        {
+            return Err(format!(
+                "{} is no machine of the profile. Leave out the address, or run the command without the profile.",
+                self.target.address.host
+            ));
+        }
+        let password = self.new_password(profile.as_ref(), user)?;
+        let profile = profile.filter(|_| !self.target.conduct.operator().0.dry_run);
         let mut pool = console::pool(access);
         if user == own {
             pool.set_second_password(password.clone());
@@ -312,16 +330,35 @@ impl RotatePassword {
         let Target { address, conduct } = &self.target;
         conduct.run_with(pool, address, |session| {
             session.options.saves_files = !self.saving.no_save;
+            if let Some(profile) = &profile {
+                if session.layout().owners().next().is_none() {
+                    let failure = Failure::new(format!("Node {address} is in no cluster, so the other nodes would keep the old password."));
+                    return Err(failure.advise("Run `larder cluster apply` first."));
+                }
+                profile.begin_rotation(user, &password).map_err(Failure::new)?;
+            }
             operation::rotate_password(session, rotation)
-        })
+        })?;
+        let Some(profile) = profile else { return Ok(()) };
+        profile.record_rotation(user, &password, self.keep_old)?;
+        say(&format!(
+            "The new password is in {}.",
+            profile.folder.join(profile::password_file(user)).display()
+        ));
+        crate::init::refresh(profile)
     }
 
-    fn new_password(&self) -> Result<String, String> {
+    fn new_password(&self, profile: Option<&Profile>, user: &str) -> Result<String, String> {
         self.new_pass.iter().for_each(|secret| login::hide_argument(secret));
         let given = self.password.read()?.or_else(|| self.new_pass.clone());
         let password = match given.or_else(|| std::env::var(NEW_PASSWORD_VARIABLE).ok()) {
             Some(password) => password,
-            None => console::ask_new_password()?,
+            None => match profile {
+                Some(profile) => {
+                    profile.pending_password(user)?.map_or_else(profile::random_secret, Ok)?
+                }
+                None => console::ask_new_password()?,
+            },
         };
         match password.is_empty() {
             true => Err(format!("The new password is empty. Set {NEW_PASSWORD_VARIABLE}.")),

@@ -7,6 +7,7 @@ use larder_admin::{Access, Address};
 use larder_import::{Endpoint, Protocol, SentinelOptions};
 use larder_net::{KeyFile, TlsConfig};
 
+use crate::profile::Profile;
 use crate::{address, login};
 
 const MEMCACHED_PORT: u16 = 11211;
@@ -20,6 +21,9 @@ a Sentinel with a password of its own, set LARDER_SOURCE_SENTINEL_PASSWORD or LA
 #[derive(clap::Args)]
 #[command(next_help_heading = "TLS")]
 pub struct Logins {
+    /// The folder of `larder init`, for a side that is one of its nodes as HOST:PORT [default: the environment variable LARDER_PROFILE]
+    #[arg(long, value_name = "FOLDER")]
+    profile: Option<PathBuf>,
     /// The CA of the servers' certificates, or a folder of CAs, for both sides [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -115,7 +119,7 @@ impl Logins {
             is_insecure: self.target_insecure,
             primary: &self.target_primary,
         };
-        let endpoints = [self.endpoint(first, &source)?, self.endpoint(second, &target)?];
+        let mut endpoints = [self.endpoint(first, &source)?, self.endpoint(second, &target)?];
         if (self.cacert.is_some()
             || self.cert.is_some()
             || self.sni.is_some()
@@ -128,7 +132,26 @@ impl Logins {
                     .to_owned(),
             );
         }
+        self.log_in_by_profile(&mut endpoints)?;
         Ok(endpoints)
+    }
+
+    /// The profile's password must not reach the other side.
+    fn log_in_by_profile(&self, endpoints: &mut [Endpoint; 2]) -> Result<(), String> {
+        let Some(profile) = Profile::find(self.profile.as_deref())? else { return Ok(()) };
+        let is_own = |side: &Endpoint| {
+            side.access.password.is_none() && profile.addresses().any(|it| it == side.address)
+        };
+        if self.profile.is_some() && !endpoints.iter().any(is_own) {
+            return Err(format!(
+                "--profile is for one of its nodes, as HOST:{} without a password, and neither side is one.",
+                profile.state.port
+            ));
+        }
+        for side in endpoints.iter_mut().filter(|side| is_own(side)) {
+            side.access = profile.access()?;
+        }
+        Ok(())
     }
 
     fn endpoint(&self, text: &str, own: &Own<'_>) -> Result<Endpoint, String> {

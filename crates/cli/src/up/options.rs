@@ -7,8 +7,8 @@ use larder_server::cluster::settings::no_loss_conflict;
 use larder_server::config::{Config, LoadError, RawConfig, meant};
 use larder_server::control::table::catalog;
 use larder_server::node::certificates;
+use larder_server::server::renames;
 use larder_server::server::{acl_file, users};
-use larder_server::startup::registry;
 use larder_server::system::arguments;
 
 use super::arguments::{Arguments, declared};
@@ -56,7 +56,7 @@ impl Options {
         // If that fails, the nodes warn that `ps` shows the passwords.
         let _ = arguments::blot_out(&raw.secret_arguments());
         refuse_conflicts(wanted, &config)?;
-        registry::check(&config.renamed_commands)?;
+        renames::check(&larder_server::control::table::registry(&[]), &config.renamed_commands)?;
 
         let (plain, tls) = client_ports(wanted, &config);
         let makes_certificates = wanted.tls && config.tls_cert_file.is_empty();

@@ -58,6 +58,10 @@ pub enum Finding {
     Syncing(NodeId),
     /// This primary has no slots.
     Idle(NodeId),
+    /// Any host that reaches the bus port of these nodes can join.
+    OpenBus(Vec<NodeId>),
+    /// These nodes use TLS, but not for these ports and links.
+    Unencrypted(Vec<NodeId>, String),
 }
 
 impl Layout {
@@ -108,8 +112,23 @@ impl Layout {
         }
         findings.extend(self.differences.iter().cloned().map(Finding::Differs));
         findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
+        findings.extend(self.exposures());
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
         findings
+    }
+
+    /// Nodes with the same exposure share one finding.
+    fn exposures(&self) -> impl Iterator<Item = Finding> {
+        let open: Vec<NodeId> =
+            self.nodes.iter().filter(|node| node.has_open_bus).map(|node| node.id).collect();
+        let mut plain = std::collections::BTreeMap::<_, Vec<NodeId>>::new();
+        for node in &self.nodes {
+            if let Some(ports) = &node.unencrypted {
+                plain.entry(ports.clone()).or_default().push(node.id);
+            }
+        }
+        let plain = plain.into_iter().map(|(ports, ids)| Finding::Unencrypted(ids, ports));
+        (!open.is_empty()).then_some(Finding::OpenBus(open)).into_iter().chain(plain)
     }
 
     /// The verdict of the worst finding.
@@ -176,6 +195,8 @@ impl Finding {
             }
             Finding::OpenMove(OpenMove { is_atomic: true, .. })
             | Finding::Syncing(_)
+            | Finding::OpenBus(_)
+            | Finding::Unencrypted(..)
             | Finding::Idle(_) => Verdict::Healthy,
             Finding::Loss(_)
             | Finding::OneCopy(_)
@@ -221,6 +242,8 @@ impl Finding {
             Finding::NeverSynced(_) => "replica_never_synced",
             Finding::Syncing(_) => "replica_syncing",
             Finding::Idle(_) => "idle_primary",
+            Finding::OpenBus(_) => "open_bus",
+            Finding::Unencrypted(..) => "unencrypted_ports",
         }
     }
 
@@ -279,6 +302,15 @@ impl Finding {
                 format!("Replica {} is not in sync with its primary.", name(id))
             }
             Finding::Idle(id) => format!("Primary {} has no slots.", name(id)),
+            Finding::OpenBus(ids) => format!(
+                "Any host can join through the cluster bus of {}. Set cluster-require-secret yes, or use TLS.",
+                layout.names(ids)
+            ),
+            Finding::Unencrypted(ids, ports) => format!(
+                "TLS is in use on {}, but these stay unencrypted: {}.",
+                layout.names(ids),
+                ports.replace(',', ", ").escape_debug()
+            ),
         }
     }
 }

@@ -74,6 +74,10 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
+    /// Any host that reaches its bus port can join the cluster.
+    pub has_open_bus: bool,
+    /// Its ports and links without TLS, if others have TLS.
+    pub unencrypted: Option<String>,
 }
 
 /// A state of a node's storage tier that needs an operator.
@@ -236,6 +240,8 @@ impl Node {
             is_keeper: false,
             is_member: true,
             has_never_synced: false,
+            has_open_bus: false,
+            unencrypted: None,
         }
     }
 

@@ -23,6 +23,7 @@
 //! Queries (CLUSTER NODES, SLOTS, ...) are answered at once by `core.query(now, query)`.
 
 mod action;
+mod admission;
 mod arriving;
 mod authority;
 mod balance;

@@ -14,7 +14,7 @@ const UNCONFIRMED_MAX: usize = 1000;
 
 impl Core {
     pub(super) fn receive(&mut self, link: LinkId, decoded: Decoded) {
-        if self.take_introduction(link, &decoded) {
+        if self.take_proof(link, &decoded) || self.take_introduction(link, &decoded) {
             return;
         }
         if let Decoded::Light(body) | Decoded::Full(Message { body, .. }) = &decoded
@@ -31,11 +31,14 @@ impl Core {
                     self.receive_body(key, None, body);
                 }
             }
+            Decoded::Full(message) if self.needs_proof(link, &message) => {
+                self.inquire(link, message)
+            }
             Decoded::Full(Message { header, body }) => self.receive_full(link, &header, body),
         }
     }
 
-    fn receive_full(&mut self, link: LinkId, header: &Header, body: Body) {
+    pub(super) fn receive_full(&mut self, link: LinkId, header: &Header, body: Body) {
         if header.sender == self.members.me.id {
             // This node was told to meet itself, or its address belongs to another one now.
             self.own_message_received(link);
@@ -289,7 +292,7 @@ impl Core {
     }
 
     /// The address of the sender: what it announces, or where it connects from.
-    fn peer_host(&self, link: LinkId, header: &Header) -> Address {
+    pub(super) fn peer_host(&self, link: LinkId, header: &Header) -> Address {
         if !header.ip.is_empty() {
             return Address::new(&header.ip).unwrap_or_default();
         }

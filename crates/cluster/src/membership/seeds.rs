@@ -26,9 +26,9 @@ const QUICK_SEARCHES: u32 = 60;
 /// The time between later searches. A member that stays away for long calls the seeds itself when it returns.
 const LATE_SEARCH_MS: i64 = 5000;
 /// Most handshakes that this node has begun at one time.
-const CALLS_MAX: usize = 64;
+pub(super) const CALLS_MAX: usize = 64;
 /// A handshake is given up after this time.
-const CALL_MS: i64 = 5000;
+pub(super) const CALL_MS: i64 = 5000;
 /// The time between two warnings, because failed handshakes are repeated.
 const WARN_MS: i64 = 60_000;
 /// The searches after which a new node takes it that no cluster exists: if all handshakes have ended, and in any case.
@@ -207,7 +207,7 @@ impl Core {
             (Introduction::Proof { nonce, tag }, Some(seed)) => {
                 self.welcome(&Nonces { seed, caller: *nonce }, tag, local).unwrap_or_else(|| {
                     self.warn_of_secret(&format!(
-                        "The node at {peer}, which uses this one as a seed,"
+                        "The node at {peer}, which has asked for this one's proof,"
                     ));
                     Introduction::Refused
                 })
@@ -258,7 +258,7 @@ impl Core {
         }
     }
 
-    fn warn_of_secret(&mut self, subject: &str) {
+    pub(super) fn warn_of_secret(&mut self, subject: &str) {
         if self.upkeep.seeds.warned.is_none_or(|at| self.since(at) >= WARN_MS) {
             self.upkeep.seeds.warned = Some(self.now);
             let line = format!(

@@ -98,6 +98,8 @@ pub struct UpkeepSettings {
     pub seeds: Vec<Seed>,
     /// `cluster-secret`.
     pub secret: Option<ClusterSecret>,
+    /// `cluster-require-secret`.
+    pub requires_secret: bool,
 }
 
 /// A place where other nodes may be found.
@@ -111,7 +113,13 @@ pub struct Seed {
 
 impl Default for UpkeepSettings {
     fn default() -> Self {
-        UpkeepSettings { balance: true, balance_delay_ms: 30_000, seeds: Vec::new(), secret: None }
+        UpkeepSettings {
+            balance: true,
+            balance_delay_ms: 30_000,
+            seeds: Vec::new(),
+            secret: None,
+            requires_secret: false,
+        }
     }
 }
 

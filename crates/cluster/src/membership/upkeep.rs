@@ -11,6 +11,7 @@ const REVIEW_TICKS: u64 = 5;
 impl Core {
     pub(super) fn tick_upkeep(&mut self) {
         self.search_seeds();
+        self.end_old_inquiries();
         if self.is_review_due() {
             self.review_roster();
             self.review_removals();

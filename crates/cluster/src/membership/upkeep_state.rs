@@ -9,12 +9,13 @@ use sha2::{Digest, Sha256};
 use super::balance_plan::Cure;
 use super::event::LinkId;
 use super::node::NodeKey;
-use crate::bus::{Nonces, Token};
+use crate::bus::{Address, Message, Nonces, Token};
 use crate::node_id::NodeId;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Upkeep {
     pub seeds: Seeds,
+    pub admission: Admission,
     pub removals: Removals,
     pub balance: Balance,
     /// On a primary: the new node that it has invited into its shard.
@@ -63,6 +64,33 @@ impl Seeds {
 pub(super) struct Call {
     pub address: SocketAddr,
     /// Set once this node has sent its proof.
+    pub nonces: Option<Nonces>,
+}
+
+/// The unknown nodes that have greeted this one under `cluster-require-secret`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Admission {
+    /// The proofs under way, by the link that this node has opened for each.
+    pub inquiries: BTreeMap<LinkId, Inquiry>,
+    /// The nodes that have proved the secret, by the link on which they greeted.
+    pub proven: BTreeMap<LinkId, Applicant>,
+}
+
+/// The identity that an unknown node claims.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Applicant {
+    pub id: NodeId,
+    pub host: Address,
+    pub bus_port: u16,
+}
+
+/// A PING or MEET that waits for its sender's proof.
+#[derive(Clone, Debug)]
+pub(super) struct Inquiry {
+    pub applicant: Applicant,
+    pub greeting: Message,
+    pub greeted_on: LinkId,
+    /// Set once this node has sent its own proof.
     pub nonces: Option<Nonces>,
 }
 

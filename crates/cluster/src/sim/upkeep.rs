@@ -209,7 +209,42 @@ fn give_seeds(world: &mut World, node: usize, host: &str, secret: &str) {
 fn with_seeds(seed: u64, count: usize, print: bool) -> World {
     let mut world = form(seed, 3, count, print);
     (0..count).for_each(|node| give_seeds(&mut world, node, "all", "secret"));
+    for node in (0..count).filter(|_| seed % 4 < 2) {
+        configure(&mut world, node, |settings| settings.upkeep.requires_secret = true);
+    }
     world
+}
+
+fn meets_a_closed_cluster(seed: u64, print: bool) -> Result<(), String> {
+    const NEW: usize = 2;
+    let mut settings = super::scenarios::settings();
+    (settings.upkeep.secret, settings.upkeep.requires_secret) = (ClusterSecret::new("right"), true);
+    let mut world = World::new(seed, 3, &settings, print);
+    let secret = ["", "wrong", "right"][usize::try_from(seed % 3).unwrap()];
+    configure(&mut world, NEW, |settings| {
+        settings.upkeep.secret = ClusterSecret::new(secret);
+        settings.upkeep.requires_secret = secret != "wrong" && seed.is_multiple_of(2);
+    });
+    let meet = |node| Command::Meet { host: SimNode::host(node), port: 7000, bus_port: None };
+    world.command(0, Command::AddSlots(vec![(0, 16_383)]));
+    world.command(1, meet(0));
+    world.command(NEW, meet(0));
+    if secret != "right" {
+        run(&mut world, 20_000);
+        ensure(
+            [0, 1, NEW].map(|node| known(&world, node)) == [2, 2, 1],
+            "the stranger is known, or knows a member",
+        )?;
+        world.command(1, meet(NEW));
+    }
+    within(&mut world, 20_000, |world| {
+        ensure((0..3).all(|node| known(world, node) == 3), "a node is unknown")
+    })
+}
+
+#[test]
+fn a_new_node_needs_the_secret_or_an_invitation() {
+    for_each_seed(12, meets_a_closed_cluster);
 }
 
 /// Every node knows exactly the running ones, all slots are served, and all replicas are in sync.

@@ -27,7 +27,8 @@ pub(super) fn list(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, Com
         let key = record.key();
         let is_live = record.deadline().is_none_or(|when| when > now);
         let is_wanted = is_live && count.get() < wanted && (1..=KEY_BYTES_MAX).contains(&key.len());
-        if !is_wanted || record.kind() != Kind::String {
+        let is_hidden = ctx.listable.as_ref().is_some_and(|shows| !shows(key));
+        if !is_wanted || is_hidden || record.kind() != Kind::String {
             return false;
         }
         let note = record.note().unwrap_or_default();

@@ -105,6 +105,12 @@ pub(super) static ROWS: &[Row] = &[
         "",
         "Shared secret with which nodes authenticate seeds and the exchange of settings. That proof does not reveal it, but SETTINGS SECRET returns it to an administrator.",
     ),
+    Row::new(
+        "cluster-require-secret",
+        Kind::Bool,
+        "no",
+        "An unknown node gets no answer on the cluster bus until it has proved cluster-secret, or CLUSTER MEET on a member has named it.",
+    ),
     Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Serves reads while the cluster is down."),
     Row::new(
         "cluster-allow-pubsubshard-when-down",

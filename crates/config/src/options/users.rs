@@ -19,6 +19,12 @@ pub(super) static ROWS: &[Row] = &[
         "Channels that a new user may use.",
     ),
     Row::new(
+        "acl-filter-listings",
+        Kind::Bool,
+        "no",
+        "Commands that list keys or channels show only those that the user may read, and CONFIG GET shows passwords only to administrators.",
+    ),
+    Row::new(
         "stored-settings",
         Kind::Choice(StoredSettings::NAMES),
         "compare",

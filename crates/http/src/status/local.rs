@@ -95,6 +95,7 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
         own.slow_replicas = info.slow_replicas();
         own.storage_fault = info.storage_fault();
         own.has_never_synced = info.has_never_synced();
+        (own.has_open_bus, own.unencrypted) = (info.has_open_bus(), info.unencrypted());
     }
     let states = BTreeMap::from([(id, NodeState { info: Some(info), ..NodeState::default() })]);
     Some(Survey { layout, states, seed: id })

@@ -8,18 +8,19 @@ use std::sync::{Arc, OnceLock};
 
 use pkcs8::der::Encode;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, NoServerSessionStorage};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, ServerConfig};
+use webpki::KeyUsage;
 
 use super::certificate::{CertificateExpiry, Fields, check_time, security_bits};
 use super::ciphers::Policy;
 use super::formats::{self, PassPhrase};
-use super::outgoing::{Alias, Check, Outgoing, Trust, is_dns_name};
+use super::outgoing::{Alias, Check, Outgoing, Trust, is_dns_name, lists_name};
 use super::sessions::{SessionCache, SessionLimits};
-use super::trust::{Authorities, Verifier, WEAK_KEY};
+use super::trust::{Authorities, Verifier, WEAK_KEY, explain};
 
 /// Whether clients show certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,6 +115,9 @@ struct Sides {
     servers: Option<Arc<ServerConfig>>,
     connect: Option<Arc<Outgoing>>,
     expiries: Expiries,
+    own: Option<Arc<CertifiedKey>>,
+    /// Why a server with the same CAs would refuse this one as a server, and as a client.
+    peer_refusals: [Option<String>; 2],
 }
 
 /// When the certificates in force end.
@@ -143,12 +147,18 @@ impl TlsConfig {
         }
         let own = crypto.identity(&files.own, "tls-key-file-pass")?;
         sides.expiries.own = expiry(&own);
+        sides.own = Some(Arc::clone(&own));
         sides.clients = Some(crypto.accept(files, verifier.as_ref(), files.clients, &own)?);
         if let Some(verifier) = verifier.filter(|_| files.links) {
             let other = files.towards_servers.as_ref();
             let other =
                 other.map(|it| crypto.identity(it, "tls-client-key-file-pass")).transpose()?;
             sides.expiries.towards_servers = other.as_deref().and_then(expiry);
+            let outgoing = files.towards_servers.as_ref().zip(other.as_deref());
+            sides.peer_refusals = [
+                refusal(&verifier, (&files.own, &own), KeyUsage::server_auth()),
+                refusal(&verifier, outgoing.unwrap_or((&files.own, &own)), KeyUsage::client_auth()),
+            ];
             let required = ClientCertificates::Required;
             sides.servers = Some(crypto.accept(files, Some(&verifier), required, &own)?);
             let check = if files.verifies_host_names { Check::ChainAndName } else { Check::Chain };
@@ -208,6 +218,29 @@ impl TlsConfig {
     pub fn unchecked_names(&self, host: &str) -> Option<Vec<String>> {
         let outgoing = self.sides.connect.as_ref().filter(|it| it.check == Check::Chain)?;
         Some(outgoing.names(vec![host.to_owned()]))
+    }
+
+    /// Tries the certificates as a server with the same CAs will. With `is_mutual`, that server asks for a client certificate.
+    ///
+    /// # Errors
+    /// A text that names the file, and why the peer would refuse it.
+    pub fn check_as_peer(&self, is_mutual: bool) -> Result<(), String> {
+        let [as_server, as_client] = &self.sides.peer_refusals;
+        as_server.as_ref().or(as_client.as_ref().filter(|_| is_mutual)).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Whether the server's own certificate lists this host name or IP address.
+    pub fn is_issued_for(&self, host: &str) -> bool {
+        self.sides
+            .own
+            .as_ref()
+            .and_then(|own| own.cert.first())
+            .is_some_and(|leaf| lists_name(leaf, host))
+    }
+
+    /// Whether these rules cover links between servers.
+    pub fn has_links(&self) -> bool {
+        self.sides.servers.is_some()
     }
 
     /// When its certificates end.
@@ -343,6 +376,18 @@ impl Crypto {
         config.resumption = rustls::client::Resumption::disabled();
         Ok(Arc::new(Outgoing { config, verifier, check, alias }))
     }
+}
+
+fn refusal(
+    verifier: &Verifier,
+    (file, identity): (&KeyFile, &CertifiedKey),
+    usage: KeyUsage,
+) -> Option<String> {
+    let (leaf, intermediates) = identity.cert.split_first()?;
+    let reason = verifier.verify_chain(leaf, intermediates, UnixTime::now(), usage).err()?;
+    let reason =
+        format!("the other nodes would refuse this certificate, because {}", explain(&reason));
+    Some(about(&file.certificate, reason))
 }
 
 fn expiry(identity: &CertifiedKey) -> Option<CertificateExpiry> {

@@ -91,7 +91,7 @@ impl Verifier {
         Verifier { authorities, algorithms, security_bits, hints, is_mandatory: true }
     }
 
-    fn verify_chain(
+    pub fn verify_chain(
         &self,
         shown: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],

@@ -17,6 +17,7 @@ use larder_protocol::reply::Reply;
 use crate::client::session::{PortRole, Session, Via};
 use crate::cluster::Request;
 use crate::cluster::slot_words::{PATIENCE, set_slot_of, slot, text};
+use crate::dispatch::listings;
 use crate::dispatch::long;
 use crate::dispatch::runner::{Call, ControlCommand};
 
@@ -181,18 +182,19 @@ fn keys_in_slot(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Comma
     let count = usize::try_from(count).map_err(|_| bad())?;
     let server = call.runner.server;
     let (keyspace, db) = (&server.node.engine.keyspace, call.session.db);
+    let filter = listings::key_filter(server, call.session);
+    let examined = if filter.is_some() { usize::MAX } else { count };
     if !call.finds_free(slot)
-        || call.leaves_without_slots(keyspace.count_in_slot(db, slot).min(count) * long::KEY_NANOS)
+        || call
+            .leaves_without_slots(keyspace.count_in_slot(db, slot).min(examined) * long::KEY_NANOS)
     {
         return Ok(());
     }
     // A tool must not send the hidden keys of a slot that has moved whole after them.
     let has_left = server.cluster.table().departed.contains(slot) && server.cluster.has_keepers();
-    let keys = if has_left {
-        Vec::new()
-    } else {
-        server.node.engine.keyspace.keys_in_slot(call.session.db, slot, count)
-    };
+    let mut keys = if has_left { Vec::new() } else { keyspace.keys_in_slot(db, slot, examined) };
+    keys.retain(|key| filter.as_ref().is_none_or(|shows| shows(key)));
+    keys.truncate(count);
     let mut reply = call.reply();
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));

@@ -13,6 +13,7 @@ use larder_settings::Kind;
 use super::{ON_ALL_NODES, user_changes};
 use crate::config::{Config, OptionId, SetError, options};
 use crate::dispatch::gates::LOADING;
+use crate::dispatch::listings;
 use crate::dispatch::runner::Call;
 use crate::durability::aof_files::{self, reason_of};
 use crate::durability::leftovers;
@@ -88,7 +89,8 @@ fn get(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
     let server = call.runner.server;
     let mut found = server.node.config().get(args.from(2));
     // The settings that this node lacks may have deleted the user.
-    if !server.held_settings().access().serves() {
+    if !server.held_settings().access().serves() || listings::hides_passwords(server, call.session)
+    {
         found.retain(|(name, _)| {
             options::find(name).is_none_or(|(_, row, _)| row.kind != options::Kind::Secret)
         });
@@ -308,7 +310,7 @@ fn enact_here(server: &Server, fresh: Config, changed: &[OptionId]) -> Result<()
     let mut seen = server.node.certificates.hold();
     let stamps = certificates::stamps(&fresh);
     let tls = match of_tls.or(of_listeners) {
-        Some(name) => certificates::read(&fresh).map_err(|reason| {
+        Some(name) => server.node.certificates.renewed(&fresh).map_err(|reason| {
             refuse(name, format!("Unable to update TLS configuration: {reason}"))
         })?,
         None => None,

@@ -8,6 +8,7 @@ use larder_protocol::Reply;
 use larder_store::View;
 
 use crate::client::session::Session;
+use crate::dispatch::listings;
 use crate::dispatch::runner::Call;
 use crate::dispatch::{routing, running, subcommands};
 use crate::durability::record::Copies;
@@ -58,6 +59,11 @@ impl<'c> Locked<'c> {
         self.execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
         // A script cannot begin again, so it waits for the cold value of a key that it has not declared.
         let _excused = disk_wait::allow();
+        self.execution.set_listable(listings::filter_for(
+            call.runner.server,
+            call.session,
+            request,
+        ));
         self.execution.call(request, call.runner.ready).is_err()
     }
 
@@ -121,8 +127,10 @@ pub fn run_alone(call: &mut Call<'_, '_, '_>, request: &Request<'_>, part: Part)
             Part::OfScript(copies) => (Origin::Script, copies),
             Part::OfTransaction | Part::Whole => (Origin::Transaction, Copies::All),
         };
+        let listable = listings::filter_for(server, session, request);
         let mut execution = begin(server, session, origin, view, call.runner.rng);
         execution.set_copies(copies);
+        execution.set_listable(listable);
         let failed = execution.call(request, call.runner.ready).is_err();
         if let (Some(unit), Some(whole)) = (execution.take_unit(), &mut call.transaction) {
             whole.add(unit, execution.keys().db());

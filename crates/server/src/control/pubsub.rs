@@ -13,6 +13,7 @@ use crate::client::names::Names;
 use crate::client::session::{PortRole, Via};
 use crate::cluster::outbox::Published;
 use crate::dispatch::gates;
+use crate::dispatch::listings;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::dispatch::subcommands::unknown_subcommand;
 use crate::durability::record;
@@ -395,7 +396,10 @@ fn pubsub(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
             let space = if row.name == "channels" { Space::Channel } else { Space::Shard };
             let fits =
                 |name: &[u8]| args.get(2).is_none_or(|p| p == b"*" || glob::matches(p, name));
-            list(call, names(space).filter(|name| fits(name)));
+            let user = listings::confined_user(server, call.session);
+            let is_shown =
+                |name: &[u8]| user.as_ref().is_none_or(|user| user.allows_channel(name, false));
+            list(call, names(space).filter(|name| fits(name) && is_shown(name)));
         }
         // A pattern counts once even if it has subscribers on several nodes, so the entry node needs the patterns themselves.
         "numpat" if is_joined => list(call, names(Space::Pattern)),

@@ -19,6 +19,7 @@ use crate::client::session::{Multi, Session};
 use crate::control::nested::{self, Locked, Part, run_alone};
 use crate::control::persistence;
 use crate::control::scripting::{self, Invocation};
+use crate::dispatch::listings;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::queue::{BROKEN, resolve_one};
 use crate::dispatch::recorder::CompletedCommand;
@@ -343,6 +344,7 @@ fn run_data<'v>(
             show(&server.node, call.session, &request);
         }
         execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
+        execution.set_listable(listings::filter_for(server, call.session, &request));
         let (begun, start) = (Ticks::now(), execution.reply().len());
         let failed = match rights::check_queued(server, call.client(), &request, call.runner.now) {
             Ok(()) => execution.call(&request, call.runner.ready).is_err(),

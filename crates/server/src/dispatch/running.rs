@@ -356,6 +356,7 @@ impl CommandRunner<'_> {
         let takes_any_keys = exclusive && routing::takes_any_keys(server, session);
         // Other workers can reach the output before the exclusive section ends.
         let omitted_max = if exclusive { 0 } else { session.running.omitted.bytes_max };
+        let listable = super::listings::filter_for(server, session, request);
         let reply = Reply::new(&mut session.out, session.version);
         let view = || keyspace.view_none(settings, db, now_before);
         let mut execution =
@@ -383,14 +384,13 @@ impl CommandRunner<'_> {
         }
         self.now = keys.keep_time(now);
         keys.serve(session.modes.no_touch, session.running.offered.as_ref());
+        execution.set_listable(listable);
         if omitted_max > 0 {
             execution.omit_into(&mut session.running.omitted);
             reserve_for_values(execution.reply(), request.keys.len(), expected);
         }
         let start = execution.reply().len();
-        let defers =
-            server.tier.get().is_some() && request.entry.command.rules.has(Special::FindsKeys);
-        let deferral = defers.then(Deferral::begin);
+        let deferral = may_find_cold_keys(server, request).then(Deferral::begin);
         let outcome = execution.call(request, self.ready);
         let cold_keys = deferral.map(Deferral::finish).filter(|keys| !keys.is_empty());
         // One that locks slots as it goes has come to one that is held: what it answers lacks that.
@@ -463,6 +463,12 @@ fn enqueue(engine: &Engine, keys: &mut View<'_>, waiter: &Arc<Waiter>) {
 pub fn can_run_twice(entry: Entry) -> bool {
     let flags = entry.command.flags;
     entry.control.is_none() && flags.has(Flags::READONLY) && !flags.has(Flags::WHOLE_KEYSPACE)
+}
+
+/// Whether a command may meet values on disk under keys that it does not name.
+#[inline]
+fn may_find_cold_keys(server: &Server, request: &Request<'_>) -> bool {
+    server.tier.get().is_some() && request.entry.command.rules.has(Special::FindsKeys)
 }
 
 /// A client as the engine sees it.

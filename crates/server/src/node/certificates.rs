@@ -1,7 +1,7 @@
 //! The certificates in force: read at the start, by CONFIG SET, and when their files change. Open connections keep theirs; new ones
 //! are for new connections. What is bad changes nothing. It must never know who shows them to whom.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use larder_net::tls::ciphers::is_obsolete_version;
@@ -51,6 +51,22 @@ impl Certificates {
         *self.current.write() = tls;
     }
 
+    /// Reads certificates that are to replace those in force. Outside a cluster bus the peers may have other CAs, so a certificate
+    /// that they might refuse is an error only if the present one passes.
+    ///
+    /// # Errors
+    /// As [`read`].
+    pub fn renewed(&self, config: &Config) -> Result<Option<TlsConfig>, String> {
+        let (new, is_mutual) = (read(config)?, config.tls_auth_clients != TlsAuthClients::No);
+        if let Some((old, new)) = self.current().zip(new.as_ref())
+            && old.has_links()
+            && old.check_as_peer(is_mutual).is_ok()
+        {
+            new.check_as_peer(is_mutual)?;
+        }
+        Ok(new)
+    }
+
     /// Reads the files anew when they have changed, and have stopped changing: a certificate and its key are seldom written
     /// at the same moment. Call it once a second.
     pub fn look(&self, config: &Config, listeners: &BoundListeners) {
@@ -70,7 +86,7 @@ impl Certificates {
             seen.changed = Some(stamps);
             return;
         }
-        match read(config) {
+        match self.renewed(config) {
             Ok(tls) => {
                 if let Some(tls) = &tls {
                     listeners.set_tls(tls);
@@ -95,7 +111,11 @@ fn is_wanted(config: &Config) -> bool {
     has_tls_port(config) || config.tls_replication || config.tls_cluster || config.tls_regions
 }
 
+/// The files and folders that [`read`] opens.
 fn paths(config: &Config) -> Vec<PathBuf> {
+    if !is_wanted(config) {
+        return Vec::new();
+    }
     let Config { tls_cert_file, tls_key_file, tls_ca_cert_file, tls_ca_cert_dir, .. } = config;
     let towards = [&config.tls_client_cert_file, &config.tls_client_key_file];
     let others = [tls_ca_cert_file, tls_ca_cert_dir].into_iter().chain(towards).flatten();
@@ -105,9 +125,6 @@ fn paths(config: &Config) -> Vec<PathBuf> {
 /// How the files are now. To be taken before they are read: what changes meanwhile is found at the next look.
 pub fn stamps(config: &Config) -> Vec<Stamp> {
     use std::os::unix::fs::MetadataExt;
-    if !is_wanted(config) {
-        return Vec::new();
-    }
     let stamp = |path: PathBuf| {
         let about = std::fs::metadata(path).ok()?;
         Some((about.modified().ok()?, about.len(), about.ino()))
@@ -120,6 +137,37 @@ pub fn stamps(config: &Config) -> Vec<Stamp> {
 /// # Errors
 /// A text that names the file, or the option, and what is wrong with it.
 pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
+    read_in(config, Path::new(""))
+}
+
+/// The same for a server whose working directory is `dir`.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_in(config: &Config, dir: &Path) -> Result<Option<TlsConfig>, String> {
+    let Some(files) = files(config, dir)? else { return Ok(None) };
+    let tls = TlsConfig::read(&files)?;
+    if config.cluster_enabled && config.tls_cluster {
+        tls.check_as_peer(true)?;
+        let address = &config.cluster_announce_ip;
+        if config.tls_verify_hostname && !address.is_empty() && !tls.is_issued_for(address) {
+            return Err(format!(
+                "{}: the other nodes would refuse this certificate (tls-verify-hostname). Add {address} to its subjectAltName",
+                config.tls_cert_file
+            ));
+        }
+    }
+    for name in config.tls_protocols.split_whitespace().filter(|it| is_obsolete_version(it)) {
+        warning(&format!("WARNING: tls-protocols names {name}, which is not offered"));
+    }
+    Ok(Some(tls))
+}
+
+/// The TLS options, without reading a file.
+///
+/// # Errors
+/// An option is missing.
+pub fn files(config: &Config, dir: &Path) -> Result<Option<TlsFiles>, String> {
     if config.tls_cluster && config.cluster_enabled && config.tls_port == 0 {
         return Err("tls-cluster needs tls-port: the nodes tell it to each other".to_owned());
     }
@@ -136,21 +184,21 @@ pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
     let towards_servers = match (&config.tls_client_cert_file, &config.tls_client_key_file) {
         (None, None) => None,
         (Some(certificate), Some(key)) => Some(KeyFile {
-            certificate: certificate.into(),
-            key: key.into(),
+            certificate: dir.join(certificate),
+            key: dir.join(key),
             pass: config.tls_client_key_file_pass.reveal().to_owned(),
         }),
         _ => return Err("tls-client-cert-file and tls-client-key-file need each other".to_owned()),
     };
     let files = TlsFiles {
         own: KeyFile {
-            certificate: (&config.tls_cert_file).into(),
-            key: (&config.tls_key_file).into(),
+            certificate: dir.join(&config.tls_cert_file),
+            key: dir.join(&config.tls_key_file),
             pass: config.tls_key_file_pass.reveal().to_owned(),
         },
         towards_servers,
-        authorities: config.tls_ca_cert_file.as_ref().map(Into::into),
-        authorities_dir: config.tls_ca_cert_dir.as_ref().map(Into::into),
+        authorities: config.tls_ca_cert_file.as_ref().map(|path| dir.join(path)),
+        authorities_dir: config.tls_ca_cert_dir.as_ref().map(|path| dir.join(path)),
         clients: match config.tls_auth_clients {
             TlsAuthClients::No => ClientCertificates::Ignored,
             TlsAuthClients::Optional => ClientCertificates::Optional,
@@ -167,9 +215,5 @@ pub fn read(config: &Config) -> Result<Option<TlsConfig>, String> {
             age: Duration::from_secs(config.tls_session_cache_timeout),
         }),
     };
-    TlsConfig::read(&files).map(Some).inspect(|_| {
-        for name in config.tls_protocols.split_whitespace().filter(|it| is_obsolete_version(it)) {
-            warning(&format!("WARNING: tls-protocols names {name}, which is not offered"));
-        }
-    })
+    Ok(Some(files))
 }

@@ -26,6 +26,10 @@ pub const OPTIONS: &[&str] = &[
     "memcached-tls-port",
 ];
 
+/// The error of a server without any socket.
+pub const NOTHING_TO_LISTEN_ON: &str =
+    "Nothing to listen on: set port, tls-port, bind or unixsocket";
+
 /// How clients reach a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
@@ -100,7 +104,7 @@ impl BoundListeners {
             );
         }
         if inner.0.is_empty() {
-            return Err("Nothing to listen on: set port, tls-port, bind or unixsocket".to_owned());
+            return Err(NOTHING_TO_LISTEN_ON.to_owned());
         }
         drop(inner);
         warn_of_backlog(config);
@@ -237,15 +241,41 @@ pub fn has_tls_port(config: &Config) -> bool {
     ports(config).any(|(.., is_tls)| is_tls)
 }
 
+/// Whether the options ask for any socket for clients.
+pub fn has_socket(config: &Config) -> bool {
+    (ports(config).next().is_some() && !config.bind.is_empty())
+        || config.unixsocket.is_some()
+        || config.memcached_unixsocket.is_some()
+}
+
+/// Checks that the TCP ports fit together, and with the port of the cluster bus.
+///
+/// # Errors
+/// A port is used twice, or needs cluster mode.
+pub fn check_ports(config: &Config, bus: Option<u16>) -> Result<(), String> {
+    if !config.cluster_enabled
+        && ports(config)
+            .any(|(_, service, _)| matches!(service, Service::Reader | Service::Sentinel))
+    {
+        return Err("reader-port, sentinel-port and their TLS forms need cluster-enabled yes. One shard is enough".to_owned());
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    let mut all = ports(config).map(|(port, ..)| port).chain([config.http_port]).chain(bus);
+    match all.find(|port| !seen.insert(*port) && !config.bind.is_empty()) {
+        Some(port) => Err(format!(
+            "Could not listen on port {port} twice. Give each port option and the cluster bus its own number, or 0 to close a port"
+        )),
+        None => Ok(()),
+    }
+}
+
 fn open_tcp(
     inner: &mut (Vec<BoundListener>, u64),
     config: &Config,
     tls: Option<&TlsConfig>,
 ) -> Result<(), String> {
     let has = |wanted| ports(config).any(|(_, service, _)| service == wanted);
-    if !config.cluster_enabled && (has(Service::Reader) || has(Service::Sentinel)) {
-        return Err("reader-port, sentinel-port and their TLS forms need cluster-enabled yes. One shard is enough".to_owned());
-    }
+    check_ports(config, None)?;
     if has(Service::Sentinel) && !has(Service::Forwarding) {
         warning(
             "WARNING: Sentinel clients cannot use this node as their primary. Set forward-port.",

@@ -6,6 +6,7 @@
 mod caching;
 pub mod collect;
 mod definitions;
+mod exposure;
 mod forwarding;
 pub mod info;
 pub mod key_groups;

@@ -3,9 +3,9 @@
 use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
-    caching, definitions, forwarding, key_groups, lists, long_requests, memcached, memory, metrics,
-    modules, no_loss, persistence, regions, replication, search, settings, sizing, storage, turns,
-    users, working_memory,
+    caching, definitions, exposure, forwarding, key_groups, lists, long_requests, memcached,
+    memory, metrics, modules, no_loss, persistence, regions, replication, search, settings, sizing,
+    storage, turns, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -46,7 +46,7 @@ const fn section(name: &'static str, shown: Shown, rows: &'static [&'static dyn 
 
 /// All sections, in the order of INFO.
 pub const SECTIONS: &[Section] = &[
-    section("Server", Shown::Usually, &[&metrics::SERVER, &lists::LISTENERS]),
+    section("Server", Shown::Usually, &[&metrics::SERVER, &exposure::EXPOSURE, &lists::LISTENERS]),
     section(
         "Clients",
         Shown::Usually,

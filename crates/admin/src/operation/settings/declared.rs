@@ -62,8 +62,8 @@ fn has_value(name: &str, held: &str, wanted: &str) -> bool {
     words(wanted).chunks(4).all(|class| held.chunks(4).any(|it| it == class))
 }
 
-/// The changes after which the settings hold exactly these users. The caller and the default user stay if they are not named,
-/// because the nodes' files may give them an older password or none.
+/// The changes after which the settings hold exactly these users. The caller and the users of the nodes' files stay if they are not
+/// named, also once a new password has put them into the settings.
 pub fn user_changes(
     session: &mut Session,
     wanted: &BTreeMap<String, Vec<String>>,
@@ -93,13 +93,28 @@ pub fn user_changes(
             changes.extend(set);
         }
     }
-    for (name, rules) in held {
-        if rules.is_some() && !wanted.contains_key(&name) && name != caller && name != DEFAULT_USER
-        {
-            changes.push(Change::DeleteUser { name });
+    let mut surplus: Vec<String> =
+        held.into_iter().filter_map(|(name, rules)| rules.and(Some(name))).collect();
+    surplus.retain(|name| !wanted.contains_key(name) && *name != caller && name != DEFAULT_USER);
+    if !surplus.is_empty() {
+        let kept = users_of_files(session)?;
+        surplus.retain(|name| !kept.contains(name));
+    }
+    changes.extend(surplus.into_iter().map(|name| Change::DeleteUser { name }));
+    Ok(changes)
+}
+
+/// The users that the files of any node declare. Earlier releases report none.
+fn users_of_files(session: &mut Session) -> Result<Vec<String>, Failure> {
+    let mut names = Vec::new();
+    for id in answering(session) {
+        let address = session.node(id)?.address.clone();
+        match session.pool.call(&address, &["SETTINGS", "FILEGET", "user"]) {
+            Err(error) if error.has_code("ERR") || error.has_code("LOADING") => {}
+            reply => names.extend(crate::replies::lossy(&reply?).split(' ').map(str::to_owned)),
         }
     }
-    Ok(changes)
+    Ok(names)
 }
 
 fn require_own_password(session: &Session, name: &str, rules: &[String]) -> Result<(), Failure> {

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::{on_off, to_i64};
 
+use crate::dispatch::listings;
 use crate::dispatch::runner::Call;
 use crate::pubsub::Address;
 use crate::tracking::{Mode, Prefixes, Reader, Tracker, Way};
@@ -87,6 +88,19 @@ fn wishes(call: &Call<'_, '_, '_>, args: Args<'_>) -> Result<Wishes, CommandErro
     Ok(wishes)
 }
 
+/// A broadcast names every changed key under its prefixes, so it is a listing.
+fn check_broadcast(call: &Call<'_, '_, '_>, wishes: &Wishes) -> Result<(), CommandError> {
+    let user =
+        listings::confined_user(call.runner.server, call.session).filter(|_| wishes.broadcast);
+    let is_allowed = user.is_none_or(|user| match wishes.prefixes.as_slice() {
+        [] => user.reads_prefix(b""),
+        prefixes => prefixes.iter().all(|prefix| user.reads_prefix(prefix)),
+    });
+    is_allowed.then_some(()).ok_or(CommandError::text(
+        "NOPERM With acl-filter-listings, BCAST needs a PREFIX under which the user may read all keys",
+    ))
+}
+
 pub(super) fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {
     let server = call.runner.server;
     // A Sentinel has no keys, and its clients may lack a login, so they must not hear of this node's.
@@ -122,6 +136,7 @@ pub(super) fn tracking(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<()
     if wishes.opt_in && wishes.opt_out {
         return Err(CommandError::text("ERR You can't specify both OPTIN mode and OPTOUT mode"));
     }
+    check_broadcast(call, &wishes)?;
     let mode = match (wishes.broadcast, wishes.opt_in, wishes.opt_out) {
         (true, ..) => Mode::Broadcast,
         (_, true, _) => Mode::OptIn,

@@ -14,6 +14,7 @@ use larder_store::{ExpiryMode, RecordRef, SLOT_BITS};
 use super::DISABLED;
 use crate::cluster::slot_words;
 use crate::control::all_slots::slot_of_pattern;
+use crate::dispatch::listings;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::node::slot_wait;
@@ -139,7 +140,10 @@ fn run(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> 
     if is_alone {
         view.limit_wait(slot_wait::patience);
     }
-    let takes = |record: RecordRef<'_>| wanted.takes(record);
+    let filter = listings::key_filter(server, call.session);
+    let takes = |record: RecordRef<'_>| {
+        wanted.takes(record) && filter.as_ref().is_none_or(|shows| shows(record.key()))
+    };
     let has_filter = wanted.pattern.is_some() || wanted.kind.is_some();
     let limits = ScanLimits::new(wanted.count, is_alone && has_filter);
     let next = view.scan_within(Some(last.get()), start, limits, takes, |key| {

@@ -13,7 +13,6 @@ use super::consequences;
 use super::lockout::{self, Login, Setup};
 use crate::config::options::{Kind as OptionKind, row};
 use crate::control::config::check_here;
-use crate::node::certificates;
 use crate::server::Server;
 use crate::server::held_settings::{Caller, conflicts, options, users};
 use crate::server::users::defaults;
@@ -125,7 +124,10 @@ pub fn plan(
     }
     // A node that could not read its certificates would not start again.
     if edits.iter().any(|edit| options::is_of_tls(&edit.key)) {
-        certificates::read(&after.config)
+        server
+            .node
+            .certificates
+            .renewed(&after.config)
             .map_err(|reason| refused(format!("TLS would fail: {reason}")))?;
     }
     for (before, after) in [(&before, &after), (&at_start, &restarted)] {

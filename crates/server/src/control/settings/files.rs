@@ -6,19 +6,30 @@ use larder_acl::Users;
 use larder_commands::CommandError;
 use larder_settings::{Key, Kind};
 
+use crate::cluster;
 use crate::config::{self, Config};
+use crate::dispatch::listings;
 use crate::dispatch::runner::Call;
 use crate::server::held_settings::{options, users};
-use crate::server::{Server, acl_file};
+use crate::server::{Server, validation};
 use crate::system::descriptors::clients_possible;
 
 /// Lists the users and options that a restart with the same arguments would change.
 pub fn unsaved(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     let server = call.runner.server;
-    let (config, all) = after_restart(server).map_err(|reason| {
-        let reason: Vec<&str> = reason.split_whitespace().collect();
-        CommandError::new(format!("BADFILES {}", reason.join(" ")))
-    })?;
+    let error = |code: &str, reason: String| {
+        CommandError::new(format!(
+            "{code} {}",
+            reason.split_whitespace().collect::<Vec<_>>().join(" ")
+        ))
+    };
+    // A newer program may understand lines that this one does not, but it needs the same ports and certificates.
+    let (config, files, declared) =
+        after_restart(server).map_err(|reason| error("BADFILES", reason))?;
+    check_start(server, &config).map_err(|reason| error("CANTSTART", reason))?;
+    let dir = server.sources.starting_folder().join(&config.dir);
+    let all = validation::users(server.users.catalog, &files, &dir, declared);
+    let all = users::over_files(server, all.map_err(|reason| error("BADFILES", reason))?);
     let keys = [other_users(server, &all), other_options(server, &config)].concat();
     let mut reply = call.reply();
     reply.array(keys.len());
@@ -30,8 +41,16 @@ pub fn unsaved(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Replies with the value to which unsetting an option returns, or with null for a secret or an unknown name.
+/// Replies with the value to which unsetting an option returns, or with null for a secret or an unknown name. For the
+/// directive `user`, it replies with the names of the files' users, separated by spaces.
 pub fn option(call: &mut Call<'_, '_, '_>, name: &[u8]) -> Result<(), CommandError> {
+    if name == b"user" {
+        let users = call.runner.server.held_settings().file_users.lock();
+        let names: Vec<&[u8]> =
+            users.iter().flat_map(|all| all.iter()).map(|user| user.name()).collect();
+        call.reply().bulk(&names.join(&b' '));
+        return Ok(());
+    }
     let files = &call.runner.server.held_settings().origins().files;
     let is_public = larder_config::options::find(&String::from_utf8_lossy(name))
         .is_some_and(|(_, row, _)| row.kind != larder_config::options::Kind::Secret);
@@ -46,7 +65,8 @@ pub fn option(call: &mut Call<'_, '_, '_>, name: &[u8]) -> Result<(), CommandErr
 pub fn passwords(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     let files = &call.runner.server.held_settings().origins().files;
     let mut passwords = vec![files.requirepass.reveal(), files.primaryauth.reveal()];
-    passwords.retain(|password| !password.is_empty());
+    let are_hidden = listings::hides_passwords(call.runner.server, call.session);
+    passwords.retain(|password| !password.is_empty() && !are_hidden);
     passwords.dedup();
     let mut reply = call.reply();
     reply.array(passwords.len());
@@ -54,16 +74,12 @@ pub fn passwords(call: &mut Call<'_, '_, '_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Reads the files as they are now, and applies the settings as a start does.
-fn after_restart(server: &Server) -> Result<(Config, Users), String> {
+/// Reads the files as they are now, and returns the options with and without the settings, and the users of the `user` lines.
+fn after_restart(server: &Server) -> Result<(Config, Config, Users), String> {
     let (held, catalog) = (server.held_settings(), server.users.catalog);
     let raw = server.sources.read_again().map_err(|error| error.to_string())?;
-    let files = raw.parse().map_err(|error| error.to_string())?;
-    let mut all = acl_file::check_lines(catalog, &raw, &files)?;
-    if let Some(path) = &files.aclfile {
-        all = acl_file::read(catalog, &files, path, all.default_user())?;
-    }
-    let (state, mut config) = (held.state(), files);
+    let (files, declared) = validation::parse(&raw, &server.node.engine.registry, catalog)?;
+    let (state, mut config) = (held.state(), files.clone());
     let applied = state.stored.map.iter().filter(|(key, entry)| {
         let is_unset = key.kind == Kind::OPTION && entry.value.is_none();
         !is_unset && !held.is_ignored() && !held.origins().pinned.contains(key)
@@ -73,7 +89,25 @@ fn after_restart(server: &Server) -> Result<(Config, Users), String> {
             config = changed.config;
         }
     }
-    Ok((config, users::over_files(server, all)))
+    Ok((config, files, declared))
+}
+
+fn check_start(server: &Server, after: &Config) -> Result<(), String> {
+    validation::check_options(after)?;
+    validation::check_machine(after, &server.sources.starting_folder().join(&after.dir))?;
+    let now = server.node.config();
+    match cluster::settings::port(&now) {
+        Ok(port)
+            if now.cluster_enabled
+                && now.tls_cluster != after.tls_cluster
+                && cluster::settings::port(after) != Ok(port) =>
+        {
+            Err(format!(
+                "tls-cluster would move the bus port, so the nodes would not find each other. Add 'cluster-port {port}'"
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn other_users(server: &Server, after: &Users) -> Vec<Key> {

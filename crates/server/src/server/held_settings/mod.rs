@@ -52,7 +52,7 @@ pub struct HeldSettings {
     /// The content of the file at the start, until the thread takes it.
     first: Mutex<Stored>,
     /// The users as the files declare them, which hold again when settings are discarded.
-    file_users: Mutex<Option<Users>>,
+    pub(crate) file_users: Mutex<Option<Users>>,
     inbox: Mutex<Inbox>,
     arrived: Condvar,
     conflicts: conflicts::Cache,

@@ -33,6 +33,9 @@ pub fn shared_row(name: &[u8]) -> Result<&'static Row, String> {
         _ if row.name == user_limits::OPTION => {
             "is set for each user, with 'larder cluster user set'"
         }
+        _ if row.name == "tls-cluster" => {
+            "must change on all nodes at once. Set it in each node's configuration, and run 'larder cluster shutdown'"
+        }
         Change::Immutable | Change::Protected => {
             "is read only at the start. Set it in each node's configuration, and restart the nodes"
         }

@@ -149,6 +149,11 @@ pub fn may_see_key(user: &User, db: Option<DbIndex>, name: &[u8]) -> bool {
     if name.len() > ARG_BYTES_MAX {
         return may_see_all_keys(user, db);
     }
+    may_read_key(user, db, name)
+}
+
+/// Whether a user may read a key with some command.
+pub fn may_read_key(user: &User, db: Option<DbIndex>, name: &[u8]) -> bool {
     judge_reading(db, &[KeyUse { name, reads: true, writes: false }], |call| {
         user.judge(call).is_ok()
     })

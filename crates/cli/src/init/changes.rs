@@ -1,0 +1,83 @@
+//! The files that one run of `init` is going to write. It must never replace an edited file unasked.
+
+use larder_server::config::folder::PRIVATE;
+use sha2::{Digest, Sha256};
+
+use crate::profile::{Profile, STATE_FILE};
+
+/// The mode of a file without secrets.
+pub const PUBLIC: u32 = 0o644;
+
+pub struct Changes {
+    /// The profile as it will be.
+    pub profile: Profile,
+    /// Lines for the operator.
+    pub notes: Vec<String>,
+    /// The name, the text and the mode of each file.
+    files: Vec<(String, String, u32)>,
+    overwrites: bool,
+}
+
+impl Changes {
+    pub fn new(profile: Profile, overwrites: bool) -> Changes {
+        Changes { profile, notes: Vec::new(), files: Vec::new(), overwrites }
+    }
+
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.files.iter().map(|(name, ..)| name.as_str())
+    }
+
+    /// The text that a file will have.
+    pub fn text(&self, name: &str) -> Result<String, String> {
+        match self.files.iter().find(|(other, ..)| other == name) {
+            Some((_, text, _)) => Ok(text.clone()),
+            None => self.profile.read(name)?.ok_or_else(|| self.missing(name)),
+        }
+    }
+
+    pub fn missing(&self, name: &str) -> String {
+        format!(
+            "{} is missing or empty. Restore it from a copy of the profile.",
+            self.profile.folder.join(name).display()
+        )
+    }
+
+    /// Writes a file, whatever it holds now.
+    pub fn put(&mut self, name: &str, text: String, mode: u32) {
+        self.files.push((name.to_owned(), text, mode));
+    }
+
+    /// Writes a file that follows from the profile. If the operator has edited it, a changed version is put beside it.
+    pub fn generate(&mut self, name: &str, text: String, mode: u32) -> Result<(), String> {
+        let digest = sha256(text.as_bytes());
+        let before = self.profile.state.generated.insert(name.to_owned(), digest.clone());
+        let present = self.profile.read(name)?.map(|it| sha256(it.as_bytes()));
+        if present.as_ref() == Some(&digest) {
+            return Ok(());
+        }
+        let path = self.profile.folder.join(name).display().to_string();
+        if present.is_none() || present == before || self.overwrites {
+            self.put(name, text, mode);
+        } else if before == Some(digest) {
+            self.notes.push(format!("Kept {path}, which was edited."));
+        } else {
+            self.notes.push(format!("Warning: kept {path}, which was edited. Merge {path}.new into it before you go on, or use `larder init --overwrite`."));
+            self.put(&format!("{name}.new"), text, mode);
+        }
+        Ok(())
+    }
+
+    /// The state is written last, so that an interrupted update can be repeated.
+    pub fn commit(self) -> Result<(), String> {
+        let state =
+            serde_json::to_string_pretty(&self.profile.state).map_err(|error| error.to_string())?;
+        self.files
+            .iter()
+            .try_for_each(|(name, text, mode)| self.profile.write(name, text, *mode))?;
+        self.profile.write(STATE_FILE, &(state + "\n"), PRIVATE)
+    }
+}
+
+pub fn sha256(bytes: &[u8]) -> String {
+    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,183 @@
+//! Adds addresses, logins and TLS to the files of packaging/recommended. Every other choice belongs in those files.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use larder_admin::Address;
+use larder_server::config::folder::PRIVATE;
+use larder_server::config::split::quote;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::changes::{Changes, PUBLIC, sha256};
+use crate::profile::{DECLARATION_FILE, Machine, State};
+
+const CONFIG: &str = include_str!("../../../../packaging/recommended/larder.conf");
+const USERS: &str = include_str!("../../../../packaging/recommended/users.acl");
+const SYSTEM_USERS: &str = include_str!("../../../../packaging/recommended/system-users.acl");
+const HAPROXY: &str = include_str!("../../../../packaging/recommended/haproxy.cfg");
+const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml");
+
+const TLS: &str = "
+tls-cert-file ${CONFIG_DIR}/node.crt
+tls-key-file ${CONFIG_DIR}/node.key
+tls-ca-cert-file ${CONFIG_DIR}/ca.crt
+tls-cluster yes
+tls-replication yes
+# Clients log in with passwords. The cluster bus always demands a certificate.
+tls-auth-clients no
+";
+
+pub struct Secrets {
+    pub passwords: BTreeMap<&'static str, String>,
+    pub cluster: String,
+}
+
+/// The name and the rules of each user.
+pub fn users() -> impl Iterator<Item = (&'static str, &'static str)> {
+    USERS.lines().chain(SYSTEM_USERS.lines()).filter_map(|line| {
+        let (name, rest) = line.strip_prefix("user ")?.split_once(' ')?;
+        Some((name, rest.split_once("_PASSWORD ")?.1))
+    })
+}
+
+/// The value of a port option.
+pub fn port(option: &str) -> Result<u16, String> {
+    let value = CONFIG.lines().find_map(|line| line.strip_prefix(option)?.trim().parse().ok());
+    value.ok_or_else(|| format!("The recommended configuration lacks {option}."))
+}
+
+/// The files that contain passwords or their hashes.
+pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
+    let state = changes.profile.state.clone();
+    let password = |user: &str| {
+        secrets.passwords.get(user).ok_or_else(|| format!("The recommended users lack {user}."))
+    };
+    let mut acl = String::new();
+    for (user, rules) in users() {
+        acl += &format!("user {user} #{} {rules}\n", sha256(password(user)?.as_bytes()));
+    }
+    let own = format!(
+        "masterauth {}\ncluster-secret {}\n",
+        quote(password("node")?),
+        quote(&secrets.cluster)
+    );
+    for Machine { host, .. } in &state.machines {
+        changes.generate(&format!("nodes/{host}/users.acl"), acl.clone(), PRIVATE)?;
+        changes.generate(&format!("nodes/{host}/secrets.conf"), own.clone(), PRIVATE)?;
+    }
+    let scheme = if state.plain_clients { "redis" } else { "rediss" };
+    let balancer = Address::new(
+        state.names.first().map_or("localhost", String::as_str),
+        port("forward-port")?,
+    );
+    let encoded = utf8_percent_encode(password("default")?, NON_ALPHANUMERIC);
+    changes.generate(
+        "application/url",
+        format!("{scheme}://default:{encoded}@{balancer}\n"),
+        PRIVATE,
+    )?;
+    changes.generate("monitoring/password", format!("{}\n", password("monitor")?), PRIVATE)?;
+    let own_host = state
+        .machines
+        .first()
+        .filter(|_| state.bind_own_address)
+        .map_or("127.0.0.1", |it| &it.host);
+    let backup = format!(
+        "BACKUP_ADDRESS={}\nBACKUP_OPTIONS=\"--user backup --tls --cacert /etc/larder/ca.crt\"\nLARDER_PASSWORD=\"{}\"\n",
+        Address::new(own_host, state.port),
+        password("backup")?.replace('\\', r"\\").replace('"', "\\\"")
+    );
+    changes.generate("backup.env", backup, PRIVATE)
+}
+
+/// The files that contain the machines' addresses.
+pub fn addresses(changes: &mut Changes) -> Result<(), String> {
+    let state = changes.profile.state.clone();
+    for machine in &state.machines {
+        // CONFIG REWRITE adds secrets to this file.
+        changes.generate(
+            &format!("nodes/{}/larder.conf", machine.host),
+            node_config(&state, machine),
+            PRIVATE,
+        )?;
+    }
+    if state.machines.iter().map(|it| &it.zone).collect::<BTreeSet<_>>().len() < 3 {
+        changes.notes.push("Warning: a cluster needs three zones to survive the loss of one. `apply` may ask for --allow-risk.".to_owned());
+    }
+    let list = |port| {
+        serde_json::Value::from_iter(
+            state.machines.iter().map(|it| Address::new(&it.host, port).to_string()),
+        )
+    };
+    let replicas = state.machines.len() / usize::from(state.shards) - 1;
+    let declaration = serde_json::json!({ "nodes": list(state.port), "shards": state.shards, "replicas": replicas });
+    changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
+    changes.generate("application/haproxy.cfg", haproxy(&state), PUBLIC)?;
+    let job = format!(
+        "rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: larder
+    scheme: https
+    tls_config: {{ ca_file: ca.crt }}
+    basic_auth: {{ username: monitor, password_file: password }}
+    static_configs:
+      - targets: {}
+",
+        list(port("http-port")?)
+    );
+    changes.generate("monitoring/prometheus.yml", job, PUBLIC)?;
+    changes.generate("monitoring/alerts.yml", ALERTS.to_owned(), PUBLIC)
+}
+
+fn node_config(state: &State, Machine { host, zone }: &Machine) -> String {
+    let mut text = format!(
+        "# The node {host}, written by `larder init`. CONFIG_DIR is the folder of this file.\n\
+         # DATA_DIR is the same folder, or /var/lib/larder if this file is in /etc/larder.\n"
+    );
+    for line in CONFIG.lines().skip_while(|line| line.starts_with('#')) {
+        text += &match line.split_once(' ').unwrap_or_default() {
+            ("dir", _) => "dir ${DATA_DIR}".to_owned(),
+            ("aclfile", _) => "aclfile ${CONFIG_DIR}/users.acl".to_owned(),
+            ("masteruser", _) => "masteruser node\ninclude ${CONFIG_DIR}/secrets.conf".to_owned(),
+            ("bind", _) if state.bind_own_address => {
+                format!("bind {host}\nbind-source-addr {host}")
+            }
+            ("port", port) => format!("port 0\ntls-port {port}"),
+            ("forward-port" | "reader-port" | "sentinel-port", _) if !state.plain_clients => {
+                line.replace("-port", "-tls-port")
+            }
+            _ => line.to_owned(),
+        };
+        text.push('\n');
+    }
+    // Clients check the certificate against the address to which a node sends them.
+    let announced = match host.parse::<IpAddr>() {
+        Ok(_) => format!("cluster-announce-ip {host}"),
+        Err(_) => {
+            format!("cluster-announce-hostname {host}\ncluster-preferred-endpoint-type hostname")
+        }
+    };
+    format!("{text}{TLS}\navailability-zone {zone}\n{announced}\n")
+}
+
+/// Each line for the template's first server is repeated for every machine.
+fn haproxy(state: &State) -> String {
+    let mut lines = Vec::new();
+    for line in HAPROXY.lines() {
+        match line.split_whitespace().collect::<Vec<_>>().as_slice() {
+            ["server" | "use-server", "n1", ..] => {
+                lines.extend(state.machines.iter().zip(1..).map(
+                    |(Machine { host, .. }, number)| {
+                        let host = if host.contains(':') { &format!("[{host}]") } else { host };
+                        line.replace("n1", &format!("n{number}")).replace("10.0.0.1", host)
+                    },
+                ));
+            }
+            ["server" | "use-server", ..] => {}
+            // Nodes on the same machine have the same port on their own addresses.
+            ["bind", _] if state.bind_own_address => lines.push(line.replace(" :", " 127.0.0.1:")),
+            _ => lines.push(line.to_owned()),
+        }
+    }
+    lines.join("\n") + "\n"
+}

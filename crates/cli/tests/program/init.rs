@@ -1,0 +1,118 @@
+//! The files of `larder init`. The check of the manual and the applications' scene `secured` run clusters from them.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use larder_testing::Folder;
+
+use crate::harness::PROGRAM;
+
+const INIT: &str = "init p 10.0.0.1=a [fd00::2]=b Cache.example=c";
+
+#[track_caller]
+fn expect(folder: &Folder, line: &str, succeeds: bool, phrase: &str) {
+    let output = Command::new(PROGRAM).args(line.split(' ')).current_dir(folder).output().unwrap();
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success() == succeeds && said.contains(phrase), "{line}: {said}");
+}
+
+fn files(path: &Path) -> BTreeMap<PathBuf, String> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| files(&entry.unwrap().path())).collect(),
+        Err(_) => [(path.to_owned(), fs::read_to_string(path).unwrap())].into(),
+    }
+}
+
+#[test]
+fn a_folder_works_anywhere_and_has_only_its_own_secrets() {
+    let folder = Folder::new("init");
+    expect(&folder, INIT, true, "larder cluster apply --profile p");
+    let all = files(&folder.0);
+    for name in [
+        "ca/ca-1.key",
+        "passwords/larder",
+        "passwords/default",
+        "passwords/backup",
+        "passwords/monitor",
+        "passwords/node",
+        "cluster-secret",
+    ] {
+        let secret = all[&folder.path("p").join(name)].trim();
+        for (path, _) in all.iter().filter(|(_, text)| text.contains(secret)) {
+            assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
+            assert!(
+                ["passwords/node", "cluster-secret"].contains(&name)
+                    || !path.starts_with(folder.path("p/nodes")),
+                "{path:?}"
+            );
+        }
+    }
+    for host in ["10.0.0.1", "fd00::2", "cache.example"] {
+        fs::rename(folder.path("p/nodes").join(host), folder.path(host)).unwrap();
+        expect(&folder, &format!("check {host}/larder.conf"), true, "sound");
+    }
+}
+
+#[test]
+fn a_further_run_changes_only_what_was_asked() {
+    let folder = Folder::new("init-again");
+    expect(&folder, INIT, true, "");
+    folder.file("p/cluster.json", "edited");
+    let changed = |line: &str, phrase: &str| {
+        let before = files(&folder.0);
+        expect(&folder, line, true, phrase);
+        let changed =
+            before.iter().filter(|(path, text)| fs::read_to_string(path).unwrap() != **text);
+        changed
+            .map(|(path, _)| path.file_name().unwrap().to_str().unwrap())
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    assert_eq!(changed(INIT, "No file"), "");
+    assert_eq!(changed("init p --renew", "Copy"), ["node.crt node.key"; 3].join(" "));
+    assert_eq!(
+        changed("init p 10.0.0.4=a", "cluster.json.new"),
+        "haproxy.cfg prometheus.yml profile.json"
+    );
+    assert_eq!(changed("init p --overwrite", ""), "cluster.json");
+    expect(&folder, "check p/nodes/10.0.0.4/larder.conf", true, "sound");
+    expect(&folder, "init p --rotate-ca finish", false, "next step is --rotate-ca trust");
+    fs::remove_file(folder.path("p/passwords/node")).unwrap();
+    expect(&folder, "init p", false, "Restore it");
+}
+
+#[test]
+fn wrong_arguments_write_nothing() {
+    let folder = Folder::new("init-wrong");
+    expect(&folder, "tls-init own a", true, "");
+    for kind in ["crt", "key"] {
+        for (from, to) in [("server", "node"), ("client", "c")] {
+            fs::rename(
+                folder.path(&format!("own/{from}.{kind}")),
+                folder.path(&format!("own/{to}.{kind}")),
+            )
+            .unwrap();
+        }
+    }
+    for (arguments, phrase) in [
+        ("p", "no profile yet"),
+        ("p a", "zone"),
+        ("p a:7000=z", "without a port"),
+        ("p ../a=z", "DNS name"),
+        ("p 10.0.0.256=z", "DNS name"),
+        ("p a=y A=z", "twice"),
+        ("p a=z --shards 2", "equal shards"),
+        ("p a=z --bind-own-address", "needs IP addresses"),
+        ("p a=z b=z --certificates own", "does not list b"),
+        ("p c=z --certificates own", "another purpose"),
+        ("own a=z", "not empty"),
+    ] {
+        expect(&folder, &format!("init {arguments}"), false, phrase);
+        assert!(!folder.path("p").exists(), "{arguments}");
+    }
+    expect(&folder, "init p a=z --certificates own", true, "three zones");
+    expect(&folder, "check p/nodes/a/larder.conf", true, "sound");
+}
