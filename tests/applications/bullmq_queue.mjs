@@ -5,8 +5,9 @@ import { createInterface } from "node:readline";
 import { Queue, Worker } from "bullmq";
 
 const { APP_PASSWORD: password, APP_PORTS, APP_SERVICE: name, APP_JOURNAL, APP_QUEUE } = process.env;
+const secured = process.env.APP_CA ? { username: process.env.APP_USER, tls: {} } : {};
 const addresses = APP_PORTS.split(",").map((port) => ({ host: "127.0.0.1", port: Number(port) }));
-const connection = name ? { sentinels: addresses, name, password } : { ...addresses[0], password };
+const connection = name ? { sentinels: addresses, name, password } : { ...addresses[0], ...secured, password };
 const record = (event, job) => appendFileSync(APP_JOURNAL, `${event} ${job}\n`);
 const version = (module) => JSON.parse(readFileSync(new URL(`node_modules/${module}/package.json`, import.meta.url))).version;
 

@@ -4,16 +4,17 @@ import os
 import re
 import runpy
 import socket
+import ssl
 import sys
 import time
 from pathlib import Path
 
 import celery
-from driven import PASSWORD, PORTS, SERVICE, serve
+from driven import CA, PASSWORD, PORTS, SERVICE, URL, serve
 
 IS_WORKER = sys.argv[1:] == ["worker"]
-scheme = "sentinel" if SERVICE else "redis"
-app = celery.Celery(broker=";".join(f"{scheme}://:{PASSWORD}@127.0.0.1:{port}/0" for port in PORTS))
+Socket = ssl.SSLSocket if CA else socket.socket
+app = celery.Celery(broker=";".join(f"sentinel://:{PASSWORD}@127.0.0.1:{port}/0" for port in PORTS) if SERVICE else URL)
 if SERVICE:
     app.conf.broker_transport_options = {"master_name": SERVICE}
 if os.environ["APP_RETRIES"]:
@@ -26,13 +27,13 @@ def record(event, job):
         journal.write(f"{event} {job}\n")
 
 
-def observed_sendall(self, data, sendall=socket.socket.sendall):
+def observed_sendall(self, data, sendall=Socket.sendall):
     sendall(self, data)
     for job in re.findall(rb"[LR]PUSH\r\n.*?(job-\d+)", bytes(data), re.DOTALL):
         record("requeued" if IS_WORKER else "sent", job.decode())
 
 
-def observed_recv(self, *args, recv=socket.socket.recv):
+def observed_recv(self, *args, recv=Socket.recv):
     data = recv(self, *args)
     if popped := re.match(rb"\*2\r\n\$6\r\ncelery\r\n.*?(job-\d+)", data, re.DOTALL):
         record("received", popped[1].decode())
@@ -52,9 +53,9 @@ def redeliver():
             channel.qos.restore_by_tag(tag)
 
 
-socket.socket.sendall = observed_sendall
+Socket.sendall = observed_sendall
 if IS_WORKER:
-    socket.socket.recv = observed_recv
+    Socket.recv = observed_recv
     # The default is one process per core.
     app.worker_main(["worker", "--concurrency", "2"])
 else:

@@ -5,9 +5,9 @@ from importlib.metadata import version
 from django.conf import settings
 from django.contrib.sessions.backends.cache import SessionStore
 from django.core.cache import cache
-from driven import PASSWORD, PORTS, SERVICE, serve
+from driven import PASSWORD, PORTS, SERVICE, URL, serve
 
-backend = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": f"redis://:{PASSWORD}@127.0.0.1:{PORTS[0]}/0"}
+backend = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": URL}
 if SERVICE:
     backend["LOCATION"] = f"redis://:{PASSWORD}@{SERVICE}/0"
     backend["OPTIONS"] = {

@@ -6,6 +6,10 @@ import sys
 PASSWORD = os.environ["APP_PASSWORD"]
 PORTS = [int(port) for port in os.environ["APP_PORTS"].split(",")]
 SERVICE = os.environ["APP_SERVICE"]
+CA = os.environ.get("APP_CA")
+URL = f"redis://:{PASSWORD}@127.0.0.1:{PORTS[0]}/0"
+if CA:
+    URL = f"rediss://{os.environ['APP_USER']}:{PASSWORD}@localhost:{PORTS[0]}/0?ssl_cert_reqs=required&ssl_ca_certs={CA}"
 
 
 def serve(version, **verbs):

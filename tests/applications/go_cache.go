@@ -3,6 +3,7 @@ package main
 
 import (
 	"bufio"
+	"crypto/tls"
 	"fmt"
 	"os"
 	"strings"
@@ -17,6 +18,9 @@ func connect() *redis.Client {
 		addresses = append(addresses, "127.0.0.1:"+port)
 	}
 	password, service := os.Getenv("APP_PASSWORD"), os.Getenv("APP_SERVICE")
+	if os.Getenv("APP_CA") != "" {
+		return redis.NewClient(&redis.Options{Addr: addresses[0], Password: password, TLSConfig: &tls.Config{ServerName: "localhost"}})
+	}
 	if service == "" {
 		return redis.NewClient(&redis.Options{Addr: addresses[0], Password: password})
 	}

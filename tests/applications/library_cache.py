@@ -3,13 +3,13 @@
 from importlib.metadata import version
 
 import redis
-from driven import PASSWORD, PORTS, SERVICE, serve
+from driven import CA, PASSWORD, PORTS, SERVICE, serve
 from larder_cache import Cache, TagsUnsupported
 
 if SERVICE:
     client = redis.Sentinel([("127.0.0.1", port) for port in PORTS]).master_for(SERVICE, password=PASSWORD)
 else:
-    client = redis.Redis("127.0.0.1", PORTS[0], password=PASSWORD)
+    client = redis.Redis("127.0.0.1", PORTS[0], password=PASSWORD, ssl=bool(CA))
 cache, database, has_tags = Cache(client, "library"), {}, True
 
 

@@ -5,7 +5,8 @@ Predis\Autoloader::register();
 
 function connect(): Predis\Client
 {
-    $addresses = array_map(fn ($port) => "tcp://127.0.0.1:$port", explode(',', getenv('APP_PORTS')));
+    $scheme = getenv('APP_CA') ? 'tls' : 'tcp';
+    $addresses = array_map(fn ($port) => "$scheme://127.0.0.1:$port", explode(',', getenv('APP_PORTS')));
     $options = ['parameters' => ['password' => getenv('APP_PASSWORD')]];
     $service = getenv('APP_SERVICE');
     if (!$service) {

@@ -5,6 +5,7 @@ Redis.silence_deprecations = true
 addresses = ENV.fetch("APP_PORTS").split(",").map { |port| { host: "127.0.0.1", port: port.to_i } }
 service = ENV.fetch("APP_SERVICE")
 place = service.empty? ? addresses.first : { url: "redis://#{service}", sentinels: addresses }
+place = { url: "rediss://localhost:#{place[:port]}/1", username: ENV.fetch("APP_USER") } if ENV.key?("APP_CA")
 [:configure_server, :configure_client].each do |which|
   Sidekiq.public_send(which) { |config| config.redis = place.merge(password: ENV.fetch("APP_PASSWORD")) }
 end

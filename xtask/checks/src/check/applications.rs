@@ -6,6 +6,7 @@ mod load;
 pub mod outages;
 mod process;
 mod scenes;
+mod secured;
 mod site;
 mod tally;
 mod verdict;
@@ -37,8 +38,11 @@ pub struct Args {
     /// Requires that nothing is lost, stale or delivered twice, and compares no count that depends on the machine's speed.
     #[arg(long)]
     without_valkey: bool,
+    /// In the scene `secured`, searches a capture of the nodes' ports for secrets. It needs CAP_NET_RAW.
+    #[arg(long)]
+    capture: bool,
     /// The scenes to play; all by default.
-    #[arg(value_parser = PossibleValuesParser::new(SCENES.iter().map(|it| it.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(SCENES.iter().map(|it| it.name).chain([secured::SCENE])))]
     scenes: Vec<String>,
 }
 
@@ -47,6 +51,9 @@ pub fn run(args: &Args) -> Result<()> {
     let chosen = APPLICATIONS.iter().filter(|it| is_chosen(&args.only, it.name));
     let installed =
         chosen.map(|it| Ok((it, (it.install)().context(it.name)?))).collect::<Result<Vec<_>>>()?;
+    if is_chosen(&args.scenes, secured::SCENE) {
+        secured::play(&args.subject.tested(), &installed, args.capture).context(secured::SCENE)?;
+    }
     let (mut table, mut failures) = (Vec::new(), Vec::new());
     for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name)) {
         let is_open =

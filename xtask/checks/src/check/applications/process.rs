@@ -140,6 +140,17 @@ impl<'p> Process<'p> {
             .env("APP_SERVICE", self.endpoint.service.unwrap_or_default())
             .env("APP_PASSWORD", PASSWORD)
             .env("APP_JOURNAL", self.folder.path("journal"));
+        if let Some(profile) = &self.endpoint.profile {
+            let user = match self.name {
+                "django" => "cache",
+                "celery" | "sidekiq" | "bullmq" => self.name,
+                _ => "default",
+            };
+            let password = fs::read_to_string(profile.join("passwords").join(user))?;
+            let ca = profile.join("application/ca.crt");
+            command.env("APP_USER", user).env("APP_PASSWORD", password.trim()).env("APP_CA", &ca);
+            command.env("SSL_CERT_FILE", &ca).env("NODE_EXTRA_CA_CERTS", &ca);
+        }
         Ok(command)
     }
 

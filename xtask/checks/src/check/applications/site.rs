@@ -21,7 +21,7 @@ pub const BROKEN: u64 = 5;
 pub const FULL: u64 = 28;
 pub const SERVICE: &str = "mymaster";
 /// Enough for each application and each worker to have a machine of its own.
-const MACHINES: u16 = 24;
+pub const MACHINES: u16 = 24;
 /// The ports of a Larder node, which follow each other in this order.
 const PORTS: [&str; 5] = ["port", "sentinel-port", "forward-port", "reader-port", "http-port"];
 
@@ -52,6 +52,8 @@ pub struct Endpoint {
     pub is_sharded: bool,
     /// Requests will stay unanswered, so Celery gets the retries that the manual advises.
     pub cuts_requests: bool,
+    /// The folder of `larder init`, if the site was made from one.
+    pub profile: Option<std::path::PathBuf>,
 }
 
 impl Endpoint {
@@ -105,7 +107,7 @@ impl Site {
             Some(proxy) => ((proxy.port..proxy.port + MACHINES).collect(), None),
             None => (self.sentinel_ports(), Some(SERVICE)),
         };
-        Endpoint { ports, service, is_sharded, cuts_requests }
+        Endpoint { ports, service, is_sharded, cuts_requests, profile: None }
     }
 
     pub fn sentinel_ports(&self) -> Vec<u16> {
@@ -396,7 +398,7 @@ fn own_port(node: &Server, published: &str) -> Result<u16> {
     Ok(found.with_context(|| format!("larder.conf opens no port {published}"))?.1)
 }
 
-fn recommended(file: &str) -> Result<String> {
+pub fn recommended(file: &str) -> Result<String> {
     let path = foreign::root().join("packaging/recommended").join(file);
     fs::read_to_string(&path).with_context(|| path.display().to_string())
 }

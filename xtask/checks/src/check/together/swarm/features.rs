@@ -71,6 +71,11 @@ pub const FEATURES: &[Feature] = &[
     feature(AOF_ALWAYS, "persistence", "appendonly yes\nappendfsync always"),
     feature(TLS, "tls", "tls-replication yes\ntls-cluster yes\ntls-regions yes"),
     feature(USERS, "users", "masteruser nodes\nregion-user link\nuser default off"),
+    feature(
+        "confined",
+        "confinement",
+        "acl-filter-listings yes\ncluster-require-secret yes\ncluster-secret of-the-swarm",
+    ),
     feature("user-limits", "limits", "user-limits default max-rate=5000 app max-rate=5000"),
     feature(ALLKEYS_LRU, "memory", "maxmemory-policy allkeys-lru"),
     feature(VOLATILE_LRU, "memory", "maxmemory-policy volatile-lru"),

@@ -1,0 +1,304 @@
+//! The scene `secured`: the applications run on the files of `larder init`, with TLS and confined users. Meanwhile a machine is
+//! replaced, and the certificates, the CA and all passwords are rotated.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Read;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use larder_checks::servers::eventually;
+use larder_testing::{Folder, Server, free_port, free_ports};
+
+use super::catalog::{Application, Programs};
+use super::load::Load;
+use super::site::{Endpoint, MACHINES, NODES, recommended};
+use super::tally::{COLUMNS, Count, Tally};
+use crate::foreign;
+
+pub const SCENE: &str = "secured";
+const USERS: [&str; 9] =
+    ["default", "larder", "node", "monitor", "backup", "cache", "celery", "sidekiq", "bullmq"];
+/// Parts of the applications' keys and values, and of the protocols. Each is too long to occur in ciphertext by chance.
+const PLAIN_TEXTS: [&str; 8] = [
+    ":1:django",
+    "bull:work",
+    "queue:default",
+    "_kombu.",
+    "the-ledger",
+    "written-",
+    "REPLCONF",
+    "RCmb\0\0",
+];
+
+struct Site {
+    nodes: Vec<Server>,
+    tool: Tool,
+    _folder: Folder,
+}
+
+/// The operator's terminal.
+#[derive(Clone)]
+struct Tool {
+    program: String,
+    home: std::path::PathBuf,
+    /// The start of the nodes' loopback addresses. Their ports are fixed, so each run has its own.
+    network: String,
+}
+
+pub fn play(program: &str, installed: &[(&Application, Programs)], captures: bool) -> Result<()> {
+    let (folder, [high, low]) = (Folder::new("secured"), free_port().to_be_bytes());
+    let tool = Tool {
+        program: foreign::absolute(program)?,
+        home: folder.0.clone(),
+        network: format!("127.{high}.{low}."),
+    };
+    let capture = captures.then(|| tool.start_capture()).transpose()?;
+    let mut site = Site::start(tool.clone(), folder)?;
+    let proxy = tool.start_proxy()?;
+    let ports = (proxy.port..proxy.port + MACHINES).collect();
+    let endpoint = Endpoint {
+        ports,
+        service: None,
+        is_sharded: false,
+        cuts_requests: true,
+        profile: Some(tool.home.join("prod")),
+    };
+    let (mut secrets, mut ledger) = (tool.secrets()?, Vec::new());
+    // Between the halves, the applications are deployed again with the new passwords and both CAs.
+    for half in [Site::introduce, Site::retire] {
+        let mut load = Load::start(installed, &endpoint)?;
+        load.during(|| tool.write_during(&mut ledger, || half(&mut site)))?;
+        load.advance(20)?;
+        let tallies = load.audit()?;
+        let sum = Tally::sum(tallies.values());
+        println!(
+            "{SCENE}: {}",
+            COLUMNS.map(|(count, title)| format!("{title} {}", sum.get(count))).join(", ")
+        );
+        for (name, tally) in tallies {
+            // The cache is not full, so a miss is a lost write too.
+            let losses = [
+                Count::Misses,
+                Count::StaleValues,
+                Count::LostSessions,
+                Count::LostJobs,
+                Count::DoubledJobs,
+            ];
+            ensure!(losses.iter().all(|it| tally.get(*it) == 0), "{name}: {:?}", tally.examples);
+        }
+        for node in 0..NODES {
+            let log = tool.ask(node, "acl log 128")?;
+            ensure!(
+                log.lines().all(|it| !["command", "key", "channel", "database"].contains(&it)),
+                "a user lacks a right: {log}"
+            );
+        }
+    }
+    let stored = tool.run("cli smembers the-ledger")?;
+    let stored: BTreeSet<&str> = stored.lines().collect();
+    let lost = ledger.iter().filter(|it| !stored.contains(it.as_str())).count();
+    println!("{SCENE}: {lost} of {} acknowledged writes to the ledger are lost", ledger.len());
+    ensure!(lost == 0 && !ledger.is_empty(), "the ledger is incomplete");
+    tool.run("cluster backup saved --user backup --yes")?;
+    secrets.extend(tool.secrets()?);
+    ensure!(secrets.len() == 2 * USERS.len() + 1, "a password has not changed");
+    capture.map_or(Ok(()), |capture| tool.search_capture(capture, &secrets))
+}
+
+impl Site {
+    fn start(tool: Tool, folder: Folder) -> Result<Site> {
+        let machines: Vec<_> =
+            (0..NODES).map(|node| format!("{}=zone-{node}", tool.host(node))).collect();
+        tool.run(&format!("init prod --bind-own-address {}", machines.join(" ")))?;
+        let start = |node| tool.copy_files(node).and_then(|()| tool.start_node(node));
+        let nodes = (0..NODES).map(start).collect::<Result<_>>()?;
+        tool.run("cluster apply --yes")?;
+        for line in recommended("service-users.acl")?.lines() {
+            let [_, user, _, rules] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else { continue };
+            tool.run(&format!("cluster user set {user} {rules} --yes"))?;
+            tool.run(&format!("cluster rotate-password --for-user {user} --yes"))?;
+        }
+        Ok(Site { nodes, tool, _folder: folder })
+    }
+
+    fn introduce(&mut self) -> Result<()> {
+        self.tool.roll_out("--renew")?;
+        self.tool.roll_out("--rotate-ca trust")?;
+        self.tool.rotate_passwords("--keep-old")
+    }
+
+    fn retire(&mut self) -> Result<()> {
+        let tool = &self.tool;
+        tool.roll_out("--rotate-ca issue")?;
+        tool.roll_out("--rotate-ca finish")?;
+        tool.rotate_passwords("")?;
+        // Outside no-loss mode, the death of a primary may lose writes on any server.
+        let dead = usize::from(tool.ask(0, "role")?.starts_with("master"));
+        self.nodes[dead].kill()?;
+        fs::remove_dir_all(tool.home.join(tool.host(dead)))?;
+        tool.copy_files(dead)?;
+        self.nodes[dead] = tool.start_node(dead)?;
+        tool.run("cluster apply --yes")?;
+        // The audit then reads from the new machine, over links that all use the new certificates and passwords.
+        tool.run(&format!("cluster failover {}:7000 --yes", tool.host(dead)))?;
+        eventually(|| tool.run("cluster status").map(drop))
+    }
+}
+
+impl Tool {
+    fn host(&self, node: usize) -> String {
+        format!("{}{}", self.network, node + 1)
+    }
+
+    fn run(&self, line: &str) -> Result<String> {
+        let mut command = Command::new(&self.program);
+        let output = command
+            .args(line.split_whitespace())
+            .current_dir(&self.home)
+            .env("LARDER_PROFILE", "prod")
+            .output()?;
+        let said = String::from_utf8(output.stdout)?;
+        ensure!(
+            output.status.success(),
+            "{line}: {said}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(said)
+    }
+
+    fn ask(&self, node: usize, request: &str) -> Result<String> {
+        self.run(&format!("cli {}:7000 {request}", self.host(node)))
+    }
+
+    fn copy_files(&self, node: usize) -> Result<()> {
+        let host = self.host(node);
+        foreign::run(Command::new("cp").current_dir(&self.home).args([
+            "-R",
+            &format!("prod/nodes/{host}"),
+            ".",
+        ]))
+    }
+
+    fn start_node(&self, node: usize) -> Result<Server> {
+        let (mut command, folder) = (Command::new(&self.program), self.home.join(self.host(node)));
+        command
+            .args(["server", "larder.conf"])
+            .stdout(File::create(folder.join("log"))?)
+            .current_dir(folder);
+        let server = Server::launch(command, free_port())?;
+        eventually(|| self.ask(node, "ping").map(drop))?;
+        Ok(server)
+    }
+
+    /// Only HAProxy's own port differs from the generated file.
+    fn start_proxy(&self) -> Result<Server> {
+        let (port, file) = (free_ports(MACHINES), self.home.join("haproxy.cfg"));
+        let text = fs::read_to_string(self.home.join("prod/application/haproxy.cfg"))?;
+        fs::write(
+            &file,
+            text.replace(
+                "bind 127.0.0.1:6379",
+                &format!("bind 127.0.0.1:{port}-{}", port + MACHINES - 1),
+            ),
+        )?;
+        let mut command = Command::new("haproxy");
+        command.args(["-db", "-q", "-n", "400", "-f"]).arg(file);
+        let proxy = Server::launch(command, port)?;
+        eventually(|| self.run(&format!("cli localhost:{port} ping")).map(drop))?;
+        Ok(proxy)
+    }
+
+    /// Runs `init` again, and copies the folders to one node after the other.
+    fn roll_out(&self, flags: &str) -> Result<()> {
+        self.run(&format!("init prod {flags}"))?;
+        for node in 0..NODES {
+            let log = self.home.join(self.host(node)).join("log");
+            let reloads =
+                || fs::read_to_string(&log).map(|it| it.matches("reloaded successfully").count());
+            let before = reloads()?;
+            self.copy_files(node)?;
+            eventually(|| {
+                (reloads()? > before)
+                    .then_some(())
+                    .context("a node does not reload its certificates")
+            })?;
+        }
+        Ok(())
+    }
+
+    fn rotate_passwords(&self, flags: &str) -> Result<()> {
+        USERS.iter().try_for_each(|user| {
+            self.run(&format!("cluster rotate-password --for-user {user} --yes {flags}")).map(drop)
+        })
+    }
+
+    /// Adds members to a set, each over a new connection. The applications overwrite their values, which could hide a loss.
+    fn write_during(
+        &self,
+        acknowledged: &mut Vec<String>,
+        work: impl FnOnce() -> Result<()> + Send,
+    ) -> Result<()> {
+        std::thread::scope(|scope| {
+            let work = scope.spawn(work);
+            while !work.is_finished() {
+                let member = format!("written-{}", acknowledged.len());
+                let reply = self.run(&format!("cli sadd the-ledger {member}"));
+                acknowledged.extend(
+                    reply.is_ok_and(|it| ["0", "1"].contains(&it.trim())).then_some(member),
+                );
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            work.join().ok().context("the scene panicked")?
+        })
+    }
+
+    fn secrets(&self) -> Result<BTreeSet<String>> {
+        let files = USERS
+            .iter()
+            .map(|user| format!("passwords/{user}"))
+            .chain(["cluster-secret".to_owned()]);
+        files
+            .map(|file| {
+                Ok(fs::read_to_string(self.home.join("prod").join(file))?.trim().to_owned())
+            })
+            .collect()
+    }
+
+    fn start_capture(&self) -> Result<Child> {
+        let mut command = Command::new("python3");
+        command
+            .arg(foreign::root().join("tests/applications/capture.py"))
+            .arg(&self.network)
+            .arg(self.home.join("capture"));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        child
+            .stdout
+            .as_mut()
+            .context("no pipe")?
+            .read_exact(&mut [0])
+            .context("the capture does not start")?;
+        Ok(child)
+    }
+
+    fn search_capture(&self, mut capture: Child, secrets: &BTreeSet<String>) -> Result<()> {
+        // Waiting closes the input, which ends the capture.
+        ensure!(capture.wait()?.success(), "the capture has failed");
+        let bytes = fs::read(self.home.join("capture"))?;
+        let text = String::from_utf8_lossy(&bytes);
+        ensure!(
+            text.contains("GET /readyz"),
+            "the capture misses HAProxy's probes, which are plain text"
+        );
+        let found: Vec<&str> = secrets
+            .iter()
+            .map(String::as_str)
+            .chain(PLAIN_TEXTS)
+            .filter(|it| text.contains(it))
+            .collect();
+        ensure!(found.is_empty(), "the capture shows {found:?}");
+        println!("{SCENE}: {} captured bytes show no key, value or password", bytes.len());
+        Ok(())
+    }
+}
