@@ -61,6 +61,10 @@ pub enum Finding {
     Idle(NodeId),
     /// This node is busy with long work.
     Working(NodeId, Work),
+    /// Any host that reaches the bus port of these nodes can join.
+    OpenBus(Vec<NodeId>),
+    /// These nodes use TLS, but not for these ports and links.
+    Unencrypted(Vec<NodeId>, String),
 }
 
 impl Layout {
@@ -112,6 +116,7 @@ impl Layout {
         findings.extend(self.differences.iter().cloned().map(Finding::Differs));
         findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
         findings.extend(self.long_work());
+        findings.extend(self.exposures());
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
         findings
     }
@@ -121,6 +126,20 @@ impl Layout {
         self.nodes.iter().flat_map(|node| {
             node.work.iter().filter(|it| it.is_long()).map(|it| Finding::Working(node.id, *it))
         })
+    }
+
+    /// Nodes with the same exposure share one finding.
+    fn exposures(&self) -> impl Iterator<Item = Finding> {
+        let open: Vec<NodeId> =
+            self.nodes.iter().filter(|node| node.has_open_bus).map(|node| node.id).collect();
+        let mut plain = std::collections::BTreeMap::<_, Vec<NodeId>>::new();
+        for node in &self.nodes {
+            if let Some(ports) = &node.unencrypted {
+                plain.entry(ports.clone()).or_default().push(node.id);
+            }
+        }
+        let plain = plain.into_iter().map(|(ports, ids)| Finding::Unencrypted(ids, ports));
+        (!open.is_empty()).then_some(Finding::OpenBus(open)).into_iter().chain(plain)
     }
 
     /// The verdict of the worst finding.
@@ -207,6 +226,8 @@ impl Finding {
             Finding::OpenMove(OpenMove { is_atomic: true, .. })
             | Finding::Syncing(_)
             | Finding::Working(..)
+            | Finding::OpenBus(_)
+            | Finding::Unencrypted(..)
             | Finding::Idle(_) => Verdict::Healthy,
             Finding::Loss(_)
             | Finding::OneCopy(_)
@@ -253,6 +274,8 @@ impl Finding {
             Finding::Syncing(_) => "replica_syncing",
             Finding::Idle(_) => "idle_primary",
             Finding::Working(..) => "long_work",
+            Finding::OpenBus(_) => "open_bus",
+            Finding::Unencrypted(..) => "unencrypted_ports",
         }
     }
 
@@ -317,6 +340,15 @@ impl Finding {
             }
             Finding::Idle(id) => format!("Primary {} has no slots.", name(id)),
             Finding::Working(id, work) => format!("Node {} is {work}.", name(id)),
+            Finding::OpenBus(ids) => format!(
+                "Any host can join through the cluster bus of {}. Set cluster-require-secret yes, or use TLS.",
+                layout.names(ids)
+            ),
+            Finding::Unencrypted(ids, ports) => format!(
+                "TLS is in use on {}, but these stay unencrypted: {}.",
+                layout.names(ids),
+                ports.replace(',', ", ").escape_debug()
+            ),
         }
     }
 }

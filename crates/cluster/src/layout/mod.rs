@@ -76,6 +76,10 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
+    /// Any host that reaches its bus port can join the cluster.
+    pub has_open_bus: bool,
+    /// Its ports and links without TLS, if others have TLS.
+    pub unencrypted: Option<String>,
     /// Its running loads, syncs, saves and slot moves.
     pub work: Vec<Work>,
 }
@@ -252,6 +256,8 @@ impl Node {
             is_member: true,
             has_never_synced: false,
             work: Vec::new(),
+            has_open_bus: false,
+            unencrypted: None,
         }
     }
 

@@ -6,6 +6,7 @@
 mod caching;
 pub mod collect;
 mod definitions;
+mod exposure;
 mod forwarding;
 pub mod info;
 mod key_sample;

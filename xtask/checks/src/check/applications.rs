@@ -6,6 +6,7 @@ mod load;
 pub mod outages;
 mod process;
 mod scenes;
+mod secured;
 mod site;
 mod tally;
 mod verdict;
@@ -44,8 +45,11 @@ pub struct Args {
     /// Plays all scenes but the named ones.
     #[arg(long, requires = "scenes")]
     except: bool,
+    /// In the scene `secured`, searches a capture of the nodes' ports for secrets. It needs CAP_NET_RAW.
+    #[arg(long)]
+    capture: bool,
     /// The scenes to play; all by default.
-    #[arg(value_parser = PossibleValuesParser::new(SCENES.iter().map(|it| it.name)))]
+    #[arg(value_parser = PossibleValuesParser::new(SCENES.iter().map(|it| it.name).chain([secured::SCENE])))]
     scenes: Vec<String>,
 }
 
@@ -55,6 +59,10 @@ pub fn run(args: &Args) -> Result<()> {
     let installed =
         chosen.map(|it| Ok((it, (it.install)().context(it.name)?))).collect::<Result<Vec<_>>>()?;
     let (mut table, mut failures) = (Vec::new(), Vec::new());
+    if is_chosen(&args.scenes, secured::SCENE) != args.except {
+        let played = secured::play(&args.subject.tested(), &installed, args.capture);
+        failures.extend(played.err().map(|error| format!("{}: {error:#}", secured::SCENE)));
+    }
     let known = Expected::load()?;
     for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name) != args.except) {
         let mut rounds = Vec::new();
