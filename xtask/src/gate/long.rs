@@ -431,7 +431,7 @@ pub const LONG: Tier = Tier {
             "real applications meet faults on the recommended set-up",
             &[VALKEY_91, PythonPackages, Node, Need::Haproxy, Need::Applications],
             &[
-                Check("applications --rounds 1|3 --except crash silent-primary silent-demoted"),
+                Check("applications --rounds 1|3 --capture --except crash silent-primary silent-demoted"),
                 // Alone, Celery always makes the write that first meets the fault.
                 Check(
                     "applications --without-valkey --only celery --rounds 2 hung-disk \

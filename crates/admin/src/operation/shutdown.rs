@@ -90,7 +90,8 @@ fn pause_writes(session: &mut Session, nodes: &[Address]) -> Result<(), Failure>
 }
 
 fn stop(session: &mut Session, nodes: &[Address]) -> Result<(), Failure> {
-    let timeout = session.options.timeout;
+    let patience = session.layout().nodes.iter().map(|node| session.patience_for(node.id));
+    let timeout = patience.fold(session.options.timeout, Duration::max);
     let replies = session.pool.each(nodes, |node| {
         node.set_timeout(timeout);
         // NOW leaves out the handover, for which no replica would remain.
