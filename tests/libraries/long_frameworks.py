@@ -194,6 +194,9 @@ class Frameworks(unittest.TestCase):
                 self.change(classic[0], path[-1], query)
                 for ports in [classic, components]:
                     self.one_render(ports, path)
+        for port in components:
+            self.change(port, "s")
+            self.one_render(components, "/shell/s")
         self.server_action(components)
         assert is_current(classic[1], "/item/a")
         assert get(components[1], "/item/a", {"RSC": "1", "Next-Router-Prefetch": "1", "Next-Router-Segment-Prefetch": "/_tree"}).count("item")

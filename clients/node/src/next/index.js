@@ -10,12 +10,26 @@ const { digest } = require("./revalidations.js");
 // Next.js treats `Date.now()` during a render as a sign of dynamic content.
 const clock = () => performance.timeOrigin + performance.now();
 
-/** @param {string} serverDistDir @returns {{id: string, notFound: string[]}} */
+/** @param {string} serverDistDir */
 function describeBuild(serverDistDir) {
   const read = (/** @type {string} */ file) => readFileSync(join(serverDistDir, "..", file), "utf8");
-  // With a deployment ID, all builds have the same BUILD_ID.
-  const ids = [read("BUILD_ID"), JSON.parse(read("required-server-files.json")).config.deploymentId];
-  return { id: digest(ids.join()).slice(0, 16), notFound: JSON.parse(read("prerender-manifest.json")).notFoundRoutes };
+  const { config } = JSON.parse(read("required-server-files.json"));
+  const { notFoundRoutes, dynamicRoutes = {} } = JSON.parse(read("prerender-manifest.json"));
+  const emptyShells = Object.values(dynamicRoutes).filter((it) => config.partialPrefetching && it.response === "empty" && it.remainingPrerenderableParams?.length);
+  const patterns = emptyShells.map((it) => new RegExp(it.routeRegex));
+  return {
+    // With a deployment ID, all builds have the same BUILD_ID.
+    id: digest([read("BUILD_ID"), config.deploymentId].join()).slice(0, 16),
+    /**
+     * Whether a miss must be reported as an expired entry. Next.js would otherwise bring back the "not found" of the build, or ask
+     * for an empty shell, which only the build can render.
+     * @param {string} key @param {string} kind
+     */
+    needsFullRender(key, kind) {
+      const path = key.replace(/^.*?\/\$(?=\/)/, "");
+      return kind === "PAGES" ? notFoundRoutes.includes(path) : kind === "APP_PAGE" && patterns.some((it) => it.test(path));
+    },
+  };
 }
 
 /** @param {() => import("../index.js").Client} connect @param {string} name @param {import("./index.js").HandlerOptions} options */
@@ -80,12 +94,11 @@ function createHandler(connect, name, options = {}) {
       this.#open.set(key, open);
       const seconds = cached?.cacheControl?.revalidate;
       if (seconds) return { ...cached, lastModified: Math.min(cached.lastModified, clock() - seconds * 1000 - 1) };
-      // After a plain miss, Next.js would bring back the "not found" of the build without a render.
-      return kind === "PAGES" && build?.notFound.some((path) => key === path || key.endsWith(`/$${path}`)) ? { value: null, lastModified: -1 } : null;
+      return build?.needsFullRender(key, kind) ? { value: null, lastModified: -1 } : null;
     }
 
-    /** @param {string} key @param {any} value @param {{tags?: string[], cacheControl?: {revalidate: number | false, expire?: number}}} context */
-    async set(key, value, { tags = [], cacheControl }) {
+    /** @param {string} key @param {any} value @param {{kind?: string, tags?: string[], cacheControl?: {revalidate: number | false, expire?: number}}} context */
+    async set(key, value, { kind, tags = [], cacheControl }) {
       if (isOff()) return;
       const { renders } = functions();
       const open = this.#open.get(key);
@@ -95,7 +108,9 @@ function createHandler(connect, name, options = {}) {
       const render = open?.render;
       if (!render) return;
       const all = [...tags, ...(value?.headers?.["x-next-cache-tags"]?.split(",") ?? [])];
-      if (await functions().suspicionOf(render.began, all)) return renders.store.release(render.name, render.entry);
+      // After a failed render, Next.js stores the previous entry again, even the empty one from `get`.
+      const isEmpty = kind === "APP_PAGE" && !value;
+      if (isEmpty || (await functions().suspicionOf(render.began, all))) return renders.store.release(render.name, render.entry);
       const seconds = cacheControl?.revalidate ?? value?.revalidate;
       const ttl = typeof seconds === "number" ? seconds : settings.maxTtl;
       // Data has no stale period, or a page could be rebuilt from stale data.
