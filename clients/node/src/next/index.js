@@ -81,12 +81,10 @@ function createHandler(connect, name, options = {}) {
     async get(key, { kind, revalidate, tags = [], softTags = [] }) {
       if (isOff()) return null;
       const { renders } = functions();
-      const read = () => renders.read(this.#name(key), kind === "FETCH" ? [...tags, ...softTags] : undefined, !this.#open.has(key));
-      let { value: cached, render } = await read();
-      if (cached && revalidate && clock() > cached.lastModified + revalidate * 1000) {
-        // Another caller has stored this `fetch` for longer than this one accepts.
-        ({ value: cached, render } = await renders.delete(this.#name(key)).then(read, () => ({ value: undefined, render: undefined })));
-      }
+      // Another caller may have stored a `fetch` for longer than this one accepts.
+      const accepts = (/** @type {any} */ it) => !revalidate || clock() <= it.lastModified + revalidate * 1000;
+      const dataTags = kind === "FETCH" ? [...tags, ...softTags] : undefined;
+      const { value: cached, render } = await renders.read(this.#name(key), dataTags, !this.#open.has(key), accepts);
       // Next.js renders whatever looks stale, so only the holder of a token may see an entry's age.
       if (cached && !render) return { ...cached, lastModified: clock() };
       const open = this.#open.get(key) ?? { render, count: 0 };

@@ -2,6 +2,7 @@
 //
 // A lease that gets no value is left in place. Once it is older than `maxWait`, nobody waits for it and every render may store.
 "use strict";
+const { createHash } = require("node:crypto");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { deserialize, serialize } = require("node:v8");
 const { driverFor } = require("../driver.js");
@@ -18,6 +19,10 @@ const { EVERYTHING, Revalidations } = require("./revalidations.js");
 
 /** A render that takes longer is not stored, unless further requests for it extend the lease. */
 const LEASE = 60;
+// A plain DEL by each reader of an outdated value would void the lease that the first of them has taken.
+const DELETE_VALUE = `
+local value = redis.call('CACHE.GET', KEYS[1], 'LEASE', 0)[2]
+if value and redis.sha1hex(value) == ARGV[1] then redis.call('DEL', KEYS[1]) end`;
 const OPTIONS = ["maxWait", "maxTtl", "requestTimeout", "onEvent", "onWarning"];
 
 /** @param {string} name @param {import("./index.js").HandlerOptions} options */
@@ -38,6 +43,7 @@ class Renders {
   /** @param {import("../index.js").Client} client @param {ReturnType<typeof handlerSettings>} settings */
   constructor(client, settings) {
     const driver = driverFor(client);
+    this.driver = driver;
     this.settings = settings;
     this.store = new Store(driver, settings);
     this.prefix = `${driver.prefix}${settings.tagScope}:`;
@@ -47,9 +53,10 @@ class Renders {
   /**
    * Returns a value, a render, both for a refresh, or neither in an outage.
    * @param {string} key @param {string[] | undefined} dataTags The reader's tags, unless the entry is a page.
+   * @param {boolean} waits @param {(value: any) => boolean} accepts
    * @returns {Promise<{value?: any, render?: Render}>}
    */
-  async read(key, dataTags, waits = true) {
+  async read(key, dataTags, waits = true, accepts = () => true) {
     const { store, revalidations, settings } = this;
     const name = this.prefix + key;
     const deadline = now() + (waits ? settings.maxWait : 0);
@@ -57,8 +64,9 @@ class Renders {
       for (let tries = 0; tries < 2 && !revalidations.isBehind; tries++) {
         const entry = await this.#awaitEntry(name, deadline);
         const found = entry.value;
-        if (found && dataTags && !(await revalidations.noneSince(found.position, [...found.tags, ...dataTags]))) {
-          await this.delete(key);
+        if (found && dataTags && !(accepts(found.value) && (await revalidations.noneSince(found.position, [...found.tags, ...dataTags])))) {
+          const hash = createHash("sha1").update(entry.data ?? "").digest("hex");
+          await within(this.driver.send(["EVAL", DELETE_VALUE, "1", name, hash], name), settings.requestTimeout);
           continue;
         }
         if (!found && !entry.token) break;
