@@ -10,12 +10,26 @@ const { digest } = require("./revalidations.js");
 // Next.js treats `Date.now()` during a render as a sign of dynamic content.
 const clock = () => performance.timeOrigin + performance.now();
 
-/** @param {string} serverDistDir @returns {{id: string, notFound: string[]}} */
+/** @param {string} serverDistDir */
 function describeBuild(serverDistDir) {
   const read = (/** @type {string} */ file) => readFileSync(join(serverDistDir, "..", file), "utf8");
-  // With a deployment ID, all builds have the same BUILD_ID.
-  const ids = [read("BUILD_ID"), JSON.parse(read("required-server-files.json")).config.deploymentId];
-  return { id: digest(ids.join()).slice(0, 16), notFound: JSON.parse(read("prerender-manifest.json")).notFoundRoutes };
+  const { config } = JSON.parse(read("required-server-files.json"));
+  const { notFoundRoutes, dynamicRoutes = {} } = JSON.parse(read("prerender-manifest.json"));
+  const emptyShells = Object.values(dynamicRoutes).filter((it) => config.partialPrefetching && it.response === "empty" && it.remainingPrerenderableParams?.length);
+  const patterns = emptyShells.map((it) => new RegExp(it.routeRegex));
+  return {
+    // With a deployment ID, all builds have the same BUILD_ID.
+    id: digest([read("BUILD_ID"), config.deploymentId].join()).slice(0, 16),
+    /**
+     * Whether a miss must be reported as an expired entry. Next.js would otherwise bring back the "not found" of the build, or ask
+     * for an empty shell, which only the build can render.
+     * @param {string} key @param {string} kind
+     */
+    needsFullRender(key, kind) {
+      const path = key.replace(/^.*?\/\$(?=\/)/, "");
+      return kind === "PAGES" ? notFoundRoutes.includes(path) : kind === "APP_PAGE" && patterns.some((it) => it.test(path));
+    },
+  };
 }
 
 /** @param {() => import("../index.js").Client} connect @param {string} name @param {import("./index.js").HandlerOptions} options */
@@ -67,12 +81,10 @@ function createHandler(connect, name, options = {}) {
     async get(key, { kind, revalidate, tags = [], softTags = [] }) {
       if (isOff()) return null;
       const { renders } = functions();
-      const read = () => renders.read(this.#name(key), kind === "FETCH" ? [...tags, ...softTags] : undefined, !this.#open.has(key));
-      let { value: cached, render } = await read();
-      if (cached && revalidate && clock() > cached.lastModified + revalidate * 1000) {
-        // Another caller has stored this `fetch` for longer than this one accepts.
-        ({ value: cached, render } = await renders.delete(this.#name(key)).then(read, () => ({ value: undefined, render: undefined })));
-      }
+      // Another caller may have stored a `fetch` for longer than this one accepts.
+      const accepts = (/** @type {any} */ it) => !revalidate || clock() <= it.lastModified + revalidate * 1000;
+      const dataTags = kind === "FETCH" ? [...tags, ...softTags] : undefined;
+      const { value: cached, render } = await renders.read(this.#name(key), dataTags, !this.#open.has(key), accepts);
       // Next.js renders whatever looks stale, so only the holder of a token may see an entry's age.
       if (cached && !render) return { ...cached, lastModified: clock() };
       const open = this.#open.get(key) ?? { render, count: 0 };
@@ -80,12 +92,11 @@ function createHandler(connect, name, options = {}) {
       this.#open.set(key, open);
       const seconds = cached?.cacheControl?.revalidate;
       if (seconds) return { ...cached, lastModified: Math.min(cached.lastModified, clock() - seconds * 1000 - 1) };
-      // After a plain miss, Next.js would bring back the "not found" of the build without a render.
-      return kind === "PAGES" && build?.notFound.some((path) => key === path || key.endsWith(`/$${path}`)) ? { value: null, lastModified: -1 } : null;
+      return build?.needsFullRender(key, kind) ? { value: null, lastModified: -1 } : null;
     }
 
-    /** @param {string} key @param {any} value @param {{tags?: string[], cacheControl?: {revalidate: number | false, expire?: number}}} context */
-    async set(key, value, { tags = [], cacheControl }) {
+    /** @param {string} key @param {any} value @param {{kind?: string, tags?: string[], cacheControl?: {revalidate: number | false, expire?: number}}} context */
+    async set(key, value, { kind, tags = [], cacheControl }) {
       if (isOff()) return;
       const { renders } = functions();
       const open = this.#open.get(key);
@@ -95,7 +106,9 @@ function createHandler(connect, name, options = {}) {
       const render = open?.render;
       if (!render) return;
       const all = [...tags, ...(value?.headers?.["x-next-cache-tags"]?.split(",") ?? [])];
-      if (await functions().suspicionOf(render.began, all)) return renders.store.release(render.name, render.entry);
+      // After a failed render, Next.js stores the previous entry again, even the empty one from `get`.
+      const isEmpty = kind === "APP_PAGE" && !value;
+      if (isEmpty || (await functions().suspicionOf(render.began, all))) return renders.store.release(render.name, render.entry);
       const seconds = cacheControl?.revalidate ?? value?.revalidate;
       const ttl = typeof seconds === "number" ? seconds : settings.maxTtl;
       // Data has no stale period, or a page could be rebuilt from stale data.
