@@ -36,6 +36,16 @@ test("typed values come back unchanged, and JSON warns once", async () => {
   }
 });
 
+test("seeded typed values come back unchanged", () => {
+  let seed = 1;
+  const draw = (count) => (seed = (seed * 48271) % 2147483647) % count;
+  const leaves = [null, undefined, NaN, 0.1, "$larder", 7n, new Date(7), new Uint8Array([255]), new URL("a:b")];
+  const shapes = [(it) => it, (it) => new Set(it), (it) => new Map(it.entries()), (it) => ({ ...it }), (it) => ({ $larder: it })];
+  const value = (depth) => (depth ? shapes[draw(shapes.length)](Array.from({ length: draw(4) }, () => value(draw(depth)))) : leaves[draw(leaves.length)]);
+  const codec = typedJson();
+  for (const original of Array.from({ length: 300 }, () => value(4))) deepEqual(codec.decode(Buffer.from(codec.encode(original))), original);
+});
+
 test("cached keeps this, and counts", async () => {
   const events = [];
   const cache = new Cache(client, "this", { ...patient, onEvent: (name) => events.push(name) });

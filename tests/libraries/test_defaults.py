@@ -122,6 +122,17 @@ class Defaults(unittest.TestCase):
                 one.tell(line, "CacheError")
 
     @each(LIBRARIES)
+    def test_a_full_server_does_not_limit_loads(self, one):
+        full = Server()
+        full.ask("CONFIG", "SET", "maxmemory", 1)
+        one.open(port=full.port, max_fallback_loads=1).tell("get k# 2")
+        one.expect("load")
+        one.expect("load")
+        one.tell("answer 1")
+        one.tell("answer 1")
+        one.expect("got 1 1")
+
+    @each(LIBRARIES)
     def test_the_local_cache_is_bounded_in_size_and_time(self, one):
         exercise(one.open(local_ttl=600))
         one.open(local_ttl=600, local_size=1).loads("a", 1)

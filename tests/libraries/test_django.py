@@ -127,6 +127,16 @@ class Pages(unittest.TestCase):
         until(lambda: get() != old)
         assert seen[-1] == old
 
+    def test_a_nested_page_gives_its_tags_to_the_outer_one(self) -> None:
+        waits, prefix = cache.stats()["waits"], next(names)
+        inner = cache_page(600, key_prefix=prefix, tags=["inner"])(lambda _: HttpResponse(str(next(numbers))))
+        for view in [cache_page(600, key_prefix=it)(inner) for it in [prefix, next(names)]]:
+            old = view(RequestFactory().get("/")).content
+            assert view(RequestFactory().get("/")).content == old
+            cache.invalidate_tags("inner")
+            assert view(RequestFactory().get("/")).content != old
+        assert cache.stats()["waits"] == waits
+
     def test_async_views_and_late_renders(self) -> None:
         @cache_page(600, key_prefix=next(names))
         async def view(request: Any) -> SimpleTemplateResponse:

@@ -5,6 +5,7 @@ import os
 import random
 import subprocess
 import unittest
+from collections import namedtuple
 from dataclasses import dataclass, make_dataclass
 from datetime import date, datetime, timedelta
 from decimal import Decimal
@@ -46,6 +47,13 @@ class Values(unittest.TestCase):
         for original in (value(draw, 4) for _ in range(300)):
             assert repr(codec.loads(codec.dumps(original))) == repr(original)
         self.assertRaisesRegex(TypeError, "Row", TypedJson().dumps, Row(1))
+
+    def test_further_attributes_and_classes(self) -> None:
+        order, pair = make_dataclass("Order", ["count"])(2), namedtuple("Pair", "a b")(1, 2)
+        order.parts = [pair, pydantic.HttpUrl("http://localhost/a"), pydantic.SecretStr("s")]
+        codec = TypedJson(type(order), *map(type, order.parts))
+        copy = codec.loads(codec.dumps(order))
+        assert vars(copy) == vars(order) and copy.parts[0].b == 2
 
     def test_plain_entries_are_read_and_those_of_other_classes_replaced(self) -> None:
         name = next(names)

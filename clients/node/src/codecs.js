@@ -32,6 +32,8 @@ const BUILT_IN = {
   Set: { encode: (it) => [...it], decode: (it) => new Set(it) },
   Map: { encode: (it) => [...it], decode: (it) => new Map(it) },
   Buffer: { encode: (it) => it.toString("base64"), decode: (it) => Buffer.from(it, "base64") },
+  Uint8Array: { encode: (it) => Buffer.from(it), decode: (it) => new Uint8Array(it) },
+  URL: { encode: String, decode: (it) => new URL(it) },
   Object: { encode: Object.entries, decode: Object.fromEntries },
   bigint: { encode: String, decode: BigInt },
   number: { encode: String, decode: Number },

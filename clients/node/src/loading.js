@@ -56,7 +56,7 @@ class Load {
     runningLoads++;
     try {
       // A nested load takes no permit, because the outer loads might hold them all.
-      if (this.items.some(({ entry }) => entry.state === "down") && ![this, ...this.#outer].some((load) => load.hasPermit)) {
+      if (this.items.some(({ entry }) => entry.state === "down" && !entry.isFull) && ![this, ...this.#outer].some((load) => load.hasPermit)) {
         await fallbackLoads.acquire(this.call.deadline);
         this.hasPermit = true;
       }

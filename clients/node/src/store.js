@@ -14,6 +14,7 @@ const { millis, now, within } = require("./waiting.js");
  * @property {Buffer | null} token
  * @property {any} value
  * @property {boolean} [isStale]
+ * @property {boolean} [isFull] The server has no memory for a lease. It still serves hits, so loads are not limited as in an outage.
  * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
 
@@ -184,9 +185,13 @@ class Store {
     return this.#send("DEL", name).then(() => empty("busy"), (error) => this.#failed(error));
   }
 
-  /** @param {unknown} cause */
+  /** @param {unknown} cause @returns {Entry} */
   #failed(cause) {
     if (/WRONGTYPE|NOPERM|NOAUTH|WRONGPASS/.test(`${cause}`)) throw new CacheError(`the server refuses the read: ${cause}`, { cause });
+    if (/\bOOM /.test(`${cause}`)) {
+      this.warn("The cache is full, so loaded values are not stored", cause);
+      return { ...empty("down"), isFull: true };
+    }
     if (cause instanceof CacheTimeout) {
       this.#failures++;
       this.#pausedUntil = now() + PAUSE;

@@ -8,12 +8,15 @@ from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from functools import cached_property
 from typing import Any, Protocol
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 SCALARS = (str, int, float, bool, type(None))
 MARK = "$larder"
+OTHERS = "$attributes"
+CLASSES = "dataclasses, enums, named tuples, and pydantic's models, URLs and secrets"
 Conversion = tuple[Callable[[Any], Any], Callable[[Any], Any]]
 
 
@@ -70,28 +73,43 @@ BUILT_IN: dict[type, Conversion] = {
 }
 
 
+def is_derived(kind: type, name: str) -> bool:
+    return name == "__orig_class__" or isinstance(getattr(kind, name, None), cached_property)
+
+
 def conversion_for(kind: Any) -> Conversion:
     """Objects are restored without their validators and `__post_init__`, which could change a value for a second time."""
     if issubclass(kind, Enum):
         return (lambda it: it.value), kind
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return (lambda it: it._asdict()), (lambda fields: kind(**fields))
+    if hasattr(kind, "get_secret_value"):
+        return (lambda it: it.get_secret_value()), kind
+    if hasattr(kind, "unicode_string"):  # pydantic's URLs
+        return str, kind
     is_model = hasattr(kind, "model_fields")
     if not is_model and not hasattr(kind, "__dataclass_fields__"):
-        raise TypeError(f"TypedJson takes dataclasses, enums and pydantic models, not {kind.__name__}")
+        raise TypeError(f"TypedJson takes {CLASSES}, not {kind.__name__}")
     names = list(kind.model_fields) if is_model else [field.name for field in dataclasses.fields(kind)]
 
     def write(value: Any) -> dict[str, Any]:
         fields = {name: getattr(value, name) for name in names}
-        return {**value.__getstate__(), "__dict__": fields} if is_model else fields
+        if is_model:
+            return {**value.__getstate__(), "__dict__": fields}
+        # `__post_init__` may have set attributes that are no fields.
+        others = {name: it for name, it in getattr(value, "__dict__", {}).items() if name not in fields and not is_derived(kind, name)}
+        return {**fields, OTHERS: others} if others else fields
 
     def read(state: dict[str, Any]) -> Any:
+        others = state.pop(OTHERS, {})
         if set(state["__dict__"] if is_model else state) != set(names):
             raise ValueError(f"the fields of {kind.__name__} have changed")
         value = object.__new__(kind)
         if is_model:
             value.__setstate__(state)
         else:
-            for name in names:
-                object.__setattr__(value, name, state[name])
+            for name, it in (state | others).items():
+                object.__setattr__(value, name, it)
         return value
 
     return write, read
@@ -100,7 +118,7 @@ def conversion_for(kind: Any) -> Conversion:
 class TypedJson:
     """JSON that keeps dates, decimals, UUIDs, bytes, tuples, sets and keys of any of these types. It also reads plain JSON.
 
-    The arguments are the dataclasses, enums and pydantic models that values may contain. Reading creates no other classes.
+    The arguments are the further classes that values may contain, such as dataclasses. Reading creates no other classes.
     """
 
     def __init__(self, *classes: type) -> None:
@@ -125,7 +143,7 @@ class TypedJson:
         if kind is dict and all(type(key) is str and key != MARK for key in value):
             return {key: self._mark(item) for key, item in value.items()}
         if kind not in self._conversions:
-            raise TypeError(f"cannot store a {kind.__name__}: convert it, or pass its class to TypedJson")
+            raise TypeError(f"cannot store a {kind.__name__}: convert it, or pass its class to TypedJson, which takes {CLASSES}")
         return {MARK: kind.__name__, "value": self._mark(self._conversions[kind][0](value))}
 
     def _restore(self, fields: dict[str, Any]) -> Any:

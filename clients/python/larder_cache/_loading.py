@@ -105,7 +105,7 @@ class Load:
         if any(entry.token for entry in entries):
             runtime.spawn(self.store.renew(self.entries, self.done))
         # A nested load takes no permit, because the outer loads might hold them all.
-        if any(entry.state == "down" for entry in entries) and not any(load.has_permit for load in (self, *self.outer)):
+        if any(entry.state == "down" and not entry.is_full for entry in entries) and not any(load.has_permit for load in (self, *self.outer)):
             self.has_permit = await runtime.acquire(self.permits, self.call.deadline)
             if not self.has_permit:
                 self.shares_error = False

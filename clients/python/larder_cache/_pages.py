@@ -67,6 +67,8 @@ class Visit:
         self.request, self.verdict, self.tags, self.stale = request, verdict, tags, stale
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
+        self.key = ""
+        self.outer: tuple[Visit, ...] = getattr(request, "_larder_visits", ())
 
     def cached_response(self) -> Any:
         request, began, suffix, store = self.request, now(), "", self.renders.store
@@ -74,8 +76,14 @@ class Visit:
         getattr(request, "_request", request)._cache_update_cache = False
         language = getattr(request, "LANGUAGE_CODE", translation.get_language())
         url = digest(request.build_absolute_uri(), language, timezone.get_current_timezone_name())
+        for outer in self.outer:
+            # The outer page contains this one. It may also hold the lease of the same key, for which this request would wait.
+            outer.tags = [*outer.tags, *self.tags]
+        self.key = f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{request.method}.{url}"
+        if any(outer.key == self.key for outer in self.outer):
+            return None
         for _ in range(LOOKUPS_MAX):
-            self.name = self.cache.make_key(f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{request.method}.{url}{suffix}")
+            self.name = self.cache.make_key(self.key + suffix)
             entry = finish(self.renders.read(self.name, bool(self.tags), began))
             if entry.value:
                 headers, own_variant, stored, response = entry.value
@@ -97,6 +105,7 @@ class Visit:
 
     @contextmanager
     def rendering(self) -> Iterator[None]:
+        self.request._larder_visits = (*self.outer, self)
         try:
             yield
         except BaseException as error:
@@ -104,6 +113,8 @@ class Visit:
             # A thread does it, because an async view fails on the event loop.
             self.renders.engine.runtime.spawn(self.renders.decline(self.name, self.entry, isinstance(error, Http404)))
             raise
+        finally:
+            self.request._larder_visits = self.outer
 
     def finish(self, response: Any) -> Any:
         if callable(getattr(response, "render", None)):

@@ -41,6 +41,8 @@ class Entry:
     # The ID and the start of another caller's lease. A token beside them may store, but must not release.
     lease: bytes | None = None
     leased_at: float = math.inf
+    # The server has no memory for a lease. It still serves hits, so the database needs no protection as in an outage.
+    is_full: bool = False
 
     def owns_lease(self) -> bool:
         return bool(self.token and not self.lease)
@@ -214,6 +216,9 @@ class Store:
     def failed(self, error: Exception) -> Entry:
         if isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError)) or says(error, "WRONGTYPE"):
             raise CacheError(f"the server refuses the read: {error}") from error
+        if isinstance(error, self.exceptions.OutOfMemoryError):
+            self.warn("The cache is full, so loaded values are not stored", error)
+            return Entry("down", is_full=True)
         self.warn("The cache is unavailable, so reads go to the loader", error)
         return Entry("down")
 
