@@ -46,6 +46,19 @@ test("seeded typed values come back unchanged", () => {
   for (const original of Array.from({ length: 300 }, () => value(4))) deepEqual(codec.decode(Buffer.from(codec.encode(original))), original);
 });
 
+test("a paused cache sends nothing until its client has reconnected", async () => {
+  let sent = 0;
+  const silent = { isReady: false, withTypeMapping() {}, sendCommand: () => new Promise(() => void sent++) };
+  const cache = new Cache(silent, "silent", { ...patient, requestTimeout: 0.01 });
+  for (const key of "abc") await cache.getOrLoad(key, () => 1, policy);
+  await sleep(1100);
+  for (const [isReady, expected] of [[false, 3], [true, 4]]) {
+    silent.isReady = isReady;
+    await cache.getOrLoad("d", () => 1, policy);
+    equal(sent, expected);
+  }
+});
+
 test("cached keeps this, and counts", async () => {
   const events = [];
   const cache = new Cache(client, "this", { ...patient, onEvent: (name) => events.push(name) });
@@ -63,7 +76,8 @@ test("a lease is released after a lost connection", async () => {
 /** Returns an instance of Next.js, and a function that starts a request to it. @param {string} name */
 function instance(name, build = "one", connection = client) {
   mkdirSync(build, { recursive: true });
-  const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: [] } };
+  const dynamicRoutes = { "/late/[id]": { fallback: "/late/[id].html", routeRegex: "^/late/[^/]+$" } };
+  const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: [], dynamicRoutes } };
   for (const [file, content] of Object.entries(files)) writeFileSync(`${build}/${file}`, JSON.stringify(content));
   const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
   return [Handler, () => new Handler({ serverDistDir: `${build}/server` })];
@@ -89,6 +103,12 @@ test("a page from before a revalidation is not stored, however the renders overl
     await setPage(request(), "without a miss");
     deepEqual([await visit(request(), "new"), await visit(request(), "newer")], ["new", "new"]);
   }
+});
+
+test("a page with a fallback is rendered by the request that has its lease", async () => {
+  const [, request] = instance("fallback");
+  deepEqual(await request().get("/late/1", { kind: "PAGES" }), { value: null, lastModified: -1 });
+  equal(await request().get("/other", { kind: "PAGES" }), null);
 });
 
 test("a function from before a revalidation is not stored, nor is a page that has joined it", async () => {

@@ -5,6 +5,7 @@ import itertools
 import unittest
 from collections.abc import Callable
 from typing import Any
+from unittest import mock
 
 import django.conf
 from django.contrib.sessions.backends.signed_cookies import SessionStore
@@ -177,6 +178,11 @@ class Moving(unittest.TestCase):
             with one.lock("lock", timeout=600):
                 assert not one.lock("lock").acquire(blocking=False)
         assert get_redis_connection().acl_whoami() == "site"
+
+    def test_a_lock_keeps_fractions_of_a_second(self) -> None:
+        with mock.patch.object(cache._cache, "_run", wraps=cache._cache._run) as run:
+            assert cache.set("short", 1, 0.5, nx=True)
+        assert run.call_args.args[-3:] == ("NX", "PX", 500)
 
     def test_the_options_of_django_redis(self) -> None:
         options = {"SENTINELS": [("127.0.0.1", cluster().sentinel)], "SOCKET_TIMEOUT": 99, "CONNECTION_POOL_KWARGS": {"max_connections": 3}}

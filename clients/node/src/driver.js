@@ -7,6 +7,7 @@
  * @property {string} prefix The client's key prefix, which `send` does not add.
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
+ * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
  */
 
 const AS_BUFFERS = { typeMapping: { ["$".charCodeAt(0)]: Buffer } };
@@ -25,6 +26,7 @@ function driverFor(client) {
 function ioredis(client) {
   return {
     prefix: text(client.options.keyPrefix),
+    isReconnecting: () => client.status === "reconnecting",
     send(words, key) {
       const command = client.callBuffer.apply(BUILDER, words);
       if (client.isCluster && key) command.getKeys = () => [key];
@@ -41,6 +43,7 @@ function nodeRedis(client) {
   const isSentinel = "getMasterNode" in client;
   return {
     prefix: text(client._self?._keyPrefix),
+    isReconnecting: () => !isCluster && !isSentinel && client.isReady === false,
     send(words, key) {
       if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);
       return isSentinel ? client.sendCommand(false, words, AS_BUFFERS) : client.sendCommand(words, AS_BUFFERS);

@@ -111,7 +111,7 @@ class Store {
     const sent = now();
     // After several timeouts in a row, only one read per pause tries the server.
     if (this.#failures >= FAILURES_BEFORE_PAUSE) {
-      if (sent < this.#pausedUntil) return empty("down");
+      if (sent < this.#pausedUntil || this.#driver.isReconnecting()) return empty("down");
       this.#pausedUntil = sent + PAUSE;
     }
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);

@@ -128,10 +128,10 @@ class LeaseAwareClient(RedisCacheClient):
     def has_key(self, key: str) -> bool:
         return is_value(self.get_client(key).get(key))
 
-    def add(self, key: str, value: Any, timeout: int | None) -> bool:
+    def add(self, key: str, value: Any, timeout: float | None) -> bool:
         if timeout == 0:
             return not self._run("EXISTS", key)
-        expiry = () if timeout is None else ("EX", timeout)
+        expiry = () if timeout is None else ("PX", millis(timeout))
         return self._run("SET", key, self._serializer.dumps(value), "NX", *expiry)
 
     def touch(self, key: str, timeout: int | None) -> bool:
@@ -266,6 +266,11 @@ class LarderCache(RedisCache):
 
     def clear(self) -> Any:
         return self._cache.clear(self._pattern("*", "*") if self.key_prefix else None)
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        # Django rounds down to whole seconds, after which a lock of half a second would exclude nobody.
+        seconds = max(0, timeout) if isinstance(timeout, float) else self.get_backend_timeout(timeout)
+        return self._cache.add(self.make_and_validate_key(key, version=version), value, seconds)
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False) -> Any:
         return (self.add if nx else super().set)(key, value, timeout, version)

@@ -17,17 +17,20 @@ function describeBuild(serverDistDir) {
   const { notFoundRoutes, dynamicRoutes = {} } = JSON.parse(read("prerender-manifest.json"));
   const emptyShells = Object.values(dynamicRoutes).filter((it) => config.partialPrefetching && it.response === "empty" && it.remainingPrerenderableParams?.length);
   const patterns = emptyShells.map((it) => new RegExp(it.routeRegex));
+  const fallbacks = Object.values(dynamicRoutes).filter((it) => `${it.fallback}`.endsWith(".html")).map((it) => new RegExp(it.routeRegex));
+  const withoutLocale = (/** @type {string} */ path) => (config.i18n ? path.replace(/^\/[^/]+/, "") : path);
   return {
     // With a deployment ID, all builds have the same BUILD_ID.
     id: digest([read("BUILD_ID"), config.deploymentId].join()).slice(0, 16),
     /**
      * Whether a miss must be reported as an expired entry. Next.js would otherwise bring back the "not found" of the build, or ask
-     * for an empty shell, which only the build can render.
+     * for an empty shell, which only the build can render. With `fallback: true`, it would send a placeholder and leave the lease unused.
      * @param {string} key @param {string} kind
      */
     needsFullRender(key, kind) {
       const path = key.replace(/^.*?\/\$(?=\/)/, "");
-      return kind === "PAGES" ? notFoundRoutes.includes(path) : kind === "APP_PAGE" && patterns.some((it) => it.test(path));
+      if (kind === "PAGES") return notFoundRoutes.includes(path) || fallbacks.some((it) => it.test(withoutLocale(path)));
+      return kind === "APP_PAGE" && patterns.some((it) => it.test(path));
     },
   };
 }
