@@ -22,7 +22,7 @@ def differences() -> Iterator[str]:
     chart = set(find(option, files))
     for name, port in find(r"^(\w+): (\d+)$", "helm/templates/_helpers.tpl"):
         chart.add(("port" if name == "cluster" else f"{name}-port", port))
-    compose = set(find(r'- --(\S+)\n +- "?([^"\n]*)', "compose.yaml"))
+    compose = {(name, value or '""') for name, value in find(r'- --(\S+)\n +- "?([^"\n]*)', "compose.yaml")}
     for name, value in find(option, "recommended/larder.conf"):
         for place, options, exceptions in ("The chart", chart, CHART_EXCEPTIONS), ("Compose", compose, COMPOSE_EXCEPTIONS):
             if name not in exceptions and (name, value) not in options:
