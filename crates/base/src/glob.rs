@@ -14,7 +14,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     run::<false>(pattern, text)
 }
 
-/// As [`matches`], with ASCII letters equal to their other case. A letter behind a backslash inside
+/// As `matches`, with ASCII letters equal to their other case. A letter behind a backslash inside
 /// a class keeps its case, which is how Redis has it.
 #[inline]
 #[must_use]

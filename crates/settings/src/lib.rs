@@ -8,7 +8,7 @@
 //! 3. Gossip carries only a [`Summary`]. Two nodes exchange maps after both have proved the cluster's secret ([`exchange`]).
 //! 4. A change first agrees with the majority of the voters, and succeeds once that majority has stored it. A node that starts
 //!    or joins compares with the same majority. If that does not answer, the node goes by its stored settings ([`Machine`]).
-//! 5. A node announces and confirms only what it has stored ([`file`]). If its disk fails, it still applies newer settings.
+//! 5. A node announces and confirms only what it has stored (`file`). If its disk fails, it still applies newer settings.
 //! 6. A map that holds only search indexes is *public*: members exchange it without the secret, unless one is configured. Applications
 //!    create indexes in clusters that never got a secret, and any member of the bus can already do more harm by claiming slots.
 //!    A public exchange never carries another kind of entry, in either direction.

@@ -2,7 +2,7 @@
 //!
 //! The keyspace, big hashes, big sets and big sorted sets are all tables of records: a key with its value,
 //! a field with its value, a bare member, a member with its score. A record knows nothing of tables,
-//! slots, clocks or policies; it only stores and returns bytes. [`head`] describes the layout.
+//! slots, clocks or policies; it only stores and returns bytes. `head` describes the layout.
 #![allow(unsafe_code)]
 
 pub(crate) mod encoded;

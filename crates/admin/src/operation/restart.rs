@@ -164,7 +164,7 @@ fn restart_node(
     let name = session.layout().name(id);
     let not_back = |survey: &Survey| {
         let is_new = run_id(survey, id).is_some_and(|run| Some(run.as_str()) != old_run);
-        (!is_new).then(|| format!("Node {name} has not been started again."))
+        (!is_new).then(|| format!("Node {name} is not back yet."))
     };
     if old_run.is_some() {
         session.wait_until(|survey| {

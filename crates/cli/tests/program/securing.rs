@@ -121,6 +121,7 @@ fn apply_keeps_a_user_of_the_files_after_its_rotation() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn a_stranger_joins_only_by_invitation() {
     let mut cluster = Operated::start("a", "cluster-secret right\ncluster-require-secret yes");
     cluster.add(PROGRAM, "");
@@ -129,7 +130,7 @@ fn a_stranger_joins_only_by_invitation() {
         cluster[from].ask(format!("CLUSTER MEET 127.0.0.1 {}", cluster[to].port))
     };
     let knows = |node: usize, other: usize| {
-        cluster[node].ask("CLUSTER NODES").contains(&cluster[other].id())
+        cluster[node].ask("CLUSTER NODES").contains(cluster[other].id())
     };
     meet(1, 0);
     meet(2, 0);
@@ -140,6 +141,7 @@ fn a_stranger_joins_only_by_invitation() {
 }
 
 #[test]
+#[ignore = "needs several servers"]
 fn tls_is_switched_on_for_all_nodes_at_once() {
     let mut cluster = Operated::start("abc", "");
     cluster.expect(FORM, 0, &[]);

@@ -17,9 +17,11 @@ pub(super) struct Outcome<V> {
     pub(super) as_of: Instant,
 }
 
+type CrowdsByKey<V> = HashMap<Box<[u8]>, Weak<Crowd<V>>>;
+
 /// The crowds of a cache.
 pub(super) struct Flights<V> {
-    open: Mutex<HashMap<Box<[u8]>, Weak<Crowd<V>>>>,
+    open: Mutex<CrowdsByKey<V>>,
 }
 
 impl<V> Default for Flights<V> {

@@ -1,7 +1,7 @@
 //! The one function that admits a request, and the verdict that the short paths cache.
 //!
-//! Each [`Gate`] answers two questions: whether one request may run ([`Gate::check`]), and which requests of a session pass
-//! without a closer look ([`Gate::opening`]). [`CommandRunner::admit`] asks the first question of every gate. A [`Pass`] holds
+//! Each `Gate` answers two questions: whether one request may run (`Gate::check`), and which requests of a session pass
+//! without a closer look (`Gate::opening`). `CommandRunner::admit` asks the first question of every gate. A [`Pass`] holds
 //! their answers to the second. The short paths ask only the pass, so a new gate closes them without being known there.
 
 use larder_base::time::Millis;

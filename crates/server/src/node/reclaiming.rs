@@ -4,11 +4,11 @@
 //!
 //! | Resident memory that is freed or waits to be, above `maxmemory` | What happens while it grows |
 //! |---|---|
-//! | One [`allowance`] | Empty pages return to the system at once |
+//! | One `allowance` | Empty pages return to the system at once |
 //! | Two to three | Writes wait, and freeing and defragmentation work without pauses |
 //!
 //! The thread has the normal priority and looks by itself. But large values add megabytes in each millisecond for which it sleeps or
-//! waits for a core. So it leaves an [`Alarm`], with which the workers stop writes until it has looked again.
+//! waits for a core. So it leaves an `Alarm`, with which the workers stop writes until it has looked again.
 
 use std::cell::Cell;
 use std::io;

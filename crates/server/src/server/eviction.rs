@@ -50,7 +50,7 @@ fn headroom(maxmemory: usize, empty_server: usize) -> usize {
 }
 
 impl Server {
-    /// Evicts until as much has gone as memory was above the limit, and the [`headroom`], or patience ends: then a later call goes on with
+    /// Evicts until as much has gone as memory was above the limit, and the `headroom`, or patience ends: then a later call goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
     /// go. While writes are held back the data stands still, and commands that may run go on; so it is while data is loading, of
     /// which what goes would come back in part. The caller holds no slot.

@@ -184,7 +184,7 @@ impl<'k> View<'k> {
     }
 
     /// Locks one more slot, wherever it lies; false if it does not become free within that time. Only for who explores
-    /// ([`Keyspace::explore`]), who may try again for as long as it takes.
+    /// (`Keyspace::explore`), who may try again for as long as it takes.
     pub fn lock_further(&mut self, at: Located, patience: Duration) -> bool {
         if self.held(self.db, at.slot).is_some() {
             return true;
