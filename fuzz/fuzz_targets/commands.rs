@@ -228,6 +228,7 @@ impl Data {
             ready: None,
             reserved: &[],
             omitted: None,
+            listable: None,
             reply_max: usize::MAX,
             lacks_memory: false,
             write_refusal: None,
