@@ -163,9 +163,9 @@ class Frameworks(unittest.TestCase):
 
     def test_django(self) -> None:
         place, self.cluster = folder(), Cluster()
-        shutil.copy(HERE / "django_site.py", place)
+        shutil.copy(HERE / "website.py", place)
         self.shell(f"{sys.executable} -m venv venv\n. venv/bin/activate\n{self.pip} --no-compile {DJANGO}", place)
-        ports = self.instances("venv/bin/gunicorn django_site --preload --workers 2 --threads 25 --log-level warning --bind 127.0.0.1:", place)
+        ports = self.instances("venv/bin/gunicorn website --preload --workers 2 --threads 25 --log-level warning --bind 127.0.0.1:", place)
         users = {name: {"Cookie": "sessionid=" + get(ports[0], f"/login/{name}")} for name in ["ada", "grace"]} | {"AnonymousUser": {}}
         with ThreadPoolExecutor(60) as pool:
             assert all(pool.map(lambda port, name: get(port, "/me", users[name]).startswith(name), ports * 60, [*users] * 40))
