@@ -153,7 +153,10 @@ impl Shard {
     pub fn compare_copies(&self) -> Result<BTreeSet<String>> {
         self.await_rewrites()?;
         let primaries: Vec<&Server> = self.nodes.iter().filter(|node| is_primary(node)).collect();
+        // A full primary evicts even for the buffers of a new connection, which would change the data between two digests.
+        let limit: u64 = self.nodes[0].try_connect()?.try_field("maxmemory")?;
         for primary in &primaries {
+            primary.try_ask(format!("CONFIG SET maxmemory {}", 2 * limit))?;
             // A node that has given slots away deletes their keys in the background.
             let mut last = None;
             patiently(|| {
@@ -172,6 +175,9 @@ impl Shard {
         };
         let digests = self.nodes.iter().map(digest).collect::<Result<BTreeSet<_>>>()?;
         ensure!(digests.len() == primaries.len(), "the copies differ: {digests:?}");
+        for primary in &primaries {
+            primary.try_ask(format!("CONFIG SET maxmemory {limit}"))?;
+        }
         self.settle().map(|()| digests)
     }
 
