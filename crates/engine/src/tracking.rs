@@ -297,7 +297,7 @@ pub struct Tracking {
     count: AtomicUsize,
     broadcasts: AtomicUsize,
     redirects: AtomicUsize,
-    /// Held by whoever tells the keyspace what to report: see `Server::observe`.
+    /// Locked while the events that the keyspace reports are changed; see `Server::observe`.
     pub judged: Mutex<()>,
 }
 
