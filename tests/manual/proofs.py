@@ -77,7 +77,11 @@ def generated_logins(stage: Stage, _block: Block) -> None:
 def replaced_at_old_address(stage: Stage, _block: Block) -> None:
     """The first machine returns with an empty disk, and with the files from before the passwords were rotated."""
     stage.run("kill -9 $(cat 10.0.0.1.pid); rm -r 10.0.0.1.pid /var/lib/larder/*", 1)
-    stage.run("ssh 10.0.0.1 sudo systemctl restart larder; larder cluster apply --yes")
+    stage.run("ssh 10.0.0.1 sudo systemctl restart larder")
+    # It may have been the primary, and `apply` refuses to change a cluster until the failover has ended.
+    for host in "10.0.0.2", "10.0.0.4":
+        eventually(partial(stage.run, f"larder cli {host}:6379 set probe 1 | grep -x OK || exit 1"))
+    stage.run("larder cluster apply --yes")
     eventually(lambda: stage.run("larder cluster status"))
     assert stage.run("larder cli get kept").strip() == "value"
 
