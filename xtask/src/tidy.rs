@@ -1,8 +1,10 @@
 //! `cargo xtask tidy`: what the compiler does not check of our habits, read from the text: the head of each file, the
 //! lengths of files and functions, where `unsafe` stands, which crate uses which, and the layers of `server`.
-//! ARCHITECTURE.md is the source of the last three. It also refuses comparisons with the names of commands. It runs no program but git.
+//! ARCHITECTURE.md is the source of the last three. It also refuses comparisons with the names of commands,
+//! and clocks that the server reads past `system::clock`. It runs no program but git.
 
 mod circles;
+mod clocks;
 mod command_names;
 mod layers;
 
@@ -46,6 +48,7 @@ pub fn run() -> Result<()> {
     wrong.extend(unsafe_modules(&architecture, &with_unsafe));
     wrong.extend(edges(&architecture)?);
     wrong.extend(circles::check(&files)?);
+    wrong.extend(clocks::check(&files));
     wrong.extend(layers::check(&architecture, &files));
     let commands = std::fs::read_to_string(root().join(command_names::TABLE))?;
     wrong.extend(command_names::check(&commands, &files));

@@ -18,7 +18,7 @@ pub mod rules;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_commands::cost::{Estimate, LONG_NANOS};
 use larder_config::{Config, Offload};
@@ -27,6 +27,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use self::history::History;
 use self::pool::Pool;
 use self::rules::{Rules, Work};
+use crate::system::clock::Instant;
 
 /// The long work of a server.
 pub struct Scheduler {

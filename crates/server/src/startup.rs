@@ -321,7 +321,7 @@ fn keep_running(
         if rounds.is_multiple_of(10) {
             report_work(server, supervisor, &mut shown);
             save::tick(&**server);
-            server.node.key_stats.tick(std::time::Instant::now());
+            server.node.key_stats.tick(crate::system::clock::Instant::now());
             server.node.certificates.look(&server.node.config(), &server.listeners);
         }
         if let Err(error) = features.start_used(server)

@@ -44,7 +44,7 @@ mod writing;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
@@ -68,7 +68,7 @@ use crate::pubsub::Address;
 use crate::server::Server;
 use crate::server::client_limits::Limits;
 use crate::server::leaving::{Reason, forget};
-use crate::system::clock::{self, Ticks, now};
+use crate::system::clock::{self, Instant, Ticks, now};
 use crate::system::io_uring;
 use crate::telemetry::stats::CommandStats;
 use crate::working_memory::charge::Charge;

@@ -1,11 +1,10 @@
 //! The two states of a connection, for its input and its output, and the reasons for which a request
 //! can wait. This module has no socket and reads no clock.
 
-use std::time::Instant;
-
 use larder_net::Interest;
 
 use crate::scheduler::queues::{Position, Resource};
+use crate::system::clock::Instant;
 
 /// Why the next request of a connection does not run yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

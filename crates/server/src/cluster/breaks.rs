@@ -2,7 +2,9 @@
 //! the same core, and a thread that locks a slot again at once keeps DBSIZE and INFO waiting.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::system::clock::Instant;
 
 const WORK: Duration = Duration::from_micros(500);
 const BREAK: Duration = Duration::from_micros(20);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::membership::{
@@ -36,7 +36,7 @@ use crate::blocking::Waiter;
 use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
 use crate::replication::roles;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
@@ -395,7 +395,7 @@ impl Bus {
             return self.carry_out(action);
         }
         // Scripts that keep the exclusive section from a promotion end themselves.
-        *self.server.node().scheduler.role_change.lock() = Some(std::time::Instant::now());
+        *self.server.node().scheduler.role_change.lock() = Some(Instant::now());
         self.carry_out(action);
         *self.server.node().scheduler.role_change.lock() = None;
     }

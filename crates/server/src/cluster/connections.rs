@@ -1,10 +1,11 @@
 //! Connections to the servers that MIGRATE has sent keys to, kept for its next call.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use super::peer::Peer;
+use crate::system::clock::Instant;
 
 /// Idle connections that are kept for the next MIGRATE, and for how long.
 const KEPT_MAX: usize = 16;

@@ -1,11 +1,10 @@
 //! One connection of the cluster bus.
 
-use std::time::Instant;
-
 use larder_cluster::membership::{LinkId, SendQueue};
 use larder_net::{Interest, Stream};
 
 use super::resolver::Attempt;
+use crate::system::clock::Instant;
 
 /// A connection to another node, with what waits to be sent on it.
 pub(super) struct Link {

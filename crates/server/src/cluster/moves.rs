@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::membership::{Command, CommandError, Event, SlotChange};
 use larder_cluster::replication::{Offset, Stage};
@@ -15,7 +15,7 @@ use larder_protocol::encode::encode_command;
 use super::host::ClusterHost;
 use super::{Request, slot_words};
 use crate::blocking::Waiter;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 
 /// Replicas that say a lower version than this one know no SETSLOT: Redis says none, Valkey 7.2 its own.
 const FIRST_VERSION: u32 = 0x0008_0000;

@@ -4,11 +4,12 @@
 //! Short messages are joined before they are sent.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::limits::{KIB, MIB};
 use parking_lot::Mutex;
 
+use crate::system::clock::Instant;
 use crate::system::log::warning;
 
 /// Bytes that may wait. Beyond that messages are dropped, as on a link that is too slow.

@@ -5,11 +5,12 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::membership::{Event, LinkId};
 use larder_net::{Mailbox, Waker};
 
+use crate::system::clock::Instant;
 use crate::system::log::warning;
 use crate::system::threads;
 

@@ -8,7 +8,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
@@ -33,7 +33,7 @@ use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
 use crate::replication::history::keep_history;
 use crate::replication::lag::Lag;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::notice;
 use crate::system::thread_priority::{Share, give_way};
 use crate::system::threads;

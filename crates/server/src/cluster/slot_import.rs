@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::Slot;
 use larder_base::rng::Rng;
@@ -34,7 +34,7 @@ use crate::durability::region_state;
 use crate::execution::{Caller, Execution, Origin};
 use crate::node::handed_over::{Buffered, HandedOver};
 use crate::request::Request;
-use crate::system::clock::{Ticks, now};
+use crate::system::clock::{Instant, Ticks, now};
 use crate::system::log::notice;
 use crate::system::thread_priority::{Share, give_way};
 use crate::system::threads;

@@ -1,7 +1,5 @@
 //! KEYSTATS: hot keys, big keys, the load of the slots, and samples of keys and events. The status page asks every node with it.
 
-use std::time::Instant;
-
 use larder_base::sort::CompactSort;
 use larder_commands::rules::{Rules, Special};
 use larder_commands::{Args, Command, CommandError, Flags, Group};
@@ -11,6 +9,7 @@ use larder_store::DbIndex;
 use crate::dispatch::runner::{Call, ControlCommand};
 use crate::observe::key_scan;
 use crate::server::users::may_see_key;
+use crate::system::clock::Instant;
 use crate::telemetry::big_keys::{RANGE_SLOTS, Sizes};
 use crate::telemetry::key_events::{Kind, SAMPLE_MAX};
 

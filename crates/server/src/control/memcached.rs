@@ -2,7 +2,7 @@
 //! [`larder_commands::items`], each stands for a Redis command.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::routing::RoutingNode;
 use larder_commands::rules::{Merge, Rules, Special};
@@ -20,7 +20,7 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::observe;
 use crate::regions::setup::refuse_in_region;
 use crate::server::Server;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::threads;
 
 /// Empties the database, now or at an expiration time.

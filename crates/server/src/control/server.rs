@@ -260,7 +260,7 @@ fn swapdb(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErro
 }
 
 fn time(call: &mut Call<'_, '_, '_>, _: Args<'_>) -> Result<(), CommandError> {
-    let since = std::time::SystemTime::now()
+    let since = crate::system::clock::time_of_day()
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap_or(Duration::ZERO);
     let mut reply = call.reply();

@@ -12,7 +12,7 @@ mod reload;
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::replication::Offset;
 use larder_engine::restrictions::Restriction;
@@ -30,6 +30,7 @@ use super::rewrite::{self, Rewrite};
 use crate::blocking::Waiter;
 use crate::client::depends::Depends;
 use crate::config::{AppendFsync, Config};
+use crate::system::clock::Instant;
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 

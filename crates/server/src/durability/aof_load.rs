@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, BufRead};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::layout::WorkKind;
 use larder_cluster::nodes_conf::NodesConf;
@@ -34,7 +34,7 @@ use crate::config::Config;
 use crate::config::folder::sync_folder;
 use crate::node::compression::Arrivals;
 use crate::node::long_work::Meter;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::{escaped, notice, warning};
 use crate::system::writeback::Flushing;
 

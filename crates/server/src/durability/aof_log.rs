@@ -2,7 +2,7 @@
 //! disk. When that is done, and what happens where it fails, the thread decides.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicationId};
@@ -17,7 +17,7 @@ use crate::durability::aof_files::Started;
 use crate::durability::gate::Watermark;
 use crate::durability::journal::{Marks, Part, Reader};
 use crate::node::Node;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 
 /// From this age on replies wait. A tenth of the second is for the way of a reply that has passed: its worker looks at the
 /// clock once in each turn.

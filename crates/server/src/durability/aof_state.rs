@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
 
 use crate::blocking::Waiter;
+use crate::system::clock::Instant;
 use crate::system::watchdog::Watchdog;
 
 /// Bytes that the AOF may lag behind before commands are held back.

@@ -66,9 +66,8 @@ pub fn given_up() -> io::Error {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
+    use crate::system::clock::Instant;
 
     #[test]
     fn short_delays_are_gathered_and_long_ones_end_when_nobody_waits() {

@@ -6,7 +6,7 @@ use std::io::{self, BufRead, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{TrySendError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::number;
 use larder_base::slot::Slot;
@@ -34,7 +34,7 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::node::compression::Arrivals;
 use crate::search::stored;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::tier::Loading;

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::layout::WorkKind;
 use larder_engine::restrictions::Restriction;
@@ -22,6 +22,7 @@ use super::save_state::SaveError;
 use super::{aof_base, cut, rdb_file};
 use crate::config::Config;
 use crate::node::Node;
+use crate::system::clock::Instant;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;

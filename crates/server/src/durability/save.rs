@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::sync_channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::layout::WorkKind;
 use larder_engine::restrictions::Restriction;
@@ -25,7 +25,7 @@ use super::save_state::{Job, Picture, SaveError};
 use super::{cut, leftovers};
 use crate::config::Config;
 use crate::config::folder::sync_folder;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::{notice, warning};
 use crate::system::supervisor::Supervisor;
 use crate::system::thread_priority::{self, Share};

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::SyncSender;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::restrictions::{Restriction, Restrictions};
 use larder_persist::rdb::{Version, WriteError};
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::point::Point;
 use super::predecessor::Predecessor;
 use crate::config::{Config, FieldTtlFormat};
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 
 /// How saving stands; INFO shows it.
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! The answer of /readyz. An orchestrator sends clients only to ready nodes, and restarts the next node only when the last
 //! one is ready again.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::Slot;
 use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::replication::primary::LinkState;
 use crate::server::Server;
+use crate::system::clock::Instant;
 
 /// The node timeouts in which a failover ends, even if its first election fails.
 const FAILOVER_TIMEOUTS: u32 = 5;

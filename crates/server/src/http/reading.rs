@@ -5,7 +5,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use larder_acl::User;
 use larder_commands::Args;
@@ -18,7 +17,7 @@ use crate::dispatch::runner::Call;
 use crate::dispatch::runner::Scratch;
 use crate::server::Server;
 use crate::server::held_settings::needs_settings;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 
 /// The reply of a control command that only reads; `None` if it fails. The caller has checked the user's permission.
 pub fn run(server: &Server, user: &Arc<User>, peer: SocketAddr, args: Args<'_>) -> Option<Value> {

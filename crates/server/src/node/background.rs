@@ -7,10 +7,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_store::{Record, Trash};
 
+use crate::system::clock::Instant;
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;
 

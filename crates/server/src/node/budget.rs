@@ -15,7 +15,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, LazyLock, OnceLock, Weak};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::restrictions::Restriction;
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use super::compression::FirstTraining;
 use super::held_victims::HeldVictims;
 use super::reclaiming::Reclaiming;
 use crate::config::{Config, MemoryLimit};
+use crate::system::clock::Instant;
 
 /// What a percentage of `maxmemory` gets in addition, so that small caches have room for buffers of a fixed size.
 const BASE_BYTES: u64 = 30_000_000;

@@ -5,7 +5,7 @@ mod catching_up;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_compression::Samples;
 use larder_store::compression::{Census, Outcome, Pass, Plan};
@@ -15,6 +15,7 @@ use larder_store::{DbIndex, Keyspace};
 pub use self::catching_up::{Arrivals, FirstTraining};
 use super::chores::{self, HOLD};
 use super::{Node, NodeHost};
+use crate::system::clock::Instant;
 use crate::system::log::notice;
 
 const LOOK: Duration = Duration::from_millis(200);

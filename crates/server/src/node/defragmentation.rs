@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_heap::{CHUNK, Compaction, Usage};
 use larder_store::defragment::Defragmenter;
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use super::chores::{self, HOLD};
 use super::{Node, NodeHost};
 use crate::config::Config;
+use crate::system::clock::Instant;
 
 /// Between two looks at the heap.
 const LOOK: Duration = Duration::from_millis(100);

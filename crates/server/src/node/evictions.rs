@@ -1,7 +1,7 @@
 //! The statistics of eviction: how many keys each policy evicted, and how long they had been idle.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_store::eviction::census::KeptTotals;
 use larder_store::eviction::{Eviction, Policy, Pool};
@@ -9,6 +9,7 @@ use larder_store::per_thread::PerThread;
 use parking_lot::Mutex;
 
 use crate::config::EvictionPolicy;
+use crate::system::clock::Instant;
 
 /// Powers of two of milliseconds.
 const AGES: usize = 40;

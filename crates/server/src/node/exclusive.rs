@@ -3,12 +3,13 @@
 //! Short requests go on while it waits for long work. It then stops each worker at the end of its turn, so busy workers cannot starve it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Node;
 use super::client_slots::{Others, WorkerState};
+use crate::system::clock::Instant;
 
 /// How long a thread waits for the first state, or a worker for the section itself.
 const PATIENCE: Duration = Duration::from_millis(5);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_commands::{Args, CommandError};
 use larder_protocol::Reply;
@@ -14,7 +14,7 @@ use larder_script::{
 use parking_lot::RwLock;
 
 use crate::config::REDIS_VERSION;
-use crate::system::clock::Ticks;
+use crate::system::clock::{Instant, Ticks};
 
 /// How long a library may take to register its functions.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(500);

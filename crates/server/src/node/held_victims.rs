@@ -3,10 +3,12 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_store::{DbIndex, Keyspace};
 use parking_lot::Mutex;
+
+use crate::system::clock::Instant;
 
 /// Writes go on until memory exceeds `maxmemory` by this fraction of it.
 pub const EXCESS_SHARE: usize = 64;

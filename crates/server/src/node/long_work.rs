@@ -3,10 +3,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use larder_cluster::layout::{Work, WorkKind};
 use parking_lot::Mutex;
+
+use crate::system::clock::Instant;
 
 /// All running work.
 #[derive(Default)]

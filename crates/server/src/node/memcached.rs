@@ -1,9 +1,9 @@
 //! What a node keeps for its memcached clients beside their items.
 
-use std::time::Instant;
-
 use larder_base::time::Millis;
 use parking_lot::Mutex;
+
+use crate::system::clock::Instant;
 
 /// The state of the memcached ports.
 #[derive(Default)]

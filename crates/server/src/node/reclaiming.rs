@@ -16,13 +16,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
 use super::memory::AllocatorFigures;
 use super::{Node, NodeHost};
+use crate::system::clock::Instant;
 use crate::system::resident;
 use crate::system::threads;
 

@@ -1,12 +1,12 @@
 //! Connects the scheduler's rules with the real locks, the memory budget and the workers' mailboxes.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use super::Node;
 use super::worker_messages::WorkerMessage;
 use crate::scheduler::queues::Resource;
 use crate::scheduler::rules::{Conditions, Rules};
+use crate::system::clock::Instant;
 
 impl Node {
     /// Changes the scheduler's state, and wakes the requests whose turn has come. For those of the

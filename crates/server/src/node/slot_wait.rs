@@ -6,12 +6,13 @@
 //! more for it instead of polling in vain.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_store::View;
 
 use crate::client::flow::Wait;
 use crate::scheduler::queues::Resource;
+use crate::system::clock::Instant;
 
 thread_local! {
     /// When a request of this worker last found a slot held for long.

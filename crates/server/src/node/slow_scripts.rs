@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::Instant;
 
 use larder_commands::CommandError;
 use larder_protocol::Reply;
 use larder_script::Scripts;
 use parking_lot::Mutex;
+
+use crate::system::clock::Instant;
 
 /// What is answered while a script holds up who would serve.
 pub const BUSY_WITH_SCRIPT: CommandError = CommandError::text(

@@ -7,13 +7,13 @@
 //! Any thread can sum the reports with `Snapshot::take`, and read typed rows from `observe::sections`; INFO only prints these
 //! rows.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
 use crate::node::client_slots::WorkerState;
 use crate::server::Server;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::telemetry::reports::{Board, Clients, Lent, Update};
 
 /// A read waits this long for a loop turn to end. It does not wait at all for a turn that is older.

@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::Engine;
 use larder_store::{DbIndex, RecordRef};
@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::observe::key_sample;
 use crate::observe::snapshot::TABLE_BYTES_PER_KEY;
 use crate::server::Server;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
 use crate::system::threads;
 use crate::telemetry::big_keys::{Sample, Sizes};

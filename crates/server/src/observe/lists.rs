@@ -1,6 +1,6 @@
 //! Metrics with labels: one table each for listeners, commands, errors, databases, certificates and eviction policies.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use larder_store::DbIndex;
 
@@ -241,7 +241,10 @@ fn certificates(snapshot: &Snapshot<'_>) -> Vec<Certificate> {
     let certificates = roles.map(|(role, expiry)| match expiry {
         Some(expiry) => {
             // An expired certificate has no time left.
-            let valid_for = expiry.until.duration_since(SystemTime::now()).unwrap_or_default();
+            let valid_for = expiry
+                .until
+                .duration_since(crate::system::clock::time_of_day())
+                .unwrap_or_default();
             Certificate { role, serial: expiry.serial, valid_for }
         }
         None => Certificate { role, serial: "none".to_owned(), valid_for: Duration::ZERO },

@@ -2,7 +2,6 @@
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
 
 use larder_base::hash::KeyHasher;
 
@@ -17,6 +16,7 @@ use crate::observe::paused::Paused;
 use crate::observe::snapshot::Snapshot;
 use crate::observe::turns;
 use crate::pubsub::Space;
+use crate::system::clock::Instant;
 
 const fn of(count: usize) -> Value {
     Count(count as u64)
@@ -550,6 +550,6 @@ static EXECUTABLE: LazyLock<String> = LazyLock::new(|| {
 });
 
 fn clock_usec() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    let since = crate::system::clock::time_of_day().duration_since(std::time::UNIX_EPOCH);
     since.map_or(0, |since| u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }

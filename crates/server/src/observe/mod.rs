@@ -39,12 +39,13 @@ mod users;
 mod working_memory;
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::dispatch::runner::Call;
 use crate::observe::collect::Scope;
 use crate::observe::snapshot::Snapshot;
 use crate::server::Server;
+use crate::system::clock::Instant;
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::reports::Lent;
 use crate::telemetry::stats::CommandStats;

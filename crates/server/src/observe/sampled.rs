@@ -2,13 +2,14 @@
 //!
 //! Redis samples its memory figures ten times a second. Here a reader takes the sample, so an idle server pays nothing.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::config::machine;
 use crate::node::Node;
 use crate::node::memory::AllocatorFigures;
+use crate::system::clock::Instant;
 
 const AGE_MAX: Duration = Duration::from_millis(100);
 /// A sample of memory is also renewed when the used memory has changed by this much, because INFO shows their ratios.

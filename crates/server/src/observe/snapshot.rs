@@ -4,7 +4,6 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use larder_base::time::Millis;
 use larder_store::DbIndex;
@@ -13,7 +12,7 @@ use crate::config::Config;
 use crate::observe::replication_status::ReplicationStatus;
 use crate::observe::sampled::{self, ProcessMemory};
 use crate::server::Server;
-use crate::system::clock::{self, now};
+use crate::system::clock::{self, Instant, now};
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::reports::{Clients, Totals, UsedCommands};
 use crate::telemetry::stats::Stats;

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_store::eviction::census::{Census, Exempt, KeptTotals};
 
@@ -11,6 +11,7 @@ use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::{Bytes, Number};
 use crate::observe::metric::Value::{self, Absent, Count};
 use crate::server::Server;
+use crate::system::clock::Instant;
 
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 const REVIEW_PAUSE: Duration = Duration::from_secs(1);

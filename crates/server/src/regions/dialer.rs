@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::sort::CompactSort;
 use larder_cluster::layout::Address;
@@ -21,7 +21,7 @@ use super::host::{Peer, RegionHost};
 use super::outgoing::{self, Session};
 use super::wire::{HANDSHAKE, Wire, lost};
 use super::{rules, time};
-use crate::system::clock::uptime_ms;
+use crate::system::clock::{Instant, uptime_ms};
 use crate::system::threads;
 
 const TICK: Duration = Duration::from_millis(50);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_regions::link::{Beat, Ledger, NodeAddress};
 use larder_regions::{Member, Slots};
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use crate::cluster::host::ClusterHost;
 use crate::replication::primary::Primary;
+use crate::system::clock::Instant;
 use crate::system::log::warning;
 
 /// The time between two marks on a link.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::Slot;
 use larder_cluster::layout::Address;
@@ -16,7 +16,7 @@ use super::time;
 use super::wire::{HANDSHAKE, Wire};
 use crate::client::connection::Client;
 use crate::node::handed_over::HandedOver;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
 use crate::system::threads;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::replication::Offset;
 use larder_engine::Engine;
@@ -19,7 +19,7 @@ use super::time;
 use super::wire::Wire;
 use crate::cluster::slot_stream::{Garbled, Requests};
 use crate::replication::lag::Lag;
-use crate::system::clock::uptime_ms;
+use crate::system::clock::{Instant, uptime_ms};
 use crate::system::log::notice;
 
 /// The bytes that are taken from the journal or from a comparison at a time, so that a large key travels in many frames.

@@ -1,7 +1,7 @@
 //! The switch to the second merge rules. A primary asks every node of the other regions whether it knows them, and learns from
 //! the answers whether its own cluster does. The rules then become a part of the settings, which are saved and replicated.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::replication::ReplicaState;
 use larder_commands::CommandError;
@@ -13,6 +13,7 @@ use super::host::{Findings, Peer, RegionHost};
 use super::{file, primary};
 use crate::durability::region_state;
 use crate::node::Node;
+use crate::system::clock::Instant;
 use crate::system::log::notice;
 
 /// The time that replicas get to connect again after a restart, a failover or a broken link.

@@ -1,14 +1,14 @@
 //! Steps of the wall clock. A step ends the links of this server, and its stamps keep to the earlier time. A handshake in which
 //! the wall clocks agree confirms the new time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::Engine;
 use larder_regions::link::{AHEAD_MS_MAX, Hello, LinkError};
 use larder_regions::{Marks, Reading, Stamp};
 
 use super::host::RegionHost;
-use crate::system::clock::{now, uptime_ms};
+use crate::system::clock::{Instant, now, uptime_ms};
 
 /// For this long after a step, the server confirms no other region's clock, since one faulty time source may have stepped both.
 const DOUBT: Duration = Duration::from_secs(20);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_regions::link::Beat;
@@ -14,7 +14,7 @@ use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
 use super::{claim, dialer, file, rules, time};
 use crate::durability::region_state;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
 use crate::system::threads;
 

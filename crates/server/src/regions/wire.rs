@@ -3,11 +3,13 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_net::{ReadOutcome, Stream, Until, WriteOutcome};
 use larder_regions::link::{Frames, LinkError, Message, put_frame};
 use parking_lot::Mutex;
+
+use crate::system::clock::Instant;
 
 /// How long a peer may take to answer while a link starts.
 pub const HANDSHAKE: Duration = Duration::from_secs(3);

@@ -2,9 +2,11 @@
 //! it costs this server much and will probably end the same way.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+
+use crate::system::clock::Instant;
 
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// A replica that has not been dropped for this long has recovered or is gone.

@@ -11,7 +11,7 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{Decision, Offset, ReplicaState, Stage, SyncRequest};
@@ -33,7 +33,7 @@ use crate::client::session::Role;
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::save_state::SaveError;
 use crate::node::budget::Transfer;
-use crate::system::clock::{now, uptime_ms};
+use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 use sharing::Waiting;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::replication::Position;
 use larder_persist::rdb::Version;
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use crate::config::Config;
 use crate::durability::journal::Reader;
 use crate::node::budget::Transfer;
+use crate::system::clock::Instant;
 
 /// What a copy must be for a replica: those who agree can share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

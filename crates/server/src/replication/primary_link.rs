@@ -10,7 +10,7 @@ use std::io;
 use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::membership::SyncRefusal;
 use larder_cluster::replication::{
@@ -28,7 +28,7 @@ use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::apply::{Applier, ApplyError};
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::system::threads;

@@ -1,7 +1,7 @@
 //! Becoming a replica, and a primary again. The role changes only in the exclusive section.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::replication::{Position, ReplicationId};
 use larder_commands::Flags;
@@ -17,7 +17,7 @@ use crate::durability::point::Point;
 use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
 
 /// Follows a primary from now on. What this server holds stays until the primary sends all of its data; if it

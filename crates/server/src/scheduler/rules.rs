@@ -6,12 +6,13 @@
 //! 3. No long request overtakes a request that waits for one of its slots or for the exclusive
 //!    section. Short requests may use a slot while its waiter waits for something else.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::pubsub::Address;
 
 use super::departed::Departed;
 use super::queues::{Position, Queues, Resource};
+use crate::system::clock::Instant;
 
 /// A background thread that has not asked for the exclusive section within this time has given up.
 const WISH_KEPT: Duration = Duration::from_millis(100);

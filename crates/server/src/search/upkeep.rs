@@ -3,13 +3,13 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_search::shown;
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::{LiveIndex, Progress, SearchHost};
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::notice;
 use crate::system::threads;
 

@@ -6,7 +6,7 @@ mod credit;
 
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
@@ -21,6 +21,7 @@ use crate::node::evictions::{Ages, Evictor};
 use crate::node::{held_victims, reclaiming};
 use crate::search::documents;
 use crate::server::Server;
+use crate::system::clock::Instant;
 use crate::telemetry::stats::Stats;
 use crate::tier::{ColdVictims, Runtime};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::limits::{HANDSHAKE_MS_MAX, KIB, RESERVE_LOGIN_MS_MAX};
 use larder_net::{Interest, Mailbox, Reactor, ReadOutcome, Stream, Token, Wait};
@@ -18,7 +18,7 @@ use super::Server;
 use crate::client::connection::Admitted;
 use crate::client::reserve::Guest;
 use crate::node::worker_messages::WorkerMessage;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::warning;
 use crate::system::thread_priority::{Share, give_way};
 use crate::system::threads;

@@ -3,7 +3,7 @@
 //!
 //! The deletion is an ordinary expiry: it leaves a tombstone that removes only what this region holds, so the regions converge.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
@@ -12,6 +12,7 @@ use larder_engine::reporting::{self, Ready};
 use larder_store::DbIndex;
 
 use crate::server::Server;
+use crate::system::clock::Instant;
 use crate::telemetry::stats::Stats;
 
 /// How long one command may be held up. The next one goes on.

@@ -3,13 +3,14 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::bus::{self, Decoded, HEADER_BYTES, Introduction, flags};
 use larder_cluster::nodes_conf::NodesConf;
 use larder_net::{Stream, TlsConfig};
 
 use crate::config::Config;
+use crate::system::clock::Instant;
 
 /// A member that is silent delays the start by this time.
 const TIMEOUT: Duration = Duration::from_millis(500);

@@ -3,15 +3,26 @@
 //! time is from UTC.
 //!
 //! Two readings of the system clock would be a noticeable share of a pipelined GET.
+//!
+//! The server reads time only through this module, which `cargo xtask tidy` checks. A unit test can
+//! therefore replace all clocks of its thread. Other builds contain none of that code.
 #![allow(unsafe_code)]
+
+#[cfg(test)]
+pub mod simulated;
 
 use std::mem::MaybeUninit;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+#[cfg(not(test))]
+pub use std::time::Instant;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use larder_base::time::Millis;
 use rustix::time::{ClockId, clock_gettime};
+
+#[cfg(test)]
+pub use self::simulated::Instant;
 
 /// Nanoseconds a tick, times 2^32; 0 = ticks are the system clock's nanoseconds.
 static SCALE: AtomicU64 = AtomicU64::new(0);
@@ -39,6 +50,10 @@ impl Ticks {
     /// Now.
     #[inline]
     pub fn now() -> Ticks {
+        #[cfg(test)]
+        if let Some(nanos) = simulated::read() {
+            return Ticks(nanos);
+        }
         if SCALE.load(Ordering::Relaxed) == 0 { Ticks::of_system() } else { Ticks(counter()) }
     }
 
@@ -46,6 +61,10 @@ impl Ticks {
     #[inline]
     pub fn nanos_since(self, earlier: Ticks) -> u64 {
         let ticks = self.0.saturating_sub(earlier.0);
+        #[cfg(test)]
+        if simulated::is_on() {
+            return ticks;
+        }
         match SCALE.load(Ordering::Relaxed) {
             0 => ticks,
             scale => {
@@ -68,12 +87,26 @@ impl Ticks {
 
 /// Now, by the system's clock.
 pub fn now() -> Millis {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = time_of_day().duration_since(UNIX_EPOCH).unwrap_or_default();
     Millis(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// The same at the clock's full resolution.
+#[inline(always)]
+pub fn time_of_day() -> SystemTime {
+    #[cfg(test)]
+    if let Some(nanos) = simulated::read() {
+        return UNIX_EPOCH + simulated::BOOTED + Duration::from_nanos(nanos);
+    }
+    SystemTime::now()
 }
 
 /// A clock that never jumps and, unlike `Instant`, goes on while the machine is suspended: the other nodes' clocks do.
 pub fn uptime() -> Duration {
+    #[cfg(test)]
+    if let Some(nanos) = simulated::read() {
+        return Duration::from_nanos(nanos);
+    }
     #[cfg(target_os = "linux")]
     const CLOCK: ClockId = ClockId::Boottime;
     #[cfg(not(target_os = "linux"))]
@@ -157,6 +190,10 @@ fn counter() -> u64 {
 
 /// The CPU time of the calling thread in nanoseconds. This costs a system call.
 pub fn thread_cpu_nanos() -> u64 {
+    #[cfg(test)]
+    if let Some(nanos) = simulated::cpu_nanos() {
+        return nanos;
+    }
     let ran = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     ran.tv_sec.unsigned_abs() * 1_000_000_000 + ran.tv_nsec.unsigned_abs()
 }

@@ -5,7 +5,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
@@ -81,7 +81,7 @@ pub fn line(level: Level, text: &str) {
         return;
     }
     let (format, time) = *FORM.lock();
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = crate::system::clock::time_of_day().duration_since(UNIX_EPOCH).unwrap_or_default();
     let offset_s = clock::local_offset_s(i64::try_from(since.as_secs()).unwrap_or(0));
     let line = render(format, level, &timestamp(time, since, offset_s), &escaped(text));
     let _ = match FILE.get() {

@@ -1,13 +1,13 @@
 //! The largest keys, the size of each range of slots, and a sample of all keys, as `observe::key_scan` has found them.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use larder_base::Slot;
 use larder_store::DbIndex;
 use parking_lot::Mutex;
 
 use super::commandlog::shortened_argument;
+use crate::system::clock::Instant;
 
 /// Slots are reported in ranges of this many.
 pub const RANGE_SLOTS: usize = 64;

@@ -7,7 +7,7 @@
 //! statistics need anyway.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::Slot;
 use larder_base::sort::CompactSort;
@@ -16,6 +16,7 @@ use larder_store::keyspace::Located;
 use parking_lot::Mutex;
 
 use super::commandlog::shortened_argument;
+use crate::system::clock::Instant;
 
 /// At most one command in 2^3 is sampled, and at least one in 2^24.
 const SHIFT_MIN: u32 = 3;

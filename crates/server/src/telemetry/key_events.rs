@@ -3,13 +3,14 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_store::DbIndex;
 use parking_lot::Mutex;
 
 use super::commandlog::shortened_argument;
 use super::hot_keys::{LINGER, ticket};
+use crate::system::clock::Instant;
 
 /// The most events that are kept, and the most keys of a sample.
 pub const SAMPLE_MAX: usize = 4096;

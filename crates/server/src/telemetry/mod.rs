@@ -29,7 +29,7 @@ pub struct KeyStats {
 
 impl KeyStats {
     /// Fades the counts, and ends sampling that nobody wants. To be called once a second.
-    pub fn tick(&self, now: std::time::Instant) {
+    pub fn tick(&self, now: crate::system::clock::Instant) {
         self.events.tick(now);
         self.hot.serve_events(self.events.is_on());
         self.hot.tick(now);

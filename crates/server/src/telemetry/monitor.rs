@@ -1,7 +1,7 @@
 //! MONITOR: every command that runs, shown to those who asked.
 
 use std::fmt::Display;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
 use larder_commands::{Args, Command, Flags};
 use larder_engine::Engine;
@@ -73,7 +73,8 @@ impl Monitors {
         command: &Command,
         args: Args<'_>,
     ) {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since =
+            crate::system::clock::time_of_day().duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut line =
             format!("+{}.{:06} [{} {from}]", since.as_secs(), since.subsec_micros(), db.0)
                 .into_bytes();

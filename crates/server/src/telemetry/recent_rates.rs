@@ -1,7 +1,7 @@
 //! The recent past of one worker: rates over the last second and a half, and the largest buffers of the
 //! last seconds. Beaten ten times a second by the worker; knows no connections.
 
-use std::time::Instant;
+use crate::system::clock::Instant;
 
 /// Samples that a rate is the mean of.
 const SAMPLES: usize = 16;

@@ -4,7 +4,6 @@
 //! order, and counters never run backwards. This module knows neither the server nor the locks of the states.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 
@@ -12,6 +11,7 @@ use super::recent_rates::{Activity, RecentRates};
 use super::stats::{CommandStats, Stats};
 use crate::client::connection::Connection;
 use crate::client::view::ClientView;
+use crate::system::clock::Instant;
 
 /// Totals over a set of connections.
 #[derive(Clone, Copy, Debug, Default)]

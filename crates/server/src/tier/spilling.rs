@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_store::Keyspace;
@@ -13,7 +13,7 @@ use larder_tier::{Batch, WriteError};
 use super::{Obstacle, PATIENCE_MICROS, Runtime, State, Tier, TierHost, micros, rest, wake};
 use crate::node::Node;
 use crate::node::budget::Spilling;
-use crate::system::clock::{now, thread_cpu_nanos};
+use crate::system::clock::{Instant, now, thread_cpu_nanos};
 use crate::system::log::{notice, verbose, warning};
 
 /// The least that one write should hold, because it is padded to a whole block.

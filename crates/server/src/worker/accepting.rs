@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_net::{AcceptError, Interest, SpareDescriptor, Stream, Token};
 use parking_lot::MutexGuard;
@@ -12,6 +12,7 @@ use super::{LISTENERS, Worker};
 use crate::client::connection::Admitted;
 use crate::node::client_slots::WorkerState;
 use crate::node::listening::BoundListener;
+use crate::system::clock::Instant;
 use crate::system::log::warning;
 
 /// How long a worker without descriptors does not look for connections.

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::Engine;
 use larder_net::Interest;
@@ -21,6 +21,7 @@ use crate::node::Node;
 use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerMessage;
 use crate::pubsub::{Address, Space};
+use crate::system::clock::Instant;
 
 /// The connections that one turn examines, and so the most that move at once.
 const MOVES_MAX: usize = 128;
@@ -133,7 +134,8 @@ impl Worker {
         let (server, to) = (Arc::clone(&self.server), group.first()?.1);
         let workers = &server.node.workers;
         let other = workers.get(to).filter(|other| other.stand_ins.lock().is_empty())?;
-        let mut target = other.state.try_lock_until(until)?;
+        let mut target =
+            other.state.try_lock_for(until.saturating_duration_since(Instant::now()))?;
         // Waiting here could deadlock with the exclusive section, or with a move in the other direction.
         let mut source = workers.get(self.number)?.state.try_lock()?;
         for (token, _) in group {

@@ -9,14 +9,14 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::MutexGuard;
 
 use super::Worker;
 use super::moving::Moves;
 use crate::node::client_slots::WorkerState;
-use crate::system::clock::Ticks;
+use crate::system::clock::{Instant, Ticks, thread_cpu_nanos};
 
 /// A worker with this load is saturated.
 const SATURATED: usize = 900;
@@ -54,9 +54,7 @@ impl Done {
         if let (Some(ran @ 1..), Some(waited)) = (numbers.next(), numbers.next()) {
             return Done { worked, ran, waited };
         }
-        let ran = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
-        let [seconds, nanos] = [ran.tv_sec, ran.tv_nsec].map(|n| u64::try_from(n).unwrap_or(0));
-        Done { worked, ran: seconds * 1_000_000_000 + nanos, waited: 0 }
+        Done { worked, ran: thread_cpu_nanos(), waited: 0 }
     }
 }
 

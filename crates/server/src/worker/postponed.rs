@@ -2,7 +2,6 @@
 //! stands in the slot's queue like a request, so that long requests do not overtake its clients.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use larder_commands::Args;
 use larder_engine::reporting::Ready;
@@ -14,6 +13,7 @@ use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;
 use crate::request::Request;
 use crate::scheduler::queues::{Position, Resource};
+use crate::system::clock::Instant;
 
 /// No connection has a token from here on.
 const TOKENS: u64 = 1 << 63;

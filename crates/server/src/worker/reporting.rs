@@ -1,7 +1,5 @@
 //! Runs a request that reads metrics, such as INFO, after collecting the reports of all workers. It knows no command.
 
-use std::time::Instant;
-
 use larder_commands::Args;
 use parking_lot::MutexGuard;
 
@@ -14,7 +12,7 @@ use crate::client::flow::Wait;
 use crate::dispatch::outcome::Retry;
 use crate::node::client_slots::WorkerState;
 use crate::observe::collect::Scope;
-use crate::system::clock::Ticks;
+use crate::system::clock::{Instant, Ticks};
 
 impl Worker {
     /// Returns the connection, unless it was closed, and whether the request ran. While another worker is in the middle of

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Scope, ScopedJoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_commands::Args;
@@ -22,7 +22,7 @@ use crate::node::worker_messages::{StandInState, WorkerMessage};
 use crate::scheduler::Ticket;
 use crate::scheduler::rules::{Rules, Work};
 use crate::server::Server;
-use crate::system::clock::Ticks;
+use crate::system::clock::{Instant, Ticks};
 use crate::telemetry::reports::{Clients, Lent};
 use crate::telemetry::stats::{CommandStats, Stats};
 

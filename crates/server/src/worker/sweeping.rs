@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_engine::reporting;
@@ -21,6 +21,7 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use crate::node::client_slots::WorkerState;
 use crate::node::worker_messages::WorkerMessage;
+use crate::system::clock::Instant;
 
 /// The time of one step.
 const STEP: Duration = Duration::from_micros(250);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_engine::reporting::Ready;
@@ -17,7 +17,7 @@ use crate::dispatch::recorder::CommandRecorder;
 use crate::node::client_slots::{self, WorkerState};
 use crate::observe::collect::Scope;
 use crate::server::Server;
-use crate::system::clock::uptime_nanos;
+use crate::system::clock::{Instant, uptime_nanos};
 use crate::telemetry::recent_rates::Activity;
 use crate::telemetry::stats::Stats;
 

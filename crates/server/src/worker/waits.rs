@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_engine::restrictions::Restriction;
 use parking_lot::MutexGuard;
@@ -17,7 +17,7 @@ use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;
 use crate::scheduler::queues::Resource;
 use crate::scheduler::rules::{Conditions, Rules};
-use crate::system::clock::{Ticks, uptime_nanos};
+use crate::system::clock::{Instant, Ticks, uptime_nanos};
 
 /// The waiting requests of one worker.
 #[derive(Default)]

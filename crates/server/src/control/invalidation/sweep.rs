@@ -1,7 +1,7 @@
 //! Deletes the selected keys of some slots, in turns. It holds one slot at a time and reads no value. The deletions are ordinary
 //! UNLINKs, so replicas, the AOF, tracking and waiting clients need to know nothing of it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::{Rng, Slot, SlotSet, glob, number};
 use larder_commands::cache::selection::Selection;
@@ -18,6 +18,7 @@ use crate::dispatch::runner::Call;
 use crate::dispatch::running::caller;
 use crate::execution::{Execution, Origin};
 use crate::request::Request;
+use crate::system::clock::Instant;
 
 /// After each turn the request passes the gates again, and its worker sends the deletions to the replicas.
 const TURN: Duration = Duration::from_millis(1);

@@ -3,7 +3,7 @@
 //! Nothing here touches data, so no reply has to wait for a disk.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::limits::KIB;
 use larder_commands::rules::{Forwarding, Special};
@@ -27,7 +27,7 @@ use crate::node::worker_messages::WorkerMessage;
 use crate::request::Request;
 use crate::server::shutdown_state::ShutdownOptions;
 use crate::server::{Server, shutdown};
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 
 /// Between two rounds over the connections, at least.
 const REST: Duration = Duration::from_millis(5);

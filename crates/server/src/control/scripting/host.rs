@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_acl::User;
 use larder_commands::cost::LONG_NANOS;
@@ -32,7 +32,7 @@ use crate::durability::record::{Copies, Transaction};
 use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
 use crate::request::Request;
-use crate::system::clock::Ticks;
+use crate::system::clock::{Instant, Ticks};
 use crate::system::cpu_stopwatch;
 use crate::telemetry::monitor;
 

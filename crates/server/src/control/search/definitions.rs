@@ -1,7 +1,7 @@
 //! The commands that create, alter and drop indexes. They run in the exclusive section.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::slot::Slot;
 use larder_commands::rules::Replay;
@@ -23,7 +23,7 @@ use crate::request::Request;
 use crate::search::rights::{Proposal, refusal};
 use crate::search::{INDEXED, LiveIndex, Progress, stored};
 use crate::server::Server;
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 use crate::system::log::notice;
 
 /// Keys that FT.DROPINDEX deletes between two looks at the clock.

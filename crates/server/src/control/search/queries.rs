@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_acl::{CommandId, KeyUse, User};
 use larder_base::Rng;
@@ -32,6 +32,7 @@ use crate::search::cursors::{Opening, Owner};
 use crate::search::rights::acl_call;
 use crate::search::{INDEXED, LiveIndex, Progress, documents, fault};
 use crate::server::Server;
+use crate::system::clock::Instant;
 
 /// How long a request works on the event loop, and between two checks of its timeout.
 pub(super) const TURN: Duration = Duration::from_millis(1);

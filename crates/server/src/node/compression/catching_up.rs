@@ -6,7 +6,6 @@
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Instant;
 
 use larder_engine::restrictions::Restriction;
 use larder_store::Keyspace;
@@ -16,6 +15,7 @@ use larder_store::settings::Compression;
 use super::super::Node;
 use super::super::chores::HOLD;
 use super::{samples_one_in, train};
+use crate::system::clock::Instant;
 
 /// This much data has enough samples for a dictionary.
 const FIRST_BYTES: usize = 4 << 20;

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_cluster::replication::Offset;
 use larder_engine::journal::Reader;
@@ -16,6 +16,7 @@ use larder_net::Until;
 use super::{End, LOOK_SOON, ReplicaSender};
 use crate::replication::host::ReplicationHost;
 use crate::replication::spool::Spool;
+use crate::system::clock::Instant;
 use crate::system::log::warning;
 
 /// Spooling begins when this part of the room is used, because a burst of writes outruns the disk.

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Instant;
 
 use larder_cluster::layout::WorkKind;
 use larder_cluster::replication::Position;
@@ -28,6 +27,7 @@ use crate::replication::gathering::{Piece, Recipe, SyncRequest, Temporary, Ticke
 use crate::replication::history::keep_history;
 use crate::replication::host::ReplicationHost;
 use crate::replication::lifecycle::mark_full_sync;
+use crate::system::clock::Instant;
 use crate::system::log::{notice, warning};
 use crate::system::thread_priority::{self, Share};
 use crate::system::threads;

@@ -4,7 +4,9 @@
 //! socket does not prove that nothing is left there: the rest may wait for TCP's own acknowledgement. So a report that nobody waits
 //! for is sent after a silence, in which the stream of a dead primary would have ended, and only seldom while data flows.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::system::clock::Instant;
 
 /// Longer than TCP usually delays its acknowledgements.
 const SILENCE: Duration = Duration::from_millis(50);

@@ -4,7 +4,7 @@
 //! would reset it and discard them, so the replica closes only its sending side. A live primary then ends the stream too.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::limits::MIB;
 use larder_base::time::Millis;
@@ -12,7 +12,7 @@ use larder_cluster::replication::Output;
 use larder_net::{ReadOutcome, Until};
 
 use super::{Call, End, Wire};
-use crate::system::clock::now;
+use crate::system::clock::{Instant, now};
 
 /// The total time to wait for a stream that does not end, which covers one retransmission. A primary that has already been silent
 /// for this long is not waited for.

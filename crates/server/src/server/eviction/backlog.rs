@@ -4,7 +4,9 @@
 //! after each step. Meanwhile it evicts only what keeps memory from growing again.
 
 use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use crate::system::clock::Instant;
 
 /// The time between two steps.
 pub const REST: Duration = Duration::from_millis(1);

@@ -228,7 +228,7 @@ fn an_unknown_name_takes_as_long_as_a_wrong_password() {
     // Long enough that nothing else counts.
     let password = vec![b'x'; 1 << 20];
     let took = |name: &[u8]| {
-        let begun = std::time::Instant::now();
+        let begun = crate::system::clock::Instant::now();
         assert!(server.users.log_in(name, &password).is_none());
         begun.elapsed()
     };

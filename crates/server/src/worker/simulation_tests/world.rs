@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use larder_base::rng::Rng;
 use larder_net::{Mailbox, Reactor, Wait};
@@ -17,6 +17,7 @@ use crate::durability::apply::tests::server_with;
 use crate::node::listening::BoundListeners;
 use crate::node::worker_messages::WorkerHandle;
 use crate::server::Server;
+use crate::system::clock::Instant;
 use crate::worker::Worker;
 use crate::working_memory::Account;
 
