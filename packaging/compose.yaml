@@ -27,6 +27,8 @@ x-node: &node
     - ${LARDER_PASSWORD}
     - --appendonly
     - "yes"
+    - --aof-rely-on-replicas
+    - "yes"
     - --save
     - ""
     - --cluster-databases

@@ -86,6 +86,23 @@ groups:
         annotations:
           summary: "Replica {{ $labels.slave_ip }}:{{ $labels.slave_port }} has acknowledged nothing for {{ $value }} seconds."
 
+      - alert: LarderReplicaNotInSync
+        expr: redis_replicas_lagging{job=~"larder.*"} > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Replicas of {{ $labels.instance }} are more than a second behind."
+          description: "A failover to one of them would lose writes. `larder cluster status` names them."
+
+      - alert: LarderDiskSlow
+        expr: redis_aof_slow_fsync_seconds{job=~"larder.*"} > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An fsync takes {{ $value }} seconds on {{ $labels.instance }}."
+
       - alert: LarderRepeatedFullSyncs
         expr: increase(redis_replica_resyncs_full{job=~"larder.*"}[30m]) > 5
         labels:

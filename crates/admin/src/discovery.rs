@@ -226,13 +226,7 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         let is_ready = is_ready && (node.is_member || info.text("no_loss_members") == "0");
         *node = node.clone().on_machine(info.text("machine"));
         node.health = if is_ready { Health::Up } else { Health::Unready };
-        node.zone = info.zone();
-        node.is_full = info.is_full();
-        node.unevictable = info.mostly_unevictable();
-        node.write_refusal = info.write_refusal();
-        node.slow_replicas = info.slow_replicas();
-        node.storage_fault = info.storage_fault();
-        node.has_never_synced = info.has_never_synced();
+        info.describe(node);
         (node.has_open_bus, node.unencrypted) = (info.has_open_bus(), info.unencrypted());
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use larder_cluster::layout::{Address, Work};
+use larder_cluster::layout::{Address, Node, Work};
+use larder_cluster::replication::SyncState;
 
 /// The keys that a `maxmemory-policy` may evict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,12 +208,23 @@ impl Info {
             && (!self.is_replica() || self.text("master_link_status") == "up")
     }
 
-    /// The replicas that the node has repeatedly dropped for their lag.
-    #[must_use]
-    pub fn slow_replicas(&self) -> Option<String> {
-        Some(self.text("replicas_too_slow"))
-            .filter(|it| !matches!(*it, "" | "none"))
-            .map(str::to_owned)
+    /// Fills in what a node reports of its memory, its disks and its replication.
+    pub fn describe(&self, node: &mut Node) {
+        let unless_none = |name| {
+            Some(self.text(name)).filter(|it| !matches!(*it, "" | "none")).map(str::to_owned)
+        };
+        node.zone = self.zone();
+        node.is_full = self.is_full();
+        node.unevictable = self.mostly_unevictable();
+        node.write_refusal = self.write_refusal();
+        node.storage_fault = self.storage_fault();
+        node.slow_fsync_ms = self.number("aof_slow_fsync_ms").filter(|ms| *ms > 0);
+        node.diverged_aof = unless_none("aof_diverged_copy");
+        node.slow_replicas = unless_none("replicas_too_slow");
+        node.lagging_replicas = unless_none("replicas_lagging_addresses");
+        node.sync_state = SyncState::named(self.text("replica_sync_state"));
+        node.has_never_synced = self.has_never_synced();
+        node.work = self.work();
     }
 
     /// Its running loads, syncs, saves and slot moves.

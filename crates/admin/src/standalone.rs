@@ -88,14 +88,7 @@ fn assign_roles(survey: &mut Survey, ids: &BTreeMap<Address, NodeId>) {
         }
         if let Some(info) = survey.states.get(&node.id).and_then(|state| state.info.as_ref()) {
             node.health = if info.is_ready() { Health::Up } else { Health::Unready };
-            node.zone = info.zone();
-            node.is_full = info.is_full();
-            node.unevictable = info.mostly_unevictable();
-            node.write_refusal = info.write_refusal();
-            node.slow_replicas = info.slow_replicas();
-            node.work = info.work();
-            node.storage_fault = info.storage_fault();
-            node.has_never_synced = info.has_never_synced();
+            info.describe(node);
         }
     }
 }

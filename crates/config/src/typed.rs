@@ -394,6 +394,8 @@ config! {
     cluster_blacklist_ttl: u64 = "cluster-blacklist-ttl",
     /// Milliseconds after which a node is pinged anew; 0 = as the node timeout says.
     cluster_ping_interval: u64 = "cluster-ping-interval",
+    /// Milliseconds that lagging replicas wait for their primary to load.
+    cluster_restart_wait: u64 = "cluster-restart-wait",
     /// Milliseconds of a failover by hand.
     cluster_manual_failover_timeout: u64 = "cluster-manual-failover-timeout",
     /// Bytes that may be left to send when writes are held back to move a slot; -1 = any, 0 = what comes meanwhile.
@@ -464,6 +466,8 @@ config! {
     aof_timestamp_enabled: bool = "aof-timestamp-enabled",
     /// Checksums are noted in it.
     aof_checksum_enabled: bool = "aof-checksum-enabled",
+    /// A replica that is in sync stands in for the fsync of `everysec`.
+    aof_rely_on_replicas: bool = "aof-rely-on-replicas",
     /// Files that were replaced stay.
     aof_disable_auto_gc: bool = "aof-disable-auto-gc",
     /// File with the process number.

@@ -330,6 +330,7 @@ fn keep_running(
             warning(&format!("A background thread cannot be started: {error}"));
         }
         lifecycle::tick(&**server);
+        cluster::disk::review_marker(&**server);
         crate::server::delayed_flush::tick(server);
         crate::server::damaged_values::tick(server);
         if let Some(memcached) = &mut memcached {

@@ -62,6 +62,10 @@ cache-tags yes
 {{- if not (regexMatch `^v?0\.[1-4]($|[^0-9])` (toString .Values.image.tag)) }}
 cluster-require-secret yes
 acl-filter-listings yes
+{{- /* A release that began without it keeps its bound of one second on unsynced writes. */}}
+{{- if or (empty $present) (contains "listings yes\naof-rely-on-replicas yes" (get $present "larder.conf")) }}
+aof-rely-on-replicas yes
+{{- end }}
 {{- end }}
 {{- if .Values.tier.enabled }}
 storage-provider flash /tier

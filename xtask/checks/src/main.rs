@@ -17,6 +17,8 @@ enum Task {
     Applications(check::applications::Args),
     /// The seconds without writes after partial failures, beside Valkey with Sentinels.
     Outages(check::applications::outages::Args),
+    /// The longest wait of a write with slow disks, lagging replicas and short pauses, beside Valkey.
+    Sweeps(check::applications::outages::Args),
     /// Broken and hostile clients do no harm.
     BadInput(check::bad_input::Args),
     /// The Python and Node libraries, and 200 callers in three languages.
@@ -111,6 +113,7 @@ fn main() -> Result<()> {
         Task::AofMatrix(args) => check::aof_matrix::run(&args),
         Task::Applications(args) => check::applications::run(&args),
         Task::Outages(args) => check::applications::outages::run(&args),
+        Task::Sweeps(args) => check::applications::sweeps::run(&args),
         Task::BadInput(args) => check::bad_input::run(&args),
         Task::Caching(args) => check::caching::run(&args),
         Task::Cities(args) => check::cities::run(&args),

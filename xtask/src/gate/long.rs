@@ -438,6 +438,7 @@ pub const LONG: Tier = Tier {
                  full-disk",
                 ),
                 Check("outages"),
+Check("sweeps"),
             ],
         )
         .at(Timed),

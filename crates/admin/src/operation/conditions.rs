@@ -4,6 +4,7 @@
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Health, Node, Verdict};
+use larder_cluster::replication::SyncState;
 
 use crate::survey::{NodeState, Survey};
 
@@ -88,7 +89,8 @@ pub(super) fn agreed(survey: &Survey, ignored: &[NodeId]) -> Option<String> {
     gap.or_else(|| slots_agreed(survey, ignored))
 }
 
-/// The replicas that answer and are `wanted` are in sync with their primaries.
+/// The replicas that answer and are `wanted` have caught up with their primaries. Their disks are left to [`sound_disks`], because
+/// the commands that replace a node must work beside a bad one.
 pub(super) fn in_sync(
     survey: &Survey,
     ignored: &[NodeId],
@@ -97,10 +99,20 @@ pub(super) fn in_sync(
     let mut replicas =
         answering(survey, ignored).filter(|(node, _)| !node.is_primary() && wanted(node));
     // The link to the former primary may be reported as up for a moment, so the histories are compared as well.
-    let (node, _) =
-        replicas.find(|(node, _)| node.health != Health::Up || survey.lag(node.id).is_none())?;
+    let (node, _) = replicas.find(|(node, _)| {
+        node.health != Health::Up
+            || node.sync_state == Some(SyncState::Lagging)
+            || survey.lag(node.id).is_none()
+    })?;
     let primary = survey.layout.name(node.primary()?);
     Some(format!("Replica {} is not in sync with {primary}.", node.address))
+}
+
+/// No replica that is `wanted` has a bad disk.
+pub(super) fn sound_disks(survey: &Survey, wanted: impl Fn(&Node) -> bool) -> Option<String> {
+    let is_bad = |node: &&Node| wanted(node) && node.sync_state == Some(SyncState::BadDisk);
+    let node = survey.layout.nodes.iter().find(is_bad)?;
+    Some(format!("Replica {} is not in sync: its disk hangs, fails or is full.", node.address))
 }
 
 /// The cluster serves, its nodes agree, and all replicas are in sync.

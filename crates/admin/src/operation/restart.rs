@@ -170,6 +170,7 @@ fn restart_node(
         session.wait_until(|survey| {
             conditions::all_answer(survey)
                 .or_else(|| conditions::calm(survey, &[]))
+                .or_else(|| conditions::sound_disks(survey, |_| true))
                 .or_else(|| writes_new_aof(survey, id))
         })?;
     }

@@ -185,7 +185,12 @@ pub fn best_heir(layout: &Layout, primary: NodeId, ignored: &[NodeId]) -> Option
     candidates
         .filter(|node| !ignored.contains(&node.id))
         .min_by_key(|node| {
-            (node.health != Health::Up, !node.may_fail_over, company(node, others.clone()))
+            (
+                node.health != Health::Up,
+                !node.may_fail_over,
+                node.is_behind(),
+                company(node, others.clone()),
+            )
         })
         .map(|node| node.id)
 }

@@ -36,6 +36,7 @@ mod held_settings;
 mod histories;
 mod http;
 mod import;
+mod in_sync;
 mod init;
 mod invalidation;
 mod io_uring;

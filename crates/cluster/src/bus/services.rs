@@ -17,6 +17,9 @@ const HIDDEN: u16 = 8;
 const NEVER_PROMOTED: u16 = 16;
 const DISK_WORKS: u16 = 32;
 const DISK_FAILS: u16 = 64;
+const BEHIND: u16 = 1 << 10;
+const UNREPLICATED_WRITES: u16 = 1 << 11;
+const TOOK_OVER_BEHIND: u16 = 1 << 12;
 
 /// What a node announces about its services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,6 +34,12 @@ pub struct ServiceNotice {
     pub saw_crash: bool,
     /// Whether its disk has worked for a while. Releases before 0.4 do not say.
     pub disk_works: Option<bool>,
+    /// It is a replica that lags or has a bad disk, and so is not in sync even if its link is up.
+    pub is_behind: bool,
+    /// It is a primary whose AOF has writes that no replica has received for a second.
+    pub has_unreplicated_writes: bool,
+    /// It is a primary that was not known to be in sync when it took over.
+    pub took_over_behind: bool,
 }
 
 impl ServiceNotice {
@@ -42,6 +51,9 @@ impl ServiceNotice {
             (PRIMARY_CRASHED, self.saw_crash),
             (DISK_WORKS, self.disk_works == Some(true)),
             (DISK_FAILS, self.disk_works == Some(false)),
+            (BEHIND, self.is_behind),
+            (UNREPLICATED_WRITES, self.has_unreplicated_writes),
+            (TOOK_OVER_BEHIND, self.took_over_behind),
             (HIDDEN, listing.is_hidden),
             (NEVER_PROMOTED, listing.is_never_promoted),
         ];
@@ -62,6 +74,9 @@ impl ServiceNotice {
             ports: ServicePorts { forward: pair()?, reader: pair()?, sentinel: pair()?, listing },
             serves_copy: flags & SERVES_COPY != 0,
             has_short_lease: flags & SHORT_LEASE != 0,
+            is_behind: flags & BEHIND != 0,
+            has_unreplicated_writes: flags & UNREPLICATED_WRITES != 0,
+            took_over_behind: flags & TOOK_OVER_BEHIND != 0,
             saw_crash: flags & PRIMARY_CRASHED != 0,
             disk_works: (flags & (DISK_WORKS | DISK_FAILS) != 0).then_some(flags & DISK_FAILS == 0),
         })

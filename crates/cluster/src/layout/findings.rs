@@ -5,6 +5,7 @@ use super::{
     Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, StorageFault, Work,
     ranges_text,
 };
+use crate::replication::SyncState;
 use crate::{NodeId, SlotSet};
 
 /// The state of a cluster in a word.
@@ -43,6 +44,12 @@ pub enum Finding {
     RefusesWrites(NodeId, String),
     /// The replicas at these addresses cannot keep up with this node.
     SlowReplicas(NodeId, String),
+    /// The replicas at these addresses are more than a second behind this node.
+    LaggingReplicas(NodeId, String),
+    /// An fsync of this node's AOF takes so many milliseconds.
+    SlowDisk(NodeId, u64),
+    /// This node has kept its former AOF in this folder.
+    DivergedAof(NodeId, String),
     /// The disk of this node, which owns no slots, does not answer.
     BadDisk(NodeId),
     /// This node's storage tier needs attention.
@@ -98,16 +105,7 @@ impl Layout {
         let refusal =
             |node: &Node| Some(Finding::RefusesWrites(node.id, node.write_refusal.clone()?));
         findings.extend(self.owners().filter(|node| node.health == Health::Up).filter_map(refusal));
-        let has_bad_disk = |node: &&Node| {
-            node.slots.is_empty()
-                && matches!(node.write_refusal.as_deref(), Some("DISKHANG" | "MISCONF"))
-        };
-        findings
-            .extend(self.nodes.iter().filter(has_bad_disk).map(|node| Finding::BadDisk(node.id)));
-        let slow = |node: &Node| Some(Finding::SlowReplicas(node.id, node.slow_replicas.clone()?));
-        findings.extend(self.nodes.iter().filter_map(slow));
-        let storage = |node: &Node| Some(Finding::Storage(node.id, node.storage_fault?));
-        findings.extend(self.nodes.iter().filter_map(storage));
+        findings.extend(self.nodes.iter().flat_map(Finding::of_copies));
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
         let disagreeing: Vec<NodeId> = disagreeing.map(|node| node.id).collect();
         if !disagreeing.is_empty() {
@@ -216,6 +214,21 @@ impl Finding {
         Some(finding(node.id))
     }
 
+    /// What is wrong with a node's disks, or with the pace of its replicas.
+    fn of_copies(node: &Node) -> impl Iterator<Item = Finding> {
+        let is_broken = matches!(node.write_refusal.as_deref(), Some("DISKHANG" | "MISCONF"))
+            || node.sync_state == Some(SyncState::BadDisk);
+        let findings = [
+            (is_broken && node.slots.is_empty()).then_some(Finding::BadDisk(node.id)),
+            node.slow_fsync_ms.filter(|_| !is_broken).map(|ms| Finding::SlowDisk(node.id, ms)),
+            node.slow_replicas.clone().map(|it| Finding::SlowReplicas(node.id, it)),
+            node.lagging_replicas.clone().map(|it| Finding::LaggingReplicas(node.id, it)),
+            node.storage_fault.map(|it| Finding::Storage(node.id, it)),
+            node.diverged_aof.clone().map(|it| Finding::DivergedAof(node.id, it)),
+        ];
+        findings.into_iter().flatten()
+    }
+
     /// What the finding means for the cluster. `Healthy` marks a mere notice.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
@@ -225,6 +238,7 @@ impl Finding {
             }
             Finding::OpenMove(OpenMove { is_atomic: true, .. })
             | Finding::Syncing(_)
+            | Finding::DivergedAof(..)
             | Finding::Working(..)
             | Finding::OpenBus(_)
             | Finding::Unencrypted(..)
@@ -237,6 +251,8 @@ impl Finding {
             | Finding::MostlyKept(_)
             | Finding::RefusesWrites(..)
             | Finding::SlowReplicas(..)
+            | Finding::LaggingReplicas(..)
+            | Finding::SlowDisk(..)
             | Finding::BadDisk(_)
             | Finding::Storage(..)
             | Finding::Disagreement(_)
@@ -263,6 +279,9 @@ impl Finding {
             Finding::MostlyKept(_) => "mostly_kept",
             Finding::RefusesWrites(..) => "writes_refused",
             Finding::SlowReplicas(..) => "replica_too_slow",
+            Finding::LaggingReplicas(..) => "replica_lagging",
+            Finding::SlowDisk(..) => "slow_disk",
+            Finding::DivergedAof(..) => "diverged_aof",
             Finding::BadDisk(_) => "bad_disk",
             Finding::Storage(_, StorageFault::Failing) => "storage_failing",
             Finding::Storage(_, StorageFault::Full) => "storage_full",
@@ -310,6 +329,20 @@ impl Finding {
                 "Replica {} cannot keep up with {}, and was dropped repeatedly. Give it a faster link or machine, add shards, or set repl-throttle-writes.",
                 replicas.escape_debug(),
                 name(id)
+            ),
+            Finding::LaggingReplicas(id, replicas) => format!(
+                "These replicas are more than a second behind {}: {}. A failover to one of them would lose writes. Check their network, CPU and disk.",
+                name(id),
+                replicas.replace(',', ", ").escape_debug()
+            ),
+            Finding::SlowDisk(id, ms) => format!(
+                "The disk of {} is slow: an fsync takes {ms} ms. Raise the limits of its volume, or use a faster one.",
+                name(id)
+            ),
+            Finding::DivergedAof(id, folder) => format!(
+                "Node {} was replaced by a replica that may have lacked writes, and has kept its former AOF in {}. Recover what you need, and delete that folder.",
+                name(id),
+                folder.escape_debug()
             ),
             Finding::BadDisk(id) => {
                 format!("The disk of {} hangs, fails or is full. Repair or replace it.", name(id))

@@ -17,6 +17,7 @@ pub use larder_base::address::{Address, BadAddress};
 pub use losses::{Domain, Loss, Share};
 pub use work::{Work, WorkKind};
 
+use crate::replication::SyncState;
 use crate::roster::{Candidate, place_keepers};
 use crate::{NodeId, SlotSet};
 
@@ -66,6 +67,14 @@ pub struct Node {
     pub write_refusal: Option<String>,
     /// The addresses of the replicas that it has repeatedly dropped for their lag.
     pub slow_replicas: Option<String>,
+    /// The addresses of its replicas that are more than a second behind.
+    pub lagging_replicas: Option<String>,
+    /// What it says of its copy, if it is a replica in a cluster. Earlier releases and other products do not say.
+    pub sync_state: Option<SyncState>,
+    /// How long an fsync of its AOF takes, if that is unusually long.
+    pub slow_fsync_ms: Option<u64>,
+    /// The folder in which it has kept an AOF with writes that a failover has lost.
+    pub diverged_aof: Option<String>,
     /// What is wrong with its storage tier.
     pub storage_fault: Option<StorageFault>,
     /// Its own table of slot owners differs from this layout.
@@ -250,6 +259,10 @@ impl Node {
             unevictable: None,
             write_refusal: None,
             slow_replicas: None,
+            lagging_replicas: None,
+            sync_state: None,
+            slow_fsync_ms: None,
+            diverged_aof: None,
             storage_fault: None,
             disagrees: false,
             is_keeper: false,
@@ -277,6 +290,12 @@ impl Node {
             Role::Primary => None,
             Role::Replica(primary) => Some(primary),
         }
+    }
+
+    /// Whether it is a replica that lags or has a bad disk.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        matches!(self.sync_state, Some(SyncState::Lagging | SyncState::BadDisk))
     }
 
     /// Whether it is a primary, with or without slots.

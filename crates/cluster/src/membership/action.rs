@@ -14,13 +14,14 @@ use crate::slot_import::SlotImport;
 /// One thing to do.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Replace nodes.conf by this text (temporary file, rename). Later actions may tell others what it says, so they must wait
-    /// until it is written. If it cannot be, try again or end the process, but execute nothing behind it.
+    /// Replace nodes.conf by this text (temporary file, rename). If that fails, try again or end the process.
     Persist {
         /// The text.
         text: String,
         /// What it must outlive.
         lasting: Lasting,
+        /// Later actions may make promises that rely on the text, so none may run before it is written.
+        is_awaited: bool,
     },
     /// Open a connection to a peer's bus port; answer with `Connected` or `Closed`.
     Connect {
@@ -116,7 +117,7 @@ pub enum Action {
 }
 
 /// What a text of nodes.conf must outlive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lasting {
     /// This process. Another text follows within a second, for the file. So slots move without a file for each step.
     Process,

@@ -14,7 +14,7 @@ use super::core::Core;
 use super::event::FailoverKind;
 use super::node::{Health, Node};
 use super::upkeep_state::{Balance, BalanceStage};
-use crate::bus::{Kind, status};
+use crate::bus::Kind;
 use crate::layout::{self, Address, Finding, Layout, Role};
 
 /// A step that has to wait is tried again after this time, and after this time for each node of the cluster.
@@ -135,10 +135,7 @@ impl Core {
         let mut nodes = self.members.all().filter(|node| !node.handshake && !node.is_failed());
         nodes.find_map(|node| {
             let is_me = node.key == self.members.me.key;
-            let is_in_sync = match is_me {
-                true => self.data.primary_link_up && self.has_caught_up(),
-                false => node.reports(status::REPLICATING),
-            };
+            let is_in_sync = self.is_in_sync(node) && (!is_me || self.has_caught_up());
             let what = match self.notice_of(node) {
                 _ if !is_me && node.data_received < Some(asked) => "has not answered yet",
                 None => "cannot take part",

@@ -30,10 +30,14 @@ impl Core {
             Some(Abstention::Forbidden)
         } else if self.ending {
             Some(Abstention::ShuttingDown)
+        } else if self.data.cannot_save {
+            Some(Abstention::CannotSave)
         } else if self.is_guarded() {
             (!self.keeping.agent.is_member()).then_some(Abstention::NotMember)
         } else if self.outranks_primary() {
             None
+        } else if self.awaits_restart() {
+            Some(Abstention::AwaitsRestart)
         } else if !self.has_recent_data() && !self.may_revive_shard() {
             Some(Abstention::OldData)
         } else if self.is_empty_beside_better() {
@@ -74,6 +78,13 @@ impl Core {
             Abstention::NotMember => {
                 "this replica may lack acknowledged writes. Start a node that has them, or accept the loss with CLUSTER \
                  FAILOVER TAKEOVER ACCEPT-LOSS"
+            }
+            Abstention::AwaitsRestart => {
+                "the primary's AOF has writes that no replica has, so it gets time to restart (cluster-restart-wait). CLUSTER \
+                 FAILOVER FORCE gives those writes up"
+            }
+            Abstention::CannotSave => {
+                "this replica cannot save its cluster configuration. Repair its disk"
             }
             Abstention::PrimaryIsBack => "the primary has restarted and has more data",
         };

@@ -9,7 +9,7 @@ use super::action::{Action, CommandError, LogLevel};
 use super::arriving::Import;
 use super::departed::Departed;
 use super::election::{Abstention, Election};
-use super::event::{Command, DataReport, Event};
+use super::event::{Command, DataReport, Event, LinkId};
 use super::faults::Faults;
 use super::following::{Following, Lag};
 use super::keeping::{Keeping, Revival};
@@ -23,7 +23,7 @@ use super::state::Availability;
 use super::stats::Stats;
 use super::upkeep_state::Upkeep;
 use crate::SlotSet;
-use crate::bus::Address;
+use crate::bus::{Address, Decoded};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
 
@@ -56,6 +56,15 @@ pub(super) struct Disk {
     pub faulty_ticks: u32,
     /// When this primary asked a replica to take over because of it.
     pub asked_at: Option<Millis>,
+}
+
+/// What has arrived while nodes.conf was being saved: see `unsaved`.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Deferred {
+    pub events: Vec<Event>,
+    pub messages: Vec<(LinkId, Decoded)>,
+    /// The size of the messages, including those that were dropped.
+    pub bytes: usize,
 }
 
 /// A node's part in the cluster. See [the module](super) for how to drive it.
@@ -113,6 +122,7 @@ pub struct Core {
     pub(super) upkeep: Upkeep,
     pub(super) keeping: Keeping,
     pub(super) disk: Disk,
+    pub(super) deferred: Deferred,
     pub(super) revival: Revival,
 }
 
@@ -162,6 +172,7 @@ impl Core {
             upkeep: Upkeep::new(start.nonce_key),
             keeping: Keeping::new(my_id, now),
             disk: Disk::default(),
+            deferred: Deferred::default(),
             revival: Revival::default(),
         };
         let saved = conf.as_ref().and_then(|conf| conf.roster.clone());
@@ -182,6 +193,7 @@ impl Core {
         core.claim_slots_of_own_keys();
         let is_alone = core.members.others().next().is_none();
         core.presumed = (is_alone && core.members.me.owns_slots()).then(Presumed::default);
+        core.lag.was_primary = core.members.me.owns_slots();
         core.begin_recovery();
         core.resume_following();
         core.settle();
@@ -194,7 +206,7 @@ impl Core {
         self.expire_manual_failover();
         match event {
             Event::Tick => self.tick(),
-            // Any CONFIG SET comes here. It must not have nodes.conf written, which stops a node whose disk is full.
+            // Any CONFIG SET comes here. Only a change is worth a new nodes.conf.
             Event::Configure(settings) if *settings == self.settings => {}
             Event::Configure(settings) => {
                 let timeout = self.timeout();
@@ -212,7 +224,10 @@ impl Core {
                 self.link_closed(link);
             }
             Event::Accepted { link, peer, local } => self.link_accepted(link, peer, local),
-            Event::Received { link, bytes } => self.link_received(link, bytes),
+            Event::Received { link, bytes } => {
+                self.read_link(link, bytes, |core, message, _| core.receive(link, message));
+            }
+            Event::Saved => self.catch_up_after_save(),
             Event::Data(report) => self.data_reported(report),
             Event::Source(source) => self.source_reached(source),
             Event::Shutdown(step) => self.shutdown_step(step),

@@ -1,7 +1,7 @@
 //! A primary whose disk hangs, fails or is full hands its slots to a replica whose disk works.
 //!
-//! The handover is a coordinated failover, so no acknowledged write is lost. This node falls silent
-//! as soon as it has to save nodes.conf. So the other voters must be a majority without it, and it
+//! The handover is a coordinated failover, so no acknowledged write is lost. This node cannot
+//! save a vote. So the other voters must be a majority without it, and it
 //! stops serving before the election, whose result it may never learn. If it restarts from its
 //! outdated files, it asks the majority before it serves, like any primary.
 
@@ -26,7 +26,17 @@ fn disk_works(node: &Node) -> Option<bool> {
 
 impl Core {
     pub(super) fn has_reliable_disk(&self) -> bool {
-        self.disk.faulty_at.is_none_or(|at| self.since(at) > self.timeout() * PROBATION_TIMEOUTS)
+        let is_over = |at| self.since(at) > self.timeout() * PROBATION_TIMEOUTS;
+        !self.data.cannot_save && self.disk.faulty_at.is_none_or(is_over)
+    }
+
+    pub(super) fn has_bad_disk(&self) -> bool {
+        self.data.cannot_save || self.disk.faulty_ticks >= FAULTY_TICKS_MIN
+    }
+
+    /// A vote must be saved before it is sent, and this node would stand still until then.
+    pub(super) fn may_vote(&self) -> bool {
+        !self.data.cannot_save && !self.is_stepping_aside()
     }
 
     /// Whether a replica may win an election at any moment, without this node hearing of it.
@@ -77,9 +87,7 @@ impl Core {
         let replicas = self.members.replicas_of(self.members.me.key).filter(is_running);
         replicas
             .filter(|it| {
-                disk_works(it) == Some(true)
-                    && it.reports(status::REPLICATING)
-                    && it.reports(status::ELIGIBLE)
+                disk_works(it) == Some(true) && self.is_in_sync(it) && it.reports(status::ELIGIBLE)
             })
             .max_by_key(|it| it.offset)
     }

@@ -61,12 +61,15 @@ pub(super) enum Abstention {
     NoData,
     NotMember,
     PrimaryIsBack,
+    AwaitsRestart,
+    CannotSave,
 }
 
 /// What decides the order among the replicas of one primary, best first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Standing {
     missing_data: std::cmp::Reverse<u64>,
+    has_bad_disk: bool,
     /// Working primaries in the same zone: the fewer, the better is the cluster spread afterwards.
     crowding: usize,
     id: NodeId,
@@ -138,6 +141,7 @@ impl Core {
         });
         Standing {
             missing_data: std::cmp::Reverse(offset),
+            has_bad_disk: node.services.is_some_and(|it| it.disk_works == Some(false)),
             crowding: crowding.count(),
             id: node.id,
         }
@@ -306,7 +310,7 @@ impl Core {
 
     /// A replica asks for this node's vote.
     pub(super) fn vote_requested(&mut self, candidate: NodeKey, request: &Header) {
-        if !self.members.me.is_voter() {
+        if !self.members.me.is_voter() || !self.may_vote() {
             return;
         }
         let Some(node) = self.members.get(candidate) else { return };

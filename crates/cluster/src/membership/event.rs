@@ -61,6 +61,8 @@ pub enum Event {
     /// is opened again), one before each [`Command`], and one at once after [`Action::PauseWrites`](super::Action::PauseWrites)
     /// took effect and when the offset of [`Action::AwaitOffset`](super::Action::AwaitOffset) is reached.
     Data(DataReport),
+    /// The save has ended during which [`Core::handle_unsaved`](super::Core::handle_unsaved) was called.
+    Saved,
     /// In no-loss mode: how far the replicas of this primary are.
     Report(Report),
     /// On a replica: the replication link has reached this server. Send an [`Event::Data`] before, and call
@@ -165,6 +167,14 @@ pub struct DataReport {
     pub disk_fault_ms: Option<i64>,
     /// On a primary: whether it has replicas, and all have lately been given each write before its reply.
     pub replicas_keep_up: bool,
+    /// On a primary: whether no replica has acknowledged what this node had a second ago.
+    pub has_unreplicated_writes: bool,
+    /// On a replica: when the client port of its primary last accepted or held a connection that has not led to a sync.
+    pub primary_reached: Option<Millis>,
+    /// Whether this replica's AOF has fallen behind, in this process or before it started, and has not caught up since.
+    pub has_stale_files: bool,
+    /// Whether the last attempt to save nodes.conf has failed, or hangs.
+    pub cannot_save: bool,
 }
 
 /// A subcommand of CLUSTER that changes something. Node ids are as the user typed them.

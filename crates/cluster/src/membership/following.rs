@@ -12,7 +12,7 @@ use super::event::{DataReport, LinkId};
 use super::node::{Node, NodeKey};
 use crate::bus::{Header, Kind, status};
 use crate::node_id::NodeId;
-use crate::replication::{PrimaryDescription, ReplicationId, Source};
+use crate::replication::{PrimaryDescription, RecentOffsets, ReplicationId, Source};
 
 /// The offset of data that belongs to this shard but cannot be compared: it outranks an empty node and nothing else.
 const SOME_DATA: u64 = 1;
@@ -70,12 +70,18 @@ pub(super) struct Following {
     pub doubted: Option<Millis>,
 }
 
-/// How far a replica is behind its primary.
-#[derive(Clone, Copy, Debug, Default)]
+/// What the module `lag` remembers.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Lag {
-    /// An offset of the primary that the replica has yet to reach, and since when it knows that offset.
-    pub target: Option<(u64, Millis)>,
+    /// The offsets in the primary's heartbeats.
+    pub announced: RecentOffsets,
     pub is_too_long: bool,
+    /// When this node was last a replica, it may have lacked more than a second of writes.
+    pub was_behind: bool,
+    /// This node has owned slots, and has not synced with another primary since.
+    pub was_primary: bool,
+    /// When the primary crashed with unreplicated writes, and until when this replica waits for it.
+    pub restart: Option<(Millis, Millis)>,
 }
 
 impl Core {

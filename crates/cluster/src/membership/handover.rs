@@ -45,13 +45,12 @@ impl Core {
             return Err(SwitchRefusal::InProgress);
         }
         if primary == self.my_id() {
-            let successor =
-                self.choose_successor(None).filter(|it| it.reports(status::REPLICATING));
+            let successor = self.choose_successor(None).filter(|it| self.is_in_sync(it));
             let key = successor.ok_or(SwitchRefusal::NoReplica)?.key;
             self.send_to(key, Body::ManualFailover);
         } else {
             let is_fit = self.followed_node().is_some_and(|node| node.id == primary)
-                && self.data.primary_link_up
+                && self.is_in_sync(&self.members.me)
                 && self.abstention().is_none();
             if !is_fit || self.start_manual_failover(FailoverKind::Coordinated).is_err() {
                 return Err(SwitchRefusal::WrongNode);
@@ -123,6 +122,7 @@ impl Core {
                 let disk_works = node.services.is_none_or(|it| it.disk_works != Some(false));
                 (
                     Some(node.key) == asked,
+                    self.is_in_sync(node),
                     node.reports(status::REPLICATING),
                     disk_works,
                     node.offset,

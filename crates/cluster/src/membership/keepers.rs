@@ -61,12 +61,15 @@ impl Core {
             syncs: self.data.syncs,
             has_aof: self.data.has_aof,
             is_fit: !self.is_cut_off() && !self.is_recovering(),
-            may_stand: !self.settings.replica_no_failover && !self.ending,
+            may_stand: !self.settings.replica_no_failover && !self.ending && !self.data.cannot_save,
             request: self.has_keepers().then(|| self.request()).flatten(),
         }
     }
 
     fn request(&self) -> Option<Request> {
+        if self.data.cannot_save {
+            return None;
+        }
         if self.members.me.is_replica() && self.asks_for_shard() {
             return Some(Request::TakeOver { accept_loss: false });
         }
@@ -152,6 +155,7 @@ impl Core {
                 self.keeping.agent.bind(header.sender, founding, verdict);
             }
             Message::WasInSync { term } => self.vouched_for(header.sender, term),
+            Message::Prepare { .. } | Message::Accept { .. } if !self.may_vote() => {}
             Message::Chosen(roster) if !self.is_own_cluster(&roster) => {}
             message => self.keeping.agent.receive(self.now, header.sender, header.roster, message),
         }

@@ -86,7 +86,6 @@ pub struct RosterStatus {
 pub(super) struct Revival {
     /// On a keeper: the nodes that have their shard's data, and when that was last seen.
     pub in_sync: BTreeMap<NodeId, Millis>,
-    pub is_unsaved: bool,
     /// On a replica: the keepers that vouch for it, and until when.
     pub vouchers: BTreeMap<NodeId, Millis>,
 }

@@ -249,7 +249,13 @@ impl Core {
         node.or_else(|| Some(link?.addresses?.0.to_string())).unwrap_or_default()
     }
 
-    pub(super) fn link_received(&mut self, id: LinkId, bytes: Vec<u8>) {
+    /// Passes each message that these bytes complete to `take`, with the length of its frame.
+    pub(super) fn read_link(
+        &mut self,
+        id: LinkId,
+        bytes: Vec<u8>,
+        take: impl Fn(&mut Core, Decoded, usize),
+    ) {
         self.identify_former_stranger(id);
         let Some(link) = self.links.get_mut(id) else { return };
         // The reader is taken out, since a message may close the link.
@@ -263,7 +269,7 @@ impl Core {
                         {
                             self.stats.bytes_received.count(kind_of(body), frame);
                         }
-                        self.receive(id, message);
+                        take(self, message, frame.len());
                     }
                     Err(malformed) => {
                         self.log(LogLevel::Warning, format!("{}: {malformed}", self.peer_of(id)));

@@ -7,7 +7,7 @@
 //!    [`DataReport`] and a random seed: `Core::new(settings, start, now)`. Open the bus port only then. A core that finds
 //!    its slots in nodes.conf hands them to a replica that has more data.
 //! 2. Pass each [`Event`] to `core.handle(now, event)`, then execute what `core.poll()` returns until it is `None`, **strictly
-//!    in order**: an [`Action::Persist`] must be on disk before the actions behind it begin.
+//!    in order**: an awaited [`Action::Persist`] must be on disk before the actions behind it begin.
 //! 3. `now` is the wall clock of the start plus the time since by a clock that never jumps and goes on while the machine
 //!    sleeps (`CLOCK_BOOTTIME`). Use the same time in [`DataReport`].
 //! 4. Send [`Event::Tick`] at the time of `core.next_tick()`, which is [`TICK_MS`] milliseconds away at most, with an
@@ -45,6 +45,7 @@ mod heartbeat;
 mod held_settings;
 mod keepers;
 mod keeping;
+mod lag;
 mod links;
 mod log_phrases;
 mod manual_failover;
@@ -74,6 +75,7 @@ mod state;
 mod stats;
 mod succession;
 mod tick;
+mod unsaved;
 mod upkeep;
 mod upkeep_state;
 

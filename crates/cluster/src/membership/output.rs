@@ -166,6 +166,7 @@ impl Core {
     fn persist(&mut self) {
         let due = self.due_save();
         let epochs = std::mem::take(&mut self.output.save_epochs);
+        let is_awaited = epochs || self.output.save > Save::Soon || self.output.saved.is_none();
         let lasting = match due {
             _ if epochs => Lasting::PowerCut,
             // A file that replaces a synced one without a sync could lose a keeper's promise in a power cut.
@@ -183,7 +184,7 @@ impl Core {
             self.output.saved_nodes = self.nodes_conf().render_nodes();
         }
         let text = format!("{}{}", self.output.saved_nodes, self.variables().render());
-        self.output.ready.push_back(Action::Persist { text, lasting });
+        self.output.ready.push_back(Action::Persist { text, lasting, is_awaited });
     }
 
     /// How nodes.conf is to be written now, if it is.

@@ -3,12 +3,12 @@
 //! A replica cannot know whether its primary went on without it. But a primary serves only with a
 //! majority of the keepers, so any majority has a keeper that saw the shard's last moments. Each
 //! keeper therefore saves which nodes are in sync, and vouches for those once their primary has
-//! stayed away. A replica stands for election if a majority vouches for it.
+//! stayed away. A replica stands for election if a majority vouches for it. Keepers with full disks cannot
+//! update their lists, so the replica must also know by itself that its files had not fallen behind.
 
 use super::action::LogLevel;
 use super::core::Core;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::status;
 use crate::node_id::NodeId;
 use crate::roster::{Message, Mode};
 
@@ -36,20 +36,14 @@ impl Core {
         let heard = |node: &Node| if node.key == me { Some(self.now) } else { node.data_received };
         let last_in_sync = |node: &Node| {
             let primary = node.primary().and_then(|key| self.members.get(key)).unwrap_or(node);
-            let replicates = match node.key == me {
-                true => self.data.primary_link_up && !self.lag.is_too_long,
-                false => node.reports(status::REPLICATING),
-            };
-            let present = heard(node).filter(|_| replicates || node.owns_slots());
+            let present = heard(node).filter(|_| self.is_in_sync(node) || node.owns_slots());
             let last = present.max(self.revival.in_sync.get(&node.id).copied())?;
             let is_outdated = heard(primary).is_some_and(|at| at.since(last) > self.timeout());
             (!is_outdated).then_some((node.id, last))
         };
         let in_sync = self.members.all().filter_map(last_in_sync).collect();
         let before = std::mem::replace(&mut self.revival.in_sync, in_sync);
-        self.revival.is_unsaved |= !before.keys().eq(self.revival.in_sync.keys());
-        // An attempt to save would silence a node whose disk fails.
-        if self.data.disk_fault_ms.is_none() && std::mem::take(&mut self.revival.is_unsaved) {
+        if !before.keys().eq(self.revival.in_sync.keys()) {
             self.save_soon();
         }
     }
@@ -104,6 +98,7 @@ impl Core {
         roster.keepers.iter().filter(vouches).count() > roster.keepers.len() / 2
             && self.following.last_in_sync.is_none()
             && self.data.has_aof
+            && !self.data.has_stale_files
             && self.has_comparable_data()
             && self.rivals().all(|it| it.offset <= Some(self.shard_offset()))
     }

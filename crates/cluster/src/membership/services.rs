@@ -1,16 +1,11 @@
 //! What the reader and Sentinel ports need from the bus: each node's further ports, and which replicas are fit to be read.
-//!
-//! A replica judges its own lag, by the time that it takes to reach the offsets in its primary's heartbeats. Those do not wait
-//! behind the replication stream.
 
 use super::core::Core;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Extensions, Kind, ServiceNotice, status};
+use crate::bus::{Extensions, ServiceNotice, status};
 use crate::node_id::NodeId;
+use crate::replication::SyncState;
 use crate::routing::Ports;
-
-/// A replica that is further behind serves no reader port. It also asks for its primary's offset this often.
-const LAG_MS_MAX: i64 = 1000;
 
 /// The figures of a node that change too often for the routing table.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,6 +66,12 @@ impl Core {
             serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
             has_short_lease: self.allows_quick_failover(),
             disk_works: Some(self.has_reliable_disk()),
+            is_behind: matches!(self.sync_state(), Some(SyncState::Lagging | SyncState::BadDisk)),
+            has_unreplicated_writes: self.members.me.owns_slots()
+                && self.data.has_unreplicated_writes
+                && self.data.has_aof
+                && self.data.disk_fault_ms.is_none(),
+            took_over_behind: self.members.me.owns_slots() && self.lag.was_behind,
             saw_crash: primary.is_some_and(|it| self.sees_crash(it)),
         };
         let before = self.members.me.services.replace(notice);
@@ -107,7 +108,7 @@ impl Core {
         }
     }
 
-    fn has_reader_port(&self) -> bool {
+    pub(super) fn has_reader_port(&self) -> bool {
         self.settings.services.reader != Ports::default()
     }
 
@@ -118,23 +119,5 @@ impl Core {
             && !self.lag.is_too_long
             && primary.health != Health::Suspected
             && (self.data.primary_link_up || is_last_state)
-    }
-
-    pub(super) fn measure_lag(&mut self) {
-        let Some(primary) = self.followed_node() else { return };
-        let (key, announced) = (primary.key, primary.offset.unwrap_or(0));
-        let is_old = primary.data_received.is_some_and(|at| self.since(at) >= LAG_MS_MAX);
-        if is_old && primary.ping_sent.is_none() && self.has_reader_port() {
-            self.send_ping(key, Kind::Ping);
-        }
-        let (target, since) = *self.lag.target.get_or_insert((announced, self.now));
-        let is_late = self.since(since) > LAG_MS_MAX;
-        // Another primary, or a restarted one, may have a lower offset.
-        if self.data.offset >= target.min(announced) {
-            self.lag.target = None;
-            self.lag.is_too_long &= is_late;
-        } else {
-            self.lag.is_too_long |= is_late;
-        }
     }
 }

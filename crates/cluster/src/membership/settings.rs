@@ -68,6 +68,8 @@ pub struct Settings {
     pub replication_ping_ms: u64,
     /// `cluster-manual-failover-timeout` of Valkey, in milliseconds.
     pub manual_failover_timeout_ms: u64,
+    /// `cluster-restart-wait`, in milliseconds.
+    pub restart_wait_ms: u64,
     /// `cluster-blacklist-ttl` of Valkey, in milliseconds: for how long a forgotten node is not added again.
     pub forget_ms: u64,
     /// Whether lines of the levels verbose and debug are written: in a large cluster they come by the thousands.
@@ -151,6 +153,7 @@ impl Default for Settings {
             replica_validity_factor: 10,
             replication_ping_ms: 10_000,
             manual_failover_timeout_ms: 5_000,
+            restart_wait_ms: 30_000,
             forget_ms: 60_000,
             log_details: false,
             upkeep: UpkeepSettings::default(),

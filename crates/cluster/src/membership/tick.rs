@@ -43,7 +43,7 @@ impl Core {
             }
         }
         self.ask_objectors_again();
-        self.measure_lag();
+        self.tick_lag();
         self.tick_recovery();
         self.tick_manual_failover();
         self.pursue_handover();

@@ -5,12 +5,14 @@
 //! Protocol: the PSYNC2 handshake as Redis 7 and Valkey 8 speak it.
 
 mod history;
+mod in_sync;
 mod link;
 mod replica_state;
 mod snapshot_feed;
 mod source;
 
 pub use history::{Position, ReplicationHistory};
+pub use in_sync::{LAG_MS_MAX, RecentOffsets, SyncState};
 pub use larder_base::replication::{Offset, ReplicationId};
 pub use link::{ACK_GAP_MS, Link, LinkConfig, LinkError, Output, Phase};
 pub use replica_state::{Answer, Capabilities, Decision, ReplicaState, Stage, SyncRequest};

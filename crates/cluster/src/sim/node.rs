@@ -47,6 +47,13 @@ pub struct SimNode {
     pub is_old: bool,
     pub has_aof: bool,
     pub replicas_keep_up: bool,
+    pub has_unreplicated_writes: bool,
+    pub has_stale_files: bool,
+    /// While the process is down for the bus: it has started, and loads its files.
+    pub is_loading: bool,
+    pub primary_reached: Option<Millis>,
+    /// The nodes.conf that the full disk has not taken yet.
+    pub unsaved: Option<String>,
     /// Since when its AOF has failed, if it does until `disk_full_until`.
     pub disk_fault_since: Option<i64>,
     pub data: Data,
@@ -99,6 +106,11 @@ impl SimNode {
             is_old: false,
             has_aof: false,
             replicas_keep_up: true,
+            has_unreplicated_writes: false,
+            has_stale_files: false,
+            is_loading: false,
+            primary_reached: None,
+            unsaved: None,
             disk_fault_since: None,
             data: Data::empty(rng),
             loaded: None,
@@ -128,6 +140,7 @@ impl SimNode {
 
     pub fn start(&mut self, now: i64, seed: u64) {
         self.life += 1;
+        (self.unsaved, self.stalled, self.is_loading) = (None, None, false);
         self.follows = None;
         self.link_up = false;
         self.paused_until = None;
@@ -143,6 +156,13 @@ impl SimNode {
             self.data.promote(&mut Rng::new(!seed));
         }
         self.core = Some(core);
+    }
+
+    pub fn answers_while_stalled(&self, now: i64) -> bool {
+        self.stalled.is_some()
+            && now < self.disk_full_until
+            && !self.is_old
+            && self.core.as_ref().is_some_and(Core::answers_while_unsaved)
     }
 
     pub fn is_up(&self, now: i64) -> bool {
@@ -164,6 +184,10 @@ impl SimNode {
             syncs: false,
             has_aof: self.has_aof,
             replicas_keep_up: self.replicas_keep_up,
+            has_unreplicated_writes: self.has_unreplicated_writes,
+            has_stale_files: self.has_stale_files,
+            primary_reached: self.primary_reached,
+            cannot_save: self.unsaved.is_some(),
             disk_fault_ms: self
                 .disk_fault_since
                 .filter(|_| now < self.disk_full_until)

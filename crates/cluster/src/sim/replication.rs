@@ -14,6 +14,9 @@ impl World {
         }
         let source = self.nodes[node].follows.as_deref().and_then(|host| self.node_at(host));
         let Some(source) = source.filter(|source| *source != node) else { return };
+        if self.nodes[source].is_loading {
+            self.nodes[node].primary_reached = Some(self.nodes[node].clock(self.now));
+        }
         let reachable = self.nodes[source].is_up(self.now)
             && self.passes(node, source)
             && self.passes(source, node);

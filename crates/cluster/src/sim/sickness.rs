@@ -1,4 +1,4 @@
-//! Primaries with bad disks, and shards that restart without their primary.
+//! Nodes with bad disks, lagging replicas, and shards that restart without their primary.
 
 use super::crashes::{
     PRIMARY, check_no_loss, cluster, crash, replicas, set_timeout, successor, watch,
@@ -6,6 +6,8 @@ use super::crashes::{
 use super::data::Data;
 use super::scenarios::for_each_seed;
 use super::world::World;
+use crate::membership::Command;
+use crate::replication::SyncState;
 
 const TIMEOUT: i64 = 3000;
 
@@ -123,7 +125,13 @@ fn a_restarted_shard_comes_back_without_its_primary() {
 #[test]
 fn an_unfit_replica_never_revives_its_shard() {
     type Hindrance = fn(&mut World, usize);
-    let hindrances: [(&str, Hindrance); 5] = [
+    let hindrances: [(&str, Hindrance); 8] = [
+        ("it lagged", |world, node| world.nodes[node].lags = true),
+        ("its disk was full", |world, node| break_disk(world, node, 30_000)),
+        ("no keeper could save that its disk was full", |world, node| {
+            (1..world.nodes.len()).for_each(|node| break_disk(world, node, 30_000));
+            world.nodes[node].has_stale_files = true;
+        }),
         ("it stopped earlier", |world, node| world.stop(node, true)),
         ("its link was down", |world, node| {
             (world.nodes[node].link_up, world.nodes[node].connect_from) = (false, i64::MAX)
@@ -146,4 +154,108 @@ fn an_unfit_replica_never_revives_its_shard() {
         world.run_until(world.now + 10 * TIMEOUT);
         assert_eq!(successor(&world), None, "{name}");
     }
+}
+
+/// Crashes the primary after three seconds in which no replica has received anything.
+fn crash_beside_lagging_replicas(seed: u64, print: bool) -> World {
+    let mut world = with_aof(seed, print);
+    replicas(&world).into_iter().for_each(|node| world.nodes[node].lags = true);
+    world.nodes[PRIMARY].has_unreplicated_writes = true;
+    world.nodes[PRIMARY].replicas_keep_up = false;
+    world.run_until(world.now + 3000);
+    world.stop(PRIMARY, false);
+    for node in replicas(&world) {
+        let state = world.nodes[node].core.as_ref().unwrap().sync_state();
+        assert_eq!(state, Some(SyncState::Lagging));
+        world.nodes[node].lags = false;
+    }
+    world
+}
+
+#[test]
+fn lagging_replicas_wait_for_a_primary_that_loads() {
+    for_each_seed(12, |seed, print| {
+        let mut world = crash_beside_lagging_replicas(seed, print);
+        let [down, loading] = [2800, 20_000].map(|ms| world.rng.below(ms).cast_signed());
+        watch(&mut world, down)?;
+        world.nodes[PRIMARY].is_loading = true;
+        watch(&mut world, loading)?;
+        world.start(PRIMARY);
+        watch(&mut world, 2 * TIMEOUT)?;
+        check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn the_wait_for_a_restart_ends_and_the_late_primary_knows_of_the_loss() {
+    for_each_seed(8, |seed, print| {
+        let mut world = crash_beside_lagging_replicas(seed, print);
+        world.nodes[PRIMARY].is_loading = seed % 8 < 4;
+        watch(&mut world, if seed % 8 < 4 { 29_900 } else { 2900 })?;
+        assert_eq!(successor(&world), None);
+        watch(&mut world, 1500)?;
+        successor(&world).ok_or("no replica has taken over")?;
+        world.nodes[PRIMARY].lags = true;
+        world.start(PRIMARY);
+        watch(&mut world, 1000)?;
+        assert!(world.nodes[PRIMARY].core.as_ref().unwrap().may_hold_lost_writes());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_keeper_with_a_full_disk_keeps_its_primary_in_the_majority() {
+    for_each_seed(6, |seed, print| {
+        let mut world = with_aof(4 * seed + 1, print);
+        // It is a former primary, a replica that must save, or a replica that need not.
+        let sick = usize::from(seed % 3 > 0);
+        break_disk(&mut world, sick, 60_000);
+        if seed % 3 == 1 {
+            world.command(sick, Command::SaveConfig);
+        }
+        watch(&mut world, 2 * TIMEOUT)?;
+        let primary = successor(&world).unwrap_or(PRIMARY);
+        world.stop(3 - primary - sick, seed % 2 == 0);
+        for _ in 0..150 {
+            watch(&mut world, 100)?;
+            world.serves(primary, 0).then_some(()).ok_or("the primary has stopped")?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn bad_disks_beside_other_faults_never_give_a_shard_two_primaries() {
+    for_each_seed(12, |seed, print| {
+        let mut world = with_aof(seed, print);
+        world.nodes[2].is_old = seed % 5 == 0;
+        for _ in 0..12 {
+            let node = world.rng.below_usize(world.nodes.len());
+            let [ms, pause] = [12_000, 4000].map(|ms| world.rng.below(ms).cast_signed());
+            match world.rng.below(6) {
+                _ if world.nodes[node].core.is_none() => world.start(node),
+                0 => world.stop(node, ms % 2 == 0),
+                1 => world.nodes[node].frozen_until = world.now + ms / 3,
+                2 => world.weather.sides = (0..world.nodes.len()).map(|it| it == node).collect(),
+                3 => world.weather.sides.clear(),
+                _ => {
+                    break_disk(&mut world, node, ms);
+                    if ms % 2 == 0 && world.nodes[node].is_up(world.now) {
+                        world.command(node, Command::SaveConfig);
+                    }
+                }
+            }
+            watch(&mut world, pause)?;
+            world.settle();
+        }
+        world.weather.sides.clear();
+        for node in 0..world.nodes.len() {
+            if world.nodes[node].core.is_none() {
+                world.start(node);
+            }
+        }
+        watch(&mut world, 30_000)?;
+        world.check_coverage()?;
+        world.check_account()
+    });
 }

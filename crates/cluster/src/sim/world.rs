@@ -227,7 +227,10 @@ impl World {
             Happening::Connect { .. } | Happening::Replicate | Happening::Write => return None,
         };
         let this = &self.nodes[node];
-        let stalled_until = if this.stalled.is_some() { this.disk_full_until } else { 0 };
+        let answers =
+            !matches!(what, Happening::Tick { .. }) && this.answers_while_stalled(self.now);
+        let stalled_until =
+            if this.stalled.is_some() && !answers { this.disk_full_until } else { 0 };
         Some(this.frozen_until.max(stalled_until)).filter(|until| *until > self.now)
     }
 
@@ -325,10 +328,32 @@ impl World {
 
     pub fn handle(&mut self, node: usize, event: Event) {
         let now = self.nodes[node].clock(self.now);
-        if let Some(core) = &mut self.nodes[node].core {
-            core.handle(now, event);
+        self.end_stall(node);
+        // Other threads than the bus reach the core at any time.
+        let is_of_bus = !matches!(event, Event::Data(_) | Event::Source(_) | Event::Configure(_));
+        let is_unsaved = is_of_bus && self.nodes[node].answers_while_stalled(self.now);
+        match &mut self.nodes[node].core {
+            Some(core) if is_unsaved => {
+                core.handle_unsaved(now, event).into_iter().for_each(|it| self.act(node, it));
+            }
+            Some(core) => core.handle(now, event),
+            None => {}
         }
         self.execute(node);
+    }
+
+    fn end_stall(&mut self, node: usize) {
+        let this = &mut self.nodes[node];
+        if self.now < this.disk_full_until || this.core.is_none() {
+            return;
+        }
+        if let Some(text) = this.unsaved.take() {
+            this.disk = Some(text);
+        }
+        if this.stalled.take().is_some() {
+            self.execute(node);
+            self.handle(node, Event::Saved);
+        }
     }
 
     /// The node that has an address.
@@ -340,13 +365,15 @@ impl World {
 
     fn execute(&mut self, node: usize) {
         let is_disk_full = self.now < self.nodes[node].disk_full_until;
-        self.nodes[node].stalled.take_if(|_| !is_disk_full);
         loop {
             let this = &mut self.nodes[node];
             let Some(core) = this.core.as_mut().filter(|_| this.stalled.is_none()) else { return };
             let Some(action) = core.poll() else { return };
-            if is_disk_full && matches!(action, Action::Persist { .. }) {
-                this.stalled = Some((core.routing(), core.deadline()));
+            if is_disk_full && let Action::Persist { text, is_awaited, .. } = action {
+                this.stalled =
+                    (is_awaited || this.is_old).then(|| (core.routing(), core.deadline()));
+                this.unsaved = Some(text);
+                continue;
             }
             if self.torn_actions > 0 && self.rng.below(1_000_000) < self.torn_actions {
                 self.log(node, "dies between two actions");

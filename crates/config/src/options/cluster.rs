@@ -199,6 +199,12 @@ pub(super) static ROWS: &[Row] = &[
     )
     .synonyms(&[("cpu", "yes"), ("net", "yes"), ("cpu net", "yes"), ("net cpu", "yes")]),
     Row::new(
+        "cluster-restart-wait",
+        Kind::Integer(0, INT),
+        "30000",
+        "Milliseconds that a shard waits at most for a crashed primary to load its AOF, if no replica was in sync; 0 = no wait.",
+    ),
+    Row::new(
         "cluster-manual-failover-timeout",
         Kind::Integer(1, INT),
         "5000",

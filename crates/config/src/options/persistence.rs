@@ -117,5 +117,11 @@ pub(super) static ROWS: &[Row] = &[
         "Adds checksums and the replication offset to the AOF, as annotations that Redis 7 skips.",
     )
     .immutable(),
+    Row::new(
+        "aof-rely-on-replicas",
+        Kind::Bool,
+        "no",
+        "With appendfsync everysec, replies do not wait for a slow fsync while a replica is in sync.",
+    ),
     Row::new("aof-disable-auto-gc", Kind::Bool, "no", "Keeps the old AOF files after a rewrite."),
 ];

@@ -93,13 +93,7 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
             own.address = address;
         }
         own.health = if info.is_ready() { Health::Up } else { Health::Unready };
-        (own.zone, own.is_full) = (info.zone(), info.is_full());
-        own.unevictable = info.mostly_unevictable();
-        own.write_refusal = info.write_refusal();
-        own.slow_replicas = info.slow_replicas();
-        own.work = info.work();
-        own.storage_fault = info.storage_fault();
-        own.has_never_synced = info.has_never_synced();
+        info.describe(own);
         (own.has_open_bus, own.unencrypted) = (info.has_open_bus(), info.unencrypted());
     }
     let states = BTreeMap::from([(id, NodeState { info: Some(info), ..NodeState::default() })]);

@@ -45,6 +45,10 @@ struct Point {
     unsummed: u64,
 }
 
+/// A sync that the owner runs by itself, while it goes on writing.
+#[derive(Debug)]
+pub struct RunningSync(Point);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Health {
     Sound,
@@ -290,6 +294,28 @@ impl<D: Disk> LogSet<D> {
         self.flush()?;
         let current = self.current()?;
         current.sync()?;
+        Ok(current.lasting.mark)
+    }
+
+    /// Writes what was handed over, and returns the file for the owner to sync. Until [`LogSet::end_sync`], the owner may
+    /// only hand over and flush: a failed write-back is reported to just one of two concurrent syncs.
+    ///
+    /// # Errors
+    /// As the disk has them; then it must be mended.
+    pub fn begin_sync(&mut self) -> io::Result<(RunningSync, &D::Writer)> {
+        self.flush()?;
+        let current = self.current()?;
+        Ok((RunningSync(current.written), &current.writer))
+    }
+
+    /// Takes the result of that sync, and returns the mark that is lasting.
+    ///
+    /// # Errors
+    /// That of the sync; then it must be mended.
+    pub fn end_sync(&mut self, sync: RunningSync, result: io::Result<()>) -> io::Result<u64> {
+        let current = self.current()?;
+        result.inspect_err(|_| current.health = Health::Unsynced)?;
+        current.lasting = sync.0;
         Ok(current.lasting.mark)
     }
 
@@ -666,6 +692,20 @@ mod tests {
         let mut set = LogSet::fresh(disk.clone(), "a\\b", None).unwrap();
         assert!(set.roll(0, b"").is_err());
         assert!(read_manifest(&disk, "a\\b").unwrap().is_none());
+    }
+
+    #[test]
+    fn a_sync_beside_writes_covers_only_what_came_before_it() {
+        let mut set = LogSet::fresh(SimulatedDisk::new(), "log", Some(7)).unwrap();
+        set.roll(0, b"").unwrap();
+        set.append(b"one", 3).unwrap();
+        let (sync, _) = set.begin_sync().unwrap();
+        set.append(b"two", 6).unwrap();
+        set.flush().unwrap();
+        assert_eq!(set.end_sync(sync, Ok(())).unwrap(), 3);
+        let (sync, _) = set.begin_sync().unwrap();
+        assert!(set.end_sync(sync, Err(io::ErrorKind::StorageFull.into())).is_err());
+        assert_eq!(set.mend().unwrap(), 3);
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! The bus thread: drives the core by time, by what comes over its connections, and by what clients ask, and does what the core
 //! wants done, in its order. It judges nothing itself.
 
+mod saving;
+
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::membership::{
-    Action, Command, Core, Event, Frame, Lane, Lasting, LinkId, LogLevel, SendQueue, Start,
+    Action, Command, Core, Event, Frame, Lane, LinkId, LogLevel, SendQueue, Start,
 };
 use larder_net::{
     AcceptError, Interest, Listener, Mailbox, PeerAddr, Reactor, ReadOutcome, Stream, TlsConfig,
@@ -33,6 +35,7 @@ use super::resolver::{Attempt, Resolver};
 use super::settings::{port, settings};
 use super::{Request, held_settings, no_loss, slot_import, slots};
 use crate::blocking::Waiter;
+use crate::durability::aof_log::wake_waiting;
 use crate::node::worker_messages::WorkerMessage;
 use crate::replication::primary::Primary;
 use crate::replication::roles;
@@ -49,8 +52,6 @@ const ACCEPTED_MAX: usize = 100;
 const MESSAGE_SENDS_MAX: usize = 8192;
 /// A peer that takes longer to agree on how to encrypt is no node.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
-/// Between two attempts to write nodes.conf.
-const WRITE_AGAIN: Duration = Duration::from_millis(200);
 
 /// See the head of this file.
 pub struct Bus {
@@ -61,7 +62,9 @@ pub struct Bus {
     tokens: HashMap<LinkId, u64>,
     next_token: u64,
     resolver: Resolver,
-    conf: ConfFile,
+    saver: JoinHandle<ConfFile>,
+    /// The bus waits for nodes.conf, and only answers pings.
+    is_saving: bool,
     waiters: HashMap<u64, Waiting>,
     next_ticket: u64,
     moves: Moves,
@@ -120,6 +123,8 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
             .map_err(|error| format!("Cannot watch the cluster bus: {error}"))?;
     }
     let cluster = server.cluster();
+    let saver = cluster.saver.start(conf, PathBuf::from(&config.cluster_config_file));
+    let saver = saver.map_err(|error| format!("No thread for the cluster: {error}"))?;
     let mut data = report(&**server);
     data.loaded.take_if(|_| no_loss::has_lost_its_aof(&**server, text.as_deref()));
     let start = Start { nodes_conf: text, data, ..random_start()? };
@@ -151,7 +156,8 @@ pub fn start(server: &Arc<dyn ClusterHost>) -> Result<JoinHandle<()>, String> {
         links: HashMap::new(),
         tokens: HashMap::new(),
         next_token: LISTENERS_MAX,
-        conf,
+        saver,
+        is_saving: false,
         waiters: HashMap::new(),
         next_ticket: 0,
         moves: Moves::default(),
@@ -188,12 +194,7 @@ impl Bus {
             let wait = u64::try_from(next.since(cluster.clock())).unwrap_or(0);
             let wait = if self.left.is_empty() && cluster.outbox.bytes() == 0 { wait } else { 0 };
             let wait = if self.next_table.try_install(&*server) { wait } else { wait.min(2) };
-            if let Err(error) =
-                self.reactor.poll(Wait::AtMost(Duration::from_millis(wait)), &mut happened)
-            {
-                warning(&format!("The event loop of the cluster bus failed: {error}"));
-                std::thread::sleep(Duration::from_millis(100));
-            }
+            self.poll(Duration::from_millis(wait), &mut happened);
             if let Some(inbox) = cluster.inbox.get() {
                 inbox.drain(&mut requests);
             }
@@ -203,25 +204,9 @@ impl Bus {
             for attempt in self.resolver.take_resolved(&mut self.events) {
                 self.connect(attempt);
             }
-            for event in happened.drain(..) {
-                let token = event.token.0;
-                if token < LISTENERS_MAX {
-                    self.accept(token);
-                    continue;
-                }
-                if event.writable {
-                    self.finish_connecting(token);
-                    self.flush(token);
-                }
-                if event.readable {
-                    self.read(token);
-                }
-            }
+            self.serve_links(&mut happened);
             self.keep_up();
             self.go_on_with_moves();
-            for token in std::mem::take(&mut self.left) {
-                self.read(token);
-            }
             if cluster.clock() >= next {
                 self.limit_queues();
                 self.close_silent();
@@ -236,14 +221,30 @@ impl Bus {
         self.save_at_shutdown();
     }
 
-    /// Brings nodes.conf up to date: start scripts and other servers read that file alone.
-    fn save_at_shutdown(&mut self) {
-        let text = self.server.cluster().core.lock().as_ref().map(Core::render_nodes_conf);
-        match text.map(|text| self.conf.replace(&text, Lasting::PowerCut)) {
-            Some(Err(error)) => {
-                warning(&format!("Could not save the cluster configuration: {error}"))
+    fn poll(&mut self, at_most: Duration, happened: &mut Vec<larder_net::Event>) {
+        if let Err(error) = self.reactor.poll(Wait::AtMost(at_most), happened) {
+            warning(&format!("The event loop of the cluster bus failed: {error}"));
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn serve_links(&mut self, happened: &mut Vec<larder_net::Event>) {
+        for event in happened.drain(..) {
+            let token = event.token.0;
+            if token < LISTENERS_MAX {
+                self.accept(token);
+                continue;
             }
-            Some(Ok(())) | None => self.conf.remove_newest(),
+            if event.writable {
+                self.finish_connecting(token);
+                self.flush(token);
+            }
+            if event.readable {
+                self.read(token);
+            }
+        }
+        for token in std::mem::take(&mut self.left) {
+            self.read(token);
         }
     }
 
@@ -355,6 +356,9 @@ impl Bus {
 
     /// Executes what the core wants, until there is nothing more. The core is not locked meanwhile: workers ask it, too.
     fn obey(&mut self) {
+        if self.is_saving {
+            return self.answer_pings();
+        }
         let server = Arc::clone(&self.server);
         let cluster = server.cluster();
         loop {
@@ -362,6 +366,7 @@ impl Bus {
             let events = std::mem::take(&mut self.events);
             let nothing_new = events.is_empty();
             let held_writes = cluster.holds_writes();
+            let was_in_doubt = !cluster.is_before_deadline(now());
             {
                 let mut core = cluster.core.lock();
                 let Some(core) = &mut *core else { return };
@@ -373,6 +378,9 @@ impl Bus {
             }
             if cluster.holds_writes() != held_writes {
                 server.refresh_pause();
+            }
+            if was_in_doubt && cluster.is_before_deadline(now()) {
+                wake_waiting(server.node(), &server.durability().gate);
             }
             if nothing_new && actions.is_empty() {
                 return;
@@ -409,8 +417,11 @@ impl Bus {
         let wall_time =
             |at: Millis| now().saturating_add(at.since(server.cluster().clock()).max(0));
         match action {
-            Action::Persist { text, lasting } => {
-                server.cluster().saving.during(true, || self.persist(&text, lasting))
+            Action::Persist { text, lasting, is_awaited } => {
+                server.cluster().saver.submit(&text, lasting);
+                if is_awaited {
+                    server.cluster().saving.during(true, || self.await_save());
+                }
             }
             Action::Connect { link, host, port } => {
                 if let Some(attempt) = self.resolver.resolve(link, host, port) {
@@ -494,28 +505,6 @@ impl Bus {
                     None => {}
                 }
             }
-        }
-    }
-
-    /// Nothing that comes behind may happen before this is on disk, so there is no going on without.
-    fn persist(&mut self, text: &str, lasting: Lasting) {
-        let mut told = false;
-        while let Err(error) = self.conf.replace(text, lasting) {
-            if !told {
-                let file = &self.server.node().config().cluster_config_file;
-                warning(&format!(
-                    "Could not save the cluster configuration {file}: {error}. This node takes no part in the cluster until it can."
-                ));
-                told = true;
-            }
-            if self.server.node().stopping.load(Ordering::Acquire) {
-                self.is_unsaved = true;
-                return;
-            }
-            std::thread::sleep(WRITE_AGAIN);
-        }
-        if told {
-            notice("The cluster configuration can be saved again");
         }
     }
 

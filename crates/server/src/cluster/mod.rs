@@ -17,7 +17,7 @@
 //! - `held_settings`: the members, as the settings' state machine needs them;
 //! - [`no_loss`]: keepers and no-loss mode;
 //! - [`sentinel`]: the events and figures of the Sentinel port;
-//! - [`conf_file`]: nodes.conf on disk.
+//! - [`conf_file`]: nodes.conf on disk, which the thread of `saver` writes.
 
 mod breaks;
 pub mod bus;
@@ -41,6 +41,7 @@ pub mod peer;
 mod region_moves;
 pub mod reporting;
 pub mod resolver;
+mod saver;
 pub mod sentinel;
 pub mod settings;
 pub mod shard_functions;
@@ -63,7 +64,7 @@ use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, Event, LinkId, Query, SlotChange, SyncRefusal, Value,
 };
-use larder_cluster::routing::{ClusterState, Role, RoutingTable};
+use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
 use larder_cluster::{SlotImport, fence};
 use larder_config::Config;
 use larder_forward::line::Line;
@@ -137,7 +138,8 @@ pub struct Cluster {
     backlogs: Mutex<BTreeMap<LinkId, usize>>,
     /// How many connections there are.
     links: AtomicUsize,
-    /// The bus thread is saving nodes.conf, and does nothing else meanwhile.
+    saver: Arc<saver::Saver>,
+    /// The bus thread waits for nodes.conf, and at most answers pings meanwhile.
     saving: Watchdog,
     /// Writes are refused because the AOF or the last snapshot has failed.
     disk_error: Watchdog,
@@ -174,6 +176,7 @@ impl Cluster {
             line: Arc::default(),
             backlogs: Mutex::default(),
             links: AtomicUsize::new(0),
+            saver: Arc::default(),
             saving: Watchdog::default(),
             disk_error: Watchdog::default(),
             awaits_replicas: AtomicBool::new(false),
@@ -220,6 +223,21 @@ impl Cluster {
     #[inline]
     pub fn is_before_deadline(&self, now: Millis) -> bool {
         now.0 < self.deadline.load(Ordering::Relaxed)
+    }
+
+    /// Whether this process has been paused, and is about to learn from the other nodes if it still has its role.
+    pub fn is_waking(&self) -> bool {
+        let states = [self.table().state, self.newest.read().state];
+        // The bus thread replaces a deadline that has passed as soon as it runs.
+        let is_unnoticed =
+            states == [ClusterState::Ok; 2] && self.deadline.load(Ordering::Relaxed) != i64::MIN;
+        (is_unnoticed || states.contains(&ClusterState::Down(DownReason::StoodStill)))
+            && self.saving.lasts(1000).is_none()
+    }
+
+    /// See [`Core::may_hold_lost_writes`].
+    pub fn may_hold_lost_writes(&self) -> bool {
+        self.core.lock().as_ref().is_some_and(Core::may_hold_lost_writes)
     }
 
     /// A write is admitted: from now on a replica with older data must not replace this node.

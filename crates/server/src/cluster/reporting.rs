@@ -12,7 +12,7 @@ use super::host::ClusterHost;
 use super::settings::syncs_every_write;
 use super::{Cluster, Request, moves};
 use crate::replication::primary::LinkState;
-use crate::system::clock::now;
+use crate::system::clock::{now, uptime_ms};
 
 impl Cluster {
     /// Whether SETSLOT would do this now.
@@ -90,6 +90,10 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         (source, state.synced, state.link == LinkState::Connected, state.history.id, loaded)
     };
     let is_replica = source.is_some();
+    let reached = {
+        let state = server.replication().state();
+        if state.link == LinkState::Handshake { Some(uptime_ms()) } else { state.handshake_ended }
+    };
     let heard = server.replication().heard.load(Ordering::Relaxed);
     let silent_ms = now().since(Millis(heard)).max(0);
     let offset = match (is_replica, synced) {
@@ -98,6 +102,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         (true, true) => server.engine().journal.end().0.max(u64::from(!slots_with_keys.is_empty())),
         (false, _) => server.engine().journal.end().0,
     };
+    let has_unreplicated_writes = server.replication().in_sync.lock().has_unreplicated_writes;
     DataReport {
         slots_with_keys,
         offset,
@@ -116,6 +121,10 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         has_aof: server.durability().durable().is_some(),
         disk_fault_ms: super::disk::fault_ms(server),
         replicas_keep_up: server.replication().replicas.all_keep_up(),
+        has_unreplicated_writes,
+        primary_reached: reached.map(|at| cluster.clock().saturating_add(at.since(uptime_ms()))),
+        has_stale_files: !cluster.saver.has_marker(),
+        cannot_save: super::disk::cannot_save(server),
     }
 }
 

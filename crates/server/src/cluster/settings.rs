@@ -52,6 +52,7 @@ pub fn settings(config: &Config) -> Settings {
         replica_validity_factor: config.cluster_replica_validity_factor,
         replication_ping_ms: u64::from(config.repl_ping_replica_period) * 1000,
         manual_failover_timeout_ms: config.cluster_manual_failover_timeout,
+        restart_wait_ms: config.cluster_restart_wait,
         forget_ms: config.cluster_blacklist_ttl.saturating_mul(1000),
         no_loss: NoLossSettings {
             copies_min: config.no_loss_copies,
@@ -119,6 +120,14 @@ fn upkeep(config: &Config) -> UpkeepSettings {
         seeds: seeds.map(seed).collect(),
         secret: ClusterSecret::new(config.cluster_secret.reveal()),
         requires_secret: config.cluster_require_secret,
+    }
+}
+
+/// How long a request waits for a primary. By default that is at least five seconds, even if the node timeout is tiny.
+pub fn forward_timeout_ms(config: &Config) -> u64 {
+    match config.forward_timeout {
+        0 => config.cluster_node_timeout.saturating_mul(2).max(5000),
+        given => given,
     }
 }
 

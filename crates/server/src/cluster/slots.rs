@@ -170,6 +170,8 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
     }
     flush_forwarded_caches(server, states, &table);
     server.engine().keyspace.tags().refuse_loads_in(&gained(&server.cluster().table(), &table));
+    let loses_slots = !server.cluster().table().own_slots.difference(&table.own_slots).is_empty();
+    let is_replaced = loses_slots && !server.cluster().is_before_deadline(now());
     server.cluster().install(table);
     // Dormant workers must also learn when an outage began.
     server.node().workers.iter().for_each(|worker| worker.mailbox.wake());
@@ -181,7 +183,7 @@ pub fn reroute(server: &dyn ClusterHost, states: &mut Others<'_>, table: Arc<Rou
             redirect_waiting(server, client);
             // What it wrote may not have reached the new primary.
             client.session.delivery.overflown |=
-                client.session.delivery.wrote && server.replication().is_replica();
+                client.session.delivery.wrote && (is_replaced || server.replication().is_replica());
         }
     }
     end_shard_subscriptions(server, states);

@@ -209,7 +209,8 @@ impl Gate {
             Gate::Port => ports::check(session, entry, args)?,
             Gate::Cluster => {
                 let is_alone = attempt == Attempt::Resumed;
-                let verdict = routing::of_request(server, session, request, now, is_alone)?;
+                let verdict = routing::of_request(server, session, request, now, is_alone)
+                    .map_err(|rejection| routing::wait_or_refuse(server, rejection))?;
                 if matches!(verdict, Verdict::Forwarded) {
                     gates::check_cluster_known(server)?;
                 }

@@ -12,7 +12,9 @@ use larder_store::{DbIndex, ExpiryMode};
 use smallvec::SmallVec;
 
 use super::forwarding::{self, Site};
+use super::outcome::Stop;
 use super::queue;
+use crate::client::flow::Wait;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{PortRole, Session, Via};
 use crate::cluster::judge::{DOWN, TRY_AGAIN, UNSERVED};
@@ -79,6 +81,18 @@ pub fn of_request(
         server.cluster.note_write();
     }
     Ok(verdict)
+}
+
+/// After a short pause of the process, a request waits for the round trip that confirms this node's role.
+#[cold]
+pub(super) fn wait_or_refuse(server: &Server, rejection: Rejection) -> Stop {
+    let is_down =
+        matches!(rejection, Rejection::Unserved(Unserved::Down | Unserved::DownForWrites));
+    if is_down && server.cluster.is_waking() {
+        Stop::Wait(Wait::Background)
+    } else {
+        rejection.into()
+    }
 }
 
 /// Whether the session's transaction uses only keys of one slot that this node serves. A closer look at a large queue would be long.

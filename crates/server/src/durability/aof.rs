@@ -5,7 +5,8 @@
 //! Where the disk fails it says so (`CommitGate::fail`) and tries again until it works: what was acknowledged is on
 //! disk by then, what was not is still in the journal.
 //!
-//! One thread writes the file. The price is that with `everysec`, a crash of the process can lose up to a second of writes. An
+//! One thread writes the file. The price is that with `everysec`, a crash of the process can lose up to a second of writes. With
+//! `aof-rely-on-replicas`, a second thread syncs it, so that writes do not pile up in memory behind a slow fsync. An
 //! increment records the replication position before its base counts, because a base has none.
 
 mod reload;
@@ -22,7 +23,9 @@ use super::aof_files::{Started, notes, open, reason_of, select};
 use super::aof_log::{Log, Trouble, wake_workers};
 use super::aof_state::Aof;
 use super::cut::{Cut, cut};
+use super::diverged;
 use super::files::FolderDisk;
+use super::fsync::{AWAITED_HANG_MS, Syncer};
 use super::gate::{Promise, Watermark};
 use super::host::DurabilityHost;
 use super::journal::Mode;
@@ -46,8 +49,6 @@ const SYNC_AFTER: Duration = Duration::from_millis(500);
 const SYNC_BYTES: u64 = 4 << 20;
 /// How long it waits before it tries again to begin a log.
 const AGAIN: Duration = Duration::from_secs(1);
-/// A disk that takes this long for one round counts as hanging.
-const HANG_MS_MIN: i64 = 1500;
 /// An error that stays is logged once in this time.
 const REPEAT_ERROR: Duration = Duration::from_secs(30);
 
@@ -87,7 +88,7 @@ impl Aof {
 
     /// For how many milliseconds the disk has not answered, if that is unusually long.
     pub fn hangs_ms(&self) -> Option<i64> {
-        self.round.lasts(HANG_MS_MIN)
+        self.round.lasts(AWAITED_HANG_MS).max(self.syncs.hangs_ms())
     }
 
     /// Whether a rewrite runs, or is about to begin.
@@ -123,6 +124,14 @@ impl Aof {
         if thread.is_some_and(|thread| thread.join().is_err()) {
             warning("The thread of the append-only file panicked");
         }
+    }
+
+    /// Runs work of the thread that waits for something else, and so must not count as a slow or hanging disk.
+    fn apart_from_disk<R>(&self, work: impl FnOnce() -> R) -> R {
+        let was_syncing = self.syncs.set_running(false);
+        let result = self.round.suspended(work);
+        self.syncs.set_running(was_syncing);
+        result
     }
 
     fn ring(&self, server: &dyn DurabilityHost) {
@@ -165,6 +174,11 @@ pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::
 /// `appendfsync`, unless this node is the sole member of a shard in no-loss mode.
 fn sync_policy(server: &dyn DurabilityHost, config: &Config) -> AppendFsync {
     if server.durability().gate.needs_disk() { AppendFsync::Always } else { config.appendfsync }
+}
+
+/// Whether a slow fsync holds up neither the writes to the file nor, while a replica is in sync, the replies.
+fn syncs_in_background(server: &dyn DurabilityHost, config: &Config) -> bool {
+    config.aof_rely_on_replicas && sync_policy(server, config) == AppendFsync::EverySec
 }
 
 /// What replies wait for, where a log is written.
@@ -212,7 +226,11 @@ struct Writer {
 impl Writer {
     fn run(&mut self) {
         let server = Arc::clone(&self.server);
+        diverged::look_for_copy(&*server);
         loop {
+            if server.durability().aof.status.lock().has_diverged_copy {
+                diverged::look_for_copy(&*server);
+            }
             let (on, rewrite, ended) = {
                 let mut wish = server.durability().aof.wish.lock();
                 self.reloads.append(&mut wish.reloads);
@@ -235,10 +253,16 @@ impl Writer {
                 self.begin();
             }
             let round = &server.durability().aof.round;
-            round.during(true, || self.rewrites());
+            let config = server.node().config();
+            // Both ends of a rewrite sync files too, so they come between two syncs of the other thread.
+            if self.has_ended_sync() {
+                match syncs_in_background(&*server, &config) {
+                    true => server.durability().aof.syncs.during(|| self.rewrites()),
+                    false => round.during(true, || self.rewrites()),
+                }
+            }
             self.note_state();
             self.reload();
-            let config = server.node().config();
             round.set(self.log.is_some());
             let worked = self.turn(&config);
             round.set(false);
@@ -248,6 +272,21 @@ impl Writer {
                 Err(Trouble::Lost) => self.begin_again(),
             }
         }
+    }
+
+    /// Takes the result of a sync in the background. Returns false while that is still running.
+    fn has_ended_sync(&mut self) -> bool {
+        let Some(log) = &mut self.log else { return true };
+        // The offsets of a journal that has started again mean other writes.
+        if log.is_syncing() && !log.reader.is_current(&self.server.engine().journal) {
+            log.abandon_sync();
+        }
+        let result = log.collect_sync(&*self.server, Syncer::poll);
+        let has_ended = !log.is_syncing();
+        if let Err(error) = result {
+            self.fail(&error);
+        }
+        has_ended
     }
 
     /// One round: takes what there is, writes it, forces it to disk if it is time to.
@@ -298,11 +337,17 @@ impl Writer {
             AppendFsync::Always => log.sync(&*server)?,
             AppendFsync::EverySec if !held => {
                 let waiting = log.position.since(log.reader.position());
-                if since.elapsed() >= SYNC_AFTER || waiting >= SYNC_BYTES {
-                    log.sync(&*server)?;
-                } else {
+                if log.is_syncing() || since.elapsed() < SYNC_AFTER && waiting < SYNC_BYTES {
                     log.set.flush()?;
+                    if waiting >= 2 * SYNC_BYTES {
+                        // Should the slow sync fail, the AOF starts again from a snapshot.
+                        log.reader.advance(Offset(log.set.written()));
+                    }
                     log.publish(&*server);
+                } else if syncs_in_background(&*server, config) {
+                    log.begin_sync(&server)?;
+                } else {
+                    log.sync(&*server)?;
                 }
             }
             AppendFsync::EverySec | AppendFsync::No => {
@@ -347,7 +392,7 @@ impl Writer {
     /// There is nothing to take: sleeps until there is, or until something is due.
     fn rest(&mut self, promise: Promise) -> Result<(), Trouble> {
         let Some(log) = &mut self.log else { return Ok(()) };
-        let due = match log.unsynced.filter(|_| promise == Promise::Second) {
+        let due = match log.unsynced.filter(|_| promise == Promise::Second && !log.is_syncing()) {
             Some(since) => SYNC_AFTER.saturating_sub(since.elapsed()),
             None => LOOK,
         };
@@ -409,7 +454,8 @@ impl Writer {
         notice("The journal began anew: the append-only file does, too");
         self.cancel();
         self.server.durability().gate.promise(Watermark::Disk, Promise::Nothing);
-        let Some(log) = self.log.take() else { return };
+        let Some(mut log) = self.log.take() else { return };
+        log.abandon_sync();
         self.owed = true;
         if let Err(reason) = self.begin_with(log.set) {
             self.begin_later(&reason);
@@ -431,6 +477,7 @@ impl Writer {
             return Err(reason);
         }
         server.durability().aof.round.set(false);
+        server.durability().aof.syncs.set_running(false);
         let made = server.node().exclusively(|states| {
             // What output depends on may be places in a journal that is no more. The base will have all of it.
             let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
@@ -480,6 +527,7 @@ impl Writer {
             while !rewrite.is_done() {
                 std::thread::sleep(Duration::from_millis(1));
             }
+            self.log.iter_mut().for_each(Log::abandon_sync);
             rewrite.finish(&*self.server, self.log.as_mut());
         }
     }
@@ -618,7 +666,7 @@ impl Writer {
             },
             // It is to be begun, by which it is as good as rewritten.
             None if server.durability().aof.status().on => return,
-            None => server.durability().aof.round.during(false, || rewrite::alone(&server)),
+            None => server.durability().aof.apart_from_disk(|| rewrite::alone(&server)),
         };
     }
 }
@@ -628,8 +676,7 @@ fn roll(server: &Arc<dyn DurabilityHost>, log: &mut Log) -> Result<Option<Rewrit
     let made = server
         .durability()
         .aof
-        .round
-        .during(false, || server.node().exclusively(|_| cut(server.node())));
+        .apart_from_disk(|| server.node().exclusively(|_| cut(server.node())));
     // Another one will be at an end.
     let Ok(Cut { snapshot, offset, database, reader }) = made else { return Ok(None) };
     drop(reader);

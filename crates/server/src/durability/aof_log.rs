@@ -2,14 +2,16 @@
 //! disk. When that is done, and what happens where it fails, the thread decides.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::replication::{Offset, ReplicationId};
-use larder_persist::aof::set::LogSet;
+use larder_persist::aof::set::{LogSet, RunningSync};
 use larder_persist::aof::timestamp_line;
 
 use super::files::FolderDisk;
+use super::fsync::Syncer;
 use super::host::DurabilityHost;
 use super::journal::OutOfReach;
 use crate::config::Config;
@@ -53,6 +55,9 @@ pub struct Log {
     pub(super) told: Option<ReplicationId>,
     /// Bytes of the journal were passed over since that note.
     pub(super) gap: bool,
+    syncer: Option<Syncer>,
+    /// The sync that it runs, with `handed` as it was at its start.
+    running: Option<(RunningSync, (Instant, i64))>,
 }
 
 impl Log {
@@ -77,6 +82,8 @@ impl Log {
             synced: begun.0,
             told: None,
             gap: false,
+            syncer: None,
+            running: None,
         };
         log.note_clean(server);
         // The journal may be far from where an earlier log took it to: nobody is to be held back for that.
@@ -87,7 +94,11 @@ impl Log {
     /// What was handed over is on disk. The gate hears of it even where nothing happens: it closes by itself once this thread is
     /// held up, by whatever it is.
     pub(super) fn note_clean(&mut self, server: &dyn DurabilityHost) {
-        self.clean = self.handed;
+        self.note_clean_until(server, self.handed);
+    }
+
+    fn note_clean_until(&mut self, server: &dyn DurabilityHost, moment: (Instant, i64)) {
+        self.clean = moment;
         server.durability().gate.late_from(Millis(self.clean.1 + LATE_AFTER_MS));
     }
 
@@ -153,6 +164,7 @@ impl Log {
 
     /// Puts the files in order after a failure: what is not in them is handed over again.
     pub(super) fn mend(&mut self) -> io::Result<()> {
+        self.abandon_sync();
         self.position = Offset(self.set.mend()?);
         // The last note may be gone.
         self.told = None;
@@ -170,24 +182,73 @@ impl Log {
 
     /// Forces everything that was handed over to disk.
     pub(super) fn sync(&mut self, server: &dyn DurabilityHost) -> io::Result<()> {
+        self.collect_sync(server, |syncer| Some(syncer.wait()))?;
         let begun = Instant::now();
-        let age = self.unsynced.map(|since| begun - since).unwrap_or_default();
-        let mark = self.set.sync()?;
+        let mark = server.durability().aof.syncs.measure(|| self.set.sync())?;
         self.took = begun.elapsed();
-        if age + self.took > Duration::from_millis(LATE_AFTER_MS.unsigned_abs()) {
+        self.note_synced(server, mark, self.handed);
+        Ok(())
+    }
+
+    /// The same on another thread, so that writes go on meanwhile.
+    pub(super) fn begin_sync(&mut self, server: &Arc<dyn DurabilityHost>) -> io::Result<()> {
+        if self.syncer.is_none() {
+            let (times, theirs) = (Arc::clone(&server.durability().aof.syncs), Arc::clone(server));
+            self.syncer =
+                Syncer::start(times, move || theirs.engine().journal.wake_sleepers()).ok();
+        }
+        let (sync, writer) = self.set.begin_sync()?;
+        if self.syncer.as_ref().is_none_or(|syncer| syncer.begin(&writer.file).is_err()) {
+            // A lack of threads or descriptors is no fault of the disk.
+            return self.sync(&**server);
+        }
+        self.running = Some((sync, self.handed));
+        Ok(())
+    }
+
+    pub(super) fn is_syncing(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Takes the result of the running sync, if `take` has one.
+    pub(super) fn collect_sync(
+        &mut self,
+        server: &dyn DurabilityHost,
+        take: fn(&Syncer) -> Option<io::Result<()>>,
+    ) -> io::Result<()> {
+        if let Some(result) = self.syncer.as_ref().filter(|_| self.is_syncing()).and_then(take)
+            && let Some((sync, handed)) = self.running.take()
+        {
+            let mark = self.set.end_sync(sync, result)?;
+            self.note_synced(server, mark, handed);
+        }
+        Ok(())
+    }
+
+    /// Waits for the running sync without moving the gate, because the files are about to be repaired or replaced.
+    pub(super) fn abandon_sync(&mut self) {
+        if let Some(((sync, _), syncer)) = self.running.take().zip(self.syncer.as_ref()) {
+            // The set remembers a failure.
+            let _ = self.set.end_sync(sync, syncer.wait());
+        }
+    }
+
+    /// The journal is on disk up to `mark`, which includes all that was recorded until `handed`.
+    fn note_synced(&mut self, server: &dyn DurabilityHost, mark: u64, handed: (Instant, i64)) {
+        let late = Duration::from_millis(LATE_AFTER_MS.unsigned_abs());
+        if self.unsynced.is_some_and(|since| since.elapsed() > late) {
             server.durability().aof.note(|status| status.delayed += 1);
         }
         self.synced = Instant::now();
-        self.unsynced = None;
-        self.reader.advance(Offset(mark));
-        self.note_clean(server);
+        self.unsynced = (self.position.0 > mark).then_some(handed.0);
+        self.reader.advance(self.reader.position().max(Offset(mark)));
+        self.note_clean_until(server, handed);
         server.engine().journal.trim();
         self.publish(server);
         if server.durability().gate.reach(Watermark::Disk, Offset(mark)) {
             wake_waiting(server.node(), &server.durability().gate);
         }
         server.check_waits();
-        Ok(())
     }
 
     pub(super) fn publish(&self, server: &dyn DurabilityHost) {

@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::fsync::SyncTimes;
 use crate::blocking::Waiter;
 use crate::system::clock::Instant;
 use crate::system::watchdog::Watchdog;
@@ -51,6 +52,8 @@ pub struct Status {
     pub base_size: u64,
     /// Times that forcing to disk took so long that replies had to wait.
     pub delayed: u64,
+    /// A former AOF has been set aside.
+    pub has_diverged_copy: bool,
 }
 
 /// The AOF, as other threads see it.
@@ -59,6 +62,8 @@ pub struct Aof {
     pub(super) bell: Condvar,
     /// The present round of its thread, apart from waits for anything but the disk.
     pub(super) round: Watchdog,
+    /// How long the disk takes to sync.
+    pub syncs: Arc<SyncTimes>,
     pub(super) status: Mutex<Status>,
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -79,10 +84,12 @@ impl Default for Aof {
             size: 0,
             base_size: 0,
             delayed: 0,
+            has_diverged_copy: false,
         };
         Aof {
             wish: Mutex::default(),
             round: Watchdog::default(),
+            syncs: Arc::default(),
             bell: Condvar::new(),
             status: Mutex::new(status),
             thread: Mutex::default(),

@@ -64,6 +64,8 @@ pub struct CommitGate {
     replicas: Level,
     /// See [`CommitGate::hand_over_until`].
     handover_ms: AtomicI64,
+    /// See [`CommitGate::rely_on_replica_until`].
+    replica_ms: AtomicI64,
     /// How often [`CommitGate::fail_waits`] was called.
     failures: AtomicU32,
     /// Two bits with the [`Promise`] of each watermark, and [`HAS_FAILED`]. Zero lets every reply pass without a look.
@@ -113,6 +115,7 @@ impl CommitGate {
         CommitGate {
             disk: Level::new(),
             replicas: Level::new(),
+            replica_ms: AtomicI64::new(0),
             handover_ms: AtomicI64::new(0),
             failures: AtomicU32::new(0),
             closing: AtomicU8::new(0),
@@ -310,7 +313,7 @@ impl CommitGate {
         let (promise, level) = (self.promise_of(Watermark::Disk), &self.disk);
         promise == Promise::Nothing as u8
             || (promise == Promise::Second as u8
-                && [&level.late_ms, &self.handover_ms]
+                && [&level.late_ms, &self.replica_ms, &self.handover_ms]
                     .iter()
                     .any(|end| now.0 < end.load(Ordering::Acquire)))
             || level.reached.load(Ordering::SeqCst) >= offset.0
@@ -341,6 +344,14 @@ impl CommitGate {
         self.turns.fetch_add(1, Ordering::SeqCst);
     }
 
+    /// Until then a replica has all writes that are a second old, and so stands in for the disk under [`Promise::Second`]. True if
+    /// connections wait, whose workers are then to be woken.
+    pub fn rely_on_replica_until(&self, moment: Millis) -> bool {
+        let is_later = self.replica_ms.swap(moment.0, Ordering::SeqCst) < moment.0;
+        self.turns.fetch_add(u32::from(is_later), Ordering::SeqCst);
+        is_later && self.waiting() > 0
+    }
+
     /// The AOF cannot be written, for this reason; `None`: it can.
     pub fn set_failure(&self, reason: Option<String>) {
         let failing = reason.is_some();
@@ -356,12 +367,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_handover_stands_in_for_a_late_disk_only_with_everysec() {
+    fn a_replica_stands_in_for_a_late_disk_only_with_everysec() {
+        stands_in(CommitGate::hand_over_until);
+        stands_in(|gate, until| _ = gate.rely_on_replica_until(until));
+    }
+
+    fn stands_in(allow_until: fn(&CommitGate, Millis)) {
         let gate = CommitGate::new(Restrictions::default());
         let write = Depends { seen: Offset(5), wrote: Offset(5), failures: Some(0) };
         gate.promise(Watermark::Disk, Promise::Second);
         gate.late_from(Millis(10));
-        gate.hand_over_until(Millis(30));
+        allow_until(&gate, Millis(30));
         assert_eq!(
             [20, 30].map(|now| gate.passage(write, Millis(now))),
             [Passage::Open, Passage::Wait]

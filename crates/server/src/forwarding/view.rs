@@ -18,9 +18,6 @@ use larder_script::ScriptDigest;
 use crate::config::Config;
 use crate::server::Server;
 
-/// Without `forward-timeout`, a request waits at least this long, even if the node timeout is tiny.
-const PATIENCE_MS_MIN: u64 = 5000;
-
 /// The cluster and the configuration at one moment.
 pub struct View {
     pub table: Arc<RoutingTable>,
@@ -62,10 +59,7 @@ impl View {
         let revision = server.node.revision.load(Ordering::Acquire);
         let (installed, config) = (server.cluster.table(), server.node.config());
         let table = Arc::clone(former.filter(|_| installed.is_removed()).unwrap_or(&installed));
-        let patience_ms = match config.forward_timeout {
-            0 => config.cluster_node_timeout.saturating_mul(2).max(PATIENCE_MS_MIN),
-            given => given,
-        };
+        let patience_ms = crate::cluster::settings::forward_timeout_ms(&config);
         let patience_ms = i64::try_from(patience_ms).unwrap_or(i64::MAX);
         let topology = Topology::of(&table);
         let failed = table.nodes.iter().filter(|node| node.is_failed);

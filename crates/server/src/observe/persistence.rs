@@ -5,7 +5,7 @@ use larder_engine::restrictions::Restriction;
 use crate::durability::aof_state::Status;
 use crate::durability::progress::Figures;
 use crate::observe::metric::Metric;
-use crate::observe::metric::Unit::{Bytes, Flag, Number, Percentage, Seconds};
+use crate::observe::metric::Unit::{Bytes, Flag, Milliseconds, Number, Percentage, Seconds};
 use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Word};
 use crate::observe::snapshot::Snapshot;
 use crate::system::clock::now;
@@ -233,8 +233,22 @@ pub const PERSISTENCE: &[Metric] = &[
     Metric::gauge(
         "aof_disk_hangs",
         Flag,
-        "1 while the disk has not answered a write or an fsync of the AOF for 1.5 seconds.",
+        "1 while writes have waited for the disk of the AOF for 1.5 seconds, or an fsync has taken over a minute.",
         |s| Count(s.server.durability.aof.hangs_ms().is_some().into()),
+    ),
+    Metric::gauge(
+        "aof_slow_fsync_ms",
+        Milliseconds,
+        "The time that an fsync of the AOF takes while the disk is slow, and 0 otherwise.",
+        |s| Count(s.server.durability.aof.syncs.slow_ms().map_or(0, i64::unsigned_abs)),
+    ),
+    Metric::text(
+        "aof_diverged_copy",
+        "The folder with a former AOF whose last writes a failover may have lost, or none.",
+        |s| match s.server.durability.aof.status().has_diverged_copy {
+            true => Value::Text(crate::durability::diverged::folder(&s.options)),
+            false => Word("none"),
+        },
     ),
     Metric::gauge(
         "aof_last_cow_size",

@@ -206,6 +206,23 @@ pub const HISTORY: &[Metric] = &[
             Value::of(s.replication().replicas.iter().filter(|r| r.stage == Stage::Waiting).count())
         },
     ),
+    Metric::gauge(
+        "replicas_lagging",
+        Number,
+        "Connected replicas that are more than a second behind.",
+        |s| Value::of(s.server.replication.in_sync.lock().lagging.len()),
+    ),
+    Metric::text("replicas_lagging_addresses", "The addresses of those replicas, or none.", |s| {
+        match s.server.replication.in_sync.lock().lagging.as_slice() {
+            [] => Word("none"),
+            all => Text(all.join(",")),
+        }
+    }),
+    Metric::text(
+        "replica_sync_state",
+        "On a replica in a cluster: in-sync, disconnected, lagging or bad-disk.",
+        |s| crate::cluster::disk::sync_state(s.server).map_or(Absent, |state| Word(state.name())),
+    ),
     Metric::text("master_failover_state", "The stage of a FAILOVER command.", |s| {
         Word(s.server.replication.failover.name())
     }),

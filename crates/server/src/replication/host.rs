@@ -68,4 +68,7 @@ pub trait ReplicationHost: DurabilityHost {
     /// # Errors
     /// The cluster's reason against it.
     fn check_full_sync(&self) -> Result<(), SyncRefusal>;
+
+    /// Whether this node was a primary until a replica took over that was not in sync.
+    fn may_hold_lost_writes(&self) -> bool;
 }

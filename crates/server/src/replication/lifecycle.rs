@@ -5,14 +5,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use larder_base::time::Millis;
+use larder_cluster::replication::LAG_MS_MAX;
 use larder_engine::restrictions::Restriction;
 
 use super::history::forget_history;
 use super::host::ReplicationHost;
 use super::primary::Primary;
 use super::{failover, own_deadlines, primary_link, roles};
+use crate::durability::aof_log::wake_waiting;
 use crate::node::Node;
-use crate::system::clock::now;
+use crate::system::clock::{now, uptime_ms};
 
 /// Bytes of a sign of life.
 pub(super) const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
@@ -52,6 +54,7 @@ pub fn begin(server: &Arc<dyn ReplicationHost>) -> std::io::Result<()> {
 /// What replication does by the clock: to be called about ten times a second, with no lock held.
 pub fn tick(server: &dyn ReplicationHost) {
     let replication = server.replication();
+    review_replicas(server);
     let only = server.node().exclusive.lock();
     // Read under the lock: nobody sets another meanwhile.
     let (config, now) = (server.node().config(), now());
@@ -91,6 +94,28 @@ pub fn tick(server: &dyn ReplicationHost) {
             forget_history(server);
         }
     }
+}
+
+/// Finds the replicas that are in sync, and lets them stand in for the fsync if that is configured.
+fn review_replicas(server: &dyn ReplicationHost) {
+    let (replication, durability, node) =
+        (server.replication(), server.durability(), server.node());
+    let (follows, moment, end) = (replication.is_replica(), now(), node.engine.journal.end());
+    let mut in_sync = replication.in_sync.lock();
+    if follows {
+        in_sync.note_following(end);
+    }
+    let time_left = in_sync.review(&replication.replicas, end, uptime_ms());
+    drop(in_sync);
+    // A replica shows only writes that its primary has too.
+    let time_left = if follows { Some(LAG_MS_MAX) } else { time_left };
+    let time_left = time_left.filter(|_| node.config().aof_rely_on_replicas);
+    let until = time_left.map_or(Millis(0), |ms| moment.saturating_add(ms));
+    if durability.gate.rely_on_replica_until(until) {
+        wake_waiting(node, &durability.gate);
+    }
+    let is_backlog_full = durability.log_lags(&node.engine.journal) || node.are_writes_waiting();
+    durability.aof.syncs.set_awaited(time_left.is_none() || is_backlog_full);
 }
 
 pub(super) fn ping(node: &Node) {

@@ -10,6 +10,7 @@ pub mod feeding;
 pub mod gathering;
 pub mod history;
 pub mod host;
+pub mod in_sync;
 pub mod lag;
 pub mod lifecycle;
 pub mod no_loss;
@@ -68,6 +69,8 @@ pub struct State {
     pub intake: Intake,
     /// Since when it is not connected.
     pub down_since: Option<Millis>,
+    /// When a link last ended during its handshake, by the uptime.
+    pub handshake_ended: Option<Millis>,
     /// The link to the present primary has been up at least once.
     pub has_linked: bool,
     /// The connection to the primary.
@@ -110,6 +113,8 @@ pub struct Replication {
     pub gathering: Gathering,
     /// Those who follow.
     pub replicas: replicas::Replicas,
+    /// Which of them are in sync. It is locked before their list.
+    pub in_sync: Mutex<in_sync::InSync>,
     /// Clients that wait for acknowledgements.
     pub waits: Waits,
     /// The hand-over that runs.
@@ -146,6 +151,7 @@ impl Replication {
             link: LinkState::Connect,
             intake: Intake::Idle,
             down_since: None,
+            handshake_ended: None,
             has_linked: false,
             peer: None,
             sync_bytes: [0; 2],
@@ -158,6 +164,7 @@ impl Replication {
             bell: Condvar::new(),
             gathering: Gathering::default(),
             replicas: replicas::Replicas::default(),
+            in_sync: Mutex::default(),
             waits: Waits::default(),
             failover: Failover::default(),
             no_loss: no_loss::NoLoss::default(),

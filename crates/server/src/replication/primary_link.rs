@@ -28,7 +28,7 @@ use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::apply::{Applier, ApplyError};
-use crate::system::clock::{Instant, now};
+use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
@@ -162,6 +162,9 @@ fn follow(server: &dyn ReplicationHost) {
 }
 
 fn note_link_down(server: &dyn ReplicationHost, mut state: MutexGuard<'_, State>) {
+    if state.link == LinkState::Handshake {
+        state.handshake_ended = Some(uptime_ms());
+    }
     state.link = LinkState::Connect;
     state.down_since = state.down_since.or(Some(now()));
     state.peer = None;

@@ -39,6 +39,7 @@ impl Spool {
             unreachable!("there is a segment")
         };
         file.write_all_at(bytes, *len)?;
+        crate::system::writeback::keep_up(file, *len..*len + bytes.len() as u64)?;
         *len += bytes.len() as u64;
         self.len += bytes.len() as u64;
         Ok(())

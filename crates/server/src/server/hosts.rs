@@ -171,6 +171,10 @@ impl ReplicationHost for Server {
     fn check_full_sync(&self) -> Result<(), SyncRefusal> {
         self.cluster.check_full_sync()
     }
+
+    fn may_hold_lost_writes(&self) -> bool {
+        self.cluster.may_hold_lost_writes()
+    }
 }
 
 impl RegionHost for Server {

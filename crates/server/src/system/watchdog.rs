@@ -33,6 +33,14 @@ impl Watchdog {
         result
     }
 
+    /// Runs `work` with the state off. If the state held before, it begins again afterwards.
+    pub fn suspended<R>(&self, work: impl FnOnce() -> R) -> R {
+        let held = self.0.swap(OFF, Relaxed) != OFF;
+        let result = work();
+        self.set(held);
+        result
+    }
+
     /// For how many milliseconds the state has held, if that is at least `min_ms`.
     pub fn lasts(&self, min_ms: i64) -> Option<i64> {
         let since = Some(self.0.load(Relaxed)).filter(|since| *since != OFF)?;

@@ -26,7 +26,7 @@ impl Write for Flushing<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_on && self.unflushed >= STEP_BYTES {
             self.unflushed = 0;
-            write_back(self.file)?;
+            write_back(self.file, true)?;
         }
         let count = self.file.write(bytes.get(..STEP_BYTES).unwrap_or(bytes))?;
         self.unflushed += count;
@@ -38,12 +38,23 @@ impl Write for Flushing<'_> {
     }
 }
 
-/// Waits for the pages that the last call has sent to the disk, and sends those that were written since. Unlike an fsync, this
+/// Sends a growing file to the disk in steps without waiting for it, for a writer whose input would pile up in memory. `written` is
+/// the part that was just appended.
+///
+/// # Errors
+/// The disk's.
+pub fn keep_up(file: &File, written: std::ops::Range<u64>) -> io::Result<()> {
+    let step = STEP_BYTES as u64;
+    if written.start / step == written.end / step { Ok(()) } else { write_back(file, false) }
+}
+
+/// Sends the pages that were written since the last call to the disk. If it `waits`, the earlier ones arrive first. Unlike an fsync, this
 /// waits neither for the file system's journal nor for the disk's cache.
 #[cfg(target_os = "linux")]
-fn write_back(file: &File) -> io::Result<()> {
+fn write_back(file: &File, waits: bool) -> io::Result<()> {
     use std::os::fd::AsRawFd;
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
+    let flags =
+        libc::SYNC_FILE_RANGE_WRITE | if waits { libc::SYNC_FILE_RANGE_WAIT_BEFORE } else { 0 };
     // SAFETY: the descriptor is open, and the call takes no pointer.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
         return Ok(());
@@ -57,6 +68,6 @@ fn write_back(file: &File) -> io::Result<()> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn write_back(file: &File) -> io::Result<()> {
-    Ok(rustix::fs::fsync(file)?)
+fn write_back(file: &File, waits: bool) -> io::Result<()> {
+    if waits { Ok(rustix::fs::fsync(file)?) } else { Ok(()) }
 }

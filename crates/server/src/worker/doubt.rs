@@ -65,6 +65,7 @@ impl Worker {
                 state.with_tokens().filter(|(_, it)| must_go(it)).map(|(token, _)| token).collect();
             tokens.into_iter().for_each(|token| self.close(state, token));
         }
+        self.give_up_doubtful_writes(state);
     }
 }
 

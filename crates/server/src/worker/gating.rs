@@ -1,5 +1,7 @@
 //! Connections whose output waits at the commit gate: what their commands saw or did is not yet as safe as the
 //! configuration promises. They are neither read nor run meanwhile. It knows no files.
+//!
+//! The replies to writes also wait here while this primary may have been replaced, because a failover would undo those writes.
 
 use larder_cluster::replication::Offset;
 use larder_commands::rules::Commit;
@@ -29,6 +31,8 @@ pub(super) struct AwaitingCommit {
     tokens: Vec<(u64, Ticks)>,
     /// How often the gate had turned when they were looked at.
     turns: u32,
+    /// Some wait for the role of this node to be confirmed.
+    has_doubt: bool,
 }
 
 /// The state before a command. Its worker may let go of its own state while it runs, and the gate may fail meanwhile.
@@ -182,7 +186,7 @@ impl Worker {
         token: u64,
     ) -> bool {
         let server = &self.server;
-        if !server.durability.gate.is_closing() {
+        if !server.durability.gate.is_closing() && self.queues.awaiting_commit.tokens.is_empty() {
             return false;
         }
         let WorkerState { clients, .. } = &mut **state;
@@ -207,27 +211,58 @@ impl Worker {
             // A blocked command may have been served already, so a failure from now on concerns it.
             Passage::Open if client.session.waiting.is_some() => {}
             Passage::Open => client.session.delivery.depends = Depends::default(),
-            Passage::Wait => {
-                client.connection.flow.output = Output::Commit;
-                if client.connection.flow.peer() != Peer::Present
-                    && !client.connection.flow.is_running()
-                {
-                    self.review_departure(client, token);
-                }
-                self.queues.awaiting_commit.tokens.push((token, Ticks::now()));
-            }
+            Passage::Wait => self.enter_at_gate(client, token),
             Passage::Failed => self.close(state, token),
         }
         passage != Passage::Open
     }
 
+    fn enter_at_gate(&mut self, client: &mut Client, token: u64) {
+        client.connection.flow.output = Output::Commit;
+        if client.connection.flow.peer() != Peer::Present && !client.connection.flow.is_running() {
+            self.review_departure(client, token);
+        }
+        self.queues.awaiting_commit.tokens.push((token, Ticks::now()));
+    }
+
+    /// Holds the reply to a write until the other nodes have confirmed this primary.
+    #[cold]
+    pub(super) fn hold_in_doubt(&mut self, client: &mut Client, token: u64) {
+        self.queues.awaiting_commit.has_doubt = true;
+        if !client.connection.flow.awaits_commit() {
+            self.server.durability.gate.note_worker(self.number, true);
+            self.server.durability.gate.park();
+            self.enter_at_gate(client, token);
+        }
+    }
+
+    /// Closes the clients whose writes have been in doubt for `forward-timeout`.
+    pub(super) fn give_up_doubtful_writes(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
+        let (config, now) = (self.server.node.config(), Ticks::now());
+        let patience_ms = crate::cluster::settings::forward_timeout_ms(&config);
+        for (token, since) in self.queues.awaiting_commit.tokens.clone() {
+            if now.nanos_since(since) / 1_000_000 >= patience_ms
+                && state.client(token).is_some_and(|it| it.session.delivery.wrote)
+            {
+                state.stats.dropped += 1;
+                self.close(state, token);
+            }
+        }
+    }
+
     /// Lets those pass for whom the gate has opened.
     pub(super) fn pass_gate(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        if self.queues.awaiting_commit.tokens.is_empty()
-            || self.queues.awaiting_commit.turns == self.server.durability.gate.turns()
+        let waiting = &mut self.queues.awaiting_commit;
+        if waiting.tokens.is_empty() {
+            return;
+        }
+        let is_confirmed = self.server.cluster.is_before_deadline(self.now);
+        if waiting.turns == self.server.durability.gate.turns()
+            && !(waiting.has_doubt && is_confirmed)
         {
             return;
         }
+        waiting.has_doubt = !is_confirmed;
         self.queues.awaiting_commit.turns = self.server.durability.gate.turns();
         let mut tokens = std::mem::take(&mut self.queues.awaiting_commit.tokens);
         let (now, mut passed, mut nanos) = (Ticks::now(), 0, 0);
@@ -236,7 +271,14 @@ impl Worker {
             let client = client_slots::find(clients, *token)
                 .filter(|client| client.connection.flow.awaits_commit());
             let Some(client) = client else { return false };
-            match self.server.durability.gate.passage(client.session.delivery.depends, self.now) {
+            let delivery = &client.session.delivery;
+            let passage = match delivery.wrote {
+                // This node has been replaced: see `cluster::slots::reroute`.
+                true if delivery.overflown => Passage::Failed,
+                true if !is_confirmed => Passage::Wait,
+                _ => self.server.durability.gate.passage(delivery.depends, self.now),
+            };
+            match passage {
                 Passage::Open => {}
                 Passage::Wait => return true,
                 Passage::Failed => {

@@ -150,7 +150,7 @@ impl Worker {
     /// Closes a connection whose output must never leave, and returns false then.
     #[inline]
     fn stays_open(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) -> bool {
-        let WorkerState { clients, stats, .. } = &mut **state;
+        let WorkerState { clients, .. } = &mut **state;
         let Some(client) = client_slots::find(clients, token) else { return false };
         if client.connection.is_peer_gone() {
             let is_held =
@@ -161,13 +161,12 @@ impl Worker {
             }
             client.drop_output();
         }
-        if client.session.delivery.wrote && !self.server.cluster.is_before_deadline(now()) {
-            // This process stood still, and another node may have its slots by now: the write may be lost, so it is not acknowledged.
-            stats.dropped += 1;
-            self.close(state, token);
-            return false;
+        if client.session.delivery.wrote {
+            match self.server.cluster.is_before_deadline(now()) {
+                true => client.session.delivery.wrote = false,
+                false => self.hold_in_doubt(client, token),
+            }
         }
-        client.session.delivery.wrote = false;
         if client.session.delivery.overflown || self.limits.output_exceeded(client, self.now) {
             self.close_for(state, token, Reason::Output);
             return false;

@@ -8,6 +8,7 @@ mod process;
 mod scenes;
 mod secured;
 mod site;
+pub mod sweeps;
 mod tally;
 mod verdict;
 mod workloads;

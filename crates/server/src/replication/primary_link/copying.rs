@@ -23,13 +23,14 @@ use crate::durability::apply::Applier;
 use crate::durability::journal::Mode;
 use crate::durability::rdb_file::{self, Due, Loaded};
 use crate::durability::region_state;
-use crate::durability::{databases, leftovers};
+use crate::durability::{databases, diverged, leftovers};
 use crate::node::Node;
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
 use crate::system::clock::now;
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::notice;
+use crate::system::writeback;
 
 /// Between two signs of life to a primary that hears nothing else.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(1);
@@ -152,16 +153,18 @@ impl<'s> Call<'s, '_> {
     }
 
     pub(super) fn copy(&mut self, wire: &mut Wire, bytes: Vec<u8>) -> Result<(), End> {
-        {
+        let read = {
             let mut state = self.server.replication().state();
             let [read, total] = &mut state.sync_bytes;
             *read += bytes.len() as u64;
             *total = (*total).max(*read);
-        }
+            *read
+        };
         match &mut self.copying {
             None => Ok(()),
             Some(Copying { place: Place::File(file, _), .. }) => {
-                file.write_all(&bytes).map_err(no_file)
+                file.write_all(&bytes).map_err(no_file)?;
+                writeback::keep_up(file, read - bytes.len() as u64..read).map_err(no_file)
             }
             Some(Copying { place: Place::Direct | Place::Beside, .. }) => {
                 let Some(copying) = self.copying.take() else { return Ok(()) };
@@ -178,6 +181,7 @@ impl<'s> Call<'s, '_> {
         part: Vec<u8>,
     ) -> Result<(), End> {
         let server = self.server;
+        self.keep_lost_writes(copying);
         // How much comes is not known.
         server.durability().load_progress.begin(0);
         let beside = match copying.place {
@@ -241,6 +245,7 @@ impl<'s> Call<'s, '_> {
         verify(server.node(), &mut source, len).map_err(End::Snapshot)?;
         // Nothing may fail between the end of the old data and `take_over`.
         source.rewind().map_err(no_file)?;
+        self.keep_lost_writes(copying);
         server.durability().load_progress.begin(len);
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
@@ -248,6 +253,12 @@ impl<'s> Call<'s, '_> {
             false => rdb_file::load(server, source, Due::Keep),
         };
         self.take_over(wire, copying, None, loaded, None)
+    }
+
+    fn keep_lost_writes(&self, copying: &Copying) {
+        if !copying.changes && self.server.may_hold_lost_writes() {
+            diverged::set_aside(self.server);
+        }
     }
 
     /// The old data goes, or is about to be changed.

@@ -29,7 +29,7 @@ const FAILURES: [(&str, Failure); 6] = [
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    subject: Subject,
+    pub(super) subject: Subject,
 }
 
 /// Prints a table in Markdown. Fails if Larder does not accept writes again.

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 use super::load::Load;
 use super::site::{FULL, HANGS, MAXMEMORY, NODES, Site};
+use super::sweeps;
 use crate::check::faults::control::{CHANGES, WRITE};
 
 pub struct Scene {
@@ -27,7 +28,8 @@ impl Scene {
 
     /// Whether no node fails, so that nothing may be lost or doubled, whatever Valkey does.
     pub fn is_planned(&self) -> bool {
-        [ROLLING_RESTART, BURST, FLOOD, FIRST_LOADING].contains(&self.name)
+        [ROLLING_RESTART, BURST, FLOOD, FIRST_LOADING, SLOW_DISKS, LAG, SHORT_PAUSES]
+            .contains(&self.name)
     }
 
     /// A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
@@ -40,6 +42,9 @@ const CRASH: &str = "crash";
 const SILENT_PRIMARY: &str = "silent-primary";
 const SILENT_DEMOTED: &str = "silent-demoted";
 const ROLLING_RESTART: &str = "rolling-restart";
+const SLOW_DISKS: &str = "slow-disks";
+const LAG: &str = "lagging-replicas";
+const SHORT_PAUSES: &str = "short-pauses";
 const BURST: &str = "burst";
 const FLOOD: &str = "flood";
 const FIRST_LOADING: &str = "first-loading";
@@ -56,6 +61,18 @@ pub const SCENES: &[Scene] = &[
     Scene { name: "hung-disk", play: |site, load| bad_disk(CHANGES, HANGS, site, load) },
     Scene { name: "full-disk", play: |site, load| bad_disk(WRITE, FULL, site, load) },
     Scene { name: ROLLING_RESTART, play: rolling_restart },
+    Scene {
+        name: SLOW_DISKS,
+        play: |site, load| {
+            sweep(sweeps::slow_disk, &[600, 1200, 4000], site, load)?;
+            sweep(sweeps::slow_disks, &[1200, 4000], site, load)
+        },
+    },
+    Scene { name: LAG, play: |site, load| sweep(sweeps::lag, &[1200, 6000], site, load) },
+    Scene {
+        name: SHORT_PAUSES,
+        play: |site, load| sweep(sweeps::pause, &[500, 1200, 1600, 1800], site, load),
+    },
     Scene { name: BURST, play: burst },
     Scene { name: FLOOD, play: flood },
     Scene { name: FIRST_LOADING, play: first_loading },
@@ -92,6 +109,15 @@ fn silent_demoted(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     let node = site.primary()?;
     load.during(|| site.hand_over(node).and_then(|()| site.settle_without(None)))?;
     silence(node, site, load)
+}
+
+fn sweep(
+    fault: sweeps::Fault,
+    strengths: &[u64],
+    site: &mut Site,
+    load: &mut Load<'_>,
+) -> Result<()> {
+    load.during(|| strengths.iter().try_for_each(|ms| fault(site, *ms).map(|()| sleep(RETURN))))
 }
 
 fn bad_disk(mask: u64, error: u64, site: &mut Site, load: &mut Load<'_>) -> Result<()> {

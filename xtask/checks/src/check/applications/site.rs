@@ -174,6 +174,14 @@ impl Site {
         })
     }
 
+    pub fn node(&self, node: usize) -> &Server {
+        &self.nodes[node]
+    }
+
+    pub fn disk(&self, node: usize) -> &Control {
+        &self.disks[node]
+    }
+
     pub fn repair_disk(&self, node: usize) -> Result<()> {
         ensure!(self.disks[node].hits()? > 0, "the node has not met the bad disk");
         self.disks[node].disarm()

@@ -55,6 +55,7 @@ const FAULT: u64 = 8;
 const SEEN: u64 = 48;
 const HITS: u64 = 56;
 const PART: u64 = 64;
+const DELAY: u64 = 128;
 const BYTES: u64 = 4096;
 
 impl Control {
@@ -88,7 +89,18 @@ impl Control {
 
     /// From now on this fails.
     pub fn arm(&self, fault: &Fault) -> Result<()> {
+        self.arm_with_delay(fault, 0)
+    }
+
+    /// From now on each fsync takes so many milliseconds longer.
+    pub fn slow_down(&self, ms: u64) -> Result<()> {
+        let fault = Fault { mask: SYNC, first: 1, count: LASTING, error: 0, cut: false, part: "" };
+        self.arm_with_delay(&fault, ms)
+    }
+
+    fn arm_with_delay(&self, fault: &Fault, ms: u64) -> Result<()> {
         self.put(ARMED, 0)?;
+        self.put(DELAY, ms)?;
         let words = [fault.mask, fault.first, fault.count, fault.error, u64::from(fault.cut)];
         for (at, word) in (FAULT..).step_by(8).zip(words) {
             self.put(at, word)?;

@@ -29,6 +29,7 @@ struct control {
     uint64_t seen;   /* counted so far */
     uint64_t hits;   /* failed so far */
     char part[64];   /* only where the path has this in it */
+    uint64_t delay;  /* without an error: so many milliseconds instead of a hang */
 };
 
 static struct control *control;
@@ -56,7 +57,8 @@ static int fails(unsigned kind, const char *path, int *shorter) {
     if (number < control->first || number - control->first >= control->count) return 0;
     uint64_t hit = __atomic_fetch_add(&control->hits, 1, __ATOMIC_SEQ_CST);
     if (!control->error) {
-        while (__atomic_load_n(&control->armed, __ATOMIC_SEQ_CST)) usleep(10000);
+        uint64_t delay = control->delay ? control->delay : UINT64_MAX;
+        for (uint64_t ms = 0; ms < delay && __atomic_load_n(&control->armed, __ATOMIC_SEQ_CST); ms += 10) usleep(10000);
         return 0;
     }
     if (shorter && control->cut && hit % 2 == 0) {

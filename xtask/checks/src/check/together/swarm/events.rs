@@ -40,6 +40,8 @@ pub const EVENTS: &[Event] = &[
     event("kill-all", &[], faults::kill_all),
     event("pause", &[], faults::pause),
     Event { breaks_disk: true, ..event("hung-disk", &[CLUSTER, AOF], faults::hang_disk) },
+    Event { breaks_disk: true, ..event("slow-disk", &[AOF], faults::slow_disk) },
+    event("lagging-replicas", &[], faults::lag),
     event("shut-down", &[], faults::shut_down),
     event("restart-without-data", &[], faults::restart_without_data),
     event("restart-with-short-aof", &[AOF], faults::restart_with_short_aof),

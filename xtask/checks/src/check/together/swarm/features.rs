@@ -34,6 +34,7 @@ pub const REGIONS: &str = "regions";
 /// Regions refuse it, so it is in their group.
 pub const CACHE_TAGS: &str = "cache-tags";
 pub const AOF_EVERYSEC: &str = "aof-everysec";
+pub const AOF_ON_REPLICAS: &str = "aof-rely-on-replicas";
 pub const AOF_ALWAYS: &str = "aof-always";
 pub const TLS: &str = "tls";
 pub const USERS: &str = "users";
@@ -49,7 +50,7 @@ pub const OVERFLOW: &str = "overflow-to-disk";
 
 pub const STORAGE: &[&str] = &[ALL_COLD, OVERFLOW];
 pub const CLUSTER: &[&str] = &[ONE_SHARD, THREE_SHARDS];
-pub const AOF: &[&str] = &[AOF_EVERYSEC, AOF_ALWAYS];
+pub const AOF: &[&str] = &[AOF_EVERYSEC, AOF_ON_REPLICAS, AOF_ALWAYS];
 /// The features with which a client keeps the memory full.
 pub const FULL: &[&str] = &[ALLKEYS_LRU, VOLATILE_LRU, KEPT_KEYS, NOEVICTION];
 /// `maxmemory` with those features.
@@ -68,6 +69,11 @@ pub const FEATURES: &[Feature] = &[
     feature("lz4", "compression", "value-compression lz4"),
     feature("snapshots", "persistence", "save 2 1"),
     feature(AOF_EVERYSEC, "persistence", "appendonly yes\nauto-aof-rewrite-min-size 1mb"),
+    feature(
+        AOF_ON_REPLICAS,
+        "persistence",
+        "appendonly yes\nauto-aof-rewrite-min-size 1mb\naof-rely-on-replicas yes",
+    ),
     feature(AOF_ALWAYS, "persistence", "appendonly yes\nappendfsync always"),
     feature(TLS, "tls", "tls-replication yes\ntls-cluster yes\ntls-regions yes"),
     feature(USERS, "users", "masteruser nodes\nregion-user link\nuser default off"),

@@ -14,6 +14,9 @@ use crate::check::faults::control::{CHANGES, Fault, LASTING};
 /// Longer than the others wait for a silent node.
 pub const LONG_PAUSE_MS: u64 = NODE_TIMEOUT.as_millis() as u64 * 3 / 2;
 
+/// Long enough for a primary to doubt its role, and too short for a failover.
+const DOUBT_MS: u64 = NODE_TIMEOUT.as_millis() as u64 * 3 / 5;
+
 /// A random shard of the healthy home site.
 pub fn any_shard(world: &mut World) -> Result<Shard> {
     let shards = world.heal()?;
@@ -172,7 +175,7 @@ pub fn pause(world: &mut World) -> Result<()> {
         world.risk_latest_writes();
     }
     world.pause(&[node])?;
-    nap(world.pick(&[300, LONG_PAUSE_MS, LONG_PAUSE_MS])?);
+    nap(world.pick(&[300, DOUBT_MS, LONG_PAUSE_MS, LONG_PAUSE_MS])?);
     world.resume(&[node])
 }
 
@@ -188,6 +191,29 @@ pub fn hang_disk(world: &mut World) -> Result<()> {
     }
     nap(2 * LONG_PAUSE_MS);
     nodes.iter().try_for_each(|node| world.node(*node)?.disk.as_ref().context("no disk")?.disarm())
+}
+
+/// The fsyncs of a primary, or those of its whole shard, are slow. No write may be lost.
+pub fn slow_disk(world: &mut World) -> Result<()> {
+    let shard = any_shard(world)?;
+    let nodes = if world.toss() { vec![shard.primary] } else { shard.nodes() };
+    let ms = world.pick(&[50, 500, 1200, 2500])?;
+    for node in &nodes {
+        world.node(*node)?.disk.as_ref().context("no disk")?.slow_down(ms)?;
+    }
+    nap(2000 + ms);
+    nodes.iter().try_for_each(|node| world.node(*node)?.disk.as_ref().context("no disk")?.disarm())
+}
+
+/// The replicas of a shard keep their links, but apply no write for a while.
+pub fn lag(world: &mut World) -> Result<()> {
+    let shard = any_shard(world)?;
+    let ms = world.pick(&[500, 1500, 3000])?;
+    for replica in &shard.replicas {
+        world.ask(*replica, &format!("CLIENT PAUSE {ms} WRITE"))?;
+    }
+    nap(ms);
+    Ok(())
 }
 
 /// A primary gets SIGTERM, and is started again.

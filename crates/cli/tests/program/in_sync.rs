@@ -1,0 +1,122 @@
+//! One shard with keepers and AOFs, whose replicas lag, whose primary pauses, or whose nodes cannot save their state.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use larder_testing::{Cluster, Server, until};
+
+use crate::harness::larder;
+
+fn shard(timeout_ms: u64) -> Cluster {
+    let lines = "appendonly yes\naof-rely-on-replicas yes\nenable-debug-command yes";
+    let cluster =
+        larder().config(lines).option("cluster-node-timeout", timeout_ms).cluster(1, 2).start();
+    cluster[0].ask("CLUSTER KEEPERS ON");
+    cluster[0].ask("SET first 1");
+    until("the replicas are in sync", || (1..3).all(|node| has_marker(&cluster[node])));
+    cluster
+}
+
+fn has_marker(replica: &Server) -> bool {
+    replica.path("nodes.conf.in-sync").exists()
+}
+
+/// Kills the primary when it has a job that no replica has.
+fn crash_with_unreplicated_job(cluster: &mut Cluster) {
+    (1..3).for_each(|node| _ = cluster[node].ask("CONFIG SET masteruser nobody masterauth wrong"));
+    cluster[0].ask("CLIENT KILL TYPE replica");
+    cluster[0].connect().pipeline(["RPUSH jobs one", "WAITAOF 1 0 0"]);
+    // The job must be more than a second old.
+    sleep(Duration::from_millis(2500));
+    cluster[0].kill().unwrap();
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_lagging_replica_is_named_and_may_not_revive_its_shard() {
+    let cluster = shard(15_000);
+    cluster[1].ask("CLIENT PAUSE 600000 WRITE");
+    cluster[0].ask("SET second 2");
+    until("both ends know of the lag", || {
+        cluster[0].field("replicas_lagging_addresses") == cluster[1].address()
+            && cluster[1].field("replica_sync_state") == "lagging"
+            && !has_marker(&cluster[1])
+    });
+    cluster[1].ask("CLIENT UNPAUSE");
+    until("it has caught up", || {
+        cluster[0].figure("replicas_lagging") == 0 && has_marker(&cluster[1])
+    });
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_primary_with_unreplicated_writes_gets_time_to_restart() {
+    let mut cluster = shard(12_000);
+    crash_with_unreplicated_job(&mut cluster);
+    // Any other crashed primary is replaced within a third of the node timeout.
+    sleep(Duration::from_secs(6));
+    cluster[0].start_again().unwrap();
+    until("the primary serves its job", || cluster[0].ask("LLEN jobs") == 1);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_primary_that_returns_too_late_keeps_its_aof_for_the_operator() {
+    let mut cluster = shard(3000);
+    crash_with_unreplicated_job(&mut cluster);
+    until("a replica takes over", || (1..3).any(|node| cluster[node].ask_any("LLEN jobs") == 0));
+    cluster[0].start_again().unwrap();
+    until("it has a new AOF", || has_marker(&cluster[0]));
+    let copy = cluster[0].field("aof_diverged_copy");
+    let folder = cluster[0].path("recovered");
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::rename(cluster[0].path(&copy), folder.join("appendonlydir")).unwrap();
+    assert_eq!(larder().dir(folder).option("appendonly", "yes").start().ask("LLEN jobs"), 1);
+    until("the finding ends", || cluster[0].field("aof_diverged_copy") == "none");
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_write_before_a_pause_is_acknowledged_only_if_the_primary_keeps_its_role() {
+    for is_replaced in [false, true] {
+        let cluster = shard(3000);
+        let forbids = if is_replaced { "no" } else { "yes" };
+        (1..3).for_each(|node| {
+            _ = cluster[node].ask(["CONFIG", "SET", "cluster-replica-no-failover", forbids])
+        });
+        let mut client = cluster[0].connect();
+        client.pipeline(["MULTI", "RPUSH jobs one", "DEBUG SLEEP 1"]);
+        client.send("EXEC");
+        sleep(Duration::from_millis(300));
+        cluster[0].signal("-STOP").unwrap();
+        if is_replaced {
+            until("a replica takes over", || {
+                (1..3).any(|node| cluster[node].ask_any("GET first") == "1")
+            });
+        } else {
+            sleep(Duration::from_millis(1700));
+        }
+        cluster[0].signal("-CONT").unwrap();
+        match is_replaced {
+            true => assert!(client.is_closed()),
+            false => assert_eq!(client.read().text(), "1 OK"),
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_keeper_that_waits_for_its_disk_still_counts_as_alive() {
+    let mut cluster = shard(3000);
+    let obstacle = cluster[1].path(&format!("nodes.conf.tmp-{}", cluster[1].child.id()));
+    until("no save is running", || std::fs::create_dir(&obstacle).is_ok());
+    let mut operator = cluster[1].connect();
+    operator.send("CLUSTER SAVECONFIG");
+    until("the save fails", || cluster[1].field("replica_sync_state") == "bad-disk");
+    cluster[2].kill().unwrap();
+    sleep(Duration::from_secs(5));
+    until("the primary serves", || cluster[0].ask("SET second 2") == "OK");
+    std::fs::remove_dir(obstacle).unwrap();
+    assert_eq!(operator.read(), "OK");
+    until("it is in sync again", || has_marker(&cluster[1]));
+}

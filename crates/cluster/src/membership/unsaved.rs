@@ -1,0 +1,108 @@
+//! A keeper that waits for nodes.conf to be saved still answers pings, so that a bad disk does not cost the primaries their majority.
+//!
+//! Its state stands still meanwhile, and it neither votes nor reports failures. An answer only promises not to help replace the
+//! sender for a node timeout, which needs no disk. A ping that deserves an objection or a correction gets no answer until the save
+//! is complete. A node with slots stays silent, because it has stopped serving and must be replaced.
+
+use larder_base::time::Millis;
+
+use super::action::Action;
+use super::core::{Core, Deferred};
+use super::event::{Event, LinkId};
+use super::node::NodeKey;
+use crate::bus::{self, Body, Decoded, ExtensionSet, Header, Kind, Message, status};
+
+/// Messages beyond so many bytes are lost, as on a link that is too slow.
+const DEFERRED_BYTES_MAX: usize = 8 << 20;
+
+impl Core {
+    /// Whether the runtime is to call [`Core::handle_unsaved`] while it waits for an [`Action::Persist`].
+    #[must_use]
+    pub fn answers_while_unsaved(&self) -> bool {
+        let me = &self.members.me;
+        me.keeper == Some(true)
+            && !me.owns_slots()
+            && self.election.is_none()
+            && !self.manual.is_running()
+    }
+
+    /// Takes an event during that wait, and returns the actions that need not wait. Send [`Event::Saved`] at its end.
+    pub fn handle_unsaved(&mut self, now: Millis, event: Event) -> Vec<Action> {
+        match event {
+            Event::Accepted { link, peer, local } => self.link_accepted(link, peer, local),
+            Event::Closed(link @ LinkId::Inbound(_))
+            | Event::Ended(link @ LinkId::Inbound(_))
+            | Event::Overflowed(link @ LinkId::Inbound(_)) => self.link_closed(link),
+            Event::Received { link, bytes } => {
+                self.read_link(link, bytes, |core, message, len| {
+                    core.answer_or_defer(now, link, message, len)
+                });
+            }
+            Event::Saved => {}
+            event => self.deferred.events.push(event),
+        }
+        std::mem::take(&mut self.output.pending)
+    }
+
+    pub(super) fn catch_up_after_save(&mut self) {
+        let Deferred { events, messages, bytes } = std::mem::take(&mut self.deferred);
+        for (link, message) in messages {
+            if self.links.get(link).is_some() {
+                self.receive(link, message);
+                self.settle();
+            }
+        }
+        for event in events {
+            self.handle(self.now, event);
+        }
+        if bytes > DEFERRED_BYTES_MAX {
+            // Later messages must not be read without those that were lost before them.
+            self.links.find(|_| true).into_iter().for_each(|link| self.close_link(link));
+        }
+    }
+
+    fn answer_or_defer(&mut self, now: Millis, link: LinkId, message: Decoded, len: usize) {
+        if let Decoded::Full(Message { header, body }) = &message
+            && matches!(body, Body::Heartbeat { kind: Kind::Ping | Kind::Meet, .. })
+            && let Some(sender) = self.unopposed_sender(header)
+        {
+            self.identify_link(link, sender);
+            self.members.hear(sender, now);
+            return self.send_bare_pong(link);
+        }
+        self.deferred.bytes = self.deferred.bytes.saturating_add(len + size_of::<Decoded>());
+        if self.deferred.bytes <= DEFERRED_BYTES_MAX {
+            self.deferred.messages.push((link, message));
+        }
+    }
+
+    /// The member that has sent a ping, unless this node knows a reason why it should not serve.
+    fn unopposed_sender(&self, header: &Header) -> Option<NodeKey> {
+        let me = &self.members.me;
+        let node = self.members.get(self.members.key_of(header.sender)?)?;
+        // A restarted primary decides by the answers of its replicas which of them takes over.
+        let compares_data =
+            me.primary() == Some(node.key) && header.status & status::RECOVERING != 0;
+        let is_opposed = node.owns_slots() && !node.is_ok()
+            || self.keeping.agent.update_for(header.roster).is_some()
+            || compares_data;
+        let is_member = node.key != me.key && !node.handshake;
+        (is_member && (header.replica_of.is_some() || !is_opposed)).then_some(node.key)
+    }
+
+    /// Answers as a node that reports on no other, and is fit neither to be read nor to take over.
+    fn send_bare_pong(&mut self, link: LinkId) {
+        let mut body = self.heartbeat(Kind::Pong, None);
+        if let Body::Heartbeat { gossip, extensions, .. } = &mut body {
+            gossip.clear();
+            extensions.forgotten.clear();
+            if let Some(notice) = &mut extensions.services {
+                (notice.serves_copy, notice.saw_crash) = (false, false);
+                (notice.is_behind, notice.disk_works) = (true, Some(false));
+            }
+        }
+        let header = Header { status: status::PRESENT, ..self.header() };
+        let bytes = bus::encode(&Message { header, body }, ExtensionSet::Larder);
+        self.send_frame(link, Kind::Pong, bytes.into());
+    }
+}
