@@ -20,7 +20,7 @@ impl Node {
         let is_locked = &|resource| match resource {
             Resource::Slot(db, slot) => keyspace.is_held_long(db, slot),
             Resource::Explorer => self.scripts.is_explorer_long.load(Ordering::Acquire),
-            Resource::Thread | Resource::Exclusive | Resource::Departed(_) => {
+            Resource::Thread | Resource::Exclusive | Resource::Departed(_) | Resource::Walk => {
                 unreachable!("the rules keep track of {resource:?}")
             }
         };

@@ -21,6 +21,8 @@ pub enum Resource {
     Exclusive,
     /// The remaining writes of the client with this ID, which has hung up.
     Departed(u64),
+    /// The end of the request's own walk through the slots, during which it keeps its claims.
+    Walk,
 }
 
 /// The rank of a request in the order of arrival.
@@ -36,6 +38,12 @@ pub(super) struct Waiter {
     /// The expected size of its result, if it is known to be long.
     pub bytes: Option<usize>,
     pub is_woken: bool,
+}
+
+impl Waiter {
+    pub fn claimed_slots(&self) -> usize {
+        self.claims.iter().filter(|it| matches!(it, Resource::Slot(..))).count()
+    }
 }
 
 #[derive(Default)]
@@ -107,6 +115,10 @@ impl Queues {
     /// The requests that are ahead of a position in that queue.
     pub fn before(&self, resource: Resource, position: Position) -> impl Iterator<Item = &Waiter> {
         self.of(resource).take_while(move |(other, _)| *other < position).map(|(_, it)| it)
+    }
+
+    pub fn get(&self, position: Position) -> Option<&Waiter> {
+        self.waiters.get(&position)
     }
 
     pub fn resources(&self) -> Vec<Resource> {

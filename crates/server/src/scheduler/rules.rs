@@ -5,7 +5,11 @@
 //! 2. The expected results of all running requests fit into the room for them. One may always run.
 //! 3. No long request overtakes a request that waits for one of its slots or for the exclusive
 //!    section. Short requests may use a slot while its waiter waits for something else.
+//! 4. A *walk*, such as a large SCAN, locks one slot after the other, and starts again if one is
+//!    held. Rule 3 covers that slot until the walk is done. After a second such slot, all later
+//!    long requests wait, because they could otherwise stop the walk at a new slot every time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use larder_engine::pubsub::Address;
@@ -16,11 +20,13 @@ use crate::system::clock::Instant;
 
 /// A background thread that has not asked for the exclusive section within this time has given up.
 const WISH_KEPT: Duration = Duration::from_millis(100);
+/// A walk that has waited this long for one holder no longer delays requests for other slots.
+const WALK_WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A long request.
 #[derive(Clone, Copy, Debug)]
 pub struct Work {
-    /// The ID of its client, or 0 for a command from the primary.
+    /// The ID of its client, or 0 for a command from the primary or a pop that is undone.
     pub client: u64,
     /// The name of its command.
     pub command: &'static str,
@@ -58,6 +64,8 @@ pub struct Rules {
     threads: usize,
     running: Vec<Running>,
     queues: Queues,
+    /// The walks in the queues, each with the start of its last wait.
+    walks: BTreeMap<Position, Instant>,
     exclusive_wanted: Option<Instant>,
     started: u64,
     /// The writes that go ahead of later ones.
@@ -117,6 +125,7 @@ impl Rules {
         conditions: Conditions<'_>,
     ) -> bool {
         let changed = self.queues.enter(position, address, resource, bytes);
+        self.walks.entry(position).and_modify(|since| *since = conditions.now);
         let sleeps = bytes.is_some() || self.is_held(resource, conditions);
         if !sleeps {
             self.queues.wake(position);
@@ -125,9 +134,16 @@ impl Rules {
         sleeps
     }
 
+    /// A queued request begins a walk on another thread.
+    pub fn begin_walk(&mut self, position: Position, address: Address, conditions: Conditions<'_>) {
+        self.walks.insert(position, conditions.now);
+        self.wait(position, address, Resource::Walk, None, conditions);
+    }
+
     /// A request has run, has lost its client, or waits outside the scheduler.
     pub fn leave(&mut self, position: Position, conditions: Conditions<'_>) {
-        let changed = self.queues.leave(position);
+        let mut changed = self.queues.leave(position);
+        changed.extend(self.walks.remove(&position).map(|_| Resource::Thread));
         self.advance(changed, conditions);
     }
 
@@ -177,6 +193,7 @@ impl Rules {
             Resource::Thread => self.free_threads() == 0,
             Resource::Exclusive => !self.running.is_empty(),
             Resource::Departed(client) => self.departed.contains(client),
+            Resource::Walk => true,
         }
     }
 
@@ -184,6 +201,14 @@ impl Rules {
         self.free_threads() > 0
             && !self.is_exclusive_wanted(conditions.now)
             && self.queues.before(Resource::Exclusive, position).next().is_none()
+            && !self.is_behind_walk(position, conditions.now)
+    }
+
+    fn is_behind_walk(&self, position: Position, now: Instant) -> bool {
+        self.walks.range(..position).any(|(walk, since)| {
+            let waiter = self.queues.get(*walk).filter(|it| it.claimed_slots() > 1);
+            waiter.is_some_and(|it| it.awaits == Resource::Walk || now < *since + WALK_WAIT_MAX)
+        })
     }
 
     fn fits(&self, bytes: usize, conditions: Conditions<'_>) -> bool {
@@ -245,7 +270,9 @@ impl Rules {
     pub fn parked(&self) -> usize {
         self.queues
             .waiters()
-            .filter(|it| !matches!(it.awaits, Resource::Thread | Resource::Exclusive))
+            .filter(|it| {
+                !matches!(it.awaits, Resource::Thread | Resource::Exclusive | Resource::Walk)
+            })
             .count()
     }
 

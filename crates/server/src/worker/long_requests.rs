@@ -25,10 +25,11 @@ use crate::dispatch::long;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::Scratch;
 use crate::dispatch::runner::{ControlTable, Neighbours};
+use crate::durability::gate::Passage;
 use crate::node::client_slots::{Away, ClientSlot, WorkerState};
 use crate::node::reclaiming;
 use crate::node::worker_messages::WorkerMessage;
-use crate::pubsub::Message;
+use crate::pubsub::{Address, Message};
 use crate::scheduler::Ticket;
 use crate::scheduler::queues::Resource;
 use crate::scheduler::rules::{Rules, Work};
@@ -279,6 +280,15 @@ impl Worker {
         self.schedule(Rules::advance_all);
         self.finish_piece(state, (&mut batch, 0), client, request + has_run, ran.wait());
         mail.into_iter().for_each(|mail| self.on_message(state, mail));
+        // Its next request may take it away again in this turn, before the replies are written. A
+        // pipeline would then get none until its end, and a broken connection would go unnoticed.
+        let gate = &self.server.durability.gate;
+        if state.client(token).is_some_and(|Client { connection, session }| {
+            connection.flow.is_ready()
+                && gate.passage(session.delivery.depends, self.now) == Passage::Open
+        }) {
+            self.write_early(state, token);
+        }
     }
 
     /// A client is on another thread from now on. `rest` is the input behind its request.
@@ -300,7 +310,14 @@ impl Worker {
             _ = self.reactor.modify(socket, Token(token), Interest::Arrivals);
         }
         if let Some(position) = connection.flow.parked.as_ref().and_then(|it| it.position) {
-            self.schedule(|rules, conditions| rules.leave(position, conditions));
+            // A request that takes no slots with it locks them as it goes.
+            let handover = client.session.running.handover.as_ref();
+            let is_walk = handover.is_some_and(|it| it.slots.all().is_empty());
+            let address = Address { worker: self.number, token };
+            self.schedule(|rules, conditions| match is_walk {
+                true => rules.begin_walk(position, address, conditions),
+                false => rules.leave(position, conditions),
+            });
         }
         let rest = (rest.len() <= SEARCHED_BYTES_MAX).then(|| rest.to_vec());
         self.long.absent.push(Absent {
