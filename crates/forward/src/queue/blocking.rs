@@ -114,7 +114,9 @@ impl Queue {
     /// gets one look at its keys. Any later one could take an element for a client that is gone.
     pub fn may_outlive_input(&self) -> bool {
         let is_first_look = |progress: &Progress| {
-            progress.state == State::Done || !progress.is_delayed && !progress.is_on_plain_link()
+            // Once it is sent, its owner may have taken an element, which the client must still get.
+            let is_late = progress.is_delayed && progress.link().is_none();
+            progress.state == State::Done || !is_late && !progress.is_on_plain_link()
         };
         let place = self.places.front().filter(|_| self.blocks());
         place.is_none_or(|place| !place.is_race() && place.parts.iter().all(is_first_look))
