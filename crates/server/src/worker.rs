@@ -220,8 +220,7 @@ impl Worker {
         let _worker = disk_wait::forbid();
         let mut next_tick = Instant::now() + self.period();
         while !server.node.is_stopping() {
-            let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
-            self.wait(&mut events, wake)?;
+            self.wait(&mut events, next_tick)?;
             self.turn(&server, state, &events, &mut next_tick);
             if is_over.load(Ordering::Acquire) {
                 break;
@@ -344,13 +343,8 @@ impl Worker {
         const SPIN: Duration = Duration::from_micros(40);
         /// Looks before sleeping where several workers share the cores, half a microsecond each.
         const LOOKS: u32 = 8;
-        let is_dormant = std::mem::take(&mut self.idling.is_dormant);
-        if self.has_work() {
-            return self.reactor.poll(Wait::Now, events).map(drop);
-        }
-        if is_dormant && self.waits.rest().is_none() {
-            self.last_turn = None;
-            return self.reactor.poll(Wait::Forever, events).map(drop);
+        if let Some(wait) = self.untimed_wait() {
+            return self.reactor.poll(wait, events).map(drop);
         }
         if self.idling.load.lone && self.idling.load.missed < 8 {
             let until = Instant::now() + SPIN;
@@ -380,14 +374,35 @@ impl Worker {
                 }
             }
         }
-        let left = next_tick.saturating_duration_since(Instant::now());
-        let left = left.min(self.until_deadline()).min(self.forwarder.rest());
+        let left = self.sleep_time(next_tick);
         self.reactor.poll(Wait::AtMost(left), events)?;
         if !events.is_empty() && self.idling.load.missed < 64 {
             // Work came after all: one more try.
             self.idling.load.missed = self.idling.load.missed.saturating_sub(1);
         }
         Ok(())
+    }
+
+    /// How the worker waits if it has work or is dormant.
+    #[inline(always)]
+    fn untimed_wait(&mut self) -> Option<Wait> {
+        let is_dormant = std::mem::take(&mut self.idling.is_dormant);
+        if self.has_work() {
+            return Some(Wait::Now);
+        }
+        if is_dormant && self.waits.rest().is_none() {
+            self.last_turn = None;
+            return Some(Wait::Forever);
+        }
+        None
+    }
+
+    /// How long the worker may sleep otherwise.
+    #[inline(always)]
+    fn sleep_time(&mut self, next_tick: Instant) -> Duration {
+        let wake = self.sweeper.again.map_or(next_tick, |again| again.min(next_tick));
+        let left = wake.saturating_duration_since(Instant::now());
+        left.min(self.until_deadline()).min(self.forwarder.rest())
     }
 
     /// Whether the next turn has something to do without an event.
@@ -537,9 +552,7 @@ impl Worker {
             self.send_home(token);
         } else if let Some(waiter) = waiter {
             // It went away in the moment it was served: what was taken for it goes back.
-            let (rng, ready) = (&mut self.rng, &mut self.ready);
-            let _excused = disk_wait::allow();
-            self.server.node.engine.give_back(&waiter, bytes, self.now, stats, rng, ready);
+            self.return_element(stats, waiter, bytes);
         }
     }
 

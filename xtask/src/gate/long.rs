@@ -362,7 +362,7 @@ pub const LONG: Tier = Tier {
             "simulator-waits",
             "more simulated waiting requests",
             &[],
-            &[Cargo("LARDER_SIM_SEEDS=400|4000 test --lib -- worker::simulation")],
+            &[Cargo("LARDER_SIM_SEEDS=1000|10000 test --lib -- worker::simulation")],
         )
         .at(Patient),
         step(

@@ -51,6 +51,8 @@ pub mod slot_jobs;
 pub mod slot_stream;
 pub mod slot_words;
 pub mod slots;
+#[cfg(test)]
+pub mod testing;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};

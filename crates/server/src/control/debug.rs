@@ -562,7 +562,7 @@ fn sleep(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
     let begins = (1..=text.len().min(DIGITS_MAX)).rev().filter_map(|end| text.get(..end));
     let seconds = begins.filter_map(|text| text.parse::<f64>().ok()).next().unwrap_or(0.0);
     let seconds = if seconds.is_finite() { seconds.clamp(0.0, 3600.0) } else { 0.0 };
-    std::thread::sleep(Duration::from_secs_f64(seconds));
+    crate::system::clock::sleep(Duration::from_secs_f64(seconds));
     call.reply().ok();
     Ok(())
 }

@@ -17,20 +17,6 @@ pub(crate) fn server() -> Server {
 }
 
 pub(crate) fn server_with(config: Config) -> Server {
-    let memory = MemoryProbe {
-        used: || 0,
-        // With this estimate, `used` always decides.
-        estimate: || usize::MAX,
-        set_working: |_| (),
-        in_progress: || 0,
-        allocator: "none",
-        figures: AllocatorFigures::default,
-        report: String::new,
-        purge: || (),
-        flush_cache: || (),
-        make_huge: || (),
-        pause_huge: |_| (),
-    };
     let commands = table::command_set(&config.renamed_commands);
     Server::new(
         config,
@@ -38,10 +24,26 @@ pub(crate) fn server_with(config: Config) -> Server {
         commands,
         BoundListeners::default(),
         Vec::new(),
-        memory,
+        NO_MEMORY,
         [1, 2],
     )
 }
+
+/// An allocator that reports no memory in use.
+pub(crate) const NO_MEMORY: MemoryProbe = MemoryProbe {
+    used: || 0,
+    // With this estimate, `used` always decides.
+    estimate: || usize::MAX,
+    set_working: |_| (),
+    in_progress: || 0,
+    allocator: "none",
+    figures: AllocatorFigures::default,
+    report: String::new,
+    purge: || (),
+    flush_cache: || (),
+    make_huge: || (),
+    pause_huge: |_| (),
+};
 
 /// Repeats these lines; returns what each was, and the bytes that it was in the stream.
 pub(crate) fn play(server: &Server, lines: &[&str]) -> (Vec<Result<Applied, String>>, Vec<u8>) {

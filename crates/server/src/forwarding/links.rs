@@ -30,6 +30,7 @@ use self::trunks::Trunk;
 use super::Turn;
 use super::view::{Endpoint, View};
 use crate::cluster::resolver::{Attempt, Resolver};
+use crate::system::dialing;
 use crate::system::log::warning;
 use crate::tracking::Tracker;
 
@@ -276,7 +277,7 @@ impl Links {
         let source =
             turn.server.node.config().bind_source_addr.as_ref().and_then(|text| text.parse().ok());
         while let Some(address) = attempt.next_address() {
-            let connected = Stream::begin_connect(address, source).and_then(|mut stream| {
+            let connected = dialing::begin_connect(address, source).and_then(|mut stream| {
                 if channel.endpoint.is_tls {
                     let tls = turn.server.node.certificates.current();
                     let tls =

@@ -187,6 +187,13 @@ impl BoundListeners {
         ListenersGuard(self.inner.lock())
     }
 
+    /// Offers any service on a unix socket.
+    #[cfg(test)]
+    pub fn add_unix(&self, path: &Path, service: Service) {
+        let (place, listener) = (path.display().to_string(), Listener::unix(path, 0, None, 1024));
+        add(&mut self.inner.lock(), place, listener.unwrap(), (ListenerKind::Unix, service));
+    }
+
     /// Closes everything, and removes the files of unix sockets.
     pub fn close(&self) {
         self.inner.lock().0.clear();

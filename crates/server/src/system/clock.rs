@@ -198,6 +198,29 @@ pub fn thread_cpu_nanos() -> u64 {
     ran.tv_sec.unsigned_abs() * 1_000_000_000 + ran.tv_nsec.unsigned_abs()
 }
 
+/// How long the calling thread has run, and how long it has waited for a core. Some kernels report no waits.
+pub fn thread_ran_and_waited_nanos() -> (u64, u64) {
+    #[cfg(test)]
+    if let Some(nanos) = simulated::cpu_nanos() {
+        return (nanos, 0);
+    }
+    let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    let mut numbers = text.split_ascii_whitespace().map_while(|number| number.parse().ok());
+    match (numbers.next(), numbers.next()) {
+        (Some(ran @ 1..), Some(waited)) => (ran, waited),
+        _ => (thread_cpu_nanos(), 0),
+    }
+}
+
+/// Blocks the calling thread.
+pub fn sleep(time: Duration) {
+    #[cfg(test)]
+    if simulated::is_on() {
+        return simulated::pass(time);
+    }
+    std::thread::sleep(time);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

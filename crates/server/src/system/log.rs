@@ -77,6 +77,11 @@ pub fn set_role(follows: bool) {
 
 /// Writes a line. What cannot be written is lost: there is nobody left to tell.
 pub fn line(level: Level, text: &str) {
+    // Other tests change the level, which must not decide whether virtual time passes.
+    #[cfg(test)]
+    if clock::simulated::is_on() {
+        return println!("{text}");
+    }
     if (level as u8) < LEAST.load(Ordering::Relaxed) {
         return;
     }

@@ -7,6 +7,7 @@ pub mod cpu_stopwatch;
 pub mod daemon;
 pub mod delays;
 pub mod descriptors;
+pub mod dialing;
 pub mod io_uring;
 pub mod log;
 pub mod memory_limit;

@@ -12,7 +12,6 @@ use super::Worker;
 use crate::blocking::Waiter;
 use crate::client::trunk::{Multiplexed, Trunk};
 use crate::node::client_slots::WorkerState;
-use crate::node::disk_wait;
 use crate::node::worker_messages::ServedReply;
 
 /// The entry node takes this code for a refusal, and sends the request again.
@@ -82,10 +81,7 @@ impl Worker {
     }
 
     fn undo_pop(&mut self, state: &mut MutexGuard<'_, WorkerState>, held: HeldPop) {
-        let (reply, rng, ready) = (held.reply.into_bytes(), &mut self.rng, &mut self.ready);
-        let _excused = disk_wait::allow();
-        let engine = &self.server.node.engine;
-        engine.give_back(&held.waiter, &reply, self.now, &mut state.stats, rng, ready);
+        self.return_element(&mut state.stats, held.waiter, &held.reply.into_bytes());
         self.on_served(state, held.token, REPEAT, None);
     }
 }

@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 use super::Worker;
 use super::moving::Moves;
 use crate::node::client_slots::WorkerState;
-use crate::system::clock::{Instant, Ticks, thread_cpu_nanos};
+use crate::system::clock::{Instant, Ticks, thread_ran_and_waited_nanos};
 
 /// A worker with this load is saturated.
 const SATURATED: usize = 900;
@@ -49,12 +49,8 @@ struct Done {
 impl Done {
     /// `worked` is known already; the rest the kernel tells, if only a part of it on some machines.
     fn with(worked: u64) -> Done {
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-        let mut numbers = text.split_ascii_whitespace().map_while(|number| number.parse().ok());
-        if let (Some(ran @ 1..), Some(waited)) = (numbers.next(), numbers.next()) {
-            return Done { worked, ran, waited };
-        }
-        Done { worked, ran: thread_cpu_nanos(), waited: 0 }
+        let (ran, waited) = thread_ran_and_waited_nanos();
+        Done { worked, ran, waited }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Keys whose blocked clients can be served, but need a slot that another thread holds. Such a key
 //! stands in the slot's queue like a request, so that long requests do not overtake its clients.
 
+mod returns;
+
 use std::collections::BTreeMap;
 
 use larder_commands::Args;
@@ -26,7 +28,15 @@ pub(super) fn is_token(token: u64) -> bool {
 #[derive(Default)]
 pub(super) struct Postponed {
     keys: BTreeMap<u64, Queued>,
+    returns: BTreeMap<u64, returns::Return>,
     issued: u64,
+}
+
+impl Postponed {
+    fn next_token(&mut self) -> u64 {
+        self.issued += 1;
+        TOKENS + self.issued
+    }
 }
 
 struct Queued {
@@ -45,6 +55,9 @@ impl Queued {
 impl Worker {
     /// Serves the clients of a key whose turn has come.
     pub(super) fn serve_postponed(&mut self, state: &mut WorkerState, token: u64) {
+        if let Some(element) = self.postponed.returns.remove(&token) {
+            return self.try_return(&mut state.stats, element);
+        }
         let Some(queued) = self.postponed.keys.remove(&token) else { return };
         let ready = &mut vec![queued.ready.clone()];
         self.server.node.serve_ready(ready, self.now, &mut state.stats, &mut self.rng);
@@ -70,8 +83,7 @@ impl Worker {
                 Some(earlier) => (earlier.position, earlier.since),
                 None => (self.server.node.scheduler.rules().next_position(), Instant::now()),
             };
-            self.postponed.issued += 1;
-            let address = Address { worker: self.number, token: TOKENS + self.postponed.issued };
+            let address = Address { worker: self.number, token: self.postponed.next_token() };
             let resource = Resource::Slot(ready.db, slot);
             if !self.schedule(|rules, conditions| {
                 rules.wait(position, address, resource, None, conditions)

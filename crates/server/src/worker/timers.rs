@@ -244,9 +244,11 @@ mod tests {
     use crate::config::Config;
     use crate::durability::apply::tests::server;
     use crate::node::listening::BoundListeners;
+    use crate::system::clock::simulated::VirtualClock;
 
     #[test]
     fn a_listener_that_cannot_be_watched_now_is_watched_later() {
+        let clock = VirtualClock::start();
         let mut server = server();
         let socket = std::env::temp_dir().join(format!("larder-watch-{}", std::process::id()));
         let mut config = Config::default();
@@ -266,7 +268,7 @@ mod tests {
         for bound in server.listeners.all().iter_mut() {
             worker.reactor.deregister(&bound.listener);
         }
-        std::thread::sleep(super::super::accepting::ACCEPT_PAUSE);
+        clock.advance(super::super::accepting::ACCEPT_PAUSE);
         worker.tick(&mut states.lock());
         assert!(is_watched());
         std::fs::remove_file(socket).unwrap();

@@ -10,13 +10,23 @@ use std::time::Duration;
 pub const BOOTED: Duration = Duration::from_secs(1_800_000_000);
 const FIRST_UPTIME_NANOS: u64 = 1_000_000_000_000;
 /// A reading takes time, so that two moments differ and a loop with a time limit ends.
-const READING: Duration = Duration::from_nanos(100);
+const READING: Reading = Reading { nanos: 100, cpu_nanos: 100 };
 
-static ORIGIN: LazyLock<std::time::Instant> = LazyLock::new(std::time::Instant::now);
+/// Virtual moments lie in the past. A cache of the whole process that stores one then looks
+/// expired to the tests on real time.
+static ORIGIN: LazyLock<std::time::Instant> =
+    LazyLock::new(|| std::time::Instant::now() - Duration::from_secs(1_000_000));
+
+#[derive(Clone, Copy)]
+struct Reading {
+    nanos: u64,
+    cpu_nanos: u64,
+}
 
 thread_local! {
     static UPTIME_NANOS: Cell<Option<u64>> = const { Cell::new(None) };
     static CPU_NANOS: Cell<u64> = const { Cell::new(0) };
+    static COST: Cell<Reading> = const { Cell::new(READING) };
 }
 
 /// Owns the time of the calling thread until it is dropped.
@@ -30,12 +40,23 @@ impl VirtualClock {
         assert!(!is_on(), "a thread has one clock");
         UPTIME_NANOS.set(Some(FIRST_UPTIME_NANOS));
         CPU_NANOS.set(0);
+        COST.set(READING);
         VirtualClock(())
     }
 
     /// Lets time pass in which the thread does not run.
     pub fn advance(&self, time: Duration) {
         pass(time);
+    }
+
+    /// The time since the start. Unlike other readings, this one is free.
+    pub fn elapsed(&self) -> Duration {
+        Duration::from_nanos(UPTIME_NANOS.get().unwrap() - FIRST_UPTIME_NANOS)
+    }
+
+    /// Sets how long the thread runs, and how long it waits for a core, between two readings.
+    pub fn set_pace(&self, running: Duration, waiting: Duration) {
+        COST.set(Reading { nanos: nanos(running + waiting), cpu_nanos: nanos(running) });
     }
 }
 
@@ -52,16 +73,18 @@ pub fn is_on() -> bool {
 
 /// The virtual uptime in nanoseconds.
 pub(super) fn read() -> Option<u64> {
-    pass(READING);
-    CPU_NANOS.set(CPU_NANOS.get() + nanos(READING));
-    UPTIME_NANOS.get()
+    let cost = COST.get();
+    let now = UPTIME_NANOS.get()? + cost.nanos;
+    UPTIME_NANOS.set(Some(now));
+    CPU_NANOS.set(CPU_NANOS.get() + cost.cpu_nanos);
+    Some(now)
 }
 
 pub(super) fn cpu_nanos() -> Option<u64> {
     read().map(|_| CPU_NANOS.get())
 }
 
-fn pass(time: Duration) {
+pub(super) fn pass(time: Duration) {
     UPTIME_NANOS.set(UPTIME_NANOS.get().map(|now| now + nanos(time)));
 }
 
@@ -73,6 +96,7 @@ fn nanos(time: Duration) -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(std::time::Instant);
 
+#[allow(missing_docs, reason = "see the standard library")]
 impl Instant {
     pub fn now() -> Instant {
         Instant(

@@ -1,0 +1,123 @@
+//! Forwarded requests beside a frozen node or a silent link, and their clients that give up.
+
+use super::world::{ENTRY, OWNER, SPARE, World, millis, seconds};
+use crate::client::connection::Service;
+
+#[test]
+fn a_thawed_node_forwards_no_write_that_was_given_up() {
+    let mut world = World::forwarding("");
+    let known = world.connect(ENTRY);
+    world.ask(known, "SET quiet 1");
+    world.freeze(ENTRY);
+    let impatient = [world.send(known, "SET a old"), world.send(ENTRY, "SET a old")];
+    let patient = world.send(ENTRY, "INCR b");
+    let quiet = world.connect_to(ENTRY, Service::Memcached);
+    world.write_bytes(quiet, "delete quiet noreply\r\n");
+    world.hang_up(quiet);
+    world.advance(seconds(2));
+    impatient.into_iter().for_each(|client| world.half_close(client));
+    world.ask(OWNER, "SET a new");
+    world.resume(ENTRY);
+    assert!(impatient.into_iter().all(|client| world.read(client).is_error("CLUSTERDOWN")));
+    assert_eq!(world.read(patient), 1);
+    world.advance(seconds(1));
+    assert_eq!(world.ask(OWNER, "GET a; EXISTS quiet"), "new; 0");
+}
+
+#[test]
+fn a_write_that_was_given_up_on_a_silent_link_overwrites_no_newer_one() {
+    let mut world = World::forwarding("");
+    world.ask(ENTRY, "SET k first");
+    world.hold_link(ENTRY, OWNER);
+    let old = world.send(ENTRY, "SET k old");
+    world.advance(seconds(2));
+    world.hang_up(old);
+    world.ask(OWNER, "SET k new");
+    world.heal_link(ENTRY, OWNER);
+    assert_eq!(world.ask(ENTRY, "GET k"), "new");
+}
+
+#[test]
+fn no_part_of_a_pipeline_runs_that_was_given_up_on_a_frozen_owner() {
+    let mut world = World::forwarding("");
+    world.ask(ENTRY, "SET a 0");
+    world.freeze(OWNER);
+    let impatient = world.send(ENTRY, &["INCR a"; 100].join("; "));
+    world.advance(seconds(2));
+    world.half_close(impatient);
+    let patient = world.send(ENTRY, "INCR b");
+    world.resume(OWNER);
+    assert_eq!([impatient, patient].map(|client| world.replies(client)), ["closed", "1"]);
+    assert_eq!(world.ask(patient, "GET a"), "0");
+}
+
+#[test]
+fn a_pipeline_is_given_up_too_if_its_first_request_was_never_sent() {
+    let mut world = World::forwarding("");
+    world.freeze(OWNER);
+    let impatient = world.send(ENTRY, "GET a; PING; SET b old");
+    world.advance(seconds(2));
+    world.half_close(impatient);
+    world.send(ENTRY, "SET b new");
+    world.resume(OWNER);
+    world.advance(seconds(1));
+    assert_eq!(world.ask(ENTRY, "GET b"), "new");
+}
+
+#[test]
+fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
+    for patience in [millis(50), seconds(2)] {
+        let mut world = World::forwarding("");
+        world.ask(OWNER, "CLIENT PAUSE 600000 WRITE");
+        let impatient = world.send(ENTRY, "SET a old");
+        world.advance(patience);
+        world.hang_up(impatient);
+        world.ask(OWNER, "CLIENT UNPAUSE");
+        assert_eq!(world.ask(OWNER, "EXISTS a"), "0");
+    }
+}
+
+#[test]
+fn a_paused_write_holds_no_other_client_and_is_cancelled_at_its_timeout() {
+    let mut world = World::forwarding("forward-timeout 5000");
+    world.ask(OWNER, "SET a 1; CLIENT PAUSE 600000 WRITE");
+    let writer = world.send(ENTRY, "INCR a");
+    world.advance(millis(4900));
+    assert_eq!(world.ask(ENTRY, "GET a"), "1");
+    assert_eq!(world.replies(writer), "");
+    world.advance(millis(400));
+    assert_eq!(world.replies(writer), "closed");
+    world.ask(OWNER, "CLIENT UNPAUSE");
+    assert_eq!(world.ask(ENTRY, "GET a"), "1");
+}
+
+#[test]
+fn a_shard_that_has_long_been_failed_fails_requests_at_once() {
+    let mut world = World::two_shards("forward-timeout 5000");
+    world.ask(ENTRY, "GET a");
+    world.freeze(OWNER);
+    world.declare_failed(OWNER);
+    let client = world.send(ENTRY, "GET a");
+    assert!(world.read(client).is_error("CLUSTERDOWN"));
+    assert_eq!(world.now().as_secs(), 5);
+    world.advance(millis(100));
+    world.send(client, "SET a 1");
+    assert!(world.replies(client).starts_with("CLUSTERDOWN"));
+}
+
+#[test]
+fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_gone() {
+    const FLUSH: &str = "[message __redis__:invalidate nil]";
+    let mut world = World::two_shards("cluster-node-timeout 5000");
+    let [reader, listener] = [ENTRY, SPARE].map(|node| world.connect(node));
+    let id = world.ask(listener, "CLIENT ID");
+    world.ask(listener, "SUBSCRIBE __redis__:invalidate");
+    world.ask(reader, &format!("CLIENT TRACKING ON REDIRECT {id}"));
+    world.advance(seconds(10));
+    assert_eq!(world.replies(listener), "");
+    world.freeze(ENTRY);
+    world.advance(seconds(5));
+    assert!(world.replies(listener).starts_with(FLUSH));
+    world.cut_link(ENTRY, SPARE);
+    assert_eq!(world.replies(listener), FLUSH);
+}
