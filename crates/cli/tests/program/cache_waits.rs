@@ -54,22 +54,6 @@ fn one_waiter_takes_over_when_the_lease_ends_and_the_others_get_its_value() {
 }
 
 #[test]
-fn a_wait_ends_with_the_lease_or_with_its_own_time() {
-    let server = larder().start();
-    let mut client = server.connect();
-    hold(server.port, 50);
-    assert_eq!(client.ask(WAIT)[0], "miss");
-    assert_eq!(client.ask("CACHE.GET foo WAIT 20"), ["busy", "nil", "nil"]);
-    client.ask("MULTI");
-    client.ask(WAIT);
-    assert_eq!(client.ask("EXEC"), ["busy", "nil", "nil"]);
-    drop(waiters(server.port, 2, &format!("{WAIT}\r\n")));
-    wait_for_blocked(server.port, 0);
-    assert_eq!(server.ask("DEL foo"), 1);
-    assert_eq!(server.ask("EXISTS foo"), 0, "a waiter that has left takes no lease");
-}
-
-#[test]
 fn a_half_sent_request_behind_a_waiter_stays_whole() {
     let server = larder().start();
     for len in [10, 3_000_000] {

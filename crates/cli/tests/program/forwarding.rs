@@ -5,7 +5,6 @@ mod blocking;
 mod commands;
 mod faults;
 mod json;
-mod large;
 mod leaving;
 mod listening;
 mod neighbours;

@@ -1,7 +1,6 @@
 //! Long requests delay only their own connection and the requests for their slots. The tests keep a request running with a script
 //! that waits for a signal, so that none of them depends on the speed of the machine.
 
-use std::io::Write;
 use std::time::Duration;
 
 use larder_testing::{Client, Server, until};
@@ -100,19 +99,6 @@ fn an_explicit_single_worker_runs_everything_in_order() {
 }
 
 #[test]
-fn a_long_request_takes_its_slots_in_the_order_of_arrival() {
-    let server = server("yes");
-    let (mut first, mut second) = (server.connect(), server.connect());
-    fill(&mut first);
-    second.ask("PING");
-    for round in 0..10 {
-        first.send(format!("ZUNIONSTORE union{round} 2 sorted set"));
-        assert_eq!(second.ask(format!("ZCARD union{round}")), 20_000);
-        assert_eq!(first.read(), 20_000);
-    }
-}
-
-#[test]
 fn long_requests_in_a_pipeline_run_once_and_in_order() {
     let server = server("all");
     let (mut client, value) = (server.connect(), "x".repeat(100_000));
@@ -168,109 +154,19 @@ fn long_requests_are_visible_and_queue_up() {
     assert!(server.ask("SLOWLOG GET -1").contains(HOLDS));
 }
 
+/// The virtual world has the other cases, but no stand-in for a script.
 #[test]
-fn the_exclusive_section_waits_for_long_work_while_short_requests_go_on() {
-    let server = server("all");
-    let running = hold(&server, "held");
-    let mut listing = server.connect();
-    listing.send("CLIENT LIST");
-    assert!(is_waiting(&mut listing));
-    assert_eq!(server.ask("PING"), "PONG");
-    let mut running = [running];
-    release(&server, &mut running);
-    assert!(listing.read().contains("cmd=eval"));
-}
-
-#[test]
-fn a_parked_pop_takes_nothing_after_its_client_has_left() {
+fn the_writes_behind_a_long_script_run_before_newer_ones_if_its_client_gives_up() {
     let server = server("yes");
-    let running = hold(&server, "jobs");
-    let (mut leaving, mut pushing) = (server.connect(), server.connect());
-    leaving.send("BLPOP jobs 0");
+    let mut leaving = hold(&server, "held");
+    leaving.send("RPUSH log old");
     leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
-    assert!(leaving.is_closed());
-    pushing.send("RPUSH jobs one");
-    release(&server, &mut [running]);
-    assert_eq!(pushing.read(), 1);
-    assert_eq!(server.ask("LLEN jobs"), 1);
-}
-
-#[test]
-fn a_write_behind_a_parked_cache_get_runs_after_its_client_has_left() {
-    let server = server("yes");
-    assert_eq!(server.ask("CACHE.SET page old TTL 9999999"), 1);
-    let (running, mut leaving) = (hold(&server, "page"), server.connect());
-    leaving.send_bytes("CACHE.GET page\r\nDEL page\r\n");
-    leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
-    assert!(is_waiting(&mut leaving));
-    release(&server, &mut [running]);
-    assert_eq!(leaving.read(), ["hit", "old", "nil"]);
-    assert_eq!(leaving.read(), 1);
-}
-
-#[test]
-fn the_writes_of_a_client_that_gave_up_run_before_newer_ones() {
-    let (plain, undeclared) =
-        ("RPUSH log old", r#"EVAL "redis.call('rpush', 'log', 'old')" 1 held"#);
-    for (offloads, is_own_request_long, write) in [
-        ("yes", false, plain),
-        ("yes", true, plain),
-        ("all", true, plain),
-        ("yes", false, undeclared),
-    ] {
-        let server = server(offloads);
-        let mut running = vec![hold(&server, "held")];
-        let mut leaving = if is_own_request_long { running.remove(0) } else { server.connect() };
-        leaving.send("GET held");
-        assert!(is_waiting(&mut leaving));
-        leaving.send(write);
-        leaving.socket().shutdown(std::net::Shutdown::Write).unwrap();
-        let (mut newer, mut releasing) = (server.connect(), server.connect());
-        newer.ask("PING");
-        newer.send("RPUSH log new");
-        assert!(is_waiting(&mut newer));
-        releasing.ask("SUBSCRIBE over");
-        assert_eq!(newer.read(), 2);
-    }
-}
-
-#[test]
-fn a_blocked_client_does_not_time_out_beside_its_element() {
-    let server = server("yes");
-    let mut blocked = server.connect();
-    blocked.send("BLMOVE jobs active LEFT LEFT 4");
-    until("it blocks", || server.figure("blocked_clients") == 1);
-    let running = hold(&server, "active");
-    server.ask("RPUSH jobs one");
-    assert!(blocked.is_silent_for(Duration::from_millis(4100)));
-    release(&server, &mut [running]);
-    assert_eq!(blocked.read(), "one");
-}
-
-/// The queue of a slot moves on by one request at a time, so the transaction finds some of them still in it.
-#[test]
-fn a_client_that_is_listed_as_blocked_can_be_unblocked() {
-    let server = server("yes");
-    let mut consumers = [(); 8].map(|()| server.connect());
-    let mut admin = server.connect();
-    admin.ask("MULTI");
-    for consumer in &mut consumers {
-        let id = consumer.ask("CLIENT ID");
-        admin.pipeline([format!("CLIENT LIST ID {id}"), format!("CLIENT UNBLOCK {id}")]);
-    }
-    let running = hold(&server, "jobs");
-    for consumer in &mut consumers {
-        consumer.send("BLPOP jobs 0");
-        assert!(is_waiting(consumer));
-    }
-    admin.send("EXEC");
-    assert!(is_waiting(&mut admin));
-    release(&server, &mut [running]);
-    let replies = admin.read();
-    assert_eq!(replies.array().len(), 2 * consumers.len());
-    for pair in replies.array().chunks(2) {
-        assert_eq!(pair[0].contains(" flags=b"), pair[1] == 1, "{}", pair[0]);
-    }
+    let (mut newer, mut releasing) = (server.connect(), server.connect());
+    newer.ask("PING");
+    newer.send("RPUSH log new");
+    assert!(is_waiting(&mut newer));
+    releasing.ask("SUBSCRIBE over");
+    assert_eq!(newer.read(), 2);
 }
 
 #[test]
@@ -308,24 +204,6 @@ fn an_idle_server_has_few_threads() {
 }
 
 #[test]
-fn long_reads_are_skipped_after_the_connection_has_broken_but_writes_run() {
-    let server = server("yes");
-    fill(&mut server.connect());
-    let running = hold(&server, "held");
-    let mut leaving = server.connect();
-    let requests = format!("GET held\r\n{}SET last 1\r\n", "HGETALL hash\r\n".repeat(100));
-    leaving.socket().write_all(requests.as_bytes()).unwrap();
-    until("it is parked", || server.figure("requests_waiting_for_slots") == 1);
-    assert!(is_waiting(&mut leaving));
-    drop(leaving);
-    let before = server.figure("long_requests_started");
-    release(&server, &mut [running]);
-    until("the write has run", || server.ask("EXISTS last") == 1);
-    // Only a failed send shows that the client has closed both directions.
-    assert!(server.figure("long_requests_started") - before < 10);
-}
-
-#[test]
 fn a_watch_beside_a_busy_script_still_guards_its_transaction() {
     let server = larder().args(&["--workers", "2", "--busy-reply-threshold", "20"]).start();
     let (_running, mut client) = (hold(&server, "held"), server.connect());
@@ -355,7 +233,7 @@ fn counts_and_scans_do_not_see_the_middle_of_a_script() {
 fn no_key_is_evicted_for_the_temporary_values_of_a_long_request() {
     let server = server("all");
     let [mut running, mut other, mut listening] = [(); 3].map(|()| server.connect());
-    fill(&mut other);
+    other.pipeline((0..100).map(|key| format!("SETRANGE {key} 100000 x")));
     let limit = other.figure("used_memory") + 4_000_000;
     other.ask(format!("CONFIG SET maxmemory-policy allkeys-lru maxmemory {limit}"));
     listening.ask("SUBSCRIBE begun");

@@ -105,7 +105,6 @@ mod upkeep;
 mod user_limits;
 mod users;
 mod value_compression;
-mod waits;
 mod whole_slots;
 mod workers;
 mod working_memory;

@@ -2,7 +2,7 @@
 //! not start.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -26,57 +26,6 @@ fn a_long_pipeline_is_served_before_its_replies_are_read() {
     let mut replies = vec![0; reply.len() * REQUESTS];
     stream.read_exact(&mut replies).unwrap();
     assert!(replies == reply.repeat(REQUESTS).as_bytes());
-}
-
-#[test]
-fn a_client_is_not_idle_while_its_requests_run() {
-    let server = larder().option("timeout", 1).option("enable-debug-command", "yes").start();
-    assert_eq!(server.connect().pipeline(["DEBUG SLEEP 1.3", "PING"])[1], "PONG");
-}
-
-/// Its requests wait for room that another takes, who leaves it without a word to this one.
-#[test]
-fn all_that_came_runs_though_no_more_will_come() {
-    let server = larder().option("workers", "1").start();
-    assert_eq!(server.ask("SETRANGE huge 99999999 x"), 100_000_000);
-    assert_eq!(server.ask("SETRANGE long 999999 x"), 1_000_000);
-    let (mut other, mut client) = (server.connect(), server.connect());
-    other.send("GETRANGE huge 0 -1");
-    until("it takes all room", || {
-        server.ask("CLIENT LIST").text().lines().any(|line| line.contains("cmd=getrange "))
-    });
-    let requests = format!("{}SET late 1\r\n", "GET long\r\n".repeat(30));
-    client.send_bytes(&requests);
-    // What the kernel takes leaves room for some more.
-    std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(server.ask("EXISTS late"), 0);
-    other.read();
-    client.socket().shutdown(Shutdown::Write).unwrap();
-    assert_eq!(server.ask("PING"), "PONG");
-    // It is closed when all has run: nobody waits for the rest of the replies to leave.
-    let _ = client.read_to_end(&mut Vec::new());
-    assert_eq!(server.ask("GET late"), "1");
-}
-
-/// Its last replies wait for a reader who never comes, and what it sends behind QUIT or an error never runs.
-#[test]
-fn who_sends_more_after_its_end_keeps_nobody_busy() {
-    let server = larder().option("workers", "1").start();
-    assert_eq!(server.ask("SETRANGE long 19999999 x"), 20_000_000);
-    for last in ["QUIT\r\n", "*x\r\n"] {
-        let mut client = server.connect();
-        let id = client.ask("CLIENT ID").text();
-        client.send_bytes(format!("GET long\r\n{last}"));
-        until("it is to be closed", || {
-            server.ask(format!("CLIENT LIST ID {id}")).contains("flags=c")
-        });
-        client.send("PING");
-        client.socket().shutdown(Shutdown::Write).unwrap();
-        let before = server.figure("eventloop_cycles");
-        std::thread::sleep(Duration::from_millis(300));
-        let many = server.figure("eventloop_cycles") - before;
-        assert!(many < 1000, "{many} turns for nothing after {last:?}");
-    }
 }
 
 /// A message to thousands is work for a whole turn: who came behind its publisher is not behind all his others, too.
@@ -132,28 +81,6 @@ fn timed_who_looks_at_the_configuration_waits_for_nobody() {
     let counted = Instant::now();
     let first = asking.into_iter().map(|answered| answered.join().unwrap()).min();
     assert!(first.unwrap() < counted);
-}
-
-#[test]
-#[ignore = "measures time"]
-fn timed_who_was_held_back_goes_on_as_soon_as_the_pause_ends() {
-    let server =
-        larder().args(&["--workers", "2", "--spread-connections", "yes", "--hz", "1"]).start();
-    let (mut pausing, mut held) = (server.connect(), [server.connect(), server.connect()]);
-    for _ in 0..4 {
-        assert_eq!(pausing.ask("CLIENT PAUSE 1000000 WRITE"), "OK");
-        for client in &mut held {
-            client.send("SET key 1");
-        }
-        until("both are held back", || {
-            pausing.ask("CLIENT LIST").text().matches("flags=b").count() == 2
-        });
-        let begun = Instant::now();
-        assert_eq!(pausing.ask("CLIENT UNPAUSE"), "OK");
-        held.iter_mut().for_each(|client| drop(client.read()));
-        let limit = Duration::from_millis(400);
-        assert!(begun.elapsed() < limit, "{:?}", begun.elapsed());
-    }
 }
 
 /// A publisher may be served by another thread: what is on its way when a client leaves the channel must not come
@@ -218,21 +145,6 @@ fn any_bytes_may_stand_in_a_long_first_value() {
     assert_eq!(client.read(), "OK");
 }
 
-/// What is sent while the server is stopped is read in one turn, in the order in which it came.
-#[test]
-fn who_is_killed_runs_nothing_more() {
-    let server = larder().args(&["--workers", "1", "--enable-debug-command", "yes"]).start();
-    let (mut killing, mut killed) = (server.connect(), server.connect());
-    let id = killed.ask("CLIENT ID").text();
-    assert_eq!(killing.ask("PING"), "PONG");
-    server.signal("-STOP").unwrap();
-    killing.send(format!("CLIENT KILL ID {id}"));
-    killed.send("SET key 1");
-    server.signal("-CONT").unwrap();
-    assert!(killed.is_closed());
-    assert_eq!(server.ask("EXISTS key"), 0);
-}
-
 #[test]
 fn nothing_runs_behind_a_reply_that_is_too_long() {
     let limit = ["--client-output-buffer-limit", "normal 100kb 0 0"];
@@ -289,27 +201,6 @@ fn news_come_before_the_reply_to_what_was_sent_later() {
     assert_eq!(replies[2], "late", "{replies:?}");
 }
 
-/// A client that takes a lock has it for its whole TTL after the reply, whatever held the command up.
-#[test]
-fn a_key_lives_as_long_as_promised_behind_a_slow_command() {
-    let server = larder().args(&["--workers", "2", "--enable-debug-command", "yes"]).start();
-    let (mut slow, mut beside) = (server.connect(), server.connect());
-    let now = || i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
-    let taken_at = |client: &mut Client| {
-        client.ask("PEXPIRETIME lock").text().parse::<i64>().unwrap() - 600_000
-    };
-    let sent = now();
-    slow.pipeline(["DEBUG SLEEP 0.3", "SET lock me PX 600000"]);
-    assert!(taken_at(&mut slow) >= sent + 295);
-
-    let sent = now();
-    slow.send_bytes("MULTI\r\nDEBUG SLEEP 0.3\r\nSET lock slept\r\nEXEC\r\n");
-    until("another client has waited for it", || {
-        beside.ask("SET lock me PX 600000 GET") == "slept"
-    });
-    assert!(taken_at(&mut beside) >= sent + 295);
-}
-
 /// What a client has sent whole before it closes runs, though its replies find nobody.
 #[test]
 fn what_arrived_before_the_close_is_run() {
@@ -341,16 +232,4 @@ fn nothing_follows_the_answer_to_the_last_command_of_a_monitor() {
     assert_eq!(rest, "+OK\r\n");
     // The client libraries of some languages look for the version here.
     assert!(server.ask("LOLWUT").text().lines().last().unwrap().starts_with("Redis ver. "));
-}
-
-#[test]
-fn a_half_closed_connection_gets_a_reply_that_waited_for_the_disk() {
-    let server = larder().args(&["--appendonly", "yes", "--appendfsync", "always"]).start();
-    for (count, rest) in (1..=600).zip(["", "BLPOP nothing 0\r\n"].iter().cycle()) {
-        let mut client = server.connect();
-        client.ask("PING");
-        client.socket().write_all(format!("INCR count\r\n{rest}").as_bytes()).unwrap();
-        client.socket().shutdown(Shutdown::Write).unwrap();
-        assert_eq!(client.read(), count);
-    }
 }

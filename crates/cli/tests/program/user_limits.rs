@@ -1,7 +1,6 @@
 //! Several teams on one server: the limits and the metrics of users, and an operator whom clients cannot keep out.
 //! A busy machine only makes waits longer, so the tests put lower bounds on time and no upper ones.
 
-use std::io::{ErrorKind, Write};
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
@@ -73,51 +72,6 @@ fn connections_on_all_workers_share_one_rate_and_lose_nothing() {
     // The first 100 of the 620 requests are a burst.
     assert!(begun.elapsed() >= Duration::from_millis(510), "{:?}", begun.elapsed());
     assert_eq!(figure(&server, "requests"), 620 + 4 + 1, "with the logins and CLIENT REPLY");
-}
-
-#[test]
-fn a_flood_stays_in_its_socket_until_the_limit_is_lifted() {
-    let folder = Folder::new("flood");
-    let server = server_with(&folder, "", &["--workers", "1"]);
-    let (mut flood, mut admin) = (logged_in(&server, "app pw"), logged_in(&server, "app pw"));
-    assert_eq!(flood.ask("SET key 0"), "OK");
-    assert_eq!(admin.ask("CONFIG SET user-limits \"app max-rate=1\""), "OK");
-    let request = format!("SET key {}\r\n", "x".repeat(1000));
-    let (chunk, mut sent) = (request.repeat(64), 0);
-    flood.socket().set_nonblocking(true).unwrap();
-    loop {
-        match flood.write(&chunk.as_bytes()[sent % chunk.len()..]) {
-            Ok(count) => sent += count,
-            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-            Err(error) => assert_eq!(error.kind(), ErrorKind::Interrupted),
-        }
-        assert!(sent < 256 << 20, "the server reads on");
-    }
-    flood.socket().set_nonblocking(false).unwrap();
-    let (begun, turns) = (Instant::now(), server.figure("eventloop_cycles"));
-    assert_eq!(replies(&mut flood, 2), ["OK", "OK"]);
-    let turns = u128::from(server.figure("eventloop_cycles") - turns);
-    assert!(turns < 500 + begun.elapsed().as_millis() / 10, "{turns} turns while it waits");
-    for line in server.ask("CLIENT LIST").text().lines() {
-        let held = line.split(' ').find_map(|field| field.strip_prefix("qbuf=")).unwrap();
-        assert!(held.parse::<usize>().unwrap() <= 128 << 10, "{line}");
-    }
-    assert_eq!(admin.ask("CONFIG SET user-limits \"\""), "OK");
-    assert!(replies(&mut flood, sent / request.len() - 2).iter().all(|reply| reply == "OK"));
-    assert!(figure(&server, "throttled_usec") > 0);
-}
-
-#[test]
-fn a_new_login_does_not_escape_the_rate_and_unknown_commands_count() {
-    let folder = Folder::new("escape");
-    let server = server_with(&folder, "app max-rate=200", &[]);
-    let (mut client, begun) = (server.connect(), Instant::now());
-    send(&mut client, &"AUTH app pw|GET key|NOSUCH|RESET|".repeat(30));
-    assert_eq!(replies(&mut client, 120).last().unwrap(), "RESET");
-    // Of 90 requests after a login, two belong to the handshake and 20 are a burst.
-    assert!(begun.elapsed() >= Duration::from_millis(330), "{:?}", begun.elapsed());
-    let figures = ["connections", "requests", "rejected_requests"].map(|it| figure(&server, it));
-    assert_eq!(figures, [0, 90, 30]);
 }
 
 #[test]

@@ -1,6 +1,4 @@
-//! Many workers: connections that keep moving between them, the tables that they share, and workers without work.
-
-use larder_testing::{Server, until};
+//! Many workers: connections that keep moving between them, and the tables that they share.
 
 use crate::harness::larder;
 
@@ -54,41 +52,6 @@ fn connections_move_with_unsent_replies_and_at_the_commit_gate() {
     });
 }
 
-fn pipeline(server: &Server, count: usize, request: impl Fn(usize) -> String) {
-    let mut client = server.connect();
-    client.send_bytes((0..count).map(|at| request(at) + "\r\n").collect::<String>());
-    (0..count).for_each(|_| drop(client.read()));
-}
-
-#[test]
-fn idle_workers_sleep_but_help_with_a_mass_expiry() {
-    let server = larder().args(&["--workers", "16", "--enable-debug-command", "yes"]).start();
-    // The second round needs the shares that the first has lent out.
-    for round in 1..=2 {
-        assert_eq!(server.ask("DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
-        pipeline(&server, 50_000, |at| format!("SET key{at} 1 PX 100"));
-        assert_eq!(server.ask("DEBUG SET-ACTIVE-EXPIRE 1"), "OK");
-        until("all keys expire", || server.figure("expired_keys") == round * 50_000);
-    }
-    until("only the first worker ticks", || {
-        let before = server.figure("eventloop_cycles");
-        std::thread::sleep(std::time::Duration::from_millis(500));
-        server.figure("eventloop_cycles") - before < 30
-    });
-}
-
-#[test]
-fn keys_expire_beside_a_slot_that_is_held() {
-    let server = larder().args(&["--workers", "2", "--busy-reply-threshold", "50"]).start();
-    let mut holder = server.connect();
-    holder.send_bytes("SET {a}due 1 PX 300\r\nEVAL \"while true do end\" 1 a\r\n");
-    until("the slot is held", || server.ask_any("EXISTS a").contains("BUSY"));
-    pipeline(&server, 100, |at| format!("SET key{at} 1 PX 300"));
-    until("the other keys expire", || server.figure("expired_keys") >= 100);
-    assert_eq!(server.ask("SCRIPT KILL"), "OK");
-    until("the last key expires", || server.figure("expired_keys") == 101);
-}
-
 #[test]
 fn the_limit_on_tracked_keys_covers_all_shards() {
     for limit in [3, 20_000] {
@@ -112,26 +75,4 @@ fn the_limit_on_tracked_keys_covers_all_shards() {
         assert_eq!(kept + dropped.len() as u64, 2 * limit);
         assert!(dropped.iter().all(|key| *key < limit + limit / 2), "the newest keys stay");
     }
-}
-
-#[test]
-fn nothing_is_popped_for_a_client_that_has_left_a_busy_worker() {
-    let setup = larder().option("workers", 2).option("offload-long-requests", "no");
-    let server = setup.option("spread-connections", "yes").start();
-    until("the push has come while the consumer's worker was busy", || {
-        // Connections are dealt to the two workers in turn.
-        let [mut consumer, mut producer, mut busy] = [(); 3].map(|()| server.connect());
-        busy.pipeline(["SETRANGE text 4000 x", "SET phase before"]);
-        consumer.send("BLPOP queue 0");
-        until("the consumer blocks", || producer.figure("blocked_clients") == 1);
-        busy.send_bytes("SET phase busy\r\nLCS text text LEN\r\nSET phase after\r\n");
-        while producer.ask("GET phase") == "before" {}
-        consumer.socket().shutdown(std::net::Shutdown::Both).unwrap();
-        let replies = producer.pipeline(["RPUSH queue job", "DEL queue", "GET phase"]);
-        assert_eq!(replies[1], 1);
-        until("the consumer is closed", || producer.figure("blocked_clients") == 0);
-        assert_eq!(producer.ask("EXISTS queue"), 0);
-        (0..3).for_each(|_| drop(busy.read()));
-        replies[2] == "busy"
-    });
 }

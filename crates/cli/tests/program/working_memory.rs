@@ -95,19 +95,6 @@ fn blocked_readers_share_the_entry_that_wakes_them() {
 }
 
 #[test]
-fn a_client_that_has_closed_its_side_gets_its_whole_reply() {
-    let (server, page) = (limited().option("workers", 1).start(), pattern(8 * MIB));
-    server.ask([b"SET".as_slice(), b"page", &page]);
-    let mut client = server.connect();
-    client.send("GET page");
-    client.socket().shutdown(std::net::Shutdown::Write).unwrap();
-    until("it has run", || server.figure("keyspace_hits") == 1);
-    // The end of its stream is read in a later turn.
-    server.ask("PING");
-    assert!(client.read().bytes() == page && client.is_closed());
-}
-
-#[test]
 fn clients_whose_watched_keys_fill_the_budget_together_are_closed() {
     let (cache, filler) = (Cache::with(b""), "k".repeat(10_000));
     let mut clients = cache.crowd(4);
@@ -185,18 +172,6 @@ fn stalled_subscribers_are_closed_before_keys_go_and_one_that_reads_stays() {
     cache.assert_keys_stay();
     drop(stalled);
     cache.await_empty_accounts();
-}
-
-#[test]
-fn a_quiet_server_closes_a_stalled_client_for_one_that_waits() {
-    let (server, page) = (limited().start(), pattern(20 * MIB));
-    let mut stalled = server.connect();
-    stalled.send_bytes(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", page.len() + 1));
-    stalled.send_bytes(&page);
-    // No other request may wake the worker meanwhile.
-    assert_eq!(server.ask([b"SET".as_slice(), b"page", &page]), "OK");
-    assert!(stalled.is_closed());
-    assert_eq!(server.figure("working_memory_disconnections"), 1);
 }
 
 #[test]

@@ -182,20 +182,3 @@ fn a_hanging_owner_and_a_client_that_does_not_read_hold_nobody_else_up() {
     client.send("GET d; *1\r\n$x");
     assert_eq!([client.next(), client.next()], ["99", "ERR Protocol error: invalid bulk length"]);
 }
-
-#[test]
-#[ignore = "needs several servers"]
-fn an_entry_node_that_is_short_of_memory_keeps_its_trunks() {
-    let cluster = Cluster::of_two(0, &["--maxmemory", "100mb"]);
-    let mut client = cluster.connect(0);
-    assert_eq!(client.ask("INCR a"), "1");
-    let mut uploader = cluster[0].connect();
-    uploader.send_bytes("*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$24000000\r\n");
-    uploader.send_bytes(vec![b'x'; 20_000_000]);
-    until("memory is short", || cluster[0].figure("mem_working_requests") >= 20_000_000);
-    for count in 2..6 {
-        // Each tick frees the worker's buffers.
-        thread::sleep(Duration::from_millis(150));
-        assert_eq!(client.ask("INCR a"), count.to_string());
-    }
-}

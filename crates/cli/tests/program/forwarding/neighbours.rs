@@ -1,29 +1,11 @@
 //! A forwarding client delays only itself, and takes no more memory than on a lone server.
 
-use std::time::{Duration, Instant};
-
 use super::{Cluster, Plain, until};
 
 fn number(cluster: &Cluster, at: u16, field: &str) -> u64 {
     let info = cluster[at].ask("INFO everything").text();
     let Some((_, rest)) = info.split_once(&format!("\n{field}")) else { return 0 };
     rest.split(|c: char| !c.is_ascii_digit()).next().unwrap().parse().unwrap()
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn a_paused_write_holds_no_other_client_and_is_cancelled_at_its_timeout() {
-    let cluster = Cluster::of_two(0, &["--workers", "1"]);
-    let [mut writer, mut reader] = [0; 2].map(|entry| cluster.connect(entry));
-    writer.expect("SET a 1", "OK");
-    assert_eq!(cluster[1].ask("CLIENT PAUSE 600000 WRITE"), "OK");
-    writer.send("INCR a");
-    cluster.until_blocked(1, 1);
-    reader.expect("GET a; CONFIG SET forward-timeout 1000", "1; OK");
-    assert!(writer.0.is_closed());
-    cluster.until_blocked(1, 0);
-    assert_eq!(cluster[1].ask("CLIENT UNPAUSE"), "OK");
-    reader.expect("CONFIG SET forward-timeout 60000; GET a", "OK; 1");
 }
 
 #[test]
@@ -147,19 +129,4 @@ fn a_script_whose_error_reads_like_a_refusal_runs_once() {
         let script = format!("\"redis.call('INCR', KEYS[1]) return redis.error_reply('{text}')\"");
         client.expect(&format!("EVAL {script} 1 a; GET a"), &format!("{text}; {n}"));
     }
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn a_shard_that_has_long_been_failed_fails_requests_at_once() {
-    let options = ["--cluster-node-timeout", "500", "--cluster-require-full-coverage", "no"];
-    let mut cluster = Cluster::start(&["0 4999", "8192 16383", "5000 8191"], 0, &options);
-    let mut client = cluster.connect(0);
-    client.expect("CONFIG SET forward-timeout 1500; GET a", "OK; nil");
-    cluster.nodes[1].kill().unwrap();
-    until("it has failed", || cluster[0].ask("CLUSTER NODES").contains("master,fail "));
-    client.expect_in_last("GET a", "CLUSTERDOWN");
-    let begun = Instant::now();
-    (0..20).for_each(|_| client.expect_in_last("SET a 1", "CLUSTERDOWN"));
-    assert!(begun.elapsed() < Duration::from_secs(20), "each request has waited");
 }

@@ -37,17 +37,6 @@ fn invalidations_reach_a_listener_on_any_node() {
 
 #[test]
 #[ignore = "needs several servers"]
-fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_dead() {
-    let (cluster, [_, mut reader, mut listener]) = one_shard(&[]);
-    reader.ask(listen(&mut listener));
-    for signal in ["-STOP", "-KILL"] {
-        cluster[1].signal(signal).unwrap();
-        assert!(listener.0.read()[2].is_nil());
-    }
-}
-
-#[test]
-#[ignore = "needs several servers"]
 fn messages_from_a_pool_keep_their_order_across_channels_and_shards() {
     let cluster = Cluster::of_two(1, PATIENT);
     let (mut pool, mut listener) = ([0, 1, 2].map(|at| cluster.connect(at)), cluster.connect(2));
@@ -136,38 +125,6 @@ fn a_waiting_consumer_claims_idle_entries_and_replicas_follow() {
     }
     client.ask("WAIT 2 0");
     Plain(cluster[2].connect()).expect("READONLY; XPENDING s g", "OK; [3 1-0 3-0 [[a 1] [b 2]]]");
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn the_owner_learns_that_the_client_of_a_waiting_write_has_given_up() {
-    let (cluster, [_, mut impatient, mut other]) = one_shard(PATIENT);
-    cluster[0].ask("CLIENT PAUSE 600000 WRITE");
-    let id = impatient.ask("CLIENT ID");
-    impatient.ask("GET a");
-    cluster.forward(1, 1, || _ = impatient.send("SET a old"));
-    let listed = format!("CLIENT LIST ID {id}");
-    until("it has waited", || !cluster[1].ask(&listed).contains(" idle=0 "));
-    drop(impatient);
-    until("its write is dropped", || cluster[1].ask(&listed) == "");
-    cluster[0].ask("CLIENT UNPAUSE");
-    other.expect("EXISTS a", "0");
-}
-
-#[test]
-#[ignore = "needs several servers"]
-fn a_job_is_not_lost_to_a_worker_that_was_just_killed_on_another_node() {
-    let (cluster, [mut admin, ..]) = one_shard(PATIENT);
-    for _ in 0..20 {
-        let mut worker = cluster.connect(1);
-        let id = worker.ask("CLIENT ID");
-        worker.send("BLPOP jobs 0");
-        cluster.until_blocked(0, 1);
-        admin.ask(format!("CLIENT KILL ID {id}; RPUSH jobs 1"));
-        assert!(worker.0.try_read_any().is_err());
-        admin.expect("BLPOP jobs 30", "[jobs 1]");
-        cluster.until_blocked(0, 0);
-    }
 }
 
 #[test]

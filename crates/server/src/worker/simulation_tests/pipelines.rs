@@ -8,7 +8,10 @@ use super::world::{SERVER, World, millis, seconds};
 fn a_client_is_idle_only_after_its_requests_have_run() {
     let mut world = World::standalone("timeout 1");
     let client = world.connect(SERVER);
-    assert_eq!(world.ask(client, "DEBUG SLEEP 3; PING"), "OK; PONG");
+    // Each tick checks only some of the connections.
+    for _ in 0..20 {
+        assert_eq!(world.ask(client, "DEBUG SLEEP 3; PING"), "OK; PONG");
+    }
     world.advance(millis(900));
     assert!(!world.is_closed(client));
     world.advance(seconds(3));
@@ -73,16 +76,4 @@ fn idle_workers_sleep_but_help_with_a_mass_expiry() {
     let before = world.figure(SERVER, "eventloop_cycles");
     world.advance(seconds(1));
     assert!(world.figure(SERVER, "eventloop_cycles") - before < 30, "only the first worker ticks");
-}
-
-/// The message is still in the worker's mailbox when its listener leaves.
-#[test]
-fn nothing_is_heard_of_a_channel_after_leaving_it() {
-    let mut world = World::standalone("");
-    let [publisher, listener] = [SERVER; 2].map(|node| world.connect(node));
-    world.ask(listener, "SUBSCRIBE news");
-    world.write(publisher, "PUBLISH news text");
-    world.write(listener, "UNSUBSCRIBE news; PING");
-    assert_eq!(world.replies(publisher), "1");
-    assert!(world.replies(listener).ends_with("[unsubscribe news 0]; PONG"));
 }

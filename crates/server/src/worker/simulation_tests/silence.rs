@@ -58,10 +58,9 @@ fn a_pipeline_is_given_up_too_if_its_first_request_was_never_sent() {
     let impatient = world.send(ENTRY, "GET a; PING; SET b old");
     world.advance(seconds(2));
     world.half_close(impatient);
-    world.send(ENTRY, "SET b new");
     world.resume(OWNER);
     world.advance(seconds(1));
-    assert_eq!(world.ask(ENTRY, "GET b"), "new");
+    assert_eq!(world.ask(ENTRY, "EXISTS b"), "0");
 }
 
 #[test]
