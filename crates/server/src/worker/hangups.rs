@@ -25,6 +25,7 @@ use crate::dispatch::outcome::Retry;
 use crate::dispatch::running::can_run_twice;
 use crate::dispatch::{long, order};
 use crate::node::client_slots::WorkerState;
+use crate::node::worker_messages::WorkerMessage;
 use crate::scheduler::departed::{Departed, Writes};
 
 /// Longer input is not searched for its keys, and counts as writing any.
@@ -66,6 +67,16 @@ impl Worker {
                 && client.connection.stream.has_hung_up()
             {
                 self.forwarder.give_up(client, self.now);
+            }
+        }
+        self.long.note_standstill(|token| self.hangups.0.contains_key(&token));
+        // A connection may also have been accepted just before, and still be in the mailbox.
+        if let Some(own) = self.server.node.workers.get(self.number) {
+            own.mailbox.drain_if(&mut self.inbox, |it| matches!(it, WorkerMessage::Accepted(..)));
+        }
+        for message in &mut self.inbox {
+            if let WorkerMessage::Accepted(stream, admitted) = message {
+                admitted.has_given_up |= admitted.service.forwards() && stream.has_hung_up();
             }
         }
         self.accept_overdue();

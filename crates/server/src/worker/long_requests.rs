@@ -66,6 +66,13 @@ impl LongRequests {
     pub(super) fn absent(&self, token: u64) -> Option<&Absent> {
         self.absent.iter().find(|it| it.token == token)
     }
+
+    /// Notes which absent clients have hung up while the worker stood still.
+    pub(super) fn note_standstill(&mut self, had_hung_up: impl Fn(u64) -> bool) {
+        for absent in self.absent.iter_mut().filter(|it| !had_hung_up(it.token)) {
+            absent.has_given_up |= absent.socket.as_ref().is_some_and(|it| it.has_hung_up());
+        }
+    }
 }
 
 /// What a worker needs of a client while another thread has it.
@@ -80,6 +87,8 @@ pub(super) struct Absent {
     messages: Vec<Arc<Message>>,
     message_bytes: usize,
     mail: Vec<WorkerMessage>,
+    /// Its remaining writes must not be forwarded.
+    has_given_up: bool,
 }
 
 /// A request on another thread, with all that it needs.
@@ -328,6 +337,7 @@ impl Worker {
             messages: Vec::new(),
             message_bytes: 0,
             mail: Vec::new(),
+            has_given_up: false,
         });
         state.away.push(away);
         if connection.flow.peer() != Peer::Present {
@@ -368,10 +378,14 @@ impl Worker {
     ) -> Vec<WorkerMessage> {
         let away = state.away.extract_if(.., |away| away.token == token).next();
         let absent = self.long.absent.extract_if(.., |it| it.token == token).next();
-        let Some((away, Absent { messages, message_bytes, mut mail, .. })) = away.zip(absent)
+        let Some((away, Absent { messages, message_bytes, mut mail, has_given_up, .. })) =
+            away.zip(absent)
         else {
             unreachable!("it was away")
         };
+        if has_given_up && client.session.via == Via::Forwarding {
+            self.forwarder.give_up(client, self.now);
+        }
         for message in &away.relayed {
             client.session.push_message(message);
         }

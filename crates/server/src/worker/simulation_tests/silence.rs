@@ -120,3 +120,20 @@ fn a_listener_drops_its_cache_when_the_reader_s_node_is_silent_or_gone() {
     world.cut_link(ENTRY, SPARE);
     assert_eq!(world.replies(listener), FLUSH);
 }
+
+#[test]
+fn a_thawed_node_also_drops_the_writes_of_clients_that_were_between_two_threads() {
+    let mut world = World::two_shards("workers 2");
+    let away = world.hold_slot(ENTRY, "b");
+    world.freeze_worker(ENTRY, 1);
+    let [_, arriving] = [ENTRY; 2].map(|node| world.connect(node));
+    world.freeze(ENTRY);
+    let old = [away, arriving].map(|client| world.send(client, "SET a old"));
+    world.advance(seconds(2));
+    old.into_iter().for_each(|client| world.hang_up(client));
+    world.ask(OWNER, "SET a new");
+    world.resume(ENTRY);
+    world.release_slots(ENTRY);
+    world.advance(seconds(1));
+    assert_eq!(world.ask(OWNER, "GET a"), "new");
+}

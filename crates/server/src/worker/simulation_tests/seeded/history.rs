@@ -56,6 +56,7 @@ impl History {
             );
             lists.insert(name, numbers);
         }
+        world.hang_up(client);
         let mut vanished = Vec::new();
         for (number, (name, fate)) in self.writes.iter().enumerate() {
             let length = lists[name.as_str()].binary_search(&number).ok().map(|at| at + 1);
