@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use larder_base::hash::KeyHasher;
 use larder_base::time::Millis;
 use larder_engine::Engine;
 use larder_forward::link::Event as LinkEvent;
@@ -92,10 +93,12 @@ pub struct Forwarder {
 impl Forwarder {
     /// A forwarder without links.
     pub fn new(server: &Server, worker: usize, reactor: &Reactor) -> Forwarder {
+        // Each worker of each node starts elsewhere, so a node can recognise its own streams by their numbers.
+        let first_id = KeyHasher::new(worker as u64, 0).hash(server.run_id.as_bytes()) >> 3;
         Forwarder {
             worker,
             view: View::of(server, crate::system::clock::now()),
-            links: Links::new(reactor),
+            links: Links::new(reactor, first_id),
             touched: Vec::new(),
             waiting: BTreeSet::new(),
             listening: BTreeSet::new(),
@@ -378,6 +381,11 @@ impl Forwarder {
         for caller in turn.server.cluster.line.take_due() {
             turn.server.node.post(caller.worker, WorkerMessage::Interrupted(caller.token));
         }
+    }
+
+    /// The numbers of a client's streams.
+    pub fn streams_of(&self, token: u64) -> Vec<u64> {
+        self.links.of_client(token).into_iter().map(|id| id.0).collect()
     }
 
     /// Whether other nodes hold subscriptions, tracked keys or watches of a client, which would be lost with its links.

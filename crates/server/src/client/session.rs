@@ -49,6 +49,8 @@ pub struct Session {
     pub remote: Remote,
     /// How the session takes part in forwarding.
     pub via: Via,
+    /// The number of its stream, if it is one.
+    pub stream: Option<u64>,
     /// Which requests its port takes.
     pub port: PortRole,
     /// The user, and how far the client has authenticated.
@@ -384,6 +386,7 @@ impl Session {
             id,
             remote,
             via: Via::Direct,
+            stream: None,
             port: PortRole::General,
             login: Login {
                 user: None,

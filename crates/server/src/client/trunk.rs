@@ -155,7 +155,8 @@ impl Trunk {
 pub struct TrunkStream {
     /// The trunk.
     pub trunk: Arc<Trunk>,
-    id: StreamId,
+    /// The number that the entry node has given it.
+    pub id: StreamId,
 }
 
 impl TrunkStream {

@@ -19,7 +19,7 @@ pub(super) fn check(node: &Node, session: &Session, request: &Request<'_>) -> Re
     } else if session.multi.is_none() {
         add_writes(&node.engine, request.args, &mut writes);
     }
-    match node.scheduler.rules().departed.ahead_of(session.id, &writes) {
+    match node.scheduler.rules().departed.ahead_of(session.id, session.stream, &writes) {
         Some(client) => Err(Stop::Wait(Wait::For(Resource::Departed(client)))),
         None => Ok(()),
     }

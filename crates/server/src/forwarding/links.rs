@@ -137,7 +137,7 @@ enum Fault {
 }
 
 impl Links {
-    pub fn new(reactor: &Reactor) -> Links {
+    pub fn new(reactor: &Reactor, first_id: u64) -> Links {
         Links {
             channels: HashMap::default(),
             trunks: BTreeMap::new(),
@@ -151,7 +151,7 @@ impl Links {
             broken: Vec::new(),
             resolver: Resolver::new(reactor.waker()),
             resolves: false,
-            next: 0,
+            next: first_id,
             buffer: Vec::new(),
             warned: Millis(0),
             failures: 0,

@@ -42,21 +42,28 @@ impl Writes {
     }
 }
 
-/// Client IDs with their remaining writes, in the order of the hang-ups.
+/// The clients with remaining writes, in the order of their hang-ups.
 #[derive(Default)]
-pub struct Departed(Vec<(u64, Writes)>);
+pub struct Departed(Vec<Entry>);
+
+struct Entry {
+    client: u64,
+    writes: Writes,
+    /// The streams that carry its forwarded requests, some of which come back to this node.
+    streams: Vec<u64>,
+}
 
 impl Departed {
     /// Enters a client.
     pub fn add(&mut self, client: u64, writes: Writes) {
         if !writes.is_empty() {
-            self.0.push((client, writes));
+            self.0.push(Entry { client, writes, streams: Vec::new() });
         }
     }
 
     /// The client's writes have run, or never will.
     pub fn remove(&mut self, client: u64) {
-        self.0.retain(|(other, _)| *other != client);
+        self.0.retain(|it| it.client != client);
     }
 
     /// Whether no write has to wait.
@@ -65,12 +72,21 @@ impl Departed {
     }
 
     pub(super) fn contains(&self, client: u64) -> bool {
-        self.0.iter().any(|(other, _)| *other == client)
+        self.0.iter().any(|it| it.client == client)
     }
 
-    /// The last client whose writes must run before these writes of another one.
-    pub fn ahead_of(&self, client: u64, writes: &Writes) -> Option<u64> {
-        let earlier = self.0.iter().take_while(|(other, _)| *other != client);
-        earlier.filter(|(_, theirs)| theirs.overlap(writes)).last().map(|(other, _)| *other)
+    /// Lets these streams write in a client's place. Its own writes would otherwise wait for it.
+    pub fn set_streams(&mut self, client: u64, streams: Vec<u64>) {
+        if let Some(entry) = self.0.iter_mut().find(|it| it.client == client) {
+            entry.streams = streams;
+        }
+    }
+
+    /// The last client whose writes must run before these writes of another one, which may be a stream.
+    pub fn ahead_of(&self, client: u64, stream: Option<u64>, writes: &Writes) -> Option<u64> {
+        let is_own =
+            |it: &Entry| it.client == client || stream.is_some_and(|id| it.streams.contains(&id));
+        let earlier = self.0.iter().take_while(|it| !is_own(it));
+        earlier.filter(|it| it.writes.overlap(writes)).last().map(|it| it.client)
     }
 }

@@ -185,6 +185,7 @@ impl Server {
         (session.via, session.version) = (Via::Link, parent.version);
         // The other node would only repeat an evicted stream's reads. It evicts the client itself.
         session.modes.no_evict = true;
+        session.stream = Some(stream.id);
         let mut connection = Connection::new(Arc::clone(&trunk.connection.stream));
         connection.multiplexed = Some(Multiplexed::Stream(stream));
         connection.charge.is_stream = true;

@@ -151,6 +151,7 @@ impl Worker {
                     continue;
                 }
                 self.forwarder.end_input(client);
+                self.note_departed_streams(token);
             }
             if client.connection.codec.is_memcached() {
                 client.connection.codec.memcached().take_counts(&mut stats.memcached);

@@ -139,7 +139,19 @@ impl Worker {
 
     fn begin_departure(&mut self, token: u64, id: u64, writes: Writes) {
         self.hangups.0.insert(token, Hangup { id, seen: self.now });
-        self.change_departed(|departed| departed.add(id, writes));
+        let streams = self.forwarder.streams_of(token);
+        self.change_departed(|departed| {
+            departed.add(id, writes);
+            departed.set_streams(id, streams);
+        });
+    }
+
+    /// A client that has hung up may have opened further streams. Call this before they are written.
+    pub(super) fn note_departed_streams(&self, token: u64) {
+        if let Some(Hangup { id, .. }) = self.hangups.0.get(&token) {
+            let streams = self.forwarder.streams_of(token);
+            self.server.node.scheduler.rules().departed.set_streams(*id, streams);
+        }
     }
 
     /// Lets the writes run that have waited for this connection.

@@ -274,7 +274,8 @@ impl Worker {
             return self.close(state, token);
         }
         client.connection.flow.note_peer(Peer::Ended);
-        if client.connection.input.is_empty() {
+        // A forwarded write may still come back to this node.
+        if client.connection.input.is_empty() && client.connection.replies.is_empty() {
             self.end_departure(token);
         }
         if !is_behind {

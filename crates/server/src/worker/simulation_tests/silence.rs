@@ -137,3 +137,18 @@ fn a_thawed_node_also_drops_the_writes_of_clients_that_were_between_two_threads(
     world.advance(seconds(1));
     assert_eq!(world.ask(OWNER, "GET a"), "new");
 }
+
+/// The local part of a split request comes back over a link of the node to itself.
+#[test]
+fn the_split_write_of_a_departed_client_runs_at_once_and_before_newer_ones() {
+    for rest in ["", "; DBSIZE; SET c last"] {
+        let mut world = World::two_shards("");
+        world.hold_slot(ENTRY, "c");
+        let old = world.send(ENTRY, &format!("GET c; MSET a old b old{rest}"));
+        world.hang_up(old);
+        let newer = world.send(ENTRY, "SET b new GET");
+        world.release_slots(ENTRY);
+        world.advance(millis(50));
+        assert_eq!(world.replies(newer), "old", "{rest}");
+    }
+}
