@@ -43,6 +43,8 @@ pub(super) struct Hangups(BTreeMap<u64, Hangup>);
 struct Hangup {
     id: u64,
     seen: Millis,
+    /// At the last tick, all its remaining requests had been forwarded.
+    only_forwards: bool,
 }
 
 impl Worker {
@@ -138,7 +140,7 @@ impl Worker {
     }
 
     fn begin_departure(&mut self, token: u64, id: u64, writes: Writes) {
-        self.hangups.0.insert(token, Hangup { id, seen: self.now });
+        self.hangups.0.insert(token, Hangup { id, seen: self.now, only_forwards: false });
         let streams = self.forwarder.streams_of(token);
         self.change_departed(|departed| {
             departed.add(id, writes);
@@ -174,8 +176,17 @@ impl Worker {
     /// A peer that has closed both directions answers a reply with a reset. Any other still listens,
     /// and so has not given up.
     pub(super) fn review_slow_departures(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        for (token, Hangup { id, seen }) in self.hangups.0.clone() {
+        for (token, Hangup { id, seen, only_forwards }) in self.hangups.0.clone() {
             let Some(Client { connection, session }) = state.client(token) else { continue };
+            if connection.flow.peer() >= Peer::Ended && connection.input.is_empty() {
+                // Its forwarded writes get one whole tick to come back. After that they may be
+                // waiting for a silent owner, or in the line behind a write that waits for them.
+                self.hangups.0.insert(token, Hangup { id, seen, only_forwards: true });
+                if only_forwards {
+                    self.end_departure(token);
+                }
+                continue;
+            }
             let is_stalled = session.unsent() > 0
                 && !connection.flow.awaits_commit()
                 && self.now.since(session.active) >= SLOW_MS_MAX;
