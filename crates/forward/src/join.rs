@@ -5,7 +5,9 @@ use std::fmt;
 
 use larder_base::Slot;
 use larder_cluster::NodeId;
-use larder_protocol::Version;
+use larder_commands::rules::Forwarding;
+use larder_commands::{Args, Command, CommandError};
+use larder_protocol::{Value, Version};
 use smallvec::SmallVec;
 
 use crate::combine::{self, Combine};
@@ -15,12 +17,19 @@ use crate::part::{Kind, Needs, Part, Target};
 use crate::pops::{self, Pop};
 use crate::refusal::Refusal;
 use crate::rename::{Next, Rename};
-use crate::request::Merge;
+use crate::request::{Merge, Request, Route};
+use crate::split::Split;
 use crate::topology::Topology;
 use crate::{info, scan};
 
 /// The error of CLIENT TRACKING for an unknown ID.
 pub const NO_LISTENER: &str = "ERR The client ID you want redirect to does not exist";
+
+/// The keys of an atomic request are in several slots.
+pub const CROSS_SLOT: CommandError = CommandError::text(
+    "CROSSSLOT Keys in request don't hash to the same slot. Give keys that are used together the same hash tag, \
+     as in {user:1}:name and {user:1}:cart",
+);
 
 /// The parts of a request, and how their replies are joined.
 #[derive(Debug)]
@@ -103,6 +112,57 @@ impl Plan {
     }
 }
 
+/// Plans a request with keys of several slots as one part for each slot or key.
+#[derive(Clone, Copy)]
+pub struct Splitter {
+    pub(crate) row: &'static Command,
+    pub(crate) version: Version,
+    pub(crate) caching: Option<bool>,
+}
+
+impl fmt::Debug for Splitter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.row.name)
+    }
+}
+
+impl Splitter {
+    /// Whether the command can be split.
+    pub(crate) fn applies(self) -> bool {
+        matches!(self.row.rules.forwarding, Forwarding::Combine(_) | Forwarding::PopsFirst)
+            || matches!(self.row.rules.route, Route::Split(_))
+    }
+
+    pub(crate) fn plan(self, request: &Request<'_>) -> Result<Plan, CommandError> {
+        match (self.row.rules.forwarding, self.row.rules.route) {
+            (Forwarding::Combine(algebra), _) => {
+                let (parts, combine) = Combine::begin(algebra, request, self.version, self.caching);
+                Ok(Plan::alone(parts, Join::Combine(Box::new(combine))))
+            }
+            (Forwarding::PopsFirst, _) => {
+                let (parts, pop) = pops::begin(request)?;
+                Ok(Plan::alone(parts, Join::Pop(Box::new(pop))))
+            }
+            (_, Route::Split(merge)) => {
+                let split = Split::of(request)?;
+                let parts =
+                    split.parts(request).map(|it| Part { caching: self.caching, ..it }).collect();
+                Ok(Plan { parts, join: Join::Split(merge, split.order), is_alone: false })
+            }
+            _ => Err(CROSS_SLOT),
+        }
+    }
+
+    /// The same for a request that was sent as a whole.
+    pub(crate) fn plan_encoded(self, request: &[u8]) -> Result<Plan, CommandError> {
+        let Ok(Some((Value::Array(values), _))) = larder_protocol::parse(request) else {
+            return Err(CROSS_SLOT);
+        };
+        let words: Vec<&[u8]> = values.iter().filter_map(Value::as_bytes).collect();
+        self.plan(&Request::new(self.row, Args::new(&words)))
+    }
+}
+
 /// How the replies of a plan's parts become the client's reply.
 #[derive(Debug)]
 pub enum Join {
@@ -120,8 +180,10 @@ pub enum Join {
     Clients(Version, Vec<u8>),
     /// The replies of a split request, with the position of each key's part.
     Split(Merge, Vec<usize>),
-    /// The reply to keys of several slots from the only shard. If the cluster has grown meanwhile, this split plan follows.
-    OrElse(Box<Plan>),
+    /// The reply to keys of several slots from the only shard. If the cluster has grown meanwhile, the request is split.
+    OrSplit(Splitter),
+    /// The reply is dropped, and this plan follows.
+    Instead(Box<Plan>),
     /// The reply to EXEC after WATCH. A refusal aborts the transaction like a changed key.
     Watched(Version),
     /// The replies of a transaction that was split by slot.
@@ -201,14 +263,14 @@ impl Join {
                     return Joined::Then(Plan::alone(parts, Join::Combine(combine)));
                 }
             },
-            Join::OrElse(split) if Refusal::of(first, false) == Some(Refusal::CrossSlot) => {
+            Join::Instead(split) => {
                 return Joined::Then(Plan { is_alone: true, ..*split });
             }
             Join::Watched(version) => match Refusal::of(first, false) {
                 Some(Refusal::Redirect { .. } | Refusal::Later) => null_array(version),
                 Some(Refusal::CrossSlot | Refusal::NoScript) | None => first.to_vec(),
             },
-            Join::Only | Join::OrElse(_) => first.to_vec(),
+            Join::Only | Join::OrSplit(_) => first.to_vec(),
             Join::All(merge, random) => {
                 let given: Vec<&[u8]> =
                     replies.iter().copied().filter(|one| !one.is_empty()).collect();

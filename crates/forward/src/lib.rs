@@ -25,6 +25,7 @@ mod refusal;
 mod rename;
 pub mod request;
 pub mod scan;
+pub mod sequence;
 mod split;
 pub mod subscriptions;
 pub mod topology;

@@ -11,9 +11,10 @@ use larder_protocol::{Value, encode_command};
 use crate::buffer::Buffer;
 use crate::frame::{self, is_error};
 use crate::part::{Kind, Needs, Part};
-use crate::queue::Ticket;
+use crate::queue::{Ticket, Transport};
 use crate::refusal::Refusal;
 use crate::scan;
+use crate::sequence::{SKIPPED, Sequencing};
 use crate::subscriptions::{Subscriptions, Wanted};
 use crate::trunk::{BLOCKED_AS, FINAL, STANDS_BY, STREAM_KEPT_BYTES};
 
@@ -63,6 +64,9 @@ pub enum LinkError {
     /// The node does not make the connection a trunk. A plain link may work, or finds out what is wrong.
     #[error("the node accepts no trunk")]
     NoTrunk,
+    /// A halted stream has skipped a change of its session, which nothing would repeat.
+    #[error("the node skipped a change of the session")]
+    Skipped,
 }
 
 /// What arrived on a link.
@@ -106,6 +110,8 @@ struct Flight {
     ticket: Option<(u64, Ticket)>,
     replies_left: usize,
     blocks: bool,
+    /// It changes the session, so the link is of no use if it fails.
+    adapts: bool,
 }
 
 /// One session on another node.
@@ -129,6 +135,9 @@ pub struct Link {
     subscriptions: Wanted,
     /// The node has accepted the trunk with [`STANDS_BY`].
     stands_by: bool,
+    sequence: Sequencing,
+    /// The number of flights that adapt the session.
+    adapting: usize,
 }
 
 impl Link {
@@ -177,6 +186,8 @@ impl Link {
             active: now,
             subscriptions: Wanted::default(),
             stands_by: false,
+            sequence: Sequencing::default(),
+            adapting: 0,
         }
     }
 
@@ -203,9 +214,59 @@ impl Link {
             self.add_step(Step::Other, &[b"CLIENT", b"NO-TOUCH", b"ON"]);
         }
         if let Some(options) = &profile.tracking {
-            let mut words: Vec<&[u8]> = vec![b"CLIENT", b"TRACKING", b"ON"];
-            words.extend(options.iter().map(Vec::as_slice));
-            self.add_step(Step::Tracking { is_resp3: profile.is_resp3 }, &words);
+            self.add_step(
+                Step::Tracking { is_resp3: profile.is_resp3 },
+                &tracking_request(options),
+            );
+        }
+    }
+
+    /// Changes the session of a ready stream to another profile of the same user. Unlike a new stream, it keeps its watched and
+    /// tracked keys.
+    pub fn adapt(&mut self, old: &Profile, new: &Profile, now: Millis) {
+        let mut change = |words: &[&[u8]]| {
+            self.adapting += 1;
+            self.expect(Flight { ticket: None, replies_left: 1, blocks: false, adapts: true }, now);
+            encode_command(self.output.end(), words);
+        };
+        if old.is_resp3 != new.is_resp3 {
+            change(&[b"HELLO", if new.is_resp3 { b"3" } else { b"2" }]);
+        }
+        if old.db != new.db {
+            change(&[b"SELECT", new.db.to_string().as_bytes()]);
+        }
+        if old.no_touch != new.no_touch {
+            change(&[b"CLIENT", b"NO-TOUCH", if new.no_touch { b"ON" } else { b"OFF" }]);
+        }
+        if old.tracking != new.tracking {
+            change(&[b"CLIENT", b"TRACKING", b"OFF"]);
+            if let Some(options) = &new.tracking {
+                change(&tracking_request(options));
+            }
+        }
+    }
+
+    /// Whether the node has confirmed the handshake and all later changes of the session.
+    pub fn is_set_up(&self) -> bool {
+        self.is_ready() && self.adapting == 0
+    }
+
+    /// The node can run the requests of this stream [in sequence](crate::sequence).
+    pub fn offer_sequence(&mut self) {
+        self.sequence.is_offered = true;
+    }
+
+    /// Says whether it should. That takes effect once no reply is under way.
+    pub fn want_sequence(&mut self, is_wanted: bool) {
+        self.sequence.is_wanted = is_wanted;
+    }
+
+    /// What carries the parts that are under way.
+    pub fn transport(&self) -> Transport {
+        match (self.sequence.is_on, self.is_stream) {
+            (true, _) => Transport::Sequence,
+            (false, true) => Transport::Stream,
+            (false, false) => Transport::Connection,
         }
     }
 
@@ -264,7 +325,9 @@ impl Link {
 
     /// Whether the link takes a further part now.
     pub fn has_room(&self) -> bool {
-        self.is_ready() && self.unsent().len() < UNSENT_BYTES_MAX
+        self.is_set_up()
+            && self.unsent().len() < UNSENT_BYTES_MAX
+            && !(self.sequence.has_halted && self.is_busy())
     }
 
     /// Checks that the node of a ready link can run a part.
@@ -309,6 +372,9 @@ impl Link {
 
     /// Queues a part of the client with this token; `asks` puts ASKING before it. The node's silence counts from `since`.
     pub fn send(&mut self, ticket: (u64, Ticket), part: &Part, asks: bool, since: Millis) {
+        let replies_left = usize::from(part.caching.is_some()) + usize::from(asks) + part.commands;
+        let blocks = part.kind == Kind::Blocking;
+        self.expect(Flight { ticket: Some(ticket), replies_left, blocks, adapts: false }, since);
         if let Some(caches) = part.caching {
             let answer = if caches { "YES" } else { "NO" };
             encode_command(self.output.end(), &["CLIENT", "CACHING", answer]);
@@ -320,15 +386,12 @@ impl Link {
             Kind::Scan { tag, restart } if *tag != scan::tag_of(self.node) => restart,
             _ => &part.bytes,
         });
-        let replies_left = usize::from(part.caching.is_some()) + usize::from(asks) + part.commands;
-        let blocks = part.kind == Kind::Blocking;
-        self.expect(Flight { ticket: Some(ticket), replies_left, blocks }, since);
     }
 
     /// Queues a command, and drops its reply.
     pub fn tell(&mut self, words: &[&[u8]], now: Millis) {
+        self.expect(Flight { ticket: None, replies_left: 1, blocks: false, adapts: false }, now);
         encode_command(self.output.end(), words);
-        self.expect(Flight { ticket: None, replies_left: 1, blocks: false }, now);
     }
 
     /// Queues PING if the link has had nothing to do for so long, and drops its reply.
@@ -341,8 +404,10 @@ impl Link {
         is_due
     }
 
+    /// Begins a flight, whose commands are queued next.
     fn expect(&mut self, flight: Flight, now: Millis) {
         if self.flights.is_empty() {
+            self.sequence.resume(self.output.end());
             self.active = now;
         }
         self.flights.push_back(flight);
@@ -471,8 +536,21 @@ impl Link {
     ) -> Result<(), LinkError> {
         let flight = self.flights.front_mut().ok_or(LinkError::Protocol)?;
         flight.replies_left -= 1;
+        if is_error(reply) {
+            self.sequence.note_error(reply);
+            if flight.ticket.is_none() && reply == SKIPPED {
+                return Err(LinkError::Skipped);
+            }
+        }
+        if flight.adapts {
+            self.shake(Step::Other, reply)?;
+            self.flights.pop_front();
+            self.adapting -= 1;
+            report(Event::Ready);
+            return Ok(());
+        }
         if flight.replies_left > 0 {
-            if self.refusal.is_none() && reply.starts_with(b"-") {
+            if self.refusal.is_none() && reply.starts_with(b"-") && reply != SKIPPED {
                 self.refusal = Some(match Refusal::of(reply, false) {
                     Some(_) => reply.to_vec(),
                     None => crate::transaction::aborted_by(reply),
@@ -480,8 +558,9 @@ impl Link {
             }
             return Ok(());
         }
-        // Only EXECABORT proves that no command of the transaction ran.
-        let refusal = self.refusal.take().filter(|_| reply.starts_with(b"-EXECABORT "));
+        // Only these replies prove that no command of the transaction ran.
+        let refusal =
+            self.refusal.take().filter(|_| reply.starts_with(b"-EXECABORT ") || reply == SKIPPED);
         if let Some((token, ticket)) = self.flights.pop_front().and_then(|flight| flight.ticket) {
             report(Event::Reply(token, ticket, refusal.as_deref().unwrap_or(reply)));
         }
@@ -521,6 +600,12 @@ impl Link {
             "ERR Node {node} refuses forwarded requests: {text}. {cure}"
         )))
     }
+}
+
+fn tracking_request(options: &[Vec<u8>]) -> Vec<&[u8]> {
+    let mut words: Vec<&[u8]> = vec![b"CLIENT", b"TRACKING", b"ON"];
+    words.extend(options.iter().map(Vec::as_slice));
+    words
 }
 
 fn text_of(error: &[u8]) -> String {

@@ -121,6 +121,12 @@ pub struct Part {
     pub(crate) script: Option<u32>,
     /// It keeps its order with the requests for every slot, and not only for that of its target. It is the only part of its plan.
     pub(crate) spans_slots: bool,
+    /// Its keys lie in several slots of the only shard.
+    pub(crate) has_several_slots: bool,
+    /// It has a command without keys, which any node would run.
+    pub(crate) has_keyless: bool,
+    /// It is split by slot if the node answers CROSSSLOT.
+    pub(crate) may_split: bool,
 }
 
 impl Part {
@@ -140,6 +146,9 @@ impl Part {
             keys: SmallVec::new(),
             script: None,
             spans_slots: false,
+            has_several_slots: false,
+            has_keyless: false,
+            may_split: false,
         }
     }
 
@@ -179,6 +188,7 @@ impl Part {
     pub(crate) fn add_request(&mut self, request: &Request<'_>, words: &[&[u8]]) {
         self.add_words(words);
         self.writes |= request.writes();
+        self.has_keyless |= request.keys.is_empty();
         if request.runs_script() {
             self.kind = Kind::Script;
         }
@@ -211,8 +221,11 @@ impl Part {
     /// Whether the order of two parts for one slot can be observed.
     pub(crate) fn conflicts_with(&self, other: &Part) -> bool {
         let are_many = self.keys.len().min(other.keys.len()) > COMPARED_MAX;
-        // With one shard, a script may use keys that it has not declared.
-        let uses_any = |part: &Part| part.spans_slots && part.kind == Kind::Script;
+        // With one shard, a script or a command such as FLUSHDB uses keys that it does not name.
+        let uses_any = |part: &Part| {
+            part.spans_slots
+                && (part.kind == Kind::Script || part.has_keyless && part.kind != Kind::Message)
+        };
         (self.writes || other.writes)
             && (are_many
                 || uses_any(self)

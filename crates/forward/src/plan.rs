@@ -1,24 +1,16 @@
 //! Turns a request that the entry node does not serve into parts for other nodes.
 
 use larder_base::Slot;
-use larder_commands::rules::Forwarding;
 use larder_commands::{CommandError, Flags};
 use larder_protocol::Version;
 use smallvec::smallvec;
 
-use crate::combine::Combine;
-use crate::join::{Join, Plan};
+pub use crate::join::CROSS_SLOT;
+use crate::join::{Join, Plan, Splitter};
 use crate::part::{Kind, Lane, Needs, Part, Target};
 use crate::request::{Merge, Request, Route};
-use crate::split::Split;
 use crate::topology::Topology;
-use crate::{pops, rename, scan};
-
-/// The keys of an atomic request are in several slots.
-pub const CROSS_SLOT: CommandError = CommandError::text(
-    "CROSSSLOT Keys in request don't hash to the same slot. Give keys that are used together the same hash tag, \
-     as in {user:1}:name and {user:1}:cart",
-);
+use crate::{rename, scan};
 
 /// The same for a request that this option would allow.
 pub(crate) fn cross_slot_without(option: &str) -> CommandError {
@@ -72,9 +64,8 @@ impl Planner<'_> {
     /// # Errors
     /// The client's reply, if the request cannot be forwarded.
     pub fn request(&self, request: &Request<'_>) -> Result<Plan, CommandError> {
-        let plan = match request.route() {
-            Route::Owner => self.of_keys(request, None)?,
-            Route::Split(merge) => self.of_keys(request, Some(merge))?,
+        let mut plan = match request.route() {
+            Route::Owner | Route::Split(_) => self.of_keys(request)?,
             Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
             Route::Nodes(merge) => {
                 let ask = |node: &_| Part::of_words(Target::Node(*node), request.args.all());
@@ -90,6 +81,13 @@ impl Planner<'_> {
                 Plan::alone([whole(self.topology.home.ok_or(NO_SHARD)?, request)], Join::Only)
             }
         };
+        if self.topology.is_one_shard
+            && (request.is_pipelined() || request.is_pipelined_in_one_shard())
+            && let [only] = plan.parts.as_mut_slice()
+        {
+            (only.spans_slots, only.has_keyless) = (true, request.keys.is_empty());
+            plan.is_alone = false;
+        }
         Ok(self.finish(plan))
     }
 
@@ -110,38 +108,28 @@ impl Planner<'_> {
         plan
     }
 
-    fn of_keys(&self, request: &Request<'_>, merge: Option<Merge>) -> Result<Plan, CommandError> {
+    fn of_keys(&self, request: &Request<'_>) -> Result<Plan, CommandError> {
         let Some(slot) = request.slots().next() else { unreachable!("the request has keys") };
         if request.slots().all(|other| other == slot) {
             let is_alone = !request.is_pipelined();
             return Ok(Plan { parts: smallvec![whole(slot, request)], join: Join::Only, is_alone });
         }
-        let split = match request.row.rules.forwarding {
-            Forwarding::Combine(algebra) => {
-                let (parts, combine) = Combine::begin(algebra, request, self.version, self.caching);
-                Some(Plan::alone(parts, Join::Combine(Box::new(combine))))
-            }
-            Forwarding::PopsFirst => match pops::begin(request) {
-                Ok((parts, pop)) => Some(Plan::alone(parts, Join::Pop(Box::new(pop)))),
-                // The only shard takes any number of keys.
-                Err(_) if self.topology.is_one_shard => None,
-                Err(error) => return Err(error),
-            },
-            _ => merge.map(|merge| split(request, merge)).transpose()?,
-        };
-        if self.topology.is_one_shard && split.is_none() && request.is_pipelined() {
-            return Ok(Plan::spanning(whole(slot, request), Join::Only));
-        }
+        let splitter = Splitter { row: request.row, version: self.version, caching: self.caching };
         if self.topology.is_one_shard {
-            let or_else = |split| Join::OrElse(Box::new(self.finish(split)));
-            return Ok(Plan::alone([whole(slot, request)], split.map_or(Join::Only, or_else)));
+            let part = Part {
+                has_several_slots: true,
+                may_split: splitter.applies(),
+                ..whole(slot, request)
+            };
+            let join = if part.may_split { Join::OrSplit(splitter) } else { Join::Only };
+            return Ok(Plan::alone([part], join));
         }
         match rename::begin(request) {
             Some((part, rename)) if self.options.renames_across_slots => {
                 Ok(Plan::alone([part], Join::Rename(Box::new(rename))))
             }
             Some(_) => Err(cross_slot_without("forward-rename-across-slots")),
-            None => split.ok_or(CROSS_SLOT),
+            None => splitter.plan(request),
         }
     }
 
@@ -182,12 +170,6 @@ fn whole(slot: Slot, request: &Request<'_>) -> Part {
     } else {
         part
     }
-}
-
-fn split(request: &Request<'_>, merge: Merge) -> Result<Plan, CommandError> {
-    let split = Split::of(request)?;
-    let parts = split.parts(request).collect();
-    Ok(Plan { parts, join: Join::Split(merge, split.order), is_alone: false })
 }
 
 /// The name of the command that takes a script's source, for the one that takes its digest.

@@ -9,6 +9,7 @@
 //! Commands and messages write into the client's output as they always do. [`Queue::hold_back`] moves what they wrote behind the
 //! last pending reply, so the owner of the queue must call it before it sends any output.
 
+mod answers;
 mod blocking;
 mod loss;
 mod order;
@@ -19,18 +20,16 @@ use std::sync::Arc;
 use larder_base::Slot;
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
-use larder_protocol::{Value, encode_command};
 use smallvec::SmallVec;
 
 use self::blocking::Interrupt;
 pub use self::loss::Lost;
-use self::loss::OVERTAKEN;
 use self::order::Standing;
-use crate::frame::{error, is_error};
+use crate::frame::error;
 use crate::join::{Join, Joined, Plan};
 use crate::line::Member;
 use crate::part::{Kind, LinkId, Part, Target, Watched};
-use crate::plan::{Scripts, with_source};
+use crate::plan::Scripts;
 use crate::refusal::Refusal;
 use crate::topology::Topology;
 use crate::trunk::Unblock;
@@ -41,10 +40,6 @@ const BYTES_WANTED: usize = 4 << 20;
 /// The number of requests under way before any reply has shown its size, and at most.
 const WINDOW_FIRST: usize = 16;
 const WINDOW_MAX: usize = 256;
-/// The longest pause before a part is repeated.
-const PAUSE_MS_MAX: i64 = 100;
-/// A blocking command that is refused after this long had been waiting, and gets a new deadline.
-const BLOCKED_MS_MIN: i64 = 500;
 
 const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
 const ABANDONED: &str = "CLUSTERDOWN The key's owner has failed, and the connection is ending";
@@ -76,13 +71,24 @@ pub enum Choice {
     Refused(String),
 }
 
+/// What carries a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Transport {
+    /// A plain connection.
+    Connection,
+    /// A stream of a trunk.
+    Stream,
+    /// A stream that [halts](crate::sequence) at a refusal.
+    Sequence,
+}
+
 /// The links that a client can use.
 pub trait Network {
     /// Finds the link for a part, to `redirect` or else to its target, and begins to open it if necessary.
     fn choose(&mut self, part: &Part, redirect: Option<NodeId>) -> Choice;
 
-    /// Queues a part on a link that was just chosen. Returns whether the link is a stream.
-    fn send(&mut self, link: LinkId, sending: Sending<'_>) -> bool;
+    /// Queues a part on a link that was just chosen.
+    fn send(&mut self, link: LinkId, sending: Sending<'_>) -> Transport;
 
     /// Asks the owner to end the wait of the part that is under way on this stream.
     fn unblock(&mut self, link: LinkId, how: Unblock);
@@ -148,6 +154,10 @@ struct Progress {
     is_queued: bool,
     /// The link that it was last sent on is a stream.
     is_on_stream: bool,
+    /// If it is refused, nothing that was sent behind it runs.
+    halts: bool,
+    /// It was sent behind such a part, and did not run.
+    was_skipped: bool,
     /// The owner has said that its next reply is no refusal.
     is_final: bool,
     /// The node that it was redirected to, or else sent to.
@@ -165,7 +175,10 @@ struct Place {
     /// The number of parts that are not done.
     open: usize,
     join: Join,
+    /// Later requests wait for its reply.
     is_alone: bool,
+    /// Its number in the line.
+    arrival: u64,
     /// Whether the client wants the reply (CLIENT REPLY).
     is_wanted: bool,
     /// The client does not wait for the reply, so leaving does not mean that it has given the request up.
@@ -205,6 +218,8 @@ pub struct Queue {
     is_given_up: bool,
     /// A write of the client's current pipeline has run, or may have.
     has_written: bool,
+    /// The last refusal concerned a whole slot. The requests that were skipped behind it would have met it too.
+    lacks_owner: bool,
     /// The scripts that have run over each link since the queue was last empty. An older proof may precede a SCRIPT FLUSH.
     loaded: Vec<(LinkId, u32)>,
 }
@@ -246,7 +261,9 @@ impl Queue {
 
     /// Whether a request for this slot has yet to run elsewhere.
     pub fn is_busy_with(&self, slot: Slot) -> bool {
-        self.places.iter().any(|place| place.unfinished(Some(slot)).next().is_some())
+        self.places
+            .iter()
+            .any(|place| place.is_alone || place.unfinished(Some(slot)).next().is_some())
     }
 
     /// Whether all pending requests publish a message.
@@ -331,6 +348,8 @@ impl Queue {
             failures: 0,
             is_queued: false,
             is_on_stream: false,
+            halts: false,
+            was_skipped: false,
             is_final: false,
             node: None,
             is_redirected: false,
@@ -344,6 +363,7 @@ impl Queue {
             open,
             join,
             is_alone,
+            arrival,
             is_wanted,
             is_quiet: !is_wanted,
             after: Vec::new(),
@@ -436,11 +456,14 @@ impl Queue {
             Choice::Link(link, node) if has_turn && self.is_in_turn(ticket, progress, link) => {
                 let Progress { part, asks, deadline, .. } = progress;
                 let sending = Sending { ticket, part, asks: *asks, deadline: *deadline };
-                let is_on_stream = network.send(link, sending);
+                let transport = network.send(link, sending);
                 self.unsent -= 1;
                 let progress = self.progress_mut(ticket)?;
                 (progress.state, progress.node) = (State::Sent(link, now), Some(node));
-                progress.is_on_stream = is_on_stream;
+                progress.is_on_stream = transport != Transport::Connection;
+                // The refusal that ends a wait halts nothing.
+                progress.halts =
+                    transport == Transport::Sequence && progress.part.kind != Kind::Blocking;
                 progress.standing.note_sent(&progress.part);
             }
             Choice::Link(..) | Choice::Later => self.progress_mut(ticket)?.is_queued = true,
@@ -462,86 +485,6 @@ impl Queue {
             }
         }
         None
-    }
-
-    /// The next reply to this part is its result, even if it reads like a refusal.
-    pub fn note_final(&mut self, ticket: Ticket) {
-        if let Some(progress) = self.progress_mut(ticket) {
-            progress.is_final = true;
-        }
-    }
-
-    /// Takes the reply to a part. A blocked command that is refused gets `patience_ms` again.
-    pub fn answer(
-        &mut self,
-        ticket: Ticket,
-        reply: &[u8],
-        directory: &dyn Directory,
-        (now, patience_ms): (Millis, i64),
-    ) -> Answered {
-        let Some(progress) = self.progress_mut(ticket) else { return Answered::Done };
-        let State::Sent(link, since) = progress.state else { return Answered::Done };
-        let (asks, request_len) = (progress.asks, progress.part.bytes.len());
-        let refusal = Refusal::of(reply, progress.part.kind == Kind::Script);
-        let refusal = refusal.filter(|_| !progress.is_final);
-        if refusal.is_some() && progress.is_optional() {
-            self.finish(ticket, b"");
-            return Answered::Done;
-        }
-        let lacks_owner = refusal.is_some_and(|refusal| refusal.concerns_slot(reply));
-        // The script's source follows at once, so that request keeps its turn.
-        if !lacks_owner && refusal != Some(Refusal::NoScript) {
-            progress.standing.succeed();
-        }
-        if refusal.is_some_and(|refusal| progress.follow(refusal, directory)) {
-            if let Some(failure) = progress.lost_position(since, now) {
-                self.finish(ticket, &failure);
-                return Answered::Done;
-            }
-            progress.refusal = Some(reply.into());
-            progress.repeat(since, now, patience_ms);
-            let grown = progress.part.bytes.len();
-            self.bytes = self.bytes + grown - request_len;
-            self.unsent += 1;
-            if lacks_owner {
-                self.await_owner(ticket, now);
-            }
-            return Answered::Repeats;
-        }
-        let answered = match progress.part.kind {
-            Kind::Watch if !is_error(reply) => Answered::Watches(Watched { link, asks }),
-            _ if asks && progress.part.caching == Some(true) => Answered::Untracked,
-            _ => Answered::Done,
-        };
-        let (writes, script) = (progress.part.writes, progress.part.script);
-        self.has_written |= writes;
-        if let Some(script) = script.filter(|_| !is_error(reply)) {
-            self.note_loaded(link, script);
-        }
-        if self.unsent > 0 {
-            self.give_up_overtaken(ticket);
-        }
-        let fitting = (BYTES_WANTED / reply.len().max(1)).clamp(1, WINDOW_MAX);
-        self.largest = self.largest.max(reply.len());
-        self.window = fitting.min(self.window() + 1);
-        self.finish(ticket, reply);
-        answered
-    }
-
-    /// A part may have run. Earlier ones for its keys that wait to be repeated would now run out of order, so they fail instead.
-    fn give_up_overtaken(&mut self, ticket: Ticket) {
-        let Some((own, at)) = self.progress(ticket).zip(self.position(ticket)) else { return };
-        let mut overtaken = Vec::new();
-        for (place, number) in self.places.range(..at).zip(self.first..) {
-            for (part, earlier) in place.unfinished(own.part.scope()) {
-                if earlier.is_unsent() && earlier.part.conflicts_with(&own.part) {
-                    overtaken.push((Ticket { place: number, part }, earlier.refusal_or(OVERTAKEN)));
-                }
-            }
-        }
-        for (ticket, reply) in overtaken {
-            self.finish(ticket, &reply);
-        }
     }
 
     /// The client can no longer read. Unless one of its pending requests writes, none needs to run, and their streams are closed.
@@ -588,7 +531,9 @@ impl Queue {
             };
             let Place { mut parts, join, is_wanted, after, until, interrupt, .. } = place;
             let joined = match (join, parts.as_mut_slice()) {
-                (Join::Only, [only]) => Joined::Reply(std::mem::take(&mut only.part.bytes)),
+                (Join::Only | Join::OrSplit(_), [only]) => {
+                    Joined::Reply(std::mem::take(&mut only.part.bytes))
+                }
                 (join, parts) => {
                     let replies: Vec<&[u8]> = parts.iter().map(|one| &*one.part.bytes).collect();
                     join.of(&replies, parts.first().and_then(|one| one.node), topology)
@@ -598,14 +543,30 @@ impl Queue {
                 Joined::Reply(reply) if is_wanted => write(&reply, out),
                 Joined::Reply(_) | Joined::Nothing => {}
                 Joined::Then(plan) => {
-                    assert!(self.is_empty(), "a request with several steps runs alone");
+                    assert!(place.is_alone, "later requests wait for all steps");
                     self.bytes += after.len();
                     let deadline = match &plan.join {
                         Join::Gather(state) if state.0.renews_deadline() => renewed,
                         _ => deadline,
                     };
-                    let next = self.place_of(plan, is_wanted, deadline);
-                    self.places.push_back(Place { after, until, interrupt, ..next });
+                    let mut next = self.place_of(plan, is_wanted, deadline);
+                    if !self.is_empty() {
+                        // A pipelined request is being split. It keeps its position here and in the line.
+                        self.first -= 1;
+                        next.arrival = place.arrival;
+                        next.parts
+                            .iter_mut()
+                            .for_each(|it| it.standing = Standing::new(place.arrival));
+                    }
+                    let is_quiet = place.is_quiet;
+                    self.places.push_front(Place {
+                        after,
+                        until,
+                        interrupt,
+                        is_quiet,
+                        is_alone: true,
+                        ..next
+                    });
                     self.ordered = out.len();
                     return true;
                 }
@@ -719,52 +680,5 @@ impl Progress {
             }
             Some(_) | None => error(text),
         }
-    }
-
-    /// Changes the part as a refusal demands; false if the refusal is final.
-    fn follow(&mut self, refusal: Refusal<'_>, directory: &dyn Directory) -> bool {
-        let Some(own_slot) = self.part.slot() else { return false };
-        match refusal {
-            Refusal::Redirect { slot, .. }
-                if slot != own_slot && self.part.kind == Kind::Script =>
-            {
-                return false;
-            }
-            Refusal::Redirect { host, port, asks, .. } => {
-                // A link logs in, so it is opened only to members of the cluster.
-                self.node = directory.node_at(host, port);
-                self.is_redirected = self.node.is_some();
-                self.asks = asks && self.is_redirected;
-            }
-            Refusal::Later => (self.is_redirected, self.asks) = (false, false),
-            Refusal::NoScript => return self.add_source(directory).is_some(),
-            Refusal::CrossSlot => return false,
-        }
-        true
-    }
-
-    /// Turns EVALSHA into EVAL, if the entry node knows the script.
-    fn add_source(&mut self, directory: &dyn Directory) -> Option<()> {
-        let (Value::Array(values), _) = larder_protocol::parse(&self.part.bytes).ok()?? else {
-            return None;
-        };
-        let mut words: Vec<&[u8]> = values.iter().filter_map(Value::as_bytes).collect();
-        let [name, script, ..] = words.as_mut_slice() else { return None };
-        let (other_name, source) = (with_source(name)?, directory.source(script)?);
-        (*name, *script) = (other_name, &source);
-        self.part.bytes.clear();
-        encode_command(&mut self.part.bytes, &words);
-        Some(())
-    }
-
-    /// The first repetition follows at once, and later ones after growing pauses.
-    fn repeat(&mut self, sent: Millis, now: Millis, patience_ms: i64) {
-        if self.part.kind == Kind::Blocking && now.since(sent) >= BLOCKED_MS_MIN {
-            (self.deadline, self.failures) = (now.saturating_add(patience_ms), 0);
-        }
-        let pause = ((1 << self.failures.min(8)) - 1).min(PAUSE_MS_MAX);
-        self.failures = self.failures.saturating_add(1);
-        (self.is_delayed, self.is_queued, self.is_final) = (true, false, false);
-        self.state = State::Unsent(now.saturating_add(pause));
     }
 }

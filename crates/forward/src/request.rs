@@ -52,6 +52,13 @@ impl<'a> Request<'a> {
         !self.keys.is_empty() && (seldom_blocks || !self.blocks()) && !self.watches()
     }
 
+    /// Whether it has no keys, and is pipelined all the same while one shard owns all slots.
+    pub fn is_pipelined_in_one_shard(&self) -> bool {
+        matches!(self.route(), Route::Primary | Route::Scan | Route::All { replicas: false, .. })
+            && !self.blocks()
+            && !self.has(Flags::ALLOW_BUSY)
+    }
+
     /// Whether the request may wait for a long time, which would hold up a shared link.
     pub(crate) fn blocks(&self) -> bool {
         match self.row.rules.forwarding {

@@ -6,6 +6,8 @@
     reason = "a test stops where it is surprised"
 )]
 
+mod one_shard;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ use crate::line::{Caller, Line};
 use crate::link::{Event, Link, LinkError, Login, Profile};
 use crate::part::{LinkId, Part};
 use crate::plan::{Options, Planner, Scripts};
-use crate::queue::{Choice, Directory, Lost, Network, Queue, Sending};
+use crate::queue::{Choice, Directory, Lost, Network, Queue, Sending, Transport};
 use crate::request::Request;
 use crate::topology::Topology;
 use crate::trunk::Unblock;
@@ -113,13 +115,13 @@ impl Network for World {
         }
     }
 
-    fn send(&mut self, link: LinkId, Sending { ticket, part, asks, .. }: Sending<'_>) -> bool {
+    fn send(&mut self, link: LinkId, Sending { ticket, part, asks, .. }: Sending<'_>) -> Transport {
         let wire = self.wires.iter_mut().find(|wire| wire.id == link).unwrap();
         if !wire.link.is_busy() {
             self.split.remove(&link);
         }
         wire.link.send((0, ticket), part, asks, self.now);
-        false
+        wire.link.transport()
     }
 
     fn unblock(&mut self, _: LinkId, _: Unblock) {
@@ -351,17 +353,6 @@ fn an_owner_ends_a_scan_before_the_first_slot_that_it_does_not_serve() {
         |cursor: &[u8]| crate::scan::bounded(&reply, cursor, &|slot| slot.get() != 5000).unwrap();
     assert_eq!(bounded(b"0"), array(&[bulk(b"5000"), array(&[bulk(b"b")])]));
     assert!(bounded(b"5000").starts_with(b"-TRYAGAIN"));
-}
-
-#[test]
-fn keys_of_several_slots_are_split_if_the_only_shard_has_just_given_a_slot_away() {
-    let topology = Topology { is_one_shard: true, ..Topology::default() };
-    let plan = plan_of("mget a b", &topology);
-    assert_eq!(plan.parts.len(), 1);
-    let joined = plan.join.of(&[b"-CROSSSLOT Keys in request\r\n"], None, &topology);
-    assert!(
-        matches!(joined, Joined::Then(Plan { parts, join: Join::Split(..), .. }) if parts.len() == 2)
-    );
 }
 
 #[test]

@@ -27,7 +27,7 @@ pub(crate) fn aborted_by(error: &[u8]) -> Vec<u8> {
     [b"-EXECABORT Transaction discarded because of: ", cause].concat()
 }
 
-/// Whether a transaction without WATCH may be under way together with other requests of its client, unless it is split.
+/// Whether a transaction without WATCH is pipelined with several shards too, unless it is split.
 pub fn is_pipelined(requests: &[Request<'_>]) -> bool {
     !requests.is_empty() && requests.iter().all(Request::is_pipelined)
 }
@@ -51,8 +51,9 @@ impl Planner<'_> {
         let mut slots = requests.iter().flat_map(Request::slots).chain(watch.slots.iter().copied());
         let home = only_publishes(requests).then(crate::plan::message_slot).or(self.topology.home);
         let slot = slots.next().or(home).ok_or(NO_SHARD)?;
-        let spans_slots = slots.any(|other| other != slot);
-        if spans_slots && !self.topology.is_one_shard {
+        let is_one_shard = self.topology.is_one_shard;
+        let has_several_slots = slots.any(|other| other != slot);
+        if has_several_slots && !is_one_shard {
             if !watch.slots.is_empty() {
                 return Err(CROSS_SLOT);
             }
@@ -67,10 +68,14 @@ impl Planner<'_> {
             Some(place) => (Target::Watched(place), Join::Watched(self.version)),
             None => return Ok(None),
         };
-        let mut part = Part { spans_slots, ..Part::of_words(target, &[b"MULTI"]) };
+        let mut part = Part {
+            spans_slots: is_one_shard,
+            has_several_slots,
+            ..Part::of_words(target, &[b"MULTI"])
+        };
         requests.iter().for_each(|request| self.add(&mut part, request));
         part.add_words(&[b"EXEC"]);
-        let is_alone = !watch.slots.is_empty() || !is_pipelined(requests);
+        let is_alone = !watch.slots.is_empty() || !is_one_shard && !is_pipelined(requests);
         Ok(Some(self.finish(Plan { is_alone, ..Plan::alone([part], join) })))
     }
 

@@ -73,6 +73,8 @@ pub enum Frame<'b> {
     AnswersPings,
     /// From the entry node: the client has timed out, so its requests must not run if they arrive late.
     GivenUp,
+    /// The owner's answer to [`Frame::AnswersPings`]: its streams can run [in sequence](crate::sequence).
+    OffersSequence,
 }
 
 /// The peer broke the rules of a trunk.
@@ -96,6 +98,8 @@ impl Frame<'_> {
             Frame::AnswersPings => (6, 1),
             Frame::GivenUp => (6, 2),
             Frame::Pong => (7, 0),
+            // Entry nodes before 0.5 take it for a pong.
+            Frame::OffersSequence => (7, 1),
         };
         let Ok(number) = u32::try_from(number) else { unreachable!("a window bounds the number") };
         let out = out.end();
@@ -143,6 +147,7 @@ impl Decoder {
                 6 if number == 1 => Frame::AnswersPings,
                 6 if number == 2 => Frame::GivenUp,
                 6 => Frame::Ping,
+                7 if number == 1 => Frame::OffersSequence,
                 7 => Frame::Pong,
                 _ => return Err(TrunkError("a frame is of an unknown kind")),
             };

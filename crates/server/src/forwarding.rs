@@ -35,7 +35,7 @@ use larder_net::{Event, Reactor};
 pub use self::links::TOKENS;
 use self::links::{Arrival, Channel, Links};
 use self::network::ClientNetwork;
-pub use self::requests::{Taken, must_wait};
+pub use self::requests::Taken;
 use self::view::{Known, View};
 use crate::client::connection::{Client, Connection};
 use crate::client::session::PortRole;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use larder_base::time::Millis;
 
-use super::{Progress, Queue, State, Ticket};
+use super::{Place, Progress, Queue, State, Ticket};
 use crate::line::{Caller, Line, Member, Spot};
 use crate::part::{Kind, Lane, LinkId, Part};
 
@@ -83,10 +83,28 @@ impl Queue {
             return true;
         }
         self.join_line(ticket, false);
+        // Its time must not run while it is held behind a request of its own client that waits in another slot's line.
+        if self.follows_waiter(ticket) {
+            if let Some(progress) = self.progress_mut(ticket) {
+                progress.standing.turn = None;
+            }
+            return false;
+        }
         let Some(Progress { standing, .. }) = self.progress_mut(ticket) else { return true };
         let Some(spot) = &standing.spot else { return true };
         standing.turn = spot.ask_turn().then(|| standing.turn.unwrap_or(now));
         standing.turn.is_some()
+    }
+
+    fn follows_waiter(&self, ticket: Ticket) -> bool {
+        let Some((own, at)) = self.progress(ticket).zip(self.position(ticket)) else {
+            return false;
+        };
+        let mut earlier =
+            self.places.range(..at).flat_map(|place| place.unfinished(own.part.scope()));
+        earlier.any(|(_, it)| {
+            it.is_unsent() && it.standing.spot.is_some() && it.standing.turn.is_none()
+        })
     }
 
     /// Only a part that `has_failed` begins a line.
@@ -108,22 +126,40 @@ impl Queue {
         let at = self.position(ticket).unwrap_or(0);
         let is_ahead = |earlier: &Progress| {
             matches!(earlier.state, State::Sent(other, _) if other == link)
-                && !(self.may_be_refused_alone(earlier, &own.part, link)
-                    && earlier.part.conflicts_with(&own.part))
+                && !self.may_overtake(own, earlier, link)
         };
+        let is_passed =
+            |place: &Place| !place.is_alone && place.unfinished(slot).all(|(_, it)| is_ahead(it));
         // A later part that is still under way may yet run on the node that refused this one.
-        let later = self.places.range(at + 1..).take_while(|_| own.failures > 0);
-        self.places.range(..at).flat_map(|place| place.unfinished(slot)).all(|(_, it)| is_ahead(it))
+        let later = self.places.range(at + 1..).take_while(|_| own.failures > 0 || own.was_skipped);
+        self.places.range(..at).all(is_passed)
             && later.flat_map(|place| place.unfinished(slot)).all(|(_, it)| it.is_unsent())
+    }
+
+    /// Whether a client could notice that `later` has run although `earlier`, which is under way on its link, was refused.
+    fn may_overtake(&self, later: &Progress, earlier: &Progress, link: LinkId) -> bool {
+        let (first, second) = (&earlier.part, &later.part);
+        if earlier.halts {
+            // It could not. But with many missing scripts, the rest of a pipeline would be sent again for each.
+            return later.was_skipped && self.may_lack_script(first, link);
+        }
+        second.has_keyless && (first.kind != Kind::Message || second.kind != Kind::Message)
+            || first.may_split && (first.writes || second.writes)
+            || (first.has_keyless || self.may_be_refused_alone(earlier, second, link))
+                && first.conflicts_with(second)
+    }
+
+    fn may_lack_script(&self, part: &Part, link: LinkId) -> bool {
+        part.script.is_some_and(|script| !self.loaded.contains(&(link, script)))
     }
 
     /// Whether a healthy node may refuse `earlier`, with NOSCRIPT or TRYAGAIN, and then run `later`.
     fn may_be_refused_alone(&self, earlier: &Progress, later: &Part, link: LinkId) -> bool {
         // Keys only leave the source of a migration. Once it lacks one, it refuses every later request that names that key.
         earlier.part.keys.len() > 1
-            && !earlier.part.spans_slots
+            && !earlier.part.has_several_slots
             && (earlier.asks || !later.has_keys_of(&earlier.part))
-            || earlier.part.script.is_some_and(|script| !self.loaded.contains(&(link, script)))
+            || self.may_lack_script(&earlier.part, link)
     }
 
     /// The node of a link has run a script, so further calls of it can be pipelined.

@@ -128,7 +128,10 @@ impl Streams {
                 Frame::Open => self.open(id)?,
                 Frame::Ping => Frame::Pong.encode(id, &mut self.output),
                 Frame::Pong => self.take_pong(id),
-                Frame::AnswersPings => self.pings.are_known = true,
+                Frame::AnswersPings => {
+                    self.pings.are_known = true;
+                    Frame::OffersSequence.encode(id, &mut self.output);
+                }
                 _ => self.take(id, frame)?,
             }
         }
@@ -168,7 +171,11 @@ impl Streams {
             Frame::End => stream.has_ended = true,
             Frame::Close => stream.is_cancelled = true,
             Frame::Unblock(how) => stream.unblock = Some(how),
-            Frame::Open | Frame::Ping | Frame::Pong | Frame::AnswersPings => {
+            Frame::Open
+            | Frame::Ping
+            | Frame::Pong
+            | Frame::AnswersPings
+            | Frame::OffersSequence => {
                 return Err(TrunkError("a frame is out of place"));
             }
         }

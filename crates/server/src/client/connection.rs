@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use larder_base::time::Millis;
+use larder_commands::Args;
 use larder_forward::queue::Queue;
 use larder_net::{Interest, Reactor, ReadOutcome, Stream, Token, WriteOutcome};
 
@@ -117,6 +118,13 @@ impl Client {
             connection: Connection::new(Arc::new(stream)),
             session: Session::new(id, remote, authenticated, now),
         }
+    }
+
+    /// Handles a request of a stream that must not run, and returns true then. See [`larder_forward::sequence`].
+    #[inline]
+    pub fn intercept(&mut self, args: Args<'_>) -> bool {
+        self.connection.is_stream()
+            && self.session.modes.sequence.intercept(args, &mut self.session.out)
     }
 
     /// A client whose socket leads nowhere.

@@ -8,6 +8,7 @@ use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
 
+use super::names::Names;
 use crate::working_memory::gathering::Gatherer;
 
 /// The forwarding state of one connection.
@@ -59,7 +60,9 @@ pub enum Parting {
 /// Keys that are watched over a private link.
 #[derive(Default)]
 pub struct RemoteWatch {
-    /// Their slots.
+    /// Each name follows the number of its database.
+    pub keys: Names,
+    /// Up to two of their slots, which shows whether there are several.
     pub slots: Vec<Slot>,
     /// The links that watch them. The transaction can run only if there is exactly one.
     pub places: Vec<Watched>,

@@ -14,6 +14,7 @@ use larder_commands::Flags;
 use larder_commands::cost::Estimate;
 use larder_commands::omitted::Omitted;
 use larder_commands::rules::{Rules, Special};
+use larder_forward::sequence::Sequence;
 use larder_net::PeerAddr;
 use larder_protocol::reply::{Reply, Version};
 use larder_store::DbIndex;
@@ -191,6 +192,8 @@ pub struct Modes {
     pub reads_here: bool,
     /// ASKING: the next command may use a slot that this node is importing.
     pub asking: bool,
+    /// Whether a refusal halts this stream of a trunk.
+    pub sequence: Sequence,
     /// MONITOR.
     pub monitor: bool,
     /// The client is a running `larder cluster` command. The cluster counts the copies of this pointer.

@@ -74,6 +74,12 @@ impl ClientView<'_> {
         session.waiting.as_ref().is_some_and(waits) || self.connection.is_some_and(is_held)
     }
 
+    /// How many keys it watches, here and on other nodes.
+    pub fn watched_keys(&self) -> usize {
+        let remote = self.connection.and_then(|it| it.forwarding.watch.as_ref());
+        self.session.watches.keys.len() + remote.map_or(0, |watch| watch.keys.len())
+    }
+
     /// The letters of CLIENT LIST's `flags`.
     pub fn flags(&self) -> String {
         let session = self.session;
@@ -127,7 +133,7 @@ impl ClientView<'_> {
             session.subscriptions[1].len(),
             session.subscriptions[2].len(),
             multi,
-            session.watches.keys.len(),
+            self.watched_keys(),
             self.input_len(),
             connection.map_or(0, |connection| connection.input.capacity() - connection.input.len()),
             connection.map_or(0, |connection| connection.codec.memory()),

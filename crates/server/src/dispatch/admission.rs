@@ -9,6 +9,7 @@ use larder_commands::{Args, CommandError, Flags};
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
 use larder_engine::restrictions::{Restriction, RestrictionSet};
+use larder_forward::sequence::Sequence;
 use larder_store::keyspace::Located;
 
 use super::gates;
@@ -270,10 +271,12 @@ impl Gate {
             Gate::Pause => Opening::unless(restrictions.has_any(HOLDING)),
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
-            // ASKING holds for one request, and only the usual path ends it.
-            Gate::Cluster => {
-                Opening::unless(session.modes.asking || forwarding::may_overtake(server, session))
-            }
+            // ASKING holds for one request, and only the usual path ends it. Only that path skips requests, too.
+            Gate::Cluster => Opening::unless(
+                session.modes.asking
+                    || session.modes.sequence == Sequence::Halted
+                    || forwarding::may_overtake(server, session),
+            ),
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
             Gate::Memory => Opening::unless(server.node.is_out_of_memory()),
             Gate::State => {

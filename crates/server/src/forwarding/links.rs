@@ -241,6 +241,17 @@ impl Links {
         id
     }
 
+    /// Gives a ready stream another lane and profile.
+    pub fn adapt(&mut self, id: LinkId, lane: Lane, profile: &Arc<Profile>, now: Millis) {
+        let Some(Channel { key, link, .. }) = self.channels.get_mut(&id) else { return };
+        link.adapt(&key.profile, profile, now);
+        let new = Key { lane, profile: Arc::clone(profile), ..*key };
+        let old = std::mem::replace(key, new.clone());
+        self.unlist(&old, id);
+        self.by_key.insert(new, id);
+        self.dirty.push(id);
+    }
+
     /// Begins to open the connection of a link.
     fn dial(&mut self, turn: Turn<'_>, id: LinkId) {
         let Some(Channel { endpoint, .. }) = self.channels.get(&id) else { return };

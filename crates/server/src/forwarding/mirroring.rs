@@ -109,26 +109,44 @@ impl Forwarder {
         }
     }
 
-    /// Closes the private links that no longer fit the session.
-    fn set_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) {
+    /// Adapts or closes the links that no longer fit the session. Returns whether its profile has changed.
+    fn set_profile(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> bool {
         let (profile, state) = (profile_of(&client.session), &mut client.connection.forwarding);
         if state.profile.as_deref() == Some(&profile) {
-            return;
+            return false;
         }
+        let profile = Arc::new(profile);
         for id in self.links.of_client(token) {
-            let is_stale = |channel: &mut Channel| match channel.key.lane {
-                Lane::Redirect => false,
-                Lane::Subscriptions => channel.key.profile.user != profile.user,
-                _ => true,
-            };
-            if self.links.get(id).is_some_and(is_stale)
-                && let Some(channel) = self.links.remove(id)
-            {
-                channel.report_loss(turn.server);
+            let Some(channel) = self.links.get(id) else { continue };
+            let is_same_user = channel.key.profile.user == profile.user;
+            let tracks_alike = channel.key.profile.tracking == profile.tracking;
+            let has_keys =
+                channel.watch.strong_count() > 0 || channel.tracker.is_some() && tracks_alike;
+            let can_adapt =
+                channel.link.is_stream() && channel.link.is_ready() && !channel.has_ended();
+            match channel.key.lane {
+                Lane::Redirect => {}
+                Lane::Subscriptions if is_same_user => {}
+                _ if is_same_user && has_keys && can_adapt => {
+                    let old =
+                        std::mem::replace(&mut channel.tracker, client.session.tracker.clone());
+                    if let Some(old) = old.filter(|_| !tracks_alike) {
+                        old.invalidate(&turn.server.node.engine, None);
+                    }
+                    // The next WATCH must find this stream again.
+                    let is_usual = self.view.topology.is_one_shard && profile.tracking.is_none();
+                    let lane = if is_usual { Lane::Shared } else { Lane::Private };
+                    self.links.adapt(id, lane, &profile, turn.now);
+                }
+                _ => {
+                    channel.report_loss(turn.server);
+                    self.links.remove(id);
+                }
             }
         }
         state.usual_links.clear();
-        state.profile = Some(Arc::new(profile));
+        state.profile = Some(profile);
+        true
     }
 
     /// Sends UNWATCH to the other nodes once the session watches nothing.
@@ -195,7 +213,7 @@ impl Forwarder {
                 self.are_listeners_stale = true;
                 continue;
             };
-            let has_changed = names.is_some_and(|names| link.subscribe(names)) || !link.is_ready();
+            let has_changed = names.is_some_and(|names| link.subscribe(names)) || !link.is_set_up();
             // The client does not wait for a node that only stands by, since that may hang.
             if has_changed && !link.is_for_standby() {
                 changes.pings.push(Part::of_words(Target::Node(node), &[b"PING"]).on(lane));

@@ -8,7 +8,7 @@ use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Needs, Part, Target};
-use larder_forward::queue::{Choice, Network, Sending};
+use larder_forward::queue::{Choice, Network, Sending, Transport};
 use larder_forward::trunk::Unblock;
 
 use super::Turn;
@@ -68,8 +68,19 @@ impl ClientNetwork<'_> {
             Target::Slot(slot) => redirect.or_else(|| Some(self.view.table.owner(slot)?.id)),
         };
         let node = node.ok_or(Unavailable::Unreachable)?;
+        // The only shard gets all of a client's requests on one stream, so it sees one session.
+        if part.lane == Lane::Private && self.view.topology.is_one_shard {
+            let id = self.find_on(Lane::Shared, node)?;
+            if self.links.get(id).is_some_and(|it| it.link.is_stream()) {
+                return Ok(id);
+            }
+        }
+        self.find_on(part.lane, node)
+    }
+
+    fn find_on(&mut self, lane: Lane, node: NodeId) -> Result<LinkId, Unavailable> {
         // Looking a link up by its key would take a good part of a pipelined request's time.
-        let (way, usual) = ((part.lane, node), &mut self.state.usual_links);
+        let (way, usual) = ((lane, node), &mut self.state.usual_links);
         if let Some(at) = usual.iter().position(|(other, _)| *other == way) {
             match usual
                 .get(at)
@@ -79,8 +90,8 @@ impl ClientNetwork<'_> {
                 None => drop(usual.swap_remove(at)),
             }
         }
-        let id = self.open(part.lane, node)?;
-        if matches!(part.lane, Lane::Shared | Lane::Private) {
+        let id = self.open(lane, node)?;
+        if matches!(lane, Lane::Shared | Lane::Private) {
             self.state.usual_links.push((way, id));
         }
         Ok(id)
@@ -118,7 +129,7 @@ impl Network for ClientNetwork<'_> {
         }
     }
 
-    fn send(&mut self, link: LinkId, sending: Sending<'_>) -> bool {
+    fn send(&mut self, link: LinkId, sending: Sending<'_>) -> Transport {
         let Sending { ticket, part, asks, deadline } = sending;
         let Some(link) = self.links.for_sending(link) else {
             unreachable!("the link was just chosen")
@@ -129,9 +140,11 @@ impl Network for ClientNetwork<'_> {
         let left = deadline.since(self.turn.now).saturating_add(grace).max(ANSWER_MS_MIN);
         let spent =
             if link.is_stream() { self.view.patience_ms.saturating_sub(left).max(0) } else { 0 };
+        let carries_requests = matches!(part.lane, Lane::Shared | Lane::Private);
+        link.want_sequence(self.view.topology.is_one_shard && carries_requests);
         link.send((self.token, ticket), part, asks, self.turn.now.saturating_add(-spent));
         self.state.uses_plain_links |= !link.is_stream() && part.lane != Lane::Urgent;
-        link.is_stream()
+        link.transport()
     }
 
     fn unblock(&mut self, link: LinkId, how: Unblock) {

@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
 use larder_commands::rules::{Forwarding, Replay, ScriptForm, Special};
-use larder_commands::{Args, CommandError, Flags};
+use larder_commands::{Args, CommandError, Flags, Group};
 use larder_engine::registry::Entry;
 use larder_forward::join::Plan;
 use larder_forward::line::Caller;
 use larder_forward::plan::Planner;
-use larder_forward::request::Request;
-use larder_forward::transaction::{Watch, is_pipelined};
+use larder_forward::request::{Request, Route};
+use larder_forward::transaction::{Watch, is_pipelined, only_publishes};
 use larder_protocol::Reply;
 use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
@@ -28,55 +28,6 @@ use crate::server::Server;
 use crate::server::leaving::forget_watches;
 use crate::telemetry::stats::Stats;
 
-/// Whether a request must wait for its client's pending replies. `at` is where its only key lies, if that is known.
-pub fn must_wait(
-    server: &Server,
-    Client { connection, session }: &Client,
-    (entry, at): (Option<Entry>, Option<Located>),
-    args: Args<'_>,
-) -> bool {
-    let pending = &connection.replies;
-    if pending.is_full() || connection.forwarding.is_leaving {
-        return true;
-    }
-    let Some(entry) = entry else { return false };
-    // During a slow script a stand-in serves the links, and cannot reach the script's client.
-    let is_early = |slot: Slot, runs_script: bool| {
-        server.cluster.is_open_to(session.port, slot.get())
-            && (runs_script || pending.is_busy_with(slot))
-    };
-    let overtakes = |slot: Slot| is_early(slot, entry.runs_scripts);
-    let (row, watches) = (entry.command, session.watches.changed.is_some());
-    let is_queued = !row.rules.has(Special::NotQueued);
-    match &session.multi {
-        Some(multi) if entry.is_exec && !watches => {
-            let words = words_of(multi);
-            let requests = requests_of(&server.node.engine, &words);
-            let runs_script = requests.iter().any(Request::runs_script);
-            return !is_pipelined(&requests)
-                || requests
-                    .iter()
-                    .flat_map(Request::slots)
-                    .any(|slot| is_early(slot, runs_script));
-        }
-        Some(_) => return !is_queued,
-        // MULTI changes nothing but the session.
-        None if matches!(row.rules.replay, Replay::Begin) => return false,
-        // A message must not overtake a write that is refused and repeated.
-        None if row.rules.forwarding == Forwarding::Publish => {
-            return !pending.only_publishes() || publishes_here(server);
-        }
-        None => {}
-    }
-    match at.and_then(|at| Slot::new(at.slot)) {
-        Some(slot) if entry.one_key && !entry.command.flags.has(Flags::BLOCKING) => overtakes(slot),
-        _ => {
-            let request = Request::new(entry.command, args);
-            !request.is_pipelined() || request.slots().any(overtakes)
-        }
-    }
-}
-
 /// What became of a request that was to be forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {
@@ -89,6 +40,75 @@ pub enum Taken {
 }
 
 impl Forwarder {
+    /// Whether a request must wait for its client's pending replies. `at` is where its only key lies, if that is known.
+    pub fn must_wait(
+        &self,
+        server: &Server,
+        Client { connection, session }: &Client,
+        (entry, at): (Option<Entry>, Option<Located>),
+        args: Args<'_>,
+    ) -> bool {
+        let pending = &connection.replies;
+        if pending.is_full() || connection.forwarding.is_leaving {
+            return true;
+        }
+        let Some(entry) = entry else { return false };
+        // During a slow script a stand-in serves the links, and cannot reach the script's client.
+        let is_early = |slot: Slot, runs_script: bool| {
+            server.cluster.is_open_to(session.port, slot.get())
+                && (runs_script || pending.is_busy_with(slot))
+        };
+        let overtakes = |slot: Slot| is_early(slot, entry.runs_scripts);
+        let (row, watches) = (entry.command, session.watches.changed.is_some());
+        let is_queued = !row.rules.has(Special::NotQueued);
+        // Requests without keys then follow the others on one stream. The view may not show yet that this node was promoted.
+        let forwards_all = || {
+            self.view.topology.is_one_shard
+                && session.port != PortRole::Reader
+                && server.cluster.table().own_slots.is_empty()
+        };
+        match &session.multi {
+            Some(multi) if entry.is_exec && !watches => {
+                let words = words_of(multi);
+                let requests = requests_of(&server.node.engine, &words);
+                let runs_script = requests.iter().any(Request::runs_script);
+                let leaves = || match only_publishes(&requests) {
+                    true => !publishes_here(server),
+                    false => requests
+                        .iter()
+                        .any(|it| !it.keys.is_empty() || it.route() == Route::Primary),
+                };
+                return !(is_pipelined(&requests) || forwards_all() && leaves())
+                    || requests
+                        .iter()
+                        .flat_map(Request::slots)
+                        .any(|slot| is_early(slot, runs_script));
+            }
+            Some(_) => return !is_queued,
+            // MULTI changes nothing but the session.
+            None if matches!(row.rules.replay, Replay::Begin) => return false,
+            // A message must not overtake a write that is refused and repeated.
+            None if row.rules.forwarding == Forwarding::Publish => {
+                return !(forwards_all() || pending.only_publishes()) || publishes_here(server);
+            }
+            // PING and ECHO run here, and their replies are held back. With several shards they also separate writes.
+            None if row.group == Group::Connection && row.rules.has(Special::SelfContained) => {
+                return !forwards_all();
+            }
+            None => {}
+        }
+        match at.and_then(|at| Slot::new(at.slot)) {
+            Some(slot) if entry.one_key && !entry.command.flags.has(Flags::BLOCKING) => {
+                overtakes(slot)
+            }
+            _ => {
+                let request = Request::new(entry.command, args);
+                !(request.is_pipelined() || request.is_pipelined_in_one_shard() && forwards_all())
+                    || request.slots().any(overtakes)
+            }
+        }
+    }
+
     /// Forwards a request that has passed the gate of the user's rights. `random` is a random number.
     pub fn forward(
         &mut self,
@@ -101,10 +121,11 @@ impl Forwarder {
         self.update_profile(turn, client, token);
         self.end_watch(turn, client);
         let session = &client.session;
-        // Planning ends the transaction, so one that may be split must wait before that.
+        // Planning ends the transaction, so one that runs alone must wait before that.
         if !self.view.topology.is_one_shard
             && !client.connection.replies.is_empty()
-            && spans_slots(turn.server, client)
+            && entry.is_exec
+            && runs_alone(turn.server, client)
         {
             return Taken::NotYet;
         }
@@ -180,12 +201,12 @@ impl Forwarder {
     }
 }
 
-/// Whether a client has a transaction with keys of several slots.
-fn spans_slots(server: &Server, client: &Client) -> bool {
+/// Whether a client's transaction is not pipelined with several shards.
+fn runs_alone(server: &Server, client: &Client) -> bool {
     let words = client.session.multi.as_ref().map(words_of).unwrap_or_default();
     let requests = requests_of(&server.node.engine, &words);
     let mut slots = requests.iter().flat_map(Request::slots);
-    slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+    !is_pipelined(&requests) || slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
 fn plan_request(
@@ -199,10 +220,13 @@ fn plan_request(
         plan.require_whole_scripts();
     }
     if request.watches() {
-        let slots = &mut client.connection.forwarding.watch.get_or_insert_default().slots;
-        slots.extend(request.slots());
-        slots.sort_unstable();
-        slots.dedup();
+        let watch = client.connection.forwarding.watch.get_or_insert_default();
+        for (at, slot) in &request.keys {
+            watch.keys.insert(&[&[client.session.db.0], request.args.at(*at)].concat());
+            if watch.slots.len() < 2 && !watch.slots.contains(slot) {
+                watch.slots.push(*slot);
+            }
+        }
         client.session.watches.changed.get_or_insert_default();
         client.session.watches.is_remote = true;
     }

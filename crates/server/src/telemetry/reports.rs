@@ -44,7 +44,7 @@ impl Clients {
             self.with_timeout += usize::from(waiter.deadline.is_some());
         }
         self.pubsub += usize::from(client.session.subscription_count() > 0);
-        self.watching += usize::from(!client.session.watches.keys.is_empty());
+        self.watching += usize::from(client.watched_keys() > 0);
         self.bytes += client.memory();
         raise(&mut self.largest, [client.input_len(), client.session.unsent()]);
     }

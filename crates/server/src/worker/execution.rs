@@ -24,7 +24,6 @@ use crate::control::scripting::busy_replies::answer_beside_script;
 use crate::dispatch::admission::Pass;
 use crate::dispatch::outcome::{Outcome, Retry};
 use crate::dispatch::runner::CommandRunner;
-use crate::forwarding::must_wait;
 use crate::node::client_slots::WorkerState;
 use crate::scheduler::queues::Resource;
 use crate::server::Server;
@@ -343,8 +342,12 @@ impl Worker {
         (parsed, batch): (&Parsed, &Batch),
         args: Args<'_>,
     ) -> Option<(Box<Client>, Ran)> {
+        if client.intercept(args) {
+            return Some((client, Ran::Here));
+        }
         let pending = &client.connection.replies;
-        if !pending.is_empty() && must_wait(&self.server, &client, (parsed.entry, parsed.at), args)
+        if !pending.is_empty()
+            && self.forwarder.must_wait(&self.server, &client, (parsed.entry, parsed.at), args)
         {
             return Some((client, Ran::Held(Wait::Forwarded)));
         }

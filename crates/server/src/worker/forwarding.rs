@@ -92,6 +92,10 @@ impl Worker {
             }
             Via::Direct | Via::Forwarding | Via::Link => {}
         }
+        let session = &mut client.session;
+        if session.via == Via::Link && session.multi.is_none() {
+            session.modes.sequence.note_output(session.out.get(start..).unwrap_or_default());
+        }
     }
 
     /// A blocked command of a forwarding client has lost its slot, and goes on waiting at the new owner.

@@ -151,3 +151,72 @@ fn messages_keep_their_order_while_a_failed_primary_is_replaced() {
     cluster[3].ask("CLUSTER FAILOVER TAKEOVER");
     assert_eq!([listener.next(), listener.next()], ["[message news 1]", "[message news 2]"]);
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn requests_without_keys_are_pipelined_and_do_not_run_on_a_former_primary() {
+    let (cluster, [_, mut client, _]) = one_shard(PATIENT);
+    let mut listener = cluster.connect(2);
+    listener.ask("SUBSCRIBE news");
+    client.ask("GET a");
+    cluster[0].ask("CLIENT PAUSE 60000 WRITE");
+    let round =
+        |n| format!("MSET a {n} k{n} 1; PUBLISH news {n}; PING; DBSIZE; MGET a b; SUNION x y");
+    let rounds: Vec<_> = (1..=50).map(round).collect();
+    cluster.forward(1, 15, || _ = client.send(&rounds.join("; ")));
+    cluster.promote(2);
+    cluster[0].ask("CLIENT UNPAUSE");
+    for n in 1..=50 {
+        // Only the new primary counts the listener.
+        let replies = [(); 6].map(|()| client.next()).join(" ");
+        assert_eq!(replies, format!("OK 1 PONG {} [{n} nil] []", n + 1));
+        assert_eq!(listener.next(), format!("[message news {n}]"));
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_pipeline_keeps_its_order_when_the_only_shard_begins_to_give_a_slot_away() {
+    let cluster = Cluster::start(&["0 16383", ""], 0, PATIENT);
+    let mut client = cluster.connect(1);
+    client.ask("SADD x 1");
+    cluster[0].ask("CLIENT PAUSE 60000 WRITE");
+    let round = |n| format!("MSET a {n} b {n}; INCR b; SUNION x y; MGET a b");
+    let rounds: Vec<_> = (1..=20).map(round).collect();
+    cluster.forward(1, 12, || _ = client.send(&rounds.join("; ")));
+    let mut admin = cluster[0].connect();
+    admin.pipeline(["CLIENT UNPAUSE", &format!("CLUSTER SETSLOT 1 MIGRATING {}", cluster[1].id())]);
+    for n in 1..=20 {
+        let replies = [(); 4].map(|()| client.next()).join(" ");
+        assert_eq!(replies, format!("OK {0} [1] [{n} {0}]", n + 1));
+    }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn watched_and_tracked_keys_outlast_changes_of_the_session_on_every_node() {
+    let (cluster, [mut writer, ..]) = one_shard(PATIENT);
+    let changes = [
+        "SELECT 1",
+        "HELLO 3",
+        "CLIENT NO-TOUCH ON",
+        "CLIENT TRACKING ON",
+        "CLIENT TRACKING ON; CLIENT TRACKING OFF",
+    ];
+    for at in [0, 1] {
+        for (change, (written, result)) in
+            changes.iter().flat_map(|it| [(it, ("c", "[OK]")), (it, ("a", "nil"))])
+        {
+            let mut client = cluster.connect(at);
+            client
+                .expect_in_last(&format!("WATCH a a; {change}; WATCH b; CLIENT INFO"), " watch=2 ");
+            writer.ask(format!("INCR {written}"));
+            client.expect("MULTI; SET d 1; EXEC", &format!("OK; QUEUED; {result}"));
+        }
+        writer.expect("SELECT 1; DEL d; SELECT 0", "OK; 1; OK");
+        let mut client = cluster.connect(at);
+        client.ask("HELLO 3; CLIENT TRACKING ON; GET a; SELECT 1; GET b");
+        writer.ask("INCR a");
+        assert_eq!(client.next(), "[invalidate [a]]");
+    }
+}

@@ -296,6 +296,9 @@ impl Responder<'_> {
     }
 
     fn answer(&self, client: &mut Client, token: u64, args: Args<'_>) {
+        if client.intercept(args) {
+            return;
+        }
         let (server, start) = (self.server, client.session.out.len());
         let reply_mode = client.session.modes.reply_mode;
         let entry = server.node.engine.registry.find(args.at(0));

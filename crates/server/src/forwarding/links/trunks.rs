@@ -39,6 +39,8 @@ pub(super) struct Trunk {
     is_dirty: bool,
     /// See [`Link::stands_by`].
     stands_by: bool,
+    /// The owner has sent [`Frame::OffersSequence`].
+    offers_sequence: bool,
 }
 
 /// A link's place on a trunk. The link's number is that of its stream.
@@ -151,6 +153,9 @@ impl Links {
             trunk.streams += 1;
             trunk.put(trunk_id, id, Frame::Open, &mut self.dirty_trunks);
             channel.link.attach(trunk.stands_by);
+            if trunk.offers_sequence {
+                channel.link.offer_sequence();
+            }
             if !channel.link.unsent().is_empty() {
                 self.dirty.push(id);
             }
@@ -183,6 +188,7 @@ impl Links {
             pinged: None,
             is_dirty: false,
             stands_by: link.stands_by(),
+            offers_sequence: false,
         };
         trunk.put(id, id, Frame::AnswersPings, &mut self.dirty_trunks);
         self.trunks.insert(id, trunk);
@@ -220,12 +226,20 @@ impl Links {
     ) {
         let Links { trunks, channels, dirty, dirty_trunks, broken, buffer, .. } = self;
         let Some(trunk) = trunks.get_mut(&id) else { return };
-        let Trunk { socket, decoder, output, active, probed, pinged, .. } = trunk;
+        let Trunk { socket, decoder, output, active, probed, pinged, offers_sequence, .. } = trunk;
         let read = socket.read(buffer, event, &mut |mut bytes| {
             (*active, *probed) = (now, None);
             while let Some((number, frame)) = decoder.next(&mut bytes)? {
                 if frame == Frame::Ping {
                     *pinged = Some(number);
+                    continue;
+                }
+                if frame == Frame::OffersSequence && !std::mem::replace(offers_sequence, true) {
+                    for channel in channels.values_mut() {
+                        if channel.stream().is_some_and(|stream| stream.trunk == id) {
+                            channel.link.offer_sequence();
+                        }
+                    }
                     continue;
                 }
                 // Frames may cross the one with which this side closed the stream.
@@ -423,6 +437,7 @@ impl Channel {
             | Frame::Ping
             | Frame::Pong
             | Frame::AnswersPings
+            | Frame::OffersSequence
             | Frame::GivenUp => {
                 return Err(TrunkError("a frame is out of place").into());
             }
