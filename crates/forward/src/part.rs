@@ -23,10 +23,23 @@ pub struct LinkId(pub u64);
 pub enum Target {
     /// To the owner of a slot, whichever node that is when the part is sent.
     Slot(Slot),
-    /// To one node. The part is skipped if that node cannot serve it.
+    /// To one node. [`Absence`] says what happens if that node cannot serve it.
     Node(NodeId),
     /// Over the link on which keys were watched. The part is never repeated.
     Watched(Watched),
+}
+
+/// What it means if the node of a [`Target::Node`] does not answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absence {
+    /// The node is left out at the request's deadline.
+    Awaited,
+    /// The request counts or lists, and leaves the node out after a short silence.
+    Ignored,
+    /// The request looks for a client. It leaves the node out after a short silence if another node has found one.
+    IgnoredIfFound,
+    /// The request changes all nodes, so it fails.
+    Fails,
 }
 
 /// Where a client watches keys.
@@ -102,6 +115,8 @@ pub struct Part {
     pub lane: Lane,
     /// What the node must support.
     pub needs: Needs,
+    /// What it means if its node does not answer.
+    pub absence: Absence,
     pub(crate) kind: Kind,
     /// The encoded commands. The queue later puts the reply here.
     pub(crate) bytes: Vec<u8>,
@@ -136,6 +151,7 @@ impl Part {
             target,
             lane: Lane::Shared,
             needs: Needs::Nothing,
+            absence: Absence::Awaited,
             kind: Kind::Plain,
             bytes: Vec::new(),
             commands: 0,
@@ -157,6 +173,11 @@ impl Part {
         let mut part = Part::empty(target);
         part.add_words(words);
         part
+    }
+
+    /// One node's part of a command for all nodes.
+    pub fn for_node(node: NodeId, words: &[&[u8]], absence: Absence) -> Part {
+        Part { absence, ..Part::of_words(Target::Node(node), words) }
     }
 
     /// The same part over another kind of link.

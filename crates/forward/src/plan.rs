@@ -7,7 +7,7 @@ use smallvec::smallvec;
 
 pub use crate::join::CROSS_SLOT;
 use crate::join::{Join, Plan, Splitter};
-use crate::part::{Kind, Lane, Needs, Part, Target};
+use crate::part::{Absence, Kind, Lane, Needs, Part, Target};
 use crate::request::{Merge, Request, Route};
 use crate::topology::Topology;
 use crate::{rename, scan};
@@ -68,7 +68,7 @@ impl Planner<'_> {
             Route::Owner | Route::Split(_) => self.of_keys(request)?,
             Route::All { merge, replicas } => self.of_all(request, merge, replicas)?,
             Route::Nodes(merge) => {
-                let ask = |node: &_| Part::of_words(Target::Node(*node), request.args.all());
+                let ask = |node: &_| Part::for_node(*node, request.args.all(), Absence::Ignored);
                 Plan::alone(self.topology.nodes.iter().map(ask), Join::All(merge, self.random))
             }
             Route::Scan => {
@@ -153,7 +153,8 @@ impl Planner<'_> {
             }
         }
         let others = self.topology.others.iter().filter(|_| replicas);
-        parts.extend(others.map(|node| Part::of_words(Target::Node(*node), request.args.all())));
+        let absence = if request.changes_replicas() { Absence::Fails } else { Absence::Ignored };
+        parts.extend(others.map(|node| Part::for_node(*node, request.args.all(), absence)));
         Ok(Plan::alone(parts, Join::All(merge, self.random)))
     }
 }

@@ -9,6 +9,7 @@
 //! Commands and messages write into the client's output as they always do. [`Queue::hold_back`] moves what they wrote behind the
 //! last pending reply, so the owner of the queue must call it before it sends any output.
 
+mod absence;
 mod answers;
 mod blocking;
 mod loss;
@@ -22,6 +23,7 @@ use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use smallvec::SmallVec;
 
+use self::absence::Silence;
 use self::blocking::Interrupt;
 pub use self::loss::Lost;
 use self::order::Standing;
@@ -95,6 +97,12 @@ pub trait Network {
 
     /// Whether a slot has had no working owner for so long that no request should wait for one.
     fn is_hopeless(&self, slot: Slot) -> bool;
+
+    /// A node is late with its answer to a question for all nodes, which may be under way on `link`. Returns whether to go on
+    /// without it.
+    fn leaves_out(&mut self, _node: NodeId, _link: Option<LinkId>) -> bool {
+        true
+    }
 }
 
 /// A part on its way to a link.
@@ -145,6 +153,7 @@ struct Progress {
     state: State,
     /// When it was first tried.
     begun: Option<Millis>,
+    silence: Silence,
     deadline: Millis,
     /// How often it was refused or its link was lost.
     failures: u32,
@@ -274,7 +283,7 @@ impl Queue {
     /// Whether [`Queue::advance`] has something to do as time passes.
     pub fn waits(&self) -> bool {
         let is_timed = |place: &Place| {
-            place.interrupt.is_some() || place.parts.last().is_some_and(Progress::is_optional)
+            place.interrupt.is_some() || place.parts.last().is_some_and(Progress::is_for_node)
         };
         self.unsent > 0 || self.is_in_line() || self.places.front().is_some_and(is_timed)
     }
@@ -344,6 +353,7 @@ impl Queue {
             part,
             state: State::Unsent(Millis(0)),
             begun: None,
+            silence: Silence::default(),
             deadline,
             failures: 0,
             is_queued: false,
@@ -418,6 +428,9 @@ impl Queue {
         let progress = self.progress_mut(ticket)?;
         progress.begun.get_or_insert(now);
         progress.standing.review(now);
+        if progress.is_for_node() && self.is_absent(ticket, network, now)? {
+            return Some(self.progress(ticket)?.failure());
+        }
         let is_abandoned = (self.is_ending || self.is_given_up)
             && !self.places.get(self.position(ticket)?)?.is_quiet;
         let progress = self.progress(ticket)?;
@@ -438,9 +451,6 @@ impl Queue {
                 return None;
             }
             State::Unsent(from) if now >= from => {}
-            State::Sent(..) if progress.is_optional() && now >= progress.deadline => {
-                return Some(Vec::new());
-            }
             State::Unsent(_) | State::Sent(..) | State::Done => return None,
         }
         if progress.part.timeout.is_some() {
@@ -642,7 +652,7 @@ impl Progress {
         matches!(self.state, State::Unsent(_))
     }
 
-    fn is_optional(&self) -> bool {
+    fn is_for_node(&self) -> bool {
         matches!(self.part.target, Target::Node(_))
     }
 
@@ -667,8 +677,10 @@ impl Progress {
     }
 
     fn refusal_or(&self, text: &str) -> Vec<u8> {
+        if let Target::Node(node) = self.part.target {
+            return absence::reply(self.part.absence, node);
+        }
         match &self.refusal {
-            _ if self.is_optional() => Vec::new(),
             // The client would not understand a redirect.
             Some(refusal)
                 if matches!(

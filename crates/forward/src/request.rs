@@ -74,6 +74,11 @@ impl<'a> Request<'a> {
         Timeout::of(self.row.rules.forwarding, self.args)
     }
 
+    /// Whether it is SCRIPT FLUSH, which replicas must get too, or they would supply the scripts again. They need no SCRIPT LOAD.
+    pub fn changes_replicas(&self) -> bool {
+        matches!(self.route(), Route::All { replicas: true, .. }) && self.args.is(1, "FLUSH")
+    }
+
     /// Whether it is PUBLISH.
     pub fn publishes(&self) -> bool {
         self.row.rules.forwarding == Forwarding::Publish

@@ -42,8 +42,9 @@ impl Queue {
         let (asks, request_len) = (progress.asks, progress.part.bytes.len());
         let refusal = Refusal::of(reply, progress.part.kind == Kind::Script);
         let refusal = refusal.filter(|_| !progress.is_final);
-        if refusal.is_some() && progress.is_optional() {
-            self.finish(ticket, b"");
+        if refusal.is_some() && progress.is_for_node() {
+            let failure = progress.failure();
+            self.finish(ticket, &failure);
             return Answered::Done;
         }
         let lacks_owner = refusal.is_some_and(|refusal| refusal.concerns_slot(reply));

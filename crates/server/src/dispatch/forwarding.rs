@@ -69,17 +69,11 @@ pub(super) fn of_request(
         None if entry.command.rules.forwarding == Forwarding::Publish => publishes_here(server),
         None => {
             let request = Request::new(entry.command, args);
-            here.runs(&request) && !flushes_other_nodes(server, &request)
+            here.runs(&request)
+                && !(request.changes_replicas() && server.cluster.table().nodes.len() > 1)
         }
     };
     if is_here { Site::Here } else { Site::Elsewhere }
-}
-
-/// Whether it is SCRIPT FLUSH, which replicas must get too, or they would supply the scripts again. They need no SCRIPT LOAD.
-fn flushes_other_nodes(server: &Server, request: &Request<'_>) -> bool {
-    matches!(request.route(), Route::All { replicas: true, .. })
-        && request.args.is(1, "FLUSH")
-        && server.cluster.table().nodes.len() > 1
 }
 
 /// Whether a message is published here instead of on the node that orders all messages. Messages need no data, so they go on

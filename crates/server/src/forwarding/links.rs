@@ -40,6 +40,8 @@ pub const TOKENS: u64 = 3 << 62;
 const BACKOFF_MS: i64 = 50;
 /// A link that has nothing to do is closed after this long, and a node that accepted no trunk is asked again.
 const IDLE_MS_MAX: i64 = 60_000;
+/// A silent node is asked again after this long, because no link may be left on which it could answer.
+const SILENT_MS_MAX: i64 = 3000;
 /// The time between two warnings about links.
 const WARN_EVERY_MS: i64 = 10_000;
 
@@ -104,6 +106,8 @@ pub struct Links {
     by_client: BTreeMap<u64, Vec<LinkId>>,
     /// Nodes whose last attempt failed, with the time of the next one.
     unreachable: BTreeMap<NodeId, Millis>,
+    /// Nodes that have sent nothing since they missed a question for all nodes, with the time of that.
+    silent: BTreeMap<NodeId, Millis>,
     /// Recent refusals of the handshake, with their time.
     refusals: BTreeMap<Key, (Millis, String)>,
     /// The trunks that were not accepted, with the time of the attempt.
@@ -144,6 +148,7 @@ impl Links {
             by_key: BTreeMap::new(),
             by_client: BTreeMap::new(),
             unreachable: BTreeMap::new(),
+            silent: BTreeMap::new(),
             refusals: BTreeMap::new(),
             plain: BTreeMap::new(),
             dirty: Vec::new(),
@@ -160,7 +165,7 @@ impl Links {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.channels.is_empty() && self.trunks.is_empty()
+        self.channels.is_empty() && self.trunks.is_empty() && self.silent.is_empty()
     }
 
     /// Whether [`Links::flush`] or [`Links::take_broken`] has something to do.
@@ -338,6 +343,9 @@ impl Links {
         if let Err(fault) = socket.read(&mut self.buffer, event, take) {
             return self.broken.push((id, fault));
         }
+        if event.readable {
+            self.silent.remove(&key.node);
+        }
         if event.writable {
             report_link(LinkEvent::Ready);
         }
@@ -407,6 +415,7 @@ impl Links {
             self.remove(id);
         }
         self.close_idle_trunks(now);
+        self.silent.retain(|_, at| now.since(*at).abs() < SILENT_MS_MAX);
         self.refusals.retain(|_, (at, _)| now.since(*at).abs() < BACKOFF_MS);
         self.plain.retain(|_, at| now.since(*at).abs() < IDLE_MS_MAX);
     }

@@ -14,7 +14,7 @@ use larder_engine::registry::Entry;
 use larder_forward::clients;
 use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
-use larder_forward::part::{Lane, LinkId, Part, Target, Watched};
+use larder_forward::part::{Absence, Lane, LinkId, Part, Target, Watched};
 use larder_forward::request::Merge;
 use larder_forward::subscriptions::{Subscriptions, Wanted, is_event_channel, may_match_events};
 use larder_forward::{frame, info};
@@ -28,7 +28,7 @@ use crate::client::session::{PortRole, Session, Via};
 use crate::node::client_slots::WorkerState;
 use crate::tracking::{Mode, Tracker};
 
-/// How long the reply to INFO or SUBSCRIBE waits for a node that does not answer.
+/// The longest time for which the reply to a command such as SUBSCRIBE waits for another node.
 const GLANCE_MS: i64 = 3000;
 const EVENTS_OPTION: &str = "notify-keyspace-events";
 
@@ -284,16 +284,20 @@ impl Forwarder {
         start: usize,
     ) -> Option<Plan> {
         let join = clients::join(form, args, session.out.get(start..)?, session.version)?;
+        let absence = match form {
+            ClientsForm::List => Absence::Ignored,
+            ClientsForm::ById | ClientsForm::Kill => Absence::IgnoredIfFound,
+        };
         session.out.truncate(start);
         Some(Plan::alone(
-            self.other_nodes().map(|node| Part::of_words(Target::Node(node), args.all())),
+            self.other_nodes().map(|node| Part::for_node(node, args.all(), absence)),
             join,
         ))
     }
 
     /// Takes the reply of INFO back, if it lacks the keys of other shards.
     fn sum_keyspace(&self, session: &mut Session, start: usize) -> Option<Plan> {
-        let ask = |node| Part::of_words(Target::Node(node), &[b"INFO", b"keyspace"]);
+        let ask = |node| Part::for_node(node, &[b"INFO", b"keyspace"], Absence::Ignored);
         let parts: Vec<Part> = self.other_primaries().map(ask).collect();
         if parts.is_empty() || !info::has_keyspace(session.out.get(start..)?) {
             return None;
@@ -319,7 +323,7 @@ impl Forwarder {
         };
         let words = [args.at(0), args.at(1), args.at(at), args.at(at + 1)];
         Some(Plan::alone(
-            self.other_nodes().map(|node| Part::of_words(Target::Node(node), &words)),
+            self.other_nodes().map(|node| Part::for_node(node, &words, Absence::Fails)),
             join,
         ))
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_forward::link::Profile;
-use larder_forward::part::{Lane, LinkId, Needs, Part, Target};
+use larder_forward::part::{Absence, Lane, LinkId, Needs, Part, Target};
 use larder_forward::queue::{Choice, Network, Sending, Transport};
 use larder_forward::trunk::Unblock;
 
@@ -64,6 +64,11 @@ impl ClientNetwork<'_> {
     fn find(&mut self, part: &Part, redirect: Option<NodeId>) -> Result<LinkId, Unavailable> {
         let node = match part.target {
             Target::Watched(place) => return Ok(place.link),
+            Target::Node(node)
+                if part.absence == Absence::Ignored && self.links.is_silent(node) =>
+            {
+                None
+            }
             Target::Node(node) => Some(node),
             Target::Slot(slot) => redirect.or_else(|| Some(self.view.table.owner(slot)?.id)),
         };
@@ -149,6 +154,16 @@ impl Network for ClientNetwork<'_> {
 
     fn unblock(&mut self, link: LinkId, how: Unblock) {
         self.links.unblock(link, how);
+    }
+
+    fn leaves_out(&mut self, node: NodeId, link: Option<LinkId>) -> bool {
+        let is_answering =
+            link.and_then(|id| self.links.get(id)).is_some_and(|it| it.link.partial_bytes() > 0);
+        if is_answering || self.view.is_myself(node) {
+            return false;
+        }
+        self.links.note_silent(node, self.turn.now);
+        true
     }
 
     fn is_hopeless(&self, slot: Slot) -> bool {

@@ -7,7 +7,7 @@
 use std::sync::atomic::Ordering;
 
 use larder_forward::join::{Join, Plan};
-use larder_forward::part::{Lane, LinkId, Part, Target};
+use larder_forward::part::{Absence, Lane, LinkId, Part};
 
 use super::{Forwarder, Turn};
 use crate::client::connection::Client;
@@ -30,7 +30,7 @@ impl Forwarder {
         let words: [&[u8]; 5] = [b"CLIENT", b"TRACKING", b"ON", b"REDIRECT", id.as_bytes()];
         let parts = self
             .other_nodes()
-            .map(|node| Part::of_words(Target::Node(node), &words).on(Lane::Redirect));
+            .map(|node| Part::for_node(node, &words, Absence::IgnoredIfFound).on(Lane::Redirect));
         let join = match session.out.split_off(start.min(session.out.len())).is_empty() {
             true => Join::Nothing,
             false => Join::Listener,

@@ -220,3 +220,20 @@ fn watched_and_tracked_keys_outlast_changes_of_the_session_on_every_node() {
         assert_eq!(client.next(), "[invalidate [a]]");
     }
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn questions_leave_a_frozen_node_out_and_changes_name_it() {
+    let forever = ["--cluster-node-timeout", "3600000", "--forward-timeout", "3600000"];
+    let (cluster, [mut client, mut near, mut far]) = one_shard(&forever);
+    near.ask("SUBSCRIBE room");
+    far.ask("SUBSCRIBE room");
+    let unconfirmed = format!("Node {} has not confirmed", cluster[2].id());
+    cluster[2].signal("-STOP").unwrap();
+    until("the others are counted", || client.ask("PUBSUB NUMSUB room") == "[room 1]");
+    client.expect_in_last("SCRIPT FLUSH", &unconfirmed);
+    client.expect_in_last("CONFIG SET notify-keyspace-events Eg", &unconfirmed);
+    cluster[2].signal("-CONT").unwrap();
+    until("all are counted", || client.ask("PUBSUB NUMSUB room") == "[room 2]");
+    client.expect("SCRIPT FLUSH; CONFIG SET notify-keyspace-events Eg", "OK; OK");
+}

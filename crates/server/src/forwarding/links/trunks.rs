@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use larder_base::time::Millis;
+use larder_cluster::NodeId;
 use larder_forward::buffer::Buffer;
 use larder_forward::link::{Event as LinkEvent, Link, Profile};
 use larder_forward::part::{Lane, LinkId};
@@ -224,8 +225,11 @@ impl Links {
         event: Event,
         report: &mut dyn FnMut(Arrival<'_>),
     ) {
-        let Links { trunks, channels, dirty, dirty_trunks, broken, buffer, .. } = self;
+        let Links { trunks, channels, dirty, dirty_trunks, broken, buffer, silent, .. } = self;
         let Some(trunk) = trunks.get_mut(&id) else { return };
+        if event.readable {
+            silent.remove(&trunk.key.node);
+        }
         let Trunk { socket, decoder, output, active, probed, pinged, offers_sequence, .. } = trunk;
         let read = socket.read(buffer, event, &mut |mut bytes| {
             (*active, *probed) = (now, None);
@@ -371,6 +375,20 @@ impl Links {
     /// A stream has long been silent. A pong shows that only its request waits, and that its trunk works.
     pub(super) fn probe(&mut self, id: LinkId) {
         self.signal(id, Frame::Ping);
+    }
+
+    /// Further questions for all nodes leave this one out until it sends something. A ping gives it a reason to.
+    pub fn note_silent(&mut self, node: NodeId, now: Millis) {
+        if self.silent.insert(node, now).is_none() {
+            for (id, trunk) in self.trunks.iter_mut().filter(|(_, it)| it.key.node == node) {
+                trunk.put(*id, *id, Frame::Ping, &mut self.dirty_trunks);
+            }
+        }
+    }
+
+    /// See [`Links::note_silent`].
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.silent.contains_key(&node)
     }
 
     /// A stream has timed out. If its trunk has not answered the probes either, the node gets no more requests over that trunk.
