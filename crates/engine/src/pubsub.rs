@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 use crate::Engine;
 
 /// Where a listener is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address {
     /// Its worker.
     pub worker: usize,
@@ -34,7 +34,7 @@ pub enum Space {
     Shard = 2,
 }
 
-/// The subscribers of each channel and pattern, sorted by worker.
+/// The subscribers of each channel and pattern, sorted by address.
 #[derive(Default)]
 pub struct PubSub {
     spaces: [HashMap<Vec<u8>, Vec<Listener>>; 3],
@@ -49,7 +49,7 @@ struct Listener {
 
 impl Listener {
     fn join(self, listeners: &mut Vec<Listener>) {
-        let at = listeners.partition_point(|other| other.address.worker <= self.address.worker);
+        let at = listeners.partition_point(|other| other.address <= self.address);
         listeners.insert(at, self);
     }
 }
@@ -224,8 +224,10 @@ impl PubSub {
     /// Removes a listener.
     pub fn unsubscribe(&mut self, space: Space, name: &[u8], who: Address) {
         let Some(names) = self.spaces.get_mut(space as usize) else { return };
-        if let Some(listeners) = names.get_mut(name) {
-            listeners.retain(|listener| listener.address != who);
+        if let Some(listeners) = names.get_mut(name)
+            && let Ok(at) = listeners.binary_search_by_key(&who, |one| one.address)
+        {
+            listeners.remove(at);
             if listeners.is_empty() {
                 names.remove(name);
             }
@@ -236,7 +238,7 @@ impl PubSub {
     pub fn readdress(&mut self, space: Space, name: &[u8], old: Address, new: Address) {
         let names = self.spaces.get_mut(space as usize);
         if let Some(listeners) = names.and_then(|names| names.get_mut(name))
-            && let Some(at) = listeners.iter().position(|one| one.address == old)
+            && let Ok(at) = listeners.binary_search_by_key(&old, |one| one.address)
         {
             Listener { address: new, ..listeners.remove(at) }.join(listeners);
         }

@@ -284,6 +284,17 @@ impl Cached {
     }
 }
 
+/// Trackers by the connection that they redirect to, and by their place in memory.
+type Trackers = BTreeMap<(Option<u64>, usize), Arc<Tracker>>;
+
+fn key_of(tracker: &Arc<Tracker>) -> (Option<u64>, usize) {
+    (tracker.redirect, Arc::as_ptr(tracker).addr())
+}
+
+fn redirecting_to(trackers: &Trackers, id: u64) -> impl Iterator<Item = &Arc<Tracker>> {
+    trackers.range((Some(id), 0)..=(Some(id), usize::MAX)).map(|(_, tracker)| tracker)
+}
+
 /// All trackers and the keys that they cache.
 #[derive(Default)]
 pub struct Tracking {
@@ -291,9 +302,9 @@ pub struct Tracking {
     key_limit: Limit,
     byte_limit: Limit,
     /// Those that are told of what they read.
-    readers: ReadMostly<Vec<Arc<Tracker>>>,
+    readers: ReadMostly<Trackers>,
     /// Those with prefixes, apart: every change looks at each of them.
-    broadcasters: ReadMostly<Vec<Arc<Tracker>>>,
+    broadcasters: ReadMostly<Trackers>,
     count: AtomicUsize,
     broadcasts: AtomicUsize,
     redirects: AtomicUsize,
@@ -316,7 +327,7 @@ impl Tracking {
     /// How much there is to remember.
     pub fn figures(&self) -> Figures {
         let prefixes = |tracker: &Arc<Tracker>| tracker.prefixes.all().len();
-        let prefixes = self.broadcasters.read().iter().map(prefixes).sum();
+        let prefixes = self.broadcasters.read().values().map(prefixes).sum();
         let sizes = self.keys.each().map(|keys| (keys.readers.len(), keys.items));
         let (keys, items) = sizes.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
         Figures { trackers: self.count.load(Ordering::Relaxed), keys, items, prefixes }
@@ -331,10 +342,10 @@ impl Tracking {
         if tracker.redirect.is_some() {
             self.redirects.fetch_add(1, Ordering::AcqRel);
         }
-        self.list_of(&tracker).write().push(tracker);
+        self.list_of(&tracker).write().insert(key_of(&tracker), tracker);
     }
 
-    fn list_of(&self, tracker: &Tracker) -> &ReadMostly<Vec<Arc<Tracker>>> {
+    fn list_of(&self, tracker: &Tracker) -> &ReadMostly<Trackers> {
         match tracker.mode {
             Mode::Broadcast => &self.broadcasters,
             Mode::Read | Mode::OptIn | Mode::OptOut => &self.readers,
@@ -357,7 +368,7 @@ impl Tracking {
         if tracker.redirect.is_some() {
             self.redirects.fetch_sub(1, Ordering::AcqRel);
         }
-        self.list_of(tracker).write().retain(|other| !Arc::ptr_eq(other, tracker));
+        self.list_of(tracker).write().remove(&key_of(tracker));
         // Checked under each lock, because another tracker may begin and remember keys meanwhile.
         self.keys.each().take_while(|_| self.is_idle()).for_each(|mut keys| self.clear(&mut keys));
     }
@@ -465,7 +476,7 @@ impl Tracking {
         if !self.broadcasts() {
             return;
         }
-        for tracker in self.broadcasters.read().iter() {
+        for tracker in self.broadcasters.read().values() {
             // A message for each prefix.
             let mut found: BTreeMap<usize, Vec<Box<[u8]>>> = BTreeMap::new();
             let ignores = tracker.id == by && tracker.reader.ignores(by);
@@ -486,7 +497,7 @@ impl Tracking {
         self.keys.each().for_each(|mut keys| self.clear(&mut keys));
         let mut news = Broadcast::new(Message::Invalidate(None));
         for list in [&self.readers, &self.broadcasters] {
-            list.read().iter().for_each(|tracker| tracker.reader.tell(engine, 0, &mut news));
+            list.read().values().for_each(|tracker| tracker.reader.tell(engine, 0, &mut news));
         }
     }
 
@@ -503,7 +514,7 @@ impl Tracking {
             return;
         }
         for list in [&self.readers, &self.broadcasters] {
-            for tracker in list.read().iter().filter(|tracker| tracker.redirect == Some(id)) {
+            for tracker in redirecting_to(&list.read(), id) {
                 tracker.reader.way.lock().to = to;
             }
         }
@@ -515,9 +526,7 @@ impl Tracking {
             return;
         }
         for list in [&self.readers, &self.broadcasters] {
-            let list = list.read();
-            let to_it = |tracker: &&Arc<Tracker>| tracker.redirect.is_some_and(|to| to == id);
-            for tracker in list.iter().filter(to_it) {
+            for tracker in redirecting_to(&list.read(), id) {
                 if !tracker.broken.swap(true, Ordering::AcqRel) {
                     Broadcast::new(Message::RedirectBroken(id)).send(engine, *tracker.owner.lock());
                 }

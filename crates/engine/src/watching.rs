@@ -9,7 +9,7 @@ use larder_store::sharded::Sharded;
 use crate::Engine;
 use crate::by_slot::{self, BySlot, Name};
 
-/// A flag for each transaction that watches a key, set when the key changes.
+/// A flag for each transaction that watches a key, set when the key changes. The flags of a key are sorted by address.
 #[derive(Default)]
 pub struct WatchTable(Sharded<BySlot<Vec<Arc<AtomicBool>>>>);
 
@@ -17,15 +17,21 @@ impl WatchTable {
     /// Has a flag set when this key changes. The caller holds the key's slot.
     pub fn add(&self, db: DbIndex, key: &[u8], flag: &Arc<AtomicBool>) {
         let name = by_slot::name(db, key);
-        self.0.lock(by_slot::shard(&name)).entry(name).or_default().push(Arc::clone(flag));
+        let mut table = self.0.lock(by_slot::shard(&name));
+        let flags = table.entry(name).or_default();
+        if let Err(at) = flags.binary_search_by_key(&Arc::as_ptr(flag), Arc::as_ptr) {
+            flags.insert(at, Arc::clone(flag));
+        }
     }
 
     /// Undoes [`WatchTable::add`].
     pub fn remove(&self, db: DbIndex, key: &[u8], flag: &Arc<AtomicBool>) {
         let name = by_slot::name(db, key);
         let mut table = self.0.lock(by_slot::shard(&name));
-        if let Some(flags) = table.get_mut(&name) {
-            flags.retain(|other| !Arc::ptr_eq(other, flag));
+        if let Some(flags) = table.get_mut(&name)
+            && let Ok(at) = flags.binary_search_by_key(&Arc::as_ptr(flag), Arc::as_ptr)
+        {
+            flags.remove(at);
             if flags.is_empty() {
                 table.remove(&name);
             }

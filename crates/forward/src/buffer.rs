@@ -14,6 +14,11 @@ impl Buffer {
         self.bytes.get(self.taken..).unwrap_or_default()
     }
 
+    /// The bytes that it takes.
+    pub fn capacity(&self) -> usize {
+        self.bytes.capacity()
+    }
+
     /// The vector to append to.
     #[inline]
     pub fn end(&mut self) -> &mut Vec<u8> {

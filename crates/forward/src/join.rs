@@ -93,6 +93,11 @@ impl Plan {
         Plan { parts: parts.into_iter().collect(), join, is_alone: true }
     }
 
+    /// Delays the reply to a change of subscriptions until these parts are answered. Only further such changes may follow it.
+    pub fn confirming(parts: Vec<Part>) -> Plan {
+        Plan { is_alone: false, ..Plan::alone(parts, Join::Nothing) }
+    }
+
     /// Adds parts whose replies the plan only waits for.
     pub fn wait_for(&mut self, parts: Vec<Part>) {
         self.parts.extend(parts);

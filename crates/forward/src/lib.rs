@@ -24,6 +24,7 @@ pub mod queue;
 mod refusal;
 mod rename;
 pub mod request;
+pub mod rota;
 pub mod scan;
 pub mod sequence;
 mod split;

@@ -10,11 +10,14 @@
 //! - Reads do not wait for reads, and a client's own order is left to its queue.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use larder_base::Slot;
 use larder_base::time::Millis;
+
+/// Lines count as advancing for this long after an answer. One client can hold a line up for half of that.
+const ADVANCING_MS: i64 = 2000;
 
 /// The lines of all slots. Its lock is a leaf.
 #[derive(Default)]
@@ -23,6 +26,8 @@ pub struct Line {
     /// Copies of what `state` says, so that normal operation takes no lock.
     has_slots: AtomicBool,
     has_due: AtomicBool,
+    /// Until when the lines count as advancing.
+    advances_until: AtomicI64,
     arrivals: Arrivals,
 }
 
@@ -64,13 +69,35 @@ struct State {
 /// The line of one slot. Requests are named by their arrival.
 #[derive(Default)]
 struct Waiting {
-    all: BTreeMap<u64, Caller>,
-    writes: BTreeMap<u64, Caller>,
+    all: Requests,
+    writes: Requests,
     /// The requests whose clients must be told when their turn comes.
     blocked: BTreeMap<u64, Caller>,
     strict_before: u64,
     /// The first failed attempt since the owner last answered.
     failing_since: Option<Millis>,
+}
+
+/// Some requests of a line.
+#[derive(Default)]
+struct Requests {
+    by_arrival: BTreeMap<u64, Caller>,
+    /// The token of each, by worker and arrival.
+    by_worker: BTreeMap<(usize, u64), u64>,
+}
+
+impl Requests {
+    /// Returns whether the request is new.
+    fn insert(&mut self, arrival: u64, caller: Caller) -> bool {
+        self.by_worker.insert((caller.worker, arrival), caller.token);
+        self.by_arrival.insert(arrival, caller).is_none()
+    }
+
+    fn remove(&mut self, arrival: u64) {
+        if let Some(caller) = self.by_arrival.remove(&arrival) {
+            self.by_worker.remove(&(caller.worker, arrival));
+        }
+    }
 }
 
 impl Line {
@@ -96,6 +123,13 @@ impl Line {
         std::mem::take(&mut state.due)
     }
 
+    /// Whether an owner has lately answered a request that had waited.
+    pub(crate) fn advances(&self, now: Millis) -> bool {
+        // Another worker's reading of the clock may be ahead, and the clock may have been set back.
+        (1..2 * ADVANCING_MS)
+            .contains(&Millis(self.advances_until.load(Ordering::Relaxed)).since(now))
+    }
+
     pub(crate) fn next_arrival(&self) -> u64 {
         self.arrivals.0.fetch_add(1, Ordering::Relaxed)
     }
@@ -116,7 +150,7 @@ impl Spot {
         let mut state = member.line.lock();
         member.line.has_slots.store(true, Ordering::Release);
         let waiting = state.slots.entry(slot).or_default();
-        if waiting.all.insert(arrival, member.caller).is_some() {
+        if !waiting.all.insert(arrival, member.caller) {
             return None;
         }
         if writes {
@@ -154,6 +188,14 @@ impl Spot {
         });
     }
 
+    /// The owner has answered the request.
+    pub(crate) fn note_answer(&self, now: Millis) {
+        self.member
+            .line
+            .advances_until
+            .store(now.saturating_add(ADVANCING_MS).get(), Ordering::Relaxed);
+    }
+
     /// The request has reached the owner, and leaves the line.
     pub(crate) fn succeed(self) {
         self.with(|waiting| {
@@ -178,7 +220,7 @@ impl Drop for Spot {
         let State { slots, due } = &mut *state;
         if let Some(waiting) = slots.get_mut(&self.slot) {
             waiting.remove(self.arrival, due);
-            if waiting.all.is_empty() {
+            if waiting.all.by_arrival.is_empty() {
                 slots.remove(&self.slot);
             }
         }
@@ -189,18 +231,19 @@ impl Drop for Spot {
 
 impl Waiting {
     fn is_next(&self, arrival: u64, own: Caller) -> bool {
-        let rivals = if self.writes.contains_key(&arrival) { &self.all } else { &self.writes };
-        rivals.range(..arrival).all(|(earlier, caller)| {
-            *caller == own || *earlier >= self.strict_before && caller.worker != own.worker
-        })
+        let rivals =
+            if self.writes.by_arrival.contains_key(&arrival) { &self.all } else { &self.writes };
+        let mut strict = rivals.by_arrival.range(..arrival.min(self.strict_before));
+        let mut neighbours = rivals.by_worker.range((own.worker, 0)..(own.worker, arrival));
+        strict.all(|(_, caller)| *caller == own) && neighbours.all(|(_, token)| *token == own.token)
     }
 
     fn remove(&mut self, arrival: u64, due: &mut Vec<Caller>) {
-        for requests in [&mut self.all, &mut self.writes, &mut self.blocked] {
-            requests.remove(&arrival);
-        }
+        self.all.remove(arrival);
+        self.writes.remove(arrival);
+        self.blocked.remove(&arrival);
         // Behind the last strict request, each worker sends all of its own in one round.
-        let has_strict = self.all.range(..self.strict_before).next().is_some();
+        let has_strict = self.all.by_arrival.range(..self.strict_before).next().is_some();
         while let Some((next, caller)) = self.blocked.first_key_value()
             && (!has_strict || self.is_next(*next, *caller))
         {

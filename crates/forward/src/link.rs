@@ -2,6 +2,7 @@
 //! part. It knows neither the socket nor the stream of a trunk that carries it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use larder_base::time::Millis;
 use larder_cluster::NodeId;
@@ -15,7 +16,7 @@ use crate::queue::{Ticket, Transport};
 use crate::refusal::Refusal;
 use crate::scan;
 use crate::sequence::{SKIPPED, Sequencing};
-use crate::subscriptions::{Subscriptions, Wanted};
+use crate::subscriptions::{Change, Subscriptions, Wanted};
 use crate::trunk::{BLOCKED_AS, FINAL, STANDS_BY, STREAM_KEPT_BYTES};
 
 /// A link with more unsent bytes takes no further parts.
@@ -314,6 +315,14 @@ impl Link {
         self.active = now;
     }
 
+    /// About the bytes that it takes on the heap while it is idle. Requests and replies are charged to their clients.
+    pub fn memory(&self) -> usize {
+        self.output.capacity().min(self.kept_bytes())
+            + self.input.capacity().min(self.kept_bytes())
+            + self.flights.capacity() * size_of::<Flight>()
+            + self.subscriptions.present.memory()
+    }
+
     fn kept_bytes(&self) -> usize {
         if self.is_stream { STREAM_KEPT_BYTES } else { KEPT_BYTES_MAX }
     }
@@ -423,6 +432,23 @@ impl Link {
         old != new
     }
 
+    /// Replaces the link's pointer to all subscriptions of its client, and sends nothing. The set can be changed in place only
+    /// while no link points to it.
+    pub fn share_subscriptions(
+        &mut self,
+        all: Option<Arc<Subscriptions>>,
+    ) -> Option<Arc<Subscriptions>> {
+        std::mem::replace(&mut self.subscriptions.all, all)
+    }
+
+    /// Passes on a change of that set. `is_present`: its messages originate on this link's node now.
+    pub fn change_subscription(&mut self, change: Change<'_>, is_present: bool) {
+        let is_own = (is_present || !change.is_added) && self.subscriptions.present.apply(change);
+        if self.is_ready() && (is_own || self.stands_by) {
+            change.encode(self.output.end());
+        }
+    }
+
     /// Whether its node can [stand by](crate::subscriptions).
     pub fn stands_by(&self) -> bool {
         self.stands_by
@@ -430,7 +456,7 @@ impl Link {
 
     /// Whether it is of use only if its node can stand by.
     pub fn is_for_standby(&self) -> bool {
-        self.subscriptions.present.is_empty() && !self.subscriptions.all.is_empty()
+        self.subscriptions.present.is_empty() && self.subscriptions.all.is_some()
     }
 
     /// Whether the node has yet to answer on the connection that carries the link.
@@ -456,7 +482,7 @@ impl Link {
 
     /// For how many milliseconds the link has had nothing to do.
     pub fn idle_for(&self, now: Millis) -> i64 {
-        if self.flights.is_empty() && self.subscriptions.all.is_empty() {
+        if self.flights.is_empty() && self.subscriptions.all.is_none() {
             now.since(self.active)
         } else {
             0

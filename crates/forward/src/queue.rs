@@ -229,6 +229,8 @@ pub struct Queue {
     has_written: bool,
     /// The last refusal concerned a whole slot. The requests that were skipped behind it would have met it too.
     lacks_owner: bool,
+    /// See [`Queue::is_timed`].
+    is_timed: bool,
     /// The scripts that have run over each link since the queue was last empty. An older proof may precede a SCRIPT FLUSH.
     loaded: Vec<(LinkId, u32)>,
 }
@@ -288,6 +290,23 @@ impl Queue {
         self.unsent > 0 || self.is_in_line() || self.places.front().is_some_and(is_timed)
     }
 
+    /// Whether the last [`Queue::advance`] has left a part that only time will move on. Other parts wait for an event: their turn,
+    /// a link or a new owner.
+    pub fn is_timed(&self) -> bool {
+        self.is_timed
+    }
+
+    /// Whether the pending replies only wait until other nodes have confirmed subscriptions.
+    pub fn only_confirms(&self) -> bool {
+        let confirms = |place: &Place| !place.is_alone && matches!(place.join, Join::Nothing);
+        self.places.front().is_some_and(confirms)
+    }
+
+    /// The bytes that the queue keeps while it is empty.
+    pub fn kept_bytes(&self) -> usize {
+        self.places.capacity().min(WINDOW_FIRST) * size_of::<Place>()
+    }
+
     /// The bytes that the queue holds.
     pub fn memory(&self) -> usize {
         self.bytes + self.places.capacity() * size_of::<Place>()
@@ -344,6 +363,10 @@ impl Queue {
 
     fn place_of(&mut self, plan: Plan, is_wanted: bool, deadline: Millis) -> Place {
         let Plan { parts, join, is_alone } = plan;
+        if self.places.capacity() == 0 {
+            // The clients of a pool never need more.
+            self.places.reserve_exact(1);
+        }
         self.unsent += parts.len();
         self.bytes += parts.iter().map(|part| part.bytes.len()).sum::<usize>();
         let arrival = self.member.as_ref().map_or(0, |member| member.line.next_arrival());
@@ -405,6 +428,7 @@ impl Queue {
         if !self.waits() {
             return given_up;
         }
+        self.is_timed = self.places.front().is_some_and(|place| place.interrupt.is_some());
         self.pass_interrupt(network);
         for at in 0..self.places.len() {
             for part in 0..self.places.get(at).map_or(0, |place| place.parts.len()) {
@@ -413,6 +437,7 @@ impl Queue {
                     given_up += u64::from(!reply.is_empty());
                     self.finish(ticket, &reply);
                 }
+                self.is_timed |= self.progress(ticket).is_some_and(|it| it.is_timed(now));
             }
         }
         given_up
@@ -435,7 +460,9 @@ impl Queue {
             && !self.places.get(self.position(ticket)?)?.is_quiet;
         let progress = self.progress(ticket)?;
         match progress.state {
-            State::Unsent(_) if progress.is_overdue(network, now) => {
+            State::Unsent(_)
+                if progress.is_overdue(network, now) && !self.is_advancing(progress, now) =>
+            {
                 return Some(progress.failure());
             }
             State::Unsent(_) if is_abandoned && progress.standing.has_lost_owner => {
@@ -654,6 +681,12 @@ impl Progress {
 
     fn is_for_node(&self) -> bool {
         matches!(self.part.target, Target::Node(_))
+    }
+
+    fn is_timed(&self, now: Millis) -> bool {
+        self.is_for_node()
+            || self.standing.has_turn()
+            || matches!(self.state, State::Unsent(from) if from > now)
     }
 
     /// The link that it is under way on.

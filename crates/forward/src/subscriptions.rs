@@ -26,24 +26,76 @@ pub fn may_match_events(pattern: &[u8]) -> bool {
 
 /// The subscriptions on one link: channels, patterns and shard channels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Subscriptions(pub [BTreeSet<Vec<u8>>; 3]);
+pub struct Subscriptions {
+    names: [BTreeSet<Vec<u8>>; 3],
+    bytes: usize,
+}
+
+/// A subscription that begins or ends.
+#[derive(Clone, Copy, Debug)]
+pub struct Change<'n> {
+    /// 0 for a channel, 1 for a pattern, and 2 for a shard channel.
+    pub space: usize,
+    /// Its name.
+    pub name: &'n [u8],
+    /// It begins.
+    pub is_added: bool,
+}
+
+impl Change<'_> {
+    /// Whether it concerns a shard channel.
+    pub fn is_sharded(self) -> bool {
+        self.space == 2
+    }
+
+    /// Whether other nodes must relay its messages.
+    pub fn is_relayed(self) -> bool {
+        match self.space {
+            0 => is_event_channel(self.name),
+            1 => may_match_events(self.name),
+            _ => true,
+        }
+    }
+
+    /// Writes its command. In RESP3 the confirmation is a push.
+    pub(crate) fn encode(self, out: &mut Vec<u8>) {
+        let (add, remove) = match self.space {
+            0 => ("SUBSCRIBE", "UNSUBSCRIBE"),
+            1 => ("PSUBSCRIBE", "PUNSUBSCRIBE"),
+            _ => ("SSUBSCRIBE", "SUNSUBSCRIBE"),
+        };
+        encode_command(out, &[if self.is_added { add } else { remove }.as_bytes(), self.name]);
+    }
+}
 
 impl Subscriptions {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.0.iter().all(BTreeSet::is_empty)
+        self.bytes == 0
     }
 
-    /// Writes the commands that turn these subscriptions into `wanted`. In RESP3 their confirmations are pushes.
+    /// About the bytes that they take.
+    pub fn memory(&self) -> usize {
+        self.bytes
+    }
+
+    /// Makes a change, and returns whether it had an effect.
+    pub fn apply(&mut self, Change { space, name, is_added }: Change<'_>) -> bool {
+        let Some(names) = self.names.get_mut(space) else { return false };
+        let has_changed = if is_added { names.insert(name.to_vec()) } else { names.remove(name) };
+        if has_changed {
+            let bytes = name.len() + 2 * size_of::<Vec<u8>>();
+            self.bytes = if is_added { self.bytes + bytes } else { self.bytes - bytes };
+        }
+        has_changed
+    }
+
+    /// Writes the commands that turn these subscriptions into `wanted`.
     pub(crate) fn change_to(&self, wanted: &Subscriptions, out: &mut Vec<u8>) {
-        const VERBS: [(&str, &str); 3] = [
-            ("SUBSCRIBE", "UNSUBSCRIBE"),
-            ("PSUBSCRIBE", "PUNSUBSCRIBE"),
-            ("SSUBSCRIBE", "SUNSUBSCRIBE"),
-        ];
-        for ((old, new), (add, remove)) in self.0.iter().zip(&wanted.0).zip(VERBS) {
-            new.difference(old).for_each(|name| encode_command(out, &[add.as_bytes(), name]));
-            old.difference(new).for_each(|name| encode_command(out, &[remove.as_bytes(), name]));
+        for (space, (old, new)) in self.names.iter().zip(&wanted.names).enumerate() {
+            new.difference(old).for_each(|name| Change { space, name, is_added: true }.encode(out));
+            old.difference(new)
+                .for_each(|name| Change { space, name, is_added: false }.encode(out));
         }
     }
 }
@@ -54,12 +106,12 @@ pub struct Wanted {
     /// Those for the node's present slots.
     pub present: Subscriptions,
     /// All of them, if the node can stand by.
-    pub all: Arc<Subscriptions>,
+    pub all: Option<Arc<Subscriptions>>,
 }
 
 impl Wanted {
     pub(crate) fn on(&self, stands_by: bool) -> &Subscriptions {
-        if stands_by { &self.all } else { &self.present }
+        self.all.as_deref().filter(|_| stands_by).unwrap_or(&self.present)
     }
 }
 

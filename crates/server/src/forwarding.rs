@@ -7,10 +7,12 @@
 //! - `links`: the connections to other nodes, and the streams on them;
 //! - `network`: chooses the link for a part;
 //! - `redirects`: brings invalidations to a client of another node;
-//! - `mirroring`: keeps a client's watches, tracking and subscriptions on other nodes in step with its session.
+//! - `mirroring`: keeps a client's watches and tracking on other nodes in step with its session;
+//! - `listening`: does the same for its subscriptions.
 
 mod invalidation;
 mod links;
+mod listening;
 mod mirroring;
 mod network;
 mod redirects;
@@ -28,6 +30,7 @@ use larder_engine::Engine;
 use larder_forward::link::Event as LinkEvent;
 use larder_forward::part::{Lane, LinkId};
 use larder_forward::queue::{Answered, Lost};
+use larder_forward::rota::Rota;
 use larder_forward::subscriptions::Push;
 use larder_forward::trunk::WINDOW_BYTES;
 use larder_net::{Event, Reactor};
@@ -48,6 +51,10 @@ use crate::working_memory::gathering::Gatherer;
 
 /// The time between two looks at requests that wait for a node.
 const RETRY_MS: i64 = 10;
+/// The most clients that get such a look: of those that wait for their time, and of those that wait for an event. The latter
+/// are looked at only to dial again, and to notice their deadlines.
+const TIMED_LOOKS_MAX: usize = 256;
+const WAITING_LOOKS_MAX: usize = 64;
 /// The time between two looks at silent and idle links.
 const UPKEEP_MS: i64 = 100;
 /// A client that hangs up after waiting this long may have timed out.
@@ -78,16 +85,22 @@ pub struct Forwarder {
     links: Links,
     /// Clients whose pending replies or output have changed in this turn, in the order in which that happened.
     touched: Vec<u64>,
-    /// Clients with parts that wait for a link, for their time, or for their turn to be gathered.
-    waiting: BTreeSet<u64>,
+    /// Clients with parts that wait for an owner, a link or their turn in the line.
+    waiting: Rota,
+    /// Clients with parts that wait for their time, or for their turn to be gathered.
+    timed: Rota,
     /// Clients that need links although they send nothing: for keyspace events, shard channels or broadcast tracking.
     listening: BTreeSet<u64>,
+    /// Those of them that lack a link, because its node could not be reached.
+    unlinked: Rota,
     /// Clients that redirect their invalidations to another node.
     relaying: BTreeSet<u64>,
     /// Their links must be checked against the routing table.
     are_listeners_stale: bool,
     retried: Millis,
     kept_up: Millis,
+    /// The bytes of the links in the ledger.
+    charged: usize,
 }
 
 impl Forwarder {
@@ -100,7 +113,10 @@ impl Forwarder {
             view: View::of(server, crate::system::clock::now()),
             links: Links::new(reactor, first_id),
             touched: Vec::new(),
-            waiting: BTreeSet::new(),
+            waiting: Rota::default(),
+            timed: Rota::default(),
+            unlinked: Rota::default(),
+            charged: 0,
             listening: BTreeSet::new(),
             relaying: BTreeSet::new(),
             are_listeners_stale: false,
@@ -113,16 +129,27 @@ impl Forwarder {
     #[inline]
     pub fn is_idle(&self) -> bool {
         self.touched.is_empty()
-            && self.waiting.is_empty()
+            && !self.has_waiting()
+            && self.charged == 0
             && self.listening.is_empty()
             && self.relaying.is_empty()
             && self.links.is_empty()
     }
 
+    #[inline]
+    fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty() || !self.timed.is_empty()
+    }
+
+    fn touch_some_waiting(&mut self) {
+        self.touched.extend(self.timed.take(TIMED_LOOKS_MAX));
+        self.touched.extend(self.waiting.take(WAITING_LOOKS_MAX));
+    }
+
     /// How long the worker may sleep.
     #[inline]
     pub fn rest(&self) -> Duration {
-        match (self.touched.is_empty() && !self.links.are_due(), self.waiting.is_empty()) {
+        match (self.touched.is_empty() && !self.links.are_due(), !self.has_waiting()) {
             (false, _) => Duration::ZERO,
             (true, false) => Duration::from_millis(RETRY_MS.unsigned_abs()),
             (true, true) => Duration::MAX,
@@ -142,7 +169,7 @@ impl Forwarder {
     /// Handles an event of a link's socket.
     pub fn on_event(&mut self, turn: Turn<'_>, state: &mut WorkerState, event: Event) {
         let id = LinkId(event.token.0 - TOKENS);
-        let Forwarder { view, links, touched, waiting, .. } = self;
+        let Forwarder { view, links, touched, waiting, timed, .. } = self;
         let (known, clock) = (Known { server: turn.server, view }, (turn.now, view.patience_ms));
         let WorkerState { clients, stats, .. } = state;
         let mut watches = Vec::new();
@@ -185,9 +212,15 @@ impl Forwarder {
                 channel.has_gap = false;
                 pushes.push((id, Push::Invalidate(None)));
             }
-            match links.get(id).and_then(|channel| channel.key.client) {
-                Some(token) => touch(touched, token),
-                None => touched.extend(std::mem::take(waiting)),
+            match links.get(id).map(|channel| (channel.key.client, channel.link.is_ready())) {
+                Some((Some(token), _)) => touch(touched, token),
+                Some((None, false)) => {}
+                // A trunk or a shared link has become usable.
+                Some((None, true)) | None => {
+                    touched
+                        .extend(waiting.take(usize::MAX).into_iter().chain(timed.take(usize::MAX)));
+                    self.are_listeners_stale |= !self.unlinked.is_empty();
+                }
             }
         }
         for (token, place) in watches {
@@ -222,15 +255,18 @@ impl Forwarder {
         self.links.take_resolved(turn);
         if is_due(&mut self.kept_up, UPKEEP_MS) {
             self.links.probe_promises(turn, &self.view, self.worker);
-            self.links.keep_up(turn.now, self.view.patience_ms);
+            let node = &turn.server.node;
+            self.links.keep_up(
+                turn.now,
+                self.view.patience_ms,
+                node.ledger.part(4) / node.workers.len().max(1),
+            );
             self.review_relays(turn, state);
-            if std::mem::take(&mut self.are_listeners_stale) {
-                self.refresh_listeners(turn, state);
-            }
+            self.refresh_listeners(turn, state);
         }
         let has_closed = self.close_broken(turn, state);
-        if !self.waiting.is_empty() && (is_due(&mut self.retried, RETRY_MS) || has_closed) {
-            self.touched.extend(std::mem::take(&mut self.waiting));
+        if self.has_waiting() && (is_due(&mut self.retried, RETRY_MS) || has_closed) {
+            self.touch_some_waiting();
         }
         std::mem::take(&mut self.touched)
     }
@@ -271,7 +307,9 @@ impl Forwarder {
             turn.server.node.post(next.worker, WorkerMessage::Interrupted(next.token));
         }
         if connection.replies.waits() {
-            self.waiting.insert(token);
+            let rota =
+                if connection.replies.is_timed() { &mut self.timed } else { &mut self.waiting };
+            rota.insert(token);
         } else if connection.replies.is_empty() && !connection.is_held() {
             connection.replies.end_pipeline();
         }
@@ -303,7 +341,7 @@ impl Forwarder {
             let address = Address { worker: self.worker, token };
             let join = || Box::new(Gatherer::join(ledger, address, turn.now));
             if !forwarding.gatherer.get_or_insert_with(join).ask(turn.now) {
-                self.waiting.insert(token);
+                self.timed.insert(token);
                 return;
             }
         }
@@ -376,8 +414,10 @@ impl Forwarder {
         }
         self.links.flush(turn);
         if self.close_broken(turn, state) {
-            self.touched.extend(std::mem::take(&mut self.waiting));
+            self.touch_some_waiting();
         }
+        let charged = std::mem::replace(&mut self.charged, self.links.memory());
+        turn.server.node.ledger.change(Account::Connections, charged, self.charged);
         for caller in turn.server.cluster.line.take_due() {
             turn.server.node.post(caller.worker, WorkerMessage::Interrupted(caller.token));
         }
@@ -411,7 +451,8 @@ impl Forwarder {
             self.touched.extend(self.links.held_back_clients());
             // Listeners must reach a new node before it gets its first slots.
             (self.are_listeners_stale, self.kept_up) = (true, Millis(0));
-            self.touched.extend(std::mem::take(&mut self.waiting));
+            self.touched.extend(self.waiting.take(usize::MAX));
+            self.touched.extend(self.timed.take(usize::MAX));
         }
     }
 
@@ -423,7 +464,18 @@ impl Forwarder {
             && (self.view.config.forward_close_on_unknown || turn.server.cluster.is_no_loss());
         while let Some(channel) = self.links.take_broken(turn, &self.view) {
             let has_ended = channel.has_ended();
-            self.are_listeners_stale |= channel.key.lane != Lane::Shared;
+            // A failed attempt is remembered only briefly, and may be forgotten before the client's turn in the rota.
+            self.touched.extend(
+                channel
+                    .key
+                    .client
+                    .filter(|it| self.waiting.contains(*it) || self.timed.contains(*it)),
+            );
+            if let Some(token) = channel.key.client.filter(|it| self.listening.contains(it)) {
+                self.unlinked.insert(token);
+                self.are_listeners_stale |=
+                    channel.key.lane != Lane::Shared && channel.link.is_ready();
+            }
             channel.report_loss(turn.server);
             for (token, ticket) in channel.link.into_unanswered() {
                 let Some(Client { connection, session }) =

@@ -3,6 +3,7 @@
 mod bloom;
 mod commands;
 mod compare;
+mod crowds;
 mod failover;
 mod forward_cost;
 mod hit_ratio;
@@ -36,6 +37,8 @@ enum Task {
     Compare(compare::Args),
     /// What a second worker adds under each kind of load, and the rate by the number of workers.
     Cores(compare::cores::Args),
+    /// CPU time and memory per client or subscription, in a crowd and in one ten times as large.
+    Crowds(crowds::Args),
     /// How long a cluster of six nodes takes no writes.
     Failover(failover::Args),
     /// A forwarded GET beside nutcracker, and a local key beside the usual port.
@@ -84,6 +87,7 @@ fn main() -> Result<()> {
         Task::Commands(args) => commands::run(&args),
         Task::Compare(args) => compare::run(&args),
         Task::Cores(args) => compare::cores::run(&args),
+        Task::Crowds(args) => crowds::run(&args),
         Task::Failover(args) => failover::run(&args),
         Task::ForwardCost(args) => forward_cost::run(&args),
         Task::HitRatio(args) => hit_ratio::run(&args),

@@ -22,6 +22,13 @@ pub(super) struct Silence {
 }
 
 impl Queue {
+    /// Stops waiting for a part whose link was closed because the client needs its node no longer.
+    pub fn leave_out(&mut self, ticket: Ticket) {
+        if self.progress(ticket).is_some_and(|it| it.is_for_node() && it.link().is_some()) {
+            self.finish(ticket, b"");
+        }
+    }
+
     /// Whether a part for one node is given up.
     pub(super) fn is_absent(
         &mut self,

@@ -50,7 +50,7 @@ impl Queue {
         let lacks_owner = refusal.is_some_and(|refusal| refusal.concerns_slot(reply));
         // The script's source follows at once, so that request keeps its turn.
         if !lacks_owner && refusal != Some(Refusal::NoScript) {
-            progress.standing.succeed();
+            progress.standing.note_answer(now);
         }
         if refusal == Some(Refusal::CrossSlot) && progress.part.may_split {
             self.lacks_owner = false;

@@ -32,11 +32,21 @@ impl Standing {
         Standing { arrival, ..Standing::default() }
     }
 
-    /// The part has reached its owner.
-    pub(super) fn succeed(&mut self) {
+    /// The owner has answered the part.
+    pub(super) fn note_answer(&mut self, now: Millis) {
+        self.spot.iter().for_each(|spot| spot.note_answer(now));
+        self.succeed();
+    }
+
+    fn succeed(&mut self) {
         if let Some(spot) = self.spot.take() {
             spot.succeed();
         }
+    }
+
+    /// Whether other clients may be waiting for the part.
+    pub(super) fn has_turn(&self) -> bool {
+        self.spot.is_some() && self.turn.is_some()
     }
 
     /// Takes note of the time that has passed.
@@ -66,6 +76,12 @@ impl Queue {
     /// Whether some part stands in the line.
     pub(super) fn is_in_line(&self) -> bool {
         self.member.as_ref().is_some_and(|member| Arc::strong_count(member) > 1)
+    }
+
+    /// Whether a part that is unsent only waits for its turn while the line advances. A crowd may need longer than
+    /// `forward-timeout` to pass one by one, so the part's deadline does not apply then.
+    pub(super) fn is_advancing(&self, progress: &Progress, now: Millis) -> bool {
+        progress.is_queued && self.member.as_ref().is_some_and(|member| member.line.advances(now))
     }
 
     /// A part has found no owner, and waits in the line.
@@ -122,6 +138,9 @@ impl Queue {
 
     /// Whether a part can go over `link` without changing the order of its client's requests for the slot.
     pub(super) fn is_in_turn(&self, ticket: Ticket, own: &Progress, link: LinkId) -> bool {
+        if own.part.lane == Lane::Subscriptions {
+            return true;
+        }
         let slot = own.part.scope();
         let at = self.position(ticket).unwrap_or(0);
         let is_ahead = |earlier: &Progress| {

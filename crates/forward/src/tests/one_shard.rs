@@ -106,6 +106,35 @@ fn a_pipeline_leaves_at_once_only_if_the_owner_can_halt() {
     }
 }
 
+#[test]
+fn a_crowd_outlasts_its_deadline_while_its_line_advances_and_no_longer() {
+    let (line, deadline) = (Arc::new(Line::default()), Millis(5000));
+    let answer = |(owner, queue): &mut (Owner, Queue), refuses, now| {
+        while owner.serve(refuses) {}
+        let report = &mut |event: Event<'_>| {
+            let Event::Reply(_, ticket, reply) = event else { unreachable!() };
+            queue.answer(ticket, reply, &Ports, (now, 5000));
+        };
+        owner.replies.drain(..).for_each(|it| owner.link.receive(&it, now, report).unwrap());
+    };
+    let mut crowd: Vec<_> = (0..30).map(|_| (Owner::new(true), Queue::default())).collect();
+    for ((owner, queue), token) in crowd.iter_mut().zip(0..) {
+        queue.share_line(&line, Caller { worker: 0, token, reads_pass: false });
+        queue.push(request(1, 0), true, &mut Vec::new(), deadline);
+        queue.advance(owner, Millis(0));
+    }
+    crowd.iter_mut().for_each(|client| answer(client, true, Millis(0)));
+    for now in (0..20).map(|step| Millis(step * 500)) {
+        for (at, (owner, queue)) in crowd.iter_mut().enumerate() {
+            assert_eq!(queue.advance(owner, now), 0);
+            assert_eq!([owner.link.is_busy(), queue.is_timed()], [at == 0; 2]);
+        }
+        answer(&mut crowd.remove(0), false, now);
+        assert_eq!(line.take_due().len(), 1);
+    }
+    assert!(crowd.iter_mut().all(|(owner, queue)| queue.advance(owner, Millis(12_000)) == 1));
+}
+
 proptest! {
     #[test]
     fn all_requests_run_once_and_in_order(seed: u64, offers_sequence: bool, keys in proptest::collection::vec(0..3usize, 1..60)) {

@@ -7,8 +7,8 @@ use rustc_hash::FxBuildHasher;
 
 use super::pings::Pings;
 use super::{
-    Decoder, Frame, STREAM_KEPT_BYTES, STREAMS_MAX, StreamId, TRUNK_KEPT_BYTES, TrunkError,
-    UNSENT_BYTES_MAX, Unblock, Window,
+    Decoder, Frame, STREAMS_MAX, StreamId, TRUNK_KEPT_BYTES, TrunkError, UNSENT_BYTES_MAX, Unblock,
+    Window,
 };
 use crate::buffer::Buffer;
 
@@ -19,6 +19,11 @@ const OVERDUE_BYTES_MAX: usize = 32 << 20;
 const UNFINISHED_MAX: usize = 16;
 /// Less output than this never waits for that.
 const LONG_BYTES_MIN: usize = 32 << 10;
+
+/// The capacity that the empty input of a stream keeps.
+const INPUT_KEPT_BYTES: usize = 256;
+/// About what an idle stream takes beside its client.
+pub const STREAM_BYTES: usize = 2 * size_of::<Stream>() + INPUT_KEPT_BYTES;
 
 /// What has happened to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,7 +239,7 @@ impl Streams {
             return (!stream.has_ended).then_some(0);
         }
         buffer.get_mut(..count)?.copy_from_slice(stream.input.bytes().get(..count)?);
-        stream.input.consume(count, STREAM_KEPT_BYTES);
+        stream.input.consume(count, INPUT_KEPT_BYTES);
         let unread = stream.input.bytes().len();
         if stream.window.is_due(unread) {
             stream.window.grant(id, unread, &mut self.output);

@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 use larder_cluster::NodeId;
 use larder_forward::link::Profile;
 use larder_forward::part::{Lane, LinkId, Watched};
+use larder_forward::subscriptions::Subscriptions;
 
 use super::names::Names;
 use crate::working_memory::gathering::Gatherer;
@@ -18,6 +19,8 @@ pub struct Forwarding {
     pub profile: Option<Arc<Profile>>,
     /// The keys that it watches on other nodes.
     pub watch: Option<Box<RemoteWatch>>,
+    /// Its subscriptions that other nodes relay. Its links share the set.
+    pub subscribed: Option<Arc<Subscriptions>>,
     /// The link that its requests last took to each node on each lane. The link may have been closed since.
     pub usual_links: Vec<((Lane, NodeId), LinkId)>,
     /// Its streams that get no credit until it has room for more replies.
@@ -39,6 +42,14 @@ pub struct Forwarding {
 }
 
 impl Forwarding {
+    /// About the bytes that it takes on the heap. The worker's forwarder counts the links themselves.
+    pub fn memory(&self) -> usize {
+        self.profile.as_ref().map_or(0, |_| 2 * size_of::<Profile>())
+            + self.watch.as_ref().map_or(0, |watch| watch.keys.memory())
+            + self.subscribed.as_ref().map_or(0, |names| names.memory())
+            + self.usual_links.capacity() * size_of::<((Lane, NodeId), LinkId)>()
+    }
+
     /// Forgets the links of the worker that the connection leaves.
     pub fn leave_worker(&mut self) {
         self.usual_links.clear();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use larder_base::limits::KIB;
 use larder_base::time::Millis;
+use larder_forward::trunk::served::STREAM_BYTES;
 
 use super::connection::Client;
 use super::names::Names;
@@ -73,10 +74,12 @@ impl Client {
         // The server's tables hold each name a second time.
         size_of::<Client>()
             + 2 * names
+            + connection.replies.kept_bytes()
+            + connection.forwarding.memory()
             + session.name.capacity()
             + session.waiting.as_ref().map_or(0, |waiter| waiter.memory())
             + session.tracker.as_ref().map_or(0, |tracker| tracker.prefixes.memory())
-            + if connection.is_stream() { 0 } else { connection.stream.state_bytes() }
+            + if connection.is_stream() { STREAM_BYTES } else { connection.stream.state_bytes() }
     }
 
     fn input_needed(&self) -> usize {

@@ -40,6 +40,11 @@ pub const TOKENS: u64 = 3 << 62;
 const BACKOFF_MS: i64 = 50;
 /// A link that has nothing to do is closed after this long, and a node that accepted no trunk is asked again.
 const IDLE_MS_MAX: i64 = 60_000;
+/// A stream is cheap to open again, but takes memory on both nodes. So it is closed sooner if the worker has many.
+const CROWDED_IDLE_MS_MAX: i64 = 1000;
+const CROWDED_LINKS_MIN: usize = 4096;
+/// What a link takes with its entries in the tables, which are about half full.
+const LINK_BYTES: usize = size_of::<Channel>() + 2 * size_of::<Key>() + 128;
 /// A silent node is asked again after this long, because no link may be left on which it could answer.
 const SILENT_MS_MAX: i64 = 3000;
 /// The time between two warnings about links.
@@ -98,7 +103,7 @@ pub enum Unavailable {
 
 /// All links of one worker.
 pub struct Links {
-    channels: HashMap<LinkId, Channel, FxBuildHasher>,
+    channels: HashMap<LinkId, Box<Channel>, FxBuildHasher>,
     trunks: BTreeMap<LinkId, Trunk>,
     /// The links and trunks that take new requests.
     by_key: BTreeMap<Key, LinkId>,
@@ -124,6 +129,8 @@ pub struct Links {
     pub buffer: Vec<u8>,
     warned: Millis,
     failures: u64,
+    /// The bytes of the buffers of all links and trunks at the last upkeep.
+    buffered: usize,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -160,6 +167,7 @@ impl Links {
             buffer: Vec::new(),
             warned: Millis(0),
             failures: 0,
+            buffered: 0,
         }
     }
 
@@ -174,8 +182,13 @@ impl Links {
         !(self.dirty.is_empty() && self.dirty_trunks.is_empty() && self.broken.is_empty())
     }
 
+    /// About the bytes that all links take.
+    pub fn memory(&self) -> usize {
+        self.channels.len() * LINK_BYTES + self.buffered
+    }
+
     pub fn get(&mut self, id: LinkId) -> Option<&mut Channel> {
-        self.channels.get_mut(&id)
+        self.channels.get_mut(&id).map(Box::as_mut)
     }
 
     /// A link that is about to be given bytes to send.
@@ -201,6 +214,11 @@ impl Links {
     /// Whether a node is known to accept no trunk for this user.
     pub fn is_plain(&self, node: NodeId, user: &[u8]) -> bool {
         self.plain.keys().any(|key| key.node == node && key.profile.user.as_deref() == Some(user))
+    }
+
+    /// Whether the last attempt to reach a node has failed.
+    pub fn is_unreachable(&self, node: NodeId) -> bool {
+        self.unreachable.contains_key(&node)
     }
 
     /// Finds the link with this key, or begins to open it.
@@ -242,13 +260,13 @@ impl Links {
         if let Some(token) = channel.key.client {
             self.by_client.entry(token).or_default().push(id);
         }
-        self.channels.insert(id, channel);
+        self.channels.insert(id, Box::new(channel));
         id
     }
 
     /// Gives a ready stream another lane and profile.
     pub fn adapt(&mut self, id: LinkId, lane: Lane, profile: &Arc<Profile>, now: Millis) {
-        let Some(Channel { key, link, .. }) = self.channels.get_mut(&id) else { return };
+        let Some(Channel { key, link, .. }) = self.get(id) else { return };
         link.adapt(&key.profile, profile, now);
         let new = Key { lane, profile: Arc::clone(profile), ..*key };
         let old = std::mem::replace(key, new.clone());
@@ -259,7 +277,9 @@ impl Links {
 
     /// Begins to open the connection of a link.
     fn dial(&mut self, turn: Turn<'_>, id: LinkId) {
-        let Some(Channel { endpoint, .. }) = self.channels.get(&id) else { return };
+        let Some(Channel { endpoint, .. }) = self.channels.get(&id).map(Box::as_ref) else {
+            return;
+        };
         match self.resolver.resolve(LookupId::Outbound(id.0), endpoint.host.clone(), endpoint.port)
         {
             Some(attempt) => self.connect(turn, id, attempt, None),
@@ -336,7 +356,9 @@ impl Links {
             stream.set_keepalive(turn.server.node.config().tcp_keepalive);
             channel.carrier = Carrier::Open(Socket::new(stream));
         }
-        let Channel { key, link, carrier: Carrier::Open(socket), .. } = channel else { return };
+        let Channel { key, link, carrier: Carrier::Open(socket), .. } = &mut **channel else {
+            return;
+        };
         let was_ready = link.is_ready();
         let report_link = &mut |event: LinkEvent<'_>| report(Arrival::Link(id, event));
         let take = &mut |bytes: &[u8]| Ok(link.receive(bytes, turn.now, report_link)?);
@@ -364,7 +386,7 @@ impl Links {
     pub fn flush(&mut self, turn: Turn<'_>) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
-            match self.channels.get_mut(&id) {
+            match self.channels.get_mut(&id).map(Box::as_mut) {
                 Some(Channel { link, carrier: Carrier::Open(socket), .. }) => {
                     match socket.write(turn.reactor, id, link.unsent()) {
                         Ok(count) => link.note_sent(count),
@@ -391,15 +413,29 @@ impl Links {
         self.unreachable.retain(|node, _| view.table.node(*node).is_some());
     }
 
-    /// Marks the links whose node does not answer, and closes those that nobody needs.
-    pub fn keep_up(&mut self, now: Millis, patience_ms: i64) {
+    /// Marks the links whose node does not answer, and closes those that nobody needs. Above `bytes_max`, no stream stays idle.
+    pub fn keep_up(&mut self, now: Millis, patience_ms: i64, bytes_max: usize) {
+        let stream_idle_ms_max = match self.channels.len() {
+            _ if self.memory() > bytes_max => super::UPKEEP_MS,
+            CROWDED_LINKS_MIN.. => CROWDED_IDLE_MS_MAX,
+            _ => IDLE_MS_MAX,
+        };
+        self.buffered = self.trunks.values().map(Trunk::memory).sum();
         let (mut idle, mut silent) = (Vec::new(), Vec::new());
-        for (id, channel) in self.channels.iter().filter(|(_, channel)| !channel.is_held_back()) {
+        for (id, channel) in &self.channels {
+            self.buffered += channel.link.memory();
+            if channel.is_held_back() {
+                continue;
+            }
+            let is_cheap = channel.link.is_stream()
+                && channel.link.is_ready()
+                && channel.key.lane != Lane::Redirect;
+            let idle_ms_max = if is_cheap { stream_idle_ms_max } else { IDLE_MS_MAX };
             let is_needed = channel.tracker.is_some() || channel.watch.strong_count() > 0;
             let silence = channel.link.silent_for(now);
             if silence > patience_ms / 3 {
                 silent.push((*id, silence));
-            } else if !is_needed && channel.link.idle_for(now) > IDLE_MS_MAX {
+            } else if !is_needed && channel.link.idle_for(now) > idle_ms_max {
                 idle.push(*id);
             }
         }
@@ -414,6 +450,7 @@ impl Links {
         for id in idle {
             self.remove(id);
         }
+        self.channels.shrink_to(4 * self.channels.len());
         self.close_idle_trunks(now);
         self.silent.retain(|_, at| now.since(*at).abs() < SILENT_MS_MAX);
         self.refusals.retain(|_, (at, _)| now.since(*at).abs() < BACKOFF_MS);
@@ -489,7 +526,7 @@ impl Links {
 
     /// Takes a link out. Dropping it closes its socket.
     pub fn remove(&mut self, id: LinkId) -> Option<Channel> {
-        let channel = self.channels.remove(&id)?;
+        let channel = *self.channels.remove(&id)?;
         match &channel.carrier {
             Carrier::Stream(stream) => self.close_stream(id, stream),
             _ => self.resolver.cancel(LookupId::Outbound(id.0)),

@@ -3,43 +3,30 @@
 //!
 //! The errors of these commands, and their behaviour in MULTI, are therefore those of the usual port.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use larder_base::Slot;
 use larder_cluster::NodeId;
 use larder_commands::rules::{ClientsForm, Forwarding, Special};
-use larder_commands::{Args, Flags, Group};
+use larder_commands::{Args, Group};
 use larder_engine::registry::Entry;
 use larder_forward::clients;
 use larder_forward::join::{Join, Plan};
 use larder_forward::link::Profile;
-use larder_forward::part::{Absence, Lane, LinkId, Part, Target, Watched};
+use larder_forward::part::{Absence, Lane, Part, Watched};
 use larder_forward::request::Merge;
-use larder_forward::subscriptions::{Subscriptions, Wanted, is_event_channel, may_match_events};
 use larder_forward::{frame, info};
 use larder_protocol::Version;
 
 use super::links::Channel;
-use super::network::ClientNetwork;
+use super::listening::{changes_subscriptions, may_listen};
 use super::{Forwarder, Turn};
 use crate::client::connection::Client;
 use crate::client::session::{PortRole, Session, Via};
-use crate::node::client_slots::WorkerState;
 use crate::tracking::{Mode, Tracker};
 
 /// The longest time for which the reply to a command such as SUBSCRIBE waits for another node.
 const GLANCE_MS: i64 = 3000;
 const EVENTS_OPTION: &str = "notify-keyspace-events";
-
-/// What has changed about the links on which a client listens.
-#[derive(Default)]
-struct Changes {
-    /// A PING for each link whose change the client waits for.
-    pings: Vec<Part>,
-    /// The links for broadcast tracking that are not ready.
-    opening: Vec<LinkId>,
-}
 
 impl Forwarder {
     /// Follows up a control command that ran on this node, and whose reply begins at `start`. The reply waits until the other nodes
@@ -51,14 +38,15 @@ impl Forwarder {
         (entry, args): (Entry, Args<'_>),
         start: usize,
     ) {
-        if !client.connection.replies.is_empty() || client.session.multi.is_some() {
+        let pending = &client.connection.replies;
+        if !(pending.is_empty() || pending.only_confirms()) || client.session.multi.is_some() {
             return;
         }
         self.end_watch(turn, client);
         let row = entry.command;
         let changes_session = match row.group {
             Group::Connection => !row.rules.has(Special::HealthCheck),
-            _ => entry.is_exec || row.flags.has(Flags::PUBSUB.or(Flags::NOSCRIPT)),
+            _ => entry.is_exec || changes_subscriptions(entry),
         };
         if !changes_session
             && !matches!(row.rules.forwarding, Forwarding::SumKeyspace | Forwarding::SpreadEvents)
@@ -66,8 +54,27 @@ impl Forwarder {
             return;
         }
         self.refresh(turn);
-        self.set_profile(turn, client, token);
+        let has_new_profile = self.set_profile(turn, client, token);
         let glance = turn.now.saturating_add(GLANCE_MS.min(self.view.patience_ms));
+        if changes_subscriptions(entry) {
+            let pings = match self.amend_subscriptions(turn, client, token, args.from(1)) {
+                Some(pings) => pings,
+                None if self.listening.contains(&token)
+                    || may_listen(&client.session, entry, args) =>
+                {
+                    self.listen(turn, client, token).pings
+                }
+                None => return,
+            };
+            if !pings.is_empty() {
+                let Client { connection, session } = client;
+                let reply = session.out.split_off(start.min(session.out.len()));
+                connection.replies.push(Plan::confirming(pings), true, &mut session.out, glance);
+                session.out.extend(reply);
+                self.touch(token);
+            }
+            return;
+        }
         if let Some(mut plan) = self.seek_listener(&mut client.session, token, start) {
             plan.wait_for(self.listen(turn, client, token).pings);
             client.connection.replies.push_before(plan, start, glance);
@@ -81,6 +88,10 @@ impl Forwarder {
             Forwarding::SumKeyspace => (self.sum_keyspace(&mut client.session, start), glance),
             Forwarding::SpreadEvents => {
                 (self.spread_events(&mut client.session, args, start), self.view.deadline(turn.now))
+            }
+            // Of the other commands, only EXEC and RESET change subscriptions.
+            _ if !has_new_profile && !entry.is_exec && client.session.subscription_count() > 0 => {
+                return;
             }
             _ if self.listening.contains(&token) || may_listen(&client.session, entry, args) => {
                 let pings = self.listen(turn, client, token).pings;
@@ -106,6 +117,9 @@ impl Forwarder {
         };
         if !client.connection.forwarding.profile.as_ref().is_some_and(is_current) {
             self.set_profile(turn, client, token);
+            if self.listening.contains(&token) {
+                self.unlinked.insert(token);
+            }
         }
     }
 
@@ -163,110 +177,7 @@ impl Forwarder {
         }
     }
 
-    /// Opens the links that listening clients lack after a change of the cluster or a broken link.
-    pub(super) fn refresh_listeners(&mut self, turn: Turn<'_>, state: &mut WorkerState) {
-        for token in self.listening.clone() {
-            match state.client(token) {
-                Some(client) => {
-                    for id in self.listen(turn, client, token).opening {
-                        if let Some(channel) = self.links.get(id) {
-                            channel.has_gap = true;
-                        }
-                    }
-                }
-                // Another thread runs its long request.
-                None => self.are_listeners_stale = true,
-            }
-        }
-    }
-
-    /// Opens, changes and closes the links on which a client listens.
-    fn listen(&mut self, turn: Turn<'_>, client: &mut Client, token: u64) -> Changes {
-        let Client { connection, session } = client;
-        let (listens, wanted) = self.subscriptions_of(session);
-        for id in self.links.of_client(token) {
-            let is_unwanted = |channel: &mut Channel| {
-                channel.key.lane == Lane::Subscriptions && !wanted.contains_key(&channel.key.node)
-            };
-            if self.links.get(id).is_some_and(is_unwanted) {
-                self.links.remove(id);
-            }
-        }
-        let broadcasts = broadcasts(session);
-        let tracked =
-            self.other_primaries().filter(|_| broadcasts).map(|node| (node, Lane::Private, None));
-        let subscribed =
-            wanted.into_iter().map(|(node, names)| (node, Lane::Subscriptions, Some(names)));
-        let needed: Vec<_> = tracked.chain(subscribed).collect();
-        let state = &mut connection.forwarding;
-        if listens || broadcasts {
-            self.listening.insert(token);
-        } else {
-            self.listening.remove(&token);
-        }
-        let (view, links, tracker) = (&self.view, &mut self.links, session.tracker.as_ref());
-        let mut network = ClientNetwork { turn, view, links, token, state, tracker };
-        let mut changes = Changes::default();
-        for (node, lane, names) in needed {
-            let id = network.open(lane, node).ok();
-            let Some(link) = id.and_then(|id| network.links.for_sending(id)) else {
-                self.are_listeners_stale = true;
-                continue;
-            };
-            let has_changed = names.is_some_and(|names| link.subscribe(names)) || !link.is_set_up();
-            // The client does not wait for a node that only stands by, since that may hang.
-            if has_changed && !link.is_for_standby() {
-                changes.pings.push(Part::of_words(Target::Node(node), &[b"PING"]).on(lane));
-            }
-            changes.opening.extend(id.filter(|_| lane == Lane::Private && !link.is_ready()));
-        }
-        changes
-    }
-
-    /// Whether a session has subscriptions that can need other nodes, and those that it needs on each of them now.
-    fn subscriptions_of(&self, session: &Session) -> (bool, BTreeMap<NodeId, Wanted>) {
-        let [channels, patterns, shard_channels] = &session.subscriptions;
-        let events = Subscriptions([
-            channels.iter().filter(|name| is_event_channel(name)).cloned().collect(),
-            patterns.iter().filter(|pattern| may_match_events(pattern)).cloned().collect(),
-            Default::default(),
-        ]);
-        if events.is_empty() && shard_channels.is_empty() {
-            return (false, BTreeMap::new());
-        }
-        let mut present: BTreeMap<_, _> =
-            self.other_primaries().map(|node| (node, events.clone())).collect();
-        let (table, mut all) = (&self.view.table, events);
-        for name in shard_channels.iter() {
-            let slot = Slot::of_key(name);
-            // The bus brings the messages of an older node of this shard.
-            let owner =
-                table.owner(slot).filter(|it| it.services.is_some() || !table.is_copied(slot));
-            let on_owner = owner.and_then(|it| present.get_mut(&it.id));
-            for Subscriptions([.., names]) in on_owner.into_iter().chain([&mut all]) {
-                names.insert(name.clone());
-            }
-        }
-        let all = Arc::new(all);
-        let others = table.nodes.iter().filter(|it| !it.is_failed && !self.view.is_myself(it.id));
-        let wanted = others.filter_map(|node| {
-            let present = present.remove(&node.id).unwrap_or_default();
-            (!present.is_empty() || !self.links.is_plain(node.id, session.username()))
-                .then(|| (node.id, Wanted { present, all: Arc::clone(&all) }))
-        });
-        (true, wanted.collect())
-    }
-
-    /// Whether a shard message from this link may also come over another one. A node that cannot stand by relays the messages
-    /// of its whole shard, so where one is involved, only the owner's link counts.
-    pub(super) fn may_be_doubled(&mut self, id: LinkId, channel: &[u8]) -> bool {
-        let (table, slot) = (&self.view.table, Slot::of_key(channel));
-        let Some((link, owner)) = self.links.get(id).zip(table.owner(slot)) else { return false };
-        let owner_relays_shard = owner.services.is_none() && !table.is_copied(slot);
-        link.key.node != owner.id && (!link.link.stands_by() || owner_relays_shard)
-    }
-
-    fn other_primaries(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn other_primaries(&self) -> impl Iterator<Item = NodeId> {
         let primaries = self.view.topology.shards.iter().map(|(node, _)| *node);
         primaries.filter(|node| !self.view.is_myself(*node))
     }
@@ -336,19 +247,6 @@ pub(super) fn note_watch(client: &mut Client, channel: &mut Channel, place: Watc
     if !watch.places.contains(&place) {
         watch.places.push(place);
     }
-}
-
-/// Whether a command may have made a session listen to other nodes. It is cheaper than a look at all subscriptions.
-fn may_listen(session: &Session, entry: Entry, args: Args<'_>) -> bool {
-    let [.., shard_channels] = &session.subscriptions;
-    let names_events = || entry.is_exec || args.from(1).iter().any(|name| may_match_events(name));
-    broadcasts(session)
-        || !shard_channels.is_empty()
-        || session.subscription_count() > 0 && names_events()
-}
-
-fn broadcasts(session: &Session) -> bool {
-    session.tracker.as_ref().is_some_and(|tracker| tracker.mode == Mode::Broadcast)
 }
 
 fn profile_of(session: &Session) -> Profile {

@@ -15,6 +15,7 @@ use larder_protocol::Reply;
 use larder_script::ScriptDigest;
 use larder_store::keyspace::Located;
 
+use super::listening::changes_subscriptions;
 use super::view::Known;
 use super::{Forwarder, Turn, invalidation, search};
 use crate::client::codec;
@@ -53,6 +54,9 @@ impl Forwarder {
             return true;
         }
         let Some(entry) = entry else { return false };
+        if pending.only_confirms() {
+            return !changes_subscriptions(entry);
+        }
         // During a slow script a stand-in serves the links, and cannot reach the script's client.
         let is_early = |slot: Slot, runs_script: bool| {
             server.cluster.is_open_to(session.port, slot.get())

@@ -112,3 +112,26 @@ fn a_cached_miss_ends_when_its_slot_moves_and_pushes_pass_a_blocked_command() {
     cluster.move_slot(SLOT_OF_A, 1, 0);
     expect("[invalidate nil]");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn pipelined_changes_of_subscriptions_reach_the_owner_before_their_replies_and_the_others_later() {
+    let cluster = Cluster::of_two(1, PATIENT);
+    let mut listener = cluster.connect(0);
+    let mut change = |verb: &str, step: usize, left: usize| {
+        let names = || (0..600).step_by(step).map(|number| format!("{{a}}{number}"));
+        let replies = listener.0.pipeline(names().map(|name| format!("{verb} {name}")));
+        assert!(replies.iter().map(|reply| reply[1].text()).eq(names()));
+        let count = |at| cluster[at].ask("PUBSUB SHARDCHANNELS").text().split_whitespace().count();
+        // The last one closes the links, which nothing confirms.
+        assert!(left == 0 || count(1) == left);
+        until("all nodes follow", || (0..3).all(|at| count(at) == left));
+    };
+    change("SSUBSCRIBE", 1, 600);
+    change("SUNSUBSCRIBE", 2, 300);
+    change("SUNSUBSCRIBE", 1, 0);
+    change("SSUBSCRIBE", 3, 200);
+    cluster.promote(2);
+    cluster.connect(0).ask("SPUBLISH {a}1 no; SPUBLISH {a}597 yes");
+    assert_eq!(listener.next(), "[smessage {a}597 yes]");
+}

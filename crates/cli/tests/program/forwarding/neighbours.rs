@@ -130,3 +130,21 @@ fn a_script_whose_error_reads_like_a_refusal_runs_once() {
         client.expect(&format!("EVAL {script} 1 a; GET a"), &format!("{text}; {n}"));
     }
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn the_streams_of_idle_clients_count_as_working_memory() {
+    let cluster = Cluster::of_two(0, super::PATIENT);
+    let mut clients: Vec<_> = (0..500).map(|_| cluster.connect(0)).collect();
+    clients[0].ask("MGET a b");
+    clients.iter_mut().for_each(|client| client.expect("GET b", "nil"));
+    let figures = || ["used_memory", "working_memory"].map(|name| cluster[0].figure(name));
+    let before = figures();
+    clients
+        .iter_mut()
+        .for_each(|client| client.expect("MGET a b; MGET a b", "[nil nil]; [nil nil]"));
+    until("most of their memory is counted", || {
+        let [used, counted] = figures();
+        counted.saturating_sub(before[1]) > used.saturating_sub(before[0]) / 4 * 3
+    });
+}

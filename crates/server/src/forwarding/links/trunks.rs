@@ -66,6 +66,10 @@ impl Key {
 }
 
 impl Trunk {
+    pub(super) fn memory(&self) -> usize {
+        size_of::<Trunk>() + self.output.capacity()
+    }
+
     /// Sends a ping once the node has been silent for so long. Returns for how long a ping has gone unanswered.
     pub(super) fn probe_after(
         &mut self,
@@ -171,7 +175,7 @@ impl Links {
     /// The handshake of a trunk is complete.
     pub(super) fn establish(&mut self, id: LinkId, now: Millis) {
         let Some(Channel { key, link, endpoint, carrier: Carrier::Open(socket), .. }) =
-            self.channels.remove(&id)
+            self.channels.remove(&id).map(|it| *it)
         else {
             unreachable!("the handshake took place on an open socket")
         };
@@ -206,7 +210,7 @@ impl Links {
         for id in self.streams_of(trunk) {
             let is_private =
                 |it: &&mut Channel| it.key.lane != Lane::Shared && !it.link.is_for_standby();
-            match self.channels.get_mut(&id).filter(is_private) {
+            match self.channels.get_mut(&id).map(Box::as_mut).filter(is_private) {
                 Some(Channel { key, link, carrier, .. }) => {
                     link.replace_by(Link::new(key.node, &view.login(), &key.profile, turn.now));
                     *carrier = Carrier::Resolving;
@@ -273,7 +277,7 @@ impl Links {
     /// Moves as much of a stream's output to its trunk as both take.
     pub(super) fn write_stream(&mut self, id: LinkId) {
         let Some(Channel { link, carrier: Carrier::Stream(stream), .. }) =
-            self.channels.get_mut(&id)
+            self.channels.get_mut(&id).map(Box::as_mut)
         else {
             return;
         };
@@ -306,7 +310,7 @@ impl Links {
             }
             if trunk.output.bytes().len() < UNSENT_BYTES_MAX {
                 for id in trunk.stalled.drain(..) {
-                    if let Some(stream) = self.channels.get_mut(&id).and_then(Channel::stream) {
+                    if let Some(stream) = self.channels.get_mut(&id).and_then(|it| it.stream()) {
                         stream.is_stalled = false;
                         self.dirty.push(id);
                     }
@@ -317,7 +321,7 @@ impl Links {
 
     /// Sends a frame about a stream. It does nothing to a plain link.
     fn signal(&mut self, id: LinkId, frame: Frame<'_>) {
-        let Some(stream) = self.channels.get_mut(&id).and_then(Channel::stream) else { return };
+        let Some(stream) = self.channels.get_mut(&id).and_then(|it| it.stream()) else { return };
         if let Some(trunk) = self.trunks.get_mut(&stream.trunk) {
             trunk.put(stream.trunk, id, frame, &mut self.dirty_trunks);
         }
@@ -352,7 +356,7 @@ impl Links {
     /// Lets the owner send more over a stream that was reported as [`Arrival::Owed`].
     pub fn grant(&mut self, id: LinkId, now: Millis) {
         let Some(Channel { link, carrier: Carrier::Stream(stream), .. }) =
-            self.channels.get_mut(&id)
+            self.channels.get_mut(&id).map(Box::as_mut)
         else {
             return;
         };
@@ -395,7 +399,7 @@ impl Links {
     /// Blocked requests stay, because their outcome would be unknown otherwise and the node may only be slow.
     pub(super) fn retire_if_silent(&mut self, id: LinkId, now: Millis, patience_ms: i64) {
         let Some(trunk_id) =
-            self.channels.get_mut(&id).and_then(Channel::stream).map(|it| it.trunk)
+            self.channels.get_mut(&id).and_then(|it| it.stream()).map(|it| it.trunk)
         else {
             return;
         };
