@@ -13,6 +13,7 @@ use larder_engine::restrictions::Restriction;
 use larder_forward::plan::message_slot;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
+use larder_forward::sequence::Sequence;
 use larder_forward::transaction::only_publishes;
 use larder_protocol::Version;
 use larder_script::ScriptDigest;
@@ -74,6 +75,15 @@ pub(super) fn of_request(
         }
     };
     if is_here { Site::Here } else { Site::Elsewhere }
+}
+
+/// Whether a script or message without keys was forwarded to the only primary, which this node no longer is. The script could
+/// not write here, and the message would lose its order. After a refusal the entry node sends it to the new primary.
+pub(super) fn has_missed_primary(server: &Server, session: &Session, entry: Entry) -> bool {
+    session.modes.sequence == Sequence::On
+        && session.port != PortRole::Reader
+        && (entry.runs_scripts || entry.command.rules.forwarding == Forwarding::Publish)
+        && server.cluster.table().own_slots.is_empty()
 }
 
 /// Whether a message is published here instead of on the node that orders all messages. Messages need no data, so they go on

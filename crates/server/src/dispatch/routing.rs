@@ -258,6 +258,9 @@ fn look_closer(
         if wanted.writes || request.entry.command.row(request.args).flags.has(Flags::WRITE) {
             check_not_fenced(server, now)?;
         }
+        if forwarding::has_missed_primary(server, session, request.entry) {
+            return Err(DOWN);
+        }
         return of_keyless(server, request);
     };
     let table = server.cluster.table_for(slot);

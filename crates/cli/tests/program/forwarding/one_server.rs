@@ -155,17 +155,21 @@ fn messages_keep_their_order_while_a_failed_primary_is_replaced() {
 #[test]
 #[ignore = "needs several servers"]
 fn requests_without_keys_are_pipelined_and_do_not_run_on_a_former_primary() {
-    let (cluster, [_, mut client, _]) = one_shard(PATIENT);
-    let mut listener = cluster.connect(2);
+    let (cluster, [_, mut client, mut listener]) = one_shard(PATIENT);
+    let mut scripted = cluster.connect(1);
+    scripted.ask("SELECT 1; GET a");
     listener.ask("SUBSCRIBE news");
     client.ask("GET a");
     cluster[0].ask("CLIENT PAUSE 60000 WRITE");
     let round =
         |n| format!("MSET a {n} k{n} 1; PUBLISH news {n}; PING; DBSIZE; MGET a b; SUNION x y");
     let rounds: Vec<_> = (1..=50).map(round).collect();
+    let scripts = ["EVAL return(redis.call([[INCR]],[[a]])) 0"; 3].join("; ");
+    cluster.forward(1, 3, || _ = scripted.send(&scripts));
     cluster.forward(1, 15, || _ = client.send(&rounds.join("; ")));
     cluster.promote(2);
     cluster[0].ask("CLIENT UNPAUSE");
+    assert_eq!([(); 3].map(|()| scripted.next()), ["1", "2", "3"]);
     for n in 1..=50 {
         // Only the new primary counts the listener.
         let replies = [(); 6].map(|()| client.next()).join(" ");
