@@ -124,7 +124,7 @@ impl Line {
     }
 
     /// Whether an owner has lately answered a request that had waited.
-    pub(crate) fn advances(&self, now: Millis) -> bool {
+    pub fn advances(&self, now: Millis) -> bool {
         // Another worker's reading of the clock may be ahead, and the clock may have been set back.
         (1..2 * ADVANCING_MS)
             .contains(&Millis(self.advances_until.load(Ordering::Relaxed)).since(now))

@@ -20,7 +20,7 @@ use larder_protocol::{Value, Version, parse};
 use proptest::prelude::*;
 
 use crate::frame::{array, error};
-use crate::join::{Join, Joined, Plan};
+use crate::join::{Joined, Plan};
 use crate::line::{Caller, Line};
 use crate::link::{Event, Link, LinkError, Login, Profile};
 use crate::part::{LinkId, Part};

@@ -141,9 +141,11 @@ impl Forwarder {
         !self.waiting.is_empty() || !self.timed.is_empty()
     }
 
-    fn touch_some_waiting(&mut self) {
+    fn touch_some_waiting(&mut self, turn: Turn<'_>) {
+        // While a crowd passes one by one, each look delays all of it.
+        let divisor = if turn.server.cluster.line.advances(turn.now) { 8 } else { 1 };
         self.touched.extend(self.timed.take(TIMED_LOOKS_MAX));
-        self.touched.extend(self.waiting.take(WAITING_LOOKS_MAX));
+        self.touched.extend(self.waiting.take(WAITING_LOOKS_MAX / divisor));
     }
 
     /// How long the worker may sleep.
@@ -255,18 +257,14 @@ impl Forwarder {
         self.links.take_resolved(turn);
         if is_due(&mut self.kept_up, UPKEEP_MS) {
             self.links.probe_promises(turn, &self.view, self.worker);
-            let node = &turn.server.node;
-            self.links.keep_up(
-                turn.now,
-                self.view.patience_ms,
-                node.ledger.part(4) / node.workers.len().max(1),
-            );
+            self.links.keep_up(turn, self.view.patience_ms);
             self.review_relays(turn, state);
             self.refresh_listeners(turn, state);
         }
+        self.pass_turns(turn.server);
         let has_closed = self.close_broken(turn, state);
         if self.has_waiting() && (is_due(&mut self.retried, RETRY_MS) || has_closed) {
-            self.touch_some_waiting();
+            self.touch_some_waiting(turn);
         }
         std::mem::take(&mut self.touched)
     }
@@ -414,12 +412,20 @@ impl Forwarder {
         }
         self.links.flush(turn);
         if self.close_broken(turn, state) {
-            self.touch_some_waiting();
+            self.touch_some_waiting(turn);
         }
         let charged = std::mem::replace(&mut self.charged, self.links.memory());
         turn.server.node.ledger.change(Account::Connections, charged, self.charged);
-        for caller in turn.server.cluster.line.take_due() {
-            turn.server.node.post(caller.worker, WorkerMessage::Interrupted(caller.token));
+        self.pass_turns(turn.server);
+    }
+
+    /// Wakes the clients whose turn in the line has come.
+    fn pass_turns(&mut self, server: &Server) {
+        for caller in server.cluster.line.take_due() {
+            match caller.worker == self.worker {
+                true => self.touch(caller.token),
+                false => server.node.post(caller.worker, WorkerMessage::Interrupted(caller.token)),
+            }
         }
     }
 

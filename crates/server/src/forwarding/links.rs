@@ -413,11 +413,13 @@ impl Links {
         self.unreachable.retain(|node, _| view.table.node(*node).is_some());
     }
 
-    /// Marks the links whose node does not answer, and closes those that nobody needs. Above `bytes_max`, no stream stays idle.
-    pub fn keep_up(&mut self, now: Millis, patience_ms: i64, bytes_max: usize) {
+    /// Marks the links whose node does not answer, and closes those that nobody needs.
+    pub fn keep_up(&mut self, Turn { server, now, .. }: Turn<'_>, patience_ms: i64) {
+        let bytes_max = server.node.ledger.part(4) / server.node.workers.len().max(1);
         let stream_idle_ms_max = match self.channels.len() {
             _ if self.memory() > bytes_max => super::UPKEEP_MS,
-            CROWDED_LINKS_MIN.. => CROWDED_IDLE_MS_MAX,
+            // Clients in the line are about to need their streams.
+            CROWDED_LINKS_MIN.. if server.cluster.line.is_empty() => CROWDED_IDLE_MS_MAX,
             _ => IDLE_MS_MAX,
         };
         self.buffered = self.trunks.values().map(Trunk::memory).sum();
