@@ -152,3 +152,35 @@ fn the_split_write_of_a_departed_client_runs_at_once_and_before_newer_ones() {
         assert_eq!(world.replies(newer), "old", "{rest}");
     }
 }
+
+#[test]
+fn only_the_first_question_to_all_nodes_waits_for_a_silent_one() {
+    let mut world = World::two_shards("");
+    for node in [ENTRY, OWNER, SPARE] {
+        world.send(node, "SUBSCRIBE room");
+    }
+    let client = world.connect(ENTRY);
+    assert_eq!(world.ask(client, "PUBSUB NUMSUB room"), "[room 3]");
+    world.freeze(SPARE);
+    world.send(client, "PUBSUB NUMSUB room; PUBSUB CHANNELS; PUBSUB NUMPAT");
+    world.advance(millis(450));
+    assert_eq!(world.replies(client), "");
+    world.advance(millis(100));
+    assert_eq!(world.replies(client), "[room 2]; [room]; 0");
+    world.resume(SPARE);
+    world.settle();
+    assert_eq!(world.ask(client, "PUBSUB NUMSUB room"), "[room 3]");
+}
+
+#[test]
+fn a_crowd_that_waits_for_one_key_passes_in_order_without_waiting_for_timers() {
+    let mut world = World::forwarding("");
+    world.cut_link(ENTRY, OWNER);
+    let crowd: Vec<_> = (0..150).map(|_| world.send(ENTRY, "INCR a; EXPIRE a 60")).collect();
+    world.advance(millis(200));
+    world.heal_link(ENTRY, OWNER);
+    world.advance(millis(100));
+    for (client, number) in crowd.into_iter().zip(1..) {
+        assert_eq!(world.replies(client), format!("{number}; 1"));
+    }
+}
