@@ -6,7 +6,7 @@
     reason = "a test stops where it is surprised"
 )]
 
-mod one_shard;
+mod one_shard_tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
