@@ -31,7 +31,8 @@ pub(super) static ROWS: &[Row] = &[
     .immutable(),
     Row::new("dbfilename", DBFILENAME, "dump.rdb", "Name of the RDB file.").protected(),
     Row::new("rdbchecksum", Kind::Bool, "yes", "Protects RDB files with a checksum.").immutable(),
-    Row::new("rdbcompression", Kind::Bool, "yes", "Compresses strings in RDB files."),
+    Row::new("rdbcompression", Kind::Bool, "yes", "Compresses strings in RDB files.")
+        .synonyms(&[("lzf", "yes")]),
     Row::new(
         "rdb-field-ttl-format",
         Kind::Choice(&["auto", "redis", "valkey"]),

@@ -65,6 +65,13 @@ pub(super) static ROWS: &[Row] = &[
     )
     .synonyms(&[("flushdb", "flush-before-load")]),
     Row::new(
+        "repl-compression",
+        Kind::Choice(&["no", "yes", "lz4", "zstd"]),
+        "no",
+        "Compresses the replication stream.",
+    )
+    .later("Larder does not compress replication"),
+    Row::new(
         "dual-channel-replication-enabled",
         Kind::Bool,
         "no",

@@ -127,6 +127,12 @@ pub enum Reason {
     /// The first bytes are of something else.
     #[error("not an RDB file")]
     NotRdb,
+    /// Valkey 9.2 or later has compressed the whole file with this codec.
+    #[error(
+        "Larder cannot read a file that Valkey has compressed as a whole. Set `rdbcompression yes` on Valkey, and write the file \
+         again with SAVE or BGREWRITEAOF. The {0} compression begins"
+    )]
+    Compressed(&'static str),
     /// A version that we do not read.
     #[error("{} RDB version {number} is not supported", if *valkey { "Valkey" } else { "Redis" })]
     Version {

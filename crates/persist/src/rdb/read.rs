@@ -103,7 +103,16 @@ impl<R: BufRead> Reader<R> {
     pub fn new(source: R, limits: &Thresholds) -> Result<Reader<R>, Error> {
         let mut input = Input::new(source);
         let fail = |reason| Error { offset: 0, reason };
-        let version = match Version::from_magic(&input.array()?) {
+        let magic: [u8; 9] = input.array()?;
+        // Valkey's envelope has its own version, and then the codec.
+        if let [b'V', b'C', b'S', _, codec, ..] = magic {
+            return Err(fail(Reason::Compressed(match codec {
+                1 => "LZ4",
+                2 => "zstd",
+                _ => "unknown",
+            })));
+        }
+        let version = match Version::from_magic(&magic) {
             Some(Ok(version)) => version,
             Some(Err((valkey, number))) => return Err(fail(Reason::Version { valkey, number })),
             None => return Err(fail(Reason::NotRdb)),

@@ -543,6 +543,16 @@ fn newer_files_are_read_but_for_what_is_new_in_them() {
     assert_eq!(unknown, "unknown type or opcode 28 at byte 9", "the numbers are Redis's");
 }
 
+#[test]
+fn a_file_that_valkey_has_compressed_is_refused_with_its_cure() {
+    for (head, codec) in
+        [(b"VCS\x01\x01\0\x01\x04\x22", "LZ4"), (b"VCS\x01\x02\0\x01\x28\xb5", "zstd")]
+    {
+        let error = read_newer(head, &[]).unwrap_err();
+        assert!(error.contains(codec) && error.contains("rdbcompression yes"), "{error}");
+    }
+}
+
 /// The name is a text with its length, and a key may follow.
 #[test]
 fn a_file_that_valkey_saved_during_a_slot_import_is_read() {
