@@ -270,6 +270,11 @@ fn merge(
         let seen = view.iter().filter(|line| !line.slots.is_empty());
         let seen: BTreeMap<_, _> = seen.map(|line| (line.id, line.slots.clone())).collect();
         node.disagrees = !view.is_empty() && seen != owners;
+        // A suspicion ends with the first answer, whereas a node that has returned stays marked as failed for a while.
+        let suspected =
+            view.iter().filter(|line| line.flags & flags::PFAIL != 0).map(|line| line.id);
+        node.unreached =
+            suspected.filter(|id| states.get(id).is_some_and(|it| it.info.is_some())).collect();
     }
     layout.moves = open_moves(&layout, &states);
     Survey { layout, states, seed }

@@ -54,6 +54,8 @@ pub enum Finding {
     BadDisk(NodeId),
     /// This node's storage tier needs attention.
     Storage(NodeId, StorageFault),
+    /// This node cannot reach those nodes, although they are running.
+    BrokenPath(NodeId, Vec<NodeId>),
     /// These nodes name other owners for some slots.
     Disagreement(Vec<NodeId>),
     /// Slots are moving, or a move was interrupted.
@@ -106,6 +108,8 @@ impl Layout {
             |node: &Node| Some(Finding::RefusesWrites(node.id, node.write_refusal.clone()?));
         findings.extend(self.owners().filter(|node| node.health == Health::Up).filter_map(refusal));
         findings.extend(self.nodes.iter().flat_map(Finding::of_copies));
+        let cut_off = self.nodes.iter().filter(|node| !node.unreached.is_empty());
+        findings.extend(cut_off.map(|node| Finding::BrokenPath(node.id, node.unreached.clone())));
         let disagreeing = self.nodes.iter().filter(|node| node.disagrees);
         let disagreeing: Vec<NodeId> = disagreeing.map(|node| node.id).collect();
         if !disagreeing.is_empty() {
@@ -255,6 +259,7 @@ impl Finding {
             | Finding::SlowDisk(..)
             | Finding::BadDisk(_)
             | Finding::Storage(..)
+            | Finding::BrokenPath(..)
             | Finding::Disagreement(_)
             | Finding::Differs(_)
             | Finding::NeverSynced(_)
@@ -286,6 +291,7 @@ impl Finding {
             Finding::Storage(_, StorageFault::Failing) => "storage_failing",
             Finding::Storage(_, StorageFault::Full) => "storage_full",
             Finding::Storage(_, StorageFault::Damaged(_)) => "storage_damaged",
+            Finding::BrokenPath(..) => "broken_path",
             Finding::Disagreement(_) => "disagreement",
             Finding::OpenMove(_) => "open_move",
             Finding::Differs(difference) => difference.topic.kind(),
@@ -348,6 +354,11 @@ impl Finding {
                 format!("The disk of {} hangs, fails or is full. Repair or replace it.", name(id))
             }
             Finding::Storage(id, fault) => fault.sentence(&name(id)),
+            Finding::BrokenPath(id, others) => format!(
+                "Node {} cannot reach {}, although both ends are running. Check the network and the firewalls between them.",
+                name(id),
+                layout.names(others)
+            ),
             Finding::Disagreement(ids) => {
                 format!("Some slots have other owners in the view of {}.", layout.names(ids))
             }

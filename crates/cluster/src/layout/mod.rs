@@ -79,6 +79,8 @@ pub struct Node {
     pub storage_fault: Option<StorageFault>,
     /// Its own table of slot owners differs from this layout.
     pub disagrees: bool,
+    /// The nodes that it cannot reach, although they are running.
+    pub unreached: Vec<NodeId>,
     /// It is one of the nodes that decide failovers while keepers are on.
     pub is_keeper: bool,
     /// False if, in no-loss mode, it may lack acknowledged writes of its shard.
@@ -265,6 +267,7 @@ impl Node {
             diverged_aof: None,
             storage_fault: None,
             disagrees: false,
+            unreached: Vec::new(),
             is_keeper: false,
             is_member: true,
             has_never_synced: false,
