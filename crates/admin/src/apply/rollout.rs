@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::stateful_set::StatefulSet;
 use crate::operation::{Failure, Operator, Session, protection, unrest};
+use crate::survey::Survey;
 
 /// The name of the container that runs the node.
 const SERVER: &str = "larder";
@@ -108,7 +109,11 @@ impl Rollout {
 
     /// Restarts the next pod if that is safe. It succeeds only once no pod is outdated.
     pub fn advance(&self, session: &mut Session, allows_eviction: bool) -> Result<(), Failure> {
-        let Some(next) = self.pods.iter().rfind(|pod| pod.is_outdated) else { return Ok(()) };
+        // Primaries come last, so that each shard fails over once, and to a pod that is up to date.
+        let outdated = self.pods.iter().filter(|pod| pod.is_outdated);
+        let Some(next) = outdated.max_by_key(|pod| !owns_slots(session.survey(), pod)) else {
+            return Ok(());
+        };
         if let Some(pod) = self.pods.iter().find(|pod| pod.state != State::Ready) {
             return Err(Failure::passing(format!(
                 "No further pod restarts until {} is ready.",
@@ -128,6 +133,12 @@ impl Rollout {
         self.set.evict(&next.name, &next.uid)?;
         Err(Failure::passing(format!("The pod {} restarts with its new template.", next.name)))
     }
+}
+
+/// The first label of a node's host name is the name of its pod.
+fn owns_slots(survey: &Survey, pod: &Pod) -> bool {
+    let mut owners = survey.layout.owners().filter_map(|node| survey.state(node.id)?.myself());
+    owners.any(|line| line.hostname.split('.').next() == Some(pod.name.as_str()))
 }
 
 /// One of several unready pods may be the survivor of an outage, with the only copy of its keys.

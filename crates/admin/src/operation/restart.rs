@@ -40,7 +40,8 @@ pub struct RestartOptions<'a> {
     pub starts_over: bool,
 }
 
-/// Restarts the replicas, and then each primary between a handover and a handback.
+/// Restarts the replicas, and then each primary after a handover. With several shards, a primary takes its role back, so that
+/// the primaries stay spread over the zones.
 ///
 /// # Errors
 /// A node is down or does not come back, or a primary has no replica.
@@ -76,6 +77,8 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
             Ok(())
         },
     ));
+    let hands_back = layout.owners().count() > 1;
+    let mut restarted = Draft::new(draft.layout);
     for node in &pending {
         let heir = plan::best_heir(&layout, node.id, &[]).filter(|_| node.owns_slots());
         if node.owns_slots() && heir.is_none() {
@@ -87,10 +90,13 @@ pub fn restart(session: &mut Session, options: RestartOptions<'_>) -> Result<Out
         plan.tasks.push(Task::new(format!("Restart {}", layout.name(id)), move |session| {
             restart_node(session, id, run_id.as_deref(), options)
         }));
-        plan.tasks.extend(heir.map(|_| hand_over(id)));
+        match heir {
+            Some(_) if hands_back => plan.tasks.push(hand_over(id)),
+            Some(heir) => restarted.layout.fail_over(heir),
+            None => {}
+        }
     }
     // An interrupted run may have missed a handback.
-    let mut restarted = Draft::new(draft.layout);
     restarted.layout.nodes.iter_mut().for_each(|node| node.health = Health::Up);
     plan::spread_primaries(&mut restarted);
     let rest = steps::plan_of(&layout, &restarted);
