@@ -200,7 +200,7 @@ appendfilename: {"example":"'name', without a folder","fileOnly":true,"pattern":
 appenddirname: {"example":"'name', without a folder","fileOnly":true,"pattern":"[^/]*"}
 dbfilename: {"example":"'name', without a folder","fileOnly":true,"pattern":"[^/]*"}
 rdbchecksum: {"fileOnly":true,"pattern":"yes|no"}
-rdbcompression: {"pattern":"yes|no"}
+rdbcompression: {"pattern":"yes|no|lzf"}
 rdb-field-ttl-format: {"pattern":"auto|redis|valkey"}
 rdb-version-check: {"pattern":"strict|relaxed"}
 rdb-del-sync-files: {"pattern":"yes|no"}
@@ -244,6 +244,7 @@ repl-diskless-sync: {"pattern":"yes|no"}
 repl-diskless-sync-delay: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 repl-diskless-sync-max-replicas: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 repl-diskless-load: {"pattern":"disabled|on-empty-db|swapdb|flush-before-load|flushdb"}
+repl-compression: {"pattern":"no|yes|lz4|zstd"}
 dual-channel-replication-enabled: {"pattern":"yes|no"}
 repl-timeout: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 repl-ping-slave-period: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
@@ -299,6 +300,8 @@ cluster-slot-migration-log-max-len: {"pattern":"-?[0-9]+","range":["0","21474836
 forward-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 forward-tls-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
 forward-timeout: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
+forward-follow-primary: {"pattern":"yes|no"}
+forward-check-interval: {"pattern":"-?[0-9]+","range":["500","60000"]}
 forward-close-on-unknown: {"pattern":"yes|no"}
 forward-split-transactions: {"pattern":"yes|no"}
 forward-rename-across-slots: {"pattern":"yes|no"}

@@ -42,7 +42,7 @@ class Database(BaseHTTPRequestHandler):
 
 
 class Cluster:
-    """The files of packaging/recommended, with other ports. Each instance uses one node, as behind a load balancer."""
+    """The files of packaging/recommended, with other ports. Each instance keeps using one node, as behind a plain Service."""
 
     def __init__(self) -> None:
         self.commands, self.nodes, self.urls = [], [], []
@@ -50,7 +50,7 @@ class Cluster:
             place, ports = folder(), {f"{kind}port": reserve_port() for kind in ["", "cluster-", "forward-", "reader-", "sentinel-", "http-"]}
             (place / "users.acl").write_text(re.sub(r"\w+_PASSWORD", ">test", (ROOT / "packaging/recommended/users.acl").read_text()))
             own = {**ports, "bind": "127.0.0.1", "dir": place, "aclfile": place / "users.acl", "maxmemory": "200mb"}
-            own |= {"masterauth": "test", "cluster-secret": "test" * 8, "availability-zone": zone}
+            own |= {"masterauth": "test", "cluster-secret": "test" * 8, "availability-zone": zone, "forward-follow-primary": "no"}
             lines = [it for it in (ROOT / "packaging/recommended/larder.conf").read_text().splitlines() if it.partition(" ")[0] not in own]
             (place / "larder.conf").write_text("\n".join([*lines, *(f"{name} {value}" for name, value in own.items())]))
             self.commands.append([os.environ["LARDER"], "server", place / "larder.conf"])

@@ -9,6 +9,8 @@ from pages import ROOT
 CHART_EXCEPTIONS = {"dir", "aclfile", "sentinel-anonymous"}
 # Compose keeps its released ports, and its one password.
 COMPOSE_EXCEPTIONS = CHART_EXCEPTIONS | {"bind", "masteruser", "port", "forward-port", "reader-port", "sentinel-port"}
+# Its clients connect to any node.
+COMPOSE_EXCEPTIONS |= {"forward-follow-primary"}
 
 
 def find(pattern: str, file: str) -> list:

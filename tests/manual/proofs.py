@@ -1,10 +1,13 @@
 """What must work for a reader who has followed a block. The mark `then` names these functions."""
 
 import base64
+import contextlib
+import http.client
 import re
 import signal
 import socket
 import ssl
+import time
 import urllib.request
 from functools import partial
 
@@ -117,39 +120,17 @@ def backup_user(stage: Stage, block: Block) -> None:
     assert "monitor" in manifest and "maxmemory-policy" in manifest, "the backup lacks users or options"
 
 
-def _from_address(source: str, password: str) -> tuple[int, redis.Redis]:
-    """Connects to the balancer. Returns the number of the machine that it reaches, and a client that never reconnects."""
+def _through_balancer(stage: Stage, port: int = 6379) -> redis.Redis:
+    """A client that repeats no request."""
+    return redis.Redis("127.0.0.1", port, password=stage.variable("APP_PASSWORD"), retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE)
 
-    class Bound(redis.Connection):
-        def _connect(self) -> socket.socket:
-            return socket.create_connection(("127.0.0.1", 6379), PATIENCE, (source, 0))
 
-    pool = redis.ConnectionPool(Bound, password=password, retry=Retry(NoBackoff(), 0), socket_timeout=PATIENCE)
-    client = redis.Redis(connection_pool=pool)
+def _reaches(client: redis.Redis, *machines: int) -> None:
     try:
-        return socket.inet_aton(client.client_info()["laddr"].split(":")[0])[3], client
+        reached = socket.inet_aton(client.client_info()["laddr"].split(":")[0])[3]
     except redis.ConnectionError as error:
         raise AssertionError("HAProxy does not serve") from error
-
-
-def _through_balancer(stage: Stage, password: str) -> dict[int, redis.Redis]:
-    """One connection to each node, by the number of its machine. Each is made while its node is the primary."""
-    clients = {}
-
-    def connect(primary: int) -> None:
-        reached = dict(_from_address(f"127.1.0.{low}", password) for low in range(1, 11))
-        assert list(reached) == [primary], f"HAProxy sends new connections to {list(reached)}, but {primary} is the primary"
-        clients.update(reached)
-
-    first = _primary(stage, [1, 2, 3])
-    eventually(partial(connect, first))
-    for number in {1, 2, 3} - {first}:
-        eventually(partial(_follows, stage, number, list(clients)[-1]))
-        stage.run(f"larder cli 10.0.0.{number}:7000 cluster failover")
-        eventually(partial(connect, number))
-    for number in list(clients)[:-1]:
-        eventually(partial(_follows, stage, number, list(clients)[-1]))
-    return clients
+    assert reached in machines, f"the client is on node {reached}, and not on one of {machines}"
 
 
 def _follows(stage: Stage, replica: int, primary: int) -> None:
@@ -163,43 +144,85 @@ def _primary(stage: Stage, numbers: list[int]) -> int:
     return found[0]
 
 
+def zone_reads(stage: Stage, _block: Block) -> None:
+    """Reads stay on node 2, go on while it is silent or stopped, and return to it."""
+    client, node = _through_balancer(stage, 6380), dict(stage.servers)[2]
+
+    def are_local() -> None:
+        _reaches(client, 2)
+        before = client.info("stats")["reader_local_reads"]
+        assert all(_through_balancer(stage, 6380).get("zoned") == b"1" for _ in range(10))
+        assert client.info("stats")["reader_local_reads"] == before + 10, "reads have left their zone"
+
+    assert _through_balancer(stage).set("zoned", 1)
+    eventually(are_local)
+    for stop in signal.SIGSTOP, signal.SIGTERM:
+        node.send_signal(stop)
+        eventually(partial(_reaches, client, 1, 3))
+        assert client.get("zoned") == b"1"
+        if stop == signal.SIGSTOP:
+            node.send_signal(signal.SIGCONT)
+        else:
+            node.wait(PATIENCE)
+            stage.serve("larder server /etc/larder/larder.conf", 2)
+        eventually(are_local)
+
+
+def _probe(number: int, query: str) -> int:
+    with contextlib.closing(http.client.HTTPConnection(f"10.0.0.{number}", 8080, PATIENCE)) as connection:
+        connection.request("GET", f"/readyz?{query}")
+        return connection.getresponse().status
+
+
+def broken_path(stage: Stage, _block: Block) -> None:
+    """A replica that alone cannot reach the primary turns unready, and `status` names the path."""
+    primary = _primary(stage, [1, 2, 3])
+    replica, third = {1, 2, 3} - {primary}
+
+    def shows(is_broken: bool) -> None:
+        for query in "forwarding", "member":
+            assert [_probe(number, query) for number in (primary, third, replica)] == [200, 200, 503 if is_broken else 200]
+        status = stage.run(f"larder cluster status 10.0.0.{third}:7000 || true")
+        assert (f"10.0.0.{replica}:7000 cannot reach 10.0.0.{primary}:7000" in status) == is_broken, status
+
+    for verb in "add", "delete":
+        stage.run(f"ip route {verb} blackhole 10.0.0.{primary}", replica)
+        eventually(partial(shows, verb == "add"))
+
+
 def balancer(stage: Stage, _block: Block) -> None:
-    """New clients go to the primary. Those of a silent node are closed, and the others stay through a long failover."""
-    password = stage.variable("APP_PASSWORD")
-    clients = _through_balancer(stage, password)
-    before = {number: client.client_id() for number, client in clients.items()}
-    primary = _primary(stage, list(clients))
-    stranded = clients.pop(primary)
+    """Clients follow the primary through planned failovers, and through a long one after it falls silent."""
+    client, primary = _through_balancer(stage), _primary(stage, [1, 2, 3])
+    eventually(partial(_reaches, client, primary))
+    for number in {1, 2, 3} - {primary}:
+        eventually(partial(_follows, stage, number, primary))
+        stage.run(f"larder cli 10.0.0.{number}:7000 cluster failover")
+        eventually(partial(_reaches, client, primary := number))
+        # HAProxy still takes the former primary for one, and has to try another node.
+        for _ in range(10):
+            _reaches(_through_balancer(stage), primary)
+    replicas = sorted({1, 2, 3} - {primary})
+    for number in replicas:
+        eventually(partial(_follows, stage, number, primary))
 
     def on_replicas(command: str) -> None:
-        for number in clients:
+        for number in replicas:
             stage.run(f"larder cli 10.0.0.{number}:7000 {command}")
 
-    # The replicas stay without a primary until HAProxy has judged all nodes.
     on_replicas("config set cluster-replica-no-failover yes")
     dict(stage.servers)[primary].send_signal(signal.SIGSTOP)
-    on_replicas("client kill type master")
     try:
-        stranded.ping()
+        client.ping()
     except redis.ConnectionError:
         pass
     except redis.TimeoutError:
         raise AssertionError("HAProxy leaves a client on a silent node") from None
     else:
         raise AssertionError("the node is not silent")
-    reached = {_from_address("127.0.0.2", password)[0] for _ in range(10)}
-    assert len(reached) == 1, "without a primary, HAProxy spreads the connections of one machine"
+    # The failover now outlasts two node timeouts, which must not look like a broken path.
+    time.sleep(3)
+    assert all(_probe(number, "forwarding") == 200 for number in replicas)
     on_replicas("config set cluster-replica-no-failover no")
-    eventually(lambda: _primary(stage, list(clients)))
-    for number, client in clients.items():
-        assert client.client_id() == before[number], "HAProxy has closed the client of a healthy node"
-        assert client.set("after", "failover")
-
-    servers, successor = dict(stage.servers), _primary(stage, list(clients))
-    servers[primary].send_signal(signal.SIGCONT)
-    eventually(partial(_follows, stage, primary, successor))
-    servers[successor].kill()
-    servers[successor].wait()
-    # HAProxy still takes the dead node for healthy, and has to try another.
-    for low in range(1, 201):
-        _from_address(f"127.2.0.{low}", password)
+    eventually(lambda: _reaches(client, _primary(stage, replicas)))
+    assert client.set("after", "failover")
+    dict(stage.servers)[primary].send_signal(signal.SIGCONT)

@@ -114,7 +114,7 @@ fn report(arguments: &Arguments, old: Option<&State>, changes: &Changes) -> Stri
             "Then bring the cluster into shape:\n    larder cluster apply --profile {folder}"
         ));
         parts.push(format!(
-            "Applications get the URL, the CA and the HAProxy file in {folder}/application. Prometheus gets {folder}/monitoring."
+            "Applications get the URL, the CA and their zone's HAProxy file in {folder}/application. Prometheus gets {folder}/monitoring."
         ));
     }
     parts.extend(arguments.rotate_ca.map(|step| match step {

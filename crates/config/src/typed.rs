@@ -342,6 +342,10 @@ config! {
     sentinel_anonymous: bool = "sentinel-anonymous",
     /// Milliseconds that a forwarded request waits for an owner; 0 = twice the node timeout.
     forward_timeout: u64 = "forward-timeout",
+    /// A node that loses its slots drains its forwarding port.
+    forward_follow_primary: bool = "forward-follow-primary",
+    /// Milliseconds between the load balancer's health checks.
+    forward_check_interval: i64 = "forward-check-interval",
     /// A forwarded write with an unknown outcome always closes its client.
     forward_close_on_unknown: bool = "forward-close-on-unknown",
     /// A forwarded MULTI without WATCH may be split by slot.

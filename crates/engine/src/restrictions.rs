@@ -45,6 +45,8 @@ pub enum Restriction {
     Departed,
     /// Blocking pops wait, so that no job is under way when a primary with a bad disk hands over.
     Draining,
+    /// Blocking pops on the forwarding port wait, because its clients are about to be closed.
+    Parting,
 }
 
 impl Restriction {

@@ -36,7 +36,7 @@ pub trait Host: Send + Sync + 'static {
     ///
     /// # Errors
     /// The reason, for anybody to read.
-    fn readiness(&self, duty: Duty) -> Result<(), &'static str>;
+    fn readiness(&self, duty: Duty<'_>) -> Result<(), &'static str>;
 
     /// The node ID, or the run ID of a server that is not in a cluster.
     fn id(&self) -> Option<NodeId>;
@@ -122,7 +122,7 @@ pub struct Credentials {
 
 /// What a readiness probe asks about.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Duty {
+pub enum Duty<'q> {
     /// `/readyz`: the node serves, and has a current copy of its shard.
     Data,
     /// `/readyz?forwarding`: the node can forward requests, or hold them until a failover ends.
@@ -131,4 +131,6 @@ pub enum Duty {
     Member,
     /// `/readyz?primary`: the node can forward requests, and is a primary. In a cluster, it also has slots.
     Primary,
+    /// `/readyz?zone=NAME`: the node can forward requests, and is in this availability zone.
+    Zone(&'q str),
 }

@@ -85,7 +85,10 @@ impl Site {
                 (_, Some("forwarding")) => self.host.readiness(Duty::Forwarding),
                 (_, Some("member")) => self.host.readiness(Duty::Member),
                 (_, Some("primary")) => self.host.readiness(Duty::Primary),
-                _ => self.host.readiness(Duty::Data),
+                (_, query) => {
+                    let zone = query.and_then(|it| it.strip_prefix("zone="));
+                    self.host.readiness(zone.map_or(Duty::Data, Duty::Zone))
+                }
             };
             return Ok(match readiness {
                 Ok(()) => text(StatusCode::OK, "ok"),

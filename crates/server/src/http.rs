@@ -88,7 +88,7 @@ impl Host for HttpHost {
         Some(Box::new(viewer::log_in(&self.0, login)?))
     }
 
-    fn readiness(&self, duty: Duty) -> Result<(), &'static str> {
+    fn readiness(&self, duty: Duty<'_>) -> Result<(), &'static str> {
         readiness::of(&self.0, duty)
     }
 

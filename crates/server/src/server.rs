@@ -6,6 +6,7 @@ pub mod admission;
 pub mod client_limits;
 pub mod damaged_values;
 pub mod delayed_flush;
+pub mod drain;
 pub mod eviction;
 mod handshakes;
 pub mod held_settings;

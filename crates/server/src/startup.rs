@@ -339,7 +339,7 @@ fn keep_running(
         regions::tick(&(Arc::clone(server) as _));
         server.node.engine.keyspace.tags().free_retired();
         server.sample_applier_rates();
-        std::thread::sleep(ROUND);
+        shutdown::sleep(server, ROUND);
         if server.node.stopping.load(Ordering::Acquire) {
             // A second signal, as a supervisor sends it after SHUTDOWN, asks for nothing more to be saved.
             return;

@@ -211,7 +211,7 @@ pub const LONG: Tier = Tier {
         step(
             "helm",
             "the chart on a real control plane",
-            &[Need::Namespaces, Need::Kubernetes],
+            &[Need::Namespaces, Need::Kubernetes, Need::Haproxy],
             &[Check("helm")],
         ),
         step(
@@ -450,8 +450,8 @@ Check("sweeps"),
             &[
                 Check("applications --rounds 10 crash silent-primary silent-demoted"),
                 Check(
-                    "applications --rounds 3|10 --only celery --celery-defaults crash \
-                 silent-primary silent-demoted",
+                    "applications --rounds 3|10 --only celery --celery-retries crash \
+                 silent-primary silent-demoted rolling-restart",
                 ),
             ],
         )

@@ -17,6 +17,9 @@ const SYSTEM_USERS: &str = include_str!("../../../../packaging/recommended/syste
 const HAPROXY: &str = include_str!("../../../../packaging/recommended/haproxy.cfg");
 const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml");
 
+/// Begins the name of each HAProxy file whose reads prefer one zone.
+const ZONE_FILES: &str = "application/haproxy-";
+
 const TLS: &str = "
 tls-cert-file ${CONFIG_DIR}/node.crt
 tls-key-file ${CONFIG_DIR}/node.key
@@ -101,7 +104,8 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
             PRIVATE,
         )?;
     }
-    if state.machines.iter().map(|it| &it.zone).collect::<BTreeSet<_>>().len() < 3 {
+    let zones: BTreeSet<&str> = state.machines.iter().map(|it| it.zone.as_str()).collect();
+    if zones.len() < 3 {
         changes.notes.push("Warning: a cluster needs three zones to survive the loss of one. `apply` may ask for --allow-risk.".to_owned());
     }
     let list = |port| {
@@ -112,7 +116,17 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
     let replicas = state.machines.len() / usize::from(state.shards) - 1;
     let declaration = serde_json::json!({ "nodes": list(state.port), "shards": state.shards, "replicas": replicas });
     changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
-    changes.generate("application/haproxy.cfg", haproxy(&state), PUBLIC)?;
+    changes.generate("application/haproxy.cfg", haproxy(&state, None), PUBLIC)?;
+    // A zone that has lost its last node may still have applications, so its file is kept up to date.
+    let former =
+        state.generated.keys().filter_map(|it| it.strip_prefix(ZONE_FILES)?.strip_suffix(".cfg"));
+    for zone in former.chain(zones).collect::<BTreeSet<_>>() {
+        changes.generate(
+            &format!("{ZONE_FILES}{zone}.cfg"),
+            haproxy(&state, Some(zone)),
+            PUBLIC,
+        )?;
+    }
     let job = format!(
         "rule_files: [alerts.yml]
 scrape_configs:
@@ -160,20 +174,23 @@ fn node_config(state: &State, Machine { host, zone }: &Machine) -> String {
     format!("{text}{TLS}\navailability-zone {zone}\n{announced}\n")
 }
 
-/// Each line for the template's first server is repeated for every machine.
-fn haproxy(state: &State) -> String {
+/// Each line for the template's first server is repeated for every machine. Reads prefer the machines of `own_zone`.
+fn haproxy(state: &State, own_zone: Option<&str>) -> String {
     let mut lines = Vec::new();
     for line in HAPROXY.lines() {
         match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-            ["server" | "use-server", "n1", ..] => {
-                lines.extend(state.machines.iter().zip(1..).map(
-                    |(Machine { host, .. }, number)| {
-                        let host = if host.contains(':') { &format!("[{host}]") } else { host };
-                        line.replace("n1", &format!("n{number}")).replace("10.0.0.1", host)
-                    },
-                ));
+            ["server", "n1", ..] => {
+                for (Machine { host, zone }, number) in state.machines.iter().zip(1..) {
+                    let host = if host.contains(':') { &format!("[{host}]") } else { host };
+                    let line = if own_zone == Some(zone.as_str()) {
+                        line.trim_end_matches(" backup")
+                    } else {
+                        line
+                    };
+                    lines.push(line.replace("n1", &format!("n{number}")).replace("10.0.0.1", host));
+                }
             }
-            ["server" | "use-server", ..] => {}
+            ["server", ..] => {}
             // Nodes on the same machine have the same port on their own addresses.
             ["bind", _] if state.bind_own_address => lines.push(line.replace(" :", " 127.0.0.1:")),
             _ => lines.push(line.to_owned()),

@@ -4,6 +4,7 @@ mod answers;
 mod blocking;
 mod commands;
 mod faults;
+mod following;
 mod json;
 mod leaving;
 mod listening;

@@ -75,8 +75,10 @@ fn a_further_run_changes_only_what_was_asked() {
     assert_eq!(changed("init p --renew", "Copy"), ["node.crt node.key"; 3].join(" "));
     assert_eq!(
         changed("init p 10.0.0.4=a", "cluster.json.new"),
-        "haproxy.cfg prometheus.yml profile.json"
+        "haproxy-a.cfg haproxy-b.cfg haproxy-c.cfg haproxy.cfg prometheus.yml profile.json"
     );
+    let balancer = fs::read_to_string(folder.path("p/application/haproxy-a.cfg")).unwrap();
+    assert!(balancer.contains(" 10.0.0.4:6380\n") && balancer.matches(":6380 backup").count() == 2);
     assert_eq!(changed("init p --overwrite", ""), "cluster.json");
     expect(&folder, "check p/nodes/10.0.0.4/larder.conf", true, "sound");
     expect(&folder, "init p --rotate-ca finish", false, "next step is --rotate-ca trust");

@@ -22,6 +22,18 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds that a forwarded request waits for a working owner; 0 = twice cluster-node-timeout, and at least 5 seconds.",
     ),
     Row::new(
+        "forward-follow-primary",
+        Kind::Bool,
+        "no",
+        "A primary that loses its slots closes the clients of its forwarding port, so that they connect to its successor. Set it only if clients find the primary, through a load balancer or the Sentinel port.",
+    ),
+    Row::new(
+        "forward-check-interval",
+        Kind::Integer(500, 60_000),
+        "500",
+        "Milliseconds between the load balancer's health checks, from which forward-follow-primary derives its timing.",
+    ),
+    Row::new(
         "forward-close-on-unknown",
         Kind::Bool,
         "no",

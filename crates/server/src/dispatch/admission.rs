@@ -26,9 +26,10 @@ use crate::request::Request;
 use crate::server::Server;
 
 /// The restrictions under which requests may have to wait.
-const HOLDING: [Restriction; 4] = [
+const HOLDING: [Restriction; 5] = [
     Restriction::Paused,
     Restriction::Draining,
+    Restriction::Parting,
     Restriction::Throttled,
     Restriction::BrieflyComparing,
 ];
@@ -197,6 +198,7 @@ impl Gate {
                     }
                     // The throttle is routine, so a write that it holds must run even if its client leaves.
                     let is_routine = !server.cluster.slot_jobs.pauses_reads(now)
+                        && !server.holds_pop(session, entry.command)
                         && !server.node.engine.restrictions.has_any([
                             Restriction::Paused,
                             Restriction::Draining,

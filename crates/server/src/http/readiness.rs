@@ -20,18 +20,28 @@ const PROBE_PERIOD: Duration = Duration::from_secs(10);
 const REMOVED: &str = "This node was removed from its cluster.";
 
 /// Whether the node is ready, or why not.
-pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
+pub fn of(server: &Server, duty: Duty<'_>) -> Result<(), &'static str> {
     match duty {
-        Duty::Member => return of_member(server),
-        Duty::Primary => return of_primary(server),
-        Duty::Data | Duty::Forwarding => {}
+        Duty::Member => of_member(server),
+        Duty::Primary => of_primary(server),
+        Duty::Zone(zone) if server.node.config().availability_zone != zone => {
+            Err("This node is in another zone.")
+        }
+        Duty::Zone(_) => of(server, Duty::Forwarding),
+        Duty::Data | Duty::Forwarding if is_shutting_down(server) => {
+            Err("The server is shutting down.")
+        }
+        Duty::Data | Duty::Forwarding => of_running(server, duty),
     }
-    if server.node.is_stopping()
+}
+
+fn is_shutting_down(server: &Server) -> bool {
+    server.node.is_stopping()
         || server.shutdown.is_wanted()
         || server.durability.saves.is_wanted_at_end()
-    {
-        return Err("The server is shutting down.");
-    }
+}
+
+fn of_running(server: &Server, duty: Duty<'_>) -> Result<(), &'static str> {
     if server.node.engine.restrictions.has(Restriction::Loading) {
         return Err("The server is loading its data.");
     }
@@ -50,7 +60,15 @@ pub fn of(server: &Server, duty: Duty) -> Result<(), &'static str> {
         return Err("This node is looking for its shard, and has no copy of the data yet.");
     }
     let table = server.cluster.table();
+    if has_broken_path(server, &table) {
+        return Err("This replica cannot reach its primary, although the majority can.");
+    }
     if duty == Duty::Forwarding && server.cluster.is_on() {
+        if server.shutdown.drain.is_returning() {
+            return Err(
+                "This replica has only just started, and opens its forwarding port in a moment.",
+            );
+        }
         return can_forward(&table);
     }
     let link = {
@@ -97,7 +115,11 @@ fn of_member(server: &Server) -> Result<(), &'static str> {
 
 /// A spare or a witness has the role of a primary too, but would forward every request.
 fn of_primary(server: &Server) -> Result<(), &'static str> {
-    of(server, Duty::Forwarding)?;
+    // The load balancer must not count failed checks before the demotion, or it would close the clients ahead of the drain.
+    match server.node.config().forward_follow_primary && server.shutdown.is_handing_over() {
+        true => of_running(server, Duty::Forwarding)?,
+        false => of(server, Duty::Forwarding)?,
+    }
     if server.replication.state().primary.is_some() {
         return Err("This node is a replica.");
     }
@@ -106,6 +128,19 @@ fn of_primary(server: &Server) -> Result<(), &'static str> {
         return Err("This node has no slots.");
     }
     Ok(())
+}
+
+/// Whether this replica has missed its primary for two node timeouts. If the majority missed it too, they would have marked it as
+/// failed by then. So no failover is coming, and forwarded requests would fail for as long as the path is broken.
+fn has_broken_path(server: &Server, table: &RoutingTable) -> bool {
+    let Role::Replica { primary } = table.role else { return false };
+    let timeout = server.node.config().cluster_node_timeout;
+    let (contact, voters) = (server.cluster.contact(primary), server.cluster.voters());
+    // Silence alone proves nothing, because a node of a large cluster is rarely pinged.
+    contact.ping_ms.unsigned_abs() >= timeout.saturating_mul(3) / 2
+        && contact.ping_ms.max(contact.silent_ms).unsigned_abs() >= timeout.saturating_mul(2)
+        && voters.reachable >= voters.quorum
+        && table.node(primary).is_some_and(|node| !node.is_failed)
 }
 
 /// Only this node's own faults count. All nodes see a failed primary at once, so a load balancer would close every client.

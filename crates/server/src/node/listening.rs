@@ -151,20 +151,27 @@ impl BoundListeners {
             .any(|bound| bound.service.forwards() && bound.kind.follows_bind())
     }
 
-    /// Closes the TCP ports whose requests are forwarded.
-    pub fn close_forwarding(&self) {
+    /// Closes the TCP ports of the chosen services.
+    pub fn close_ports(&self, is_chosen: impl Fn(Service) -> bool) {
         self.inner
             .lock()
             .0
-            .retain(|bound| !(bound.service.forwards() && bound.kind.follows_bind()));
+            .retain(|bound| !(is_chosen(bound.service) && bound.kind.follows_bind()));
     }
 
-    /// Opens them again. The caller tells the first worker to watch them.
-    pub fn open_forwarding(&self, config: &Config, tls: Option<&TlsConfig>) {
-        self.close_forwarding();
+    /// Opens those of them that are closed. The caller tells the first worker to watch them.
+    pub fn open_ports(
+        &self,
+        config: &Config,
+        tls: Option<&TlsConfig>,
+        is_chosen: impl Fn(Service) -> bool,
+    ) {
         let mut inner = self.inner.lock();
+        let open: Vec<Service> =
+            inner.0.iter().filter(|it| it.kind.follows_bind()).map(|it| it.service).collect();
         for (port, service, is_tls) in ports(config) {
-            if service.forwards()
+            if is_chosen(service)
+                && !open.contains(&service)
                 && (!is_tls || tls.is_some())
                 && let Err(reason) =
                     open_port(&mut inner, config, (port, service), tls.filter(|_| is_tls))

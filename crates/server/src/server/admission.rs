@@ -48,9 +48,20 @@ impl Server {
         };
         let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
         self.is_paused(writes, now)
+            || self.holds_pop(session, command)
             || (writes && command.flags.has(Flags::BLOCKING) && self.cluster.is_draining(now))
             || (writes && self.node.is_throttled())
             || self.cluster.slot_jobs.pauses_reads(now)
+    }
+
+    /// Whether a drain holds this request back, because it could take a job just before its client is closed.
+    pub fn holds_pop(&self, session: &Session, command: &Command) -> bool {
+        self.node.engine.restrictions.has(Restriction::Parting)
+            && session.via == Via::Forwarding
+            && session.port == PortRole::General
+            && session.multi.is_none()
+            && command.flags.has(Flags::BLOCKING)
+            && may_write(command.flags)
     }
 
     /// Whether a request may add to the journal.
@@ -156,7 +167,7 @@ impl Server {
         }
         if service.forwards() && self.cluster.is_on() {
             client.session.via = Via::Forwarding;
-            client.connection.forwarding.presence = Some(self.shutdown.drain.presence());
+            client.connection.forwarding.presence = Some(self.shutdown.drain.presence_on(service));
         }
         if has_given_up {
             client.connection.replies.give_up();

@@ -11,8 +11,11 @@ use std::time::Duration;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 
-use super::shutdown_state::{Handover, Phase, Run, ShutdownOptions, drain_ms_max};
+use super::drain::course::{Facts, Role, Scope, lead_ms};
+use super::drain::{check_interval_ms, drain_ms_max};
+use super::shutdown_state::{Handover, Phase, Run, ShutdownOptions};
 use crate::blocking::Waiter;
+use crate::client::connection::Service;
 use crate::cluster::handover;
 use crate::durability::save;
 use crate::durability::save_state::SaveError;
@@ -80,6 +83,7 @@ fn wait_for_clients(
         return wait_for_replicas(server, options, waiters, dirty);
     }
     notice("Closing the forwarding clients before shutting down.");
+    let wait_ms = wait_ms + lead_ms(check_interval_ms(&server.node.config()));
     let (offset, until) = (server.node.engine.journal.end(), now().saturating_add(wait_ms));
     *server.shutdown.run.lock() =
         Some(Run { options, until, offset, phase: Phase::Clients, waiters });
@@ -227,27 +231,80 @@ fn go_on(
     server.node.wake_all();
 }
 
-/// Begins or ends the drain. Its ports are closed, because a load balancer tries another node after a refused connection.
-/// A node that loads its files counts as draining: it hears neither of failovers nor of messages yet.
+/// Takes the drain's next step. Its ports are closed, because a load balancer tries another node after a refused connection.
 pub fn review_drain(server: &Server) {
-    let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
-    let is_on = server.cluster.is_on()
-        && (matches!(phase, Some(Phase::Clients | Phase::Replicas))
-            || server.durability.saves.is_wanted_at_end()
-            || !server.cluster.is_started()
-            || server.cluster.table().is_removed()
-            || crate::cluster::disk::has_dropped_out(server));
-    if is_on {
-        server.listeners.close_forwarding();
+    if !server.cluster.is_on() {
+        return;
     }
-    if server.shutdown.drain.is_on.swap(is_on, Ordering::Relaxed) && !is_on {
+    let (before, orders) = server.shutdown.drain.review(drain_facts(server));
+    let is_closed = |service: Service| match orders.closed_ports {
+        Scope::Nothing => false,
+        Scope::Forwarding => service == Service::Forwarding,
+        Scope::All => service.forwards(),
+    };
+    // This is repeated, because CONFIG SET may have opened the ports.
+    if orders.closed_ports != Scope::Nothing {
+        server.listeners.close_ports(is_closed);
+    }
+    if orders == before {
+        return;
+    }
+    server.node.engine.restrictions.set(Restriction::Parting, orders.pauses_pops);
+    if orders.closed_ports < before.closed_ports {
         // CONFIG SET changes the listeners in the exclusive section too.
         server.node.exclusively(|_| {
-            let tls = server.node.certificates.current();
-            server.listeners.open_forwarding(&server.node.config(), tls.as_ref());
+            let (config, tls) = (server.node.config(), server.node.certificates.current());
+            server
+                .listeners
+                .open_ports(&config, tls.as_ref(), |it| it.forwards() && !is_closed(it));
         });
         server.node.post(0, WorkerMessage::BoundListeners);
-        server.node.wake_all();
+    }
+    match (before.closed_ports, orders.closed_ports) {
+        (Scope::Nothing | Scope::All, Scope::Forwarding) => notice(
+            "This node has no slots, so it closes its forwarding port for a moment to send clients to a primary (forward-follow-primary).",
+        ),
+        (Scope::Forwarding, Scope::Nothing) => notice("The forwarding port is open again."),
+        _ => {}
+    }
+    // An idle worker would not notice its orders before its next tick.
+    server.node.workers.iter().for_each(|worker| worker.mailbox.wake());
+}
+
+fn drain_facts(server: &Server) -> Facts {
+    let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
+    let table = server.cluster.table();
+    let role = table.myself().map(|node| match node.is_replica {
+        true => Role::Replica,
+        false if table.own_slots.is_empty() => Role::Spare,
+        false => Role::Owner,
+    });
+    Facts {
+        role,
+        interval_ms: check_interval_ms(&server.node.config()),
+        has_clients: server.shutdown.drain.has_port_clients(),
+        is_stopping: matches!(phase, Some(Phase::Clients)),
+        is_unfit: matches!(phase, Some(Phase::Replicas))
+            || server.durability.saves.is_wanted_at_end()
+            // A node that loads its files hears neither of failovers nor of messages yet.
+            || !server.cluster.is_started()
+            || table.is_removed()
+            || crate::cluster::disk::has_dropped_out(server),
+    }
+}
+
+/// Lets the main thread sleep. A running drain goes on meanwhile, so that a promotion opens the port at once.
+pub fn sleep(server: &Server, time: Duration) {
+    const STEPS: u32 = 20;
+    if !server.shutdown.drain.is_running() {
+        return std::thread::sleep(time);
+    }
+    for _ in 0..STEPS {
+        std::thread::sleep(time / STEPS);
+        if server.node.is_stopping() {
+            return;
+        }
+        review_drain(server);
     }
 }
 
@@ -281,8 +338,8 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     server.durability.saves.ask_at_end(saves);
     if saves && server.cluster.is_on() {
         // Nothing is served during the save, and a refused client tries another node.
-        server.listeners.close_forwarding();
-        server.shutdown.drain.is_on.store(true, Ordering::Relaxed);
+        server.listeners.close_ports(Service::forwards);
+        server.shutdown.drain.close_all();
     }
     let prepared = match options.force {
         true => Ok(()),

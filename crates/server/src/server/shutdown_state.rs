@@ -7,13 +7,8 @@ use larder_base::time::Millis;
 use larder_cluster::replication::Offset;
 use parking_lot::Mutex;
 
+use super::drain::Drain;
 use crate::blocking::Waiter;
-use crate::config::Config;
-
-/// The longest wait for the replies that forwarding clients are owed: half of `shutdown-timeout`.
-pub fn drain_ms_max(config: &Config) -> i64 {
-    i64::from(config.shutdown_timeout) * 500
-}
 
 /// What was said about the end.
 #[derive(Clone, Copy, Debug)]
@@ -60,30 +55,6 @@ pub struct Shutdown {
     pub drain: Drain,
 }
 
-/// A node that shuts down or was removed closes its forwarding clients (`worker::draining`), and takes no new ones.
-#[derive(Default)]
-pub struct Drain {
-    pub(super) is_on: AtomicBool,
-    clients: Arc<()>,
-}
-
-impl Drain {
-    /// Whether the clients are to be closed.
-    #[inline]
-    pub fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
-    }
-
-    /// Counts a client for as long as it keeps the pointer.
-    pub fn presence(&self) -> Arc<()> {
-        Arc::clone(&self.clients)
-    }
-
-    pub(super) fn has_clients(&self) -> bool {
-        Arc::strong_count(&self.clients) > 1
-    }
-}
-
 pub(super) struct Run {
     pub(super) options: ShutdownOptions,
     /// The server shuts down then, even if a replica still lags.
@@ -120,6 +91,11 @@ impl Shutdown {
     /// Whether the end is to come.
     pub fn is_wanted(&self) -> bool {
         self.run.lock().is_some()
+    }
+
+    /// Whether a shutdown waits for a replica to take this node's slots.
+    pub fn is_handing_over(&self) -> bool {
+        self.run.lock().as_ref().is_some_and(|run| matches!(run.phase, Phase::Handover(_)))
     }
 
     /// Whether it is waited for replicas: nothing is changed meanwhile.

@@ -1,4 +1,4 @@
-//! Closes the forwarding clients of a node that shuts down or was removed, so that they connect to another node. Every request
+//! Closes the forwarding clients of a node as `server::drain` orders it, so that they connect to another node. Every request
 //! that has run is answered first, so a client can safely repeat the others.
 
 use larder_base::time::Millis;
@@ -7,11 +7,13 @@ use parking_lot::MutexGuard;
 
 use super::Worker;
 use crate::client::connection::Client;
+use crate::client::flow::Wait;
 use crate::client::forwarding::Parting;
 use crate::node::client_slots::WorkerState;
-use crate::server::shutdown_state::drain_ms_max;
+use crate::server::drain::course::Scope;
+use crate::server::drain::drain_ms_max;
 
-/// For this long a client is closed only between two pipelines, because some clients would repeat the whole pipeline.
+/// For this long a client is closed only between two pipelines or transactions, because some clients would repeat a whole pipeline.
 const GRACE_MS: i64 = 1000;
 /// A client has this long to read its last replies before its further requests cause a reset.
 const LINGER_MS: i64 = 250;
@@ -20,23 +22,46 @@ impl Worker {
     /// Takes the next step for each forwarding client. The replies of this turn have been written.
     #[cold]
     pub(super) fn drain_clients(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        // If a shutdown is called off, the clients that are half closed must still end.
-        let is_on = self.server.shutdown.drain.is_on();
-        let leaving = state.with_tokens().filter(|(_, client)| {
-            let forwarding = &client.connection.forwarding;
-            is_on && forwarding.presence.is_some() || forwarding.parting.is_some()
+        let orders = self.server.shutdown.drain.orders();
+        if orders.pauses_pops && orders.closed_clients == Scope::Nothing {
+            return self.cancel_blocked_requests(state);
+        }
+        let (drain, is_leaving) =
+            (&self.server.shutdown.drain, orders.closed_clients == Scope::All);
+        // If a drain is called off, the clients that are half closed must still end.
+        let leaving = state.with_tokens().filter(|(_, Client { connection, .. })| {
+            drain.covers(orders.closed_clients, connection)
+                || connection.forwarding.parting.is_some()
         });
         let tokens: Vec<u64> = leaving.map(|(token, _)| token).collect();
         let since = self.queues.draining_since.unwrap_or(self.now);
         // The trunks need one more review after the drain has ended.
-        let goes_on = !tokens.is_empty() || is_on && !self.trunks.is_empty();
+        let goes_on = !tokens.is_empty() || is_leaving && !self.trunks.is_empty();
         self.queues.draining_since = goes_on.then_some(since);
-        self.review_owed_replies(state, is_on);
+        self.review_owed_replies(state, is_leaving);
         for token in tokens {
             if state.client(token).is_some_and(|client| self.part_from(client, token, since)) {
                 self.close(state, token);
             }
         }
+    }
+
+    /// Keeps the blocked clients from getting another job. Their connections stay open for now, because a queue's worker that
+    /// loses one connection also gives up the others, on which it is still recording its last job.
+    fn cancel_blocked_requests(&mut self, state: &mut WorkerState) {
+        let blocked = state.with_tokens().filter(|(_, Client { connection, session })| {
+            self.server.shutdown.drain.covers(Scope::Forwarding, connection)
+                && (session.waiting.is_some() || connection.replies.only_blocks())
+        });
+        for token in blocked.map(|(token, _)| token).collect::<Vec<_>>() {
+            if let Some(client) = state.client(token)
+                && self.cancel_wait(client, token)
+            {
+                finish(client);
+            }
+        }
+        // The grace begins when the pause ends.
+        self.queues.draining_since = Some(self.now);
     }
 
     /// Returns whether the client is to be closed now.
@@ -55,21 +80,21 @@ impl Worker {
             client.connection.forwarding.presence = None;
             return false;
         }
-        let was_blocked = self.cancel_wait(client, token);
-        let Client { connection, session } = client;
+        let was_blocked = self.cancel_wait(client, token)
+            || client.connection.flow.held_by() == Some(Wait::Pause)
+                && !self.server.is_paused(true, self.now);
+        let Client { connection, session } = &*client;
         let is_answered =
             connection.replies.is_empty() && session.waiting.is_none() && session.unsent() == 0;
         let has_more = !connection.input.is_empty()
             || connection.flow.has_unread
             || connection.codec.is_mid_request()
-            || session.multi.is_some();
-        if connection.forwarding.parting.is_none()
-            && (was_blocked || is_answered && !has_more || elapsed >= GRACE_MS)
-        {
-            connection.forwarding.parting = Some(Parting::Finishing);
-            connection.replies.note_ending();
-            session.close();
+            || session.multi.is_some()
+            || session.watches.changed.is_some();
+        if was_blocked || is_answered && !has_more || elapsed >= GRACE_MS {
+            finish(client);
         }
+        let Client { connection, session } = client;
         if is_answered && connection.forwarding.parting.is_some() {
             self.forwarder.forget(token);
             connection.stream.end_output();
@@ -95,5 +120,14 @@ impl Worker {
             false => self.forwarder.end_input(client),
         }
         true
+    }
+}
+
+/// Runs no further request of this client.
+fn finish(Client { connection, session }: &mut Client) {
+    if connection.forwarding.parting.is_none() {
+        connection.forwarding.parting = Some(Parting::Finishing);
+        connection.replies.note_ending();
+        session.close();
     }
 }

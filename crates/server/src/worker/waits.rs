@@ -214,7 +214,10 @@ impl Worker {
         if !self.server.is_paused(true, self.now)
             && !node.is_throttled()
             && !self.server.cluster.is_draining(self.now)
-            && !node.engine.restrictions.has(Restriction::BrieflyComparing)
+            && !node
+                .engine
+                .restrictions
+                .has_any([Restriction::BrieflyComparing, Restriction::Parting])
         {
             self.queues.short_since = None;
             self.wake_restricted(state);

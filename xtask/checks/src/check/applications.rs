@@ -22,7 +22,7 @@ use larder_checks::{Subject, is_chosen, positive};
 use super::together::expected::Expected;
 use catalog::{APPLICATIONS, Application, Programs};
 use load::{Load, side_by_side};
-use scenes::{SCENES, Scene};
+use scenes::{SCENES, Scene, follow_primary};
 use site::{Route, Site};
 use tally::{COLUMNS, Tally};
 use verdict::{Excess, Round, excesses};
@@ -40,9 +40,9 @@ pub struct Args {
     /// Requires that nothing is lost, stale or delivered twice, and compares no count that depends on the machine's speed.
     #[arg(long)]
     without_valkey: bool,
-    /// Runs Celery without the retries that the manual advises.
+    /// Runs Celery with the retries that the manual advises, instead of its defaults.
     #[arg(long)]
-    celery_defaults: bool,
+    celery_retries: bool,
     /// Plays all scenes but the named ones.
     #[arg(long, requires = "scenes")]
     except: bool,
@@ -77,8 +77,12 @@ pub fn run(args: &Args) -> Result<()> {
         if rounds.is_empty() {
             continue;
         }
-        let variant = if args.celery_defaults { "celery-defaults" } else { "applications" };
-        for Excess { count, text } in excesses(&rounds, scene.is_planned()) {
+        let is_planned = scene.is_planned(args.celery_retries);
+        let of_others = excesses(&without_celery(&rounds), is_planned);
+        for Excess { count, text } in excesses(&rounds, is_planned) {
+            // A known fault of Celery's defaults must not excuse another application.
+            let is_general = args.celery_retries || of_others.iter().any(|it| it.count == count);
+            let variant = if is_general { "applications" } else { "celery-defaults" };
             match known.description(&format!("{variant}/{}/{count:?}", scene.name)) {
                 Some(fault) => println!("known fault: {text} ({fault})"),
                 None => failures.push(format!("{}: {text}", scene.name)),
@@ -93,6 +97,14 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
+fn without_celery(rounds: &[Round]) -> Vec<Round> {
+    let mut rounds = rounds.to_vec();
+    for tallies in rounds.iter_mut().flat_map(Round::values_mut) {
+        tallies.remove("celery");
+    }
+    rounds
+}
+
 /// All sites play at the same time, so that they meet the same load on the machine.
 fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> Result<Round> {
     static VERSIONS: Once = Once::new();
@@ -102,13 +114,13 @@ fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> R
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;
     let stages = side_by_side(sites, |(route, site)| {
-        let endpoint =
-            site.endpoint(scene.is_sharded(), scene.cuts_requests() && !args.celery_defaults);
+        let endpoint = site.endpoint(scene.is_sharded(), args.celery_retries);
         Ok((route, Load::start(installed, &endpoint).context(route.title())?, site))
     })?;
     VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));
     let counted = side_by_side(stages, |(route, mut load, mut site)| {
-        let played = (scene.play)(&mut site, &mut load).and_then(|()| load.advance(20));
+        let played =
+            (scene.play)(&mut site, &mut load).and_then(|()| follow_primary(&site, &mut load));
         let tallies = played.and_then(|()| load.audit()).context(route.title())?;
         if let cut @ 1.. = site.cut_by_proxy() {
             println!("  HAProxy closed {cut} connections to a node that it took for down");

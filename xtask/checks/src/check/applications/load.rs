@@ -44,6 +44,11 @@ impl<'p> Load<'p> {
         self.0.iter().map(|driven| driven.process.version.as_str()).collect()
     }
 
+    /// The errors that all applications have seen so far.
+    pub fn errors(&self) -> usize {
+        self.0.iter().map(|driven| driven.process.tally.get(Count::Errors)).sum()
+    }
+
     /// Lets each application take exactly so many steps, however fast the machine is.
     pub fn advance(&mut self, steps: usize) -> Result<()> {
         side_by_side(&mut self.0, |driven| (0..steps).try_for_each(|_| driven.step())).map(drop)

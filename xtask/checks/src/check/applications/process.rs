@@ -136,7 +136,7 @@ impl<'p> Process<'p> {
             .env("PATH", foreign::path())
             .env("APP_PORTS", ports.join(","))
             .env("APP_QUEUE", if self.endpoint.is_sharded { "{work}" } else { "work" })
-            .env("APP_RETRIES", if self.endpoint.cuts_requests { "yes" } else { "" })
+            .env("APP_RETRIES", if self.endpoint.has_retries { "yes" } else { "" })
             .env("APP_SERVICE", self.endpoint.service.unwrap_or_default())
             .env("APP_PASSWORD", PASSWORD)
             .env("APP_JOURNAL", self.folder.path("journal"));

@@ -1,9 +1,9 @@
 //! What happens to a site while its applications work. A scene is the same for Larder and for Valkey.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use super::load::Load;
 use super::site::{FULL, HANGS, MAXMEMORY, NODES, Site};
@@ -21,15 +21,11 @@ impl Scene {
         self.name == FLOOD
     }
 
-    /// Whether the clients' node fails without warning, so that no server could answer the requests under way.
-    pub fn cuts_requests(&self) -> bool {
-        [CRASH, SILENT_PRIMARY, SILENT_DEMOTED].contains(&self.name)
-    }
-
-    /// Whether no node fails, so that nothing may be lost or doubled, whatever Valkey does.
-    pub fn is_planned(&self) -> bool {
+    /// Whether no node fails that has clients, so that nothing may be lost or doubled, whatever Valkey does.
+    pub fn is_planned(&self, has_retries: bool) -> bool {
         [ROLLING_RESTART, BURST, FLOOD, FIRST_LOADING, SLOW_DISKS, LAG, SHORT_PAUSES]
             .contains(&self.name)
+            || has_retries && self.name == SILENT_DEMOTED
     }
 
     /// A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
@@ -38,8 +34,6 @@ impl Scene {
     }
 }
 
-const CRASH: &str = "crash";
-const SILENT_PRIMARY: &str = "silent-primary";
 const SILENT_DEMOTED: &str = "silent-demoted";
 const ROLLING_RESTART: &str = "rolling-restart";
 const SLOW_DISKS: &str = "slow-disks";
@@ -51,11 +45,11 @@ const FIRST_LOADING: &str = "first-loading";
 const FIRST_CUT_OFF: &str = "first-cut-off";
 
 pub const SCENES: &[Scene] = &[
-    Scene { name: CRASH, play: crash },
-    Scene { name: SILENT_PRIMARY, play: |site, load| silence(site.primary()?, site, load) },
+    Scene { name: "crash", play: crash },
+    Scene { name: "silent-primary", play: |site, load| silence(site.primary()?, site, load) },
     Scene {
         name: "silent-replica",
-        play: |site, load| silence((site.primary()? + 1) % NODES, site, load),
+        play: |site, load| lose_replica((site.primary()? + 1) % NODES, site, load),
     },
     Scene { name: SILENT_DEMOTED, play: silent_demoted },
     Scene { name: "hung-disk", play: |site, load| bad_disk(CHANGES, HANGS, site, load) },
@@ -83,6 +77,30 @@ pub const SCENES: &[Scene] = &[
 const ABSENCE: Duration = Duration::from_secs(10);
 /// The time that the load balancer and the clients get to find a node that has returned.
 const RETURN: Duration = Duration::from_secs(2);
+/// By then all clients must have left a former primary.
+const FOLLOWING: Duration = Duration::from_secs(15);
+
+/// Lets the applications work on after an event. With one shard, Larder must soon forward none of their requests.
+pub fn follow_primary(site: &Site, load: &mut Load<'_>) -> Result<()> {
+    const STEPS: usize = 20;
+    let begun = Instant::now();
+    if !site.is_one_larder_shard() {
+        return load.advance(STEPS);
+    }
+    loop {
+        let is_late = begun.elapsed() >= FOLLOWING;
+        let (clients, before) = (site.clients_of_replicas()?, site.forwarded_requests()?);
+        load.advance(STEPS)?;
+        let forwarded = site.forwarded_requests()? - before;
+        if clients.is_empty() && forwarded == 0 {
+            return Ok(());
+        }
+        ensure!(
+            !is_late,
+            "{forwarded} requests were still forwarded, and replicas have the clients {clients:?}"
+        );
+    }
+}
 
 fn crash(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     load.during(|| {
@@ -104,11 +122,23 @@ fn silence(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     })
 }
 
-/// The connections through HAProxy stay on the former primary, so this freezes a node that forwards them.
+/// No client of Larder may depend on a replica.
+fn lose_replica(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    let before = load.errors();
+    silence(node, site, load)?;
+    let errors = load.errors() - before;
+    ensure!(
+        errors == 0 || !site.is_one_larder_shard(),
+        "a silent replica has cost {errors} errors"
+    );
+    Ok(())
+}
+
 fn silent_demoted(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     let node = site.primary()?;
     load.during(|| site.hand_over(node).and_then(|()| site.settle_without(None)))?;
-    silence(node, site, load)
+    follow_primary(site, load)?;
+    lose_replica(node, site, load)
 }
 
 fn sweep(

@@ -62,7 +62,7 @@ pub fn play(program: &str, installed: &[(&Application, Programs)], captures: boo
         ports,
         service: None,
         is_sharded: false,
-        cuts_requests: true,
+        has_retries: true,
         profile: Some(tool.home.join("prod")),
     };
     let (mut secrets, mut ledger) = (tool.secrets()?, Vec::new());
@@ -192,10 +192,12 @@ impl Tool {
         Ok(server)
     }
 
-    /// Only HAProxy's own port differs from the generated file.
+    /// Only HAProxy's own ports differ from the generated file.
     fn start_proxy(&self) -> Result<Server> {
-        let (port, file) = (free_ports(MACHINES), self.home.join("haproxy.cfg"));
+        let (port, file) = (free_ports(MACHINES + 1), self.home.join("haproxy.cfg"));
         let text = fs::read_to_string(self.home.join("prod/application/haproxy.cfg"))?;
+        let text =
+            text.replace("bind 127.0.0.1:6380", &format!("bind 127.0.0.1:{}", port + MACHINES));
         fs::write(
             &file,
             text.replace(

@@ -50,8 +50,8 @@ pub struct Endpoint {
     pub service: Option<&'static str>,
     /// The site will get a second shard, so keys that are used together need a hash tag.
     pub is_sharded: bool,
-    /// Requests will stay unanswered, so Celery gets the retries that the manual advises.
-    pub cuts_requests: bool,
+    /// Celery gets the retries that the manual advises.
+    pub has_retries: bool,
     /// The folder of `larder init`, if the site was made from one.
     pub profile: Option<std::path::PathBuf>,
 }
@@ -102,12 +102,12 @@ impl Site {
         Ok(site)
     }
 
-    pub fn endpoint(&self, is_sharded: bool, cuts_requests: bool) -> Endpoint {
+    pub fn endpoint(&self, is_sharded: bool, has_retries: bool) -> Endpoint {
         let (ports, service) = match &self.proxy {
             Some(proxy) => ((proxy.port..proxy.port + MACHINES).collect(), None),
             None => (self.sentinel_ports(), Some(SERVICE)),
         };
-        Endpoint { ports, service, is_sharded, cuts_requests, profile: None }
+        Endpoint { ports, service, is_sharded, has_retries, profile: None }
     }
 
     pub fn sentinel_ports(&self) -> Vec<u16> {
@@ -265,6 +265,31 @@ impl Site {
         Ok(try_settled(present().map(|node| &self.nodes[node]))?)
     }
 
+    /// Whether it is Larder with one shard, where no request needs to be forwarded.
+    pub fn is_one_larder_shard(&self) -> bool {
+        self.larder.is_some() && self.second_shard.is_none()
+    }
+
+    /// The lines of CLIENT LIST for the clients on the forwarding ports of Larder's replicas.
+    pub fn clients_of_replicas(&self) -> Result<Vec<String>> {
+        let (primary, mut clients) = (self.primary()?, Vec::new());
+        for node in (1..NODES).map(|distance| &self.nodes[(primary + distance) % NODES]) {
+            let port = own_port(node, &recommended_option("forward-port")?)?;
+            let (list, local) =
+                (node.try_ask("CLIENT LIST")?.text(), format!("laddr=127.0.0.1:{port} "));
+            clients.extend(list.lines().filter(|line| line.contains(&local)).map(str::to_owned));
+        }
+        Ok(clients)
+    }
+
+    /// The requests that Larder's nodes have forwarded.
+    pub fn forwarded_requests(&self) -> Result<u64> {
+        self.nodes
+            .iter()
+            .map(|node| Ok(node.try_connect()?.try_field::<u64>("forwarded_requests")?))
+            .sum()
+    }
+
     /// The number of connections that HAProxy has closed because it took their node for down.
     pub fn cut_by_proxy(&self) -> usize {
         let log = fs::read_to_string(self.folder.path("log")).unwrap_or_default();
@@ -311,29 +336,25 @@ impl Site {
     }
 
     fn start_proxy(&mut self) -> Result<()> {
-        let (port, mut nodes) = (free_ports(MACHINES), self.nodes.iter().cycle());
-        let mut lines =
-            vec!["defaults\nlog stdout format raw daemon\nlog-format ended:%ts".to_owned()];
-        for line in recommended("haproxy.cfg")?.lines() {
+        let (port, mut nodes) = (free_ports(MACHINES + 1), self.nodes.iter().cycle());
+        let (mut lines, mut checked) = (Vec::new(), "");
+        let published = recommended("haproxy.cfg")?;
+        for line in published.lines() {
             lines.push(match line.split_whitespace().collect::<Vec<_>>()[..] {
-                // All programs come from one address, so the port stands in for it.
-                ["bind", ..] => format!(
-                    "bind 127.0.0.1:{port}-{}\ntcp-request connection set-src dst_port",
-                    port + MACHINES - 1
-                ),
-                ["server", name, address, ref options @ ..] => {
+                ["defaults"] => {
+                    "defaults\nlog stdout format raw daemon\nlog-format ended:%ts".to_owned()
+                }
+                ["bind", ":6379"] => format!("bind 127.0.0.1:{port}-{}", port + MACHINES - 1),
+                ["bind", ..] => format!("bind 127.0.0.1:{}", port + MACHINES),
+                ["default-server", "check", "port", number, ..] => {
+                    checked = number;
+                    line.to_owned()
+                }
+                ["server", _, address, ..] => {
                     let node = nodes.next().context("the site has no nodes")?;
                     let (_, target) = address.split_once(':').context("a server has no port")?;
-                    let mut line = format!("server {name} 127.0.0.1:{}", own_port(node, target)?);
-                    for word in options {
-                        let word = if line.ends_with(" port") {
-                            &own_port(node, word)?.to_string()
-                        } else {
-                            *word
-                        };
-                        line.extend([" ", word]);
-                    }
-                    line
+                    let (target, checked) = (own_port(node, target)?, own_port(node, checked)?);
+                    line.replace(address, &format!("127.0.0.1:{target} port {checked}"))
                 }
                 _ => line.to_owned(),
             });

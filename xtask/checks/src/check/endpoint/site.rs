@@ -32,8 +32,6 @@ impl Site {
     pub fn start(program: &str, has_sentinel: bool) -> Result<Site> {
         let (folder, port) = (Folder::new("endpoint"), free_port());
         let (head, _) = HAPROXY.split_once("    server ").context("haproxy.cfg names no server")?;
-        // Other load balancers spread the connections of one client over the nodes, which is the harder case.
-        let head = head.replace("hash uuid()", "roundrobin");
         let mut lines = vec![head.replace("bind :6379", &format!("bind 127.0.0.1:{port}"))];
         let mut spares = Vec::new();
         for first in (0..ALL_NODES).map(|_| free_ports(PORTS)) {
@@ -41,6 +39,7 @@ impl Site {
             lines.push(format!("    server n{first} 127.0.0.1:{forward} check port {http}\n"));
             let setup = Setup::new(program).port(first).option("cluster-enabled", "yes");
             let setup = setup.option("forward-port", forward).option("http-port", http);
+            let setup = setup.option("forward-follow-primary", "yes");
             spares.push(if has_sentinel {
                 setup.option("sentinel-port", first + SENTINEL)
             } else {

@@ -47,6 +47,7 @@ pub const NOEVICTION: &str = "noeviction";
 pub const ALL_COLD: &str = "all-values-on-disk";
 /// A storage tier as in production. It is so small that it fills up too.
 pub const OVERFLOW: &str = "overflow-to-disk";
+const FOLLOW_PRIMARY: &str = "follow-primary";
 
 pub const STORAGE: &[&str] = &[ALL_COLD, OVERFLOW];
 pub const CLUSTER: &[&str] = &[ONE_SHARD, THREE_SHARDS];
@@ -82,6 +83,10 @@ pub const FEATURES: &[Feature] = &[
         "confinement",
         "acl-filter-listings yes\ncluster-require-secret yes\ncluster-secret of-the-swarm",
     ),
+    Feature {
+        row: Row { name: FOLLOW_PRIMARY, needs: &[CLUSTER] },
+        ..feature(FOLLOW_PRIMARY, "following", "forward-follow-primary yes")
+    },
     feature("user-limits", "limits", "user-limits default max-rate=5000 app max-rate=5000"),
     feature(ALLKEYS_LRU, "memory", "maxmemory-policy allkeys-lru"),
     feature(VOLATILE_LRU, "memory", "maxmemory-policy volatile-lru"),

@@ -1,0 +1,233 @@
+//! When a node closes its forwarding ports and clients. It must never know sockets or the clock.
+//!
+//! The times after a demotion fit a load balancer that finds a primary with one check, and closes a node's connections by force
+//! after five failed checks. That happens between four and five check intervals after the demotion.
+
+use larder_base::time::Millis;
+
+/// Workers of job queues get this long to record and acknowledge the jobs that they have taken. Celery loses or repeats a job
+/// if one of those writes meets a closed connection.
+const POP_PAUSE_MS: i64 = 500;
+/// The forwarding port stays closed for so many check intervals.
+const CLOSED_INTERVALS: i64 = 5;
+
+/// A set of ports, or of their clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Scope {
+    /// No port.
+    #[default]
+    Nothing,
+    /// The forwarding port.
+    Forwarding,
+    /// The reader port and the memcached port too.
+    All,
+}
+
+/// What a drain demands at one moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Orders {
+    /// The ports that refuse connections.
+    pub closed_ports: Scope,
+    /// The clients that are being closed.
+    pub closed_clients: Scope,
+    /// Blocking pops on the forwarding port get no more elements.
+    pub pauses_pops: bool,
+}
+
+/// What the node knows of itself.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Facts {
+    /// `None` until the node has read its cluster configuration.
+    pub role: Option<Role>,
+    /// `forward-check-interval`, if clients follow the primary.
+    pub interval_ms: Option<i64>,
+    /// Whether the forwarding port has clients.
+    pub has_clients: bool,
+    /// A shutdown waits for the clients, and their requests still work.
+    pub is_stopping: bool,
+    /// Requests would fail or hang, so nothing is gained by waiting.
+    pub is_unfit: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Owner,
+    Replica,
+    /// A primary without slots.
+    Spare,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Step {
+    #[default]
+    Serving,
+    /// The load balancer may not have found the successor yet.
+    Bridging,
+    PausingPops,
+    Closing,
+    /// The node has started as a replica. The load balancer may still take it for the primary that it was a moment ago.
+    Returning,
+}
+
+/// The state of the drain. Each step is timed from its own beginning, so a process pause skips none.
+#[derive(Default)]
+pub(crate) struct Course {
+    role: Option<Role>,
+    step: Step,
+    since: Millis,
+    /// Only a shutdown has begun these steps, so they end if it is called off.
+    is_for_shutdown: bool,
+}
+
+/// The longest time from the beginning of a drain until clients are closed.
+pub(crate) fn lead_ms(interval_ms: Option<i64>) -> i64 {
+    interval_ms.map_or(0, |ms| ms * 3 / 2).max(POP_PAUSE_MS)
+}
+
+impl Course {
+    pub fn review(&mut self, facts: Facts, now: Millis) -> Orders {
+        let step = self.next_step(facts, now.since(self.since));
+        if step != self.step {
+            if self.step == Step::Serving {
+                self.is_for_shutdown = step == Step::PausingPops;
+            }
+            (self.step, self.since) = (step, now);
+        }
+        self.role = facts.role;
+        let scope = if facts.is_stopping { Scope::All } else { Scope::Forwarding };
+        let (closed_ports, closed_clients) = match step {
+            _ if facts.is_unfit => (Scope::All, Scope::All),
+            Step::PausingPops if self.is_for_shutdown => (Scope::All, Scope::Nothing),
+            Step::Serving | Step::Bridging | Step::PausingPops => (Scope::Nothing, Scope::Nothing),
+            Step::Closing | Step::Returning => (scope, scope),
+        };
+        let pauses_pops = facts.has_clients && matches!(step, Step::PausingPops | Step::Closing);
+        Orders { closed_ports, closed_clients, pauses_pops }
+    }
+
+    /// Whether a step is under way that ends with time.
+    pub fn is_running(&self) -> bool {
+        self.step != Step::Serving
+    }
+
+    /// Whether the forwarding port has not opened since the start.
+    pub fn is_returning(&self) -> bool {
+        self.step == Step::Returning
+    }
+
+    fn next_step(&self, facts: Facts, elapsed: i64) -> Step {
+        let follows = facts.interval_ms.is_some() && facts.role != Some(Role::Owner);
+        let has_cause = facts.is_stopping || follows && !self.is_for_shutdown;
+        let may_open = !facts.is_stopping
+            && !facts.has_clients
+            && facts.interval_ms.is_none_or(|ms| elapsed >= ms * CLOSED_INTERVALS);
+        match self.step {
+            Step::Serving => match (self.role, facts.role) {
+                (Some(Role::Owner), _) if follows => Step::Bridging,
+                (None, Some(Role::Replica)) if follows => Step::Returning,
+                _ if facts.is_stopping => Step::PausingPops,
+                _ => Step::Serving,
+            },
+            _ if !has_cause => Step::Serving,
+            Step::Bridging if elapsed >= lead_ms(facts.interval_ms) - POP_PAUSE_MS => {
+                Step::PausingPops
+            }
+            Step::PausingPops if elapsed >= POP_PAUSE_MS => Step::Closing,
+            Step::PausingPops if self.is_for_shutdown && !facts.has_clients => Step::Closing,
+            Step::Closing | Step::Returning if may_open => Step::Serving,
+            Step::Bridging | Step::PausingPops | Step::Closing | Step::Returning => self.step,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Scope::{All, Forwarding, Nothing};
+    use super::*;
+
+    const OWNER: Facts = Facts {
+        role: Some(Role::Owner),
+        interval_ms: Some(500),
+        has_clients: true,
+        is_stopping: false,
+        is_unfit: false,
+    };
+    const REPLICA: Facts = Facts { role: Some(Role::Replica), ..OWNER };
+    const SPARE: Facts = Facts { role: Some(Role::Spare), ..OWNER };
+    const DRAINED: Facts = Facts { has_clients: false, ..REPLICA };
+    const STOPPING: Facts = Facts { is_stopping: true, ..REPLICA };
+
+    const OPEN: Orders = orders(Nothing, Nothing, false);
+    const PAUSED: Orders = orders(Nothing, Nothing, true);
+    const CLOSING: Orders = orders(Forwarding, Forwarding, true);
+    const CLOSED: Orders = orders(Forwarding, Forwarding, false);
+
+    const fn orders(closed_ports: Scope, closed_clients: Scope, pauses_pops: bool) -> Orders {
+        Orders { closed_ports, closed_clients, pauses_pops }
+    }
+
+    #[track_caller]
+    fn play(moments: &[(i64, Facts, Orders)]) {
+        let mut course = Course::default();
+        for (at, facts, wanted) in moments {
+            assert_eq!(course.review(*facts, Millis(*at)), *wanted, "at {at}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_loses_its_slots_bridges_drains_and_opens_again() {
+        for demoted in [REPLICA, SPARE] {
+            play(&[
+                (0, OWNER, OPEN),
+                (0, demoted, OPEN),
+                (250, demoted, PAUSED),
+                (749, demoted, PAUSED),
+                (750, demoted, CLOSING),
+                (3249, DRAINED, CLOSED),
+                (3250, DRAINED, OPEN),
+                (9000, demoted, OPEN),
+            ]);
+        }
+    }
+
+    #[test]
+    fn a_process_pause_skips_no_step_and_a_promotion_ends_the_drain() {
+        play(&[
+            (0, OWNER, OPEN),
+            (0, REPLICA, OPEN),
+            (10_000, REPLICA, PAUSED),
+            (20_000, REPLICA, CLOSING),
+            (30_000, REPLICA, CLOSING),
+            (30_001, OWNER, OPEN),
+        ]);
+    }
+
+    #[test]
+    fn nothing_closes_without_the_option() {
+        let [owner, replica] = [OWNER, REPLICA].map(|it| Facts { interval_ms: None, ..it });
+        play(&[(0, replica, OPEN), (1, owner, OPEN), (2, replica, OPEN), (999, replica, OPEN)]);
+    }
+
+    #[test]
+    fn only_a_node_that_starts_as_a_replica_keeps_its_port_closed() {
+        play(&[(0, DRAINED, CLOSED), (2499, DRAINED, CLOSED), (2500, DRAINED, OPEN)]);
+        play(&[(0, SPARE, OPEN), (1, REPLICA, OPEN), (999, REPLICA, OPEN)]);
+    }
+
+    #[test]
+    fn a_shutdown_waits_for_the_bridge_and_can_be_called_off() {
+        let ending = orders(All, All, true);
+        play(&[
+            (0, OWNER, OPEN),
+            (0, STOPPING, OPEN),
+            (250, STOPPING, PAUSED),
+            (750, STOPPING, ending),
+        ]);
+        play(&[
+            (0, SPARE, OPEN),
+            (0, STOPPING, orders(All, Nothing, true)),
+            (500, STOPPING, ending),
+            (501, REPLICA, OPEN),
+        ]);
+    }
+}
