@@ -81,6 +81,22 @@ sentinel:
 memcached:
   enabled: false
 
+# The Service RELEASE-haproxy. Its port 6379 leads to the primary, and 6380 to a node in the client's zone. With TLS, the certificate
+# must list RELEASE-haproxy.NAMESPACE.svc.
+haproxy:
+  # A change restarts the nodes.
+  enabled: false
+  # HAProxy 2.6 or later.
+  image: haproxy:3.2
+  # At least one for each zone.
+  replicas: 3
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  nodeSelector: {}
+  tolerations: []
+  annotations: {}
+  labels: {}
+
 # TLS on all ports and between the nodes. It cannot be switched on or off after the installation.
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. The certificate must serve for servers and clients, and list
@@ -141,7 +157,7 @@ tools:
 # replaces the cluster with an empty one. Under Argo CD, give a dependency one of them: see docs/containers.md.
 nameOverride: ""
 fullnameOverride: ""
-# For the names in cert-manager's certificate.
+# For the names in cert-manager's certificate, and for HAProxy's DNS queries.
 clusterDomain: cluster.local
 # From outside Kubernetes, use the ports 6379, 6380 and 11211. The others send clients to single pods.
 service:

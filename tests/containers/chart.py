@@ -6,6 +6,7 @@ Usage: chart.py PROGRAM TOOLS HELM3 [SCENARIO ...], where TOOLS is the folder of
 import base64
 import json
 import re
+import shutil
 import signal
 import socket
 import sys
@@ -14,6 +15,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
+import endpoint
 import lifecycle
 import manifests
 import redis
@@ -21,6 +23,7 @@ import rendering
 import yaml
 from control_plane import CORE, NAMESPACE, ControlPlane, Object
 from kubelet import ZONES, Kubelet, Pod
+from name_server import NameServer
 from release import CHART, Checker, Release
 from sandbox import Sandbox, ip, until
 
@@ -108,13 +111,13 @@ def check_ports(cache: Release) -> None:
     assert f"{cache.primaries()[0].name}.cache-nodes" in primary and "\n6379\n" in primary, primary
 
     kinds = f"/apis/{MONITORING}/v1/namespaces/{NAMESPACE}"
-    (endpoint,) = cache.plane.call("GET", f"{kinds}/servicemonitors/cache")["spec"]["endpoints"]
-    sources = [endpoint["basicAuth"][part] for part in ["username", "password"]]
+    (target,) = cache.plane.call("GET", f"{kinds}/servicemonitors/cache")["spec"]["endpoints"]
+    sources = [target["basicAuth"][part] for part in ["username", "password"]]
     basic = base64.b64encode(":".join(cache.plane.secret(one["name"])[one["key"]] for one in sources).encode()).decode()
     headers = f"Host: {cache.host}\r\nAuthorization: Basic {basic}\r\nConnection: close"
     assert "redis_cluster_state 1" in exchange(8080, f"GET /metrics HTTP/1.1\r\n{headers}\r\n\r\n")
     groups = cache.plane.call("GET", f"{kinds}/prometheusrules/cache")["spec"]["groups"]
-    job = endpoint["relabelings"][0]["replacement"]
+    job = target["relabelings"][0]["replacement"]
     assert all(job in rule["expr"] for group in groups for rule in group["rules"])
 
 
@@ -363,6 +366,7 @@ SCENARIOS = {
     "names": lifecycle.keep_names,
     "dependency": lifecycle.install_as_dependency,
     "upgrade": lifecycle.upgrade_old_release,
+    "endpoint": endpoint.check,
     "operate": operate,
     "move-over": move_over,
 }
@@ -380,6 +384,9 @@ def main(program: str, tools: str, helm3: str, *names: str) -> None:
         sandbox = Sandbox(program, Path(folder))
         plane = ControlPlane(Path(tools), Path(helm3), Path(folder) / "control-plane")
         kubelet = Kubelet(sandbox, plane)
+        proxy_image = yaml.safe_load(Path(CHART, "values.yaml").read_text())["haproxy"]["image"]
+        sandbox.add_image(proxy_image, shutil.which("haproxy"), "haproxy")
+        NameServer(sandbox).start()
         print("helm")
         try:
             plane.start()

@@ -20,10 +20,10 @@ SETS = f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets"
 NO_MACHINE = "--set=nodes.nodeSelector.absent=label,tools.nodeSelector.absent=label"
 
 
-def old_chart(plane: ControlPlane) -> str:
-    archive = subprocess.check_output(["git", "archive", RELEASE_0_3, "packaging"], cwd=PACKAGING.parent)
+def old_chart(plane: ControlPlane, commit: str = RELEASE_0_3) -> str:
+    archive = subprocess.check_output(["git", "archive", f"--prefix={commit}/", commit, "packaging"], cwd=PACKAGING.parent)
     subprocess.run(["tar", "-x"], input=archive, cwd=plane.folder, check=True)
-    return str(plane.folder / "packaging/helm")
+    return str(plane.folder / commit / "packaging/helm")
 
 
 def roll_back(kubelet: Kubelet) -> None:

@@ -41,7 +41,7 @@ class Release:
 
     def uninstall(self) -> None:
         self.plane.helm("uninstall", self.name)
-        until("the pods are gone", lambda: not self.pods() + self.pods("apply"))
+        until("the pods are gone", lambda: not self.pods() + self.pods("apply") + self.pods("haproxy"))
 
     def pods(self, component: str = "node") -> list[Pod]:
         labels = {"app.kubernetes.io/instance": self.name, "app.kubernetes.io/name": f"larder-{component}"}

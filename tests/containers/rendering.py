@@ -55,6 +55,7 @@ WRONG: list[tuple[Object, str]] = [
     ({"options": {"client-output-buffer-limit": "pubsub 32Mi 8Mi 60"}}, "pubsub 32mb"),
     ({"nodes": {"config": "save 900\nsave 60 1000"}}, "save needs"),
     ({"tier": {"enabled": True}}, "needs 101Gi"),
+    ({"haproxy": {"enabled": True}, "image": {"tag": "0.4.0"}}, "needs Larder 0.5"),
     ({"noLoss": True, "persistence": {"enabled": False}}, "noLoss needs"),
 ]
 
@@ -79,7 +80,10 @@ def check(kubelet: Kubelet) -> None:
     text = render(plane, USUAL)
     assert text == render(plane, USUAL) and "keepOptions" in text
     objects = [one for one in yaml.safe_load_all(text) if one]
-    for one in objects:
+    proxy = list(yaml.safe_load_all(render(plane, USUAL | {"haproxy": {"enabled": True}}, "--show-only=templates/haproxy.yaml")))
+    (policy,) = (one for one in proxy if one["kind"] == "NetworkPolicy")
+    assert [rule["from"] for rule in policy["spec"]["ingress"]] == [USUAL["networkPolicy"]["from"]]
+    for one in objects + proxy:
         metadata = one["metadata"]
         assert (metadata["name"][:5], metadata["namespace"], metadata["labels"]["team"]) == ("store", NAMESPACE, "shop")
         if one["kind"] != "Pod":

@@ -68,11 +68,11 @@ class Sandbox:
         ip("link add bridge0 up type bridge")
         ip("address add 10.77.0.1/24 dev bridge0")
 
-    def add_image(self, name, program):
+    def add_image(self, name, program, command="larder"):
         """Lets an image have another program than the one under test."""
         folder = self.folder / name
         folder.mkdir()
-        shutil.copy(program, folder / "larder")
+        shutil.copy(program, folder / command)
         self.image_mounts[name] = {"/usr/bin": folder}
 
     def new_address(self, network="10.77.0"):

@@ -67,6 +67,9 @@ acl-filter-listings yes
 aof-rely-on-replicas yes
 {{- end }}
 {{- end }}
+{{- if include "larder.hasProxy" . }}
+forward-follow-primary yes
+{{- end }}
 {{- if .Values.tier.enabled }}
 storage-provider flash /tier
 {{- end }}

@@ -43,6 +43,10 @@ Without a look-up, that is assumed wherever 0.3 could be installed. Two copies o
 {{ if dig "enabled" true .Values.auth }}true{{ end }}
 {{- end }}
 
+{{- define "larder.hasProxy" -}}
+{{ if dig "enabled" false (default dict .Values.haproxy) }}true{{ end }}
+{{- end }}
+
 {{- define "larder.hasVolume" -}}
 {{ if dig "enabled" true (default dict .Values.persistence) }}true{{ end }}
 {{- end }}
@@ -70,7 +74,7 @@ labels: {{ toJson . }}
 {{/* A pod's labels and annotations. Takes a list of the root context, the component's name and its own annotations. */}}
 {{- define "larder.podMetadata" -}}
 {{- $values := (index . 0).Values }}
-{{- $part := ternary $values.nodes $values.tools (eq (index . 1) "node") -}}
+{{- $part := get (dict "node" $values.nodes "haproxy" $values.haproxy) (index . 1) | default $values.tools -}}
 labels: {{ merge (include "larder.labels" . | fromYaml) (default dict $part.labels) (default dict $values.podLabels) (default dict $values.commonLabels) | toJson }}
 annotations: {{ merge (index . 2) (default dict $part.annotations) (default dict $values.podAnnotations) | toJson }}
 {{- end }}
@@ -132,7 +136,7 @@ memcached: 11211
 {{- toJson $all }}
 {{- end }}
 
-{{/* What all pods share. Takes a list of the root context and `nodes` or `tools` of the values. */}}
+{{/* What all pods share. Takes a list of the root context and `nodes`, `tools` or `haproxy` of the values. */}}
 {{- define "larder.pod" -}}
 enableServiceLinks: false
 {{- $values := (index . 0).Values }}
@@ -160,7 +164,8 @@ tolerations: {{ toJson . }}
 {{/* What all containers share. Takes the same list. */}}
 {{- define "larder.container" -}}
 {{- $root := index . 0 -}}
-image: "{{ $root.Values.image.repository }}:{{ $root.Values.image.tag | default $root.Chart.AppVersion | include "larder.text" }}"
+{{- $tag := $root.Values.image.tag | default $root.Chart.AppVersion | include "larder.text" -}}
+image: {{ (index . 1).image | default (print $root.Values.image.repository ":" $tag) | quote }}
 imagePullPolicy: {{ $root.Values.image.pullPolicy }}
 resources: {{ toJson (index . 1).resources }}
 {{- $fixed := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}

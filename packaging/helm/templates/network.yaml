@@ -57,7 +57,7 @@ spec:
       {{- with .Values.networkPolicy.from }}
       from:
         {{- toYaml . | nindent 8 }}
-        {{- range list "node" "apply" "backup" "test" }}
+        {{- range list "node" "apply" "backup" "test" "haproxy" }}
         - podSelector:
             matchLabels: {{- include "larder.labels" (list $ .) | nindent 14 }}
         {{- end }}

@@ -25,7 +25,12 @@ spec:
   {{- else }}
   updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   {{- end }}
+  {{- if include "larder.hasProxy" . }}
+  # HAProxy must know a new pod before that becomes the primary, and DNS caches usually last 30 seconds.
+  minReadySeconds: 30
+  {{- else }}
   minReadySeconds: 10
+  {{- end }}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:

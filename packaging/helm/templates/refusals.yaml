@@ -57,6 +57,9 @@
 {{- if and .Values.auth.existingSecret (not (include "larder.hasPassword" .)) }}
 {{- fail "auth.existingSecret needs auth.enabled." }}
 {{- end }}
+{{- if and (include "larder.hasProxy" .) (regexMatch `^v?0\.[1-4]($|[^0-9])` (toString .Values.image.tag)) }}
+{{- fail "haproxy.enabled needs Larder 0.5 or later. Raise image.tag." }}
+{{- end }}
 {{- $isLive := include "larder.seesCluster" . }}
 {{- if and $isLive .Release.IsInstall (include "larder.hasPassword" .) (has "nopass" (splitList " " .Values.auth.rules)) }}
 {{- fail "nopass in auth.rules has no effect. Set auth.enabled=false." }}

@@ -61,4 +61,10 @@ spec:
     - {{ include "larder.host" $ }}{{ . }}
     - "*.{{ include "larder.domain" $ }}{{ . }}"
     {{- end }}
+    {{- if include "larder.hasProxy" $ }}
+    - {{ include "larder.name" $ }}-haproxy
+    {{- range list "" ".svc" (print ".svc." ($.Values.clusterDomain | default "cluster.local")) }}
+    - {{ include "larder.name" $ }}-haproxy.{{ $.Release.Namespace }}{{ . }}
+    {{- end }}
+    {{- end }}
 {{- end }}
