@@ -63,9 +63,9 @@ impl Site {
         self.nodes.iter().map(|node| node.port + SENTINEL).collect()
     }
 
-    /// A connection to a forwarding port.
+    /// A connection to the forwarding port of a primary. That of a replica may be closed for a moment.
     pub fn connect(&self) -> Result<Client> {
-        Ok(Client::try_to(self.nodes[0].port + FORWARD)?)
+        Ok(Client::try_to(self.proxy.port)?)
     }
 
     pub fn settle(&self) -> Result<()> {
