@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import http.client
+import os
 import re
 import signal
 import socket
@@ -211,6 +212,7 @@ def balancer(stage: Stage, _block: Block) -> None:
 
     on_replicas("config set cluster-replica-no-failover yes")
     dict(stage.servers)[primary].send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, dict(stage.servers)[primary].pid, os.WSTOPPED)
     try:
         client.ping()
     except redis.ConnectionError:
