@@ -4,5 +4,6 @@ pub mod memcached;
 mod options;
 pub mod reference;
 pub mod servers;
+pub mod transport;
 
 pub use options::{Subject, is_chosen, positive};

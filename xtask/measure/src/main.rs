@@ -12,6 +12,7 @@ mod memcached;
 mod memory;
 mod neighbours;
 mod overcommit;
+mod paced;
 mod regions;
 mod resync;
 mod saving;
@@ -59,6 +60,8 @@ enum Task {
     NoLossCost(compare::no_loss::Args),
     /// Each eviction policy with twice the data that fits.
     Overcommit(overcommit::Args),
+    /// CPU time and latency of the recommended set-up under steady loads, beside Valkey.
+    Paced(paced::Args),
     /// Lag, CPU time, catch-up and memory of shared keys.
     Regions(regions::Args),
     /// The time and the bytes of a replica's sync.
@@ -98,6 +101,7 @@ fn main() -> Result<()> {
         Task::Neighbours(args) => neighbours::run(&args),
         Task::NoLossCost(args) => compare::no_loss::run(&args),
         Task::Overcommit(args) => overcommit::run(&args),
+        Task::Paced(args) => paced::run(&args),
         Task::Regions(args) => regions::run(&args),
         Task::Resync(args) => resync::run(&args),
         Task::Saving(args) => saving::run(&args),

@@ -59,6 +59,13 @@ pub fn total(pid: u32) -> Result<Duration> {
     Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }
 
+/// The CPU time of the children of a process that have ended, to a hundredth of a second.
+pub fn of_children(pid: u32) -> Result<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let ticks = stat.rsplit(')').next().unwrap_or("").split_whitespace().skip(13).take(2);
+    Ok(Duration::from_millis(10 * ticks.map(str::parse::<u64>).sum::<Result<u64, _>>()?))
+}
+
 /// Whether a thread of a process is running or waiting for a core.
 pub fn is_runnable(pid: u32) -> Result<bool> {
     let mut tasks = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();

@@ -14,7 +14,6 @@ mod round;
 mod settle;
 mod stage;
 mod tool;
-mod transport;
 mod world;
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use larder_checks::transport;
 use larder_net::{KeyFile, TlsConfig};
 use larder_testing::Client;
 
@@ -23,7 +24,6 @@ use super::node::Recipe;
 use super::plan::Plan;
 use super::refusals;
 use super::stage::{Finding, HOME, NODE_TIMEOUT, Pace, Port, Stage, State, nap};
-use super::transport;
 use super::world::{Damage, World, addresses};
 use crate::foreign;
 

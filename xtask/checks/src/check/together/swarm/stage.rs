@@ -7,10 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Result;
+use larder_checks::transport;
 use larder_net::TlsConfig;
 use larder_testing::{Client, Patience};
-
-use super::transport;
 
 /// `cluster-node-timeout` of all nodes.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
