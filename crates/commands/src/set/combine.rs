@@ -28,12 +28,11 @@ fn meet<'r>(sets: &[Option<&'r Set>], mut visit: impl FnMut(Text<'r>) -> bool) {
     // The smallest is walked; the next smallest most likely lack a member.
     sets.sort_by_key(|set| set.len());
     let Some((first, others)) = sets.split_first() else { return };
-    for member in first.iter() {
-        let common = member.with_bytes(|bytes| others.iter().all(|set| set.contains(bytes)));
-        if common && !visit(member) {
-            return;
-        }
-    }
+    // Only the first of them is sure to be asked for every member.
+    let lookups = std::iter::once(first.len()).chain(std::iter::repeat(0));
+    let others: Vec<_> = others.iter().zip(lookups).map(|(set, count)| set.probe(count)).collect();
+    let mut common = first.iter().filter(|member| others.iter().all(|set| set.contains(*member)));
+    common.all(&mut visit);
 }
 
 /// Visits the members of the first set that are in none of the others.
@@ -51,11 +50,12 @@ fn differ<'r>(sets: &[Option<&'r Set>], limits: &Thresholds, mut visit: impl FnM
     }
     // The largest most likely has a member.
     others.sort_by_key(|set| std::cmp::Reverse(set.len()));
-    for member in first.iter() {
-        if !member.with_bytes(|bytes| others.iter().any(|set| set.contains(bytes))) {
-            visit(member);
-        }
-    }
+    let lookups = std::iter::once(first.len()).chain(std::iter::repeat(0));
+    let others: Vec<_> = others.iter().zip(lookups).map(|(set, count)| set.probe(count)).collect();
+    first
+        .iter()
+        .filter(|member| !others.iter().any(|set| set.contains(*member)))
+        .for_each(&mut visit);
 }
 
 fn answer(ctx: &mut Context<'_>, args: Args<'_>, how: How) -> Result<Outcome, CommandError> {

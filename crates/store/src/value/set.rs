@@ -4,6 +4,7 @@
 
 mod build;
 mod prefetch;
+mod probe;
 
 use larder_base::number;
 use larder_base::rng::Rng;
