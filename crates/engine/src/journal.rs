@@ -293,7 +293,12 @@ pub struct Journal {
     sleepers: AtomicU32,
     /// Readers in [`Journal::stand_by`].
     standing_by: AtomicU32,
+    /// The end for which the sleepers were last woken.
+    announced: AtomicU64,
+    /// The end that the reader in [`Journal::wait_for_batch`] waits for, or 0.
+    batch_end: AtomicU64,
     bed: Mutex<()>,
+    batch_bell: Condvar,
     bell: Condvar,
     standby_bell: Condvar,
 }
@@ -366,23 +371,41 @@ impl Journal {
     #[inline]
     pub fn wake(&self) {
         self.wake_sleepers();
+        if self.sleepers.load(Ordering::Relaxed) > 0 {
+            self.ring_bell(&self.bell);
+        }
         if self.standing_by.load(Ordering::Relaxed) > 0 {
             self.ring_bell(&self.standby_bell);
         }
     }
 
-    /// The same without the readers in [`Journal::stand_by`], for a caller that has done their work.
+    /// The same without the readers in [`Journal::stand_by`], for a caller that has done their work. A turn that has only
+    /// read wakes nobody.
     #[inline]
     pub fn wake_sleepers(&self) {
         // Pairs with the fence of a reader that is about to sleep: one of both sees the other.
         fence(Ordering::SeqCst);
-        if self.sleepers.load(Ordering::Relaxed) > 0 {
+        if self.sleepers.load(Ordering::Relaxed) > 0 || self.batch_end.load(Ordering::Relaxed) > 0 {
+            self.announce_end();
+        }
+    }
+
+    fn announce_end(&self) {
+        let end = self.end().0;
+        if self.sleepers.load(Ordering::Relaxed) > 0
+            && self.announced.load(Ordering::Relaxed) != end
+        {
+            self.announced.store(end, Ordering::Relaxed);
             self.ring_bell(&self.bell);
+        }
+        if (1..=end).contains(&self.batch_end.load(Ordering::Relaxed)) {
+            self.ring_bell(&self.batch_bell);
         }
     }
 
     /// Wakes the readers that sleep, whether there is something for them or not.
     pub fn ring(&self) {
+        self.ring_bell(&self.batch_bell);
         self.ring_bell(&self.bell);
         self.ring_bell(&self.standby_bell);
     }
@@ -402,6 +425,18 @@ impl Journal {
     /// The same for a reader whose work the workers do for their own writes: [`Journal::wake_sleepers`] lets it sleep on.
     pub fn stand_by(&self, offset: Offset, at_most: Duration) {
         self.sleep(&self.standby_bell, &self.standing_by, offset, at_most);
+    }
+
+    /// Sleeps until the journal reaches `end`, until [`Journal::ring`], or until the time is over. It is for one reader, which
+    /// prefers few large batches.
+    pub fn wait_for_batch(&self, end: Offset, at_most: Duration) {
+        let mut bed = self.bed.lock();
+        self.batch_end.store(end.0, Ordering::Relaxed);
+        fence(Ordering::SeqCst);
+        if self.end() < end {
+            let _ = self.batch_bell.wait_for(&mut bed, at_most);
+        }
+        self.batch_end.store(0, Ordering::Relaxed);
     }
 
     fn sleep(&self, bell: &Condvar, count: &AtomicU32, offset: Offset, at_most: Duration) {

@@ -133,6 +133,24 @@ fn a_reader_that_stands_by_sleeps_through_the_workers_writes() {
 }
 
 #[test]
+fn a_reader_of_batches_sleeps_until_its_batch_is_complete() {
+    let journal = Journal::default();
+    journal.set_mode(Mode::Own, Some(Offset(0)));
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            journal.wait_for_batch(Offset(4), Duration::from_secs(600));
+            journal.end()
+        });
+        for _ in 0..2 {
+            std::thread::sleep(Duration::from_millis(20));
+            journal.append_stream_only(b"xy");
+            journal.wake();
+        }
+        assert_eq!(reader.join().expect("the reader"), Offset(4));
+    });
+}
+
+#[test]
 fn keep_alives_are_for_replicas_only() {
     let journal = Journal::default();
     journal.set_mode(Mode::Own, Some(Offset(0)));

@@ -331,6 +331,7 @@ fn keep_running(
         }
         lifecycle::tick(&**server);
         cluster::disk::review_marker(&**server);
+        crate::node::reclaiming::tick(&server.node);
         crate::server::delayed_flush::tick(server);
         crate::server::damaged_values::tick(server);
         if let Some(memcached) = &mut memcached {

@@ -57,8 +57,8 @@ pub(super) fn obey(server: &dyn ClusterHost, mut orders: Orders) {
     if role(&old) == role(&orders) {
         no_loss.obey(server.node(), gate, orders);
         if old.needs_disk != gate.needs_disk() {
-            // The AOF's thread sleeps for up to 100 ms.
-            server.engine().journal.wake();
+            // The AOF's thread may be asleep.
+            server.engine().journal.ring();
         }
         return;
     }

@@ -33,7 +33,7 @@ use super::rewrite::{self, Rewrite};
 use crate::blocking::Waiter;
 use crate::client::depends::Depends;
 use crate::config::{AppendFsync, Config};
-use crate::system::clock::Instant;
+use crate::system::clock::{Instant, now};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 
@@ -47,6 +47,10 @@ const SYNC_AFTER: Duration = Duration::from_millis(500);
 /// As many bytes are forced to disk sooner: until then the journal keeps them, and what it keeps pushes the data out
 /// of the caches.
 const SYNC_BYTES: u64 = 4 << 20;
+/// While a replica has the latest writes, they are written after [`LOOK`], or as soon as there are so many bytes.
+const BATCH_BYTES: u64 = 256 << 10;
+/// The sleep beside such a replica when everything is synced. The gate must hear from the thread within a second.
+const IDLE: Duration = Duration::from_millis(400);
 /// How long it waits before it tries again to begin a log.
 const AGAIN: Duration = Duration::from_secs(1);
 /// An error that stays is logged once in this time.
@@ -136,7 +140,7 @@ impl Aof {
 
     fn ring(&self, server: &dyn DurabilityHost) {
         self.bell.notify_all();
-        server.engine().journal.wake();
+        server.engine().journal.ring();
     }
 }
 
@@ -315,7 +319,12 @@ impl Writer {
         if idle && !log.reader.is_current(&server.engine().journal) {
             return Err(Trouble::Lost);
         }
-        if idle {
+        let is_batching = promise == Promise::Second
+            && log.unsynced.is_some()
+            && server.durability().gate.relies_on_replica(now());
+        if is_batching {
+            server.engine().journal.wait_for_batch(log.position.plus(BATCH_BYTES), LOOK);
+        } else if idle {
             self.rest(promise)?;
         } else if promise == Promise::All {
             log.gather(&*server);
@@ -357,7 +366,7 @@ impl Writer {
                 log.publish(&*server);
             }
         }
-        if promise != Promise::All && !idle {
+        if promise != Promise::All && !idle && !is_batching {
             std::thread::sleep(PACE);
         }
         Ok(())
@@ -405,7 +414,13 @@ impl Writer {
             log.set.flush()?;
         }
         // For more than the files have been handed: what is only not on disk yet is no reason to get up.
-        self.server.engine().journal.wait_beyond(log.position, due.min(LOOK));
+        let is_quiet = log.confirmed
+            && self.rewrite.is_none()
+            && self.server.durability().gate.relies_on_replica(now());
+        self.server
+            .engine()
+            .journal
+            .wait_beyond(log.position, if is_quiet { IDLE } else { due.min(LOOK) });
         Ok(())
     }
 

@@ -194,8 +194,7 @@ impl Log {
     pub(super) fn begin_sync(&mut self, server: &Arc<dyn DurabilityHost>) -> io::Result<()> {
         if self.syncer.is_none() {
             let (times, theirs) = (Arc::clone(&server.durability().aof.syncs), Arc::clone(server));
-            self.syncer =
-                Syncer::start(times, move || theirs.engine().journal.wake_sleepers()).ok();
+            self.syncer = Syncer::start(times, move || theirs.engine().journal.ring()).ok();
         }
         let (sync, writer) = self.set.begin_sync()?;
         if self.syncer.as_ref().is_none_or(|syncer| syncer.begin(&writer.file).is_err()) {

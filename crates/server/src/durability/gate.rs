@@ -352,6 +352,11 @@ impl CommitGate {
         is_later && self.waiting() > 0
     }
 
+    /// Whether a replica stands in for the disk now.
+    pub fn relies_on_replica(&self, now: Millis) -> bool {
+        now.0 < self.replica_ms.load(Ordering::Relaxed)
+    }
+
     /// The AOF cannot be written, for this reason; `None`: it can.
     pub fn set_failure(&self, reason: Option<String>) {
         let failing = reason.is_some();

@@ -175,6 +175,8 @@ impl Node {
         let is_raised = lag_max == 0 || lag_max > DEFAULTS.client_output_buffer_limit.replica.hard;
         self.budget.bounds_lag.store(is_limited && !is_raised, Relaxed);
         self.budget.first_training.configure(self.engine.settings.compression, config.maxmemory);
+        self.budget.reclaiming.wake();
+        self.defragmentation.wake();
         self.review_budget();
     }
 

@@ -12,15 +12,17 @@ use crate::system::threads;
 /// A chore keeps a slot locked for about this long at most.
 pub const HOLD: Duration = Duration::from_micros(100);
 
-/// Starts a thread that calls `chore` with this pause in between. Unparking the thread ends a pause.
+/// The pause of a thread that has nothing to do.
+pub const IDLE: Duration = Duration::from_secs(1);
+
+/// Starts a thread that calls `chore` again and again, and pauses for as long as that returns. Unparking the thread ends a pause.
 ///
 /// # Errors
 /// If the system has no thread.
 pub fn start<S: NodeHost>(
     name: &str,
-    pause: Duration,
     server: &Arc<S>,
-    mut chore: impl FnMut(&S) + Send + 'static,
+    mut chore: impl FnMut(&S) -> Duration + Send + 'static,
 ) -> io::Result<()> {
     let server = Arc::downgrade(server);
     let work = move || {
@@ -28,7 +30,7 @@ pub fn start<S: NodeHost>(
         while let Some(server) =
             server.upgrade().filter(|server| !server.node().stopping.load(Relaxed))
         {
-            chore(&server);
+            let pause = chore(&server);
             drop(server);
             std::thread::park_timeout(pause);
         }

@@ -45,7 +45,10 @@ pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
         has_new_dictionary: false,
         passes: 0,
     };
-    chores::start("compress", LOOK, server, move |server| keeper.look(server.node()))
+    chores::start("compress", server, move |server| {
+        keeper.look(server.node());
+        LOOK
+    })
 }
 
 /// What the thread remembers between two passes.

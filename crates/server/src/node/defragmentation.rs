@@ -17,7 +17,7 @@ use super::{Node, NodeHost};
 use crate::config::Config;
 use crate::system::clock::Instant;
 
-/// Between two looks at the heap.
+/// Between two looks at a heap that is worth defragmenting.
 const LOOK: Duration = Duration::from_millis(100);
 /// An empty chunk may be needed again soon, so they are looked for only this often.
 const RELEASE_EVERY: Duration = Duration::from_secs(1);
@@ -50,6 +50,10 @@ impl Defragmentation {
     /// Asks for a pass at once and without pauses, if `activedefrag` is on.
     pub(super) fn hurry(&self) {
         self.hurries.fetch_add(1, Relaxed);
+        self.wake();
+    }
+
+    pub(super) fn wake(&self) {
         self.thread.get().into_iter().for_each(Thread::unpark);
     }
 
@@ -76,7 +80,11 @@ impl Defragmentation {
 /// If the system has no thread.
 pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
     let mut watch = Watch { released: (Instant::now(), [0; 2]), futile: None };
-    chores::start("defrag", LOOK, server, move |server| watch.look(server.node()))
+    chores::start("defrag", server, move |server| {
+        watch.look(server.node());
+        let is_wasteful = effort(&server.node().config(), larder_heap::usage(), 0).is_some();
+        if is_wasteful && watch.futile.is_none() { LOOK } else { chores::IDLE }
+    })
 }
 
 fn waste(usage: Usage) -> usize {

@@ -22,18 +22,20 @@ use larder_base::time::Millis;
 use parking_lot::Mutex;
 
 use super::memory::AllocatorFigures;
-use super::{Node, NodeHost};
+use super::{Node, NodeHost, chores};
 use crate::system::clock::Instant;
 use crate::system::resident;
 use crate::system::threads;
 
-/// Between two looks while memory changes or much of it is free, and otherwise.
+/// Between two looks while memory changes or much of it is free, and between two readings after small changes.
 const LOOK_SOON: Duration = Duration::from_millis(5);
-const LOOK_LATER: Duration = Duration::from_millis(100);
+const LOOK_LATER: Duration = Duration::from_millis(90);
 /// Defragmenting a large heap takes long. So after this time writes go on until memory has grown by another half allowance.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// A smaller change is not worth asking the allocator for its figures.
 const CHANGE_MIN: usize = 1 << 20;
+/// A smaller change of the resident memory lets the threads sleep, and the workers skip their check.
+const DRIFT_MIN: usize = 128 << 10;
 /// About what the allocators keep for a busy worker, and cannot return.
 const WORKER_BYTES: usize = 192 << 10;
 /// All threads together may keep this part of the budget for working memory in their allocator caches.
@@ -52,6 +54,8 @@ pub struct Reclaiming {
     is_alert: AtomicBool,
     /// How often the threads were asked to flush their allocator caches.
     flushes: AtomicU64,
+    /// The used and the resident bytes when [`tick`] last woke the threads.
+    noticed: Mutex<[usize; 2]>,
     thread: OnceLock<Thread>,
 }
 
@@ -87,12 +91,35 @@ impl Reclaiming {
         (alarm.checked.replace(now) != Some(now)).then_some(*alarm)
     }
 
-    fn wake(&self) {
+    pub(super) fn wake(&self) {
         self.thread.get().into_iter().for_each(Thread::unpark);
     }
 }
 
-/// A worker's part, which is due once in a millisecond. It holds no slot.
+/// Wakes the threads that tend the memory if that has changed, so that they need no quick timers of their own. The main thread calls
+/// it ten times a second.
+pub fn tick(node: &Node) {
+    let shared = &node.budget.reclaiming;
+    let (present, mut noticed) =
+        ([(node.memory.used)(), resident::bytes().unwrap_or(0)], shared.noticed.lock());
+    if present.iter().zip(*noticed).any(|(now, before)| now.abs_diff(before) >= DRIFT_MIN) {
+        *noticed = present;
+        shared.wake();
+        node.defragmentation.wake();
+    }
+}
+
+/// [`assist`] in the middle of a loop turn, if enough has been evicted since the caller's last check.
+pub fn assist_after_evictions(node: &Node, now: Millis) {
+    thread_local!(static SEEN: Cell<usize> = const { Cell::new(0) });
+    let freed = node.budget.reclaiming.freed.load(Relaxed);
+    if !(SEEN.get()..SEEN.get() + DRIFT_MIN).contains(&freed) {
+        SEEN.set(freed);
+        assist(node, now);
+    }
+}
+
+/// A worker's part, which is due after each millisecond of work. It holds no slot.
 pub fn assist(node: &Node, now: Millis) {
     flush_cache_if_asked(node);
     let shared = &node.budget.reclaiming;
@@ -135,7 +162,7 @@ pub fn start<S: NodeHost>(server: &Arc<S>) -> io::Result<()> {
                 node.review_budget();
             }
             drop(server);
-            std::thread::park_timeout(if is_alert { LOOK_SOON } else { LOOK_LATER });
+            std::thread::park_timeout(if is_alert { LOOK_SOON } else { chores::IDLE });
         }
     };
     let thread = threads::spawn("reclaim", work)?;
@@ -224,9 +251,16 @@ impl Watch {
         let change = (node.memory.used)().abs_diff(self.last.used) + freed.load(Relaxed);
         // One kind of working memory can replace another without a change in the sum.
         let is_tight = change > 0 && node.ledger.total() > node.ledger.part(2);
-        let may_differ = change > 0 || self.last.excess > allowance(maxmemory);
-        let is_due =
-            is_tight || may_differ && self.read_at.is_none_or(|at| at.elapsed() >= LOOK_LATER);
+        let drift =
+            || resident::bytes().zip(self.last.process).map(|(now, then)| now.abs_diff(then));
+        let may_differ = || {
+            drift().map_or(change > 0, |bytes| bytes >= DRIFT_MIN)
+                || self.last.excess > allowance(maxmemory)
+        };
+        let has_other_limit = alarm.lock().is_none_or(|it| it.maxmemory != maxmemory);
+        let is_due = is_tight
+            || has_other_limit
+            || self.read_at.is_none_or(|at| at.elapsed() >= LOOK_LATER) && may_differ();
         if change >= CHANGE_MIN || is_due || is_alarmed {
             freed.store(0, Relaxed);
             (self.last, self.read_at) = (Reading::take(node, maxmemory), Some(Instant::now()));

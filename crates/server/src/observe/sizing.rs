@@ -13,8 +13,10 @@ use crate::observe::metric::Unit::{Bytes, Number, Ratio};
 use crate::observe::metric::Value::{Count, Decimal};
 use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::server::Server;
+use crate::system::clock::Instant;
 
 const TURN: Duration = Duration::from_millis(100);
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// At about 0.4 microseconds each, these take 1 % of a core.
 const ACCESSES_PER_TURN: usize = 2500;
 /// Below this limit the estimator's own memory would matter.
@@ -30,7 +32,8 @@ const WORKER_BYTES: usize = 1 << 20;
 /// If the system has no thread.
 pub fn start(server: &Arc<Server>) -> io::Result<()> {
     let (mut estimator, mut reads_before) = (None::<Estimator>, [0; 2]);
-    chores::start("estimate", TURN, server, move |server| {
+    let mut active = (0, Instant::now());
+    chores::start("estimate", server, move |server| {
         let (maxmemory, sampler) =
             (server.node.maxmemory.load(Relaxed), server.node.engine.keyspace.sampler());
         if maxmemory < MAXMEMORY_MIN {
@@ -38,7 +41,7 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
                 sampler.stop();
                 *server.node.evictions.hit_ratios.lock() = None;
             }
-            return;
+            return chores::IDLE;
         }
         let (totals, _) = server.reports.totals(server.applier_number());
         let reads = [totals.stats.hits, totals.stats.misses];
@@ -64,6 +67,11 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
         let new = [hits.saturating_sub(hits_before), misses.saturating_sub(misses_before)];
         estimator.turn(sampler, new, conditions);
         *server.node.evictions.hit_ratios.lock() = estimator.hit_ratios();
+        let accesses = hits + misses + totals.stats.dirty;
+        if accesses != active.0 {
+            active = (accesses, Instant::now());
+        }
+        if active.1.elapsed() < IDLE_AFTER { TURN } else { chores::IDLE }
     })
 }
 

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use larder_store::DbIndex;
 use larder_store::eviction::census::{Census, Exempt, KeptTotals};
 
 use crate::node::chores;
@@ -18,7 +19,11 @@ const REVIEW_PAUSE: Duration = Duration::from_secs(1);
 /// Compression changes sizes without changing a key. So a walk is also due once memory has changed by this fraction.
 const MEMORY_CHANGE_SHARE: usize = 16;
 
-/// Walks through the keys whenever they have changed.
+/// After few changes, the next walk waits so long for each key. That keeps it near a thousandth of a core.
+const REST_PER_KEY: Duration = Duration::from_micros(250);
+const REST_MAX: Duration = Duration::from_mins(10);
+
+/// Walks through the keys when they have changed.
 #[derive(Default)]
 struct Surveyor {
     exempt: Exempt,
@@ -26,6 +31,7 @@ struct Surveyor {
     /// The counts of changes, and the memory in use, when the last walk began.
     changes: [u64; 2],
     memory: usize,
+    ended: Option<Instant>,
 }
 
 impl Surveyor {
@@ -34,8 +40,16 @@ impl Surveyor {
         // Loading adds keys without counting them as modifications.
         let changes = [totals.stats.dirty, server.node.engine.keyspace.total_turnover()];
         let memory = (server.node.memory.estimate)();
-        let has_changed =
-            changes != self.changes || memory.abs_diff(self.memory) > memory / MEMORY_CHANGE_SHARE;
+        let keyspace = &server.node.engine.keyspace;
+        let keys: usize =
+            (0..=u8::MAX).take(keyspace.databases()).map(|db| keyspace.len(DbIndex(db))).sum();
+        let rest = REST_PER_KEY.saturating_mul(keys.try_into().unwrap_or(u32::MAX)).min(REST_MAX);
+        // In a full cache, unevictable data grows only by evicting other keys.
+        let is_due = changes[1].abs_diff(self.changes[1]) > keys as u64 / 4
+            || self::totals(server).unevictable_bytes() > server.node.config().maxmemory / 2
+            || self.ended.is_none_or(|at| at.elapsed() >= rest);
+        let has_changed = changes != self.changes && is_due
+            || memory.abs_diff(self.memory) > memory / MEMORY_CHANGE_SHARE;
         if has_changed && self.walk.is_none() {
             (self.walk, self.changes, self.memory) = (Some(Census::default()), changes, memory);
         }
@@ -55,7 +69,7 @@ impl Surveyor {
             && let Some(totals) = walk.step(&engine.keyspace, &self.exempt)
         {
             *server.node.evictions.kept.lock() = totals;
-            self.walk = None;
+            (self.walk, self.ended) = (None, Some(Instant::now()));
         }
     }
 }
@@ -71,7 +85,7 @@ fn evicts(server: &Server) -> bool {
 /// If the system has no thread.
 pub fn start(server: &Arc<Server>) -> io::Result<()> {
     let (mut surveyor, mut due) = (Surveyor::default(), Instant::now());
-    chores::start("census", STEP_PAUSE, server, move |server| {
+    chores::start("census", server, move |server| {
         if Instant::now() >= due {
             due = Instant::now() + REVIEW_PAUSE;
             surveyor.begin_if_changed(server);
@@ -79,6 +93,7 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
             engine.keyspace.age_by_uses(&engine.settings, crate::system::clock::now());
         }
         surveyor.step(server);
+        if surveyor.walk.is_some() { STEP_PAUSE } else { REVIEW_PAUSE }
     })
 }
 

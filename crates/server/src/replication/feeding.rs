@@ -40,6 +40,8 @@ use sharing::Waiting;
 
 /// How long a thread sleeps before it looks around.
 const LOOK: Duration = Duration::from_millis(100);
+/// The same for a thread that is woken whenever it is needed.
+const LOOK_SELDOM: Duration = Duration::from_secs(1);
 /// The same while the journal grows for a replica that takes nothing.
 const LOOK_SOON: Duration = Duration::from_millis(3);
 /// What threads other than the workers record within this time is sent together.
@@ -445,7 +447,9 @@ impl<'s> ReplicaSender<'s> {
                     {
                         return Err(End::Stopping);
                     }
-                    journal.stand_by(before, LOOK);
+                    let is_steady = self.replica.keeping_up.lasts(2000).is_some()
+                        && !self.server.node().is_stopping();
+                    journal.stand_by(before, if is_steady { LOOK_SELDOM / 2 } else { LOOK });
                 }
                 // In no-loss mode, replies may be waiting for the next bytes.
                 Pushed::All if self.replica.credentials.is_none() => std::thread::sleep(PAUSE),
@@ -635,7 +639,9 @@ fn listen(server: &dyn ReplicationHost, replica: &Replica, input: Vec<u8>) {
                 replica.note_heard(now());
                 input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
             }
-            ReadOutcome::WouldBlock => replica.client.connection.stream.wait(Until::Readable, LOOK),
+            ReadOutcome::WouldBlock => {
+                replica.client.connection.stream.wait(Until::Readable, LOOK_SELDOM)
+            }
             ReadOutcome::Closed | ReadOutcome::Failed(_) => break,
         }
     }

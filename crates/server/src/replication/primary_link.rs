@@ -449,7 +449,11 @@ impl<'s, 'a> Call<'s, 'a> {
                 }
                 let at_most = if wire.counts_synced && wire.link.awaits_disk() {
                     SYNC_LOOK
-                } else if wire.link.owes_acknowledgement() || wire.deferred.is_some() {
+                } else if !wire.is_awaited
+                    && let Some(ack) = &mut wire.deferred
+                {
+                    ack.begin_sleep()
+                } else if wire.link.owes_acknowledgement() {
                     Duration::from_millis(ACK_GAP_MS.unsigned_abs())
                 } else {
                     LOOK

@@ -69,7 +69,7 @@ impl Server {
         }
         if self.node.ledger.is_review_due(now) {
             self.review_working_memory();
-            reclaiming::assist(&self.node, now);
+            reclaiming::assist_after_evictions(&self.node, now);
             if !self.node.is_out_of_memory() {
                 return true;
             }

@@ -18,6 +18,7 @@ use crate::dispatch::running::can_run_twice;
 use crate::node::client_slots::WorkerState;
 use crate::node::reclaiming;
 use crate::server::leaving::Reason;
+use crate::system::clock::Ticks;
 use crate::working_memory::charge::Need;
 use crate::working_memory::victims::Verdict;
 use crate::working_memory::{Account, Ledger, SMALL_BYTES};
@@ -51,6 +52,8 @@ pub(super) struct MemoryQueue {
     /// The bytes of its statistics of commands and its candidates for eviction at the last tick.
     tables: usize,
     charged_at: Option<Millis>,
+    /// The time that all its turns had taken when it last checked the resident memory.
+    checked_nanos: u64,
 }
 
 impl MemoryQueue {
@@ -209,7 +212,12 @@ impl Worker {
                 self.spare_out.clear();
                 self.batch.drop_spares();
             }
-            reclaiming::assist(node, self.now);
+            // Touching new pages takes time, so a worker that has mostly slept has added few.
+            let worked = state.stats.turn_nanos + Ticks::now().nanos_since(self.begun);
+            if worked.abs_diff(self.queues.memory.checked_nanos) >= 1_000_000 {
+                self.queues.memory.checked_nanos = worked;
+                reclaiming::assist(node, self.now);
+            }
             self.charge_buffers();
         }
         (self.server.node.memory.set_working)(false);

@@ -27,6 +27,8 @@ pub(super) struct DeferredAck {
     last_read: Instant,
     delay: Duration,
     silence: Duration,
+    /// For how long the reader has meant to sleep since its last read.
+    sleep: Duration,
 }
 
 impl DeferredAck {
@@ -39,6 +41,7 @@ impl DeferredAck {
             last_read: now,
             delay,
             silence,
+            sleep: Duration::ZERO,
         }
     }
 
@@ -57,8 +60,16 @@ impl DeferredAck {
         self.is_urgent || self.silence >= SILENCE || self.delay >= DELAY_MAX
     }
 
+    /// How long the reader may wait for data. That wait counts in full, because data would end it.
+    pub fn begin_sleep(&mut self) -> Duration {
+        self.sleep = SILENCE.saturating_sub(self.silence);
+        self.sleep
+    }
+
     fn advance(&mut self, now: Instant) {
-        let step = STEP_MAX.min(now - std::mem::replace(&mut self.last_read, now));
+        let step = STEP_MAX
+            .max(std::mem::take(&mut self.sleep))
+            .min(now - std::mem::replace(&mut self.last_read, now));
         self.delay += step;
         self.silence += step;
     }
