@@ -32,6 +32,8 @@ const LOOK_SOON: Duration = Duration::from_millis(5);
 const LOOK_LATER: Duration = Duration::from_millis(90);
 /// Defragmenting a large heap takes long. So after this time writes go on until memory has grown by another half allowance.
 const HOLD_MAX: Duration = Duration::from_secs(1);
+/// A large node spreads that wait over steps of this much growth, so that no single write waits long.
+const STEP_BYTES: usize = 8 << 20;
 /// A smaller change is not worth asking the allocator for its figures.
 const CHANGE_MIN: usize = 1 << 20;
 /// A smaller change of the resident memory lets the threads sleep, and the workers skip their check.
@@ -234,6 +236,10 @@ struct Watch {
     settled: usize,
     /// The excess that nothing could return, for which writes do not wait again.
     tolerated: usize,
+    /// The last wait ended because its time was over.
+    is_pacing: bool,
+    /// The size of the heap when these waits last asked for a pass of defragmentation.
+    held_before_pass: usize,
 }
 
 impl Watch {
@@ -285,12 +291,16 @@ impl Watch {
         let (Reading { resident, excess, .. }, allowance) = (self.last, allowance(maxmemory));
         self.tolerated = self.tolerated.min(excess.saturating_sub(allowance));
         self.settled = self.settled.min(resident);
-        if excess <= allowance || resident < self.settled + allowance / 2 {
+        self.is_pacing &= excess > self.excess_max(node, maxmemory);
+        let (grown, half) = (resident - self.settled, allowance / 2);
+        if excess <= allowance || grown < if self.is_pacing { half.min(STEP_BYTES) } else { half } {
             return;
         }
         if excess > self.excess_max(node, maxmemory) {
             hold_writes(node, true);
-            self.catch_up(node, maxmemory);
+            let step = if self.is_pacing { grown } else { STEP_BYTES };
+            let at_most = HOLD_MAX.mul_f64(step.min(half) as f64 / half as f64);
+            self.is_pacing = !self.catch_up(node, maxmemory, at_most);
             hold_writes(node, false);
         } else {
             self.purge(node, maxmemory);
@@ -305,32 +315,36 @@ impl Watch {
         self.last = Reading::take(node, maxmemory);
     }
 
-    /// Waits until enough has returned, nothing more can, or the time is over.
-    fn catch_up(&mut self, node: &Node, maxmemory: usize) {
+    /// Waits until enough has returned, or nothing more can. Returns false if the time runs out first.
+    fn catch_up(&mut self, node: &Node, maxmemory: usize, at_most: Duration) -> bool {
         let (begun, allowance) = (Instant::now(), allowance(maxmemory));
-        let mut held_before_pass = usize::MAX;
-        while begun.elapsed() < HOLD_MAX && !node.is_stopping() {
+        if !self.is_pacing {
+            self.held_before_pass = usize::MAX;
+        }
+        while begun.elapsed() < at_most && !node.is_stopping() {
             let is_under_way = is_freeing(node) || node.defragmentation.is_hurried();
             self.purge(node, maxmemory);
             if self.last.excess + allowance / 2 <= self.excess_max(node, maxmemory) {
-                return node.defragmentation.relax();
+                node.defragmentation.relax();
+                return true;
             }
             if !is_under_way {
                 let heap = larder_heap::usage();
                 // Large values do not fit into small holes, so one pass may leave much for the next.
-                if heap.held + allowance / 4 > held_before_pass
+                if heap.held + allowance / 4 > self.held_before_pass
                     || heap.held < heap.used + allowance / 2
                 {
                     self.tolerated = self.last.excess - allowance;
-                    return;
+                    return true;
                 }
-                held_before_pass = heap.held;
+                self.held_before_pass = heap.held;
                 node.defragmentation.hurry();
             }
             std::thread::sleep(LOOK_SOON);
             // A worker may have ended the throttle just as it began.
             node.review_budget();
         }
+        false
     }
 }
 
