@@ -385,7 +385,7 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
     let addresses: Vec<Address> = nodes.iter().map(|node| node.address.clone()).collect();
     steps::await_quiet(session, &addresses);
     for old in nodes {
-        let (node, _) = session.pool.inspect_alone(&old.address)?;
+        let (node, state) = session.pool.inspect_alone(&old.address)?;
         if node.id != old.id || !node.slots.is_empty() {
             return Err(Failure::passing(format!(
                 "Node {} has changed its ID or gained slots.",
@@ -396,8 +396,10 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
         session.insist(&old.address, &["CLUSTER", "RESET", "HARD"], |it| {
             it.contains("containing keys")
         })?;
-        // A node of version 0.1 stays its region when it is reset.
-        if let Some(settings) = region_at(&mut session.pool, &old.address)? {
+        // A node of version 0.1 stays its region when it is reset. A later one may be discarding its users now, which closes
+        // this connection.
+        let is_old = state.info.is_some_and(|it| it.text("larder_version").starts_with("0.1."));
+        if is_old && let Some(settings) = region_at(&mut session.pool, &old.address)? {
             let left = Settings { epoch: settings.epoch + 1, ..settings.left() };
             session.pool.call(&old.address, &["REGION", "CONFIGURE", &left.to_string()])?;
         }
