@@ -216,6 +216,7 @@ aof-load-truncated: {"pattern":"yes|no"}
 aof-use-rdb-preamble: {"pattern":"yes|no"}
 aof-timestamp-enabled: {"pattern":"yes|no"}
 aof-checksum-enabled: {"fileOnly":true,"pattern":"yes|no"}
+aof-rely-on-replicas: {"pattern":"yes|no"}
 aof-disable-auto-gc: {"pattern":"yes|no"}
 slaveof: {"fileOnly":true}
 replicaof: {"fileOnly":true}
@@ -294,6 +295,7 @@ cluster-announce-bus-port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","6
 cluster-preferred-endpoint-type: {"pattern":"ip|hostname|unknown-endpoint"}
 cluster-blacklist-ttl: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 cluster-slot-stats-enabled: {"pattern":"yes|no|cpu|net|cpu net|net cpu"}
+cluster-restart-wait: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 cluster-manual-failover-timeout: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 slot-migration-max-failover-repl-bytes: {"pattern":"-?[0-9]+","range":["-1","9223372036854775807"]}
 cluster-slot-migration-log-max-len: {"pattern":"-?[0-9]+","range":["0","2147483647"]}

@@ -640,7 +640,7 @@ fn listen(server: &dyn ReplicationHost, replica: &Replica, input: Vec<u8>) {
                 input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
             }
             ReadOutcome::WouldBlock => {
-                replica.client.connection.stream.wait(Until::Readable, LOOK_SELDOM)
+                replica.client.connection.stream.wait(Until::Readable, LOOK_SELDOM);
             }
             ReadOutcome::Closed | ReadOutcome::Failed(_) => break,
         }
