@@ -26,7 +26,7 @@ pub enum DownReason {
     /// Less than a majority of the primaries with slots can be reached.
     Minority,
     /// This node itself stood still for longer than half of the node timeout. It must hear a majority again first,
-    /// since it may have been replaced meanwhile.
+    /// since it may have been replaced meanwhile. A primary that has voted for its successor is in the same doubt.
     StoodStill,
     /// This primary started without data, or with less than a replica has. Such a replica is to take over.
     LostData,

@@ -227,7 +227,9 @@ impl Core {
     }
 
     fn election_ms(&self) -> i64 {
-        self.timeout().max(ELECTION_MS_MIN)
+        // Keepers with slow disks need longer, and a new election would discard their promises.
+        let doublings = if self.has_keepers() { self.lost_elections.min(LOSSES_MAX) } else { 0 };
+        self.timeout().max(ELECTION_MS_MIN).saturating_mul(1 << doublings)
     }
 
     /// A shard that was to elect first has done so: those behind it need not wait for the rest of its time. Where hundreds of primaries

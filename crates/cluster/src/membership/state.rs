@@ -77,7 +77,8 @@ impl Core {
     #[must_use]
     pub fn deadline(&self) -> Millis {
         match self.availability.state {
-            _ if self.is_stepping_aside() => return Millis(i64::MIN),
+            // The replica waits for the pause. Until then, the last writes must get their replies, or clients would repeat them.
+            _ if self.is_stepping_aside() && self.data.writes_paused => return Millis(i64::MIN),
             // What ran before a slot lost its owner was right to run.
             ClusterState::Ok | ClusterState::Down(DownReason::SlotsUncovered) => {}
             ClusterState::Down(_) => return Millis(i64::MIN),
@@ -301,6 +302,14 @@ impl Core {
         }
     }
 
+    /// On slow disks, the keepers' decision can outlast the pause of a planned failover. Writes after that pause would be lost,
+    /// except in no-loss mode, where they wait for the successor anyway.
+    fn awaits_late_decision(&self) -> bool {
+        self.keeping.agent.has_accepted_successor()
+            && !self.manual.is_running()
+            && !self.is_guarded()
+    }
+
     /// Recomputes whether this node serves.
     pub(super) fn update_state(&mut self) {
         let reachable =
@@ -324,6 +333,7 @@ impl Core {
             _ if self.has_lost_data() => ClusterState::Down(DownReason::LostData),
             _ if self.availability.in_minority => ClusterState::Down(DownReason::Minority),
             Some((_, reason)) => ClusterState::Down(reason),
+            None if self.awaits_late_decision() => ClusterState::Down(DownReason::StoodStill),
             None if uncovered && self.settings.require_full_coverage || !majority => {
                 ClusterState::Down(DownReason::SlotsUncovered)
             }

@@ -37,6 +37,8 @@ pub struct SimNode {
     pub disk: Option<String>,
     /// Until when nodes.conf cannot be written.
     pub disk_full_until: i64,
+    /// How long each save of nodes.conf takes.
+    pub save_ms: i64,
     /// While the bus thread waits for that: the core's table and deadline, as the workers were last told.
     pub stalled: Option<(Arc<RoutingTable>, Millis)>,
     /// The table of the last [`Action::Route`](crate::membership::Action::Route).
@@ -100,6 +102,7 @@ impl SimNode {
             life: 0,
             disk: None,
             disk_full_until: 0,
+            save_ms: 0,
             stalled: None,
             table: Arc::new(RoutingTable::empty()),
             refuses: false,
@@ -187,7 +190,7 @@ impl SimNode {
             has_unreplicated_writes: self.has_unreplicated_writes,
             has_stale_files: self.has_stale_files,
             primary_reached: self.primary_reached,
-            cannot_save: self.unsaved.is_some(),
+            cannot_save: self.unsaved.is_some() && self.save_ms == 0,
             disk_fault_ms: self
                 .disk_fault_since
                 .filter(|_| now < self.disk_full_until)

@@ -6,7 +6,7 @@ use super::crashes::{
 use super::data::Data;
 use super::scenarios::for_each_seed;
 use super::world::World;
-use crate::membership::Command;
+use crate::membership::{Command, FailoverKind};
 use crate::replication::SyncState;
 
 const TIMEOUT: i64 = 3000;
@@ -257,5 +257,42 @@ fn bad_disks_beside_other_faults_never_give_a_shard_two_primaries() {
         watch(&mut world, 30_000)?;
         world.check_coverage()?;
         world.check_account()
+    });
+}
+
+/// One shard with keepers, in which one node or all three need up to five seconds for each save.
+fn with_slow_disks(seed: u64, print: bool) -> World {
+    let mut world = with_aof(4 * seed + 1, print);
+    let save_ms = 200 + world.rng.below(4800).cast_signed();
+    for (node, number) in world.nodes.iter_mut().zip(0..) {
+        node.save_ms = if [number, 3].contains(&(seed % 4)) { save_ms } else { 0 };
+    }
+    world
+}
+
+#[test]
+fn keepers_with_slow_disks_replace_a_crashed_primary() {
+    for_each_seed(24, |seed, print| {
+        let mut world = with_slow_disks(seed, print);
+        crash(&mut world);
+        let save_ms = world.nodes[1].save_ms.max(world.nodes[2].save_ms);
+        for _ in 0..(TIMEOUT + 30 * save_ms) / 100 {
+            watch(&mut world, 100)?;
+            if successor(&world).is_some() {
+                return Ok(());
+            }
+        }
+        Err(format!("no replica has taken over with saves of {save_ms} ms"))
+    });
+}
+
+#[test]
+fn a_planned_failover_on_slow_disks_loses_nothing() {
+    for_each_seed(24, |seed, print| {
+        let mut world = with_slow_disks(seed, print);
+        world.command(1, Command::Failover(FailoverKind::Coordinated));
+        world.run_until(world.now + 40_000);
+        world.nodes.iter_mut().for_each(|node| node.save_ms = 0);
+        check_no_loss(&mut world)
     });
 }

@@ -369,7 +369,10 @@ impl World {
             let this = &mut self.nodes[node];
             let Some(core) = this.core.as_mut().filter(|_| this.stalled.is_none()) else { return };
             let Some(action) = core.poll() else { return };
-            if is_disk_full && let Action::Persist { text, is_awaited, .. } = action {
+            if (is_disk_full || this.save_ms > 0)
+                && let Action::Persist { text, is_awaited, .. } = action
+            {
+                this.disk_full_until = this.disk_full_until.max(self.now + this.save_ms);
                 this.stalled =
                     (is_awaited || this.is_old).then(|| (core.routing(), core.deadline()));
                 this.unsaved = Some(text);

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use larder_base::time::Millis;
+
 use super::{Agent, Output};
 use crate::node_id::NodeId;
 use crate::roster::message::Message;
@@ -13,6 +15,10 @@ const REPEAT_MS: i64 = 100;
 /// The unit of the random delay after a lost attempt. It doubles with each further loss.
 const BACKOFF_MS: u64 = 25;
 const DOUBLINGS_MAX: u32 = 4;
+/// A decision takes this many saves in a row: a promise and an acceptance, by the proposer and then by the other keepers.
+const SAVES: i64 = 4;
+/// A rival gets at most so many node timeouts for them.
+const YIELD_TIMEOUTS_MAX: i64 = 5;
 /// The numbers that a roster without a decision skips. It then also replaces those that the lost keepers chose unnoticed.
 const UNNOTICED_MAX: u64 = 1000;
 
@@ -24,6 +30,8 @@ pub(super) struct Deciding {
     /// When to begin an attempt at the earliest, or to repeat its messages.
     due: i64,
     losses: u32,
+    /// When the last attempt began. Unlike the other times, this one is on the real clock, which also runs during a save.
+    begun: Millis,
     /// When this keeper last accepted a value.
     accepted_at: i64,
     /// This node has sent a value of its own, which may still be chosen. It goes on until it knows the next roster.
@@ -46,6 +54,15 @@ impl Agent {
             return Vec::new();
         };
         attempt.keepers(roster).iter().filter(|id| !attempt.votes.contains(id)).copied().collect()
+    }
+
+    /// Whether this primary, as a keeper, has accepted another primary for its shard. That may be chosen at any moment.
+    #[must_use]
+    pub fn has_accepted_successor(&self) -> bool {
+        let successor = self.saved.acceptor.accepted.as_ref().and_then(|proposal| {
+            Some(proposal.roster.entry(self.roster()?.led_by(self.me)?.shard)?.primary)
+        });
+        successor.is_some_and(|node| node != self.me)
     }
 
     /// Writes the last roster without a decision, on an operator's word that most keepers are gone for good.
@@ -73,6 +90,7 @@ impl Agent {
                 deciding.round = seen.saturating_add(1);
                 let ballot = Ballot { round: deciding.round, process: self.process };
                 deciding.attempt = Some(Attempt::new(ballot));
+                deciding.begun = self.facts.now;
             }
             self.ask_keepers();
         }
@@ -210,9 +228,13 @@ impl Agent {
     fn give_way(&mut self, higher: Ballot) {
         let deciding = &mut self.deciding;
         let range = BACKOFF_MS << deciding.losses.min(DOUBLINGS_MAX);
+        // On slow disks, two proposers would outbid each other for ever. The lost attempt shows how long a save takes. After
+        // a first loss there may be no rival, but only an old promise.
+        let took = if deciding.losses > 0 { self.facts.now.since(deciding.begun) } else { 0 };
+        let yielded = (took * SAVES).min(self.facts.timeout_ms.saturating_mul(YIELD_TIMEOUTS_MAX));
         deciding.attempt = None;
         deciding.round = deciding.round.max(higher.round);
         deciding.losses = deciding.losses.saturating_add(1);
-        deciding.due = self.awake + (range + self.rng.below(range)).cast_signed();
+        deciding.due = self.awake + yielded + (range + self.rng.below(range)).cast_signed();
     }
 }
