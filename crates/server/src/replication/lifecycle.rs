@@ -107,6 +107,8 @@ fn review_replicas(server: &dyn ReplicationHost) {
     }
     let time_left = in_sync.review(&replication.replicas, end, uptime_ms());
     drop(in_sync);
+    // The replicas' disks may hang too, and then a write would not even survive the end of the processes.
+    let time_left = time_left.filter(|_| durability.aof.hangs_ms().is_none());
     // A replica shows only writes that its primary has too.
     let time_left = if follows { Some(LAG_MS_MAX) } else { time_left };
     let time_left = time_left.filter(|_| node.config().aof_rely_on_replicas);
