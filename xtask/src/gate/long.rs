@@ -438,7 +438,7 @@ pub const LONG: Tier = Tier {
                  full-disk",
                 ),
                 Check("outages"),
-Check("sweeps"),
+                Check("sweeps"),
             ],
         )
         .at(Timed),

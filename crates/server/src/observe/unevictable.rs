@@ -21,7 +21,8 @@ const MEMORY_CHANGE_SHARE: usize = 16;
 
 /// After few changes, the next walk waits so long for each key. That keeps it near a thousandth of a core.
 const REST_PER_KEY: Duration = Duration::from_micros(250);
-const REST_MAX: Duration = Duration::from_mins(10);
+/// The tools consult the count before they take the protection from a group of keys.
+const REST_MAX: Duration = Duration::from_mins(1);
 
 /// Walks through the keys when they have changed.
 #[derive(Default)]
