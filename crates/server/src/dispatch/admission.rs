@@ -213,7 +213,9 @@ impl Gate {
             Gate::Cluster => {
                 let is_alone = attempt == Attempt::Resumed;
                 let verdict = routing::of_request(server, session, request, now, is_alone)
-                    .map_err(|rejection| routing::wait_or_refuse(server, rejection))?;
+                    .map_err(|rejection| {
+                        routing::wait_or_refuse(server, session, entry, rejection)
+                    })?;
                 if matches!(verdict, Verdict::Forwarded) {
                     gates::check_cluster_known(server)?;
                 }

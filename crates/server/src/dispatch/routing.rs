@@ -85,10 +85,18 @@ pub fn of_request(
 
 /// After a short pause of the process, a request waits for the round trip that confirms this node's role.
 #[cold]
-pub(super) fn wait_or_refuse(server: &Server, rejection: Rejection) -> Stop {
+pub(super) fn wait_or_refuse(
+    server: &Server,
+    session: &Session,
+    entry: Entry,
+    rejection: Rejection,
+) -> Stop {
     let is_down =
         matches!(rejection, Rejection::Unserved(Unserved::Down | Unserved::DownForWrites));
-    if is_down && server.cluster.is_waking() {
+    if is_down
+        && server.cluster.is_waking()
+        && !forwarding::has_missed_primary(server, session, entry)
+    {
         Stop::Wait(Wait::Background)
     } else {
         rejection.into()
