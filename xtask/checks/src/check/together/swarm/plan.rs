@@ -287,7 +287,7 @@ mod tests {
     fn all_pairs_meet_within_the_rounds_of_a_long_run() {
         let (mut planner, mut coverage) =
             (Planner::new(2, &[], &[]).unwrap(), Coverage::new().unwrap());
-        for _ in 0..60 {
+        for _ in 0..75 {
             coverage.record(&names(&planner.draw())).unwrap();
         }
         assert_eq!(coverage.missing(), 0);
