@@ -247,7 +247,7 @@ impl<D: Disk> LogSet<D> {
     /// Hands bytes over that end at `mark`: whole commands, a transaction not necessarily.
     ///
     /// # Errors
-    /// As the disk has them; then it must be mended.
+    /// The disk fails. The caller must then repair the file.
     pub fn append(&mut self, bytes: &[u8], mark: u64) -> io::Result<()> {
         let most = self.gather;
         if bytes.len() >= most {
@@ -265,7 +265,7 @@ impl<D: Disk> LogSet<D> {
     /// Hands over the note that what follows is this history from `mark` on, where notes are written.
     ///
     /// # Errors
-    /// As the disk has them; then it must be mended.
+    /// The disk fails. The caller must then repair the file.
     pub fn place(&mut self, history: &str, mark: u64) -> io::Result<()> {
         match self.seed {
             Some(_) => self.append(&place_line(history, mark), mark),
@@ -276,7 +276,7 @@ impl<D: Disk> LogSet<D> {
     /// Writes what was handed over, to where the end of this process does not harm it.
     ///
     /// # Errors
-    /// As the disk has them; then it must be mended.
+    /// The disk fails. The caller must then repair the file.
     pub fn flush(&mut self) -> io::Result<()> {
         let notes = self.seed.is_some();
         let current = self.current()?;
@@ -289,7 +289,7 @@ impl<D: Disk> LogSet<D> {
     /// Forces everything that was handed over to disk; returns the mark that is lasting.
     ///
     /// # Errors
-    /// As the disk has them; then it must be mended.
+    /// The disk fails. The caller must then repair the file.
     pub fn sync(&mut self) -> io::Result<u64> {
         self.flush()?;
         let current = self.current()?;
@@ -301,7 +301,7 @@ impl<D: Disk> LogSet<D> {
     /// only hand over and flush: a failed write-back is reported to just one of two concurrent syncs.
     ///
     /// # Errors
-    /// As the disk has them; then it must be mended.
+    /// The disk fails. The caller must then repair the file.
     pub fn begin_sync(&mut self) -> io::Result<(RunningSync, &D::Writer)> {
         self.flush()?;
         let current = self.current()?;
@@ -311,7 +311,7 @@ impl<D: Disk> LogSet<D> {
     /// Takes the result of that sync, and returns the mark that is lasting.
     ///
     /// # Errors
-    /// That of the sync; then it must be mended.
+    /// The sync has failed. The caller must then repair the file.
     pub fn end_sync(&mut self, sync: RunningSync, result: io::Result<()>) -> io::Result<u64> {
         let current = self.current()?;
         result.inspect_err(|_| current.health = Health::Unsynced)?;
@@ -323,7 +323,7 @@ impl<D: Disk> LogSet<D> {
     /// sync say less.
     ///
     /// # Errors
-    /// As the disk has them; then it must be mended.
+    /// The disk fails. The caller must then repair the file.
     pub fn confirm(&mut self) -> io::Result<()> {
         if self.seed.is_none() {
             return Ok(());
