@@ -9,7 +9,6 @@ use std::path::Path;
 use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
-use larder_cluster::membership::Lasting;
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
 use larder_cluster::roster::Saved;
 use larder_server::cluster::conf_file::ConfFile;
@@ -104,7 +103,7 @@ impl Stored {
                 }
             }
             if has_moved {
-                file.replace(&conf.render(), Lasting::PowerCut).map_err(|error| {
+                file.replace(&conf.render()).map_err(|error| {
                     format!("Can't update the addresses in {}: {error}", options.folder.display())
                 })?;
             }

@@ -418,7 +418,8 @@ impl Bus {
             |at: Millis| now().saturating_add(at.since(server.cluster().clock()).max(0));
         match action {
             Action::Persist { text, lasting, is_awaited } => {
-                server.cluster().saver.submit(&text, lasting);
+                let is_disk_slow = server.durability().aof.syncs.slow_ms().is_some();
+                server.cluster().saver.submit(&text, lasting, is_disk_slow);
                 if is_awaited {
                     server.cluster().saving.during(true, || self.await_save());
                 }

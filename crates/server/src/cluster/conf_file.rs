@@ -1,31 +1,52 @@
 //! nodes.conf on disk: read at the start, replaced as a whole, and locked, so that no second process takes the same part in a
 //! cluster. It knows nothing of what the text says.
 //!
-//! A change that must outlive the process but not a power cut is written over a second file, `nodes.conf.newest`, which takes a
-//! fortieth of the time that a replacement does: moving a slot is several such changes. It counts as long as nodes.conf is the
-//! one that it was written behind.
+//! A second file, `nodes.conf.newest`, takes the changes for which a replacement would be too slow. It holds a chain of texts, each with
+//! the checksum of its predecessor, and counts as long as nodes.conf is the first text's predecessor.
+//!
+//! - A change that must outlive the process but not a power cut overwrites the end of the chain. That takes a fortieth of the time of a
+//!   replacement, and moving a slot is several such changes.
+//! - On a slow disk, a change that must outlive a power cut extends the chain. That takes one sync instead of two, and a failover waits for
+//!   several such changes in a row.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use larder_cluster::membership::Lasting;
 use larder_persist::crc64::Crc64;
 
 use crate::config::folder::{Draft, SHARED, sync_parent};
+use crate::system::clock::Instant;
 
 /// The extension that the second file adds to the name.
 const NEWEST: &str = "newest";
+/// A sync of this length makes the disk slow.
+const SLOW_SYNC: Duration = Duration::from_millis(400);
+/// A longer chain is ended by a replacement, however slow the disk is.
+const CHAIN_BYTES_MAX: u64 = 4 << 20;
 
 /// The locked nodes.conf of this process.
 pub struct ConfFile {
     path: PathBuf,
     /// Holds the lock of the present file.
     locked: File,
-    /// The checksum of what that file says.
-    sum: u64,
     newest: Option<File>,
+    /// The part of the second file that must not be overwritten.
+    chain: Chain,
+    /// nodes.conf and the names of both files are synced, so a synced chain survives a power cut.
+    is_anchored: bool,
+    is_slow: bool,
+}
+
+/// The end of a chain of texts.
+#[derive(Clone, Copy)]
+struct Chain {
+    bytes: u64,
+    /// The checksum of the last text, which is that of nodes.conf if the chain is empty.
+    sum: u64,
 }
 
 impl ConfFile {
@@ -53,30 +74,51 @@ impl ConfFile {
         }
         let mut text = String::new();
         file.read_to_string(&mut text).map_err(|error| format!("Can't read {shown}: {error}"))?;
-        let sum = sum_of(&text);
-        let mut conf = ConfFile { path, locked: file, sum, newest: None };
-        let newest = newer_text(&conf.path, sum);
-        conf.newest = OpenOptions::new().write(true).open(conf.newest_path()).ok();
-        let text = newest.or_else(|| (!text.is_empty()).then_some(text));
-        Ok((conf, text))
+        let (chain, newer) = newer_text(&path, &text);
+        let newest = OpenOptions::new().write(true).open(path.with_added_extension(NEWEST)).ok();
+        let conf =
+            ConfFile { path, locked: file, newest, chain, is_anchored: false, is_slow: false };
+        Ok((conf, newer.or_else(|| (!text.is_empty()).then_some(text))))
     }
 
     /// The text that [`ConfFile::open`] would return, without taking the lock. `None` if the file cannot be read.
     pub fn peek(path: &Path) -> Option<String> {
         let text = std::fs::read_to_string(path).ok()?;
-        Some(newer_text(path, sum_of(&text)).unwrap_or(text))
+        Some(newer_text(path, &text).1.unwrap_or(text))
     }
 
-    /// Puts another text in its place.
+    /// Notes that the disk has been slow for other files.
+    pub fn expect_slow_sync(&mut self) {
+        self.is_slow = true;
+    }
+
+    /// Whether nodes.conf lacks a synced text, which [`ConfFile::replace`] would give it.
+    pub fn is_behind(&self) -> bool {
+        self.chain.bytes > 0
+    }
+
+    /// Saves a text in the quickest way that makes it last as demanded.
     ///
     /// # Errors
-    /// The system's; the old text stays then.
-    pub fn replace(&mut self, text: &str, lasting: Lasting) -> io::Result<()> {
-        if lasting == Lasting::Process {
-            return self.write_newest(text);
+    /// The system's. A start then finds this text or the one before.
+    pub fn save(&mut self, text: &str, lasting: Lasting) -> io::Result<()> {
+        let may_extend = self.is_slow && self.is_anchored && self.chain.bytes < CHAIN_BYTES_MAX;
+        match lasting {
+            // A replacement that has failed may or may not have ended the chain.
+            _ if self.is_behind() && !self.is_anchored => self.replace(text),
+            Lasting::Process => self.write_newest(text).map(drop),
+            Lasting::File if !self.is_behind() => self.write(text, false),
+            Lasting::File | Lasting::PowerCut if may_extend => self.extend_chain(text),
+            Lasting::File | Lasting::PowerCut => self.replace(text),
         }
-        let beside = self.beside(&format!(".tmp-{}", std::process::id()));
-        self.write(&beside, text, lasting == Lasting::PowerCut)
+    }
+
+    /// Puts a text into nodes.conf itself, and syncs it.
+    ///
+    /// # Errors
+    /// The system's. A start then finds this text or the one before.
+    pub fn replace(&mut self, text: &str) -> io::Result<()> {
+        self.write(text, true)
     }
 
     /// Removes the second file. The caller has just replaced nodes.conf, so the second file is out of date.
@@ -87,63 +129,84 @@ impl ConfFile {
         }
     }
 
-    fn beside(&self, ending: &str) -> PathBuf {
-        let mut name = self.path.clone().into_os_string();
-        name.push(ending);
-        PathBuf::from(name)
-    }
-
     fn newest_path(&self) -> PathBuf {
         self.path.with_added_extension(NEWEST)
     }
 
-    fn write_newest(&mut self, text: &str) -> io::Result<()> {
-        if self.newest.is_none() {
-            let path = self.newest_path();
-            let mut options = OpenOptions::new();
-            self.newest = Some(options.write(true).create(true).truncate(false).open(path)?);
-        }
-        let Some(file) = &self.newest else { return Ok(()) };
-        let (before, own, length) = (self.sum, sum_of(text), text.len());
-        // What a longer text has left behind this one is not read.
-        file.write_all_at(format!("{before:016x} {own:016x} {length}\n{text}").as_bytes(), 0)
+    /// The second file, which is created if necessary.
+    fn newest(&mut self) -> io::Result<&File> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(false);
+        let file = self.newest.take().map_or_else(|| options.open(self.newest_path()), Ok)?;
+        Ok(self.newest.insert(file))
     }
 
-    fn write(&mut self, beside: &Path, text: &str, synced: bool) -> io::Result<()> {
-        let draft = Draft::write(beside, SHARED, text.as_bytes())?;
+    /// Writes a text behind the chain, and returns the chain that includes it.
+    fn write_newest(&mut self, text: &str) -> io::Result<Chain> {
+        let (Chain { bytes: start, sum: before }, sum) = (self.chain, sum_of(text));
+        let record = format!("{before:016x} {sum:016x} {}\n{text}", text.len());
+        // What a longer text has left behind this one is not read.
+        self.newest()?.write_all_at(record.as_bytes(), start)?;
+        Ok(Chain { bytes: start + record.len() as u64, sum })
+    }
+
+    fn extend_chain(&mut self, text: &str) -> io::Result<()> {
+        // After a failed sync the state of the file is unknown, so the next save must be a replacement.
+        self.is_anchored = false;
+        let (chain, begun) = (self.write_newest(text)?, Instant::now());
+        self.newest()?.sync_data()?;
+        (self.chain, self.is_anchored, self.is_slow) = (chain, true, begun.elapsed() >= SLOW_SYNC);
+        Ok(())
+    }
+
+    fn write(&mut self, text: &str, synced: bool) -> io::Result<()> {
+        self.is_anchored = false;
+        let beside = self.path.with_added_extension(format!("tmp-{}", std::process::id()));
+        let draft = Draft::write(&beside, SHARED, text.as_bytes())?;
         if synced {
+            let begun = Instant::now();
             draft.file().sync_all()?;
+            self.is_slow = begun.elapsed() >= SLOW_SYNC;
+            self.newest()?;
         }
         // It is locked before it gets its name, so that no other process finds it unlocked.
         draft.file().lock()?;
         self.locked = draft.rename(&self.path)?;
-        self.sum = sum_of(text);
-        if let Some(newest) = &self.newest {
-            // Should the file ever say again what it said before, this is not behind it.
-            newest.write_all_at(b"-", 0)?;
+        if synced {
+            sync_parent(&self.path)?;
         }
-        if synced { sync_parent(&self.path) } else { Ok(()) }
+        // Only now, because a power cut could have undone the renaming. It must not stay: nodes.conf may get an earlier text again.
+        if let Some(newest) = &self.newest {
+            newest.set_len(0)?;
+        }
+        (self.chain, self.is_anchored) = (Chain { bytes: 0, sum: sum_of(text) }, synced);
+        Ok(())
     }
 }
 
-/// The text of the second file, if that is newer than the nodes.conf with this checksum.
-fn newer_text(path: &Path, sum: u64) -> Option<String> {
-    let newest = std::fs::read_to_string(path.with_added_extension(NEWEST)).ok()?;
-    behind(sum, &newest).map(str::to_owned)
+/// The chain that follows this text of nodes.conf in the second file, and its last text.
+fn newer_text(path: &Path, text: &str) -> (Chain, Option<String>) {
+    let newest = std::fs::read(path.with_added_extension(NEWEST)).unwrap_or_default();
+    let (mut rest, mut sum, mut last) = (newest.as_slice(), sum_of(text), None);
+    while let Some((text, after)) = behind(sum, rest) {
+        (rest, sum, last) = (after, sum_of(text), Some(text));
+    }
+    (Chain { bytes: (newest.len() - rest.len()) as u64, sum }, last.map(str::to_owned))
 }
 
 fn sum_of(text: &str) -> u64 {
     Crc64::of(text.as_bytes())
 }
 
-/// What the second file says, if it is whole and was written behind the text with this checksum.
-fn behind(sum: u64, newest: &str) -> Option<&str> {
-    let (head, rest) = newest.split_once('\n')?;
-    let mut words = head.split(' ');
+/// The first text of these bytes and what follows it, if it is whole and was written behind the text with this checksum.
+fn behind(sum: u64, bytes: &[u8]) -> Option<(&str, &[u8])> {
+    let (head, rest) = bytes.split_at(bytes.iter().position(|byte| *byte == b'\n')? + 1);
+    let mut words = str::from_utf8(head).ok()?.split_whitespace();
     let mut hex = || u64::from_str_radix(words.next()?, 16).ok();
     let (before, own) = (hex()?, hex()?);
-    let text = rest.get(..words.next()?.parse().ok()?)?;
-    (before == sum && own == sum_of(text)).then_some(text)
+    let (text, rest) = rest.split_at_checked(words.next()?.parse().ok()?)?;
+    let text = str::from_utf8(text).ok()?;
+    (before == sum && own == sum_of(text)).then_some((text, rest))
 }
 
 #[cfg(test)]
@@ -170,7 +233,7 @@ mod tests {
             let (mut file, text) = ConfFile::open(path.clone()).unwrap();
             assert_eq!(text, None);
             for text in ["one\n", "two\n"] {
-                file.replace(text, Lasting::PowerCut).unwrap();
+                file.save(text, Lasting::PowerCut).unwrap();
                 let error = ConfFile::open(path.clone()).map(|_| ()).unwrap_err();
                 assert!(error.contains("already used by a different node"), "{error}");
             }
@@ -183,9 +246,9 @@ mod tests {
     fn the_newest_text_counts_while_it_is_whole_and_nothing_newer_came() {
         in_folder("newest", |path| {
             let (mut file, _) = ConfFile::open(path.clone()).unwrap();
-            file.replace("whole\n", Lasting::File).unwrap();
-            file.replace("a longer one\n", Lasting::Process).unwrap();
-            file.replace("newest\n", Lasting::Process).unwrap();
+            file.save("whole\n", Lasting::File).unwrap();
+            file.save("a longer one\n", Lasting::Process).unwrap();
+            file.save("newest\n", Lasting::Process).unwrap();
             drop(file);
             assert_eq!(read(&path).as_deref(), Some("newest\n"));
 
@@ -199,10 +262,40 @@ mod tests {
             std::fs::write(&newest, bytes).unwrap();
             let (mut file, _) = ConfFile::open(path.clone()).unwrap();
             for text in ["later\n", "whole\n"] {
-                file.replace(text, Lasting::File).unwrap();
+                file.save(text, Lasting::File).unwrap();
             }
             drop(file);
             assert_eq!(read(&path).as_deref(), Some("whole\n"));
+        });
+    }
+
+    #[test]
+    fn a_slow_disk_gets_a_chain_that_survives_a_cut_at_any_byte() {
+        in_folder("chain", |path| {
+            let (mut file, _) = ConfFile::open(path.clone()).unwrap();
+            let newest = path.with_extension("conf.newest");
+            let mut ends = Vec::new();
+            for text in ["first\n", "promised\n", "accepted ä\n"] {
+                file.save("a longer text that need not last\n", Lasting::Process).unwrap();
+                file.expect_slow_sync();
+                file.save(text, Lasting::PowerCut).unwrap();
+                ends.push((file.chain.bytes, text));
+            }
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), "first\n");
+            drop(file);
+            let bytes = std::fs::read(&newest).unwrap();
+            for cut in 0..=bytes.len() {
+                std::fs::write(&newest, &bytes[..cut]).unwrap();
+                let last = ends.iter().rfind(|(end, _)| *end <= cut as u64).unwrap().1;
+                assert_eq!(read(&path).as_deref(), Some(last));
+            }
+
+            let (mut file, _) = ConfFile::open(path.clone()).unwrap();
+            assert!(file.is_behind());
+            file.save("caught up\n", Lasting::File).unwrap();
+            assert!(file.is_anchored && !file.is_behind());
+            assert_eq!(std::fs::read_to_string(&path).unwrap(), "caught up\n");
+            assert_eq!(std::fs::read(&newest).unwrap(), b"");
         });
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use larder_base::time::Millis;
-use larder_cluster::membership::{Command, Core, Event, Lasting, RosterStatus};
+use larder_cluster::membership::{Command, Core, Event, RosterStatus};
 use larder_cluster::nodes_conf::NodesConf;
 use larder_cluster::replication::Position;
 use larder_cluster::roster::{Credentials, Orders};
@@ -128,7 +128,7 @@ pub fn note_orderly_end(server: &dyn ClusterHost) {
     };
     let opened = ConfFile::open(PathBuf::from(&server.node().config().cluster_config_file));
     let written = opened.and_then(|(mut file, _)| {
-        file.replace(&text, Lasting::PowerCut).map_err(|error| error.to_string())
+        file.replace(&text).map(|()| file.remove_newest()).map_err(|error| error.to_string())
     });
     if let Err(error) = written {
         warning(&format!("Could not note the orderly shutdown in nodes.conf: {error}"));

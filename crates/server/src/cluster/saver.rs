@@ -20,6 +20,8 @@ use crate::system::watchdog::Watchdog;
 
 /// The pause after a failed attempt.
 const RETRY: Duration = Duration::from_millis(200);
+/// nodes.conf catches up with its second file after this time without a save, when a failover is likely to be over.
+const QUIET: Duration = Duration::from_secs(5);
 
 /// What the thread shares with the rest of the server.
 #[derive(Default)]
@@ -33,6 +35,9 @@ pub(super) struct Saver {
 struct State {
     /// The newest text, until it is written.
     unsaved: Option<(Arc<str>, Lasting)>,
+    /// The last text that was written.
+    saved: Option<Arc<str>>,
+    is_disk_slow: bool,
     has_failed: bool,
     wants_marker: bool,
     is_ending: bool,
@@ -53,7 +58,7 @@ impl Saver {
             while !state.is_ending {
                 let wanted = state.wants_marker;
                 if wanted == has_marker && state.unsaved.is_none() {
-                    saver.changed.wait(&mut state);
+                    saver.rest(&mut state, &mut conf);
                     continue;
                 }
                 if wanted != has_marker
@@ -70,11 +75,24 @@ impl Saver {
         })
     }
 
+    fn rest(&self, state: &mut MutexGuard<'_, State>, conf: &mut ConfFile) {
+        let Some(text) = state.saved.clone().filter(|_| conf.is_behind()) else {
+            return self.changed.wait(state);
+        };
+        if self.changed.wait_for(state, QUIET).timed_out() && state.unsaved.is_none() {
+            // The text is safe in the second file, so after a failure it is enough to try again later.
+            let _ = MutexGuard::unlocked(state, || conf.replace(&text));
+        }
+    }
+
     fn write(&self, state: &mut MutexGuard<'_, State>, conf: &mut ConfFile, path: &Path) {
         let Some((text, lasting)) = state.unsaved.clone() else { return };
         let had_failed = state.has_failed;
+        if state.is_disk_slow {
+            conf.expect_slow_sync();
+        }
         let is_saved = MutexGuard::unlocked(state, || {
-            let result = self.writing.during(true, || conf.replace(&text, lasting));
+            let result = self.writing.during(true, || conf.save(&text, lasting));
             match (&result, had_failed) {
                 (Ok(()), true) => notice("The cluster configuration can be saved again"),
                 (Err(error), false) => warning(&format!(
@@ -87,12 +105,16 @@ impl Saver {
         });
         state.has_failed = !is_saved;
         state.unsaved.take_if(|(newest, _)| is_saved && Arc::ptr_eq(newest, &text));
+        if is_saved {
+            state.saved = Some(text);
+        }
         self.changed.notify_all();
     }
 
     /// Has a text written. It replaces any that is still waiting.
-    pub fn submit(&self, text: &str, lasting: Lasting) {
+    pub fn submit(&self, text: &str, lasting: Lasting, is_disk_slow: bool) {
         let mut state = self.state.lock();
+        state.is_disk_slow = is_disk_slow;
         let lasting = state.unsaved.as_ref().map_or(lasting, |(_, earlier)| lasting.max(*earlier));
         state.unsaved = Some((text.into(), lasting));
         self.changed.notify_all();

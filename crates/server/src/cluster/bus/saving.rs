@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder_cluster::membership::{Core, Event, Lasting};
+use larder_cluster::membership::{Core, Event};
 
 use super::Bus;
 use crate::system::log::warning;
@@ -56,7 +56,7 @@ impl Bus {
             return warning("The thread that saves the cluster configuration panicked");
         };
         let text = cluster.core.lock().as_ref().map(Core::render_nodes_conf);
-        match text.map(|text| conf.replace(&text, Lasting::PowerCut)) {
+        match text.map(|text| conf.replace(&text)) {
             Some(Err(error)) => {
                 warning(&format!("Could not save the cluster configuration: {error}"))
             }
