@@ -82,6 +82,13 @@ impl Core {
         self.review_pending();
         let facts = self.facts();
         self.keeping.agent.advance(facts);
+        // The header of a request must not tell of anything that is still to be saved.
+        if !self.awaits_save() {
+            for (id, request) in self.keeping.agent.early_requests() {
+                let links = self.roster_links(self.members.key_of(id));
+                self.output.ready.extend(roster_sends(self.header(), &links, &request));
+            }
+        }
         if self.keeping.agent.must_save() {
             self.save_epochs();
         }
@@ -99,11 +106,14 @@ impl Core {
                     continue;
                 }
             };
-            let nodes = to.into_iter().filter_map(|key| self.members.get(key));
-            let nodes = nodes.filter(|node| node.reports(status::PRESENT) && self.is_linked(node));
-            let links: Vec<LinkId> = nodes.filter_map(|node| node.outbound).collect();
-            self.send_roster_message(&links, &message);
+            self.send_roster_message(&self.roster_links(to), &message);
         }
+    }
+
+    pub(super) fn roster_links(&self, to: impl IntoIterator<Item = NodeKey>) -> Vec<LinkId> {
+        let nodes = to.into_iter().filter_map(|key| self.members.get(key));
+        let nodes = nodes.filter(|node| node.reports(status::PRESENT) && self.is_linked(node));
+        nodes.filter_map(|node| node.outbound).collect()
     }
 
     /// The orders for the data plane, if they have changed and are of this kind. A gate shuts before the node becomes a
@@ -117,14 +127,8 @@ impl Core {
     }
 
     pub(super) fn send_roster_message(&mut self, links: &[LinkId], message: &Message) {
-        if links.is_empty() {
-            return;
-        }
-        let message = bus::Message { header: self.header(), body: Body::Roster(message.encode()) };
-        let bytes: Arc<[u8]> = bus::encode(&message, ExtensionSet::default()).into();
-        for link in links {
-            let frame = Frame { bytes: Arc::clone(&bytes), lane: Lane::Control };
-            self.push(Action::Send { link: *link, frame });
+        if !links.is_empty() {
+            self.output.pending.extend(roster_sends(self.header(), links, message));
         }
     }
 
@@ -149,6 +153,9 @@ impl Core {
         };
         // An earlier message of the same read may have changed this node's role.
         self.advance_agent();
+        if self.rivals().any(|node| node.key == sender) {
+            self.keeping.agent.yield_to_rival(&message);
+        }
         match message {
             Message::Bind { founding, layout } => {
                 let verdict = self.readiness_for_keepers(layout);
@@ -205,4 +212,12 @@ impl Core {
             ("shards", Value::List(shards.collect())),
         ])
     }
+}
+
+/// The actions that send a message of the agent on these links.
+pub(super) fn roster_sends(header: Header, links: &[LinkId], message: &Message) -> Vec<Action> {
+    let message = bus::Message { header, body: Body::Roster(message.encode()) };
+    let bytes: Arc<[u8]> = bus::encode(&message, ExtensionSet::default()).into();
+    let frame = || Frame { bytes: Arc::clone(&bytes), lane: Lane::Control };
+    links.iter().map(|link| Action::Send { link: *link, frame: frame() }).collect()
 }

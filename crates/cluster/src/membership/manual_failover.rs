@@ -1,5 +1,8 @@
 //! Manual failover: the user tells a replica to take over. In its coordinated form the primary pauses its writes and tells the
 //! offset at which it stands; the replica asks for votes when it has everything up to there, so nothing is lost.
+//!
+//! A replica ignores votes that come too late, but it cannot withdraw a proposal to the keepers. So with keepers the failover, and with it the
+//! pause, outlasts its timeout until that proposal is decided.
 
 use larder_base::time::Millis;
 
@@ -119,12 +122,32 @@ impl Core {
         };
         // A pause that is in force goes on without a gap, because the offset that it has reported must stay final.
         self.granted.clear();
-        let ms = self.manual_failover_ms();
-        self.manual.until = Some(self.now.saturating_add(ms.saturating_add(NEWS_MS.min(ms / 2))));
         self.manual.replica = Some(replica);
-        let until = self.now.saturating_add(ms.saturating_mul(PAUSE_FACTOR));
-        self.push(Action::PauseWrites { until });
+        self.pause_for(self.manual_failover_ms());
         self.log(LogLevel::Warning, format!("Manual failover requested by replica {id}."));
+    }
+
+    /// Keeps writes paused for at least so many milliseconds, and then for as long as the news of a result may take.
+    fn pause_for(&mut self, ms: i64) {
+        let timeout = self.manual_failover_ms();
+        let until = self.now.saturating_add(ms.saturating_add(NEWS_MS.min(timeout / 2)));
+        self.manual.until = self.manual.until.max(Some(until));
+        let until = self.now.saturating_add(timeout.saturating_mul(PAUSE_FACTOR));
+        self.push(Action::PauseWrites { until });
+    }
+
+    /// A node reports that it no longer relies on a pause. It may have won, and the roster that says so may be on the other link.
+    pub(super) fn pause_released(&mut self, node: NodeKey) {
+        if self.manual.replica == Some(node) && self.has_keepers() {
+            self.pause_for(0);
+        }
+    }
+
+    /// Whether the keepers may still be deciding for this primary's replica. That replica sends nothing while it saves.
+    fn awaits_decision(&self) -> bool {
+        let replica = self.manual.replica.and_then(|key| self.members.get(key));
+        let heard = replica.filter(|node| node.relies_on_pause).and_then(|node| node.data_received);
+        self.has_keepers() && heard.is_some_and(|at| self.since(at) <= self.manual_failover_ms())
     }
 
     /// Whether the offset in this node's messages is final.
@@ -166,7 +189,13 @@ impl Core {
     /// Gives up a manual failover that takes too long. This precedes every event: a replica that was paused must not count
     /// the votes that wait in its sockets, because its primary accepts writes again.
     pub(super) fn expire_manual_failover(&mut self) {
-        if self.manual.until.is_some_and(|until| self.now > until) {
+        let is_proposing = self.manual.ready && self.keeping.agent.is_proposing();
+        if self.manual.until.is_none_or(|until| self.now <= until) || is_proposing {
+            return;
+        }
+        if self.awaits_decision() {
+            self.pause_for(0);
+        } else {
             self.log(LogLevel::Warning, "Manual failover timed out.".to_owned());
             self.end_manual_failover();
         }

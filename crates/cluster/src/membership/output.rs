@@ -162,11 +162,15 @@ impl Core {
         self.output.ready.extend(self.output.pending.drain(..));
     }
 
+    /// Whether the actions of the present event must wait for nodes.conf.
+    pub(super) fn awaits_save(&self) -> bool {
+        self.output.save_epochs || self.output.save > Save::Soon || self.output.saved.is_none()
+    }
+
     /// Has nodes.conf written if it is time.
     fn persist(&mut self) {
-        let due = self.due_save();
+        let (due, is_awaited) = (self.due_save(), self.awaits_save());
         let epochs = std::mem::take(&mut self.output.save_epochs);
-        let is_awaited = epochs || self.output.save > Save::Soon || self.output.saved.is_none();
         let lasting = match due {
             _ if epochs => Lasting::PowerCut,
             // A file that replaces a synced one without a sync could lose a keeper's promise in a power cut.

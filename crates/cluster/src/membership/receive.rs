@@ -108,6 +108,7 @@ impl Core {
         let newer = header.replica_of.is_none() && header.config_epoch > node.config_epoch;
         let no_failover = header.flags & flags::NOFAILOVER != 0;
         let relies_on_pause = header.paused && header.replica_of.is_some();
+        let releases_pause = node.relies_on_pause && !relies_on_pause;
         if (newer
             || node.relies_on_pause != relies_on_pause
             || node.peer_flags != header.flags
@@ -121,6 +122,9 @@ impl Core {
                 node.config_epoch = header.config_epoch;
                 self.save_soon();
             }
+        }
+        if releases_pause {
+            self.pause_released(key);
         }
         if header.paused && !relies_on_pause {
             self.primary_paused(key, header.offset);

@@ -302,7 +302,7 @@ impl Core {
         }
     }
 
-    /// On slow disks, the keepers' decision can outlast the pause of a planned failover. Writes after that pause would be lost,
+    /// The keepers' decision can outlast the pause of a planned failover if the replica falls silent. Writes after that pause would be lost,
     /// except in no-loss mode, where they wait for the successor anyway.
     fn awaits_late_decision(&self) -> bool {
         self.keeping.agent.has_accepted_successor()

@@ -3,14 +3,18 @@
 //! Its state stands still meanwhile, and it neither votes nor reports failures. An answer only promises not to help replace the
 //! sender for a node timeout, which needs no disk. A ping that deserves an objection or a correction gets no answer until the save
 //! is complete. A node with slots stays silent, because it has stopped serving and must be replaced.
+//!
+//! In no-loss mode such a node also answers the beats of its primary.
 
 use larder_base::time::Millis;
 
 use super::action::Action;
 use super::core::{Core, Deferred};
 use super::event::{Event, LinkId};
+use super::keepers::roster_sends;
 use super::node::NodeKey;
 use crate::bus::{self, Body, Decoded, ExtensionSet, Header, Kind, Message, status};
+use crate::roster;
 
 /// Messages beyond so many bytes are lost, as on a link that is too slow.
 const DEFERRED_BYTES_MAX: usize = 8 << 20;
@@ -70,10 +74,26 @@ impl Core {
             self.members.hear(sender, now);
             return self.send_bare_pong(link);
         }
+        if let Decoded::Full(Message { header, body: Body::Roster(bytes) }) = &message {
+            self.answer_beat(header, bytes);
+        }
         self.deferred.bytes = self.deferred.bytes.saturating_add(len + size_of::<Decoded>());
         if self.deferred.bytes <= DEFERRED_BYTES_MAX {
             self.deferred.messages.push((link, message));
         }
+    }
+
+    fn answer_beat(&mut self, header: &Header, bytes: &[u8]) {
+        let (agent, message) = (&self.keeping.agent, roster::Message::decode(bytes));
+        let answer =
+            message.and_then(|message| agent.answer_while_unsaved(header.sender, &message));
+        let Some((echo, stamp)) = answer.filter(|(_, own)| own.founding == header.roster.founding)
+        else {
+            return;
+        };
+        let header_of_echo = Header { status: status::PRESENT, roster: stamp, ..self.header() };
+        let links = self.roster_links(self.members.key_of(header.sender));
+        self.output.pending.extend(roster_sends(header_of_echo, &links, &echo));
     }
 
     /// The member that has sent a ping, unless this node knows a reason why it should not serve.

@@ -1,8 +1,9 @@
 //! One node's part in the roster: it learns rosters, answers as a keeper, and proposes the changes that its own node needs. A
 //! node never proposes on another's behalf, so a node that hears nothing changes nothing.
 //!
-//! Call [`Agent::advance`] after every other input, and ten times a second. Then, in this order: sync [`Agent::saved`] to disk if
-//! [`Agent::must_save`], take the role and the slots from [`Agent::roster`], obey [`Agent::orders`], and send the outputs.
+//! Call [`Agent::advance`] after every other input, and ten times a second. Then, in this order: send [`Agent::early_requests`], sync
+//! [`Agent::saved`] to disk if [`Agent::must_save`], take the role and the slots from [`Agent::roster`], obey [`Agent::orders`], and send
+//! the outputs.
 
 mod comparing;
 mod deciding;
@@ -61,7 +62,9 @@ pub struct Agent {
     /// Milliseconds for which this process has run. Timeouts use this clock, and leases use the real one.
     awake: i64,
     saved: Saved,
+    /// Something other than a keeper's promise or acceptance has changed in `saved`.
     is_unsaved: bool,
+    has_unsaved_vote: bool,
     deciding: Deciding,
     founding: Founding,
     /// Set while this process is the primary of a shard in no-loss mode.
@@ -113,6 +116,7 @@ impl Agent {
             deciding: Deciding::new(!saved.handed.is_empty()),
             saved,
             is_unsaved: true,
+            has_unsaved_vote: false,
             founding: Founding::default(),
             leading: None,
             standing: None,
@@ -221,7 +225,8 @@ impl Agent {
 
     /// Whether [`Agent::saved`] has changed since this was last asked.
     pub fn must_save(&mut self) -> bool {
-        std::mem::take(&mut self.is_unsaved) && self.saved().is_some()
+        let has_voted = std::mem::take(&mut self.has_unsaved_vote);
+        (std::mem::take(&mut self.is_unsaved) || has_voted) && self.saved().is_some()
     }
 
     /// The state for the disk; `None` if keepers were never on.

@@ -276,7 +276,9 @@ fn keepers_with_slow_disks_replace_a_crashed_primary() {
         let mut world = with_slow_disks(seed, print);
         crash(&mut world);
         let save_ms = world.nodes[1].save_ms.max(world.nodes[2].save_ms);
-        for _ in 0..(TIMEOUT + 30 * save_ms) / 100 {
+        // A decision takes three saves, behind one of the failure. Longer saves make the nodes doubt each other too.
+        let saves = if save_ms < TIMEOUT / 2 { 4 } else { 12 };
+        for _ in 0..(TIMEOUT / 2 + saves * save_ms) / 100 {
             watch(&mut world, 100)?;
             if successor(&world).is_some() {
                 return Ok(());
@@ -292,6 +294,28 @@ fn a_planned_failover_on_slow_disks_loses_nothing() {
         let mut world = with_slow_disks(seed, print);
         world.command(1, Command::Failover(FailoverKind::Coordinated));
         world.run_until(world.now + 40_000);
+        world.nodes.iter_mut().for_each(|node| node.save_ms = 0);
+        check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn a_primary_with_a_bad_disk_stays_paused_until_slow_keepers_have_decided() {
+    for_each_seed(24, |seed, print| {
+        let mut world = with_aof(4 * seed + 1, print);
+        let save_ms = 200 + world.rng.below(2200).cast_signed();
+        replicas(&world).into_iter().for_each(|node| world.nodes[node].save_ms = save_ms);
+        break_disk(&mut world, PRIMARY, 30_000);
+        watch(&mut world, TIMEOUT)?;
+        for _ in 0..4 * save_ms / 50 {
+            watch(&mut world, 50)?;
+            if world.serves(PRIMARY, 0) {
+                return Err(format!("the primary has resumed beside saves of {save_ms} ms"));
+            }
+        }
+        watch(&mut world, 4 * save_ms)?;
+        successor(&world).ok_or(format!("no successor with saves of {save_ms} ms"))?;
+        world.run_until(world.now + 30_000);
         world.nodes.iter_mut().for_each(|node| node.save_ms = 0);
         check_no_loss(&mut world)
     });

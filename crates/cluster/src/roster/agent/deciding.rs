@@ -15,7 +15,7 @@ const REPEAT_MS: i64 = 100;
 /// The unit of the random delay after a lost attempt. It doubles with each further loss.
 const BACKOFF_MS: u64 = 25;
 const DOUBLINGS_MAX: u32 = 4;
-/// A decision takes this many saves in a row: a promise and an acceptance, by the proposer and then by the other keepers.
+/// A decision takes at most this many saves in a row: a promise and an acceptance, by the proposer and by the other keepers.
 const SAVES: i64 = 4;
 /// A rival gets at most so many node timeouts for them.
 const YIELD_TIMEOUTS_MAX: i64 = 5;
@@ -30,6 +30,10 @@ pub(super) struct Deciding {
     /// When to begin an attempt at the earliest, or to repeat its messages.
     due: i64,
     losses: u32,
+    /// The latest request of a rival: its ballot, and whether it carried a value.
+    rival: Option<(Ballot, bool)>,
+    /// Until then this node leaves the decision to that rival.
+    yields_until: i64,
     /// When the last attempt began. Unlike the other times, this one is on the real clock, which also runs during a save.
     begun: Millis,
     /// When this keeper last accepted a value.
@@ -65,6 +69,42 @@ impl Agent {
         successor.is_some_and(|node| node != self.me)
     }
 
+    /// Takes the requests to the other keepers out of the outputs, if the only unsaved change is this node's own vote. All keepers then save
+    /// at the same time. The own vote still counts only once it is saved, because no answer is read before that.
+    pub fn early_requests(&mut self) -> Vec<(NodeId, Message)> {
+        let mut requests = Vec::new();
+        if self.has_unsaved_vote && !self.is_unsaved {
+            for output in std::mem::take(&mut self.outputs) {
+                match output {
+                    Output::Send(
+                        to,
+                        request @ (Message::Prepare { .. } | Message::Accept { .. }),
+                    ) => {
+                        requests.push((to, request));
+                    }
+                    output => self.outputs.push_back(output),
+                }
+            }
+        }
+        requests
+    }
+
+    /// Another replica of this shard has sent a message. If it is ahead with an attempt of its own, it gets a node timeout for each phase.
+    /// On slow disks its saves take longer than the head start of a better rank, and the two would outbid each other.
+    pub fn yield_to_rival(&mut self, message: &Message) {
+        let (number, ballot, has_value) = match message {
+            Message::Prepare { number, ballot } => (*number, *ballot, false),
+            Message::Accept { number, proposal } => (*number, proposal.ballot, true),
+            _ => return,
+        };
+        let is_ahead = number == self.stamp().number && ballot >= self.saved.acceptor.promised;
+        let deciding = &mut self.deciding;
+        if is_ahead && Some((ballot, has_value)) > deciding.rival {
+            (deciding.rival, deciding.attempt) = (Some((ballot, has_value)), None);
+            deciding.yields_until = self.awake + self.facts.timeout_ms;
+        }
+    }
+
     /// Writes the last roster without a decision, on an operator's word that most keepers are gone for good.
     pub fn abandon_keepers(&mut self) {
         let Some(present) = self.roster() else { return };
@@ -84,7 +124,7 @@ impl Agent {
         let deciding = &mut self.deciding;
         if !is_wanted {
             deciding.attempt = None;
-        } else if self.awake >= deciding.due {
+        } else if self.awake >= deciding.due.max(deciding.yields_until) {
             if deciding.attempt.is_none() {
                 let seen = deciding.round.max(self.saved.acceptor.promised.round);
                 deciding.round = seen.saturating_add(1);
@@ -167,7 +207,7 @@ impl Agent {
             }
         };
         let answer = answer.unwrap_or(Message::Outbid { number, ballot: acceptor.promised });
-        self.is_unsaved |= *acceptor != before;
+        self.has_unsaved_vote |= *acceptor != before;
         self.send_or_hear(to, answer);
     }
 

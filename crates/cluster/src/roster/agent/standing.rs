@@ -11,7 +11,7 @@ use crate::node_id::NodeId;
 use crate::roster::facts::Request;
 use crate::roster::flaws::{self, Flaw};
 use crate::roster::message::Message;
-use crate::roster::record::{Entry, Roster};
+use crate::roster::record::{Entry, Roster, Stamp};
 
 /// Time for the other members to report their offsets.
 const COMPARE_MS: i64 = 40;
@@ -66,13 +66,34 @@ impl Agent {
         })
     }
 
+    /// The answer to a message that arrives during a save, and the stamp to send with it. Only a beat gets one, because the primary
+    /// would drop a silent member, and each change of the members causes another save. The stamp does not claim the newest roster.
+    #[must_use]
+    pub fn answer_while_unsaved(
+        &self,
+        from: NodeId,
+        message: &Message,
+    ) -> Option<(Message, Stamp)> {
+        let Message::Beat { term, sent, .. } = *message else { return None };
+        let stamp = Stamp { number: self.stamp().number.saturating_sub(1), ..self.stamp() };
+        self.is_current_term(from, term).then(|| (self.echo(term, sent), stamp))
+    }
+
+    fn is_current_term(&self, primary: NodeId, term: u64) -> bool {
+        let entry = self.roster().and_then(|roster| roster.led_by(primary));
+        entry.is_some_and(|entry| entry.is_guarded() && entry.term == term)
+    }
+
     /// An echo promises that this node will not serve before the lease of that beat has run out. It keeps the promise because
     /// it has not learned a later term yet, and waits when it does.
+    const fn echo(&self, term: u64, sent: Millis) -> Message {
+        Message::Echo { term, sent, life: self.saved.life.id }
+    }
+
     pub(super) fn beat_heard(&mut self, from: NodeId, term: u64, sent: Millis, resigns: bool) {
-        let entry = self.roster().and_then(|roster| roster.led_by(from));
-        let is_current = entry.is_some_and(|entry| entry.is_guarded() && entry.term == term);
+        let is_current = self.is_current_term(from, term);
         if is_current || flaws::has(Flaw::OldTermIsAcknowledged) {
-            self.send(from, Message::Echo { term, sent, life: self.saved.life.id });
+            self.send(from, self.echo(term, sent));
         }
         let is_own = is_current && from == self.facts.primary;
         if let Some(standing) = self.standing.as_mut().filter(|_| is_own) {

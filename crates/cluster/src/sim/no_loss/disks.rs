@@ -127,7 +127,7 @@ fn files_are_shortened(seed: u64, print: bool) -> Result<(), String> {
 fn a_sole_member_with_an_aof_recovers_from_a_crash() {
     for_each_seed(45, sole_member_crashes);
     let variants = [
-        (Flaw::SoleMemberIsNotedUnsynced, 3),
+        (Flaw::SoleMemberIsNotedUnsynced, 6),
         (Flaw::LastDropPrecedesNote, 0),
         (Flaw::SyncEndsBeforeJoinerKnows, 2),
     ];

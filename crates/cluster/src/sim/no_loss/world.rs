@@ -217,7 +217,14 @@ impl World {
                 // The old serial number keeps the bytes of a stream in order.
                 self.queue.insert((machine.paused_until, serial), (node, number, event));
             } else if process.is_saving && !is_for_data {
-                self.post(self.now + 3, node, event);
+                if let Event::Bus(from, _, Some(message)) = &event
+                    && let Some((echo, stamp)) =
+                        process.agent.answer_while_unsaved(self.machines[*from].id, message)
+                {
+                    self.send(node, *from, Event::Bus(node, stamp, Some(echo)));
+                } else {
+                    self.post(self.now + 3, node, event);
+                }
             } else {
                 self.happen(node, event);
             }
@@ -296,6 +303,11 @@ impl World {
         let facts = self.machines[node].facts(self.now);
         let process = self.process(node);
         process.agent.advance(facts);
+        let stamp = process.agent.stamp();
+        for (to, request) in process.agent.early_requests() {
+            self.send(node, self.index_of(to), Event::Bus(node, stamp, Some(request)));
+        }
+        let process = self.process(node);
         process.is_saving = process.agent.must_save();
         if !process.is_saving {
             return self.obey(node);

@@ -26,6 +26,26 @@ const FAILURES: [(&str, Failure); 6] = [
     ("gets I/O errors", |site, node| site.break_disk(node, CHANGES, BROKEN)),
 ];
 
+/// Failovers whose votes must be saved on slow disks. The Sentinels' own disks stay fast.
+const SLOW_FAILOVERS: [(&str, Failure); 5] = [
+    ("crashes, and each fsync of one replica takes 1.2 s", |site, node| {
+        slow_down(site, [(node + 1) % NODES], 1200)?;
+        site.signal(node, "-KILL")
+    }),
+    ("crashes, and all fsyncs take 0.6 s", |site, node| {
+        slow_down(site, 0..NODES, 600).and_then(|()| site.signal(node, "-KILL"))
+    }),
+    ("is silent, and all fsyncs take 0.6 s", |site, node| {
+        slow_down(site, 0..NODES, 600).and_then(|()| site.signal(node, "-STOP"))
+    }),
+    ("has a disk that hangs, and the other fsyncs take 0.6 s", |site, node| {
+        slow_down(site, 0..NODES, 600).and_then(|()| site.break_disk(node, CHANGES, HANGS))
+    }),
+    ("hands over as planned, and all fsyncs take 0.6 s", |site, node| {
+        slow_down(site, 0..NODES, 600).and_then(|()| site.hand_over(node))
+    }),
+];
+
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -35,8 +55,13 @@ pub struct Args {
 /// Prints a table in Markdown. Fails if Larder does not accept writes again.
 pub fn run(args: &Args) -> Result<()> {
     println!("| Failure | Larder | Valkey 9.1 |\n|---|--:|--:|");
-    for (who, distance) in [("The primary", 0), ("A replica", 1)] {
-        for (what, fail) in FAILURES {
+    let groups = [
+        ("The primary", 0, &FAILURES[..]),
+        ("The primary", 0, &SLOW_FAILOVERS[..]),
+        ("A replica", 1, &FAILURES[..]),
+    ];
+    for (who, distance, failures) in groups {
+        for (what, fail) in failures {
             let sites = side_by_side([Route::SentinelPort, Route::Valkey], |route| {
                 Site::start(route, &args.subject.tested())
             })?;
@@ -54,22 +79,34 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Returns when the disks have been slow for several fsyncs.
+fn slow_down(site: &Site, nodes: impl IntoIterator<Item = usize>, ms: u64) -> Result<()> {
+    nodes.into_iter().try_for_each(|node| site.disk(node).slow_down(ms))?;
+    sleep(Duration::from_secs(4));
+    Ok(())
+}
+
 /// The longest time between two acknowledged writes; `None` if writes still fail at the end.
-fn longest_gap(sentinels: &[u16], fail: impl FnOnce() -> Result<()>) -> Result<Option<Duration>> {
+fn longest_gap(
+    sentinels: &[u16],
+    fail: impl FnOnce() -> Result<()> + Send,
+) -> Result<Option<Duration>> {
     let (mut client, mut sentinels) = (Some(find_primary(sentinels[0])?), sentinels.iter().cycle());
-    fail()?;
-    let began = Instant::now();
-    let (mut last, mut longest) = (began, Duration::ZERO);
-    while began.elapsed() < SPAN {
-        if client.as_mut().is_some_and(|it| it.try_ask("INCR writes").is_ok()) {
-            longest = longest.max(last.elapsed());
-            last = Instant::now();
-        } else {
-            client = sentinels.next().and_then(|port| find_primary(*port).ok());
+    std::thread::scope(|scope| {
+        let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+        let played = scope.spawn(|| fail().map(|()| sleep(SPAN)));
+        while !played.is_finished() {
+            if client.as_mut().is_some_and(|it| it.try_ask("INCR writes").is_ok()) {
+                longest = longest.max(last.elapsed());
+                last = Instant::now();
+            } else {
+                client = sentinels.next().and_then(|port| find_primary(*port).ok());
+            }
+            sleep(Duration::from_millis(5));
         }
-        sleep(Duration::from_millis(5));
-    }
-    Ok((last.elapsed() < 4 * TIMEOUT).then_some(longest))
+        played.join().ok().context("the failure's thread panicked")??;
+        Ok((last.elapsed() < 4 * TIMEOUT).then_some(longest))
+    })
 }
 
 fn find_primary(sentinel: u16) -> Result<Client> {
