@@ -174,6 +174,8 @@ pub fn tick(server: &dyn DurabilityHost) {
 
 /// How long a save in the background may take to be given up.
 pub const GIVING_UP_MAX: Duration = Duration::from_secs(5);
+/// The same before the last save, whose failure cancels the shutdown. The thread has a low priority, and may be in the fsync of a slow disk.
+const GIVING_WAY_MAX: Duration = Duration::from_mins(1);
 
 /// Saves before the server begins to end. Only in the exclusive section.
 ///
@@ -181,7 +183,7 @@ pub const GIVING_UP_MAX: Duration = Duration::from_secs(5);
 /// Why it failed; the old file is untouched then.
 pub fn save_before_end(server: &dyn DurabilityHost, dirty: u64) -> Result<(), SaveError> {
     // One that runs has the data of an earlier moment.
-    if !server.durability().saves.give_up_running(GIVING_UP_MAX) {
+    if !server.durability().saves.give_up_running(GIVING_WAY_MAX) {
         return Err(SaveError::Busy);
     }
     make_room(server);
