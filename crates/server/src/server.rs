@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use larder_acl::Catalog;
 use larder_base::time::Millis;
+use larder_cluster::layout::{Work, WorkKind};
 use larder_cluster::replication::Offset;
 use larder_engine::registry::Registry;
 use larder_engine::restrictions::Restriction;
@@ -275,11 +276,17 @@ impl Server {
     }
 
     /// The running loads, syncs, saves and slot moves.
-    pub fn long_work(&self) -> Vec<larder_cluster::layout::Work> {
+    pub fn long_work(&self) -> Vec<Work> {
         let mut all = self.node.long_work.list();
         if self.node.engine.restrictions.has_any([Restriction::Loading, Restriction::LoadingBeside])
         {
             all.push(self.durability.load_progress.as_work());
+        }
+        // The syncs before and after the base are part of that work too, and take seconds on a slow disk.
+        if self.durability.aof.status().awaits_base()
+            && all.iter().all(|work| work.kind != WorkKind::NewAof)
+        {
+            all.push(Work { kind: WorkKind::NewAof, done: 0, total: 0, elapsed_ms: 0 });
         }
         all
     }

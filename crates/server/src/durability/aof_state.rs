@@ -56,6 +56,13 @@ pub struct Status {
     pub has_diverged_copy: bool,
 }
 
+impl Status {
+    /// Whether the base of a new AOF is being written, or will be as soon as the thread learns of it.
+    pub fn awaits_base(&self) -> bool {
+        self.begins && (self.rewriting.is_some() || self.last_rewrite_ok)
+    }
+}
+
 /// The AOF, as other threads see it.
 pub struct Aof {
     pub(super) wish: Mutex<Requests>,

@@ -372,9 +372,7 @@ fn prepare(
     dirty: u64,
 ) -> Result<(), Refused> {
     let log = server.durability.aof.status();
-    // Its base is written, or will be as soon as the thread of the log hears of it.
-    let is_coming = log.rewriting.is_some() || log.last_rewrite_ok;
-    if log.begins && is_coming && !options.by_signal {
+    if log.awaits_base() && !options.by_signal {
         return Err(Refused::LogBegins);
     }
     if saves {
