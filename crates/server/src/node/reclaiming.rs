@@ -32,6 +32,8 @@ const LOOK_SOON: Duration = Duration::from_millis(5);
 const LOOK_LATER: Duration = Duration::from_millis(90);
 /// Defragmenting a large heap takes long. So after this time writes go on until memory has grown by another half allowance.
 const HOLD_MAX: Duration = Duration::from_secs(1);
+/// That time doubles with each such growth, up to so many times. On a busy machine, memory would otherwise outgrow its container during one pass.
+const DOUBLINGS_MAX: usize = 3;
 /// A large node spreads that wait over steps of this much growth, so that no single write waits long.
 const STEP_BYTES: usize = 8 << 20;
 /// A smaller change is not worth asking the allocator for its figures.
@@ -238,6 +240,8 @@ struct Watch {
     tolerated: usize,
     /// The last wait ended because its time was over.
     is_pacing: bool,
+    /// By how much memory has grown between the waits that have ended that way in a row.
+    paced_growth: usize,
     /// The size of the heap when these waits last asked for a pass of defragmentation.
     held_before_pass: usize,
 }
@@ -299,7 +303,8 @@ impl Watch {
         if excess > self.excess_max(node, maxmemory) {
             hold_writes(node, true);
             let step = if self.is_pacing { grown } else { STEP_BYTES };
-            let at_most = HOLD_MAX.mul_f64(step.min(half) as f64 / half as f64);
+            self.paced_growth = if self.is_pacing { self.paced_growth + grown } else { 0 };
+            let at_most = longest_wait(step, self.paced_growth, half);
             self.is_pacing = !self.catch_up(node, maxmemory, at_most);
             hold_writes(node, false);
         } else {
@@ -348,8 +353,29 @@ impl Watch {
     }
 }
 
+/// The share of [`HOLD_MAX`] for one step of growth, where `unit` is half an allowance.
+fn longest_wait(step: usize, paced_growth: usize, unit: usize) -> Duration {
+    let factor = 1_u32 << (paced_growth / unit).min(DOUBLINGS_MAX);
+    HOLD_MAX.mul_f64(step.min(unit) as f64 / unit as f64) * factor
+}
+
 fn hold_writes(node: &Node, holds: bool) {
     node.budget.reclaiming.holds_writes.store(holds, Relaxed);
     node.background.set_awaited(holds);
     node.review_budget();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_grow_while_memory_does_and_stay_short_on_a_large_node() {
+        let waits_ms = |maxmemory: usize| {
+            let unit = allowance(maxmemory) / 2;
+            [0, 1, 2, 3, 9].map(|units| longest_wait(STEP_BYTES, units * unit, unit).as_millis())
+        };
+        assert_eq!(waits_ms(200 << 20), [1000, 2000, 4000, 8000, 8000]);
+        assert_eq!(waits_ms(32 << 30), [7, 15, 31, 62, 62]);
+    }
 }
