@@ -140,6 +140,16 @@ pub const CI: Tier = Tier {
         ),
         MORE_TESTS,
         step(
+            "simulator",
+            "the cluster simulator's seeds that `cargo test` leaves out",
+            &[],
+            &[Cargo(
+                "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
+                 clusters_survive_random_faults",
+            )],
+        )
+        .at(Patient),
+        step(
             "root-tests",
             "the tests that need a mount namespace",
             &[Need::MountNamespace],

@@ -144,7 +144,8 @@ fn clusters_survive_random_faults() {
         return;
     }
     let first = variable("LARDER_SIM_FIRST").unwrap_or(0);
-    let seeds = variable("LARDER_SIM_SEEDS").unwrap_or(200);
+    // The gate's step `simulator` plays the next seeds.
+    let seeds = variable("LARDER_SIM_SEEDS").unwrap_or(20);
     let seeds: Vec<u64> = (first..first + seeds).chain(FAILED_ONCE).collect();
     let play = |&seed: &u64| {
         if seed % 1000 == 999 {
