@@ -10,6 +10,9 @@ const LITERAL_MAX: usize = 32;
 /// The most that one byte of compressed text can stand for: three bytes copy 264.
 const RATIO_MAX: usize = 88;
 const HASH_BITS_MAX: u32 = 14;
+/// The search skips one more byte for each full literal run since its last match, up to this many. Compressed and encrypted values
+/// would otherwise take most of a snapshot's CPU time.
+const SKIP_MAX: usize = 15;
 
 /// Short runs are copied as this many bytes, which takes no call. The next run overwrites the excess.
 const STRIDE: usize = 16;
@@ -154,7 +157,7 @@ impl Compressor {
                     at += len;
                     literals = at;
                 }
-                None => at += 1,
+                None => at += 1 + ((at - literals) / LITERAL_MAX).min(SKIP_MAX),
             }
             if out.len() > room {
                 return false;
@@ -237,6 +240,23 @@ mod tests {
                 assert!(len < 20, "{len} bytes of one kind must shrink");
             }
         }
+    }
+
+    #[test]
+    fn noise_does_not_hide_the_repetitions_behind_it() {
+        let mut rng = larder_base::Rng::new(1);
+        let noise: Vec<u8> = (0..4000).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let record = |number| format!(r#"{{"id":{number},"name":"user {number}"}}"#).into_bytes();
+        let records: Vec<u8> = (0..1000).flat_map(record).collect();
+        let (mut compressor, mut alone, mut packed) = (Compressor::new(), Vec::new(), Vec::new());
+        assert!(!compressor.compress(&noise, &mut packed));
+        assert!(compressor.compress(&records, &mut alone));
+
+        let text = [&noise[..], &records].concat();
+        assert!(compressor.compress(&text, &mut packed));
+        assert_eq!(decompress(&packed, text.len()).unwrap(), text);
+        // Each literal run costs one byte.
+        assert!(packed.len() < noise.len() / 32 * 33 + alone.len() / 10 * 11);
     }
 
     #[test]
