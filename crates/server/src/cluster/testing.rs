@@ -17,3 +17,9 @@ pub fn try_install(server: &dyn ClusterHost, table: &Arc<RoutingTable>) -> bool 
     });
     installed.is_some()
 }
+
+/// Pauses writes as a planned failover does, or ends that pause.
+pub fn pause_writes(server: &dyn ClusterHost, is_paused: bool) {
+    let until = if is_paused { i64::MAX } else { 0 };
+    server.cluster().paused_until.store(until, std::sync::atomic::Ordering::Relaxed);
+}

@@ -13,7 +13,6 @@ use super::host::ReplicationHost;
 use super::primary::Primary;
 use super::{failover, own_deadlines, primary_link, roles};
 use crate::durability::aof_log::wake_waiting;
-use crate::node::Node;
 use crate::system::clock::{now, uptime_ms};
 
 /// Bytes of a sign of life.
@@ -78,7 +77,7 @@ pub fn tick(server: &dyn ReplicationHost) {
         // Nothing is added to a history that is about to be handed over.
         if !follows && is_due && !replication.failover.is_running() {
             replication.pinged.store(now.0, Ordering::Relaxed);
-            ping(server.node());
+            ping(server);
         }
         return;
     }
@@ -120,12 +119,15 @@ fn review_replicas(server: &dyn ReplicationHost) {
     durability.aof.syncs.set_awaited(time_left.is_none() || is_backlog_full);
 }
 
-pub(super) fn ping(node: &Node) {
+pub(super) fn ping(server: &dyn ReplicationHost) {
+    let node = server.node();
     // The lock keeps the role and the journal's mode as they are. Entering the section would wait for long work, and hold back more.
     let only = node.exclusive.lock();
     // The data may have been saved for the end meanwhile: who has more than the file could not go on behind it.
     let ends = node.stopping.load(Ordering::Acquire);
-    if node.engine.journal.records_effects() && !ends {
+    // The winner of a planned failover would miss it, and the other nodes would then need a full sync.
+    let is_final = server.cluster_pauses_writes(now());
+    if node.engine.journal.records_effects() && !ends && !is_final {
         node.engine.journal.append_stream_only(PING);
     }
     drop(only);
@@ -180,6 +182,18 @@ mod tests {
     use crate::replication::replicas;
 
     #[test]
+    fn the_offset_stays_final_during_a_planned_failover() {
+        let server = server_with(Config::default());
+        server.set_journal(Mode::Own, Some(Offset(1000)));
+        let ends = [true, false].map(|is_paused| {
+            crate::cluster::testing::pause_writes(&server, is_paused);
+            ping(&server);
+            server.node.engine.journal.end()
+        });
+        assert_eq!(ends, [Offset(1000), Offset(1014)]);
+    }
+
+    #[test]
     fn nothing_is_said_to_replicas_behind_the_last_save() {
         let config = Config::default().set(&[(b"shutdown-timeout", b"0")]).expect("an option").0;
         let server = server_with(config);
@@ -191,7 +205,7 @@ mod tests {
             .add(Arc::new(replicas::Replica::new(Client::unconnected(now()), replica_state)));
         server.set_journal(Mode::Own, Some(Offset(1000)));
         server.node.stop();
-        ping(&server.node);
+        ping(&server);
         assert!(server.replication.replicas.some_lag(server.node.engine.journal.end()));
         finish(&server);
         assert_eq!(server.node.engine.journal.end(), Offset(1000));
