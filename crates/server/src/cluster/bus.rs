@@ -419,7 +419,7 @@ impl Bus {
         match action {
             Action::Persist { text, lasting, is_awaited } => {
                 let is_disk_slow = server.durability().aof.syncs.slow_ms().is_some();
-                server.cluster().saver.submit(&text, lasting, is_disk_slow);
+                server.cluster().saver.submit(&text, lasting, is_awaited, is_disk_slow);
                 if is_awaited {
                     server.cluster().saving.during(true, || self.await_save());
                 }

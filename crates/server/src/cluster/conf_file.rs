@@ -7,7 +7,7 @@
 //! - A change that must outlive the process but not a power cut overwrites the end of the chain. That takes a fortieth of the time of a
 //!   replacement, and moving a slot is several such changes.
 //! - On a slow disk, a change that must outlive a power cut extends the chain. That takes one sync instead of two, and a failover waits for
-//!   several such changes in a row.
+//!   several such changes in a row. A change that nothing waits for is not synced at first, because the next vote would wait behind it.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read};
@@ -39,6 +39,8 @@ pub struct ConfFile {
     /// nodes.conf and the names of both files are synced, so a synced chain survives a power cut.
     is_anchored: bool,
     is_slow: bool,
+    /// The text behind the chain is yet to be synced.
+    has_deferred: bool,
 }
 
 /// The end of a chain of texts.
@@ -76,8 +78,15 @@ impl ConfFile {
         file.read_to_string(&mut text).map_err(|error| format!("Can't read {shown}: {error}"))?;
         let (chain, newer) = newer_text(&path, &text);
         let newest = OpenOptions::new().write(true).open(path.with_added_extension(NEWEST)).ok();
-        let conf =
-            ConfFile { path, locked: file, newest, chain, is_anchored: false, is_slow: false };
+        let conf = ConfFile {
+            path,
+            locked: file,
+            newest,
+            chain,
+            is_anchored: false,
+            is_slow: false,
+            has_deferred: false,
+        };
         Ok((conf, newer.or_else(|| (!text.is_empty()).then_some(text))))
     }
 
@@ -92,9 +101,25 @@ impl ConfFile {
         self.is_slow = true;
     }
 
-    /// Whether nodes.conf lacks a synced text, which [`ConfFile::replace`] would give it.
+    /// Whether nodes.conf lacks a text that is to outlive a power cut. [`ConfFile::replace`] gives it that.
     pub fn is_behind(&self) -> bool {
-        self.chain.bytes > 0
+        self.chain.bytes > 0 || self.has_deferred
+    }
+
+    fn may_extend(&self) -> bool {
+        self.is_slow && self.is_anchored && self.chain.bytes < CHAIN_BYTES_MAX
+    }
+
+    /// Like [`ConfFile::save`], for a text that nothing waits for. A slow disk syncs it only with a later one.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn save_in_time(&mut self, text: &str, lasting: Lasting) -> io::Result<()> {
+        if !self.may_extend() {
+            return self.save(text, lasting);
+        }
+        self.has_deferred = true;
+        self.write_newest(text).map(drop)
     }
 
     /// Saves a text in the quickest way that makes it last as demanded.
@@ -102,13 +127,12 @@ impl ConfFile {
     /// # Errors
     /// The system's. A start then finds this text or the one before.
     pub fn save(&mut self, text: &str, lasting: Lasting) -> io::Result<()> {
-        let may_extend = self.is_slow && self.is_anchored && self.chain.bytes < CHAIN_BYTES_MAX;
         match lasting {
             // A replacement that has failed may or may not have ended the chain.
             _ if self.is_behind() && !self.is_anchored => self.replace(text),
             Lasting::Process => self.write_newest(text).map(drop),
             Lasting::File if !self.is_behind() => self.write(text, false),
-            Lasting::File | Lasting::PowerCut if may_extend => self.extend_chain(text),
+            Lasting::File | Lasting::PowerCut if self.may_extend() => self.extend_chain(text),
             Lasting::File | Lasting::PowerCut => self.replace(text),
         }
     }
@@ -179,7 +203,8 @@ impl ConfFile {
         if let Some(newest) = &self.newest {
             newest.set_len(0)?;
         }
-        (self.chain, self.is_anchored) = (Chain { bytes: 0, sum: sum_of(text) }, synced);
+        self.chain = Chain { bytes: 0, sum: sum_of(text) };
+        (self.is_anchored, self.has_deferred) = (synced, false);
         Ok(())
     }
 }
@@ -296,6 +321,11 @@ mod tests {
             assert!(file.is_anchored && !file.is_behind());
             assert_eq!(std::fs::read_to_string(&path).unwrap(), "caught up\n");
             assert_eq!(std::fs::read(&newest).unwrap(), b"");
+
+            file.expect_slow_sync();
+            file.save_in_time("suspected\n", Lasting::PowerCut).unwrap();
+            assert!(file.is_behind() && file.chain.bytes == 0);
+            assert_eq!(ConfFile::peek(&path).as_deref(), Some("suspected\n"));
         });
     }
 }

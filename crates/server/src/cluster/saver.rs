@@ -37,6 +37,8 @@ struct State {
     unsaved: Option<(Arc<str>, Lasting)>,
     /// The last text that was written.
     saved: Option<Arc<str>>,
+    /// The bus waits for `unsaved`, or for a text that it has replaced.
+    is_awaited: bool,
     is_disk_slow: bool,
     has_failed: bool,
     wants_marker: bool,
@@ -80,19 +82,22 @@ impl Saver {
             return self.changed.wait(state);
         };
         if self.changed.wait_for(state, QUIET).timed_out() && state.unsaved.is_none() {
-            // The text is safe in the second file, so after a failure it is enough to try again later.
+            // The text stays in the second file, so after a failure it is enough to try again later.
             let _ = MutexGuard::unlocked(state, || conf.replace(&text));
         }
     }
 
     fn write(&self, state: &mut MutexGuard<'_, State>, conf: &mut ConfFile, path: &Path) {
         let Some((text, lasting)) = state.unsaved.clone() else { return };
-        let had_failed = state.has_failed;
+        let (had_failed, is_awaited) = (state.has_failed, state.is_awaited);
         if state.is_disk_slow {
             conf.expect_slow_sync();
         }
         let is_saved = MutexGuard::unlocked(state, || {
-            let result = self.writing.during(true, || conf.save(&text, lasting));
+            let result = self.writing.during(true, || match is_awaited {
+                true => conf.save(&text, lasting),
+                false => conf.save_in_time(&text, lasting),
+            });
             match (&result, had_failed) {
                 (Ok(()), true) => notice("The cluster configuration can be saved again"),
                 (Err(error), false) => warning(&format!(
@@ -112,8 +117,9 @@ impl Saver {
     }
 
     /// Has a text written. It replaces any that is still waiting.
-    pub fn submit(&self, text: &str, lasting: Lasting, is_disk_slow: bool) {
+    pub fn submit(&self, text: &str, lasting: Lasting, is_awaited: bool, is_disk_slow: bool) {
         let mut state = self.state.lock();
+        state.is_awaited = is_awaited || state.is_awaited && state.unsaved.is_some();
         state.is_disk_slow = is_disk_slow;
         let lasting = state.unsaved.as_ref().map_or(lasting, |(_, earlier)| lasting.max(*earlier));
         state.unsaved = Some((text.into(), lasting));

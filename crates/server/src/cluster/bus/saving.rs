@@ -50,6 +50,8 @@ impl Bus {
 
     /// Brings nodes.conf up to date: start scripts and other servers read that file alone.
     pub(super) fn save_at_shutdown(self) {
+        // A refused connection tells the other nodes at once that this one has ended, however long its disk takes now.
+        drop((self.listeners, self.links));
         let cluster = self.server.cluster();
         cluster.saver.end();
         let Ok(mut conf) = self.saver.join() else {
