@@ -3,7 +3,7 @@
 
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
-use larder_cluster::layout::{Health, Node, Verdict};
+use larder_cluster::layout::{Health, Node, Verdict, WorkKind};
 use larder_cluster::replication::SyncState;
 
 use crate::survey::{NodeState, Survey};
@@ -113,6 +113,13 @@ pub(super) fn sound_disks(survey: &Survey, wanted: impl Fn(&Node) -> bool) -> Op
     let is_bad = |node: &&Node| wanted(node) && node.sync_state == Some(SyncState::BadDisk);
     let node = survey.layout.nodes.iter().find(is_bad)?;
     Some(format!("Replica {} is not in sync: its disk hangs, fails or is full.", node.address))
+}
+
+/// After a sync, a node writes a new AOF. Until that is complete, it refuses SHUTDOWN, and a crash would bring back its old data.
+pub(super) fn complete_aof(survey: &Survey, id: NodeId) -> Option<String> {
+    let node = survey.layout.node(id)?;
+    let is_writing = node.work.iter().any(|it| it.kind == WorkKind::NewAof);
+    is_writing.then(|| format!("The AOF of {} is not complete yet.", node.address))
 }
 
 /// The cluster serves, its nodes agree, and all replicas are in sync.

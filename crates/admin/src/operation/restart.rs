@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
-use larder_cluster::layout::{Health, Node, WorkKind};
+use larder_cluster::layout::{Health, Node};
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
@@ -177,7 +177,7 @@ fn restart_node(
             conditions::all_answer(survey)
                 .or_else(|| conditions::calm(survey, &[]))
                 .or_else(|| conditions::sound_disks(survey, |_| true))
-                .or_else(|| writes_new_aof(survey, id))
+                .or_else(|| conditions::complete_aof(survey, id))
         })?;
     }
     if not_back(session.survey()).is_some() {
@@ -194,12 +194,6 @@ fn restart_node(
         conditions::silence(survey, id)
             .or_else(|| conditions::in_sync(survey, &[], |node| node.id == id))
     })
-}
-
-/// After a sync, a node refuses SHUTDOWN until its new AOF is complete.
-fn writes_new_aof(survey: &Survey, id: NodeId) -> Option<String> {
-    let is_writing = survey.layout.node(id)?.work.iter().any(|it| it.kind == WorkKind::NewAof);
-    is_writing.then(|| "The node cannot shut down before its AOF is complete.".to_owned())
 }
 
 /// Waits for as long as the old process holds its port without answering, which it does during its final snapshot.

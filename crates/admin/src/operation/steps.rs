@@ -353,6 +353,7 @@ pub(super) fn fail_over(
             .or_else(|| conditions::agreed(survey, &leaving))
             .or_else(|| conditions::in_sync(survey, &[], |node| node.id == id))
             .or_else(|| conditions::sound_disks(survey, |node| node.id == id))
+            .or_else(|| conditions::complete_aof(survey, id))
             .or_else(|| lags.then(|| format!("Replica {name} is far behind its primary.")))
     };
     let words: &[&str] = match mode {

@@ -213,6 +213,14 @@ impl Core {
         self.following.comparison == Comparison::Behind
     }
 
+    /// Whether a new primary has restarted with a lower offset than this node has, by a measure that no election can rely on.
+    pub(super) fn is_ahead_of_restarted_successor(&self) -> bool {
+        let Some(Source::Described(primary)) = self.following.source else { return false };
+        self.following.reassigned
+            && self.following.offset_max == Some(SOME_DATA)
+            && primary.restarted_at.is_some_and(|at| at.0 < self.data.offset)
+    }
+
     /// The replication link has reached a server.
     pub(super) fn source_reached(&mut self, source: Source) {
         // A description proves something about one connection only.

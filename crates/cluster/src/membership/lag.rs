@@ -45,13 +45,14 @@ impl Core {
         }
     }
 
-    /// Whether this node was a primary until a replica took over that was not in sync. A full sync would then delete writes that no
-    /// other node has.
+    /// Whether a full sync may delete writes that the primary lacks. Either this node was the primary until a replica took over that was
+    /// not in sync, or the new primary has restarted from older files before this node learned where their histories part.
     #[must_use]
     pub fn may_hold_lost_writes(&self) -> bool {
-        self.lag.was_primary
+        let notice = self.followed_node().and_then(|it| it.services);
+        let was_overtaken = self.lag.was_primary && notice.is_some_and(|it| it.took_over_behind);
+        (was_overtaken || self.is_ahead_of_restarted_successor())
             && !self.data.slots_with_keys.is_empty()
-            && self.followed_node().and_then(|it| it.services).is_some_and(|it| it.took_over_behind)
     }
 
     /// Whether this replica gives its crashed primary time to return.

@@ -6,8 +6,8 @@ use super::crashes::{
 use super::data::Data;
 use super::scenarios::for_each_seed;
 use super::world::World;
-use crate::membership::{Command, FailoverKind};
-use crate::replication::SyncState;
+use crate::membership::{Command, Event, FailoverKind};
+use crate::replication::{Source, SyncState};
 
 const TIMEOUT: i64 = 3000;
 
@@ -318,5 +318,33 @@ fn a_primary_with_a_bad_disk_stays_paused_until_slow_keepers_have_decided() {
         world.run_until(world.now + 30_000);
         world.nodes.iter_mut().for_each(|node| node.save_ms = 0);
         check_no_loss(&mut world)
+    });
+}
+
+#[test]
+fn nodes_keep_their_files_if_the_winner_restarts_from_older_ones_before_they_learn_of_it() {
+    for_each_seed(4, |seed, print| {
+        let mut world = with_aof(4 * seed + 1, print);
+        let old_files = world.nodes[1].data.clone();
+        world.run_until(world.now + 2000);
+        world.nodes.iter_mut().for_each(|node| node.save_ms = 300);
+        world.command(1, Command::Failover(FailoverKind::Coordinated));
+        while !world.serves(1, 0) || world.nodes[1].stalled.is_some() {
+            world.run_until(world.now + 1);
+        }
+        (0..3).for_each(|node| world.stop(node, false));
+        world.nodes[1].data = old_files;
+        world.run_until(world.now + 1000);
+        for node in 0..3 {
+            (world.nodes[node].save_ms, world.nodes[node].lags) = (0, node != 1);
+            world.start(node);
+        }
+        world.run_until(world.now + 2 * TIMEOUT);
+        let winner = world.nodes[1].core.as_ref().unwrap().describe_primary().unwrap();
+        for node in [0, 2] {
+            world.handle(node, Event::Source(Source::Described(winner)));
+            assert!(world.nodes[node].core.as_ref().unwrap().may_hold_lost_writes());
+        }
+        Ok(())
     });
 }
