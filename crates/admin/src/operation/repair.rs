@@ -93,6 +93,14 @@ pub fn failover(
     if outcome == Outcome::Done {
         // Other shards may be down, so the closing report is worth only a short wait.
         session.wait_at_most(steps::SETTLE, |survey| conditions::calm(survey, &[]));
+        if !session.node(heir)?.is_primary() {
+            let problem = format!(
+                "Node {} took over, but has been replaced again.",
+                session.layout().name(heir)
+            );
+            return Err(Failure::new(problem)
+                .advise("Its log tells why. `larder cluster status` names a slow disk."));
+        }
     }
     Ok(outcome)
 }

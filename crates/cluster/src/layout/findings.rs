@@ -355,7 +355,7 @@ impl Finding {
             }
             Finding::Storage(id, fault) => fault.sentence(&name(id)),
             Finding::BrokenPath(id, others) => format!(
-                "Node {} cannot reach {}, although both ends are running. Check the network and the firewalls between them.",
+                "Node {} cannot reach {}, although both ends are running. Check the network and the firewalls between them, and whether a slow disk stalls one of them.",
                 name(id),
                 layout.names(others)
             ),
@@ -376,7 +376,7 @@ impl Finding {
             }
             Finding::Differs(difference) => difference.sentence(layout),
             Finding::NeverSynced(id) => format!(
-                "Replica {} has never synced with its primary. If no full sync is running, its log tells why.",
+                "Replica {} has not synced with its primary since it started. If no load or sync is running, its log tells why.",
                 name(id)
             ),
             Finding::Syncing(id) => {
