@@ -173,7 +173,14 @@ impl Shard {
             client.set_timeout(WAIT_MAX)?;
             Ok(client.try_ask("DEBUG DIGEST")?.text())
         };
-        let digests = self.nodes.iter().map(digest).collect::<Result<BTreeSet<_>>>()?;
+        // Each takes a core for about 15 seconds per gigabyte.
+        let digests = std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                self.nodes.iter().map(|node| scope.spawn(move || digest(node))).collect();
+            let results =
+                threads.into_iter().map(|it| it.join().ok().context("a digest panicked")?);
+            results.collect::<Result<BTreeSet<_>>>()
+        })?;
         ensure!(digests.len() == primaries.len(), "the copies differ: {digests:?}");
         for primary in &primaries {
             primary.try_ask(format!("CONFIG SET maxmemory {limit}"))?;
