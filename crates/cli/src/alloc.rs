@@ -96,11 +96,17 @@ pub fn set_working(is_working: bool) {
 /// Bytes that other threads have allocated and not freed since their present work began.
 pub fn in_progress() -> usize {
     let counters = USED.iter().skip(1).take(THREADS.load(Ordering::Relaxed)).enumerate();
-    let growth = counters.filter(|(at, _)| *at != MINE.get()).map(|(_, counter)| {
-        let before = counter.before_work.load(Ordering::Relaxed);
-        usize::try_from(counter.bytes.load(Ordering::Relaxed).saturating_sub(before)).unwrap_or(0)
-    });
-    growth.sum()
+    counters.filter(|(at, _)| *at != MINE.get()).map(|(_, counter)| growth_in_work(counter)).sum()
+}
+
+/// The same for the calling thread.
+pub fn own_in_progress() -> usize {
+    USED.split_at(1).1.get(MINE.get()).map_or(0, growth_in_work)
+}
+
+fn growth_in_work(counter: &Counter) -> usize {
+    let before = counter.before_work.load(Ordering::Relaxed);
+    usize::try_from(counter.bytes.load(Ordering::Relaxed).saturating_sub(before)).unwrap_or(0)
 }
 
 /// What jemalloc and the heap say of the memory that they hold. Costs microseconds: for INFO, not for commands.
@@ -537,7 +543,9 @@ mod tests {
         assert_eq!(large_ones(), 1);
         let _during_work = elsewhere();
         assert!((0..=ESTIMATE_USES).any(|_| large_ones() == 2));
+        assert_eq!((own_in_progress() + LARGE / 2) / LARGE, 1);
         set_working(false);
+        assert_eq!(own_in_progress(), 0);
         assert_eq!(large_ones(), 2);
         let _after_work = elsewhere();
         assert_eq!(large_ones(), 3);

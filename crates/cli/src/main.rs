@@ -119,6 +119,7 @@ fn memory_probe() -> MemoryProbe {
         estimate: alloc::estimate,
         set_working: alloc::set_working,
         in_progress: alloc::in_progress,
+        own_in_progress: alloc::own_in_progress,
         allocator: "jemalloc-5.3.1",
         figures: alloc::figures,
         report: alloc::report,

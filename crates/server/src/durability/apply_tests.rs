@@ -36,6 +36,7 @@ pub(crate) const NO_MEMORY: MemoryProbe = MemoryProbe {
     estimate: || usize::MAX,
     set_working: |_| (),
     in_progress: || 0,
+    own_in_progress: || 0,
     allocator: "none",
     figures: AllocatorFigures::default,
     report: String::new,

@@ -18,6 +18,8 @@ pub struct MemoryProbe {
     /// What other workers have allocated in their present turns. Until a turn ends, a script's variables or a half-written reply
     /// cannot be told from data.
     pub in_progress: fn() -> usize,
+    /// What the calling worker has allocated in its present turn.
+    pub own_in_progress: fn() -> usize,
     /// The allocator's name for INFO.
     pub allocator: &'static str,
     /// What the allocator says itself.

@@ -106,8 +106,23 @@ impl Server {
         let limit = self.node.maxmemory.load(Ordering::Relaxed);
         let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
         let credit = credit::of_thread(larder_heap::own_balance(), now).saturating_sub(headroom);
-        credit > 0
-            && !self.node.seems_above(limit.saturating_add(credit.min(HEADROOMS_MAX * headroom)))
+        if credit == 0 {
+            return false;
+        }
+        let tolerated = credit.min(HEADROOMS_MAX * headroom) + self.unseen_by_others(limit);
+        !self.node.seems_above(limit.saturating_add(tolerated))
+    }
+
+    /// The buffers of this worker's turn, while another worker is in a turn too. The other does not count them, so it would never
+    /// meet the limit first.
+    fn unseen_by_others(&self, limit: usize) -> usize {
+        /// A turn's input and parsed requests take less. More than that is likely to be data.
+        const BUFFERS_MAX: usize = 512 << 10;
+        let busy = self.node.workers.iter().filter(|worker| worker.is_busy_since(Millis::MAX));
+        if busy.take(2).count() < 2 {
+            return 0;
+        }
+        (self.node.memory.own_in_progress)().min(BUFFERS_MAX).min(limit / LOCKED_EXCESS_SHARE)
     }
 
     /// When a worker that has just called [`Server::make_room`] should call it again, even if no request comes.
@@ -265,14 +280,17 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
 
+    use larder_net::{Mailbox, Reactor};
     use larder_store::DbIndex;
 
     use super::*;
     use crate::config::{Config, EvictionPolicy};
     use crate::durability::apply::tests::{play, server_with};
     use crate::node::evictions::{NAMED, eviction_of};
+    use crate::node::worker_messages::WorkerHandle;
 
     #[test]
     fn nothing_is_evicted_while_data_is_loading() {
@@ -303,6 +321,28 @@ mod tests {
         let (rng, stats) = (&mut Rng::new(1), &mut Stats::default());
         assert!(server.make_room(crate::system::clock::now(), rng, stats, &mut Vec::new()));
         assert_eq!(server.node.engine.keyspace.len(DbIndex(0)), 1);
+    }
+
+    #[test]
+    fn a_worker_that_is_ahead_does_not_evict_for_its_own_buffers_while_another_is_busy() {
+        let mut server =
+            server_with(Config::default().set(&[(b"maxmemory", b"64mb")]).expect("options").0);
+        let reactor = Reactor::new().expect("a reactor");
+        server.node.workers =
+            Arc::new((0..2).map(|_| WorkerHandle::new(Mailbox::new(reactor.waker()))).collect());
+        server.node.memory.estimate = || (64 << 20) + 400_000;
+        server.node.memory.own_in_progress = || 400_000;
+        let now = Millis(1000);
+        let leaves = |freed: isize, other_turn: Option<Millis>| {
+            credit::forget();
+            credit::of_thread(larder_heap::own_balance() + freed, now);
+            server.node.workers[0].note_turn(Some(now));
+            server.node.workers[1].note_turn(other_turn);
+            server.leaves_eviction_to_others(now)
+        };
+        assert!(leaves(100_000, Some(now)));
+        assert!(!leaves(0, Some(now)), "it has not done its share");
+        assert!(!leaves(100_000, None), "nobody else would evict");
     }
 
     #[test]

@@ -13,11 +13,9 @@ use super::rows::{KEYS, Replica, Row};
 use super::threads::Thread;
 use crate::compare::preload;
 
-const CONNECTIONS_PER_WORKER: usize = 24;
-/// A burst is disturbed if a worker waited for its core for more than this share of its CPU time,
+/// A burst is disturbed if a worker waited for its core for more than this share of its CPU time. Uneven work is no disturbance,
+/// because it can be the server's fault.
 const WAITING_MAX: f64 = 0.12;
-/// or if a worker took less than this share of another's CPU time, so that they hardly met.
-const BALANCE_MIN: f64 = 0.7;
 const WARM_UP_BURSTS: usize = 3;
 const POLL: Duration = Duration::from_millis(1);
 
@@ -61,7 +59,7 @@ impl Target {
             anyhow::Ok(client)
         };
         connect(row.setup)?;
-        let clients = (0..CONNECTIONS_PER_WORKER * cores.len()).map(|_| connect(row.greeting));
+        let clients = (0..row.connections * cores.len()).map(|_| connect(row.greeting));
         let subscribers = (0..row.subscribers).map(|_| connect(&["HELLO 3", "SUBSCRIBE news"]));
         let workers = cores.iter().enumerate().map(|(number, core)| {
             let worker = Thread::named(&server, &format!("worker-{number}"))?;
@@ -136,10 +134,8 @@ pub fn play(targets: &mut [Target], row: &Row, rng: &mut Rng) -> Result<Burst> {
     let spent = after.iter().zip(before).map(|(new, old)| [new[0] - old[0], new[1] - old[1]]);
     let spent: Vec<[f64; 2]> = spent.collect();
     let (ran, aof) = (spent.iter().map(|[ran, _]| *ran), aof_after - aof_before);
-    let longest = ran.clone().fold(0.0, f64::max);
-    let requests = (spent.len() * CONNECTIONS_PER_WORKER * row.depth) as f64;
-    let is_disturbed =
-        |[ran, waited]: &[f64; 2]| waited - aof > WAITING_MAX * ran || *ran < BALANCE_MIN * longest;
+    let requests = (spent.len() * row.connections * row.depth) as f64;
+    let is_disturbed = |[ran, waited]: &[f64; 2]| waited - aof > WAITING_MAX * ran;
     Ok(Burst {
         nanos: (ran.sum::<f64>() + aof) / requests,
         rate: requests / took.as_secs_f64(),

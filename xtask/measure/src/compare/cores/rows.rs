@@ -25,6 +25,8 @@ pub struct Row {
     commands: &'static [&'static str],
     /// The requests of each connection in one burst. They and their replies must fit into the socket.
     pub depth: usize,
+    /// The connections of each worker.
+    pub connections: usize,
     pub options: &'static [&'static str],
     /// The eviction policy, if the cache is to be full.
     pub policy: Option<&'static str>,
@@ -42,6 +44,7 @@ const fn row(name: &'static str, commands: &'static [&'static str], depth: usize
         name,
         commands,
         depth,
+        connections: 24,
         options: &[],
         policy: None,
         replica: Replica::None,
@@ -53,8 +56,9 @@ const fn row(name: &'static str, commands: &'static [&'static str], depth: usize
 
 const SET: &[&str] = &["SET key: VALUE"];
 
+/// Few deep pipelines make long loop turns, in which the work of eviction is hardest to share.
 const fn full(name: &'static str, policy: &'static str) -> Row {
-    Row { policy: Some(policy), ..row(name, &["SET NEW VALUE"], 1000) }
+    Row { policy: Some(policy), connections: 4, ..row(name, &["SET NEW VALUE"], 8000) }
 }
 
 pub const ROWS: &[Row] = &[
