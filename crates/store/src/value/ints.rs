@@ -38,16 +38,18 @@ pub(super) fn get(blob: &Blob, index: usize) -> Option<i64> {
 
 /// The index of a value, or where it would belong.
 pub(super) fn search(blob: &Blob, value: i64) -> Result<usize, usize> {
-    let (mut low, mut high) = (0, blob.count());
-    while low < high {
-        let middle = low + (high - low) / 2;
-        match get(blob, middle) {
-            Some(here) if here < value => low = middle + 1,
-            Some(here) if here == value => return Ok(middle),
-            _ => high = middle,
-        }
+    fn among<const WIDTH: usize>(
+        bytes: &[u8],
+        value: i64,
+        decode: impl Fn([u8; WIDTH]) -> i64,
+    ) -> Result<usize, usize> {
+        bytes.as_chunks().0.binary_search_by_key(&value, |piece| decode(*piece))
     }
-    Err(low)
+    match blob.form() {
+        1 => among(blob.bytes(), value, |piece| i16::from_le_bytes(piece).into()),
+        2 => among(blob.bytes(), value, |piece| i32::from_le_bytes(piece).into()),
+        _ => among(blob.bytes(), value, i64::from_le_bytes),
+    }
 }
 
 /// The array of values that ascend strictly.
