@@ -109,7 +109,7 @@ pub(super) static ROWS: &[Row] = &[
         "cluster-require-secret",
         Kind::Bool,
         "no",
-        "An unknown node gets no answer on the cluster bus until it has proved cluster-secret, or CLUSTER MEET on a member has named it.",
+        "An unknown node gets no answer on the cluster bus until it has proved cluster-secret, or CLUSTER MEET on a node of the cluster has named it.",
     ),
     Row::new("cluster-allow-reads-when-down", Kind::Bool, "no", "Serves reads while the cluster is down."),
     Row::new(

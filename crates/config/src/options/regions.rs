@@ -7,7 +7,7 @@ pub(super) static ROWS: &[Row] = &[
         "region-config-file",
         Kind::Text,
         "regions.conf",
-        "File in which the server keeps the members and prefixes of its group of regions.",
+        "File in which the server keeps the names, addresses and prefixes of its group of regions.",
     )
     .immutable(),
     Row::new("region-user", Kind::Text, "", "User for links to other regions."),

@@ -32,7 +32,7 @@ pub fn require_none(config: &Config, tls: &TlsConfig) -> Result<(), String> {
     while let Some(member) = find_plain(members.clone(), tls) {
         if begun.elapsed() > PATIENCE {
             return Err(format!(
-                "This node has tls-cluster yes, but the member at {member} runs without it. Switching node by node loses writes. \
+                "This node has tls-cluster yes, but the node at {member} runs without it. Switching node by node loses writes. \
                  Start this node with its former options, then change all files, and run 'larder cluster shutdown'"
             ));
         }

@@ -38,7 +38,7 @@ pub fn task(session: &mut Session, new: &[NodeId]) -> Result<Option<Task<'static
             survey.layout.name(*id)
         );
         return Err(Failure::new(problem).advise(
-            "Start it without that option, or with the secret that SETTINGS SECRET shows on a member. Then run the command again.",
+            "Start it without that option, or with the secret that SETTINGS SECRET shows on a node of the cluster. Then run the command again.",
         ));
     }
     if lacking.is_empty() {
