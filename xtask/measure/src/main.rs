@@ -19,6 +19,7 @@ mod saving;
 mod search;
 mod stall;
 mod storage;
+mod tls;
 mod user_limits;
 mod vectors;
 

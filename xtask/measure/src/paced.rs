@@ -5,14 +5,15 @@ use std::process::{Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use larder_base::rng::Rng;
 use larder_checks::{Subject, positive, servers, transport};
 use larder_net::TlsConfig;
-use larder_testing::{Client, Folder, PATIENCE, Peer, Server, Setup, free_ports};
+use larder_testing::{Client, PATIENCE, Peer, Server, Setup, free_ports};
 
 use crate::compare::cpu;
 use crate::foreign;
+use crate::tls::Certificates;
 
 /// Requests per second, and the percentage of SETs among them.
 const LOADS: [(u32, u64); 4] = [(0, 0), (1000, 10), (8000, 10), (3000, 100)];
@@ -48,26 +49,14 @@ struct Figures {
 
 /// Prints a table in Markdown.
 pub fn run(args: &Args) -> Result<()> {
-    let (program, folder) = (args.subject.measured()?, Folder::new("paced"));
-    let mut common = "maxmemory 64mb\nappendonly yes\nsave \"\"".to_owned();
-    let mut tls = None;
-    if args.tls {
-        let files = folder.path("tls");
-        foreign::run(
-            Command::new(&program)
-                .arg("tls-init")
-                .arg(&files)
-                .arg("127.0.0.1")
-                .stdout(Stdio::null()),
-        )?;
-        common += "\ntls-replication yes\ntls-auth-clients no";
-        for (option, file) in [("cert", "server.crt"), ("key", "server.key"), ("ca-cert", "ca.crt")]
-        {
-            common += &format!("\ntls-{option}-file {}", files.join(file).display());
-        }
-        tls = Some(TlsConfig::to_connect(&files.join("ca.crt"), None).map_err(|it| anyhow!(it))?);
-    }
-    let mut shards = [larder(&program, &common, tls.as_ref())?, valkey(&common, tls.as_ref())?];
+    let program = args.subject.measured()?;
+    let certificates = args.tls.then(|| Certificates::create(&program)).transpose()?;
+    let tls = certificates.as_ref().map(|it| &it.client);
+    let common = format!(
+        "maxmemory 64mb\nappendonly yes\nsave \"\"\n{}",
+        certificates.as_ref().map_or(String::new(), Certificates::config)
+    );
+    let mut shards = [larder(&program, &common, tls)?, valkey(&common, tls)?];
     // The rewrites of the AOFs that the filling has caused must be over.
     sleep(Duration::from_secs(12));
     println!(

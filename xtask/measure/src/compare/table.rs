@@ -8,11 +8,12 @@ mod traffic;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::{Subject, positive, servers};
-use larder_testing::{Folder, Peer, Server};
+use larder_testing::{Folder, Peer, Server, free_ports};
 
 use super::{Cpu, SLICE, pin, server};
 use crate::foreign;
-use rows::{ROWS, Row, Setting, Traffic};
+use crate::tls::Certificates;
+use rows::{FURTHER_ROWS, ROWS, Row, Setting, Traffic};
 use traffic::Generator;
 
 /// Slices of each server in one run.
@@ -26,13 +27,14 @@ struct Options {
     runs: usize,
     /// Multiplies the keys and `maxmemory`.
     scale: u64,
+    certificates: Certificates,
 }
 
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
-    /// Only the rows whose names contain one of these texts.
+    /// Only the rows whose names contain one of these texts. `TLS` and `SINTER` name rows that do not run by default.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// The number of runs.
@@ -46,18 +48,21 @@ pub struct Args {
 /// Runs all rows, or those whose names contain one of the comma-separated texts of `--rows`.
 pub fn run(args: &Args) -> Result<()> {
     let (valkey, redis) = (foreign::peer(Peer::Valkey91)?, foreign::peer(Peer::Redis88)?);
+    let larder = args.subject.measured()?;
     let options = Options {
-        programs: [args.subject.measured()?, valkey, redis],
+        certificates: Certificates::create(&larder)?,
+        programs: [larder, valkey, redis],
         runs: args.runs,
         scale: args.scale,
     };
+    let further = if args.rows.is_empty() { &[] } else { FURTHER_ROWS };
     let is_asked =
         |row: &&Row| args.rows.is_empty() || args.rows.iter().any(|text| row.name.contains(text));
     pin(std::process::id(), "1")?;
     println!("| Work | Pipeline | Larder, µs | Valkey 9.1, µs | Redis 8.8, µs | Ratio |");
     println!("|---|--:|--:|--:|--:|--:|");
     let mut ratios = Vec::new();
-    for row in ROWS.iter().filter(is_asked) {
+    for row in ROWS.iter().chain(further).filter(is_asked) {
         let measure = if row.traffic == Traffic::Load { loads } else { serves };
         let runs = measure(row, &options).context(row.name)?;
         let [ours, valkey, redis] = [0, 1, 2].map(|at| median(runs.iter().map(|run| run[at])));
@@ -94,8 +99,9 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 fn serves(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
     let mut sides = Vec::new();
     for program in &options.programs {
-        let (server, replica) = start(row, program, options.scale)?;
-        let mut generator = Generator::connect(row, &server, options.scale)?;
+        let (server, replica) = start(row, program, options)?;
+        let tls = (row.setting == Setting::Tls).then_some(&options.certificates.client);
+        let mut generator = Generator::connect(row, &server, tls, options.scale)?;
         generator.fill()?;
         generator.drive(2 * SLICE)?;
         if row.setting.is_full() {
@@ -120,7 +126,7 @@ fn serves(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
 }
 
 /// A server in the row's setting, and its replica if it has one.
-fn start(row: &Row, program: &str, scale: u64) -> Result<(Server, Option<Server>)> {
+fn start(row: &Row, program: &str, options: &Options) -> Result<(Server, Option<Server>)> {
     let full = |policy: &str| {
         // The peers have no adaptive policy.
         let policy = if program.ends_with("-server") {
@@ -128,10 +134,17 @@ fn start(row: &Row, program: &str, scale: u64) -> Result<(Server, Option<Server>
         } else {
             policy.into()
         };
-        format!("--maxmemory {}mb --maxmemory-policy {policy}", rows::MAXMEMORY_MB * scale)
+        format!("--maxmemory {}mb --maxmemory-policy {policy}", rows::MAXMEMORY_MB * options.scale)
     };
     let words = match row.setting {
         Setting::Plain => String::new(),
+        Setting::Tls => {
+            let port = free_ports(2);
+            let setup = servers::setup(program).config(&options.certificates.config());
+            let server = setup.port(port).option("tls-port", port + 1).try_start()?;
+            pin(server.child.id(), "0")?;
+            return Ok((server, None));
+        }
         Setting::Events => "--notify-keyspace-events KEA".into(),
         Setting::Full(policy) => full(policy),
         Setting::Deployed => {
@@ -164,7 +177,7 @@ fn loads(row: &Row, options: &Options) -> Result<Vec<[f64; 3]>> {
     let folder = Folder::new("table");
     let with = ["--dir".to_owned(), folder.0.display().to_string()];
     let writer = server(&foreign::peer(Peer::Redis70)?, 1, &with)?;
-    Generator::connect(row, &writer, options.scale)?.fill()?;
+    Generator::connect(row, &writer, None, options.scale)?.fill()?;
     writer.try_ask("SAVE")?;
     drop(writer);
     let keys = row.keys * options.scale;

@@ -28,6 +28,8 @@ pub enum Setting {
     Plain,
     /// With all keyspace events on.
     Events,
+    /// With the default options, and clients that use TLS.
+    Tls,
     /// At `maxmemory`, with this policy.
     Full(&'static str),
     /// At `maxmemory`, in cluster mode, with a replica and a limited user.
@@ -65,6 +67,11 @@ const fn unpipelined(row: Row) -> Row {
     Row { depth: 1, ..row }
 }
 
+/// With fewer connections, the generator's own encryption would leave the servers idle.
+const fn over_tls(row: Row) -> Row {
+    Row { setting: Setting::Tls, connections: 200, ..row }
+}
+
 const fn full(name: &'static str, policy: &'static str) -> Row {
     Row { setting: Setting::Full(policy), ..row(name, 400_000, SET_300, SET_300) }
 }
@@ -76,6 +83,10 @@ const fn in_full(name: &'static str, keys: u64, fill: &'static str, request: &'s
 
 const fn script(name: &'static str, source: &'static str) -> Row {
     Row { script: Some(source), ..row(name, 100_000, "", "EVALSHA DIGEST 1 key:{k}") }
+}
+
+const fn intersection(name: &'static str, fill: &'static str) -> Row {
+    row(name, 1000, fill, "SINTER key:{k} key:{r}")
 }
 
 const fn load(name: &'static str, fill: &'static str) -> Row {
@@ -202,4 +213,16 @@ pub const ROWS: &[Row] = &[
         "HSET key:{k} [ 50 f{50} 1 ]",
         "HINCRBY key:{k} f{50} 1",
     ),
+];
+
+/// The rows that run only when `--rows` names them.
+pub const FURTHER_ROWS: &[Row] = &[
+    over_tls(unpipelined(row("TLS: GET of 1 KB alone", 100_000, SET_1K, GET))),
+    over_tls(unpipelined(row("TLS: SET of 1 KB alone", 100_000, SET_1K, SET_1K))),
+    over_tls(row("TLS: GET of 1 KB", 100_000, SET_1K, GET)),
+    over_tls(row("TLS: SET of 1 KB", 100_000, SET_1K, SET_1K)),
+    intersection("SINTER of 100 members", "SADD key:{k} [ 100 member:{1000} ]"),
+    intersection("SINTER of 300 members", "SADD key:{k} [ 300 member:{1000} ]"),
+    intersection("SINTER of 300 integers", "SADD key:{k} [ 300 1{1000} ]"),
+    intersection("SINTER of 800 integers", "SADD key:{k} [ 800 1{10000} ]"),
 ];

@@ -1,12 +1,11 @@
 //! The generator of the broad table. It keeps one pipeline under way on each connection, and polls instead of sleeping, so that no
 //! server pays for waking it.
 
-use std::io::{ErrorKind, Read, Write};
-use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use larder_base::rng::Rng;
+use larder_net::{ReadOutcome, Stream, TlsConfig, WriteOutcome};
 use larder_protocol::encode::encode_command;
 use larder_protocol::response::{Value, parse};
 use larder_testing::{PATIENCE, Server};
@@ -32,14 +31,21 @@ pub struct Generator<'r> {
 
 impl<'r> Generator<'r> {
     /// Connects, logs in, subscribes and loads the script, as the row needs.
-    pub fn connect(row: &'r Row, server: &Server, scale: u64) -> Result<Generator<'r>> {
+    /// With `tls`, the server's TLS port must follow its client port.
+    pub fn connect(
+        row: &'r Row,
+        server: &Server,
+        tls: Option<&TlsConfig>,
+        scale: u64,
+    ) -> Result<Generator<'r>> {
+        let port = server.port + u16::from(tls.is_some());
         let keys = row.keys * scale;
         let digest = match row.script {
             Some(script) => server.try_ask(["SCRIPT", "LOAD", script])?.text(),
             None => String::new(),
         };
         let connect = |count: usize, first: &[&str]| -> Result<Vec<Lane>> {
-            (0..count).map(|_| Lane::connect(server.port, first)).collect()
+            (0..count).map(|_| Lane::connect(port, tls, first)).collect()
         };
         let login: &[&str] = if row.setting == Setting::Deployed { &USER } else { &["PING"] };
         let subscribers = if row.traffic == Traffic::Publish { SUBSCRIBERS } else { 0 };
@@ -167,7 +173,7 @@ fn zipf(count: u64, rng: &mut Rng) -> u64 {
 
 /// One connection.
 struct Lane {
-    stream: TcpStream,
+    stream: Stream,
     output: Vec<u8>,
     sent: usize,
     /// The replies to the pipeline under way are its first `received` bytes.
@@ -181,10 +187,11 @@ struct Lane {
 }
 
 impl Lane {
-    fn connect(port: u16, first: &[&str]) -> Result<Lane> {
-        let stream = TcpStream::connect(("127.0.0.1", port))?;
-        stream.set_nodelay(true)?;
-        stream.set_nonblocking(true)?;
+    fn connect(port: u16, tls: Option<&TlsConfig>, first: &[&str]) -> Result<Lane> {
+        let mut stream = Stream::connect("127.0.0.1", port, None, PATIENCE)?;
+        if let Some(tls) = tls {
+            stream = stream.connect_tls(tls, PATIENCE)?;
+        }
         let (mut output, input) = (Vec::new(), vec![0; 64 << 10]);
         encode_command(&mut output, first);
         let mut lane = Lane {
@@ -217,13 +224,16 @@ impl Lane {
     /// Sends or receives once. Returns whether anything moved.
     fn advance(&mut self) -> Result<bool> {
         if self.sent < self.output.len() {
-            let count = unless_blocked(self.stream.write(&self.output[self.sent..]))?;
-            self.sent += count.unwrap_or(0);
+            let count = match self.stream.write(&self.output[self.sent..]) {
+                WriteOutcome::Bytes(count) => count,
+                WriteOutcome::Failed(error) => return Err(error.into()),
+            };
+            self.sent += count;
             if self.sent == self.output.len() {
                 self.output.clear();
                 self.sent = 0;
             }
-            return Ok(count.is_some());
+            return Ok(count > 0);
         }
         let moved = self.owed > 0 && self.receive()?;
         if moved {
@@ -236,10 +246,13 @@ impl Lane {
         if self.received == self.input.len() {
             self.input.resize(2 * self.received, 0);
         }
-        let count = unless_blocked(self.stream.read(&mut self.input[self.received..]))?;
-        ensure!(count != Some(0), "the server closed the connection");
-        self.received += count.unwrap_or(0);
-        Ok(count.is_some())
+        match self.stream.read(&mut self.input[self.received..]) {
+            ReadOutcome::Bytes(count) => self.received += count,
+            ReadOutcome::WouldBlock => return Ok(false),
+            ReadOutcome::Closed => bail!("the server closed the connection"),
+            ReadOutcome::Failed(error) => return Err(error.into()),
+        }
+        Ok(true)
     }
 
     /// Counts the values that have arrived whole, without building them.
@@ -264,13 +277,5 @@ impl Lane {
             self.owed = self.owed + elements - 1;
         }
         Ok(())
-    }
-}
-
-fn unless_blocked(result: std::io::Result<usize>) -> Result<Option<usize>> {
-    match result {
-        Ok(count) => Ok(Some(count)),
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
-        Err(error) => Err(error.into()),
     }
 }
