@@ -78,12 +78,8 @@ pub fn run(args: &Args) -> Result<()> {
             continue;
         }
         let is_planned = scene.is_planned(args.celery_retries);
-        let of_others = excesses(&without_celery(&rounds), is_planned);
         for Excess { count, text } in excesses(&rounds, is_planned) {
-            // A known fault of Celery's defaults must not excuse another application.
-            let is_general = args.celery_retries || of_others.iter().any(|it| it.count == count);
-            let variant = if is_general { "applications" } else { "celery-defaults" };
-            match known.description(&format!("{variant}/{}/{count:?}", scene.name)) {
+            match known.description(&format!("applications/{}/{count:?}", scene.name)) {
                 Some(fault) => println!("known fault: {text} ({fault})"),
                 None => failures.push(format!("{}: {text}", scene.name)),
             }
@@ -95,14 +91,6 @@ pub fn run(args: &Args) -> Result<()> {
     println!("|---|---|{}\n{}\n", "--:|".repeat(COLUMNS.len() + 2), table.join("\n"));
     ensure!(failures.is_empty(), "these scenes have failed:\n  {}", failures.join("\n  "));
     Ok(())
-}
-
-fn without_celery(rounds: &[Round]) -> Vec<Round> {
-    let mut rounds = rounds.to_vec();
-    for tallies in rounds.iter_mut().flat_map(Round::values_mut) {
-        tallies.remove("celery");
-    }
-    rounds
 }
 
 /// All sites play at the same time, so that they meet the same load on the machine.
