@@ -57,9 +57,11 @@ listen larder
 listen readers
     bind "${POD_IP}:6380"
     option httpchk GET "/readyz?zone=$ZONE"
+    timeout connect 100
+    retries 50
     server elsewhere abns@all-zones backup
     {{- include "larder.haproxyServers" . | nindent 4 }}
-    {{ $nodes }}:6380 fall 3 on-marked-up shutdown-backup-sessions
+    {{ $nodes }}:6380 fastinter 50 fall 3 on-marked-up shutdown-backup-sessions
 
 listen all-zones
     bind abns@all-zones
