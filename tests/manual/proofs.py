@@ -5,12 +5,14 @@ import contextlib
 import http.client
 import os
 import re
+import runpy
 import signal
 import socket
 import ssl
 import time
 import urllib.request
 from functools import partial
+from unittest import mock
 
 import redis
 from pages import Block
@@ -167,6 +169,17 @@ def zone_reads(stage: Stage, _block: Block) -> None:
             node.wait(PATIENCE)
             stage.serve("larder server /etc/larder/larder.conf", 2)
         eventually(are_local)
+
+
+def stopped_sentinel(stage: Stage, _block: Block) -> None:
+    """The block's client does not wait for the first node in its list."""
+    node = dict(stage.servers)[1]
+    node.terminate()
+    node.wait(PATIENCE)
+    eventually(partial(_primary, stage, [2, 3]))
+    with mock.patch.dict(os.environ, APP_PASSWORD=stage.variable("APP_PASSWORD")), mock.patch("redis.retry.sleep") as backoff:
+        runpy.run_path(str(stage.home / "sentinel_client.py"))
+    assert not backoff.called, "the client waits for a stopped node"
 
 
 def _probe(number: int, query: str) -> int:
