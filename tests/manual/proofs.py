@@ -211,10 +211,13 @@ def balancer(stage: Stage, _block: Block) -> None:
     for number in {1, 2, 3} - {primary}:
         eventually(partial(_follows, stage, number, primary))
         stage.run(f"larder cli 10.0.0.{number}:7000 cluster failover")
-        eventually(partial(_reaches, client, primary := number))
+        former, primary = primary, number
+        eventually(partial(_reaches, client, primary))
         # HAProxy still takes the former primary for one, and has to try another node.
         for _ in range(10):
             _reaches(_through_balancer(stage), primary)
+        # Marking a node down also ends an attempt to connect to it, so that must not coincide with the next round.
+        eventually(partial(stage.run, f"larder cli 10.0.0.{former}:6379 ping"))
     replicas = sorted({1, 2, 3} - {primary})
     for number in replicas:
         eventually(partial(_follows, stage, number, primary))
