@@ -264,6 +264,13 @@ impl Node {
         limit > 0 && self.is_above(limit)
     }
 
+    /// Whether the calling worker must evict before a write. An excess that it tolerates keeps its writes on the short path.
+    #[inline(always)]
+    pub fn must_make_room(&self) -> bool {
+        let limit = self.maxmemory.load(Ordering::Relaxed);
+        limit > 0 && self.is_above(limit.saturating_add(evictions::TOLERATED.get()))
+    }
+
     #[inline(never)]
     fn is_above(&self, limit: usize) -> bool {
         self.seems_above(limit) && self.memory_above(limit) > 0

@@ -251,6 +251,7 @@ impl Worker {
         }
         let commands = state.stats.commands;
         self.heavy = 0;
+        crate::node::evictions::TOLERATED.set(0);
         self.queues.shares.begin_turn();
         self.refresh_limits(&mut state);
         self.notice_standstill(&mut state);

@@ -282,7 +282,7 @@ impl Gate {
                     || forwarding::may_overtake(server, session),
             ),
             Gate::Subscription => Opening::unless(gates::only_listens(session)),
-            Gate::Memory => Opening::unless(server.node.is_out_of_memory()),
+            Gate::Memory => Opening::unless(server.node.must_make_room()),
             Gate::State => {
                 let is_redirected =
                     session.modes.redirects && server.node.engine.keyspace.is_passive();
@@ -421,7 +421,7 @@ impl Pass {
             && server.node.engine.restrictions.current() == self.restrictions
             && (server.cluster.is_open(at.slot) || reads_copy(server, session, at))
             && server.cluster.is_before_deadline(now)
-            && !(writes && server.node.is_out_of_memory())
+            && !(writes && server.node.must_make_room())
             && (!session.login.is_limited
                 || has_rights(&server.node.engine, session, entry, args, at));
         if is_admitted && writes && server.cluster.is_on() {

@@ -1,5 +1,6 @@
 //! The statistics of eviction: how many keys each policy evicted, and how long they had been idle.
 
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -15,6 +16,11 @@ use crate::system::clock::Instant;
 const AGES: usize = 40;
 
 const POLICIES: usize = 12;
+
+thread_local! {
+    /// The excess over `maxmemory` that this worker leaves to the others for the rest of its turn.
+    pub static TOLERATED: Cell<usize> = const { Cell::new(0) };
+}
 
 /// What was evicted, by policy.
 pub struct Evictions {

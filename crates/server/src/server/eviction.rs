@@ -17,7 +17,7 @@ use larder_store::RecordRef;
 use larder_store::eviction::{Choice, NoVictim, SLOT_WAIT};
 
 use self::backlog::{BACKLOG, Backlog};
-use crate::node::evictions::{Ages, Evictor};
+use crate::node::evictions::{Ages, Evictor, TOLERATED};
 use crate::node::{held_victims, reclaiming};
 use crate::search::documents;
 use crate::server::Server;
@@ -103,6 +103,7 @@ impl Server {
         if self.node.workers.len() < 2 {
             return false;
         }
+        TOLERATED.set(0);
         let limit = self.node.maxmemory.load(Ordering::Relaxed);
         let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
         let credit = credit::of_thread(larder_heap::own_balance(), now).saturating_sub(headroom);
@@ -110,7 +111,11 @@ impl Server {
             return false;
         }
         let tolerated = credit.min(HEADROOMS_MAX * headroom) + self.unseen_by_others(limit);
-        !self.node.seems_above(limit.saturating_add(tolerated))
+        if self.node.seems_above(limit.saturating_add(tolerated)) {
+            return false;
+        }
+        TOLERATED.set(tolerated);
+        true
     }
 
     /// The buffers of this worker's turn, while another worker is in a turn too. The other does not count them, so it would never
@@ -332,13 +337,16 @@ mod tests {
             Arc::new((0..2).map(|_| WorkerHandle::new(Mailbox::new(reactor.waker()))).collect());
         server.node.memory.estimate = || (64 << 20) + 400_000;
         server.node.memory.own_in_progress = || 400_000;
+        server.node.memory.used = server.node.memory.estimate;
         let now = Millis(1000);
         let leaves = |freed: isize, other_turn: Option<Millis>| {
             credit::forget();
             credit::of_thread(larder_heap::own_balance() + freed, now);
             server.node.workers[0].note_turn(Some(now));
             server.node.workers[1].note_turn(other_turn);
-            server.leaves_eviction_to_others(now)
+            let leaves = server.leaves_eviction_to_others(now);
+            assert_eq!(server.node.must_make_room(), !leaves);
+            leaves
         };
         assert!(leaves(100_000, Some(now)));
         assert!(!leaves(0, Some(now)), "it has not done its share");
