@@ -141,12 +141,15 @@ pub const CI: Tier = Tier {
         MORE_TESTS,
         step(
             "simulator",
-            "the cluster simulator's seeds that `cargo test` leaves out",
+            "the cluster simulator's seeds and large clusters that `cargo test` leaves out",
             &[],
-            &[Cargo(
-                "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
+            &[
+                Cargo(
+                    "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
                  clusters_survive_random_faults",
-            )],
+                ),
+                Cargo("test --lib -- --ignored sim::large::a_large_cluster"),
+            ],
         )
         .at(Patient),
         step(

@@ -1,4 +1,4 @@
-//! Large clusters at the worst of times: `cargo test --release -p larder-cluster large_cluster -- --nocapture` with
+//! Large clusters at the worst of times: `cargo test --release -p larder-cluster large_cluster -- --include-ignored --nocapture` with
 //! `LARDER_SIM_NODES=1000`, from `LARDER_SIM_FIRST` on, `LARDER_SIM_SEEDS` times. A thousand nodes take minutes and 8 GB.
 
 use larder_base::{Rng, Slot};
@@ -165,6 +165,7 @@ fn a_large_cluster_loses_half_of_its_primaries() {
 
 /// The replica receives neither the suspicions nor the FAIL message, and afterwards few heartbeats mention its primary.
 #[test]
+#[ignore = "slow: the step `simulator` of the gate runs it"]
 fn a_large_cluster_loses_a_primary_while_its_replica_is_cut_off() {
     with_each_seed(Size::whole, |world, size| {
         let primary = world.rng.below_usize(size.primaries);
@@ -178,11 +179,13 @@ fn a_large_cluster_loses_a_primary_while_its_replica_is_cut_off() {
 }
 
 #[test]
+#[ignore = "slow: the step `simulator` of the gate runs it"]
 fn a_large_cluster_is_partitioned() {
     with_each_seed(Size::whole, |world, _| cut_off_a_fifth(world));
 }
 
 #[test]
+#[ignore = "slow: the step `simulator` of the gate runs it"]
 fn a_large_cluster_is_restarted() {
     with_each_seed(Size::whole, |world, _| restart_in_turn(world));
 }
@@ -202,6 +205,7 @@ fn a_large_cluster_grows() {
 
 /// Each fault meets what the one before has left behind.
 #[test]
+#[ignore = "slow: the step `simulator` of the gate runs it"]
 fn a_large_cluster_meets_all_faults() {
     with_each_seed(Size::growing, |world, size| {
         let killed = kill_half(world, size);
