@@ -86,10 +86,14 @@ class Client:
             transport.resume_reading()
 
 
+# A port stays free until its server starts, so none may be drawn twice.
+_PORTS = iter(random.sample(range(11_000, 21_000), 10_000))
+
+
 def free_port() -> int:
     """A port below those of outgoing connections, whose port for the cluster bus is free too."""
     while True:
-        port = random.randrange(11_000, 22_000)
+        port = next(_PORTS)
         with contextlib.suppress(OSError), socket.socket() as own, socket.socket() as bus:
             own.bind(("127.0.0.1", port))
             bus.bind(("127.0.0.1", port + 10_000))
