@@ -394,7 +394,8 @@ fn a_command_happens_when_it_has_its_slots() {
             let holder = scope.spawn(|| {
                 let _slots = view(b"key");
                 held.send(()).unwrap();
-                std::thread::sleep(Duration::from_millis(50));
+                // On a busy machine, the other thread needs time to begin its wait.
+                std::thread::sleep(Duration::from_millis(500));
                 now()
             });
             is_held.recv().unwrap();
