@@ -32,7 +32,7 @@ const REGION: &[Command] = &[
         arity: 3,
         flags: ADMIN.or(Flags::MAY_REPLICATE),
         complexity: "O(N) where N is the number of keys, when the server joins a group.",
-        summary: "Sets the members and prefixes of this server's group of regions.",
+        summary: "Sets the regions and prefixes of this server's group of regions.",
         usage: "settings",
         ..BASE.with(
             Rules::LOCAL.and(Special::Logged).and(Special::Reveals).stands_for(&["replicaof"]),
@@ -51,7 +51,7 @@ const REGION: &[Command] = &[
         name: "settings",
         arity: 2,
         flags: ADMIN,
-        summary: "Returns the members and prefixes of this server's group of regions.",
+        summary: "Returns the regions and prefixes of this server's group of regions.",
         ..BASE.with(Rules::LOCAL)
     },
 ];
