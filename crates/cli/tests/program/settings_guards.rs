@@ -145,6 +145,23 @@ fn a_password_in_the_arguments_is_rotated_also_past_a_failing_disk() {
 }
 
 #[test]
+fn a_tls_port_protects_the_login_for_forwarding_too() {
+    let folder = Folder::new("settings-forwarding-tls");
+    let files = folder.path("tls");
+    let made = Command::new(PROGRAM).arg("tls-init").arg(&files).output().unwrap();
+    assert!(made.status.success());
+    for option in ["forward-tls-port", "reader-tls-port", "memcached-tls-port"] {
+        let setup = template()
+            .option(option, free_port())
+            .option("tls-cert-file", files.join("server.crt").display())
+            .option("tls-key-file", files.join("server.key").display())
+            .option("tls-auth-clients", "no");
+        let nodes = operated(setup.cluster(1, 0).start().nodes);
+        run(&nodes, "user set @0 default -acl", 1, &["+client|forwarding"]);
+    }
+}
+
+#[test]
 fn changes_that_would_end_forwarding_or_shut_everybody_out_are_refused() {
     let nodes =
         operated(template().option("forward-port", free_port()).cluster(1, 0).start().nodes);

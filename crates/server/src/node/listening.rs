@@ -250,6 +250,13 @@ fn ports(config: &Config) -> impl Iterator<Item = (u16, Service, bool)> {
     all.into_iter().filter(|(port, ..)| *port != 0)
 }
 
+/// Whether some port, with or without TLS, sends requests on to the other nodes of a cluster.
+pub fn has_port_that_forwards(config: &Config) -> bool {
+    ports(config).any(|(_, service, _)| {
+        matches!(service, Service::Forwarding | Service::Reader | Service::Memcached)
+    })
+}
+
 /// Whether some port needs certificates.
 pub fn has_tls_port(config: &Config) -> bool {
     ports(config).any(|(.., is_tls)| is_tls)

@@ -7,6 +7,7 @@ use larder_settings::{Kind, Map};
 use super::applying::has_lost_a_login;
 use super::lockout::{Login, Setup, may_run};
 use crate::config::{Config, TlsAuthClients};
+use crate::node::listening::has_port_that_forwards;
 use crate::server::Server;
 use crate::server::client_limits::CLIENTS_BYTES_MIN;
 
@@ -102,10 +103,7 @@ fn forwarding(
     );
     let has_indexes =
         map.iter().any(|(key, entry)| key.kind == Kind::INDEX && entry.value.is_some());
-    let is_used = has_indexes
-        || after.config.forward_port != 0
-        || after.config.reader_port != 0
-        || after.config.memcached_port != 0;
+    let is_used = has_indexes || has_port_that_forwards(&after.config);
     if is_used { Err(text) } else { Ok(Some(text)) }
 }
 
