@@ -62,6 +62,7 @@ pub fn failover(
     let heir = match (promotion, node.is_primary()) {
         (Promotion::To(_), true) => {
             if let Some(problem) = conditions::silence(session.survey(), id) {
+                keepers::require_majority(session.layout())?;
                 let flag = if has_majority(session.layout()) { "--force" } else { "--takeover" };
                 let advice =
                     format!("Start it, or promote one of its replicas with --from and {flag}.");
@@ -106,10 +107,13 @@ pub fn failover(
 }
 
 fn heir_of(session: &Session, primary: NodeId) -> Result<NodeId, Failure> {
-    let advice = if conditions::silence(session.survey(), primary).is_some() {
-        "Start a node of its shard, or give the shard up with `larder cluster fix --accept-loss`."
-    } else {
+    let advice = if conditions::silence(session.survey(), primary).is_none() {
         "Give it one with `larder cluster add --replica-of`."
+    } else if session.layout().has_keepers() {
+        "Start a node of its shard. If all are gone for good, start empty nodes in their place, and run `larder cluster apply` \
+         with --accept-loss."
+    } else {
+        "Start a node of its shard, or give the shard up with `larder cluster fix --accept-loss`."
     };
     let problem =
         format!("Primary {} has no replica that answers.", session.layout().name(primary));

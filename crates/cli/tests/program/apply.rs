@@ -166,6 +166,7 @@ fn a_shard_is_given_up_only_when_its_nodes_return_empty() {
     let kept = cluster[0].ask("DBSIZE").text();
     cluster.nodes[2].kill().unwrap();
     cluster.expect(&accepting, 1, &["@2 is unreachable", "Nothing was changed"]);
+    cluster.expect("failover @0 --from @2 --force --yes", 1, &["`larder cluster apply` with"]);
     for file in fs::read_dir(cluster.folder.path(&cluster[2].port.to_string())).unwrap() {
         let file = file.unwrap();
         if file.file_name().to_string_lossy().starts_with("nodes.conf") {
