@@ -14,7 +14,7 @@ pub(super) static ROWS: &[Row] = &[
         "protected-mode",
         Kind::Bool,
         "yes",
-        "Refuses clients from other hosts while no password is set.",
+        "Refuses clients from other hosts while the user default needs no password.",
     ),
     Row::new(
         "tcp-backlog",

@@ -72,7 +72,7 @@ pub(super) static ROWS: &[Row] = &[
         "stop-writes-on-bgsave-error",
         Kind::Bool,
         "yes",
-        "Refuses writes after a failed snapshot.",
+        "Refuses writes after a failed snapshot, if there are save points.",
     ),
     Row::new(
         "no-appendfsync-on-rewrite",
