@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use larder_cluster::NodeId;
 use larder_cluster::layout::{Address, Definitions, Difference, Health, Node, Topic, differences};
-use larder_config::options;
+use larder_config::options::{self, Kind};
 use larder_protocol::response::Value;
 use larder_remote::{Connection, Error};
 
@@ -57,11 +57,12 @@ const FUNCTIONS: Subject = Subject {
 /// The definitions of several nodes.
 pub(crate) type ByNode = Vec<(NodeId, Definitions)>;
 
-/// Whether the value of an option must not be shown.
+/// Whether the value of an option must not be shown. The name decides, because another product may have further secrets.
 #[must_use]
 pub fn is_secret_option(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    ["pass", "auth", "secret"].iter().any(|ending| name.ends_with(ending))
+    let is_switch = options::find(&name).is_some_and(|(_, row, _)| row.kind == Kind::Bool);
+    !is_switch && ["pass", "auth", "secret"].iter().any(|ending| name.ends_with(ending))
 }
 
 /// The rules of each user in a reply to ACL LIST.
@@ -306,6 +307,14 @@ fn without_settings(survey: &Survey) -> Vec<Difference> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_options_that_count_as_secrets_are_those_that_hold_one() {
+        for (_, row) in options::all() {
+            assert_eq!(is_secret_option(row.name), row.kind == Kind::Secret, "{}", row.name);
+        }
+        assert!(is_secret_option("PrimaryAuth") && is_secret_option("module.api-secret"));
+    }
 
     #[test]
     fn equal_users_are_equal_in_any_notation() {

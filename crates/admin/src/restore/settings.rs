@@ -183,7 +183,8 @@ fn revives_login(now: &str, saved: &str) -> bool {
 
 /// Whether an option works only together with certificates or passwords, which a backup does not hold.
 fn concerns_links(name: &str) -> bool {
-    name.starts_with("tls-") || ["masteruser", "region-user", "protected-mode"].contains(&name)
+    name.starts_with("tls-")
+        || ["masteruser", "region-user", "protected-mode", "cluster-require-secret"].contains(&name)
 }
 
 fn limits_in(options: &Map) -> Result<LimitsByUser, Failure> {
