@@ -115,16 +115,7 @@ impl Target {
                          as that user. Change it with `larder cluster user set` or `rotate-password`."
                     ));
                 } else {
-                    if self
-                        .users
-                        .iter()
-                        .filter_map(|node| node.get(name))
-                        .any(|now| revives_login(now, text))
-                    {
-                        warnings.push(format!(
-                            "User {name} gets back a login that the target no longer accepts."
-                        ));
-                    }
+                    warnings.extend(self.login_warnings(name, text));
                     rules.extend(["reset"].into_iter().chain(text.split(' ')).map(str::to_owned));
                 }
             }
@@ -141,6 +132,20 @@ impl Target {
                 .extend((!rules.is_empty()).then(|| Change::SetUser { name: name.clone(), rules }));
         }
         Ok(changes)
+    }
+
+    /// How the ways to log in as this user change if it gets the saved rules.
+    fn login_warnings(&self, name: &str, saved: &str) -> impl Iterator<Item = String> {
+        let present = || self.users.iter().filter_map(|node| node.get(name));
+        let revived = present()
+            .any(|now| has_further_login(saved, now))
+            .then(|| format!("User {name} gets back a login that the target no longer accepts."));
+        let lost = present().any(|now| has_further_login(now, saved)).then(|| {
+            format!(
+                "User {name} loses its present login. Applications that use it will be refused."
+            )
+        });
+        revived.into_iter().chain(lost)
     }
 
     fn option_changes(&self, saved: &Map, warnings: &mut Vec<String>) -> Vec<Change> {
@@ -174,11 +179,11 @@ impl Target {
     }
 }
 
-/// Whether the rules of a backup switch a user on again, or bring back a password.
-fn revives_login(now: &str, saved: &str) -> bool {
+/// Whether `rules` switch a user on, or give it a password, where `other` does not.
+fn has_further_login(rules: &str, other: &str) -> bool {
     let mut logins =
-        saved.split(' ').filter(|rule| ["on", "nopass"].contains(rule) || rule.starts_with('#'));
-    logins.any(|rule| now.split(' ').all(|own| own != rule))
+        rules.split(' ').filter(|rule| ["on", "nopass"].contains(rule) || rule.starts_with('#'));
+    logins.any(|rule| other.split(' ').all(|own| own != rule))
 }
 
 /// Whether an option works only together with certificates or passwords, which a backup does not hold.

@@ -179,6 +179,9 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
     assert_eq!(shown(1), shown(0));
     assert_eq!([it[1].ask("AUTH app hunter3"), it[1].ask("AUTH own any")], ["OK", "OK"]);
     assert!(it[0].ask("INFO").contains("settings_state:unused"), "a backup changes no settings");
+    it.expect("user set @1 app resetpass >rotated --yes", 0, &[]);
+    let warnings = ["User app gets back a login", "User app loses its present login"];
+    it.expect(&format!("restore @1 {place} --users --no-data --dry-run"), 0, &warnings);
 
     let old = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/backups/version-1");
     it.expect(
