@@ -38,6 +38,10 @@ pub fn collect(session: &mut Session, warnings: &mut Vec<String>) -> Result<Sett
     };
     let (users, options) = (read("users", users)?, read("options", options)?);
     let mut settings = Settings { users, options, indexes: None };
+    // A single server does not use these, so its values must not replace those of a cluster that it moves into.
+    if let Some(options) = settings.options.as_mut().filter(|_| session.layout().is_standalone) {
+        options.retain(|name, _| !name.starts_with("cluster-"));
+    }
     // A user who may not read indexes gets no warning if there are none.
     let count = |id| session.survey().info(id)?.number("search_number_of_indexes");
     let has_none = session.layout().owners().all(|node| count(node.id) == Some(0));

@@ -156,6 +156,7 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
     assert!(!said.contains("Warning"), "{said}");
     let manifest = fs::read_to_string(folder.join("manifest.json")).unwrap();
     assert!(!manifest.contains("hunter") && !manifest.contains("\"port\""), "{manifest}");
+    assert!(!manifest.contains("cluster-node-timeout"), "{manifest}");
 
     let shown = |node: usize| {
         [
