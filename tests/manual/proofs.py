@@ -67,7 +67,7 @@ def shop_user(stage: Stage, _block: Block) -> None:
 
 
 def generated_logins(stage: Stage, _block: Block) -> None:
-    """Prometheus, the backup service, and Sentinel and cluster clients get in with the files of `init`."""
+    """Prometheus, the backup service, and plain, Sentinel and cluster clients get in with the files of `init`."""
     profile = stage.home / "prod"
     _scrape((profile / "monitoring/password").read_text().strip(), ssl.create_default_context(cafile=profile / "monitoring/ca.crt"))
     backup = "larder cluster backup $BACKUP_ADDRESS saved --yes $BACKUP_OPTIONS"
@@ -76,7 +76,9 @@ def generated_logins(stage: Stage, _block: Block) -> None:
     tls = {"ssl": True, "ssl_ca_certs": str(profile / "application/ca.crt"), "ssl_check_hostname": True, "socket_timeout": PATIENCE}
     login = {"password": (profile / "passwords/default").read_text().strip(), **tls}
     sentinel = redis.Sentinel([("10.0.0.3", 26379)], sentinel_kwargs=tls)
-    for client in sentinel.master_for("mymaster", **login), redis.RedisCluster("10.0.0.2", 7000, **login):
+    url = (profile / "application/url").read_text().strip()
+    plain = redis.Redis.from_url(f"{url}?ssl_cert_reqs=required&ssl_ca_certs={tls['ssl_ca_certs']}", socket_timeout=PATIENCE)
+    for client in plain, sentinel.master_for("mymaster", **login), redis.RedisCluster("10.0.0.2", 7000, **login):
         assert client.set("kept", "value")
 
 
