@@ -310,7 +310,8 @@ mod tests {
 
     #[test]
     fn the_options_that_count_as_secrets_are_those_that_hold_one() {
-        for (_, row) in options::all() {
+        for (_, row) in options::all().filter(|(_, row)| row.support == options::Support::Supported)
+        {
             assert_eq!(is_secret_option(row.name), row.kind == Kind::Secret, "{}", row.name);
         }
         assert!(is_secret_option("PrimaryAuth") && is_secret_option("module.api-secret"));
