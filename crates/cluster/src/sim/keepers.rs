@@ -1,5 +1,6 @@
 //! Whole cores with keepers, on the simulated bus: clusters that could not fail over without them, and switching under faults.
 
+use super::crashes::{PRIMARY, check_no_loss, set_timeout};
 use super::faults::{Plan, Trouble};
 use super::scenarios::{eventually, for_each_seed, form};
 use super::world::World;
@@ -30,6 +31,29 @@ fn keepers_replace_primaries_that_are_no_minority() {
         eventually(&mut world, end + 10_000, World::check_agreement)?;
         world.check_owners()
     });
+}
+
+#[test]
+fn the_planned_failover_of_a_replica_that_dies_is_decided_while_the_primary_is_paused() {
+    const REPLICA: usize = 3;
+    let mut formed = with_keepers(1, 3, 9, false).unwrap();
+    set_timeout(&mut formed, 15_000);
+    // A primary that is a keeper would see the proposal, and stop serving for that reason.
+    let core = formed.nodes[PRIMARY].core.as_ref().unwrap();
+    assert!(!core.roster_status().unwrap().keepers.contains(&core.my_id()));
+    formed.command(REPLICA, Command::Failover(FailoverKind::Coordinated));
+    let mut late_decisions = 0;
+    while formed.nodes[REPLICA].follows.is_some() {
+        let mut world = formed.clone();
+        world.stop(REPLICA, false);
+        world.run_until(world.now + 16_000);
+        late_decisions += usize::from(!world.serves(PRIMARY, 0));
+        world.start(REPLICA);
+        world.run_until(world.now + 2000);
+        check_no_loss(&mut world).unwrap();
+        formed.run_until(formed.now + 1);
+    }
+    assert!(late_decisions > 0, "the replica never died with its proposal accepted");
 }
 
 #[test]

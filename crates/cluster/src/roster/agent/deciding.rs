@@ -19,6 +19,9 @@ const DOUBLINGS_MAX: u32 = 4;
 const SAVES: i64 = 4;
 /// A rival gets at most so many node timeouts for them.
 const YIELD_TIMEOUTS_MAX: i64 = 5;
+/// A keeper completes an abandoned decision after the node timeout, or after this time if that is shorter. The primary pauses for 5 s in a
+/// planned failover by default, and a decision after that pause would discard the writes that it has accepted since.
+const LINGER_MS_MAX: i64 = 3000;
 /// The numbers that a roster without a decision skips. It then also replaces those that the lost keepers chose unnoticed.
 const UNNOTICED_MAX: u64 = 1000;
 
@@ -117,7 +120,7 @@ impl Agent {
     pub(super) fn advance_deciding(&mut self) {
         // A value that its proposer has abandoned would otherwise take effect much later, with the next change.
         let lingers = self.saved.acceptor.accepted.is_some()
-            && self.awake - self.deciding.accepted_at > self.facts.timeout_ms;
+            && self.awake - self.deciding.accepted_at > self.facts.timeout_ms.min(LINGER_MS_MAX);
         let is_accepting = self.deciding.attempt.as_ref().is_some_and(|one| one.value.is_some());
         let is_wanted = self.roster().is_some()
             && (lingers || is_accepting || self.deciding.must_finish || self.wish().is_some());
