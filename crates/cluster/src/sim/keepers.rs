@@ -57,6 +57,30 @@ fn the_planned_failover_of_a_replica_that_dies_is_decided_while_the_primary_is_p
 }
 
 #[test]
+fn a_shard_whose_only_replica_died_in_its_planned_failover_recovers_as_the_manual_says() {
+    let (primary, replica) = (1, 4);
+    let mut formed = with_keepers(1, 3, 6, false).unwrap();
+    set_timeout(&mut formed, 3000);
+    formed.command(replica, Command::Failover(FailoverKind::Coordinated));
+    let mut outages = 0;
+    while formed.nodes[replica].follows.is_some() {
+        let mut forced = formed.clone();
+        forced.stop(replica, false);
+        forced.run_until(forced.now + 20_000);
+        if forced.check_coverage().is_err() {
+            outages += 1;
+            let mut restarted = forced.clone();
+            restarted.start(replica);
+            check_no_loss(&mut restarted).unwrap();
+            forced.command(primary, Command::Failover(FailoverKind::Force));
+            check_no_loss(&mut forced).unwrap();
+        }
+        formed.run_until(formed.now + 1);
+    }
+    assert!(outages > 0, "the shard never stayed down, so the manual is out of date");
+}
+
+#[test]
 fn keepers_are_switched_on_and_off_under_faults() {
     for_each_seed(4, |seed, print| {
         let mut world = with_keepers(seed, 3, 6, print)?;
