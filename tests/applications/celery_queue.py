@@ -27,7 +27,22 @@ def record(event, job):
         journal.write(f"{event} {job}\n")
 
 
+def hold(data):
+    """Waits for the end of the check's pause if the data has the command that the pause file names."""
+    pause = Path(os.environ["APP_PAUSE"])
+    try:
+        command = pause.read_text()
+    except FileNotFoundError:
+        return
+    if command and f"\n{command}\r".encode() in data:
+        record("held", command)
+        while pause.exists():
+            time.sleep(0.01)
+
+
 def observed_sendall(self, data, sendall=Socket.sendall):
+    if IS_WORKER:
+        hold(bytes(data))
     sendall(self, data)
     for job in re.findall(rb"[LR]PUSH\r\n.*?(job-\d+)", bytes(data), re.DOTALL):
         record("requeued" if IS_WORKER else "sent", job.decode())

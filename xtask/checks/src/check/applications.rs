@@ -22,8 +22,8 @@ use larder_checks::{Subject, is_chosen, positive};
 use super::together::expected::Expected;
 use catalog::{APPLICATIONS, Application, Programs};
 use load::{Load, side_by_side};
-use scenes::{SCENES, Scene, follow_primary};
-use site::{Route, Site};
+use scenes::{HELD_COMMANDS, SCENES, Scene, follow_primary};
+use site::{Endpoint, Route, Site};
 use tally::{COLUMNS, Tally};
 use verdict::{Excess, Round, excesses};
 
@@ -67,9 +67,9 @@ pub fn run(args: &Args) -> Result<()> {
     let known = Expected::load()?;
     for scene in SCENES.iter().filter(|it| is_chosen(&args.scenes, it.name) != args.except) {
         let mut rounds = Vec::new();
-        for number in 1..=args.rounds {
+        for (number, held) in (1..=args.rounds).zip(HELD_COMMANDS.into_iter().cycle()) {
             println!("{}, round {number}", scene.name);
-            match play(args, scene, &installed) {
+            match play(args, scene, held, &installed) {
                 Ok(round) => rounds.push(round),
                 Err(error) => failures.push(format!("{}, round {number}: {error:#}", scene.name)),
             }
@@ -94,15 +94,21 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 /// All sites play at the same time, so that they meet the same load on the machine.
-fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> Result<Round> {
+fn play(
+    args: &Args,
+    scene: &Scene,
+    held_command: Option<&'static str>,
+    installed: &[(&Application, Programs)],
+) -> Result<Round> {
     static VERSIONS: Once = Once::new();
-    let valkey = (!args.without_valkey && scene.has_valkey()).then_some(Route::Valkey);
-    let routes = [Route::Haproxy, Route::SentinelPort].into_iter().chain(valkey);
+    let peers = if args.without_valkey { &[] } else { scene.peers() };
+    let routes = Route::OF_LARDER.iter().chain(peers).copied();
     let sites = side_by_side(routes, |route| {
         Ok((route, Site::start(route, &args.subject.tested()).context(route.title())?))
     })?;
     let stages = side_by_side(sites, |(route, site)| {
-        let endpoint = site.endpoint(scene.is_sharded(), args.celery_retries);
+        let endpoint =
+            Endpoint { held_command, ..site.endpoint(scene.is_sharded(), args.celery_retries) };
         Ok((route, Load::start(installed, &endpoint).context(route.title())?, site))
     })?;
     VERSIONS.call_once(|| println!("  {}", stages[0].1.versions().join("; ")));
@@ -111,7 +117,7 @@ fn play(args: &Args, scene: &Scene, installed: &[(&Application, Programs)]) -> R
             (scene.play)(&mut site, &mut load).and_then(|()| follow_primary(&site, &mut load));
         let tallies = played.and_then(|()| load.audit()).context(route.title())?;
         if let cut @ 1.. = site.cut_by_proxy() {
-            println!("  HAProxy closed {cut} connections to a node that it took for down");
+            println!("  {}: closed {cut} connections to a node that was down", route.title());
         }
         Ok((route, tallies))
     })?;

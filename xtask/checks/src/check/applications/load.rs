@@ -1,5 +1,6 @@
 //! Drives all applications of a site at once, each from its own thread.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -23,6 +24,18 @@ pub struct Load<'p>(Vec<Driven<'p>>);
 struct Driven<'p> {
     process: Process<'p>,
     workloads: Vec<Box<dyn Workload>>,
+}
+
+/// The files that keep the queues of a site paused.
+#[must_use]
+pub struct Pause(Vec<PathBuf>);
+
+impl Pause {
+    /// Lets the queues go on, once a signal that was just sent has reached all threads of a node.
+    pub fn end(self) -> Result<()> {
+        std::thread::sleep(2 * PAUSE);
+        Ok(self.0.iter().try_for_each(std::fs::remove_file)?)
+    }
 }
 
 impl<'p> Load<'p> {
@@ -71,6 +84,16 @@ impl<'p> Load<'p> {
             Ok(())
         };
         side_by_side(&mut self.0, restart).map(drop)
+    }
+
+    /// Brings the queues to the same point on every site, and keeps them there. Caches and sessions are not paused.
+    pub fn pause_queues(&mut self) -> Result<Pause> {
+        self.advance(20)?;
+        let pause = |driven: &mut Driven<'_>| {
+            driven.each(|workload, process| workload.pause(process))?;
+            Ok(Some(driven.process.pause_file()).filter(|file| file.exists()))
+        };
+        Ok(Pause(side_by_side(&mut self.0, pause)?.into_iter().flatten().collect()))
     }
 
     /// Keeps the applications busy while something happens.

@@ -97,6 +97,16 @@ impl<'p> Process<'p> {
         Ok(fs::read_to_string(self.folder.path("journal"))?)
     }
 
+    /// While it exists, no job is pushed, and the worker does not send the command that the file names.
+    pub fn pause_file(&self) -> PathBuf {
+        self.folder.path("pause")
+    }
+
+    /// The command before which its worker waits in a pause. Only Celery's worker can wait.
+    pub fn held_command(&self) -> Option<&'static str> {
+        self.endpoint.held_command.filter(|_| self.name == "celery")
+    }
+
     pub fn restart_worker(&mut self) -> Result<()> {
         self.end_worker();
         if let Some(worker) = &self.programs.worker {
@@ -139,6 +149,7 @@ impl<'p> Process<'p> {
             .env("APP_RETRIES", if self.endpoint.has_retries { "yes" } else { "" })
             .env("APP_SERVICE", self.endpoint.service.unwrap_or_default())
             .env("APP_PASSWORD", PASSWORD)
+            .env("APP_PAUSE", self.pause_file())
             .env("APP_JOURNAL", self.folder.path("journal"));
         if let Some(profile) = &self.endpoint.profile {
             let user = match self.name {

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use super::load::Load;
-use super::site::{FULL, HANGS, MAXMEMORY, NODES, Site};
+use super::load::{Load, Pause};
+use super::site::{FULL, HANGS, MAXMEMORY, NODES, Route, Site};
 use super::sweeps;
 use crate::check::faults::control::{CHANGES, WRITE};
 
@@ -21,19 +21,31 @@ impl Scene {
         self.name == FLOOD
     }
 
-    /// Whether no node fails that has clients, so that nothing may be lost or doubled, whatever Valkey does.
+    /// Whether nothing may be lost or doubled, whatever Valkey does: no node fails that has clients, or they all retry.
     pub fn is_planned(&self, has_retries: bool) -> bool {
         [ROLLING_RESTART, BURST, FLOOD, FIRST_LOADING, SLOW_DISKS, LAG, SHORT_PAUSES]
             .contains(&self.name)
-            || has_retries && self.name == SILENT_DEMOTED
+            || has_retries && [CRASH, SILENT_PRIMARY, SILENT_DEMOTED].contains(&self.name)
     }
 
-    /// A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
-    pub fn has_valkey(&self) -> bool {
-        ![FLOOD, FIRST_LOADING, FIRST_CUT_OFF].contains(&self.name)
+    /// The sites of Valkey that play it too.
+    pub fn peers(&self) -> &'static [Route] {
+        match self.name {
+            // A real Sentinel is a process of its own, which neither loads data nor has a cluster bus.
+            FLOOD | FIRST_LOADING | FIRST_CUT_OFF => &[],
+            // Here the route decides whether connections end: HAProxy closes them, and other clients wait.
+            SILENT_PRIMARY => &[Route::Valkey, Route::ValkeyHaproxy],
+            _ => &[Route::Valkey],
+        }
     }
 }
 
+/// What Celery's worker is about to send when the primary fails, in successive rounds: the record of a job that it has
+/// received, the job's acknowledgement, or nothing.
+pub const HELD_COMMANDS: [Option<&str>; 3] = [Some("ZADD"), Some("ZREM"), None];
+
+const CRASH: &str = "crash";
+const SILENT_PRIMARY: &str = "silent-primary";
 const SILENT_DEMOTED: &str = "silent-demoted";
 const ROLLING_RESTART: &str = "rolling-restart";
 const SLOW_DISKS: &str = "slow-disks";
@@ -45,8 +57,11 @@ const FIRST_LOADING: &str = "first-loading";
 const FIRST_CUT_OFF: &str = "first-cut-off";
 
 pub const SCENES: &[Scene] = &[
-    Scene { name: "crash", play: crash },
-    Scene { name: "silent-primary", play: |site, load| silence(site.primary()?, site, load) },
+    Scene { name: CRASH, play: crash },
+    Scene {
+        name: SILENT_PRIMARY,
+        play: |site, load| silence(site.primary()?, Some(load.pause_queues()?), site, load),
+    },
     Scene {
         name: "silent-replica",
         play: |site, load| lose_replica((site.primary()? + 1) % NODES, site, load),
@@ -103,9 +118,11 @@ pub fn follow_primary(site: &Site, load: &mut Load<'_>) -> Result<()> {
 }
 
 fn crash(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+    let pause = load.pause_queues()?;
     load.during(|| {
         let node = site.primary()?;
         site.signal(node, "-KILL")?;
+        pause.end()?;
         site.settle_without(Some(node))?;
         sleep(ABSENCE);
         site.start_again(node)
@@ -113,10 +130,12 @@ fn crash(site: &mut Site, load: &mut Load<'_>) -> Result<()> {
 }
 
 /// The node's connections stay open, and nothing answers on them.
-fn silence(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
+fn silence(node: usize, pause: Option<Pause>, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     load.during(|| {
         site.signal(node, "-STOP")?;
-        let settled = site.settle_without(Some(node)).map(|()| sleep(ABSENCE));
+        let resumed = pause.map_or(Ok(()), Pause::end);
+        let settled =
+            resumed.and_then(|()| site.settle_without(Some(node))).map(|()| sleep(ABSENCE));
         site.signal(node, "-CONT")?;
         settled.and_then(|()| site.settle_without(None))
     })
@@ -125,7 +144,7 @@ fn silence(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
 /// No client of Larder may depend on a replica.
 fn lose_replica(node: usize, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     let before = load.errors();
-    silence(node, site, load)?;
+    silence(node, None, site, load)?;
     let errors = load.errors() - before;
     ensure!(
         errors == 0 || !site.is_one_larder_shard(),

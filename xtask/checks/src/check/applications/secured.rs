@@ -63,6 +63,7 @@ pub fn play(program: &str, installed: &[(&Application, Programs)], captures: boo
         service: None,
         is_sharded: false,
         has_retries: true,
+        held_command: None,
         profile: Some(tool.home.join("prod")),
     };
     let (mut secrets, mut ledger) = (tool.secrets()?, Vec::new());

@@ -31,14 +31,18 @@ pub enum Route {
     Haproxy,
     SentinelPort,
     Valkey,
+    ValkeyHaproxy,
 }
 
 impl Route {
+    pub const OF_LARDER: [Route; 2] = [Route::Haproxy, Route::SentinelPort];
+
     pub fn title(self) -> &'static str {
         match self {
             Route::Haproxy => "Larder, HAProxy",
             Route::SentinelPort => "Larder, Sentinel port",
             Route::Valkey => "Valkey, Sentinels",
+            Route::ValkeyHaproxy => "Valkey, HAProxy",
         }
     }
 }
@@ -52,6 +56,8 @@ pub struct Endpoint {
     pub is_sharded: bool,
     /// Celery gets the retries that the manual advises.
     pub has_retries: bool,
+    /// The command before which Celery's worker waits while the queues are paused.
+    pub held_command: Option<&'static str>,
     /// The folder of `larder init`, if the site was made from one.
     pub profile: Option<std::path::PathBuf>,
 }
@@ -93,6 +99,7 @@ impl Site {
             Route::Haproxy => site.start_larder(larder).and_then(|()| site.start_proxy())?,
             Route::SentinelPort => site.start_larder(larder)?,
             Route::Valkey => site.start_valkey()?,
+            Route::ValkeyHaproxy => site.start_valkey().and_then(|()| site.start_proxy())?,
         }
         site.settle_without(None)?;
         site.add_keys(MAXMEMORY)?;
@@ -107,7 +114,7 @@ impl Site {
             Some(proxy) => ((proxy.port..proxy.port + MACHINES).collect(), None),
             None => (self.sentinel_ports(), Some(SERVICE)),
         };
-        Endpoint { ports, service, is_sharded, has_retries, profile: None }
+        Endpoint { ports, service, is_sharded, has_retries, held_command: None, profile: None }
     }
 
     pub fn sentinel_ports(&self) -> Vec<u16> {
@@ -335,7 +342,9 @@ impl Site {
         change_cluster(program, &format!("apply --shards 1 --replicas 2 {}", addresses.join(" ")))
     }
 
+    /// Valkey gets the same file, with a health check that it can answer.
     fn start_proxy(&mut self) -> Result<()> {
+        let is_valkey = self.larder.is_none();
         let (port, mut nodes) = (free_ports(MACHINES + 1), self.nodes.iter().cycle());
         let (mut lines, mut checked) = (Vec::new(), "");
         let published = recommended("haproxy.cfg")?;
@@ -346,6 +355,12 @@ impl Site {
                 }
                 ["bind", ":6379"] => format!("bind 127.0.0.1:{port}-{}", port + MACHINES - 1),
                 ["bind", ..] => format!("bind 127.0.0.1:{}", port + MACHINES),
+                // A replaced primary still reports its role when it wakes, but has no replicas.
+                ["option", "httpchk", ..] if is_valkey => format!(
+                    "option tcp-check\n\
+                     tcp-check send \"AUTH {PASSWORD}\\r\\nINFO replication\\r\\n\"\n\
+                     tcp-check expect rstring role:master[[:space:]]+connected_slaves:[1-9]"
+                ),
                 ["default-server", "check", "port", number, ..] => {
                     checked = number;
                     line.to_owned()
@@ -353,7 +368,8 @@ impl Site {
                 ["server", _, address, ..] => {
                     let node = nodes.next().context("the site has no nodes")?;
                     let (_, target) = address.split_once(':').context("a server has no port")?;
-                    let (target, checked) = (own_port(node, target)?, own_port(node, checked)?);
+                    let own = |port| if is_valkey { Ok(node.port) } else { own_port(node, port) };
+                    let (target, checked) = (own(target)?, own(checked)?);
                     line.replace(address, &format!("127.0.0.1:{target} port {checked}"))
                 }
                 _ => line.to_owned(),

@@ -18,7 +18,7 @@ pub struct Excess {
 pub fn excesses(rounds: &[Round], is_planned: bool) -> Vec<Excess> {
     let mut found = Vec::new();
     let has_valkey = rounds[0].contains_key(&Route::Valkey);
-    for (route, tallies) in rounds[0].iter().filter(|(route, _)| **route != Route::Valkey) {
+    for (route, tallies) in rounds[0].iter().filter(|(route, _)| Route::OF_LARDER.contains(route)) {
         for (count, _) in COLUMNS {
             let of = |application| compare(rounds, *route, count, application, is_planned);
             match count {
@@ -34,6 +34,15 @@ pub fn excesses(rounds: &[Round], is_planned: bool) -> Vec<Excess> {
     found
 }
 
+/// The site of Valkey that applications reach in the same way, or else the one with Sentinels.
+fn peer(route: Route, round: &Round) -> Route {
+    if route == Route::Haproxy && round.contains_key(&Route::ValkeyHaproxy) {
+        Route::ValkeyHaproxy
+    } else {
+        Route::Valkey
+    }
+}
+
 /// Compares one application, or the sum of all.
 fn compare(
     rounds: &[Round],
@@ -47,7 +56,7 @@ fn compare(
         let chosen = tallies.filter(|(name, _)| application.is_none_or(|it| it == **name));
         chosen.map(|(_, tally)| tally.get(count)).sum::<usize>()
     };
-    let [ours, theirs] = [route, Route::Valkey]
+    let [ours, theirs] = [route, peer(route, &rounds[0])]
         .map(|route| rounds.iter().map(|round| number(round, route)).collect::<Vec<_>>());
     let of_valkey: usize = theirs.iter().sum();
     let allowed = match count {
@@ -66,16 +75,19 @@ mod tests {
     use super::super::tally::Tally;
     use super::*;
 
-    /// Each round is a pair of Larder's count and Valkey's.
-    fn fails(count: Count, rounds: &[[usize; 2]], is_planned: bool) -> bool {
+    /// Each round has the counts of Larder behind HAProxy and of Valkey with Sentinels, and may go on with the other sites.
+    fn fails<const SITES: usize>(
+        count: Count,
+        rounds: &[[usize; SITES]],
+        is_planned: bool,
+    ) -> bool {
         let tallies = |number| {
             let mut tally = Tally::default();
             tally.add(count, number);
             Tallies::from([("queue", tally)])
         };
-        let round = |it: &[usize; 2]| {
-            [Route::Haproxy, Route::Valkey].into_iter().zip(it.map(tallies)).collect()
-        };
+        let routes = [Route::Haproxy, Route::Valkey, Route::SentinelPort, Route::ValkeyHaproxy];
+        let round = |it: &[usize; SITES]| routes.into_iter().zip(it.map(tallies)).collect();
         !excesses(&rounds.iter().map(round).collect::<Vec<_>>(), is_planned).is_empty()
     }
 
@@ -86,6 +98,13 @@ mod tests {
             assert!(fails(count, &[[1, 0], [0, 0], [0, 0]], false));
             assert!(!fails(count, &[[1, 0], [0, 1]], false));
         }
+    }
+
+    #[test]
+    fn each_route_is_compared_with_the_same_route_to_valkey() {
+        assert!(!fails(Count::LostJobs, &[[1, 0, 0, 1]], false));
+        assert!(fails(Count::LostJobs, &[[1, 9, 0, 0]], false));
+        assert!(fails(Count::LostJobs, &[[0, 0, 1, 9]], false));
     }
 
     #[test]

@@ -11,6 +11,8 @@ use super::process::Process;
 use super::tally::{Count, Tally};
 
 const NAP: Duration = Duration::from_millis(100);
+/// The time that a worker gets to acknowledge a job that has run.
+const ACKNOWLEDGING: Duration = Duration::from_secs(1);
 
 pub trait Workload: Send {
     /// Creates its data before the scene, and fails if the application does not work.
@@ -19,6 +21,10 @@ pub trait Workload: Send {
     }
     /// Sends the next few requests.
     fn step(&mut self, _: &mut Process<'_>) -> Result<()> {
+        Ok(())
+    }
+    /// Stops at a known point until the application's pause file is removed, if the point decides what a fault costs.
+    fn pause(&mut self, _: &mut Process<'_>) -> Result<()> {
         Ok(())
     }
     /// Checks what the scene has left, and fails if the application does not recover.
@@ -205,7 +211,19 @@ impl Workload for Jobs {
     }
 
     fn step(&mut self, app: &mut Process<'_>) -> Result<()> {
-        self.push(app).map(drop)
+        if app.pause_file().exists() { Ok(()) } else { self.push(app).map(drop) }
+    }
+
+    fn pause(&mut self, app: &mut Process<'_>) -> Result<()> {
+        ensure!(self.drains(app)?, "the worker does not empty its queue");
+        std::thread::sleep(ACKNOWLEDGING);
+        std::fs::write(app.pause_file(), app.held_command().unwrap_or_default())?;
+        if let Some(command) = app.held_command() {
+            insist(|| self.push(app))?;
+            let is_held = within(PATIENCE, || Ok(app.journal()?.contains("held ")))?;
+            ensure!(is_held, "the worker sends no {command} for its job");
+        }
+        Ok(())
     }
 
     fn audit(&mut self, app: &mut Process<'_>) -> Result<()> {
