@@ -108,6 +108,13 @@ impl Arguments {
             let at = state.machines.iter().position(|it| it.host == *host);
             state.machines.remove(at.ok_or_else(|| format!("The profile has no machine {host}."))?);
         }
+        if state.machines.is_empty() && !self.remove.is_empty() {
+            return Err(
+                "This would remove all machines of the cluster, so `apply` would form a new, empty one. Keep one of them until the new \
+                 machines have joined, or name a new folder for a new cluster."
+                    .to_owned(),
+            );
+        }
         for new in &self.machines {
             if state.bind_own_address && new.host.parse::<IpAddr>().is_err() {
                 return Err(format!(

@@ -1,6 +1,7 @@
 //! The files that one run of `init` is going to write. It must never replace an edited file unasked.
 
 use larder_server::config::folder::PRIVATE;
+use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 use crate::profile::{Profile, STATE_FILE};
@@ -47,11 +48,13 @@ impl Changes {
         self.files.push((name.to_owned(), text, mode));
     }
 
-    /// Writes a file that follows from the profile. If the operator has edited it, a changed version is put beside it.
+    /// Writes a file that follows from the profile. If the operator has edited it, a changed version is merged into a JSON file, and put
+    /// beside any other.
     pub fn generate(&mut self, name: &str, text: String, mode: u32) -> Result<(), String> {
         let digest = sha256(text.as_bytes());
         let before = self.profile.state.generated.insert(name.to_owned(), digest.clone());
-        let present = self.profile.read(name)?.map(|it| sha256(it.as_bytes()));
+        let present_text = self.profile.read(name)?;
+        let present = present_text.as_ref().map(|it| sha256(it.as_bytes()));
         if present.as_ref() == Some(&digest) {
             return Ok(());
         }
@@ -60,6 +63,10 @@ impl Changes {
             self.put(name, text, mode);
         } else if before == Some(digest) {
             self.notes.push(format!("Kept {path}, which was edited."));
+        } else if let Some(merged) = present_text.and_then(|edited| merge_json(&edited, &text)) {
+            self.notes.push(format!("Updated {path}, and kept what you have added to it."));
+            // The additions may include passwords.
+            self.put(name, merged, PRIVATE);
         } else {
             self.notes.push(format!("Warning: kept {path}, which was edited. Merge {path}.new into it before you go on, or use `larder init --overwrite`."));
             self.put(&format!("{name}.new"), text, mode);
@@ -76,6 +83,14 @@ impl Changes {
             .try_for_each(|(name, text, mode)| self.profile.write(name, text, *mode))?;
         self.profile.write(STATE_FILE, &(state + "\n"), PRIVATE)
     }
+}
+
+/// Replaces the generated members of an object, and keeps all others. Returns `None` unless both texts are JSON objects.
+fn merge_json(edited: &str, generated: &str) -> Option<String> {
+    let parse = |text| serde_json::from_str::<Map<String, Value>>(text).ok();
+    let mut members = parse(edited.trim_start_matches('\u{feff}'))?;
+    members.extend(parse(generated)?);
+    Some(format!("{:#}\n", Value::Object(members)))
 }
 
 pub fn sha256(bytes: &[u8]) -> String {

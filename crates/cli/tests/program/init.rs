@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use larder_testing::Folder;
+use serde_json::{Value, json};
 
 use crate::harness::PROGRAM;
 
@@ -84,6 +85,37 @@ fn a_further_run_changes_only_what_was_asked() {
     expect(&folder, "init p --rotate-ca finish", false, "next step is --rotate-ca trust");
     fs::remove_file(folder.path("p/passwords/node")).unwrap();
     expect(&folder, "init p", false, "Restore it");
+}
+
+#[test]
+fn a_new_machine_reaches_an_edited_declaration() {
+    let folder = Folder::new("init-edited");
+    expect(&folder, "init p a=x b=y c=z", true, "");
+    let path = folder.path("p/cluster.json");
+    let options = r#"{"options": {"maxmemory": "8gb"},"#;
+    fs::write(&path, fs::read_to_string(&path).unwrap().replacen('{', options, 1)).unwrap();
+    for (line, nodes) in [
+        ("init p d=z --remove c", ["a:7000", "b:7000", "d:7000"]),
+        ("init p e=x --remove a", ["b:7000", "d:7000", "e:7000"]),
+    ] {
+        expect(&folder, line, true, "larder cluster apply --profile p");
+        assert_eq!(
+            serde_json::from_slice::<Value>(&fs::read(&path).unwrap()).unwrap(),
+            json!({"nodes": nodes, "shards": 1, "replicas": 2, "options": {"maxmemory": "8gb"}})
+        );
+    }
+    assert!(!folder.path("p/cluster.json.new").exists());
+}
+
+#[test]
+fn one_run_cannot_replace_all_machines() {
+    let folder = Folder::new("init-all");
+    expect(&folder, "init p a=x b=y", true, "");
+    let before = files(&folder.0);
+    expect(&folder, "init p c=x d=y --remove a --remove b", false, "Keep one of them");
+    assert_eq!(files(&folder.0), before);
+    expect(&folder, "init p c=x d=y --remove a", true, "");
+    expect(&folder, "init p --remove b", true, "");
 }
 
 #[test]
