@@ -170,3 +170,24 @@ fn what_a_user_may_not_do_any_more_ends_on_every_worker() {
         assert!(client.is_closed());
     }
 }
+
+#[test]
+fn the_recommended_service_users_cover_tags_and_groups_of_tasks() {
+    let server = larder().option("cache-tags", "yes").start();
+    let login = |name: &str| {
+        let file = include_str!("../../../../packaging/recommended/service-users.acl");
+        let prefix = format!("user {name} {}_PASSWORD ", name.to_uppercase());
+        let rules = file.lines().find_map(|line| line.strip_prefix(&prefix)).unwrap();
+        assert_eq!(server.ask(format!("ACL SETUSER {name} >p {rules}").as_str()), "OK");
+        let mut client = server.connect();
+        assert_eq!(client.ask(["AUTH", name, "p"]), "OK");
+        client
+    };
+    // Django's keys have a version after the empty prefix, and its tags have none.
+    let mut cache = login("cache");
+    assert_eq!(cache.ask("SET :1:page text"), "OK");
+    assert_eq!(cache.ask(["DEL", "\0tag:product:1"]), 0);
+    assert_eq!(cache.ask("CACHE.INVALIDATE TAGS :product:1"), 0);
+    assert!(cache.ask_error("GET celery").starts_with("NOPERM"));
+    assert_eq!(login("celery").ask("PUBLISH celery-taskset-meta-1 result"), 0);
+}
