@@ -20,6 +20,7 @@ use crate::cluster::console;
 
 const BUFFER_BYTES: usize = 256 << 10;
 const NOT_FIXED: &str = "nothing was changed: only the torn tail of a log can be cut";
+const NO_BIND: &str = "Without 'bind', Larder listens only on loopback, unlike Redis and Valkey. If other machines connect, add 'bind * -::*'";
 /// The longest silence of a store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -142,6 +143,15 @@ fn notices_of(path: &Path, is_elsewhere: bool) -> Result<Vec<String>, String> {
     let (config, mut all) = validation::parse(&raw, &registry(&[]), catalog())?;
     validation::check_options(&config)?;
     let mut notices = [raw.notices(), config.notices()].concat();
+    let is_for_other_machines =
+        !config.requirepass.is_empty() || config.aclfile.is_some() || !config.protected_mode;
+    let is_bind = |line: &str| {
+        line.split_whitespace().next().is_some_and(|it| it.eq_ignore_ascii_case("bind"))
+    };
+    // Valkey's CONFIG REWRITE drops the line if it names all addresses, which is the default there.
+    if is_for_other_machines && !raw.text().lines().any(is_bind) {
+        notices.push(NO_BIND.to_owned());
+    }
     if is_elsewhere {
         notices.push("Its files, folders and addresses were not checked".to_owned());
     } else {

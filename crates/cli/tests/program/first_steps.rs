@@ -117,6 +117,15 @@ fn a_check_says_what_a_file_is_and_which_key_breaks() {
         let (sound, said) = checked(&folder, name, text.as_bytes());
         assert!(sound && said.contains("sound. A configuration"), "{said}");
     }
+    for (text, warns) in [
+        ("port 21100\n", false),
+        ("requirepass p\n", true),
+        ("protected-mode no\n", true),
+        ("requirepass p\nBIND 127.0.0.1\n", false),
+    ] {
+        let (sound, said) = checked(&folder, "redis.conf", text.as_bytes());
+        assert!(sound && said.contains("only on loopback") == warns, "{text}: {said}");
+    }
     let (sound, said) = checked(&folder, "redis.conf", b"port 1\nmaxmemry 1gb\n");
     assert!(!sound && said.contains("at line 2") && said.contains("'maxmemory'"), "{said}");
     let (sound, said) = checked(&folder, "redis.conf", b"\xef\xbb\xbfport 1\n");
