@@ -82,6 +82,22 @@ def generated_logins(stage: Stage, _block: Block) -> None:
         assert client.set("kept", "value")
 
 
+def reloaded_balancer(stage: Stage, _block: Block) -> None:
+    """No client stays with the old process of HAProxy, which checks no nodes."""
+    application = stage.home / "prod/application"
+    url = f"{(application / 'url').read_text().strip()}?ssl_ca_certs={application / 'ca.crt'}"
+    client = redis.Redis.from_url(url, socket_timeout=PATIENCE)
+    before = client.client_id()
+    stage.run("haproxy -D -p haproxy.pid -f prod/application/haproxy-zone-a.cfg -sf $(cat haproxy.pid)")
+
+    def has_reconnected() -> None:
+        with contextlib.suppress(redis.ConnectionError):
+            client.ping()
+        assert client.client_id() != before, "the client is still on its old connection"
+
+    eventually(has_reconnected)
+
+
 def replaced_at_old_address(stage: Stage, _block: Block) -> None:
     """The first machine returns with an empty disk, and with the files from before the passwords were rotated."""
     stage.run("kill -9 $(cat 10.0.0.1.pid); rm -r 10.0.0.1.pid /var/lib/larder/*", 1)
