@@ -66,7 +66,7 @@ fn of_running(server: &Server, duty: Duty<'_>) -> Result<(), &'static str> {
     if duty == Duty::Forwarding && server.cluster.is_on() {
         if server.shutdown.drain.is_returning() {
             return Err(
-                "This replica has only just started, and opens its forwarding port in a moment.",
+                "This node has only just started, and opens its forwarding port in a moment.",
             );
         }
         return can_forward(&table);

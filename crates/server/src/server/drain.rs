@@ -46,7 +46,7 @@ impl Drain {
         self.state.lock().1
     }
 
-    /// Whether the node has started as a replica, and has not opened its forwarding port yet.
+    /// Whether the node has just started, and has not opened its forwarding port yet.
     pub fn is_returning(&self) -> bool {
         self.state.lock().0.is_returning()
     }

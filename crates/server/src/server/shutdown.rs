@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use larder_cluster::routing::ClusterState;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::reply::Reply;
 
@@ -262,7 +263,7 @@ pub fn review_drain(server: &Server) {
     }
     match (before.closed_ports, orders.closed_ports) {
         (Scope::Nothing | Scope::All, Scope::Forwarding) => notice(
-            "This node has no slots, so it closes its forwarding port for a moment to send clients to a primary (forward-follow-primary).",
+            "This node serves no slots, so it closes its forwarding port for a moment to send clients to a primary (forward-follow-primary).",
         ),
         (Scope::Forwarding, Scope::Nothing) => notice("The forwarding port is open again."),
         _ => {}
@@ -281,6 +282,7 @@ fn drain_facts(server: &Server) -> Facts {
     });
     Facts {
         role,
+        is_down: table.state != ClusterState::Ok,
         interval_ms: check_interval_ms(&server.node.config()),
         has_clients: server.shutdown.drain.has_port_clients(),
         is_stopping: matches!(phase, Some(Phase::Clients)),

@@ -53,6 +53,23 @@ fn a_restarted_replica_keeps_its_port_closed_until_it_is_promoted() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_crashed_primary_opens_its_port_only_if_it_was_not_replaced() {
+    let options = [FOLLOWING, &["--forward-check-interval", "60000"]].concat();
+    let mut alone = Cluster::start(&["0 16383"], 0, &options);
+    alone.nodes[0].kill().unwrap();
+    alone.nodes[0].start_again().unwrap();
+    until("the port opens", || Client::try_to(alone.first + alone.count).is_ok());
+
+    let mut cluster = Cluster::start(&["0 16383"], 1, &options);
+    cluster.nodes[0].kill().unwrap();
+    assert_eq!(cluster[1].ask("CLUSTER FAILOVER TAKEOVER"), "OK");
+    cluster.nodes[0].start_again().unwrap();
+    settled(&cluster.nodes);
+    assert!(Client::try_to(cluster.first + cluster.count).is_err());
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn a_drain_spares_a_transaction_from_its_watch_on() {
     let cluster = Cluster::start(&["0 16383"], 1, PATIENT);
     let [mut idle, mut watching] = [1; 2].map(|at| cluster.connect(at));

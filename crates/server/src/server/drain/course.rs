@@ -39,6 +39,8 @@ pub struct Orders {
 pub(crate) struct Facts {
     /// `None` until the node has read its cluster configuration.
     pub role: Option<Role>,
+    /// The cluster is down for this node. After a start, that lasts until it knows whether it was replaced.
+    pub is_down: bool,
     /// `forward-check-interval`, if clients follow the primary.
     pub interval_ms: Option<i64>,
     /// Whether the forwarding port has clients.
@@ -65,7 +67,8 @@ enum Step {
     Bridging,
     PausingPops,
     Closing,
-    /// The node has started as a replica. The load balancer may still take it for the primary that it was a moment ago.
+    /// The node has started as a replica, or may turn out to be one. The load balancer may still take it for the primary that it
+    /// was a moment ago, and has been counting failed checks since then, so a drain would come too late.
     Returning,
 }
 
@@ -117,7 +120,10 @@ impl Course {
 
     fn next_step(&self, facts: Facts, elapsed: i64) -> Step {
         let follows = facts.interval_ms.is_some() && facts.role != Some(Role::Owner);
-        let has_cause = facts.is_stopping || follows && !self.is_for_shutdown;
+        let is_in_doubt = facts.interval_ms.is_some() && facts.is_down;
+        let has_cause = facts.is_stopping
+            || follows && !self.is_for_shutdown
+            || is_in_doubt && self.step == Step::Returning;
         let may_open = !facts.is_stopping
             && !facts.has_clients
             && facts.interval_ms.is_none_or(|ms| elapsed >= ms * CLOSED_INTERVALS);
@@ -125,6 +131,7 @@ impl Course {
             Step::Serving => match (self.role, facts.role) {
                 (Some(Role::Owner), _) if follows => Step::Bridging,
                 (None, Some(Role::Replica)) if follows => Step::Returning,
+                (None, Some(Role::Owner)) if is_in_doubt => Step::Returning,
                 _ if facts.is_stopping => Step::PausingPops,
                 _ => Step::Serving,
             },
@@ -147,6 +154,7 @@ mod tests {
 
     const OWNER: Facts = Facts {
         role: Some(Role::Owner),
+        is_down: false,
         interval_ms: Some(500),
         has_clients: true,
         is_stopping: false,
@@ -209,7 +217,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_starts_as_a_replica_keeps_its_port_closed() {
+    fn a_node_that_starts_as_a_primary_keeps_its_port_closed_until_it_serves() {
+        let owner = Facts { has_clients: false, ..OWNER };
+        let unsure = Facts { is_down: true, ..owner };
+        play(&[(0, unsure, CLOSED), (100, owner, OPEN), (200, unsure, OPEN)]);
+        play(&[
+            (0, unsure, CLOSED),
+            (100, DRAINED, CLOSED),
+            (2500, DRAINED, OPEN),
+            (2999, DRAINED, OPEN),
+        ]);
+        play(&[(0, unsure, CLOSED), (2500, unsure, OPEN)]);
+        play(&[(0, Facts { interval_ms: None, ..unsure }, OPEN)]);
+    }
+
+    #[test]
+    fn a_node_that_starts_as_a_replica_keeps_its_port_closed_and_a_spare_does_not() {
         play(&[(0, DRAINED, CLOSED), (2499, DRAINED, CLOSED), (2500, DRAINED, OPEN)]);
         play(&[(0, SPARE, OPEN), (1, REPLICA, OPEN), (999, REPLICA, OPEN)]);
     }
