@@ -272,6 +272,13 @@ pub fn review_drain(server: &Server) {
     server.node.workers.iter().for_each(|worker| worker.mailbox.wake());
 }
 
+/// Closes the ports that forward, and then their clients, which try another node when they are refused. The next review of the
+/// drain opens the ports again if the cause has gone.
+pub fn refuse_forwarding(server: &Server) {
+    server.listeners.close_ports(Service::forwards);
+    server.shutdown.drain.close_all();
+}
+
 fn drain_facts(server: &Server) -> Facts {
     let phase = server.shutdown.run.lock().as_ref().map(|run| run.phase);
     let table = server.cluster.table();
@@ -339,9 +346,8 @@ fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Ref
     let saves = wanted && !server.node.engine.restrictions.has(Restriction::Loading);
     server.durability.saves.ask_at_end(saves);
     if saves && server.cluster.is_on() {
-        // Nothing is served during the save, and a refused client tries another node.
-        server.listeners.close_ports(Service::forwards);
-        server.shutdown.drain.close_all();
+        // Nothing is served during the save.
+        refuse_forwarding(server);
     }
     let prepared = match options.force {
         true => Ok(()),

@@ -11,6 +11,7 @@ use crate::client::flow::Wait;
 use crate::client::session::{PortRole, Via};
 use crate::cluster::disk;
 use crate::node::client_slots::WorkerState;
+use crate::server::shutdown;
 
 /// A time in which the majority has not confirmed this node.
 #[derive(Clone, Copy)]
@@ -56,6 +57,10 @@ impl Worker {
             }
         }
         let has_dropped_out = disk::has_dropped_out(server);
+        if has_dropped_out {
+            // A client that reconnected before the drain's next review would be accepted, and closed a second time.
+            shutdown::refuse_forwarding(server);
+        }
         let is_cut_off = now.since(doubt.since) >= period
             && server.cluster.table().state == ClusterState::Down(DownReason::Minority);
         if has_dropped_out || is_cut_off {

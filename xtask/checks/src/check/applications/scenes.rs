@@ -172,8 +172,8 @@ fn sweep(
 fn bad_disk(mask: u64, error: u64, site: &mut Site, load: &mut Load<'_>) -> Result<()> {
     load.during(|| {
         let node = site.primary()?;
-        site.break_disk(node, mask, error)?;
-        let settled = site.settle_without(Some(node)).map(|()| sleep(ABSENCE));
+        let left = site.expect_one_close(node, || site.break_disk(node, mask, error));
+        let settled = left.and_then(|()| site.settle_without(Some(node))).map(|()| sleep(ABSENCE));
         site.repair_disk(node)?;
         settled.and_then(|()| site.settle_without(None))
     })

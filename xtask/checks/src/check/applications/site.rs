@@ -181,6 +181,20 @@ impl Site {
         })
     }
 
+    /// Requires that a Larder node closes its forwarding port before that port's clients, so that a fault costs each one connection.
+    pub fn expect_one_close(&self, node: usize, fault: impl FnOnce() -> Result<()>) -> Result<()> {
+        if self.larder.is_none() {
+            return fault();
+        }
+        let port = own_port(&self.nodes[node], &recommended_option("forward-port")?)?;
+        let mut client = Client::try_to(port)?;
+        client.try_ask(["AUTH", PASSWORD])?;
+        fault()?;
+        ensure!(client.is_closed(), "the node keeps its forwarding clients");
+        ensure!(Client::try_to(port).is_err(), "the node accepts a client that it has just closed");
+        Ok(())
+    }
+
     pub fn node(&self, node: usize) -> &Server {
         &self.nodes[node]
     }
