@@ -33,7 +33,7 @@ class Pod(Container):
         self.log.touch()
         (self.container,) = self.spec["containers"]
         self.phase, self.is_ready, self.was_terminated = "Pending", False, False
-        self.starts = self.failed_probes = 0
+        self.starts = self.failed_probes = self.passed_probes = 0
         self.probed = self.mounted = self.deleted = 0.0
         self.reported: object = None
 
@@ -120,12 +120,16 @@ class Pod(Container):
                 assert code == -9, f"{self.name} has ended with {code}"
         elif probe and now - self.probed >= probe["periodSeconds"]:
             self.probed, self.failed_probes = now, 0 if self.passes(probe) else self.failed_probes + 1
-            self.is_ready = self.failed_probes < (probe["failureThreshold"] if self.is_ready else 1)
+            self.passed_probes = 0 if self.failed_probes else self.passed_probes + 1
+            if self.is_ready:
+                self.is_ready = self.failed_probes < probe["failureThreshold"]
+            else:
+                self.is_ready = self.passed_probes >= probe["successThreshold"]
         if self.process and now - self.mounted >= VOLUME_PERIOD:
             self.mount()
 
     def halt(self) -> None:
-        self.is_ready = False
+        self.is_ready, self.passed_probes = False, 0
         self.stop()
 
     def terminate(self) -> None:

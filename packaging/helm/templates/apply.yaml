@@ -96,6 +96,9 @@ spec:
           readinessProbe:
             tcpSocket: {port: 8080}
             periodSeconds: 2
+            # Helm does not wait for the pods of an `OnDelete` StatefulSet. The nodes' own probes need one more period after
+            # the cluster has formed, and the Service leads to no pod until then.
+            successThreshold: 3
           volumeMounts:
             - {name: declaration, mountPath: /declaration, readOnly: true}
             {{- range $user, $_ := $users }}
