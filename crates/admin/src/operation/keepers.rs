@@ -97,7 +97,10 @@ fn task<'a>(text: &str, command: &'a str, field: &'a str, on: bool) -> Task<'a> 
         }
         let node = session.node(session.survey().seed)?.address.clone();
         let words = ["CLUSTER", command, if on { "ON" } else { "OFF" }];
-        session.insist(&node, &words, |refusal| refusal.contains("Try again"))?;
+        // All nodes have answered this command, but the seed may know a new one only from gossip so far.
+        let is_early =
+            |refusal: &str| refusal.contains("Try again") || refusal.contains("does not answer");
+        session.insist(&node, &words, is_early)?;
         session.wait_until(|survey| {
             let is_late = |node: &&Node| {
                 survey.info(node.id).is_some_and(|info| info.number(field).is_some() != on)

@@ -399,9 +399,12 @@ pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failur
     let mut staying: Vec<_> =
         staying.filter(|node| survey.info(node.id).is_some()).cloned().collect();
     staying.compact_sort_by_key(|node| node.id == survey.seed);
+    // A node that has just joined can replace a keeper only once the others have heard that it has the roster.
+    let has_spare = staying.iter().any(|node| !node.is_keeper);
+    let is_early = |refusal: &str| has_spare && refusal.contains("no other node can replace it");
     for node in staying {
         for id in ids {
-            match session.pool.call(&node.address, &["CLUSTER", "FORGET", id.as_str()]) {
+            match session.insist(&node.address, &["CLUSTER", "FORGET", id.as_str()], is_early) {
                 Err(error) if error.reply().is_some_and(|text| text.contains("Unknown node")) => {}
                 result => drop(result?),
             }

@@ -221,6 +221,36 @@ fn a_replica_that_was_forgotten_but_not_reset_is_found() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_keeper_leaves_once_the_others_hear_from_its_replacement() {
+    let mut cluster =
+        Operated::start("aaaa", "cluster-node-timeout 120000\nenable-debug-command yes");
+    // The nodes are asked in the order of their addresses, and the newcomer must not be the first.
+    cluster.nodes.sort_by_key(|node| node.port);
+    cluster.expect("apply @0 @1 @2 --shards 1 --replicas 2 --allow-risk --yes", 0, &["3 keepers"]);
+    cluster.expect("add @0 @3 --replica-of @0 --yes", 0, &["4 nodes", "3 keepers"]);
+    let (staying, newcomer) = (&cluster[..2], cluster[3].ask("CLUSTER MYID").text());
+    for node in staying {
+        assert_eq!(node.ask("DEBUG DISABLE-CLUSTER-RECONNECTION 1"), "OK");
+        assert_eq!(node.ask(format!("DEBUG CLUSTERLINK KILL TO {newcomer}")), "OK");
+    }
+    let was_asked_again = |node: &Server| {
+        let stats = node.ask("INFO commandstats").text();
+        stats.contains("cluster|forget:") && !stats.contains("cluster|forget:calls=1,")
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            until("FORGET is repeated", || staying.iter().any(was_asked_again));
+            for node in staying {
+                assert_eq!(node.ask("DEBUG DISABLE-CLUSTER-RECONNECTION 0"), "OK");
+            }
+        });
+        let replace = "apply @0 @1 @3 --shards 1 --replicas 2 --allow-risk --yes";
+        cluster.expect(replace, 0, &["Remove @2", "3 nodes", "3 keepers"]);
+    });
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn protected_keys_are_evicted_only_with_consent() {
     let cluster = Operated::start(
         "aa",
