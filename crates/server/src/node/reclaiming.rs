@@ -42,6 +42,9 @@ const CHANGE_MIN: usize = 1 << 20;
 const DRIFT_MIN: usize = 128 << 10;
 /// About what the allocators keep for a busy worker, and cannot return.
 const WORKER_BYTES: usize = 192 << 10;
+/// Resident memory that preparing huge pages adds, and that the allocators' figures leave out: the pages that are ready, and the unused
+/// parts of those that arenas have just taken. In a small cache this is much of the room above `maxmemory`.
+const HUGE_PAGES_BYTES: usize = 12 << 20;
 /// All threads together may keep this part of the budget for working memory in their allocator caches.
 const CACHES_PART: usize = 8;
 
@@ -208,7 +211,7 @@ impl Reading {
         }
         let reading = Reading::new(node, maxmemory, resident, resident::bytes());
         reading.restrain_clients(node, maxmemory);
-        (node.memory.pause_huge)(reading.excess > 3 * allowance(maxmemory));
+        (node.memory.pause_huge)(reading.excess + HUGE_PAGES_BYTES > 3 * allowance(maxmemory));
         reading
     }
 
