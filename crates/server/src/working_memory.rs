@@ -92,6 +92,17 @@ pub fn budget_of(maxmemory: usize, headroom: usize) -> usize {
     headroom.saturating_sub(PROGRAM_BYTES + maxmemory / FRAGMENTATION_PART).max(BUDGET_BYTES_MIN)
 }
 
+/// Freed memory that is still resident, beyond what is set aside for fragmentation. Working memory cannot count on reusing it: buffers
+/// do not fit into holes in the heap, and nothing can take the pages that the allocator is just returning to the system.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unreturned {
+    /// The part above `maxmemory`. Clients leave room for it.
+    pub above_maxmemory: usize,
+    /// The part above `maxmemory` and the working memory. The shares leave room only for this, so that a flush, which frees memory
+    /// without adding any, does not cost a lagging replica its share.
+    pub above_accounts: usize,
+}
+
 /// The accounts of one server.
 pub struct Ledger {
     accounts: [AtomicUsize; ACCOUNTS],
@@ -107,8 +118,10 @@ pub struct Ledger {
     journal_room: AtomicUsize,
     /// So much of `charged` counts against `maxmemory`.
     taken_from_data: AtomicUsize,
-    /// Freed memory that is still resident, beyond what is set aside for fragmentation.
+    /// See [`Unreturned::above_maxmemory`].
     unreturned: AtomicUsize,
+    /// See [`Unreturned::above_accounts`].
+    unreturned_above_accounts: AtomicUsize,
     is_overdrawn: AtomicBool,
     /// The streams of forwarded requests have an overdraft of their own, because the client that has the other one may be waiting
     /// for them.
@@ -143,6 +156,7 @@ impl Default for Ledger {
             journal_room: AtomicUsize::new(usize::MAX),
             taken_from_data: AtomicUsize::new(0),
             unreturned: AtomicUsize::new(0),
+            unreturned_above_accounts: AtomicUsize::new(0),
             is_overdrawn: AtomicBool::new(false),
             is_overdrawn_by_stream: AtomicBool::new(false),
             overdraft: AtomicUsize::new(0),
@@ -163,6 +177,13 @@ impl Default for Ledger {
 fn shift(sum: &AtomicUsize, old: usize, new: usize) {
     if old != new {
         sum.fetch_add(new.wrapping_sub(old), Relaxed);
+    }
+}
+
+/// All workers read these figures, and a write would take the cache line from them.
+fn store_if_changed(figure: &AtomicUsize, bytes: usize) {
+    if figure.load(Relaxed) != bytes {
+        figure.store(bytes, Relaxed);
     }
 }
 
@@ -249,12 +270,10 @@ impl Ledger {
             && self.reviewed_at.swap(now.get(), Relaxed) == last
     }
 
-    /// Clients leave room for freed memory that is still resident. For example, their buffers cannot use the holes that the old
-    /// values of a snapshot have left in the heap.
-    pub fn set_unreturned(&self, bytes: usize) {
-        if self.unreturned.load(Relaxed) != bytes {
-            self.unreturned.store(bytes, Relaxed);
-        }
+    /// Enters the freed memory that is still resident, and divides what it leaves of the budget.
+    pub fn set_unreturned(&self, unreturned: Unreturned) {
+        store_if_changed(&self.unreturned, unreturned.above_maxmemory);
+        store_if_changed(&self.unreturned_above_accounts, unreturned.above_accounts);
         self.divide();
     }
 
@@ -262,7 +281,8 @@ impl Ledger {
     pub fn share(&self, own: usize, [least, most]: [usize; 2]) -> usize {
         let Some(eighth) = self.budget().map(|budget| budget / 8) else { return usize::MAX };
         let others = self.total().saturating_sub(own).saturating_sub(self.overdraft.load(Relaxed));
-        (7 * eighth).saturating_sub(others).clamp(least * eighth, most * eighth)
+        let unreturned = self.unreturned_above_accounts.load(Relaxed);
+        (7 * eighth).saturating_sub(others + unreturned).clamp(least * eighth, most * eighth)
     }
 
     /// Divides the budget by the present figures.
@@ -279,10 +299,7 @@ impl Ledger {
         for (limit, bytes) in
             [(&self.room, room), (&self.journal_room, self.share(journal, [2, 5]))]
         {
-            let bytes = bytes / STEP_BYTES * STEP_BYTES;
-            if limit.load(Relaxed) != bytes {
-                limit.store(bytes, Relaxed);
-            }
+            store_if_changed(limit, bytes / STEP_BYTES * STEP_BYTES);
         }
     }
 

@@ -26,6 +26,7 @@ use super::{Node, NodeHost, chores};
 use crate::system::clock::Instant;
 use crate::system::resident;
 use crate::system::threads;
+use crate::working_memory::Unreturned;
 
 /// Between two looks while memory changes or much of it is free, and between two readings after small changes.
 const LOOK_SOON: Duration = Duration::from_millis(5);
@@ -134,7 +135,7 @@ pub fn assist(node: &Node, now: Millis) {
         return;
     };
     let Some(present) = last.extrapolate(node, maxmemory) else { return };
-    present.restrain_clients(node, maxmemory);
+    present.restrain_working_memory(node, maxmemory);
     let has_grown = present.resident >= last.resident + allowance(maxmemory) / 4;
     if has_grown && present.excess > excess_max && !shared.holds_writes() {
         shared.is_alarmed.store(true, Relaxed);
@@ -210,7 +211,7 @@ impl Reading {
             node.budget.reclaiming.flushes.fetch_add(1, Relaxed);
         }
         let reading = Reading::new(node, maxmemory, resident, resident::bytes());
-        reading.restrain_clients(node, maxmemory);
+        reading.restrain_working_memory(node, maxmemory);
         (node.memory.pause_huge)(reading.excess + HUGE_PAGES_BYTES > 3 * allowance(maxmemory));
         reading
     }
@@ -222,8 +223,19 @@ impl Reading {
         Some(Reading::new(node, maxmemory, resident, Some(process)))
     }
 
-    fn restrain_clients(&self, node: &Node, maxmemory: usize) {
-        node.ledger.set_unreturned(self.excess.saturating_sub(allowance(maxmemory) / 2 * 3));
+    /// What the freed memory takes from the budget, while `uncounted` bytes of working memory lie above `maxmemory`.
+    fn unreturned(&self, maxmemory: usize, uncounted: usize) -> Unreturned {
+        let set_aside = allowance(maxmemory) / 2 * 3;
+        let accounted = maxmemory.saturating_add(uncounted);
+        let above_accounts = self.idle.min(self.resident.saturating_sub(accounted));
+        Unreturned {
+            above_maxmemory: self.excess.saturating_sub(set_aside),
+            above_accounts: above_accounts.saturating_sub(set_aside),
+        }
+    }
+
+    fn restrain_working_memory(&self, node: &Node, maxmemory: usize) {
+        node.ledger.set_unreturned(self.unreturned(maxmemory, node.uncounted()));
     }
 }
 
@@ -370,7 +382,26 @@ fn hold_writes(node: &Node, holds: bool) {
 
 #[cfg(test)]
 mod tests {
+    use larder_base::limits::MIB;
+
     use super::*;
+
+    #[test]
+    fn freed_memory_takes_from_the_shares_only_where_it_adds_to_the_process() {
+        // In a cache of 640 MiB, 60 MiB are set aside. The journal holds 100 MiB.
+        let unreturned = |resident: usize, idle: usize| {
+            let (resident, idle) = (resident * MIB, idle * MIB);
+            let excess = idle.min(resident - 640 * MIB);
+            let reading = Reading { resident, idle, excess, ..Reading::default() };
+            let unreturned = reading.unreturned(640 * MIB, 100 * MIB);
+            [unreturned.above_maxmemory / MIB, unreturned.above_accounts / MIB]
+        };
+        assert_eq!(unreturned(740, 0), [0, 0]);
+        // The buffer of a closed client has not returned to the system yet.
+        assert_eq!(unreturned(910, 170), [110, 110]);
+        // All data was flushed.
+        assert_eq!(unreturned(740, 640), [40, 0]);
+    }
 
     #[test]
     fn waits_grow_while_memory_does_and_stay_short_on_a_large_node() {

@@ -95,6 +95,19 @@ fn shares_shrink_while_others_need_the_room() {
 }
 
 #[test]
+fn the_journal_leaves_room_for_freed_memory_until_it_has_returned() {
+    let ledger = ledger();
+    let rooms_with = |above_maxmemory: usize, above_accounts: usize| {
+        ledger.set_unreturned(Unreturned { above_maxmemory, above_accounts });
+        (ledger.room() / MIB, ledger.journal_room() / MIB)
+    };
+    assert_eq!(rooms_with(16 * MIB, 16 * MIB), (16, 12));
+    assert_eq!(rooms_with(16 * MIB, 0), (16, 20));
+    assert_eq!(rooms_with(32 * MIB, 32 * MIB), (8, 8));
+    assert_eq!(rooms_with(0, 0), (32, 20));
+}
+
+#[test]
 fn equal_output_of_one_user_exists_once() {
     let (ledger, page) = (ledger(), noise(1, 500_000));
     let receive = |user: &[u8], number: usize| {
