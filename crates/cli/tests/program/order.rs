@@ -11,6 +11,9 @@ use crate::harness::larder;
 fn missed(server: &Server, messages: usize) -> usize {
     let (mut listening, mut speaking) = (server.connect(), server.connect());
     let heard = (0..messages).filter(|number| {
+        // The kernel holds back what arrives on a socket while the server is still writing to it, so the PUBLISH could reach the
+        // server first. Once this reply is here, the worker has finished its earlier writes.
+        assert_eq!(speaking.ask("PING"), "PONG");
         listening.send(format!("SUBSCRIBE channel:{number}"));
         let is_heard = speaking.ask(format!("PUBLISH channel:{number} text")) == 1;
         // The server does not go on with one who never reads.
@@ -24,7 +27,7 @@ fn missed(server: &Server, messages: usize) -> usize {
 /// some ten thousand times, with a single worker, too. A server that does not keep the order loses many.
 fn assert_in_order(server: &Server) {
     let missed = missed(server, 2000);
-    assert!(missed <= 2, "{missed} of 2000 messages");
+    assert!(missed <= 2, "{missed} of 2000 messages, with {} serving workers", serving(server));
 }
 
 /// Workers that serve connections.
