@@ -1,7 +1,10 @@
 //! Runs a tier of tests, and ends with a summary of all its steps. A failed step is never repeated, and stops no other.
 
+mod coverage;
 mod long;
+mod paths;
 mod record;
+mod sources;
 mod tiers;
 
 use std::collections::BTreeMap;
@@ -11,13 +14,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use larder_testing::TIMING_VARIABLE;
 
 use crate::foreign::{self, built, root};
 use crate::setup::{self, Need, Unmet};
+use coverage::Coverage;
 pub use long::LONG;
-use record::{Entry, Record, Sources};
+use record::{Entry, Record};
+use sources::Sources;
 pub use tiers::{CHECK, CI};
 
 /// One of `check`, `ci` and `long`.
@@ -27,7 +32,9 @@ pub struct Tier {
     steps: &'static [Step],
     /// The build of the program that checks run, below target/.
     subject: Option<&'static str>,
-    /// Whether a step's result stands until its sources change.
+    /// The file that defines its steps.
+    table: &'static str,
+    /// Whether a step's result stands until a file that it covers changes.
     resumes: bool,
 }
 
@@ -40,8 +47,8 @@ struct Step {
     /// What it compiles before any step starts a server.
     builds: &'static [Action],
     actions: &'static [Action],
-    /// The beginnings of the paths of the manual's pages that it reads.
-    pages: &'static [&'static str],
+    /// The paths that it covers. [`Coverage`] adds the crates that they build on, and the code of its checks.
+    paths: &'static [paths::Paths],
     turn: Turn,
 }
 
@@ -74,6 +81,15 @@ enum Action {
     Call(fn() -> Result<()>),
 }
 
+impl Action {
+    fn line(&self) -> Option<&'static str> {
+        match self {
+            Action::Cargo(line) | Action::Check(line) | Action::Measure(line) => Some(line),
+            Action::Built(_) | Action::Call(_) => None,
+        }
+    }
+}
+
 enum Outcome {
     Passed,
     /// With the lines of its output that show the cause, if the output was collected.
@@ -97,39 +113,67 @@ const LARGE: &str = "--large";
 pub const LIST: &str = "--list";
 /// The steps that are named after this option are left out.
 const WITHOUT: &str = "--without";
+/// Only the steps run that cover a file which has changed since the commit after this option.
+const SINCE: &str = "--since";
 
 /// Runs the steps that `args` name, or all.
 pub fn run(tier: &Tier, args: &[String]) -> Result<()> {
     let has = |flag| args.iter().any(|arg| arg == flag);
-    let mut steps = tier.choose(args)?;
-    if has(LIST) {
-        steps.iter().for_each(|step| println!("{:<20} {}", step.name, step.about));
-        return Ok(());
-    }
     let (begun, is_large) = (Instant::now(), has(LARGE));
-    let to_test = if tier.subject.is_some() { setup::TO_TEST } else { &[] };
-    setup::require(&[setup::TO_BUILD, to_test].concat())?;
+    let (mut steps, mut unchanged) = (tier.choose(args)?, None);
+    if let Some(revision) = revision_in(args)? {
+        let left_out = tier.leave_out_unchanged(&mut steps, &sources::changed_since(revision)?)?;
+        let names = if left_out.is_empty() { "none".to_owned() } else { left_out.join(" ") };
+        unchanged =
+            Some(format!("Left out, because they cover no change since {revision}: {names}"));
+    }
     fs::create_dir_all(built(tier.logs))?;
     let path = built(&format!("{}/results{}.tsv", tier.logs, if is_large { "-large" } else { "" }));
-    let record = tier.resumes.then(|| Record::open(path.into(), Sources::read()?)).transpose()?;
+    let record = Record::open(path.into())?;
+    if has(LIST) {
+        let times = record.times();
+        for step in steps {
+            let took = times.get(step.name).map_or("     -".to_owned(), |took| clock(*took));
+            println!("{took} {:<20} {}", step.name, step.about);
+        }
+        unchanged.iter().for_each(|line| println!("\n{line}"));
+        return Ok(());
+    }
+    let to_test = if tier.subject.is_some() { setup::TO_TEST } else { &[] };
+    setup::require(&[setup::TO_BUILD, to_test].concat())?;
+    let sources = tier.resumes.then(Sources::read).transpose()?;
     let mut results = Vec::new();
-    if let Some(record) = record.as_ref().filter(|_| !has(AGAIN)) {
-        results.extend(steps.iter().filter_map(|step| tier.earlier_result(step, record)));
+    if let Some(sources) = sources.as_ref().filter(|_| !has(AGAIN)) {
+        for step in &steps {
+            let entry = sources.hash_for(step)?.and_then(|hash| record.find(step.name, hash));
+            results.extend(entry.map(|entry| tier.earlier_result(step, entry)));
+        }
         steps.retain(|step| results.iter().all(|(name, ..)| *name != step.name));
     }
+    // The build comes along for the steps after it.
+    steps.pop_if(|step| step.name == BUILD && !has(BUILD));
     let unmet = setup::provide(&steps.iter().flat_map(|step| step.needs).copied().collect());
     for (need, reason) in &unmet {
         println!("{need} is missing: {reason}");
     }
-    results.extend(Run { tier, unmet: &unmet, record, begun, is_large }.all(steps));
+    results.extend(Run { tier, unmet: &unmet, record, sources, begun, is_large }.all(steps));
+    unchanged.iter().for_each(|line| println!("\n{line}"));
     summarize(&results, &unmet, begun.elapsed())
+}
+
+fn revision_in(args: &[String]) -> Result<Option<&str>> {
+    let Some(at) = args.iter().position(|arg| arg == SINCE) else { return Ok(None) };
+    let revision = args.get(at + 1).filter(|word| !word.starts_with('-'));
+    Ok(Some(revision.context("--since needs a commit, as in `--since main`")?))
 }
 
 /// One run of a tier.
 struct Run<'r> {
     tier: &'r Tier,
     unmet: &'r Unmet,
-    record: Option<Record>,
+    record: Record,
+    /// The files when this run began, if the tier resumes.
+    sources: Option<Sources>,
     begun: Instant,
     is_large: bool,
 }
@@ -190,13 +234,22 @@ impl Run<'_> {
             println!("{name}: {error:#}");
         }
         let entry = Entry { has_passed: !outcome.is_failure(), took: begun.elapsed() };
-        if let Some(record) = self.record.as_ref().filter(|_| step.turn != Turn::First)
-            && let Err(error) =
-                Sources::read().and_then(|it| record.add(name, step.pages, entry, &it))
+        if !matches!(outcome, Outcome::Lacks(_))
+            && let Err(error) = self.keep(step, entry)
         {
             println!("The result of {name} is not recorded: {error:#}");
         }
         (name, outcome, entry.took)
+    }
+
+    /// A step whose files were edited during the run may have tested either version, so only its time is kept.
+    fn keep(&self, step: &Step, entry: Entry) -> Result<()> {
+        let Some(sources) = &self.sources else { return self.record.add(step.name, None, entry) };
+        let hash = sources.hash_for(step)?;
+        let is_unchanged = Sources::read()?.hash_for(step)? == hash;
+        self.record.add(step.name, hash.filter(|_| is_unchanged), entry)?;
+        ensure!(is_unchanged, "its sources have changed");
+        Ok(())
     }
 
     fn perform_all(&self, step: &Step, actions: &[Action], log: Option<&str>) -> Outcome {
@@ -267,22 +320,40 @@ impl Tier {
     }
 
     /// A failure stands too. Otherwise resuming would retry a step until it passes by chance.
-    fn earlier_result(&self, step: &Step, record: &Record) -> Option<StepResult> {
-        let Entry { has_passed, took } = record.find(step.name, step.pages)?;
-        println!("== {} has already run on these sources", step.name);
-        if has_passed {
-            return Some((step.name, Outcome::Passed, took));
+    fn earlier_result(&self, step: &Step, entry: Entry) -> StepResult {
+        println!("== {} has already run on the files that it covers", step.name);
+        if entry.has_passed {
+            return (step.name, Outcome::Passed, entry.took);
         }
-        let error = anyhow!("it has failed on these sources; {AGAIN} repeats it");
+        let error = anyhow!("it has failed on these files; {AGAIN} repeats it");
         let output = fs::read(self.log_of(step)).unwrap_or_default();
-        Some((step.name, Outcome::Failed(error, cause_in(&String::from_utf8_lossy(&output))), took))
+        (step.name, Outcome::Failed(error, cause_in(&String::from_utf8_lossy(&output))), entry.took)
+    }
+
+    /// Returns the names of the steps that it has removed. An edit of the table can concern any step.
+    fn leave_out_unchanged(
+        &self,
+        steps: &mut Vec<&Step>,
+        changed: &[String],
+    ) -> Result<Vec<&'static str>> {
+        let mut left_out = Vec::new();
+        for step in steps.iter() {
+            let Some(coverage) = Coverage::of(step)? else { continue };
+            if !changed.iter().any(|path| path == self.table || coverage.contains(path)) {
+                left_out.push(step.name);
+            }
+        }
+        steps.retain(|step| !left_out.contains(&step.name));
+        Ok(left_out)
     }
 
     fn choose(&self, args: &[String]) -> Result<Vec<&Step>> {
+        let revision = args.iter().position(|arg| arg == SINCE).map(|at| at + 1);
         let words: Vec<&str> = args
             .iter()
-            .map(String::as_str)
-            .filter(|arg| ![AGAIN, LARGE, LIST].contains(arg))
+            .enumerate()
+            .filter_map(|(at, arg)| (Some(at) != revision).then_some(arg.as_str()))
+            .filter(|arg| ![AGAIN, LARGE, LIST, SINCE].contains(arg))
             .collect();
         let all: Vec<&str> = self.steps.iter().map(|step| step.name).collect();
         if let Some(unknown) = words.iter().find(|word| **word != WITHOUT && !all.contains(word)) {
@@ -392,7 +463,9 @@ mod tests {
             tiers::step("skipped", "", &[Need::Miri], &[FAILS]),
         ];
         let unmet = &Unmet::from([Need::Haproxy, Need::Miri].map(|need| (need, String::new())));
-        let run = Run { tier: &CHECK, unmet, record: None, begun: Instant::now(), is_large: false };
+        let folder = larder_testing::Folder::new("gate");
+        let (record, begun) = (Record::open(folder.path("results")).unwrap(), Instant::now());
+        let run = Run { tier: &CHECK, unmet, record, sources: None, begun, is_large: false };
         let results = run.all(STEPS.iter().collect());
         assert_eq!(results.len(), STEPS.len());
         assert!(
@@ -407,6 +480,21 @@ mod tests {
         let rest = chosen(&["--without", "tests"]).unwrap();
         assert_eq!((rest.len(), rest.contains(&"tests")), (CI.steps.len() - 1, false));
         assert!(chosen(&["--without", "nonsense"]).is_err());
+    }
+
+    #[test]
+    fn since_keeps_the_steps_that_cover_a_change_and_those_without_paths() {
+        let remaining = |changed: &str| {
+            let mut steps: Vec<&Step> = CI.steps.iter().collect();
+            let left_out = CI.leave_out_unchanged(&mut steps, &[changed.to_owned()]).unwrap();
+            assert_eq!(left_out.len() + steps.len(), CI.steps.len());
+            steps.iter().map(|step| step.name).collect::<Vec<_>>()
+        };
+        assert_eq!(remaining("LICENSE-MIT"), ["format", "tidy", "build"]);
+        assert_eq!(remaining("tests/propagation-waivers.txt")[3..], ["propagation"]);
+        assert_eq!(remaining(CI.table).len(), CI.steps.len());
+        assert_eq!(chosen(&["--since", "main", "sentinel"]).unwrap(), ["build", "sentinel"]);
+        assert!(revision_in(&[SINCE.to_owned(), LIST.to_owned()]).is_err());
     }
 
     #[test]

@@ -20,8 +20,9 @@ use xtask::foreign;
 
 const USAGE: &str = "\
 cargo xtask check                                     format, lints, tidy and the unit tests: before each commit
-cargo xtask ci [--list] [--without] [STEP ...]        the gate, some of its steps, or all but those; --list describes them
+cargo xtask ci [--list] [--without] [STEP ...]        the gate, some of its steps, or all but those; --list shows their times
 cargo xtask long [--list] [--large] [STEP ...]        every heavy suite, on a quiet machine; it resumes unless it gets --again
+cargo xtask ci --since REV, or long --since REV       only the steps that cover a file which has changed since that commit
 cargo xtask races [--rounds N] [TEST ...]             repeats tests of the program under load and with delays
 cargo xtask check NAME [OPTIONS]                      one check of the real program; `check --help` lists them
 cargo xtask together [sweep|memory|swarm] [OPTIONS]   all features in combination

@@ -3,10 +3,10 @@
 use super::Action::{Built, Call, Cargo, Check, Measure};
 use super::Turn::{Compiling, First, Patient, Timed};
 use super::tiers::{
-    BUILD_PROGRAMS, BUILD_TESTS, MORE_TESTS, REDIS_70, REDIS_74, REDIS_88, TESTS, VALKEY_91,
+    BUILD_PROGRAMS, BUILD_TESTS, MORE_TESTS, REDIS_70, REDIS_74, REDIS_88, VALKEY_91,
     build_redis_rs, step,
 };
-use super::{Action, BUILD, Tier};
+use super::{Action, BUILD, Tier, paths};
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
 use crate::{foreign, fuzz, sanitizer};
 
@@ -16,6 +16,7 @@ const BUILD_CLIENT_FEATURES: Action = Cargo("test --package larder-client --all-
 pub const LONG: Tier = Tier {
     subject: Some("release/larder"),
     logs: "long",
+    table: file!(),
     resumes: true,
     steps: &[
         step(
@@ -35,22 +36,21 @@ pub const LONG: Tier = Tier {
             "features keep their promises in combination",
             &[Need::Libfaketime],
             &[Check("together swarm --seed 2 --minutes 20 --keep-going")],
-        ),
-        step("sweep", "every command on every port of every role", &[], &[Check("together sweep")])
-            .reading(&["docs/forwarding.md"]),
+        ).covering(&[paths::TOGETHER]),
+        step("sweep", "every command on every port of every role", &[], &[Check("together sweep")]).covering(&[paths::TOGETHER, paths::SWEEP]),
         step(
             "sanitizer",
             "the crates with unsafe code under AddressSanitizer",
             &[],
             &[Built(sanitizer::unit_tests)],
-        )
+        ).covering(&[&["crates/heap/", "crates/store/", "crates/net/", "crates/vector/", "xtask/src/sanitizer.rs"]])
         .at(Compiling),
         step(
             "sanitized-server",
             "the conformance scripts under AddressSanitizer",
             &[REDIS_74, REDIS_88, VALKEY_91],
             &[Built(sanitizer::conformance)],
-        )
+        ).covering(&[paths::PROGRAM_CODE_TESTS, paths::CONFORMANCE, &["xtask/checks/", "xtask/src/sanitizer.rs"]])
         .building(&[Built(sanitizer::build_program)]),
         step(
             "advisories",
@@ -59,10 +59,9 @@ pub const LONG: Tier = Tier {
             &[Cargo("deny check advisories")],
         )
         .at(Patient),
-        step("installed", "the README's install command", &[], &[Check("installed")])
-            .at(Compiling)
-            .reading(&["README.md"]),
-        step("fuzz", "each fuzz target, briefly", &[], &[Call(|| fuzz::run(&[]))]).at(Compiling),
+        step("installed", "the README's install command", &[], &[Check("installed")]).covering(&[&["README.md"]])
+            .at(Compiling),
+        step("fuzz", "each fuzz target, briefly", &[], &[Call(|| fuzz::run(&[]))]).covering(&[&["fuzz/", "xtask/src/fuzz.rs"]]).at(Compiling),
         step(
             "measure-tests",
             "the unit tests of the measurements",
@@ -71,7 +70,7 @@ pub const LONG: Tier = Tier {
                 Cargo("test --workspace --bin larder-measure"),
                 Cargo("test --package larder-checks --lib"),
             ],
-        )
+        ).covering(&[&["xtask/measure/", "xtask/checks/"]])
         .at(Compiling),
         step(
             "without-io-uring",
@@ -81,9 +80,14 @@ pub const LONG: Tier = Tier {
                 "LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip \
                  as_root --skip ::timed_",
             )],
-        ),
-        step("upgrade", "from the last release and back, under load", &[], &[Check("upgrade")])
-            .building(&[Check("upgrade --build-only")]),
+        ).covering(&[paths::PROGRAM_TESTS]),
+        step(
+            "upgrade",
+            "from the last two releases and back, under load",
+            &[],
+            &[Check("upgrade"), Check("upgrade --release 0.4")],
+        )
+        .building(&[Check("upgrade --build-only"), Check("upgrade --release 0.4 --build-only")]),
         step(
             "operate",
             "`larder cluster` under load, and killed halfway",
@@ -99,7 +103,7 @@ pub const LONG: Tier = Tier {
             "tests/conformance gets the replies of Redis",
             &[REDIS_74, REDIS_88, VALKEY_91],
             &[Check("conformance")],
-        )
+        ).covering(&[paths::CONFORMANCE])
         .at(Patient),
         step(
             "differential",
@@ -115,7 +119,7 @@ pub const LONG: Tier = Tier {
                 Check("differential --seed 8 --commands 50000|200000 --storage --redis-8"),
                 Check("differential --seed 9 --commands 300000|1000000 --all-long --workers 2"),
             ],
-        )
+        ).covering(&[paths::DIFFERENTIAL])
         .at(Patient),
         step(
             "rdb-matrix",
@@ -142,7 +146,7 @@ pub const LONG: Tier = Tier {
             "real Sentinels fail a primary over",
             &[REDIS_70, PythonPackages],
             &[Check("sentinel --rounds 2|4")],
-        ),
+        ).covering(&[paths::CLIENTS]),
         step(
             "crashes",
             "crashes and failing disks lose no promised write",
@@ -163,7 +167,7 @@ pub const LONG: Tier = Tier {
                 "LARDER_CRASH_ROUNDS=100 test --test program -- --include-ignored \
                  primary_crash",
             )],
-        ),
+        ).covering(&[paths::PROGRAM_CODE_TESTS]),
         step(
             "memcached",
             "random requests get the replies of memcached",
@@ -176,13 +180,13 @@ pub const LONG: Tier = Tier {
             "random queries get the reference's replies",
             &[],
             &[Check("search --queries 50000|200000")],
-        ),
+        ).covering(&[&["tests/search/"]]),
         step(
             "memcached-clients",
             "memcached's clients work unmodified",
             &[Need::MemcachedClients, Node],
             &[Check("memcached-clients")],
-        ),
+        ).covering(&[paths::CLIENTS]),
         step(
             "import-services",
             "an application moves in from imitated services",
@@ -194,8 +198,7 @@ pub const LONG: Tier = Tier {
             "the migration guide, in and back out",
             &[REDIS_88, VALKEY_91],
             &[Check("migrating")],
-        )
-        .reading(&["docs/migrating.md", "docs/import.md"]),
+        ).covering(&[&["docs/migrating.md", "docs/import.md"]]),
         step(
             "import",
             "data moves between real servers under load",
@@ -207,13 +210,13 @@ pub const LONG: Tier = Tier {
             "the compose file and the Kubernetes manifests",
             &[Need::Namespaces],
             &[Check("manifests")],
-        ),
+        ).covering(&[paths::CONTAINERS]),
         step(
             "helm",
             "the chart on a real control plane",
             &[Need::Namespaces, Need::Kubernetes, Need::Haproxy],
             &[Check("helm")],
-        ),
+        ).covering(&[paths::CONTAINERS]),
         step(
             "object-store",
             "backups in S3, with broken uploads",
@@ -228,13 +231,13 @@ pub const LONG: Tier = Tier {
                 "together swarm --seed 4 --rounds 5|20 --keep-going --with \
                  no-loss,one-shard,forwarding-port,kill-primary",
             )],
-        ),
+        ).covering(&[paths::TOGETHER]),
         step(
             "endpoint",
             "four plain clients while three shards restart, resize and crash",
             &[PythonPackages, Node, Need::Haproxy, Need::Ruby],
             &[Check("endpoint --crashes 6|20")],
-        ),
+        ).covering(&[paths::CLIENTS]),
         step(
             "histories",
             "long and short requests are linearizable",
@@ -243,7 +246,7 @@ pub const LONG: Tier = Tier {
                 "LARDER_HISTORY_ROUNDS=50|500 test --test program -- --include-ignored \
                  histories::",
             )],
-        ),
+        ).covering(&[paths::PROGRAM_CODE_TESTS]),
         step(
             "flips",
             "each byte of a data file is damaged in turn",
@@ -256,19 +259,19 @@ pub const LONG: Tier = Tier {
             "a real Prometheus scrapes a cluster",
             &[Node, Need::Prometheus],
             &[Check("monitoring prometheus")],
-        ),
+        ).covering(&[paths::MONITORING]),
         step(
             "status-page",
             "Chromium shows the status page",
             &[Node, Need::Chromium],
             &[Check("monitoring page")],
-        ),
+        ).covering(&[paths::MONITORING]),
         step(
             "clients",
             "real clients and job queues work unmodified",
             &[REDIS_70, PythonPackages, Node],
             &[Check("clients")],
-        ),
+        ).covering(&[paths::CLIENTS]),
         step(
             "caching",
             "the Python and Node libraries",
@@ -280,14 +283,13 @@ pub const LONG: Tier = Tier {
                  cache_races",
                 ),
             ],
-        )
-        .reading(&["docs/cach"]),
+        ).covering(&[paths::LIBRARIES, paths::LIBRARY_TESTS, paths::CLIENTS, paths::PROGRAM_CODE_TESTS]),
         step(
             "forwarded-clients",
             "real clients on the forwarding port",
             &[REDIS_70, PythonPackages, Node],
             &[Check("clients forwarding")],
-        ),
+        ).covering(&[paths::CLIENTS]),
         // Only shards with thousands of vectors use their graphs.
         step(
             "search-together",
@@ -298,19 +300,19 @@ pub const LONG: Tier = Tier {
                  all-values-on-disk --with \
                  searches,three-shards,allkeys-lru,kill-primary,cluster-failover,cluster-add,cluster-rebalance",
             )],
-        ),
+        ).covering(&[paths::TOGETHER]),
         step(
             "search-frameworks",
             "RedisVL, LangGraph, LangChain and Redis OM",
             &[REDIS_70, PythonPackages],
             &[Check("clients search")],
-        ),
+        ).covering(&[paths::CLIENTS]),
         step(
             "bus-interop",
             "the membership protocol among Redis nodes",
             &[REDIS_70],
             &[Cargo("test --test interop -- --ignored")],
-        ),
+        ).covering(&[paths::CLUSTER_CRATE]),
         step(
             "simulator",
             "more simulated failovers",
@@ -320,7 +322,7 @@ pub const LONG: Tier = Tier {
                  -- random_faults a_restarted_primary_loses a_replaced_primary \
                  no_write_is_lost_when_the_last_step",
             )],
-        )
+        ).covering(&[paths::CLUSTER_CRATE])
         .at(Compiling),
         step(
             "simulator-upkeep",
@@ -330,7 +332,7 @@ pub const LONG: Tier = Tier {
                 "LARDER_SIM_SEEDS=50|300 test --release --package larder-cluster --lib \
                  sim::upkeep",
             )],
-        )
+        ).covering(&[paths::CLUSTER_CRATE])
         .at(Compiling),
         step(
             "regions",
@@ -346,7 +348,7 @@ pub const LONG: Tier = Tier {
                  regions::faults",
                 ),
             ],
-        )
+        ).covering(&[paths::PROGRAM_CODE_TESTS, &["crates/regions/"]])
         .building(&[Cargo("test --release --package larder-regions --lib --no-run")]),
         step(
             "simulator-settings",
@@ -356,14 +358,14 @@ pub const LONG: Tier = Tier {
                 "LARDER_SIM_SEEDS=3000|30000 test --release --package larder-settings \
                  --lib -- random_faults",
             )],
-        )
+        ).covering(&[&["crates/settings/"]])
         .at(Compiling),
         step(
             "simulator-waits",
             "more simulated waiting requests",
             &[],
             &[Cargo("LARDER_SIM_SEEDS=1000|10000 test --lib -- worker::simulation")],
-        )
+        ).covering(&[&["crates/server/"]])
         .at(Patient),
         step(
             "client-features",
@@ -376,7 +378,7 @@ pub const LONG: Tier = Tier {
                  servers -- --ignored --skip endure:: --skip the_client_follows",
                 ),
             ],
-        )
+        ).covering(&[paths::CLIENT_CRATE])
         .building(&[BUILD_CLIENT_FEATURES]),
         // The table keeps addresses as integers, about which Miri would warn.
         step(
@@ -388,19 +390,17 @@ pub const LONG: Tier = Tier {
                  larder-store --lib -- record::tests:: one_word::tests:: indexed::tests:: \
                  a_stale_place",
             )],
-        )
+        ).covering(&[&["crates/store/"]])
         .at(Compiling),
-        TESTS.at(Timed),
-        MORE_TESTS.at(Timed),
         step(
             "timed-tests",
             "the tests whose subject is a bound on time",
-            &[],
+            &[REDIS_70],
             &[Cargo(
                 "test --lib --test program --no-fail-fast -- --ignored ::timed_ \
                  --test-threads 1",
             )],
-        )
+        ).covering(&[&["crates/"]])
         .at(Timed),
         step(
             "bad-input",
@@ -440,7 +440,7 @@ pub const LONG: Tier = Tier {
                 Check("outages"),
                 Check("sweeps"),
             ],
-        )
+        ).covering(&[paths::APPLICATIONS, paths::LIBRARIES])
         .at(Timed),
         // Ten rounds find a fault that strikes in every fourth round with a probability of 94 %.
         step(
@@ -454,7 +454,7 @@ pub const LONG: Tier = Tier {
                  silent-primary silent-demoted rolling-restart",
                 ),
             ],
-        )
+        ).covering(&[paths::APPLICATIONS, paths::LIBRARIES])
         .at(Timed),
         step(
             "size",
@@ -475,7 +475,7 @@ pub const LONG: Tier = Tier {
             "resident memory under demanding clients",
             &[VALKEY_91],
             &[Check("memory")],
-        )
+        ).covering(&[&["tests/memory/"]])
         .at(Timed),
         step("key-prefixes", "`larder keys` on five million keys", &[], &[Check("key-prefixes")])
             .at(Timed),
@@ -496,7 +496,7 @@ pub const LONG: Tier = Tier {
                  --all-features --test servers -- --ignored endure::rabbit:: \
                  --test-threads 1",
             )],
-        )
+        ).covering(&[paths::CLIENT_CRATE])
         .building(&[BUILD_CLIENT_FEATURES])
         .at(Timed),
         step(
@@ -507,7 +507,7 @@ pub const LONG: Tier = Tier {
                 "SERVER=SUBJECT ENDURE=0.1 test --test servers -- --include-ignored \
                  --skip worker --test-threads 1",
             )],
-        )
+        ).covering(&[paths::CLIENT_CRATE])
         .at(Timed),
     ],
 };

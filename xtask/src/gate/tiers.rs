@@ -7,7 +7,7 @@ use larder_testing::Peer;
 
 use super::Action::{Built, Call, Cargo, Check};
 use super::Turn::{Compiling, First, Patient};
-use super::{Action, BUILD, Step, Tier, Turn};
+use super::{Action, BUILD, Step, Tier, Turn, paths};
 use crate::foreign;
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
 use crate::{lint_scripts, targets, tidy};
@@ -34,6 +34,7 @@ const TIDY: Step = step(
 /// It also covers what the gate does not build: the measurements, and the optional features of the client.
 const CLIPPY: Step =
     step("clippy", "all targets and features are free of warnings", &[], &[Built(clippy)])
+        .covering(&[paths::WORKSPACE, &["clippy.toml"]])
         .at(Compiling);
 // No cargo command of the gate names a package. With fewer packages, cargo would choose other features of the
 // dependencies and compile them again.
@@ -45,7 +46,7 @@ const UNIT_TESTS: Step = step(
 )
 .at(First);
 /// The empty variables hide the peers, which a fresh clone does not have.
-pub(super) const TESTS: Step = step(
+const TESTS: Step = step(
     "tests",
     "`cargo test`, with the peers hidden",
     &[],
@@ -54,7 +55,7 @@ pub(super) const TESTS: Step = step(
                  test --no-fail-fast",
     )],
 )
-.reading(&["docs/", "README.md"]);
+.covering(&[paths::WORKSPACE, &["README.md"]]);
 /// The tests that `cargo test` ignores because they need several servers, a peer or a tool. Those of the libraries are named,
 /// because their other ignored tests take minutes or run only as a child of another test.
 pub(super) const MORE_TESTS: Step = step(
@@ -73,7 +74,7 @@ pub(super) const MORE_TESTS: Step = step(
         ),
     ],
 )
-.reading(&["docs/", "README.md"]);
+.covering(&[paths::WORKSPACE, &["README.md"]]);
 // With the examples, cargo chooses the features that the tests have.
 pub(super) const BUILD_PROGRAMS: Action =
     Cargo("build --workspace --exclude larder-measure --bins --examples");
@@ -84,6 +85,7 @@ pub const CHECK: Tier = Tier {
     steps: &[FORMAT, TIDY, CLIPPY, UNIT_TESTS],
     subject: None,
     logs: "steps",
+    table: file!(),
     resumes: false,
 };
 
@@ -91,6 +93,7 @@ pub const CHECK: Tier = Tier {
 pub const CI: Tier = Tier {
     subject: Some("debug/larder"),
     logs: "steps",
+    table: file!(),
     resumes: false,
     steps: &[
         FORMAT,
@@ -101,6 +104,7 @@ pub const CI: Tier = Tier {
             &[CargoDeny],
             &[Cargo("deny check licenses bans sources")],
         )
+        .covering(&[&["*Cargo.toml", "Cargo.lock", "deny.toml"]])
         .at(First),
         step(
             "script-lints",
@@ -108,11 +112,28 @@ pub const CI: Tier = Tier {
             &[PythonPackages, Node],
             &[Call(lint_scripts::run)],
         )
+        .covering(&[
+            paths::LIBRARIES,
+            &[
+                "*.py",
+                "*.js",
+                "*.mjs",
+                "*.cjs",
+                "*.ts",
+                "*ruff.toml",
+                "*tsconfig.json",
+                "tests/lints/",
+                "xtask/src/lint_scripts.rs",
+            ],
+        ])
         .at(First),
         CLIPPY,
         step("fuzz-targets", "the fuzz targets compile", &[], &[Built(check_fuzz_targets)])
+            .covering(&[&["fuzz/"]])
             .at(Compiling),
-        step("rustdoc", "`cargo doc` has no warnings", &[], &[Built(rustdoc)]).at(Compiling),
+        step("rustdoc", "`cargo doc` has no warnings", &[], &[Built(rustdoc)])
+            .covering(&[&["crates/", "xtask/"]])
+            .at(Compiling),
         step(
             BUILD,
             "the programs and the tests compile",
@@ -127,6 +148,7 @@ pub const CI: Tier = Tier {
             &[],
             &[Cargo("test --workspace --bin larder-checks")],
         )
+        .covering(&[&["xtask/checks/"]])
         .at(Compiling),
         step(
             "together",
@@ -137,7 +159,8 @@ pub const CI: Tier = Tier {
                 Check("together memory"),
                 Check("together swarm --seed 1 --rounds 6 --keep-going"),
             ],
-        ),
+        )
+        .covering(&[paths::TOGETHER, paths::SWEEP]),
         MORE_TESTS,
         step(
             "simulator",
@@ -151,6 +174,7 @@ pub const CI: Tier = Tier {
                 Cargo("test --lib -- --ignored sim::large::a_large_cluster"),
             ],
         )
+        .covering(&[paths::CLUSTER_CRATE])
         .at(Patient),
         step(
             "root-tests",
@@ -158,6 +182,7 @@ pub const CI: Tier = Tier {
             &[Need::MountNamespace],
             &[Cargo("test --test program -- --ignored as_root")],
         )
+        .covering(&[paths::PROGRAM_CODE_TESTS])
         .at(Patient),
         step(
             "without-io-uring",
@@ -167,7 +192,8 @@ pub const CI: Tier = Tier {
                 "LARDER_REFUSE_IO_URING=1 test --test program -- --include-ignored --skip \
                  ::timed_ io_uring:: order:: outputs:: pipelines::",
             )],
-        ),
+        )
+        .covering(&[paths::PROGRAM_CODE_TESTS]),
         step(
             "bad-input",
             "broken and stalled clients do no harm",
@@ -179,7 +205,8 @@ pub const CI: Tier = Tier {
             "real clients and job queues work unmodified",
             &[REDIS_70, PythonPackages, Node],
             &[Check("clients")],
-        ),
+        )
+        .covering(&[paths::CLIENTS]),
         step(
             "differential",
             "random commands get the replies of Redis",
@@ -192,6 +219,7 @@ pub const CI: Tier = Tier {
                 Check("differential --seed 1 --commands 20000 --all-long"),
             ],
         )
+        .covering(&[paths::DIFFERENTIAL])
         .at(Patient),
         step(
             "client-crate",
@@ -202,13 +230,15 @@ pub const CI: Tier = Tier {
                  endure:: --skip the_client_follows --skip regions:: --skip mock:: --skip api:: \
                  --skip indexed_tags",
             )],
-        ),
+        )
+        .covering(&[paths::CLIENT_CRATE]),
         step(
             "applications",
             "real applications meet faults on the recommended set-up",
             &[PythonPackages, Node, Need::Haproxy],
             &[Check("applications --without-valkey --only django,bullmq rolling-restart")],
-        ),
+        )
+        .covering(&[paths::APPLICATIONS]),
         step(
             "operate",
             "`larder cluster` under load, and killed halfway",
@@ -226,19 +256,22 @@ pub const CI: Tier = Tier {
             "the manual's blocks work as printed, and its links resolve",
             &[REDIS_70, PythonPackages, Need::Haproxy, Need::OwnNetwork],
             &[Check("manual")],
-        ),
+        )
+        .covering(&[&["tests/manual/", "*.md", "docs/", "packaging/"]]),
         step(
             "caching",
             "the Python and Node libraries",
             &[VALKEY_91, PythonPackages, Node],
             &[Check("caching --expiries 10")],
-        ),
+        )
+        .covering(&[paths::LIBRARIES, paths::LIBRARY_TESTS, paths::CLIENTS]),
         step(
             "conformance",
             "tests/conformance gets the replies of Redis",
             &[REDIS_74, REDIS_88, VALKEY_91],
             &[Check("conformance")],
         )
+        .covering(&[paths::CONFORMANCE])
         .at(Patient),
         step(
             "forwarding",
@@ -249,13 +282,19 @@ pub const CI: Tier = Tier {
                 Check("forwarding --one-shard"),
                 Check("differential --across-nodes --commands 30000"),
             ],
-        ),
+        )
+        .covering(&[
+            paths::CONFORMANCE,
+            paths::DIFFERENTIAL,
+            &["tests/forwarding-exceptions.txt"],
+        ]),
         step(
             "propagation",
             "replicas get the commands that Redis sends",
             &[REDIS_74],
             &[Check("propagation")],
         )
+        .covering(&[paths::CONFORMANCE, &["tests/propagation-waivers.txt"]])
         .at(Patient),
         step(
             "memcached",
@@ -264,7 +303,8 @@ pub const CI: Tier = Tier {
             &[Check("memcached-differential --replies 200000")],
         )
         .at(Patient),
-        step("search", "random queries get the reference's replies", &[], &[Check("search")]),
+        step("search", "random queries get the reference's replies", &[], &[Check("search")])
+            .covering(&[&["tests/search/"]]),
         step(
             "field-ttl",
             "field TTLs pass between Larder, Redis and Valkey",
@@ -309,7 +349,8 @@ pub const CI: Tier = Tier {
             "real Sentinels fail a primary over",
             &[REDIS_70, PythonPackages],
             &[Check("sentinel --rounds 1")],
-        ),
+        )
+        .covering(&[paths::CLIENTS]),
         step(
             "restarts",
             "a primary returns with full, older or no data",
@@ -321,7 +362,8 @@ pub const CI: Tier = Tier {
             "examples/cities serves no stale page",
             &[PythonPackages],
             &[Check("cities --seconds 3")],
-        ),
+        )
+        .covering(&[&["examples/cities/", "clients/python/"]]),
     ],
 };
 
@@ -331,7 +373,7 @@ pub(super) const fn step(
     needs: &'static [Need],
     actions: &'static [Action],
 ) -> Step {
-    Step { name, about, needs, builds: &[], actions, pages: &[], turn: Turn::Usual }
+    Step { name, about, needs, builds: &[], actions, paths: &[], turn: Turn::Usual }
 }
 
 impl Step {
@@ -343,8 +385,8 @@ impl Step {
         Step { builds, ..self }
     }
 
-    pub(super) const fn reading(self, pages: &'static [&'static str]) -> Step {
-        Step { pages, ..self }
+    pub(super) const fn covering(self, paths: &'static [paths::Paths]) -> Step {
+        Step { paths, ..self }
     }
 }
 
