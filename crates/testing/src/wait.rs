@@ -12,8 +12,8 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// The environment variable that turns [`checks_timing`] on.
 pub const TIMING_VARIABLE: &str = "LARDER_TIMING";
 
-/// Whether bounds on wall-clock time and CPU share are checked. They hold on a quiet machine only, so
-/// `cargo xtask long` checks them and the gate does not.
+/// Whether a check applies its bounds on time. They hold on a quiet machine only, so `cargo xtask long` turns them
+/// on and the gate does not. A test puts such a bound into a variant whose name begins with `timed_`.
 pub fn checks_timing() -> bool {
     std::env::var_os(TIMING_VARIABLE).is_some()
 }

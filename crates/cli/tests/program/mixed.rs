@@ -6,8 +6,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use larder_testing::{
-    Client, ClusterClient, PATIENCE, Peer, Server, Setup, checks_timing, free_ports,
-    try_settled_at, until,
+    Client, ClusterClient, PATIENCE, Peer, Server, Setup, free_ports, try_settled_at, until,
 };
 
 use crate::harness::larder;
@@ -29,9 +28,8 @@ fn slot_map(port: u16) -> BTreeSet<(String, String)> {
     map.filter(|(_, slots)| !slots.is_empty()).collect()
 }
 
-/// One map everywhere, and all slots served; within five seconds where timing is checked.
-fn agree(first: u16, what: &str) {
-    let limit = if checks_timing() { Duration::from_secs(5) } else { PATIENCE };
+/// One map everywhere, and all slots served.
+fn agree(first: u16, limit: Duration, what: &str) {
     let begun = Instant::now();
     loop {
         let maps: BTreeSet<_> = (first..first + 6).map(slot_map).collect();
@@ -81,7 +79,7 @@ fn reshard(first: u16, from: u16, to: u16) {
 }
 
 /// By the votes of both kinds; in the last shard each leads the other in turns.
-fn fail_over(first: u16) {
+fn fail_over(first: u16, limit: Duration) {
     let port = |number: usize| first + u16::try_from(number).unwrap();
     for kind in ["", " FORCE", " TAKEOVER"] {
         for (one, other) in SHARDS {
@@ -89,13 +87,13 @@ fn fail_over(first: u16) {
             assert_eq!(ask(port(replica), format!("CLUSTER FAILOVER{kind}")), "OK");
             until("it leads", || ask(port(replica), "INFO replication").contains("role:master"));
         }
-        agree(first, &format!("FAILOVER{kind}"));
+        agree(first, limit, &format!("FAILOVER{kind}"));
         settle(first);
         check_keys(first);
     }
 }
 
-fn kill_each(first: u16, nodes: &mut [Server]) {
+fn kill_each(first: u16, limit: Duration, nodes: &mut [Server]) {
     let port = |number: usize| first + u16::try_from(number).unwrap();
     for (one, other) in SHARDS {
         let (primary, replica) = if is_replica(port(one)) { (other, one) } else { (one, other) };
@@ -106,22 +104,22 @@ fn kill_each(first: u16, nodes: &mut [Server]) {
         });
         nodes[primary].start_again().unwrap();
         until("it is back", || is_replica(port(primary)));
-        agree(first, "killed");
+        agree(first, limit, "killed");
         settle(first);
     }
     check_keys(first);
 }
 
-fn move_slots(first: u16) {
+fn move_slots(first: u16, limit: Duration) {
     let port = |number: usize| first + u16::try_from(number).unwrap();
     let leader = |shard: usize| {
         let (one, other) = SHARDS[shard];
         port(if is_replica(port(one)) { other } else { one })
     };
     reshard(first, leader(0), leader(1));
-    agree(first, "slots went to redis-server");
+    agree(first, limit, "slots went to redis-server");
     reshard(first, leader(1), leader(0));
-    agree(first, "slots came from redis-server");
+    agree(first, limit, "slots came from redis-server");
     check_keys(first);
 }
 
@@ -142,6 +140,16 @@ fn publish(first: u16) {
 #[test]
 #[ignore = "needs Redis 7.0"]
 fn both_kinds_of_nodes_make_one_cluster() {
+    operate_a_mixed_cluster(PATIENCE);
+}
+
+#[test]
+#[ignore = "measures time"]
+fn timed_both_kinds_of_nodes_agree_within_five_seconds() {
+    operate_a_mixed_cluster(Duration::from_secs(5));
+}
+
+fn operate_a_mixed_cluster(limit: Duration) {
     let first = free_ports(6);
     let common = larder().port(first).option("cluster-node-timeout", 2000);
     let redis = |node: Setup| node.program(Peer::Redis70.server());
@@ -152,9 +160,9 @@ fn both_kinds_of_nodes_make_one_cluster() {
         assert_eq!(follower.ask(format!("SET {key} {number}")), "OK");
     }
 
-    fail_over(first);
-    kill_each(first, &mut nodes);
-    move_slots(first);
+    fail_over(first, limit);
+    kill_each(first, limit, &mut nodes);
+    move_slots(first, limit);
     publish(first);
     drop(nodes);
 }

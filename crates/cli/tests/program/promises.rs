@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use larder_testing::{Folder, PATIENCE, checks_timing, free_port};
+use larder_testing::{Folder, PATIENCE, free_port};
 
 use crate::harness::{PROGRAM, start_exactly};
 
@@ -170,6 +170,18 @@ fn thread_time(pid: u32, name: &str) -> u64 {
 #[cfg(target_os = "linux")]
 #[test]
 fn a_log_that_waits_for_its_sync_costs_nothing() {
+    assert_aof_thread_runs_less_than_one_part_in(5);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+#[ignore = "measures time"]
+fn timed_a_log_that_waits_for_its_sync_takes_under_a_twentieth_of_a_core() {
+    assert_aof_thread_runs_less_than_one_part_in(20);
+}
+
+#[cfg(target_os = "linux")]
+fn assert_aof_thread_runs_less_than_one_part_in(part: u32) {
     let folder = Folder::new("sync");
     let port = free_port();
     let (port_text, dir) = (port.to_string(), folder.0.display().to_string());
@@ -187,7 +199,6 @@ fn a_log_that_waits_for_its_sync_costs_nothing() {
     }
     let ran = Duration::from_nanos(thread_time(server.child.id(), "aof") - before);
     // Other work on the machine can only lower this share.
-    let part = if checks_timing() { 20 } else { 5 };
     assert!(ran * part < begun.elapsed(), "{ran:?} of {:?}", begun.elapsed());
 }
 

@@ -4,14 +4,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use larder_testing::checks_timing;
-
 use super::{Cluster, SLOT_OF_A, until};
 
-/// The long tier plays all rounds.
-fn rounds() -> u16 {
-    if checks_timing() { 20 } else { 4 }
-}
+const ROUNDS: u16 = 4;
+/// The long tier plays so many rounds.
+const MANY_ROUNDS: u16 = 20;
 
 /// Ends the load when the test leaves its scope, also by a panic.
 pub(super) struct Stop<'a>(pub &'a AtomicBool);
@@ -25,6 +22,16 @@ impl Drop for Stop<'_> {
 #[test]
 #[ignore = "needs several servers"]
 fn counters_stay_exact_and_in_order_through_slot_moves() {
+    count_through_slot_moves(ROUNDS);
+}
+
+#[test]
+#[ignore = "plays many rounds"]
+fn timed_counters_stay_exact_through_many_slot_moves() {
+    count_through_slot_moves(MANY_ROUNDS);
+}
+
+fn count_through_slot_moves(rounds: u16) {
     let cluster = &Cluster::of_two(1, &[]);
     let ends = &AtomicBool::new(false);
     let count = |entry: u16| {
@@ -48,7 +55,7 @@ fn counters_stay_exact_and_in_order_through_slot_moves() {
         until("all count", || {
             cluster[1].ask_any(format!("CLUSTER COUNTKEYSINSLOT {SLOT_OF_A}")) == 6
         });
-        for round in 0..rounds() {
+        for round in 0..rounds {
             let (from, to) = if round % 2 == 0 { (1, 0) } else { (0, 1) };
             match round % 4 {
                 0 | 3 => cluster.move_slot(SLOT_OF_A, from, to),
@@ -82,6 +89,16 @@ pub(super) fn move_key_by_key(cluster: &Cluster, from: u16, to: u16) {
 #[test]
 #[ignore = "needs several servers"]
 fn a_crash_of_the_owner_doubles_no_write() {
+    count_through_crashes(ROUNDS);
+}
+
+#[test]
+#[ignore = "plays many rounds"]
+fn timed_many_crashes_of_the_owner_double_no_write() {
+    count_through_crashes(MANY_ROUNDS);
+}
+
+fn count_through_crashes(rounds: u16) {
     let mut cluster = Cluster::of_two(0, &["--appendonly", "yes", "--appendfsync", "always"]);
     let (ends, last) = (&AtomicBool::new(false), &AtomicU64::new(0));
     let mut owner = cluster.nodes.remove(1);
@@ -114,12 +131,12 @@ fn a_crash_of_the_owner_doubles_no_write() {
                 thread::sleep(Duration::from_millis(2));
             }
         });
-        for round in 0..=rounds() {
+        for round in 0..=rounds {
             let before = last.load(Ordering::Relaxed);
             until("writes go on", || {
                 last.load(Ordering::Relaxed) > before + 9 || writer.is_finished()
             });
-            if round < rounds() {
+            if round < rounds {
                 owner.kill().unwrap();
                 owner.start_again().unwrap();
             }

@@ -9,6 +9,17 @@ const FOLLOWING: &[&str] = &["--cluster-node-timeout", "60000", "--forward-follo
 #[test]
 #[ignore = "needs several servers"]
 fn a_demoted_node_closes_its_forwarding_clients_and_loses_no_job() {
+    work_through_a_demotion();
+}
+
+#[test]
+#[ignore = "measures time"]
+fn timed_the_pause_of_the_pops_leaves_time_to_record_the_last_job() {
+    assert_eq!(work_through_a_demotion(), 0);
+}
+
+/// Returns how many of the jobs that were taken could not be recorded any more.
+fn work_through_a_demotion() -> usize {
     const JOBS: usize = 20_000;
     let cluster = Cluster::start(&["0 16383"], 1, FOLLOWING);
     let port = cluster.first + cluster.count;
@@ -26,14 +37,13 @@ fn a_demoted_node_closes_its_forwarding_clients_and_loses_no_job() {
         taken += 1;
         recorded += usize::from(recorder.0.try_ask("INCR recorded").is_ok());
     }
-    // The pause of the pops leaves time to record the last job, unless the machine stalls.
-    assert!(taken == recorded || !larder_testing::checks_timing());
     assert!([idle, blocked, subscriber, recorder].iter_mut().all(|it| it.0.is_closed()));
     cluster.until_blocked(1, 0);
     named.expect("LLEN jobs; INCRBY recorded 0", &format!("{}; {recorded}", JOBS - taken));
     until("the port opens again", || Client::try_to(port).is_ok());
     Plain::to(port).expect("RPUSH empty job; BLPOP empty 0; LLEN empty", "1; [empty job]; 0");
     reader.expect("PING", "PONG");
+    taken - recorded
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use larder_testing::{Client, Peer, Reply, Server, Setup, checks_timing, until};
+use larder_testing::{Client, PATIENCE, Peer, Reply, Server, Setup, until};
 
 use super::{ADDRESS, FORWARD, READER, SENTINEL, replies, start};
 use crate::harness::larder;
@@ -97,6 +97,16 @@ fn subscribers_hear_of_a_planned_failover_and_of_nothing_that_is_published() {
 #[test]
 #[ignore = "needs several servers"]
 fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary() {
+    crash_two_of_three_nodes(PATIENCE);
+}
+
+#[test]
+#[ignore = "measures time"]
+fn timed_a_crash_costs_sentinel_clients_at_most_one_and_a_half_seconds() {
+    crash_two_of_three_nodes(Duration::from_millis(1500));
+}
+
+fn crash_two_of_three_nodes(outage_max: Duration) {
     let mut nodes = start(larder().option("cluster-node-timeout", 15_000).cluster(1, 2));
     until("keepers are on", || nodes[0].ask_any("CLUSTER KEEPERS ON") == "OK");
     until("all know that", || nodes.iter().all(|node| !node.ask("CLUSTER ROSTER").is_nil()));
@@ -109,7 +119,7 @@ fn a_crash_is_followed_by_a_quick_failover_and_a_lone_survivor_names_no_primary(
     let new = (1..3).find(|at| event.ends_with(&address_of(&nodes[*at]))).unwrap();
     assert_eq!(Client::to(nodes[new].port + FORWARD).ask("INCR count"), 2);
     let took = killed.elapsed();
-    assert!(!checks_timing() || took < Duration::from_millis(1500), "{took:?}");
+    assert!(took < outage_max, "{took:?}");
 
     let replicas = Client::to(nodes[1].port + SENTINEL).ask("SENTINEL REPLICAS mymaster");
     let sibling = (nodes[3 - new].port + READER).to_string();

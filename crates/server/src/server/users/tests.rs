@@ -221,6 +221,17 @@ fn an_option_given_twice_names_no_foreign_key() {
 /// How long an answer takes tells nobody which names there are.
 #[test]
 fn an_unknown_name_takes_as_long_as_a_wrong_password() {
+    // Without the hash it takes a thousandth of the time, which a busy machine cannot hide.
+    compare_unknown_name_with_wrong_password(0.02..f64::INFINITY);
+}
+
+#[test]
+#[ignore = "measures time"]
+fn timed_an_unknown_name_takes_as_long_within_a_factor_of_two() {
+    compare_unknown_name_with_wrong_password(0.5..2.0);
+}
+
+fn compare_unknown_name_with_wrong_password(bounds: std::ops::Range<f64>) {
     let server = server();
     let mut users = Users::clone(&server.users.all());
     users.set(catalog(), Defaults::default(), b"known", &[b"on", b">secret"]).unwrap();
@@ -234,8 +245,6 @@ fn an_unknown_name_takes_as_long_as_a_wrong_password() {
     };
     let least = |name: &[u8]| (0..9).map(|_| took(name)).min().unwrap().as_secs_f64();
     let (known, unknown) = (least(b"known"), least(b"nobody"));
-    // Without the hash it takes a thousandth of the time, which a busy machine cannot hide.
-    let bounds = if larder_testing::checks_timing() { 0.5..2.0 } else { 0.02..f64::INFINITY };
     assert!(bounds.contains(&(unknown / known)), "{unknown} s instead of {known}");
     assert!(server.users.log_in(b"known", b"secret").is_some());
 }
