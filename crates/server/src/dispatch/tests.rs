@@ -379,35 +379,6 @@ fn what_is_due_during_a_pause_has_changed_for_who_watched_it_live() {
 }
 
 #[test]
-fn a_command_happens_when_it_has_its_slots() {
-    let server = server();
-    let view = |key: &[u8]| {
-        let at = server.node.engine.keyspace.locate(key);
-        server.node.engine.keyspace.view(&server.node.engine.settings, DbIndex(0), &[at], now())
-    };
-    for lines in [&["SET key value PX 1000"][..], &["MULTI", "SET key value PX 1000", "EXEC"]] {
-        let mut session = new_session(now());
-        let (last, before) = lines.split_last().unwrap();
-        assert!(before.iter().all(|line| run_as_sent(&mut session, &server, line)));
-        let (held, is_held) = std::sync::mpsc::channel();
-        let released = std::thread::scope(|scope| {
-            let holder = scope.spawn(|| {
-                let _slots = view(b"key");
-                held.send(()).unwrap();
-                // On a busy machine, the other thread needs time to begin its wait.
-                std::thread::sleep(Duration::from_millis(500));
-                now()
-            });
-            is_held.recv().unwrap();
-            assert!(run_as_sent(&mut session, &server, last));
-            holder.join().unwrap()
-        });
-        let deadline = view(b"key").deadline(b"key").unwrap().unwrap();
-        assert!(deadline >= released.saturating_add(1000), "{lines:?}: {deadline:?}, {released:?}");
-    }
-}
-
-#[test]
 fn a_walk_over_all_keys_stops_nobody() {
     let server = server();
     for n in 0..300 {

@@ -98,3 +98,18 @@ fn a_long_request_takes_its_slots_in_the_order_of_arrival() {
     assert_eq!(world.ask(second, "STRLEN text"), "4000000");
     assert_eq!(world.figure(SERVER, "long_requests_started"), 1);
 }
+
+/// A TTL counts from the moment at which the command runs, not from its arrival.
+#[test]
+fn a_command_happens_when_it_has_its_slots() {
+    for request in ["SET key value PX 1000", "MULTI; SET key value PX 1000; EXEC"] {
+        let mut world = World::standalone("");
+        world.hold_slot(SERVER, "key");
+        world.send(SERVER, request);
+        world.advance(millis(500));
+        let released = world.now();
+        world.release_slots(SERVER);
+        let left = millis(world.ask(SERVER, "PTTL key").parse().unwrap());
+        assert!(left + (world.now() - released) >= millis(999), "{request}: {left:?}");
+    }
+}
