@@ -166,13 +166,14 @@ fn what_earlier_releases_stored_opens_whole() {
             count += 1;
         }
     }
-    assert!(count >= 10, "a release was not looked at");
+    assert!(count >= 12, "a release was not looked at");
 }
 
 #[test]
 fn memcached_items_of_earlier_releases_keep_their_flags() {
-    for (commit, appendonly) in
-        ["f8d9da3", "6ad5efd6", "5a5a4edd"].into_iter().flat_map(|it| [(it, "no"), (it, "yes")])
+    for (commit, appendonly) in ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf"]
+        .into_iter()
+        .flat_map(|it| [(it, "no"), (it, "yes")])
     {
         let release = releases().find(|release| release.ends_with(commit)).unwrap();
         let folder = Folder::new("released-flags");
@@ -253,5 +254,5 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 4, "a cluster was not looked at");
+    assert!(count >= 5, "a cluster was not looked at");
 }

@@ -32,6 +32,7 @@ pub mod monitoring;
 pub mod object_store;
 pub mod operate;
 pub mod partitions;
+pub mod profile;
 pub mod propagation;
 pub mod rdb_matrix;
 pub mod replication;

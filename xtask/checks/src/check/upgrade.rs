@@ -1,12 +1,13 @@
-//! `cargo xtask check upgrade`: a cluster, a no-loss cluster and two regions of an earlier release are upgraded node by node while
-//! checking clients write. Those of the last release then go back to it.
+//! `cargo xtask check upgrade`: a cluster, a no-loss cluster, two regions and the recommended set-up of an earlier release are upgraded
+//! node by node while checking clients write. Those of the last two releases then go back.
 //! Every handover is planned, so no mode may lose or double an acknowledged write.
 
 mod features;
 mod load;
+mod recommended;
 mod site;
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -18,7 +19,7 @@ use load::Load;
 use site::Site;
 
 /// The releases that can be upgraded node by node.
-#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 enum Release {
     #[value(name = "0.1")]
     V0_1,
@@ -28,6 +29,8 @@ enum Release {
     V0_3,
     #[value(name = "0.4")]
     V0_4,
+    #[value(name = "0.5")]
+    V0_5,
 }
 
 impl Release {
@@ -37,6 +40,7 @@ impl Release {
             Release::V0_2 => "0.2",
             Release::V0_3 => "0.3",
             Release::V0_4 => "0.4",
+            Release::V0_5 => "0.5",
         }
     }
 
@@ -46,6 +50,7 @@ impl Release {
             Release::V0_2 => "f8d9da3759609fd3bfdef37269c856c9126e97f6",
             Release::V0_3 => "6ad5efd6660ce935287f2ad9d3a9452fd2eb67be",
             Release::V0_4 => "5a5a4edd75b505d25b0d17334eafd710432db588",
+            Release::V0_5 => "f36c3bcf3cdf0129351dbb6e71d90863154b98c3",
         }
     }
 }
@@ -59,12 +64,15 @@ const DEPLOYMENTS: [(&str, Start); 3] = [
     ("regions", regions),
 ];
 
+/// The deployment on the files of `larder init`, which came with 0.5.
+const PROFILE: &str = "profile";
+
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     subject: Subject,
     /// The release to start from, which is built from the Git history once.
-    #[arg(long, default_value = "0.4")]
+    #[arg(long, default_value = "0.5")]
     release: Release,
     /// A program of that release that is already built.
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
@@ -73,7 +81,7 @@ pub struct Args {
     #[arg(long)]
     build_only: bool,
     /// The deployments to upgrade; all by default.
-    #[arg(value_parser = DEPLOYMENTS.map(|(name, _)| name))]
+    #[arg(value_parser = [DEPLOYMENTS.map(|(name, _)| name).as_slice(), &[PROFILE]].concat())]
     deployments: Vec<String>,
 }
 
@@ -95,6 +103,12 @@ pub fn run(args: &Args) -> Result<()> {
         let summary =
             start(&old).and_then(|mut sites| upgrade(&mut sites, args.release, &old, &new));
         println!("{name}: {}", summary.with_context(|| format!("upgrading: {name}"))?);
+    }
+    if args.release < Release::V0_5 {
+        ensure!(!args.deployments.iter().any(|it| it == PROFILE), "{wanted} has no `larder init`");
+    } else if is_chosen(&args.deployments, PROFILE) {
+        let summary = recommended::upgrade(&old, &new).context("upgrading: profile")?;
+        println!("{PROFILE}: {summary}");
     }
     Ok(())
 }
@@ -119,7 +133,7 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
     let mut load = Load::new(sites)?;
     let create = |site| (release != Release::V0_1).then(|| Features::create(site, old)).transpose();
     let mut features = sites.iter().map(create).collect::<Result<Vec<_>>>()?;
-    let programs: &[&str] = if release == Release::V0_4 { &[new, old] } else { &[new] };
+    let programs: &[&str] = if release >= Release::V0_4 { &[new, old] } else { &[new] };
     load.run_during(|progress| {
         progress.wait()?;
         for program in programs {
@@ -149,11 +163,14 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
     Ok(load.summary())
 }
 
-/// Builds a release from the repository's history, unless an earlier run has.
+/// Builds a release from the repository's history, unless an earlier run has. A commit never changes, so its program is kept in the
+/// user's cache folder, where it outlasts `cargo clean` and serves all clones.
 fn build_release(commit: &str) -> Result<String> {
-    let folder = foreign::built(&format!("upgrade/{commit}"));
-    let (folder, program) = (Path::new(&folder), format!("{folder}/larder"));
-    if Path::new(&program).exists() {
+    let cache = std::env::var_os("XDG_CACHE_HOME").filter(|it| !it.is_empty()).map(PathBuf::from);
+    let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".cache")));
+    let folder = cache.context("set XDG_CACHE_HOME or HOME")?.join("larder/releases").join(commit);
+    let program = folder.join("larder").display().to_string();
+    if folder.join("larder").exists() {
         return Ok(program);
     }
     let (source, archive) = (folder.join("source"), folder.join("source.tar"));

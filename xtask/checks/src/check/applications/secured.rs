@@ -2,19 +2,19 @@
 //! replaced, and the certificates, the CA and all passwords are rotated.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use larder_checks::servers::eventually;
-use larder_testing::{Folder, Server, free_port, free_ports};
+use larder_testing::{Folder, Server, free_ports};
 
 use super::catalog::{Application, Programs};
 use super::load::Load;
 use super::site::{Endpoint, MACHINES, NODES, recommended};
 use super::tally::{COLUMNS, Count, Tally};
+use crate::check::profile::Tool;
 use crate::foreign;
 
 pub const SCENE: &str = "secured";
@@ -38,22 +38,9 @@ struct Site {
     _folder: Folder,
 }
 
-/// The operator's terminal.
-#[derive(Clone)]
-struct Tool {
-    program: String,
-    home: std::path::PathBuf,
-    /// The start of the nodes' loopback addresses. Their ports are fixed, so each run has its own.
-    network: String,
-}
-
 pub fn play(program: &str, installed: &[(&Application, Programs)], captures: bool) -> Result<()> {
-    let (folder, [high, low]) = (Folder::new("secured"), free_port().to_be_bytes());
-    let tool = Tool {
-        program: foreign::absolute(program)?,
-        home: folder.0.clone(),
-        network: format!("127.{high}.{low}."),
-    };
+    let folder = Folder::new("secured");
+    let tool = Tool::new(program, &folder)?;
     let capture = captures.then(|| tool.start_capture()).transpose()?;
     let mut site = Site::start(tool.clone(), folder)?;
     let proxy = tool.start_proxy()?;
@@ -97,11 +84,8 @@ pub fn play(program: &str, installed: &[(&Application, Programs)], captures: boo
             );
         }
     }
-    let stored = tool.run("cli smembers the-ledger")?;
-    let stored: BTreeSet<&str> = stored.lines().collect();
-    let lost = ledger.iter().filter(|it| !stored.contains(it.as_str())).count();
-    println!("{SCENE}: {lost} of {} acknowledged writes to the ledger are lost", ledger.len());
-    ensure!(lost == 0 && !ledger.is_empty(), "the ledger is incomplete");
+    tool.audit(&ledger)?;
+    println!("{SCENE}: all {} acknowledged writes to the ledger are kept", ledger.len());
     tool.run("cluster backup saved --user backup --yes")?;
     secrets.extend(tool.secrets()?);
     ensure!(secrets.len() == 2 * USERS.len() + 1, "a password has not changed");
@@ -110,12 +94,7 @@ pub fn play(program: &str, installed: &[(&Application, Programs)], captures: boo
 
 impl Site {
     fn start(tool: Tool, folder: Folder) -> Result<Site> {
-        let machines: Vec<_> =
-            (0..NODES).map(|node| format!("{}=zone-{node}", tool.host(node))).collect();
-        tool.run(&format!("init prod --bind-own-address {}", machines.join(" ")))?;
-        let start = |node| tool.copy_files(node).and_then(|()| tool.start_node(node));
-        let nodes = (0..NODES).map(start).collect::<Result<_>>()?;
-        tool.run("cluster apply --yes")?;
+        let nodes = tool.deploy(NODES)?;
         for line in recommended("service-users.acl")?.lines() {
             let [_, user, _, rules] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else { continue };
             tool.run(&format!("cluster user set {user} {rules} --yes"))?;
@@ -149,50 +128,6 @@ impl Site {
 }
 
 impl Tool {
-    fn host(&self, node: usize) -> String {
-        format!("{}{}", self.network, node + 1)
-    }
-
-    fn run(&self, line: &str) -> Result<String> {
-        let mut command = Command::new(&self.program);
-        let output = command
-            .args(line.split_whitespace())
-            .current_dir(&self.home)
-            .env("LARDER_PROFILE", "prod")
-            .output()?;
-        let said = String::from_utf8(output.stdout)?;
-        ensure!(
-            output.status.success(),
-            "{line}: {said}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(said)
-    }
-
-    fn ask(&self, node: usize, request: &str) -> Result<String> {
-        self.run(&format!("cli {}:7000 {request}", self.host(node)))
-    }
-
-    fn copy_files(&self, node: usize) -> Result<()> {
-        let host = self.host(node);
-        foreign::run(Command::new("cp").current_dir(&self.home).args([
-            "-R",
-            &format!("prod/nodes/{host}"),
-            ".",
-        ]))
-    }
-
-    fn start_node(&self, node: usize) -> Result<Server> {
-        let (mut command, folder) = (Command::new(&self.program), self.home.join(self.host(node)));
-        command
-            .args(["server", "larder.conf"])
-            .stdout(File::create(folder.join("log"))?)
-            .current_dir(folder);
-        let server = Server::launch(command, free_port())?;
-        eventually(|| self.ask(node, "ping").map(drop))?;
-        Ok(server)
-    }
-
     /// Only HAProxy's own ports differ from the generated file.
     fn start_proxy(&self) -> Result<Server> {
         let (port, file) = (free_ports(MACHINES + 1), self.home.join("haproxy.cfg"));
@@ -234,26 +169,6 @@ impl Tool {
     fn rotate_passwords(&self, flags: &str) -> Result<()> {
         USERS.iter().try_for_each(|user| {
             self.run(&format!("cluster rotate-password --for-user {user} --yes {flags}")).map(drop)
-        })
-    }
-
-    /// Adds members to a set, each over a new connection. The applications overwrite their values, which could hide a loss.
-    fn write_during(
-        &self,
-        acknowledged: &mut Vec<String>,
-        work: impl FnOnce() -> Result<()> + Send,
-    ) -> Result<()> {
-        std::thread::scope(|scope| {
-            let work = scope.spawn(work);
-            while !work.is_finished() {
-                let member = format!("written-{}", acknowledged.len());
-                let reply = self.run(&format!("cli sadd the-ledger {member}"));
-                acknowledged.extend(
-                    reply.is_ok_and(|it| ["0", "1"].contains(&it.trim())).then_some(member),
-                );
-                std::thread::sleep(Duration::from_millis(50));
-            }
-            work.join().ok().context("the scene panicked")?
         })
     }
 
