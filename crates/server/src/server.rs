@@ -39,6 +39,7 @@ use self::users::Accounts;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::{Config, RawConfig};
+use crate::durability::aof_lending::{self, Copies};
 use crate::durability::host::Durability;
 use crate::durability::journal::Mode;
 use crate::events::EventFlags;
@@ -350,6 +351,30 @@ impl Server {
         self.node.engine.restrictions.set(Restriction::Paused, paused);
         let loads = self.node.engine.restrictions.has(Restriction::Loading);
         self.node.engine.keyspace.suspend_expiry(paused || loads || self.replication.is_replica());
+    }
+
+    /// Gives the journal to the replicas and the AOF. A reply may be sent only after this call, so that it shows nothing that a kill of
+    /// this process would undo.
+    #[inline]
+    pub fn secure_journal(&self) {
+        let journal = &self.node.engine.journal;
+        // Read first, because the replicas get at least this much.
+        let goal = self.durability.gate.is_closing().then(|| journal.end());
+        self.replication.send_to_replicas(journal);
+        if let Some(goal) = goal.filter(|goal| !self.durability.gate.is_secured(*goal)) {
+            self.secure_in_aof(goal);
+        }
+    }
+
+    #[inline(never)]
+    fn secure_in_aof(&self, goal: Offset) {
+        let replicas = &self.replication.replicas;
+        let relies = !replicas.is_empty() && self.durability.gate.relies_on_replica(now());
+        let copies = Copies {
+            relied_on: if relies { replicas.furthest_sent() } else { Offset(0) },
+            may_hand_over: self.cluster.is_on() && !replicas.is_empty(),
+        };
+        aof_lending::secure(self, goal, copies);
     }
 
     /// Says who writes the journal, and from which offset on (`None`: it goes on): the keyspace tells what goes of itself

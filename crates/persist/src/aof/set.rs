@@ -488,6 +488,34 @@ impl<D: Disk> LogSet<D> {
         Ok(())
     }
 
+    /// Gives a finished file of changed keys the name of the next increment. It counts only after [`LogSet::begin_anew`] and
+    /// [`LogSet::install_changes`].
+    ///
+    /// # Errors
+    /// Those of the disk. The AOF is unchanged then.
+    pub fn name_changes(&mut self, temporary: &str) -> io::Result<LogFile> {
+        let [_, number] = &mut self.numbers;
+        *number = after(*number)?;
+        let file = LogFile::increment(&self.prefix, *number);
+        self.disk.rename(temporary, &name_of(&file)?)?;
+        // The next manifest names it, or has it deleted.
+        self.strays.push(file.clone());
+        Ok(file)
+    }
+
+    /// Appends that file, and the increment that has begun since, to the AOF.
+    ///
+    /// # Errors
+    /// Those of the disk. The AOF is unchanged then.
+    pub fn install_changes(&mut self, changes: LogFile) -> io::Result<()> {
+        self.sync()?;
+        let (mut manifest, current) = (self.manifest.clone(), self.current()?.file.clone());
+        manifest.increments.extend([changes, current.clone()]);
+        self.write_manifest(manifest).inspect_err(|_| self.strays.push(current))?;
+        self.current()?.listed = true;
+        Ok(())
+    }
+
     /// Deletes history. What cannot be deleted now will be next time.
     ///
     /// # Errors

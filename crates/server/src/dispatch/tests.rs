@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use larder_base::time::Millis;
 use larder_cluster::replication::Offset;

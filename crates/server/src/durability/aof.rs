@@ -5,10 +5,10 @@
 //! Where the disk fails it says so (`CommitGate::fail`) and tries again until it works: what was acknowledged is on
 //! disk by then, what was not is still in the journal.
 //!
-//! One thread writes the file. The price is that with `everysec`, a crash of the process can lose up to a second of writes. With
-//! `aof-rely-on-replicas`, a second thread syncs it, so that writes do not pile up in memory behind a slow fsync. An
-//! increment records the replication position before its base counts, because a base has none.
+//! Workers write the file too, while this thread sleeps (`aof_lending`). With `everysec`, a second thread syncs it, so that writes go on
+//! during an fsync. An increment records the replication position before its base counts, because a base has none.
 
+mod beginning;
 mod reload;
 
 use std::io;
@@ -17,21 +17,19 @@ use std::time::Duration;
 
 use larder_cluster::replication::Offset;
 use larder_engine::restrictions::Restriction;
-use larder_persist::aof::set::{LogSet, TEMPORARY};
 
-use super::aof_files::{Started, notes, open, reason_of, select};
+use super::aof_files::{Started, reason_of, select};
 use super::aof_log::{Log, Trouble, wake_workers};
 use super::aof_state::Aof;
 use super::cut::{Cut, cut};
 use super::diverged;
-use super::files::FolderDisk;
+use super::files::is_disk_full;
 use super::fsync::{AWAITED_HANG_MS, Syncer};
 use super::gate::{Promise, Watermark};
 use super::host::DurabilityHost;
 use super::journal::Mode;
 use super::rewrite::{self, Rewrite};
 use crate::blocking::Waiter;
-use crate::client::depends::Depends;
 use crate::config::{AppendFsync, Config};
 use crate::system::clock::{Instant, now};
 use crate::system::log::{notice, warning};
@@ -39,7 +37,7 @@ use crate::system::threads;
 
 /// How long the thread sleeps at most before it looks whether anything was asked.
 const LOOK: Duration = Duration::from_millis(100);
-/// Between two writes where replies do not wait for them.
+/// Between two rounds while no reply waits for the thread.
 const PACE: Duration = Duration::from_millis(10);
 /// What is not on disk grows no older than this before it is forced there (`everysec`), so that with the time that
 /// this takes no more than a second is ever lost.
@@ -84,7 +82,7 @@ impl Aof {
             let status = self.status.lock();
             if status.on && !status.begins {
                 let rewrites = status.rewriting.is_some();
-                server.durability().gate.promise(Watermark::Disk, promise(server, false, rewrites));
+                promise_to_gate(server, false, rewrites);
             }
         }
         self.ring(server);
@@ -138,7 +136,7 @@ impl Aof {
         result
     }
 
-    fn ring(&self, server: &dyn DurabilityHost) {
+    pub(super) fn ring(&self, server: &dyn DurabilityHost) {
         self.bell.notify_all();
         server.engine().journal.ring();
     }
@@ -155,7 +153,7 @@ pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::
     // Before anybody is served, and not when the thread comes to run.
     let log = started.map(|started| Log::new(started, &**server));
     if let Some(log) = &log {
-        server.durability().gate.promise(Watermark::Disk, promise(&**server, log.begins, false));
+        promise_to_gate(&**server, log.begins, false);
     }
     let theirs = Arc::clone(server);
     let thread = threads::spawn("aof", move || {
@@ -180,8 +178,8 @@ fn sync_policy(server: &dyn DurabilityHost, config: &Config) -> AppendFsync {
     if server.durability().gate.needs_disk() { AppendFsync::Always } else { config.appendfsync }
 }
 
-/// Whether a slow fsync holds up neither the writes to the file nor, while a replica is in sync, the replies.
-fn syncs_in_background(server: &dyn DurabilityHost, config: &Config) -> bool {
+/// Whether a slow fsync holds up no reply while a replica is in sync.
+fn tolerates_slow_syncs(server: &dyn DurabilityHost, config: &Config) -> bool {
     config.aof_rely_on_replicas && sync_policy(server, config) == AppendFsync::EverySec
 }
 
@@ -201,12 +199,25 @@ fn promise(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> Promise
 /// Lets replies wait for what is configured now: one at a time, see [`Aof::heed`].
 fn renew_promise(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> Promise {
     let _status = server.durability().aof.status.lock();
-    let promise = promise(server, begins, rewrites);
-    if promise != Promise::Nothing {
+    if !begins {
         server.engine().journal.keep_slot_ends();
     }
-    server.durability().gate.promise(Watermark::Disk, promise);
-    promise
+    promise_to_gate(server, begins, rewrites)
+}
+
+/// Returns what is promised about the disk. Where that is less than everything, a write must at least be in the file.
+fn promise_to_gate(server: &dyn DurabilityHost, begins: bool, rewrites: bool) -> Promise {
+    let (gate, on_disk) = (&server.durability().gate, promise(server, begins, rewrites));
+    let needs_file = !begins && on_disk != Promise::All;
+    // In this order, so that one of the two is always required.
+    if needs_file {
+        gate.promise(Watermark::File, Promise::All);
+    }
+    gate.promise(Watermark::Disk, on_disk);
+    if !needs_file {
+        gate.promise(Watermark::File, Promise::Nothing);
+    }
+    on_disk
 }
 
 /// The thread.
@@ -260,7 +271,7 @@ impl Writer {
             let config = server.node().config();
             // Both ends of a rewrite sync files too, so they come between two syncs of the other thread.
             if self.has_ended_sync() {
-                match syncs_in_background(&*server, &config) {
+                match tolerates_slow_syncs(&*server, &config) {
                     true => server.durability().aof.syncs.during(|| self.rewrites()),
                     false => round.during(true, || self.rewrites()),
                 }
@@ -319,18 +330,27 @@ impl Writer {
         if idle && !log.reader.is_current(&server.engine().journal) {
             return Err(Trouble::Lost);
         }
+        let (lending, before) = (&server.durability().aof.lending, log.position);
         let is_batching = promise == Promise::Second
             && log.unsynced.is_some()
-            && server.durability().gate.relies_on_replica(now());
+            && server.durability().gate.relies_on_replica(now())
+            && !lending.is_awaited();
         if is_batching {
-            server.engine().journal.wait_for_batch(log.position.plus(BATCH_BYTES), LOOK);
+            let wait = || server.engine().journal.wait_for_batch(before.plus(BATCH_BYTES), LOOK);
+            lending.during(&mut self.log, wait)?;
         } else if idle {
             self.rest(promise)?;
         } else if promise == Promise::All {
             log.gather(&*server);
         }
         let Some(log) = &mut self.log else { return Ok(()) };
-        log.drain(&*server, config, None)?;
+        lending.begin_round();
+        match sync_policy(&*server, config) {
+            AppendFsync::Always => log.drain(&*server, config, None)?,
+            AppendFsync::EverySec | AppendFsync::No => lending.write(&*server, log, config)?,
+        }
+        // A thread that waited for the next write would be woken in each turn of a worker.
+        let pauses = promise != Promise::All && log.position > before && !is_batching;
         if log.gap && server.engine().journal.records_effects() {
             // Replicas count the keep-alives that are not in the AOF. (What a replica passed over, it may be sent again.)
             log.note_rest(&*server)?;
@@ -353,10 +373,8 @@ impl Writer {
                         log.reader.advance(Offset(log.set.written()));
                     }
                     log.publish(&*server);
-                } else if syncs_in_background(&*server, config) {
-                    log.begin_sync(&server)?;
                 } else {
-                    log.sync(&*server)?;
+                    log.begin_sync(&server)?;
                 }
             }
             AppendFsync::EverySec | AppendFsync::No => {
@@ -366,8 +384,14 @@ impl Writer {
                 log.publish(&*server);
             }
         }
-        if promise != Promise::All && !idle && !is_batching {
-            std::thread::sleep(PACE);
+        if pauses {
+            let aof = &server.durability().aof;
+            lending.during(&mut self.log, || {
+                let mut wish = aof.wish.lock();
+                if !lending.is_awaited() && !wish.ended {
+                    aof.bell.wait_for(&mut wish, PACE);
+                }
+            })?;
         }
         Ok(())
     }
@@ -417,16 +441,15 @@ impl Writer {
         let is_quiet = log.confirmed
             && self.rewrite.is_none()
             && self.server.durability().gate.relies_on_replica(now());
-        self.server
-            .engine()
-            .journal
-            .wait_beyond(log.position, if is_quiet { IDLE } else { due.min(LOOK) });
-        Ok(())
+        let (position, at_most) = (log.position, if is_quiet { IDLE } else { due.min(LOOK) });
+        let wait = || self.server.engine().journal.wait_beyond(position, at_most);
+        self.server.durability().aof.lending.during(&mut self.log, wait)
     }
 
     /// The disk fails: says so, and waits a little before the next attempt.
     fn fail(&mut self, error: &io::Error) {
         let reason = reason_of(error);
+        self.server.durability().aof.note(|status| status.is_disk_full = is_disk_full(error));
         if self.failed.is_none_or(|told| told.elapsed() > REPEAT_ERROR) {
             self.failed = Some(Instant::now());
             warning(&format!("Error writing to the AOF file: {reason}"));
@@ -442,91 +465,6 @@ impl Writer {
         if !wish.ended {
             self.server.durability().aof.bell.wait_for(&mut wish, LOOK);
         }
-    }
-
-    /// Begins a log while the server runs: its base is what there is at a cut.
-    fn begin(&mut self) {
-        let config = self.server.node().config();
-        let begun = open(&config).and_then(|(disk, set)| match set {
-            Some(set) => Ok(set),
-            None => LogSet::fresh(disk, &config.appendfilename, notes(&config))
-                .map_err(|error| error.to_string()),
-        });
-        if let Err(reason) = begun.and_then(|set| self.begin_with(set)) {
-            self.begin_later(&reason);
-        }
-    }
-
-    /// The AOF could not be begun: says so, for nothing is kept before it is.
-    fn begin_later(&mut self, reason: &str) {
-        warning(&format!("The append-only file cannot be begun, it is tried again: {reason}"));
-        self.not_before = Instant::now() + AGAIN;
-        rewrite::note_failure(&*self.server);
-    }
-
-    /// The journal began anew, as a replica's does after a full copy: the AOF begins anew with it.
-    fn begin_again(&mut self) {
-        notice("The journal began anew: the append-only file does, too");
-        self.cancel();
-        self.server.durability().gate.promise(Watermark::Disk, Promise::Nothing);
-        let Some(mut log) = self.log.take() else { return };
-        log.abandon_sync();
-        self.owed = true;
-        if let Err(reason) = self.begin_with(log.set) {
-            self.begin_later(&reason);
-        }
-    }
-
-    fn begin_with(&mut self, mut set: LogSet<FolderDisk>) -> Result<(), String> {
-        let server = Arc::clone(&self.server);
-        self.cancel();
-        // Until it has begun nothing takes the journal, and nobody must wait for that.
-        server.durability().gate.set_taken(None);
-        // No worker is stopped, and no snapshot made, for a disk that is full.
-        let trial = set.disk().try_out(&format!("{TEMPORARY}trial.aof"));
-        if let Err(error) = trial {
-            let reason = reason_of(&error);
-            if self.owed {
-                server.durability().gate.set_failure(Some(reason.clone()));
-            }
-            return Err(reason);
-        }
-        server.durability().aof.round.set(false);
-        server.durability().aof.syncs.set_running(false);
-        let made = server.node().exclusively(|states| {
-            // What output depends on may be places in a journal that is no more. The base will have all of it.
-            let client_slots = states.iter_mut().flat_map(|state| &mut state.clients);
-            client_slots.filter_map(|client_slot| client_slot.client.as_mut()).for_each(|client| {
-                // In no-loss mode they also stand for what the replicas must acknowledge.
-                if !server.durability().gate.awaits_replicas() {
-                    let failures = client.session.delivery.depends.failures;
-                    client.session.delivery.depends = Depends { failures, ..Depends::default() };
-                }
-            });
-            if !server.engine().journal.is_active() {
-                server.set_journal(Mode::Own, None);
-            }
-            cut(server.node())
-        });
-        let Ok(Cut { snapshot, offset, database, reader }) = made else {
-            // Writes that are refused for want of room stay so: there was some for a trial, which is no log.
-            return Err("too many snapshots at once".to_owned());
-        };
-        let begun = set.begin_anew(offset.0, &select(database));
-        let (Ok(()), Some(reader)) = (&begun, reader) else {
-            super::rdb_file::finish(server.engine(), snapshot);
-            return Err(begun.err().map_or("no journal".to_owned(), |error| reason_of(&error)));
-        };
-        let from = set.increment();
-        // Before it says how much of the journal is on disk, which counts once there is a base.
-        server.durability().aof.note(|status| (status.on, status.begins) = (true, true));
-        let mut log = Log::new(Started { set, reader, before: 0 }, &*server);
-        log.begins = true;
-        self.log = Some(log);
-        self.rewrite = rewrite::spawn(&server, snapshot, from, None);
-        // Where no thread was to be had, another attempt is due.
-        server.durability().aof.note(|status| status.again = self.rewrite.is_none());
-        Ok(())
     }
 
     /// Whether a start would find a log that is no more.
@@ -556,6 +494,7 @@ impl Writer {
             warning("The append-only file was never begun: it ends where the one before it did");
         }
         self.owed = false;
+        self.server.durability().aof.received.lock().take();
         let Some(mut log) = self.log.take() else {
             // The disk may have failed under a log that could not begin anew: nobody else would say that it is over.
             self.server.durability().gate.set_failure(None);
@@ -583,7 +522,7 @@ impl Writer {
         }
         let server = &self.server;
         server.durability().gate.set_failure(None);
-        server.durability().gate.promise(Watermark::Disk, Promise::Nothing);
+        promise_to_gate(&**server, true, false);
         server.durability().gate.set_taken(None);
         self.note_state();
         server.durability().aof.note(|status| (status.size, status.base_size) = (0, 0));

@@ -309,7 +309,12 @@ impl Repeat for Repeater<'_, '_, '_> {
     fn snapshot<R: BufRead>(&mut self, name: &str, source: &mut R) -> Result<u64, String> {
         notice(&format!("Reading RDB base file on AOF loading: {name}"));
         let server = self.server;
-        let load = || rdb_file::load(server, source, Due::Keep);
+        // A snapshot after the first file holds the changed keys of a sync.
+        let is_first = self.places.first().is_none_or(|(first, _)| first == name);
+        let load = || match is_first {
+            true => rdb_file::load(server, source, Due::Keep),
+            false => rdb_file::load_changes(server, source),
+        };
         let loaded =
             if self.shares { MutexGuard::unlocked(self.applier_state, load) } else { load() }?;
         loaded.keep_format(server);

@@ -66,6 +66,7 @@ impl Log {
         reader.set_budgeted(true);
         let position = reader.position();
         server.durability().gate.reach(Watermark::Disk, position);
+        server.durability().gate.reach(Watermark::File, position);
         let begun = (Instant::now(), now().0);
         let mut log = Log {
             set,
@@ -244,6 +245,7 @@ impl Log {
         self.note_clean_until(server, handed);
         server.engine().journal.trim();
         self.publish(server);
+        server.durability().gate.secure(Offset(mark));
         if server.durability().gate.reach(Watermark::Disk, Offset(mark)) {
             wake_waiting(server.node(), &server.durability().gate);
         }

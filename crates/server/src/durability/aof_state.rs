@@ -5,7 +5,9 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::aof_lending::Lending;
 use super::fsync::SyncTimes;
+use super::received::Received;
 use crate::blocking::Waiter;
 use crate::system::clock::Instant;
 use crate::system::watchdog::Watchdog;
@@ -54,6 +56,8 @@ pub struct Status {
     pub delayed: u64,
     /// A former AOF has been set aside.
     pub has_diverged_copy: bool,
+    /// The last failure of the AOF was a full disk.
+    pub is_disk_full: bool,
 }
 
 impl Status {
@@ -71,6 +75,9 @@ pub struct Aof {
     pub(super) round: Watchdog,
     /// How long the disk takes to sync.
     pub syncs: Arc<SyncTimes>,
+    pub(super) lending: Lending,
+    /// The snapshot of the last sync, until the thread takes it.
+    pub(super) received: Mutex<Option<Received>>,
     pub(super) status: Mutex<Status>,
     pub(super) thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -92,11 +99,14 @@ impl Default for Aof {
             base_size: 0,
             delayed: 0,
             has_diverged_copy: false,
+            is_disk_full: false,
         };
         Aof {
             wish: Mutex::default(),
             round: Watchdog::default(),
             syncs: Arc::default(),
+            lending: Lending::default(),
+            received: Mutex::default(),
             bell: Condvar::new(),
             status: Mutex::new(status),
             thread: Mutex::default(),
@@ -113,6 +123,11 @@ impl Aof {
     /// The journal starts again. The files on disk hold another history, so the AOF must start again too.
     pub fn begin_anew(&self) {
         self.note(|status| status.begins = status.on);
+    }
+
+    /// The journal has just started again from this snapshot. Only in the exclusive section.
+    pub fn offer(&self, received: Received) {
+        *self.received.lock() = Some(received);
     }
 
     /// Changes what INFO shows.

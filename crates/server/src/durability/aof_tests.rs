@@ -13,6 +13,7 @@ use crate::durability::apply::tests::{server, server_with};
 use crate::node::client_slots::ClientSlot;
 use crate::server::Server;
 use crate::system::clock::now;
+use larder_persist::aof::set::TEMPORARY;
 
 fn writer(server: &Arc<Server>) -> Writer {
     Writer {

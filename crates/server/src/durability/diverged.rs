@@ -24,7 +24,9 @@ pub fn set_aside(server: &dyn DurabilityHost) {
     }
     let outcome = match copy(&config, status.size) {
         Ok(()) => format!("is kept in {}", folder(&config)),
-        Err(error) => format!("cannot be kept: {error}"),
+        Err(error) => {
+            format!("cannot be kept, and its {} bytes are discarded: {error}", status.size)
+        }
     };
     warning(&format!(
         "The new primary may lack writes of this node. The AOF that has them {outcome}"

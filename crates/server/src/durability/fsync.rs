@@ -45,6 +45,10 @@ impl SyncTimes {
         result
     }
 
+    pub(super) fn is_running(&self) -> bool {
+        self.0.lock().running_since.is_some()
+    }
+
     /// Returns whether such work was running before.
     pub(super) fn set_running(&self, is_running: bool) -> bool {
         let mut times = self.0.lock();

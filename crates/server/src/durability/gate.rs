@@ -1,6 +1,7 @@
 //! The commit gate: which replies may leave. A reply depends on the journal up to the last change of the slots that its
 //! command saw or changed. It leaves when every required watermark has passed that offset. With `appendfsync always` the
-//! disk's watermark is required, and with `everysec` only while more than a second of writes could be lost. In no-loss mode the
+//! disk's watermark is required, and with `everysec` only while more than a second of writes could be lost. Without
+//! `always`, a write must also be *secured*: in the AOF's file, or wherever else it survives a kill of the process. In no-loss mode the
 //! replicas' watermark is required, and a lease. The gate knows offsets and times, but no files and no connections.
 //!
 //! A read of named keys depends on the last change of their slots (`engine::journal::Scope`), and every other data command on
@@ -25,6 +26,8 @@ pub enum Watermark {
     Disk,
     /// The replicas that must acknowledge a write.
     Replicas,
+    /// The AOF, as far as it is written. See [`CommitGate::secure`].
+    File,
 }
 
 /// When replies wait for a watermark.
@@ -62,6 +65,7 @@ struct Level {
 pub struct CommitGate {
     disk: Level,
     replicas: Level,
+    file: Level,
     /// See [`CommitGate::hand_over_until`].
     handover_ms: AtomicI64,
     /// See [`CommitGate::rely_on_replica_until`].
@@ -115,6 +119,7 @@ impl CommitGate {
         CommitGate {
             disk: Level::new(),
             replicas: Level::new(),
+            file: Level::new(),
             replica_ms: AtomicI64::new(0),
             handover_ms: AtomicI64::new(0),
             failures: AtomicU32::new(0),
@@ -154,7 +159,12 @@ impl CommitGate {
     pub fn passage(&self, depends: Depends, now: Millis) -> Passage {
         // While the disk fails, writes stay unacknowledged, but readers do not wait for somebody to repair it.
         let on_disk = if self.is_failing() { depends.wrote } else { depends.seen };
-        let passed = self.is_on_disk(on_disk, now)
+        // A disk that fails or hangs is no reason to withhold the reply to a write that has run.
+        let is_secured = self.is_secured(depends.seen)
+            || self.is_failing()
+            || now.0 < self.handover_ms.load(Ordering::Acquire);
+        let passed = is_secured
+            && self.is_on_disk(on_disk, now)
             && (depends.failures.is_none() || self.is_confirmed(depends.seen));
         // Read last: a watermark that moves after a failure says nothing about what failed.
         if depends.failures.is_some_and(|then| then != self.failures.load(Ordering::SeqCst)) {
@@ -177,6 +187,24 @@ impl CommitGate {
         }
         // Without the lease, the watermark says nothing: a primary whose term has ended awaits no replica.
         if self.is_confirmed(end) { end } else { Offset(0) }
+    }
+
+    /// Whether the journal up to this offset survives a kill of the process, or need not.
+    #[inline]
+    pub fn is_secured(&self, offset: Offset) -> bool {
+        self.promise_of(Watermark::File) == Promise::Nothing as u8
+            || self.file.reached.load(Ordering::SeqCst) >= offset.0
+    }
+
+    /// Raises [`Watermark::File`]. True if connections wait, whose workers are then to be woken.
+    pub fn secure(&self, offset: Offset) -> bool {
+        let has_risen = self.file.reached.fetch_max(offset.0, Ordering::SeqCst) < offset.0;
+        // A connection that parks after this look asks the gate once more.
+        let wakes = has_risen && self.waiting() > 0;
+        if wakes {
+            self.turns.fetch_add(1, Ordering::SeqCst);
+        }
+        wakes
     }
 
     /// Up to where the journal is on disk.
@@ -324,6 +352,7 @@ impl CommitGate {
         match watermark {
             Watermark::Disk => &self.disk,
             Watermark::Replicas => &self.replicas,
+            Watermark::File => &self.file,
         }
     }
 

@@ -4,6 +4,7 @@
 pub mod aof;
 pub mod aof_base;
 pub mod aof_files;
+pub mod aof_lending;
 pub mod aof_load;
 pub(crate) mod aof_log;
 pub mod aof_state;
@@ -23,6 +24,7 @@ pub mod point;
 mod predecessor;
 pub mod progress;
 pub mod rdb_file;
+pub mod received;
 pub mod region_state;
 mod rewrite;
 pub mod save;

@@ -28,6 +28,7 @@ use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
 use crate::durability::apply::{Applier, ApplyError};
+use crate::durability::received::SnapshotFile;
 use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
@@ -166,7 +167,7 @@ fn note_link_down(server: &dyn ReplicationHost, mut state: MutexGuard<'_, State>
         state.handshake_ended = Some(uptime_ms());
     }
     state.link = LinkState::Connect;
-    state.down_since = state.down_since.or(Some(now()));
+    state.down_since = state.down_since.or(Some(uptime_ms()));
     state.peer = None;
     drop(state);
     server.link_changed();
@@ -210,6 +211,8 @@ struct Call<'s, 'a> {
     /// What has come waits for the end of a pause.
     held_back: bool,
     copying: Option<Copying>,
+    /// The snapshot that is being loaded, as the AOF is to adopt it.
+    snapshot_file: Option<SnapshotFile>,
     /// How many earlier links were refused.
     refusals: usize,
 }
@@ -246,6 +249,7 @@ impl<'s, 'a> Call<'s, 'a> {
             parser,
             held_back,
             copying,
+            snapshot_file: None,
             refusals: 0,
         }
     }
@@ -304,13 +308,13 @@ impl<'s, 'a> Call<'s, 'a> {
             if wire.link.phase() == Phase::Streaming {
                 // What has come to the disk meanwhile is news, too.
                 wire.link.applied(
-                    now(),
+                    uptime_ms(),
                     self.server.engine().journal.end(),
                     self.server.durability().durable(),
                 );
             }
             wire.link.set_timeout(i64::from(self.server.node().config().repl_timeout) * 1000);
-            wire.link.tick(now())?;
+            wire.link.tick(uptime_ms())?;
         }
     }
 
@@ -394,13 +398,13 @@ impl<'s, 'a> Call<'s, 'a> {
                 in_cluster: server.engine().settings.in_cluster,
                 member: credentials.map(|own| (own.to_string(), own.is_fresh)),
             },
-            now(),
+            uptime_ms(),
         );
         let counts_synced = credentials.is_some_and(|own| own.is_lasting);
         let is_awaited = credentials.is_some();
         let buffer = vec![0; 256 * 1024];
         let mut wire = Wire { link, peer, buffer, counts_synced, is_awaited, deferred: None };
-        wire.link.connected(now());
+        wire.link.connected(uptime_ms());
         Ok(wire)
     }
 
@@ -434,7 +438,7 @@ impl<'s, 'a> Call<'s, 'a> {
             self.send_deferred(wire)?;
             // The rest stays on its way: memory would have to keep it. That is no silence of the primary.
             std::thread::sleep(if is_throttled { Duration::from_millis(1) } else { LOOK });
-            return Ok(wire.link.received(now(), &[])?);
+            return Ok(wire.link.received(uptime_ms(), &[])?);
         }
         match wire.peer.connection.stream.read(&mut wire.buffer) {
             ReadOutcome::Bytes(count) => {
@@ -474,9 +478,9 @@ impl<'s, 'a> Call<'s, 'a> {
     /// Hands the first `count` bytes of the buffer to the link.
     fn take(&self, wire: &mut Wire, count: usize) -> Result<(), End> {
         let replication = self.server.replication();
-        replication.heard.store(now().0, Ordering::Relaxed);
+        replication.heard.store(uptime_ms().0, Ordering::Relaxed);
         replication.counts.received.fetch_add(count as u64, Ordering::Relaxed);
-        Ok(wire.link.received(now(), wire.buffer.get(..count).unwrap_or(&[]))?)
+        Ok(wire.link.received(uptime_ms(), wire.buffer.get(..count).unwrap_or(&[]))?)
     }
 
     fn obey(&mut self, wire: &mut Wire, output: Output) -> Result<(), End> {
@@ -566,9 +570,13 @@ impl<'s, 'a> Call<'s, 'a> {
         let server = self.server;
         let mut asked = false;
         let result = self.apply_input(&mut asked);
-        wire.link.applied(now(), server.engine().journal.end(), server.durability().durable());
+        wire.link.applied(
+            uptime_ms(),
+            server.engine().journal.end(),
+            server.durability().durable(),
+        );
         if asked {
-            wire.link.acknowledge(now());
+            wire.link.acknowledge(uptime_ms());
         }
         result
     }

@@ -13,7 +13,7 @@ use super::drops::Drops;
 use super::outlet::{Outlet, Pushed};
 use crate::client::connection::Client;
 use crate::durability::journal::Journal;
-use crate::system::clock::now;
+use crate::system::clock::uptime_ms;
 use crate::system::watchdog::Watchdog;
 
 /// One replica.
@@ -45,7 +45,7 @@ impl Replica {
             acknowledged: AtomicBool::new(false),
             keeping_up: Watchdog::default(),
             gone: AtomicBool::new(false),
-            heard: AtomicI64::new(now().0),
+            heard: AtomicI64::new(uptime_ms().0),
         }
     }
 
@@ -151,6 +151,13 @@ impl Replicas {
             }
         }
         self.pushed.store(end.0, Ordering::Release);
+    }
+
+    /// The most that the socket of a replica that keeps up has taken.
+    pub fn furthest_sent(&self) -> Offset {
+        let list = self.list.read();
+        let outlets = list.iter().map(|replica| &replica.outlet).filter(|outlet| outlet.keeps_up());
+        outlets.map(Outlet::sent).max().unwrap_or(Offset(0))
     }
 
     /// Ends all links: they are to ask anew.

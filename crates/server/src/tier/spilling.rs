@@ -1,7 +1,6 @@
 //! Moving values to disk: the `spill` thread, and loaders that wait for it. A value stays in memory until its write has
 //! succeeded, and only an unchanged value is replaced by a stub.
 
-use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use larder_store::cold::{Admission, Sweep};
 use larder_tier::{Batch, WriteError};
 
 use super::{Obstacle, PATIENCE_MICROS, Runtime, State, Tier, TierHost, micros, rest, wake};
+use crate::durability::files::is_disk_full;
 use crate::node::Node;
 use crate::node::budget::Spilling;
 use crate::system::clock::{Instant, now, thread_cpu_nanos};
@@ -188,8 +188,7 @@ impl Runtime {
                 std::thread::sleep(Duration::from_millis(5));
             }
             WriteError::Disk(error) => {
-                use io::ErrorKind::{QuotaExceeded, StorageFull};
-                let is_full = matches!(error.kind(), StorageFull | QuotaExceeded);
+                let is_full = is_disk_full(&error);
                 let obstacle =
                     Obstacle::Lasting(if is_full { State::Full } else { State::Failing });
                 if std::mem::replace(&mut *self.obstacle.lock(), obstacle) != obstacle {

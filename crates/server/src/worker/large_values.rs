@@ -49,7 +49,7 @@ pub(super) fn send(
 
     let mut sent = 0;
     if may_leave(server, client) {
-        server.replication.send_to_replicas(&server.node.engine.journal);
+        server.secure_journal();
         let offered =
             output::limited(parts.clone().flatten().chain([tail]), output::turn_bytes(total));
         // The write at the end of the turn meets a failure again, and deals with it.

@@ -75,15 +75,15 @@ impl Worker {
         self.stop_excess(state);
     }
 
-    /// Writes the replicas, and then one connection, before the turn ends.
+    /// Writes the replicas and the AOF, and then one connection, before the turn ends.
     pub(super) fn write_early(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
-        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
+        self.server.secure_journal();
         self.write(state, token);
     }
 
-    /// Writes the replicas, and then every connection that has something to send, once.
+    /// Writes the replicas and the AOF, and then every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
+        self.server.secure_journal();
         let mut dirty = std::mem::take(&mut self.queues.dirty);
         match self.ring.is_some() && dirty.len() > 1 {
             true => self.write_all(state, &dirty),
@@ -266,7 +266,7 @@ impl Worker {
         if !exceeds(self, state) {
             return false;
         }
-        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
+        self.server.secure_journal();
         if !self.may_send(state, token) {
             return true;
         }

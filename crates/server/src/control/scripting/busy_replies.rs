@@ -252,12 +252,12 @@ impl Responder<'_> {
         if client.session.unsent() == 0 {
             return true;
         }
+        self.server.secure_journal();
         let is_safe = self.server.durability.gate.passage(client.session.delivery.depends, now())
             == Passage::Open;
         if !is_safe || client.session.delivery.overflown || client.session.delivery.wrote {
             return false;
         }
-        self.server.replication.send_to_replicas(&self.server.node.engine.journal);
         client.send_output(&self.server.node.ledger).is_ok() && client.session.unsent() == 0
     }
 

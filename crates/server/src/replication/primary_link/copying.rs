@@ -22,12 +22,14 @@ use crate::config::DisklessLoad;
 use crate::durability::apply::Applier;
 use crate::durability::journal::Mode;
 use crate::durability::rdb_file::{self, Due, Loaded};
+use crate::durability::received::{Received, SnapshotFile};
 use crate::durability::region_state;
 use crate::durability::{databases, diverged, leftovers};
 use crate::node::Node;
 use crate::replication::primary::LinkState;
 use crate::replication::{fresh_id, roles};
 use crate::system::clock::now;
+use crate::system::clock::uptime_ms;
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::notice;
 use crate::system::writeback;
@@ -70,6 +72,8 @@ struct Incoming<'x, 's, 'a> {
     wire: &'x mut Wire,
     part: Vec<u8>,
     at: usize,
+    /// The AOF's copy of what has come.
+    kept: Option<SnapshotFile>,
     ended: bool,
     failed: Option<End>,
 }
@@ -78,7 +82,10 @@ impl Incoming<'_, '_, '_> {
     fn fill(&mut self) -> Result<(), End> {
         while self.at == self.part.len() && !self.ended {
             match self.wire.link.poll() {
-                Some(Output::Snapshot(bytes)) => (self.part, self.at) = (bytes, 0),
+                Some(Output::Snapshot(bytes)) => {
+                    self.kept = self.kept.take().and_then(|file| file.append(&bytes));
+                    (self.part, self.at) = (bytes, 0);
+                }
                 Some(Output::SnapshotEnd) => self.ended = true,
                 Some(Output::Send(bytes)) => {
                     self.wire.peer.connection.stream.write_all(&bytes, self.call.timeout())?;
@@ -87,7 +94,7 @@ impl Incoming<'_, '_, '_> {
                 None => {
                     self.call.check()?;
                     self.call.receive(self.wire)?;
-                    self.wire.link.tick(now())?;
+                    self.wire.link.tick(uptime_ms())?;
                 }
             }
         }
@@ -192,7 +199,9 @@ impl<'s> Call<'s, '_> {
             Some(_) => self.begin_beside(copying)?,
             None => self.empty(false)?,
         }
-        let mut incoming = Incoming { call: self, wire, part, at: 0, ended: false, failed: None };
+        let kept = SnapshotFile::create(server).and_then(|file| file.append(&part));
+        let mut incoming =
+            Incoming { call: self, wire, part, at: 0, kept, ended: false, failed: None };
         let source = BufReader::new(&mut incoming);
         let loaded = match &beside {
             Some(beside) => rdb_file::load_beside(server, beside, source),
@@ -203,6 +212,8 @@ impl<'s> Call<'s, '_> {
             // What is behind the data is read, too: the end must be seen.
             failed = io::copy(&mut incoming, &mut io::sink()).err().map(End::Io);
         }
+        let is_whole = loaded.is_ok() && failed.is_none();
+        self.snapshot_file = incoming.kept.filter(|_| is_whole).and_then(SnapshotFile::finish);
         let result = self.take_over(wire, copying, beside.as_ref(), loaded, failed);
         if let Some(beside) = beside {
             databases::give_up(server.node(), &beside);
@@ -238,7 +249,6 @@ impl<'s> Call<'s, '_> {
             // What is loaded as it comes was taken when its first byte came.
             return Err(End::Snapshot("it is empty".to_owned()));
         };
-        // The file is deleted after the load, so it needs no fsync.
         let len = file.metadata().map_err(no_file)?.len();
         let server = self.server;
         let mut source = BufReader::with_capacity(1 << 20, File::open(path).map_err(no_file)?);
@@ -246,6 +256,7 @@ impl<'s> Call<'s, '_> {
         // Nothing may fail between the end of the old data and `take_over`.
         source.rewind().map_err(no_file)?;
         self.keep_lost_writes(copying);
+        self.snapshot_file = SnapshotFile::take(server, path);
         server.durability().load_progress.begin(len);
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
@@ -320,12 +331,13 @@ impl<'s> Call<'s, '_> {
             result
         });
         server.node().wake_all();
+        self.snapshot_file = None;
         result?;
         let keys = loaded.as_ref().map_or(0, |loaded| loaded.keys);
         let what = if copying.changes { "changed keys" } else { "full copy" };
         notice(&format!("MASTER <-> REPLICA sync: Finished with success ({what}: {keys} keys)"));
         self.copying = None;
-        wire.link.loaded(now(), Ok(()))?;
+        wire.link.loaded(uptime_ms(), Ok(()))?;
         Ok(())
     }
 
@@ -342,8 +354,20 @@ impl<'s> Call<'s, '_> {
             Some(Position { id, offset }) => (id, offset),
             None => (fresh_id(), larder_cluster::replication::Offset(0)),
         };
+        let changes_since = copying.changes.then(|| server.engine().journal.end());
         server.set_journal(Mode::Follows, Some(offset));
         server.engine().journal.append_raw(database, &[]);
+        if let Some(file) = self.snapshot_file.take()
+            && let Ok(reader) = server.engine().journal.join(offset)
+        {
+            server.durability().aof.offer(Received {
+                file,
+                changes_since,
+                history: id,
+                database,
+                reader,
+            });
+        }
         {
             let mut state = server.replication().state();
             state.history.replace(id);

@@ -12,7 +12,7 @@ use larder_cluster::replication::Output;
 use larder_net::{ReadOutcome, Until};
 
 use super::{Call, End, Wire};
-use crate::system::clock::{Instant, now};
+use crate::system::clock::{Instant, uptime_ms};
 
 /// The total time to wait for a stream that does not end, which covers one retransmission. A primary that has already been silent
 /// for this long is not waited for.
@@ -51,6 +51,6 @@ impl Call<'_, '_> {
 
     fn silence(&self) -> Duration {
         let heard = Millis(self.server.replication().heard.load(Ordering::Relaxed));
-        Duration::from_millis(now().since(heard).max(0).unsigned_abs())
+        Duration::from_millis(uptime_ms().since(heard).max(0).unsigned_abs())
     }
 }
