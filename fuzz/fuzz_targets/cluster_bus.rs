@@ -60,6 +60,7 @@ fn messages() -> Vec<Vec<u8>> {
             shard_id: Some(id(PEER)),
             services: Some(bus::ServiceNotice { serves_copy: true, ..Default::default() }),
             upkeep: Some(bus::UpkeepNotice { seeks_shard: true, ..Default::default() }),
+            failover: Some(bus::FailoverNotice { can_vote: true, ..Default::default() }),
             removed: vec![id(third)],
             ..Extensions::default()
         },

@@ -66,7 +66,12 @@ pub fn check(
         (ClusterState::Ok, Access::Channel) => Ok(()),
         (ClusterState::Ok, Access::Read | Access::Write) if !is_fenced => Ok(()),
         (ClusterState::Down(_), Access::Channel) if allowed.channels => Ok(()),
-        (ClusterState::Down(DownReason::LostData | DownReason::Unconfirmed), _)
+        (
+            ClusterState::Down(
+                DownReason::LostData | DownReason::Unconfirmed | DownReason::Removed,
+            ),
+            _,
+        )
         | (_, Access::Channel) => Err(Refusal::Down),
         (_, Access::Read | Access::Write) if !allowed.reads => Err(Refusal::Down),
         (_, Access::Write) => Err(Refusal::ReadsOnly),

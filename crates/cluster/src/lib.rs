@@ -8,6 +8,8 @@
 //! - [`nodes_conf`]: what a node remembers over a restart.
 //! - [`routing`]: what the data plane needs to know of the cluster.
 //! - [`fence`]: whether a node may still answer a request.
+//! - [`policy`]: what a server does about a doubtful role or a bad disk.
+//! - [`timers`]: the timers of failover.
 //! - [`layout`]: a description of a whole cluster, and the losses that it would not survive.
 
 pub mod bus;
@@ -17,12 +19,14 @@ pub mod layout;
 pub mod membership;
 pub mod node_id;
 pub mod nodes_conf;
+pub mod policy;
 pub mod replication;
 pub mod roster;
 pub mod routing;
 #[cfg(test)]
 mod sim;
 pub mod slot_import;
+pub mod timers;
 
 pub use larder_base::SlotSet;
 pub use node_id::NodeId;

@@ -31,7 +31,7 @@ use crate::SlotSet;
 use crate::bus::{flags, is_address, is_name};
 use crate::node_id::NodeId;
 use crate::replication::ReplicationId;
-use crate::roster::Saved;
+use crate::roster::{Mode, Saved};
 use crate::slot_import::{SlotImport, parse_slots, render_slots};
 
 /// Longest file that is read: 10,000 nodes that share all slots in the worst order.
@@ -62,6 +62,10 @@ pub struct NodesConf {
     pub left_cluster: bool,
     /// Nodes that an operator has removed, oldest first.
     pub removed_nodes: Vec<NodeId>,
+    /// Digests of the names or addresses of those nodes, oldest first.
+    pub removed_places: Vec<u64>,
+    /// This node has made a rescue, and restores this mode when the other nodes have returned.
+    pub rescued_mode: Option<Mode>,
     /// Variables that this version does not know. They are not kept.
     pub skipped: Vec<String>,
 }
@@ -221,6 +225,13 @@ impl NodesConf {
                 self.left_cluster = number()? != 0;
             } else if name == "removedNodes" {
                 self.removed_nodes = nodes()?;
+            } else if name == "removedPlaces" {
+                let places = value.split(',').map(|place| u64::from_str_radix(place, 16).ok());
+                self.removed_places =
+                    places.collect::<Option<_>>().ok_or("a bad list of places")?;
+            } else if name == "rescuedMode" {
+                self.rescued_mode =
+                    Some(if value == "no-loss" { Mode::NoLoss } else { Mode::Keepers });
             } else if name == "inSync" {
                 self.in_sync = nodes()?;
             } else if name == "nodeFields" {
@@ -284,6 +295,13 @@ impl NodesConf {
         if !self.removed_nodes.is_empty() {
             let ids: Vec<&str> = self.removed_nodes.iter().map(NodeId::as_str).collect();
             let _ = write!(text, " removedNodes {}", ids.join(","));
+        }
+        for (at, place) in self.removed_places.iter().enumerate() {
+            let _ = write!(text, "{}{place:x}", if at == 0 { " removedPlaces " } else { "," });
+        }
+        if let Some(mode) = self.rescued_mode {
+            text +=
+                if mode == Mode::NoLoss { " rescuedMode no-loss" } else { " rescuedMode keepers" };
         }
         text.push('\n');
         text

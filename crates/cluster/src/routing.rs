@@ -32,6 +32,8 @@ pub enum DownReason {
     LostData,
     /// In no-loss mode: this primary has restarted, or cannot get its replies confirmed.
     Unconfirmed,
+    /// A member reports that an operator has removed this node.
+    Removed,
 }
 
 /// Whether the cluster serves, as this node sees it.

@@ -358,6 +358,8 @@ config! {
     cluster_balance: bool = "cluster-balance",
     /// Milliseconds of calm before each step of that.
     cluster_balance_delay: u64 = "cluster-balance-delay",
+    /// This node holds no data.
+    cluster_witness: bool = "cluster-witness",
     /// Where other nodes are found; [`Seed::parse`](crate::seeds::Seed::parse) reads each word.
     cluster_seeds: Vec<String> = "cluster-seeds",
     /// What a node and its seeds prove to each other.

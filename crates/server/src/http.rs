@@ -22,7 +22,6 @@ use larder_net::TlsConfig;
 use crate::node::listening;
 use crate::observe::replication_status::ReplicationStatus;
 use crate::server::Server;
-use crate::system::clock::now;
 use crate::system::log::{notice, warning};
 
 /// Opens `http-port` if it is set. Probes are answered from then on, also while the data is loading.
@@ -101,7 +100,7 @@ impl Host for HttpHost {
         if self.0.cluster.is_on() {
             return Topology::Cluster(self.0.cluster.table());
         }
-        let status = ReplicationStatus::of(&self.0, now());
+        let status = ReplicationStatus::of(&self.0);
         let online = status.replicas.iter().filter(|replica| replica.stage == Stage::Online);
         Topology::Standalone {
             replicas: online.map(|replica| Address::new(&replica.host, replica.port)).collect(),

@@ -3,6 +3,7 @@
 //!
 //! Type 4 is a client address in Valkey and a cluster secret in Redis 8. The payload tells them apart; the secret is ignored.
 
+use super::failover::FailoverNotice;
 use super::services::ServiceNotice;
 use super::upkeep::UpkeepNotice;
 use super::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, is_name};
@@ -22,6 +23,7 @@ const UPKEEP: u16 = 0x4C00;
 const REMOVED: u16 = 0x4C01;
 const SERVICES: u16 = 0x4C02;
 const MACHINE: u16 = 0x4C03;
+const FAILOVER: u16 = 0x4C04;
 
 /// Length of an extension without its payload.
 const HEAD_BYTES: usize = 8;
@@ -55,6 +57,8 @@ pub struct Extensions {
     pub removed: Vec<NodeId>,
     /// The sender's further ports, and the state of its copy.
     pub services: Option<ServiceNotice>,
+    /// The version of the sender's copy, and its part in leases.
+    pub failover: Option<FailoverNotice>,
 }
 
 /// Which extensions a peer understands. Every version ignores others, but some log a warning for each.
@@ -105,6 +109,9 @@ impl Extensions {
         if let Some(notice) = self.services {
             add(ExtensionSet::Larder, SERVICES, &notice.encode());
         }
+        if let Some(notice) = self.failover {
+            add(ExtensionSet::Larder, FAILOVER, &notice.encode());
+        }
         for id in &self.removed {
             add(ExtensionSet::Larder, REMOVED, id.as_bytes());
         }
@@ -142,6 +149,7 @@ impl Extensions {
             SHARD_ID => self.shard_id = payload.get(..NodeId::LEN).and_then(NodeId::parse),
             UPKEEP => self.upkeep = UpkeepNotice::decode(payload),
             SERVICES => self.services = ServiceNotice::decode(payload),
+            FAILOVER => self.failover = FailoverNotice::decode(payload),
             REMOVED => self.removed.extend(payload.get(..NodeId::LEN).and_then(NodeId::parse)),
             _ => {}
         }

@@ -10,6 +10,7 @@
 mod decode;
 mod encode;
 mod extensions;
+mod failover;
 mod introduction;
 mod reader;
 mod services;
@@ -18,6 +19,7 @@ mod upkeep;
 pub use decode::{Malformed, decode};
 pub use encode::{encode, encode_light_publish};
 pub use extensions::{ExtensionSet, Extensions};
+pub use failover::FailoverNotice;
 pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
 pub use reader::{BadStream, FrameReader, SenderState};
 pub use services::ServiceNotice;

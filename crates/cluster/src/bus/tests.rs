@@ -59,6 +59,7 @@ fn heartbeat() -> Body {
             barrier: Some(300),
             invites: Some(id(10)),
         }),
+        failover: Some(FailoverNotice { can_vote: true, ..FailoverNotice::default() }),
         removed: vec![id(8)],
     };
     Body::Heartbeat { kind: Kind::Meet, gossip: gossip.collect(), extensions }

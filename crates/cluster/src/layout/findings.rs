@@ -208,6 +208,7 @@ impl Finding {
             Health::Unknown => Finding::NodeUnknown,
             Health::Up if node.is_full && node.owns_slots() => Finding::Full,
             Health::Up if node.unevictable.is_some() && node.owns_slots() => Finding::MostlyKept,
+            Health::Up | Health::Unready if node.is_witness => return None,
             Health::Up | Health::Unready if node.is_primary() && node.slots.is_empty() => {
                 Finding::Idle
             }
@@ -310,6 +311,10 @@ impl Finding {
         let name = |id: &NodeId| layout.name(*id);
         match self {
             Finding::Unassigned(slots) => format!("No node owns {}.", slots_text(slots)),
+            Finding::NoMajority(Share { held, of }) if layout.has_keepers() => format!(
+                "No majority of the keepers answers: {held} of {of}. Start the others. Only if the other machines are off, \
+                 `larder cluster fix ADDRESS --accept-loss` serves without them."
+            ),
             Finding::NoMajority(Share { held, of }) => {
                 format!("No majority of the {} answers: {held} of {of}.", layout.voters_name())
             }
@@ -346,7 +351,7 @@ impl Finding {
                 name(id)
             ),
             Finding::DivergedAof(id, folder) => format!(
-                "Node {} was replaced by a replica that may have lacked writes, and has kept its former AOF in {}. Recover what you need, and delete that folder.",
+                "Node {} had writes that its new primary may lack, and has kept its former AOF in {}. Recover what you need, and delete that folder.",
                 name(id),
                 folder.escape_debug()
             ),

@@ -66,7 +66,8 @@ impl Layout {
     }
 
     /// How many of the voters answer.
-    pub(super) fn reachable_voters(&self) -> Share {
+    #[must_use]
+    pub fn reachable_voters(&self) -> Share {
         let held = self.voters().filter(|node| !node.health.is_down()).count();
         Share { held, of: self.voters().count() }
     }

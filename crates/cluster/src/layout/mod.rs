@@ -83,6 +83,8 @@ pub struct Node {
     pub unreached: Vec<NodeId>,
     /// It is one of the nodes that decide failovers while keepers are on.
     pub is_keeper: bool,
+    /// It only votes, and must get no data.
+    pub is_witness: bool,
     /// False if, in no-loss mode, it may lack acknowledged writes of its shard.
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
@@ -269,6 +271,7 @@ impl Node {
             disagrees: false,
             unreached: Vec::new(),
             is_keeper: false,
+            is_witness: false,
             is_member: true,
             has_never_synced: false,
             work: Vec::new(),

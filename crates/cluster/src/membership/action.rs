@@ -7,6 +7,7 @@ use larder_base::time::Millis;
 use super::event::LinkId;
 use crate::SlotSet;
 use crate::node_id::NodeId;
+use crate::replication::ReplicationId;
 use crate::roster::Orders;
 use crate::routing::RoutingTable;
 use crate::slot_import::SlotImport;
@@ -53,7 +54,12 @@ pub enum Action {
         port: u16,
     },
     /// Stop following and write an own history from here on, with the data at hand.
-    BecomePrimary,
+    BecomePrimary {
+        /// The replication ID for that history; `None` stands for a random one.
+        history: Option<ReplicationId>,
+    },
+    /// This primary has restarted or is new. Go on under this replication ID.
+    NameHistory(ReplicationId),
     /// Obey these orders of no-loss mode. While they gate replies, send an [`Event::Report`](super::Event::Report) with every
     /// tick and before each command.
     Obey(Orders),

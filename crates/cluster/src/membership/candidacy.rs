@@ -38,13 +38,14 @@ impl Core {
             None
         } else if self.awaits_restart() {
             Some(Abstention::AwaitsRestart)
-        } else if !self.has_recent_data() && !self.may_revive_shard() {
+        } else if !self.has_sufficient_copy() {
             Some(Abstention::OldData)
         } else if self.is_empty_beside_better() {
             Some(Abstention::NoData)
         } else {
-            let back =
-                self.primary_with_more_data().filter(|node| node.reports(status::RECOVERING));
+            let is_back =
+                |node: &&Node| node.reports(status::RECOVERING) && node.without_majority.is_none();
+            let back = self.primary_with_more_data().filter(is_back);
             back.map(|_| Abstention::PrimaryIsBack)
         }
     }
@@ -109,8 +110,7 @@ impl Core {
     }
 
     fn primary_with_more_data(&self) -> Option<&Node> {
-        let has_more = |node: &Node| node.offset.is_some_and(|offset| offset > self.shard_offset());
-        self.followed_node().filter(|node| has_more(node) && self.is_in_contact(node))
+        self.followed_node().filter(|node| self.is_further(node) && self.is_in_contact(node))
     }
 
     /// A failed primary that still answers stops serving when it hears of the election. Its last writes are worth a short wait.

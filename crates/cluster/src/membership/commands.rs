@@ -25,6 +25,9 @@ impl Core {
     pub(super) fn execute(&mut self, command: Command) -> Reply {
         match command {
             Command::Meet { host, port, bus_port } => self.meet(&host, port, bus_port),
+            Command::AddSlots(_) | Command::Replicate(_) if self.settings.upkeep.is_witness => {
+                fail("This node is a witness. Set cluster-witness no before you give it data")
+            }
             Command::AddSlots(ranges) => self.change_slots(&ranges, true),
             Command::DelSlots(ranges) => self.change_slots(&ranges, false),
             Command::FlushSlots => self.flush_slots(),
@@ -182,7 +185,7 @@ impl Core {
         ok()
     }
 
-    fn reset(&mut self, hard: bool) -> Reply {
+    pub(super) fn reset(&mut self, hard: bool) -> Reply {
         if !self.members.me.is_replica() && !self.data.slots_with_keys.is_empty() {
             return fail("CLUSTER RESET can't be called with master nodes containing keys");
         }

@@ -26,6 +26,7 @@ use crate::SlotSet;
 use crate::bus::{Address, Decoded};
 use crate::node_id::NodeId;
 use crate::nodes_conf::{ConfError, NodesConf};
+use crate::timers::Timers;
 
 /// What a node begins with.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +66,8 @@ pub(super) struct Deferred {
     pub messages: Vec<(LinkId, Decoded)>,
     /// The size of the messages, including those that were dropped.
     pub bytes: usize,
+    /// They are being processed, after later pings have been answered.
+    pub is_replaying: bool,
 }
 
 /// A node's part in the cluster. See [the module](super) for how to drive it.
@@ -97,6 +100,8 @@ pub struct Core {
     pub(super) election: Option<Election>,
     /// Elections that were lost in a row.
     pub(super) lost_elections: u32,
+    /// With keepers: since when this replica wants to replace its primary.
+    pub(super) candidate_since: Option<Millis>,
     /// Why this replica does not stand for election, and when that was logged.
     pub(super) abstained: Option<(Abstention, Millis)>,
     pub(super) manual: ManualFailover,
@@ -153,6 +158,7 @@ impl Core {
             presumed: None,
             election: None,
             lost_elections: 0,
+            candidate_since: None,
             abstained: None,
             manual: ManualFailover::default(),
             ending: false,
@@ -173,7 +179,7 @@ impl Core {
             keeping: Keeping::new(my_id, now),
             disk: Disk::default(),
             deferred: Deferred::default(),
-            revival: Revival::default(),
+            revival: Revival::new(now),
         };
         let saved = conf.as_ref().and_then(|conf| conf.roster.clone());
         match conf {
@@ -321,7 +327,11 @@ impl Core {
 
     /// The node timeout as a span of time.
     pub(super) fn timeout(&self) -> i64 {
-        i64::try_from(self.settings.node_timeout_ms).unwrap_or(i64::MAX / 1000).max(1)
+        self.timers().timeout()
+    }
+
+    pub(super) fn timers(&self) -> Timers {
+        Timers::new(self.settings.node_timeout_ms)
     }
 
     /// Milliseconds since `then`.

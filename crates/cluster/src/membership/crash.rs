@@ -4,10 +4,10 @@
 //! also closes its links in order, and a firewall does not. So after such a close the primary is either dead, or knows that it has
 //! lost the link. A primary that announces the *short lease* then stops serving before the others suspect it:
 //!
-//! - It trusts a voter for at most [`LEASE_MS`] after a link to that voter was lost, and no longer once the voter refuses a
+//! - It trusts a voter for at most [`SHORT_LEASE_MS`] after a link to that voter was lost, and no longer once the voter refuses a
 //!   connection. That applies only while it has also lost a link to a replica. An answer to a later ping restores the full lease.
 //! - While its majority depends on such voters, it holds writes back, because no replica may be receiving them.
-//! - A voter suspects it [`SUSPECT_MS`] after the first refusal, if no replica has a stream, and one that was in sync reports the
+//! - A voter suspects it [`CRASH_MS`] after the first refusal, if no replica has a stream, and one that was in sync reports the
 //!   same signs.
 //!
 //! In every other case the longer times of `failure` apply.
@@ -18,11 +18,8 @@ use super::core::Core;
 use super::event::LinkId;
 use super::node::{Node, NodeKey};
 use crate::bus::{Kind, status};
+use crate::timers::{CRASH_MS, SHORT_LEASE_MS};
 
-/// Time enough to connect again after a reset, and to get an answer.
-const LEASE_MS: i64 = 400;
-/// The lease, and a margin for the time that a primary needs to notice a closed link.
-const SUSPECT_MS: i64 = 600;
 /// A replica that lost its stream earlier than this before the crash was not in sync.
 const STREAM_LOST_MS_MAX: i64 = 250;
 /// The default node timeout. An operator who raises it wants fewer failovers, not quicker ones.
@@ -34,7 +31,7 @@ impl Core {
     /// A primary with `appendfsync always` does not, because it may restart with writes that no replica has. No-loss mode has leases of its own.
     /// In a large cluster, the replicas' reports would delay the many elections after the loss of a zone.
     pub(super) fn offers_short_lease(&self) -> bool {
-        let saves_time = self.ended_from(Millis(0)) > Millis(SUSPECT_MS);
+        let saves_time = self.ended_from(Millis(0)) > Millis(CRASH_MS);
         saves_time
             && self.timeout() <= TIMEOUT_MS_MAX
             && !self.data.syncs
@@ -69,7 +66,7 @@ impl Core {
     /// When the short lease from a voter ends.
     pub(super) fn short_lease_from(voter: &Node) -> Millis {
         let Some((first, _)) = voter.links_lost else { return Millis::MAX };
-        first.saturating_add(LEASE_MS).min(voter.refused.unwrap_or(Millis::MAX))
+        first.saturating_add(SHORT_LEASE_MS).min(voter.refused.unwrap_or(Millis::MAX))
     }
 
     /// The peer has closed a link in order.
@@ -81,7 +78,7 @@ impl Core {
             node.hung_up.get_or_insert(self.now);
         }
         // Writes may be waiting for the answer or the refusal. A peer that closes every link waits for a tick.
-        if self.offers_short_lease() && self.since(created) > SUSPECT_MS {
+        if self.offers_short_lease() && self.since(created) > CRASH_MS {
             self.connect(key);
         }
     }
@@ -118,8 +115,7 @@ impl Core {
             && replicas().any(|node| saw_crash(node) && node.may_stand())
             && self.has_successor(primary)
             && voters.count() >= self.members.quorum();
-        is_certain
-            .then(|| refused.max(primary.hung_up.unwrap_or(refused)).saturating_add(SUSPECT_MS))
+        is_certain.then(|| refused.max(primary.hung_up.unwrap_or(refused)).saturating_add(CRASH_MS))
     }
 
     /// Whether all replicas of this shard have reported the crash, and with it their final offsets.

@@ -1,7 +1,7 @@
 //! A primary whose disk hangs, fails or is full hands its slots to a replica whose disk works.
 //!
-//! The handover is a coordinated failover, so no acknowledged write is lost. This node cannot
-//! save a vote. So the other voters must be a majority without it, and it
+//! The handover is a coordinated failover, so no acknowledged write is lost. This node may be unable to
+//! save a vote. So the other voters must normally be a majority without it, and it
 //! stops serving before the election, whose result it may never learn. If it restarts from its
 //! outdated files, it asks the majority before it serves, like any primary.
 
@@ -10,33 +10,47 @@ use super::core::Core;
 use super::node::Node;
 use crate::bus::{Body, status};
 
-/// A shorter fault is waited out, whatever the node timeout.
-const FAULT_MS_MIN: i64 = 2000;
 /// Workers of job queues get this long to record and acknowledge the jobs that they have taken, because the handover
 /// closes their connections. Celery loses or repeats a job if one of those writes fails.
 const DRAIN_MS: i64 = 400;
-/// A disk counts as working so many node timeouts after its last fault, so that roles do not flap.
-const PROBATION_TIMEOUTS: i64 = 10;
 
 const FAULTY_TICKS_MIN: u32 = 4;
 
-fn disk_works(node: &Node) -> Option<bool> {
-    node.services?.disk_works
+/// Releases before 0.6 say only whether their disk has worked for a while.
+fn can_vote(node: &Node) -> bool {
+    let has_worked = node.services.is_none_or(|it| it.disk_works != Some(false));
+    node.failover.map_or(has_worked, |notice| notice.can_vote)
 }
 
 impl Core {
     pub(super) fn has_reliable_disk(&self) -> bool {
-        let is_over = |at| self.since(at) > self.timeout() * PROBATION_TIMEOUTS;
-        !self.data.cannot_save && self.disk.faulty_at.is_none_or(is_over)
+        let is_over = |at| self.since(at) > self.timers().probation();
+        !self.has_bad_disk() && self.disk.faulty_at.is_none_or(is_over)
     }
 
     pub(super) fn has_bad_disk(&self) -> bool {
-        self.data.cannot_save || self.disk.faulty_ticks >= FAULTY_TICKS_MIN
+        self.data.cannot_save
+            || self.data.is_disk_full
+            || self.disk.faulty_ticks >= FAULTY_TICKS_MIN
     }
 
     /// A vote must be saved before it is sent, and this node would stand still until then.
     pub(super) fn may_vote(&self) -> bool {
-        !self.data.cannot_save && !self.is_stepping_aside()
+        !self.data.cannot_save && (!self.is_stepping_aside() || self.is_own_vote_needed())
+    }
+
+    /// A full disk can save a vote, because its room is allocated in advance. Some file systems cannot keep that promise, so a primary
+    /// that steps aside votes only if the others are too few.
+    fn is_own_vote_needed(&self) -> bool {
+        self.data.is_disk_full
+            && !self.data.cannot_save
+            && self.members.me.keeper == Some(true)
+            && self.other_votes() + 1 == self.lease_quorum()
+    }
+
+    fn other_votes(&self) -> usize {
+        let voters = self.members.others().filter(|it| it.is_voter() && can_vote(it));
+        voters.filter(|node| node.is_ok() && self.is_linked(node)).count()
     }
 
     /// Whether a replica may win an election at any moment, without this node hearing of it.
@@ -57,7 +71,7 @@ impl Core {
             return;
         }
         self.disk.asked_at = None;
-        let due_ms = (self.timeout() * 2 / 3).max(FAULT_MS_MIN);
+        let due_ms = self.timers().disk_fault();
         let is_near = self.data.disk_fault_ms >= Some(due_ms - DRAIN_MS);
         if !is_near || !self.members.me.owns_slots() || self.is_cut_off() || self.ending {
             return;
@@ -79,16 +93,16 @@ impl Core {
 
     fn healthier_replica(&self) -> Option<&Node> {
         let is_running = |node: &&Node| node.is_ok() && self.is_linked(node);
-        let voters =
-            self.members.others().filter(|it| it.is_voter() && disk_works(it) != Some(false));
-        if voters.filter(is_running).count() < self.members.quorum() {
+        if self.other_votes() < self.lease_quorum() && !self.is_own_vote_needed() {
             return None;
         }
+        let is_better_off = |node: &&Node| {
+            let fitness = self.fitness(node);
+            fitness.is_in_sync
+                && fitness.has_reliable_files == Some(true)
+                && node.reports(status::ELIGIBLE)
+        };
         let replicas = self.members.replicas_of(self.members.me.key).filter(is_running);
-        replicas
-            .filter(|it| {
-                disk_works(it) == Some(true) && self.is_in_sync(it) && it.reports(status::ELIGIBLE)
-            })
-            .max_by_key(|it| it.offset)
+        replicas.filter(is_better_off).max_by_key(|it| it.offset)
     }
 }

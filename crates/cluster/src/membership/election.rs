@@ -6,6 +6,7 @@
 //! Shards that fail together hold their elections in turn, because only one candidate can win an epoch. A shard moves up in the
 //! queue as soon as an earlier one has a new primary.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use larder_base::time::Millis;
@@ -16,8 +17,8 @@ use super::log_phrases::{
     ELECTION_DELAYED, ELECTION_STARTED, ELECTION_WON, VOTE_DENIED, VOTE_GRANTED,
 };
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Body, Header, Kind, flags};
-use crate::node_id::NodeId;
+use crate::bus::{Body, Header, Kind, flags, status};
+use crate::roster::flaws::{self, Flaw};
 
 /// The unit of all delays is the node timeout divided by this, at most [`DELAY_MS_MAX`].
 const DELAY_SHARE: i64 = 30;
@@ -65,23 +66,13 @@ pub(super) enum Abstention {
     CannotSave,
 }
 
-/// What decides the order among the replicas of one primary, best first.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Standing {
-    missing_data: std::cmp::Reverse<u64>,
-    has_bad_disk: bool,
-    /// Working primaries in the same zone: the fewer, the better is the cluster spread afterwards.
-    crowding: usize,
-    id: NodeId,
-}
-
 impl Core {
     /// Goes on with an election, or begins one if the primary is to be replaced.
     pub(super) fn pursue_election(&mut self) {
         let manual = self.manual.may_elect();
         if !self.holds_elections() || !self.wants_to_replace_primary(manual) {
             self.election = None;
-            self.lost_elections = 0;
+            (self.lost_elections, self.candidate_since) = (0, None);
             return;
         }
         if self.election.as_ref().is_some_and(|election| self.now >= election.ends) {
@@ -131,30 +122,53 @@ impl Core {
         if self.is_guarded() { manual } else { is_due && self.wants_to_replace_primary(manual) }
     }
 
-    fn standing(&self, node: &Node, offset: u64) -> Standing {
-        let zone = &node.about.zone;
-        let crowding = self.members.all().filter(|other| {
-            other.owns_slots()
-                && !other.is_failed()
-                && !zone.is_empty()
-                && other.about.zone == *zone
-        });
-        Standing {
-            missing_data: std::cmp::Reverse(offset),
-            has_bad_disk: node.services.is_some_and(|it| it.disk_works == Some(false)),
-            crowding: crowding.count(),
-            id: node.id,
-        }
+    /// The order among the replicas of one primary, best first.
+    fn order(&self, one: &Node, other: &Node) -> Ordering {
+        // Working primaries in the same zone: the fewer, the better is the cluster spread afterwards.
+        let crowding = |node: &Node| {
+            let zone = &node.about.zone;
+            let working =
+                self.members.all().filter(|other| other.owns_slots() && !other.is_failed());
+            working.filter(|other| !zone.is_empty() && other.about.zone == *zone).count()
+        };
+        let has_bad_files = |node: &Node| self.fitness(node).has_reliable_files == Some(false);
+        let rest = |node: &Node| (has_bad_files(node), crowding(node), node.id);
+        self.order_by_data(one, other).then_with(|| rest(one).cmp(&rest(other)))
+    }
+
+    /// A primary that resigns for a late replica has written nothing in its new era, so that era counts for nothing.
+    fn order_by_data(&self, one: &Node, other: &Node) -> Ordering {
+        let resigns = self.has_keepers() && self.followed_node().is_some_and(Node::is_resigning);
+        let is_late = |node: &Node| match node.key == self.members.me.key {
+            true => resigns && self.is_ahead_of_primary(),
+            false => resigns && node.reports(status::AHEAD),
+        };
+        is_late(other).cmp(&is_late(one)).then_with(|| self.compare_copies(other, one))
+    }
+
+    /// With keepers, a head start is not enough: a candidate waits, for a bounded time, until each running rival has reported its
+    /// copy, and while one has a better copy and can take over.
+    fn awaits_rivals(&self) -> bool {
+        let Some(since) = self.candidate_since.filter(|_| self.has_keepers()) else { return false };
+        let (waited, timers) = (self.since(since), self.timers());
+        let mut running = self.rivals().filter(|node| node.refused.is_none());
+        running.any(|node| {
+            let is_better = self.order_by_data(node, &self.members.me).is_lt()
+                && self.fitness(node).is_willing
+                && (node.may_stand()
+                    || self.version_of(node).is_some()
+                        && node.failover.is_some_and(|it| it.can_vote));
+            node.pong_received < Some(since) && waited < timers.rival_report()
+                || is_better && waited < timers.better_copy()
+        })
     }
 
     /// How many replicas are to ask before this one, and how long it waits for them.
     fn rank(&self) -> (i64, i64) {
-        let own = self.standing(&self.members.me, self.shard_offset());
-        let better =
-            self.rivals().filter(|node| self.standing(node, node.offset.unwrap_or(0)) < own);
+        let better = self.rivals().filter(|node| self.order(node, &self.members.me).is_lt());
         better.fold((0, 0), |(rank, ms), node| {
             let slow = node.peer_flags & flags::LIGHT_MODULE == 0;
-            let more_data = node.offset.is_some_and(|offset| offset > self.shard_offset());
+            let more_data = self.is_further(node);
             let wait = match (more_data, slow) {
                 (true, true) => SLOW_PEER_DELAY_MS,
                 (true, false) => 2 * self.full_delay_unit(),
@@ -213,10 +227,25 @@ impl Core {
             self.shard_offset()
         );
         self.log(LogLevel::Warning, line);
+        if !manual
+            && self.lost_elections == 0
+            && self.following.last_in_sync.is_none()
+            && self.may_revive_shard()
+        {
+            let line = format!(
+                "The primary has not returned after a restart of its shard. This replica was in sync, and stands for election. Writes beyond offset {} will be lost.",
+                self.data.offset
+            );
+            self.log(LogLevel::Warning, line);
+        }
         // The other replicas compare their offsets with this one.
         let to: Vec<NodeKey> = self.rivals().map(|node| node.key).collect();
         let body = self.heartbeat(Kind::Pong, None);
         self.broadcast(&to, &body);
+        if self.has_keepers() && !manual && self.candidate_since.is_none() {
+            self.candidate_since = Some(self.now);
+            to.into_iter().for_each(|rival| self.send_ping(rival, Kind::Ping));
+        }
         // A primary that still runs stops serving when it gets this ping, and reports its last offset.
         if let Some(primary) = self.members.me.primary().filter(|_| !manual) {
             self.send_ping(primary, Kind::Ping);
@@ -228,7 +257,8 @@ impl Core {
 
     fn election_ms(&self) -> i64 {
         // Keepers with slow disks need longer, and a new election would discard their promises.
-        let doublings = if self.has_keepers() { self.lost_elections.min(LOSSES_MAX) } else { 0 };
+        let grows = self.has_keepers() && !flaws::has(Flaw::CandidatesOutbidEachOther);
+        let doublings = if grows { self.lost_elections.min(LOSSES_MAX) } else { 0 };
         self.timeout().max(ELECTION_MS_MIN).saturating_mul(1 << doublings)
     }
 
@@ -252,7 +282,7 @@ impl Core {
     }
 
     fn postpone_for_last_writes(&mut self) -> bool {
-        let (waits, unit) = (self.awaits_last_writes(), self.delay_unit());
+        let (waits, unit) = (self.awaits_last_writes() || self.awaits_rivals(), self.delay_unit());
         if let Some(election) = self.election.as_mut().filter(|_| waits) {
             election.next_step = self.now.saturating_add(unit);
             election.ends = election.ends.saturating_add(unit);

@@ -145,6 +145,8 @@ pub struct DataReport {
     pub offset: u64,
     /// The replication ID that `offset` belongs to.
     pub history: Option<ReplicationId>,
+    /// The histories that `history` has continued, each with the last offset that they share.
+    pub ancestors: Vec<Position>,
     /// The position that the files named from which this process loaded its data.
     pub loaded: Option<Position>,
     /// Whether this process has accepted a write of a client.
@@ -163,6 +165,10 @@ pub struct DataReport {
     pub syncs: bool,
     /// Whether the AOF is on and has its base.
     pub has_aof: bool,
+    /// Whether the AOF is on and has no base yet.
+    pub lacks_aof_base: bool,
+    /// Whether the disk is full. Unlike one that hangs or fails, it can still save a vote.
+    pub is_disk_full: bool,
     /// For how many milliseconds a disk that hangs, fails or is full has kept writes from being acknowledged.
     pub disk_fault_ms: Option<i64>,
     /// On a primary: whether it has replicas, and all have lately been given each write before its reply.

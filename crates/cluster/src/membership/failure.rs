@@ -30,9 +30,6 @@ const ALL_TELL_MAX: usize = 100;
 /// In larger ones about so many do: hundreds see it at the same moment, and that of each failed node.
 const TELLERS: usize = 16;
 
-/// A node that refuses connections has failed after this share of the node timeout.
-const REFUSED_SHARE: i64 = 3;
-
 impl Core {
     /// Whether a node has been silent for the node timeout, though it was asked in time to answer.
     ///
@@ -42,8 +39,18 @@ impl Core {
         self.silent_from(node).is_some_and(|from| self.now > from)
     }
 
-    /// After which moment a node counts as silent if nothing comes from it.
+    /// After which moment a node counts as silent if nothing changes. A primary without a majority serves nothing, so it counts as
+    /// silent even where it is heard, provided that it has a replica.
     pub(super) fn silent_from(&self, node: &Node) -> Option<Millis> {
+        let is_willing = |replica: &Node| replica.is_ok() && !replica.no_failover;
+        let stopped = node
+            .without_majority
+            .filter(|_| node.owns_slots() && self.members.replicas_of(node.key).any(is_willing));
+        let stopped = stopped.map(|since| since.saturating_add(self.timers().without_majority()));
+        stopped.into_iter().chain(self.unheard_from(node)).min()
+    }
+
+    fn unheard_from(&self, node: &Node) -> Option<Millis> {
         let heard = node.data_received.max(node.pong_received).unwrap_or(node.created);
         let asked = node.ping_sent?.saturating_add(self.timeout() / 2);
         let silent = asked.max(heard.saturating_add(self.timeout()));
@@ -56,7 +63,7 @@ impl Core {
 
     /// After which moment a process counts as ended whose port has refused connections since `refused`.
     pub(super) fn ended_from(&self, refused: Millis) -> Millis {
-        refused.saturating_add(self.timeout() / REFUSED_SHARE)
+        refused.saturating_add(self.timers().refusal())
     }
 
     /// Whether a running replica could replace this primary.

@@ -13,6 +13,7 @@ use super::node::{Node, NodeKey};
 use crate::bus::{Header, Kind, status};
 use crate::node_id::NodeId;
 use crate::replication::{PrimaryDescription, RecentOffsets, ReplicationId, Source};
+use crate::roster::flaws::{self, Flaw};
 
 /// The offset of data that belongs to this shard but cannot be compared: it outranks an empty node and nothing else.
 const SOME_DATA: u64 = 1;
@@ -29,6 +30,9 @@ pub enum SyncRefusal {
          send CLUSTER FAILOVER FORCE to this replica to serve its data, or CLUSTER REPLICATE with the primary's ID to discard it"
     )]
     PrimaryBehind,
+    /// This node is no member any more.
+    #[error("an operator has removed this node from the cluster")]
+    Removed,
     /// The proof has not arrived yet.
     #[error(
         "the full sync is postponed until the cluster bus confirms that the primary has its data"
@@ -62,6 +66,8 @@ pub(super) struct Following {
     /// A failover or an operator has chosen the present primary, and this replica has not synced with it yet.
     reassigned: bool,
     comparison: Comparison,
+    /// When the primary was found to be behind.
+    behind_since: Option<Millis>,
     /// The server that the replication link has reached last.
     source: Option<Source>,
     /// Answers on this link count only from this number on: older ones are to pings from before the link broke.
@@ -156,14 +162,52 @@ impl Core {
         if let Some(other) = reached.filter(|id| Some(*id) != expected) {
             return Err(SyncRefusal::WrongNode(other));
         }
+        if self.is_removed_here() {
+            return Err(SyncRefusal::Removed);
+        }
         let keeps = match self.following.comparison {
             Comparison::Unknown | Comparison::Complete => false,
+            _ if self.has_lost_to_primary() => false,
             Comparison::Behind | Comparison::Diverged => self.has_data_to_keep(),
         };
         if keeps && !self.is_guarded() && self.may_a_replica_take_over() {
             return Err(SyncRefusal::PrimaryBehind);
         }
         Ok(())
+    }
+
+    /// Whether this replica's further writes have lost, because its restarted primary has gone on. It then sets its AOF aside and
+    /// syncs. Without keepers or an AOF, an operator chooses between the two copies.
+    fn has_lost_to_primary(&self) -> bool {
+        let is_overdue = |since| self.since(since) > self.timers().better_copy();
+        let goes_on = self.following.comparison == Comparison::Diverged
+            || self.following.behind_since.is_some_and(is_overdue)
+                && self.followed_node().is_some_and(|it| it.is_ok() && !it.is_resigning());
+        goes_on && self.has_keepers() && self.data.has_aof
+    }
+
+    /// Whether a full sync would delete writes that the primary lacks, or may lack.
+    #[must_use]
+    pub fn may_hold_lost_writes(&self) -> bool {
+        // Without keepers, and beside earlier releases, flags stand in for the comparison.
+        let by_flags = || {
+            let notice = self.followed_node().and_then(|it| it.services);
+            self.lag.was_primary && notice.is_some_and(|it| it.took_over_behind)
+                || self.is_ahead_of_restarted_successor()
+                || self.has_lost_to_primary()
+        };
+        !self.data.slots_with_keys.is_empty() && self.is_beyond_fork().unwrap_or_else(by_flags)
+    }
+
+    /// Whether this copy is no part of the primary's history, as far as the primary remembers that. `None` if eras do not decide.
+    /// In no-loss mode, a copy that is ahead has only writes that were never acknowledged.
+    fn is_beyond_fork(&self) -> Option<bool> {
+        let Some(Source::Described(primary)) = self.following.source else { return None };
+        let applies = self.keeping.agent.last_roster().is_some()
+            && !self.is_guarded()
+            && !flaws::has(Flaw::LostWritesAreJudgedByFlags);
+        let (forks, own) = primary.forks.zip(self.own_version()).filter(|_| applies)?;
+        Some(self.data.history != Some(primary.history) && !forks.contain(own))
     }
 
     /// Whether the data here may be replaced by a full sync from that server.
@@ -206,7 +250,8 @@ impl Core {
             && self.is_ahead_of_primary()
             && (is_empty || self.has_recent_data());
         (primary.is_resigning() || decides)
-            && primary.offset.is_some_and(|offset| offset < self.shard_offset())
+            && primary.offset.is_some()
+            && self.compare_copies(primary, &self.members.me).is_lt()
     }
 
     pub(super) fn is_ahead_of_primary(&self) -> bool {
@@ -214,7 +259,7 @@ impl Core {
     }
 
     /// Whether a new primary has restarted with a lower offset than this node has, by a measure that no election can rely on.
-    pub(super) fn is_ahead_of_restarted_successor(&self) -> bool {
+    fn is_ahead_of_restarted_successor(&self) -> bool {
         let Some(Source::Described(primary)) = self.following.source else { return false };
         self.following.reassigned
             && self.following.offset_max == Some(SOME_DATA)
@@ -261,6 +306,7 @@ impl Core {
         {
             return;
         }
+        self.following.behind_since = Some(self.now);
         let line = format!(
             "The primary has restarted with less data (offset {offset}) than this replica has (offset {}).",
             self.shard_offset()

@@ -149,8 +149,13 @@ impl Core {
         self.forgotten.retain(|_, until| *until > now);
         if self.forgotten.len() < FORGOTTEN_MAX {
             self.forgotten.insert(id, now.saturating_add(ms));
+            self.note_forgotten_place(key);
         }
         self.remove_node(key);
+        // The others stop telling of it, so a power cut must not bring it back.
+        if self.has_keepers() {
+            self.save_now();
+        }
     }
 
     /// Another node was told to forget this one.

@@ -117,18 +117,8 @@ impl Core {
         let may_lead = |node: &&Node| !self.is_guarded() || node.reports(status::ELIGIBLE);
         let replicas =
             self.members.replicas_of(self.members.me.key).filter(is_running).filter(may_lead);
-        replicas.filter(|node| !node.no_failover && !node.reports(status::ENDING)).max_by_key(
-            |node| {
-                let disk_works = node.services.is_none_or(|it| it.disk_works != Some(false));
-                (
-                    Some(node.key) == asked,
-                    self.is_in_sync(node),
-                    node.reports(status::REPLICATING),
-                    disk_works,
-                    node.offset,
-                )
-            },
-        )
+        let willing = replicas.filter(|node| self.fitness(node).is_willing);
+        willing.max_by_key(|node| (Some(node.key) == asked, self.fitness(node), node.offset))
     }
 
     /// The primary of this replica asks it to take over.

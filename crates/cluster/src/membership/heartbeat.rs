@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 use super::core::Core;
 use super::event::LinkId;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Body, ExtensionSet, Gossip, Header, Kind, flags, status};
+use crate::bus::{Body, ExtensionSet, FailoverNotice, Gossip, Header, Kind, flags, status};
 
 /// What this node can read, as header flags.
 const OWN_ABILITIES: u16 = flags::EXTENSIONS | flags::LIGHT_PUBLISH | flags::LIGHT_MODULE;
@@ -84,8 +84,15 @@ impl Core {
     pub(super) fn send_pong(&mut self, id: LinkId) {
         let key = self.links.get(id).and_then(|link| link.node);
         let known = key.and_then(|key| self.members.get(key));
-        let set = known.map_or(ExtensionSet::Hostname, Node::extension_set);
-        let body = self.heartbeat(Kind::Pong, key);
+        let mut set = known.map_or(ExtensionSet::Hostname, Node::extension_set);
+        let mut body = self.heartbeat(Kind::Pong, key);
+        let stranger = self.links.get(id).and_then(|link| link.stranger).filter(|_| key.is_none());
+        if let Some(stranger) = stranger.filter(|id| self.tells_of_removal(*id))
+            && let Body::Heartbeat { extensions, .. } = &mut body
+        {
+            extensions.removed = vec![stranger];
+            set = ExtensionSet::Larder;
+        }
         self.send_on(id, body, set);
     }
 
@@ -107,6 +114,9 @@ impl Core {
         let forgotten = self.forgotten.iter().map(|(id, until)| (*id, left(until)));
         extensions.forgotten = forgotten.filter(|(_, secs)| *secs > 0).collect();
         extensions.services = self.members.me.services;
+        let receiver = to.and_then(|key| self.members.get(key));
+        let withholds_lease = receiver.is_some_and(|node| self.keeping.agent.deposes(node.id));
+        extensions.failover = Some(FailoverNotice { withholds_lease, ..self.failover_notice() });
         self.announce_upkeep(&mut extensions);
         Body::Heartbeat { kind, gossip, extensions }
     }

@@ -46,6 +46,7 @@ impl Core {
         self.keeping.agent = idle_agent(self.my_id(), self.now, self.rng.next_u64());
         self.keeping.agent.continue_failures(failures);
         (self.keeping.applied, self.keeping.chore) = (None, None);
+        self.keeping.rescued_mode = None;
         self.members.me.keeper = None;
     }
 
@@ -62,6 +63,7 @@ impl Core {
             has_aof: self.data.has_aof,
             is_fit: !self.is_cut_off() && !self.is_recovering(),
             may_stand: !self.settings.replica_no_failover && !self.ending && !self.data.cannot_save,
+            ungranted: self.ungranted_primaries(),
             request: self.has_keepers().then(|| self.request()).flatten(),
         }
     }
@@ -82,6 +84,8 @@ impl Core {
         self.review_pending();
         let facts = self.facts();
         self.keeping.agent.advance(facts);
+        // This node's own vote may have completed a decision.
+        self.apply_roster();
         // The header of a request must not tell of anything that is still to be saved.
         if !self.awaits_save() {
             for (id, request) in self.keeping.agent.early_requests() {

@@ -9,7 +9,7 @@ use super::action::CommandError;
 use super::event::Command;
 use crate::SlotSet;
 use crate::node_id::NodeId;
-use crate::roster::{Agent, Facts, Orders, Request, Roster};
+use crate::roster::{Agent, Facts, Mode, Orders, Request, Roster};
 
 #[derive(Clone, Debug)]
 pub(super) struct Keeping {
@@ -22,6 +22,8 @@ pub(super) struct Keeping {
     pub pending: Vec<Pending>,
     /// A change that this node wants for the upkeep of the roster.
     pub chore: Option<Request>,
+    /// The mode that this node restores after its rescue.
+    pub rescued_mode: Option<Mode>,
 }
 
 /// A command that waits for the keepers.
@@ -37,7 +39,15 @@ impl Keeping {
     pub fn new(me: NodeId, now: Millis) -> Keeping {
         let agent = idle_agent(me, now, 0);
         let (orders, frozen) = (Orders::default(), SlotSet::new());
-        Keeping { agent, applied: None, orders, frozen, pending: Vec::new(), chore: None }
+        Keeping {
+            agent,
+            applied: None,
+            orders,
+            frozen,
+            pending: Vec::new(),
+            chore: None,
+            rescued_mode: None,
+        }
     }
 }
 
@@ -54,6 +64,7 @@ pub(super) fn idle_agent(me: NodeId, now: Millis, seed: u64) -> Agent {
         has_aof: false,
         is_fit: false,
         may_stand: false,
+        ungranted: Vec::new(),
         request: None,
     };
     Agent::new(me, None, None, facts, seed)
@@ -82,10 +93,18 @@ pub struct RosterStatus {
 }
 
 /// What `revival` remembers.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Revival {
+    /// When this process started.
+    pub started: Millis,
     /// On a keeper: the nodes that have their shard's data, and when that was last seen.
     pub in_sync: BTreeMap<NodeId, Millis>,
     /// On a replica: the keepers that vouch for it, and until when.
     pub vouchers: BTreeMap<NodeId, Millis>,
+}
+
+impl Revival {
+    pub const fn new(started: Millis) -> Revival {
+        Revival { started, in_sync: BTreeMap::new(), vouchers: BTreeMap::new() }
+    }
 }

@@ -1,4 +1,4 @@
-//! Which replicas are in sync, and what follows when a primary crashes while none is.
+//! How far a replica lags, and what follows when a primary crashes while all its replicas do.
 //!
 //! A replica measures its lag by the offsets in its primary's heartbeats, which do not wait behind the replication stream. A primary
 //! announces when its AOF has writes that no replica has received for a second. An election would discard those. So after a crash
@@ -7,54 +7,17 @@
 use super::core::Core;
 use super::following::Lag;
 use super::node::Node;
-use crate::bus::{Kind, status};
-use crate::replication::{LAG_MS_MAX, SyncState};
+use crate::bus::Kind;
+use crate::replication::LAG_MS_MAX;
 
 /// A replica tries to reach its primary once a second, so it waits at least this long for the next sign of a load.
-const LOAD_SIGN_MS_MIN: i64 = 2500;
+pub(super) const LOAD_SIGN_MS_MIN: i64 = 2500;
 
 fn has_unreplicated_writes(primary: &Node) -> bool {
     primary.services.is_some_and(|it| it.has_unreplicated_writes)
 }
 
 impl Core {
-    /// Whether this replica is in sync; `None` on a primary.
-    #[must_use]
-    pub fn sync_state(&self) -> Option<SyncState> {
-        self.members.me.is_replica().then(|| {
-            if self.has_bad_disk() {
-                SyncState::BadDisk
-            } else if !self.data.primary_link_up {
-                SyncState::Disconnected
-            } else if self.lag.is_too_long {
-                SyncState::Lagging
-            } else {
-                SyncState::InSync
-            }
-        })
-    }
-
-    /// Whether a replica is in sync. Releases before 0.5 report only their link.
-    pub(super) fn is_in_sync(&self, replica: &Node) -> bool {
-        match replica.key == self.members.me.key {
-            true => self.sync_state() == Some(SyncState::InSync),
-            false => {
-                replica.reports(status::REPLICATING)
-                    && !replica.services.is_some_and(|it| it.is_behind)
-            }
-        }
-    }
-
-    /// Whether a full sync may delete writes that the primary lacks. Either this node was the primary until a replica took over that was
-    /// not in sync, or the new primary has restarted from older files before this node learned where their histories part.
-    #[must_use]
-    pub fn may_hold_lost_writes(&self) -> bool {
-        let notice = self.followed_node().and_then(|it| it.services);
-        let was_overtaken = self.lag.was_primary && notice.is_some_and(|it| it.took_over_behind);
-        (was_overtaken || self.is_ahead_of_restarted_successor())
-            && !self.data.slots_with_keys.is_empty()
-    }
-
     /// Whether this replica gives its crashed primary time to return.
     pub(super) fn awaits_restart(&self) -> bool {
         self.lag.restart.is_some_and(|(_, until)| self.now < until)

@@ -116,6 +116,10 @@ impl Core {
         let link = LinkId::Outbound(self.links.last_outbound);
         node.outbound = Some(link);
         let (host, port) = (node.host.as_str().to_owned(), node.bus_port);
+        // A machine without power never answers the attempt, and its silence must count from now.
+        if !node.handshake {
+            self.members.await_answer(key, now);
+        }
         self.links.add(link, Some(key), now);
         self.push(Action::Connect { link, host, port });
     }

@@ -11,6 +11,7 @@ use super::core::Core;
 use super::event::FailoverKind;
 use super::node::NodeKey;
 use crate::bus::{Body, Kind};
+use crate::roster::flaws::{self, Flaw};
 
 /// The pause of the primary lasts so many times longer than the failover may, so that it cannot end too early.
 const PAUSE_FACTOR: i64 = 2;
@@ -23,6 +24,8 @@ pub(super) struct ManualFailover {
     until: Option<Millis>,
     /// On the primary: the replica that asked.
     replica: Option<NodeKey>,
+    /// On the primary: when the data plane ends the pause by itself.
+    paused_until: Option<Millis>,
     /// On the replica: the offset of the paused primary.
     target: Option<u64>,
     /// On the replica: all data is here, or does not matter.
@@ -46,6 +49,10 @@ impl ManualFailover {
     /// On the primary: the replica for which writes are paused.
     pub const fn replica(&self) -> Option<NodeKey> {
         self.replica
+    }
+
+    pub const fn paused_until(&self) -> Option<Millis> {
+        self.paused_until
     }
 
     /// On the replica: whether it has the final offset of its primary. A primary that restarts now has forgotten its pause.
@@ -133,6 +140,7 @@ impl Core {
         let until = self.now.saturating_add(ms.saturating_add(NEWS_MS.min(timeout / 2)));
         self.manual.until = self.manual.until.max(Some(until));
         let until = self.now.saturating_add(timeout.saturating_mul(PAUSE_FACTOR));
+        self.manual.paused_until = Some(until);
         self.push(Action::PauseWrites { until });
     }
 
@@ -147,7 +155,9 @@ impl Core {
     fn awaits_decision(&self) -> bool {
         let replica = self.manual.replica.and_then(|key| self.members.get(key));
         let heard = replica.filter(|node| node.relies_on_pause).and_then(|node| node.data_received);
-        self.has_keepers() && heard.is_some_and(|at| self.since(at) <= self.manual_failover_ms())
+        self.has_keepers()
+            && !flaws::has(Flaw::PauseEndsBeforeDecision)
+            && heard.is_some_and(|at| self.since(at) <= self.manual_failover_ms())
     }
 
     /// Whether the offset in this node's messages is final.

@@ -16,7 +16,7 @@ use super::node::{Node, NodeKey, NodeRole};
 use super::overview::{Overview, Shares};
 use super::settings::Settings;
 use crate::SlotSet;
-use crate::bus::Header;
+use crate::bus::{FailoverNotice, Header};
 use crate::node_id::NodeId;
 use crate::routing::RoutingNode;
 
@@ -240,6 +240,31 @@ impl Members {
             if header.replica_of.is_some() {
                 node.replica_offset = node.offset;
             }
+        }
+    }
+
+    /// See [`Node::granted`].
+    pub fn set_granted(&mut self, key: NodeKey, granted: Option<Millis>) {
+        if let Some(node) = self.index_of(key).and_then(|index| self.others.get_mut(index)) {
+            node.granted = granted;
+        }
+    }
+
+    /// A node has sent its notice. Its offset changes all the time, and gives a tick nothing to do.
+    pub fn take_failover_notice(
+        &mut self,
+        key: NodeKey,
+        notice: Option<FailoverNotice>,
+        now: Millis,
+    ) {
+        let Some(node) = self.index_of(key).and_then(|index| self.others.get_mut(index)) else {
+            return;
+        };
+        node.failover = notice;
+        let lacks_majority = notice.is_some_and(|it| it.lacks_majority);
+        if lacks_majority != node.without_majority.is_some() {
+            node.without_majority = lacks_majority.then_some(now);
+            self.set_turn(key, AT_ONCE);
         }
     }
 

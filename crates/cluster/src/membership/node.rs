@@ -8,7 +8,8 @@ use super::event::LinkId;
 use super::settings::{EndpointType, Settings};
 use crate::SlotSet;
 use crate::bus::{
-    Address, ExtensionSet, Extensions, ServiceNotice, SettingsSummary, UpkeepNotice, flags, status,
+    Address, ExtensionSet, Extensions, FailoverNotice, ServiceNotice, SettingsSummary,
+    UpkeepNotice, flags, status,
 };
 use crate::node_id::NodeId;
 use crate::roster::Stamp;
@@ -93,6 +94,12 @@ pub(super) struct Node {
     pub replica_offset: Option<u64>,
     /// When the last ping was sent that it answered without regarding this node as failed.
     pub answered: Option<Millis>,
+    /// When this node last answered its ping. `None` if it has released the lease from that answer.
+    pub granted: Option<Millis>,
+    /// Since when it reports that it lacks a majority.
+    pub without_majority: Option<Millis>,
+    /// What it announced about its copy and about leases.
+    pub failover: Option<FailoverNotice>,
     /// When this node last voted for it.
     pub voted_for: Option<Millis>,
     /// It has reported its own failure.
@@ -161,6 +168,10 @@ impl Node {
             offset: None,
             replica_offset: None,
             answered: None,
+            // An earlier process of this node may have answered it.
+            granted: Some(now),
+            without_majority: None,
+            failover: None,
             voted_for: None,
             resigned: false,
             replaceable: false,

@@ -58,6 +58,8 @@ pub(super) struct Output {
     /// The nodes' lines as they were last written: to vote is to write the file, and elections come by the hundreds where a zone is gone.
     saved_nodes: String,
     table: Arc<RoutingTable>,
+    /// The shard for which this process has given its history an era.
+    pub named_for: Option<NodeId>,
     /// What the data plane was last told to follow.
     pub follows: Option<(NodeId, String, u16)>,
 }
@@ -76,6 +78,7 @@ impl Default for Output {
             saved: None,
             saved_nodes: String::new(),
             table: Arc::new(RoutingTable::empty()),
+            named_for: None,
             follows: None,
         }
     }
@@ -142,12 +145,19 @@ impl Core {
         self.review_imports();
         self.review_departed();
         self.update_state();
+        self.check_invariants();
         self.review_services();
+        self.review_failover_notice();
         self.persist();
         self.publish_orders(true);
         let changed = self.replication_source() != self.followed();
         if changed && self.replication_source().is_none() {
-            self.output.ready.push_back(Action::BecomePrimary);
+            let history = self.next_history();
+            self.output.ready.push_back(Action::BecomePrimary { history });
+        } else if self.must_name_history()
+            && let Some(history) = self.next_history()
+        {
+            self.output.ready.push_back(Action::NameHistory(history));
         }
         self.publish_table();
         if changed {

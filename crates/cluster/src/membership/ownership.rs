@@ -294,6 +294,11 @@ impl Core {
             self.members.importing.clear();
             self.imports.clear();
         }
+        if self.members.me.is_primary() && in_shard && self.has_keepers() {
+            // Should its successor die before the first sync, this copy may be the only one.
+            self.following.last_in_sync = self.availability.served_at;
+        }
+        self.output.named_for = None;
         self.members.me.role = NodeRole::Replica(Some(primary));
         self.members.me.about.shard_id =
             self.members.get(primary).and_then(|node| node.about.shard_id);

@@ -56,8 +56,14 @@ impl Core {
                 self.roster_message_received(key, header, bytes);
             }
             self.update_roster_of(link, header);
-        } else if let Some(link) = self.links.get_mut(link) {
-            link.stranger = Some(header.sender);
+        } else {
+            if let Some(link) = self.links.get_mut(link) {
+                link.stranger = Some(header.sender);
+            }
+            // It may be a replaced primary that has returned.
+            if self.has_shared_roster(header) && !self.is_removed(header.sender) {
+                self.update_roster_of(link, header);
+            }
         }
         match (body, sender) {
             (Body::VoteRequest | Body::Vote | Body::Update { .. }, _)
@@ -138,7 +144,7 @@ impl Core {
         let Some(replica) = self.members.get(key) else { return };
         if replica.reports(status::AHEAD) && self.yields_to(replica) {
             self.resign();
-        } else if replica.is_candidate() && !self.is_cut_off() {
+        } else if replica.is_candidate() && !self.is_cut_off() && !self.is_fenced_by_keepers() {
             self.doubt_own_role();
         }
     }
@@ -192,12 +198,15 @@ impl Core {
         header: &Header,
         kind: Kind,
         gossip: &[Gossip],
-        extensions: Extensions,
+        mut extensions: Extensions,
     ) {
+        if let Some(key) = sender {
+            self.note_grant(link, key, kind != Kind::Pong, extensions.failover);
+        }
         if kind != Kind::Pong {
             self.learn_own_address(link, kind);
             if kind == Kind::Meet {
-                self.meet_received(link, sender, header, gossip);
+                self.meet_received(link, sender, header, !gossip.is_empty(), &extensions);
             }
             if let Some(key) = sender {
                 self.correct_before_answer(link, key, header);
@@ -212,7 +221,10 @@ impl Core {
             self.update_address(link, key, header);
         }
         let Some(key) = sender else { return };
-        if kind == Kind::Pong && matches!(link, LinkId::Outbound(_)) {
+        let is_answer = kind == Kind::Pong && matches!(link, LinkId::Outbound(_));
+        self.learn_failover_notice(key, is_answer, &mut extensions);
+        if is_answer {
+            self.removal_reported(key, &extensions);
             self.ping_answered(link, key, gossip);
         } else if kind == Kind::Ping
             && self
@@ -269,7 +281,8 @@ impl Core {
         link: LinkId,
         sender: Option<NodeKey>,
         header: &Header,
-        gossip: &[Gossip],
+        knows_others: bool,
+        about: &Extensions,
     ) {
         if let Some(key) = sender {
             // It does not know this node, or has lost the link from it: connect anew.
@@ -279,14 +292,11 @@ impl Core {
             }
             return;
         }
-        // A forgotten node that still knows others greets by itself. One that knows nobody was reset, and a user sends it.
-        if !gossip.is_empty()
-            && (self.is_forgotten(header.sender) || self.is_removed(header.sender))
-        {
+        let host = self.peer_host(link, header);
+        if self.refuses_greeting(header, host, knows_others, about) {
             return;
         }
         self.lift_ban(header.sender);
-        let host = self.peer_host(link, header);
         let greeted = self.members.others().filter(|node| node.handshake && !node.meet).count();
         if !host.is_empty() && greeted < UNCONFIRMED_MAX && !self.is_greeting(host, header.bus_port)
         {
@@ -432,6 +442,7 @@ impl Core {
         let Some(node) = self.members.get(key) else { return };
         match node.health {
             Health::Ok => {}
+            _ if self.is_silent(node) => {}
             Health::Suspected => {
                 if let Some(node) = self.members.get_mut(key) {
                     node.health = Health::Ok;

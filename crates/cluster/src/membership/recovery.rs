@@ -8,7 +8,8 @@ use super::event::DataReport;
 use super::node::Node;
 use super::state::{Recovery, RecoveryStage};
 use crate::bus::{Body, status};
-use crate::replication::{Offset, PrimaryDescription};
+use crate::replication::{Era, Fork, Offset, Position, PrimaryDescription, ReplicationId, Version};
+use crate::roster::Mode;
 use crate::routing::DownReason;
 
 /// A replica of another kind does not report whether it will stand for election. It gets so many node timeouts to do so.
@@ -36,9 +37,20 @@ impl Core {
         let empty = !keys.intersects(&me.slots);
         // A file with keys of other slots only is from another shard, and so is its offset.
         let loaded = self.data.loaded.filter(|_| keys.is_empty() || !empty);
+        let shard = me.about.shard_id;
+        let version = loaded.zip(shard).and_then(|(loaded, shard)| {
+            Some(Version { era: Era::of(loaded.id, shard)?, offset: loaded.offset.0 })
+        });
+        self.check_copy(loaded.map_or(0, |position| position.offset.0), version);
+    }
+
+    /// Begins to compare this primary's copy with the others.
+    pub(super) fn check_copy(&mut self, offset: u64, version: Option<Version>) {
+        self.output.named_for = None;
         self.availability.recovery = Some(Recovery {
-            offset: loaded.map_or(0, |position| position.offset.0),
-            empty,
+            offset,
+            version: version.filter(|it| it.offset > 0),
+            empty: !self.data.slots_with_keys.intersects(&self.members.me.slots),
             started: self.now,
             stage: RecoveryStage::Checking,
             trusts_other_kinds: true,
@@ -54,8 +66,35 @@ impl Core {
 
     /// The offset that a recovering primary reports. Its present one is higher if keys have expired since the start.
     pub(super) fn recovery_offset(&self) -> Option<u64> {
-        let recovery = self.availability.recovery?;
-        (recovery.stage != RecoveryStage::Done).then_some(recovery.offset)
+        Some(self.unfinished_recovery()?.offset)
+    }
+
+    pub(super) fn unfinished_recovery(&self) -> Option<Recovery> {
+        self.availability.recovery.filter(|recovery| recovery.stage != RecoveryStage::Done)
+    }
+
+    /// Whether this primary is about to write under an ID that it has loaded or drawn at its start. In no-loss mode, nodes.conf
+    /// must name every ID before the AOF does, and members need no order.
+    pub(super) fn must_name_history(&self) -> bool {
+        let me = &self.members.me;
+        me.is_primary()
+            && self.output.named_for != me.about.shard_id
+            && !self.is_recovering()
+            && self.keeping.agent.roster().is_none_or(|roster| roster.mode != Mode::NoLoss)
+    }
+
+    /// The ID for a new history of this primary. It gets a later era only once this node knows that it has the best copy.
+    pub(super) fn next_history(&mut self) -> Option<ReplicationId> {
+        let me = &self.members.me;
+        let shard = me.about.shard_id?;
+        if self.is_recovering() {
+            return self.own_era()?.name(shard, &mut self.rng);
+        }
+        let members = self.members.others().filter(|node| node.about.shard_id == Some(shard));
+        let eras = members.filter_map(|node| Some(node.failover?.version?.era));
+        let era = Era::after(eras.chain(self.own_era()).max(), me.config_epoch, &mut self.rng);
+        self.output.named_for = Some(shard);
+        era.name(shard, &mut self.rng)
     }
 
     /// Whether this primary asks to be replaced.
@@ -83,17 +122,24 @@ impl Core {
             return Err(NotReady::NotPrimary);
         }
         let history = self.data.history.filter(|_| !self.is_recovering());
+        let fork = |ended: &Position| {
+            let era = Era::of(ended.id, self.members.me.about.shard_id?)?;
+            Some(Fork { era, offset: ended.offset.0 })
+        };
         Ok(PrimaryDescription {
             node: self.members.me.id,
             history: history.ok_or(NotReady::Recovering)?,
             restarted_at: self.availability.recovery.map(|recovery| Offset(recovery.offset)),
+            forks: Some(self.data.ancestors.iter().filter_map(fork).collect()),
         })
     }
 
     /// A primary that changes its replication ID while it runs, for example when the backlog is freed, has lost nothing. Its
     /// replicas no longer recognise the ID, and must not conclude that they are ahead.
     pub(super) fn history_reported(&mut self, before: &DataReport) {
+        let is_continued = self.data.ancestors.first().is_some_and(|it| it.offset.0 > 0);
         if self.data.history != before.history
+            && !is_continued
             && let Some(recovery) = &mut self.availability.recovery
             && recovery.stage == RecoveryStage::Done
         {
@@ -102,15 +148,16 @@ impl Core {
     }
 
     /// Whether this replica has more data than this primary started with, and can be expected to take over.
-    fn is_successor(node: &Node, recovery: &Recovery) -> bool {
+    fn is_successor(&self, node: &Node, recovery: &Recovery) -> bool {
         let is_able = match node.reports(status::PRESENT) {
             true => !node.reports(status::ENDING),
             false => recovery.trusts_other_kinds,
         };
-        is_able
-            && node.is_ok()
-            && !node.no_failover
-            && node.offset.is_some_and(|offset| offset > recovery.offset)
+        let has_more = match self.version_of(node).zip(recovery.version) {
+            Some((theirs, loaded)) => theirs > loaded,
+            None => node.offset.is_some_and(|offset| offset > recovery.offset),
+        };
+        is_able && node.is_ok() && !node.no_failover && has_more
     }
 
     /// Goes on with the recovery after any event.
@@ -119,10 +166,7 @@ impl Core {
             self.availability.recovery = None;
         }
         let Some(recovery) = self.availability.recovery else { return };
-        let successors = || {
-            let replicas = self.members.replicas_of(self.members.me.key);
-            replicas.filter(|node| Core::is_successor(node, &recovery))
-        };
+        let successors = || self.other_copies().filter(|node| self.is_successor(node, &recovery));
         match recovery.stage {
             RecoveryStage::Checking if successors().any(|node| node.answered.is_some()) => {
                 self.resign();
@@ -146,7 +190,7 @@ impl Core {
         self.availability.recovery.is_some_and(|recovery| {
             recovery.stage == RecoveryStage::Done
                 && !self.data.written
-                && Core::is_successor(replica, &recovery)
+                && self.is_successor(replica, &recovery)
         })
     }
 

@@ -2,15 +2,21 @@
 //!
 //! - A node that was reset ignores its seeds until it is added to a cluster.
 //! - With a `cluster-secret`, members remember the nodes that CLUSTER FORGET named. Such a node may have been down at that time.
-//!   It greets the members when it returns, and is refused.
+//!   It greets the members when it returns, and their answers tell it that it is removed. They also remember its name or address,
+//!   so it does not join through its seeds after it has lost its files.
+//! - A node that the cluster has replaced by itself is a member again as soon as it greets.
 //! - CLUSTER FORGET bans an ID for a minute, and members spread that ban. With a `cluster-secret`, a node that is added again
 //!   under its old ID greets every member, and that lifts the ban.
 
 use larder_base::time::Millis;
+use sha2::{Digest, Sha256};
 
+use super::action::LogLevel;
 use super::core::Core;
-use crate::bus::{Gossip, flags};
+use super::node::{Node, NodeKey};
+use crate::bus::{Address, Extensions, Gossip, Header, flags};
 use crate::node_id::NodeId;
+use crate::roster::flaws::{self, Flaw};
 
 /// Most removed nodes that are remembered.
 const REMOVED_MAX: usize = 1000;
@@ -40,7 +46,80 @@ impl Core {
         let removed = &mut self.upkeep.removals.removed;
         removed.push_back(id);
         removed.drain(..removed.len().saturating_sub(REMOVED_MAX));
+        let removals = &mut self.upkeep.removals;
+        removals.places.extend(removals.forgotten_places.remove(&id));
+        removals.places.drain(..removals.places.len().saturating_sub(REMOVED_MAX));
         self.save_unsynced();
+    }
+
+    pub(super) fn note_forgotten_place(&mut self, key: NodeKey) {
+        if let Some(node) = self.members.get(key).filter(|_| self.has_keepers()) {
+            self.upkeep.removals.forgotten_places.insert(node.id, place_of(node));
+        }
+    }
+
+    /// Whether a stranger's MEET is ignored. A forgotten node that still knows others greets by itself, and so does an empty one
+    /// with seeds. Any other node that knows none was reset, and a user has sent it.
+    pub(super) fn refuses_greeting(
+        &mut self,
+        header: &Header,
+        host: Address,
+        knows_others: bool,
+        about: &Extensions,
+    ) -> bool {
+        let id = header.sender;
+        if knows_others {
+            let is_replaced =
+                self.settings.upkeep.secret.is_some() && self.has_shared_roster(header);
+            return self.is_removed(id) || self.is_forgotten(id) && !is_replaced;
+        }
+        let is_refused = about.upkeep.is_some()
+            && self.upkeep.removals.places.contains(&place(about, host, header.bus_port))
+            && !self.is_greeting(host, header.bus_port);
+        if is_refused {
+            self.note_removed(id);
+        }
+        is_refused
+    }
+
+    /// Whether the sender of a message has a roster of this cluster, and so has been a member.
+    pub(super) fn has_shared_roster(&self, header: &Header) -> bool {
+        let founding = self.keeping.agent.last_roster().map(|roster| roster.founding);
+        founding == Some(header.roster.founding) && !flaws::has(Flaw::ReplacedNodeIsNotTold)
+    }
+
+    /// Whether an answer is to tell this stranger that it is removed.
+    pub(super) fn tells_of_removal(&self, stranger: NodeId) -> bool {
+        self.is_removed(stranger) && !flaws::has(Flaw::ReplacedNodeIsNotTold)
+    }
+
+    /// Whether a member has said that an operator has removed this node.
+    pub(super) fn is_removed_here(&self) -> bool {
+        self.upkeep.removals.reported_by.is_some_and(|key| self.members.get(key).is_some())
+    }
+
+    /// A member's answer says whether this node is removed. A node that was added again may still be on old lists.
+    pub(super) fn removal_reported(&mut self, by: NodeKey, about: &Extensions) {
+        if about.removed.contains(&self.my_id()) && !self.is_returning() {
+            self.upkeep.removals.reported_by = Some(by);
+        } else {
+            self.upkeep.removals.reported_by.take_if(|key| *key == by);
+        }
+    }
+
+    /// An empty node that is removed resets itself, so that an operator can add it again at once.
+    fn leave_if_empty(&mut self) {
+        let me = &self.members.me;
+        if self.is_removed_here()
+            && me.is_primary()
+            && me.slots.is_empty()
+            && self.data.slots_with_keys.is_empty()
+            && self.reset(true).is_ok()
+        {
+            let line = "An operator has removed this machine from the cluster, so this node stays out. `larder cluster apply` or \
+                        `add` declares it again.";
+            self.log(LogLevel::Warning, line.to_owned());
+        }
     }
 
     /// Whether gossip describes a removed node that has failed. Its sender has missed the removal, so the ban is spread again.
@@ -88,12 +167,31 @@ impl Core {
     }
 
     pub(super) fn review_removals(&mut self) {
+        self.leave_if_empty();
         let (removals, members, now) = (&mut self.upkeep.removals, &self.members, self.now);
         removals.readmitted.retain(|_, until| *until > now);
-        let before = removals.removed.len();
+        removals.forgotten_places.retain(|id, _| self.forgotten.contains_key(id));
+        let before = removals.removed.len() + removals.places.len();
         removals.removed.retain(|id| members.key_of(*id).is_none());
-        if removals.removed.len() != before {
+        if !removals.places.is_empty() {
+            let present =
+                members.all().filter(|node| node.is_ok() && !node.handshake && !node.no_address);
+            let present: Vec<u64> = present.map(place_of).collect();
+            removals.places.retain(|place| !present.contains(place));
+        }
+        if removals.removed.len() + removals.places.len() != before {
             self.save_soon();
         }
     }
+}
+
+fn place_of(node: &Node) -> u64 {
+    place(&node.about, if node.no_address { node.former_host } else { node.host }, node.bus_port)
+}
+
+/// A digest of what identifies a node across the loss of its files. Addresses change in containers, so a name comes first.
+fn place(about: &Extensions, host: Address, bus_port: u16) -> u64 {
+    let name = [&about.nodename, &about.hostname].into_iter().find(|name| !name.is_empty());
+    let digest = Sha256::digest(format!("{} {bus_port}", name.map_or(host.as_str(), |it| it)));
+    digest.iter().take(8).fold(0, |all, byte| all << 8 | u64::from(*byte))
 }

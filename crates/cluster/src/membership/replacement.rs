@@ -37,6 +37,7 @@ impl Core {
             self.accept_invitation();
         }
         self.forget_namesakes();
+        self.forget_displaced();
     }
 
     fn accept_invitation(&mut self) {
@@ -102,8 +103,30 @@ impl Core {
         }
     }
 
+    /// Forgets a failed node at whose address a member of its shard is in sync. That member may be an earlier identity of the same
+    /// machine, which no primary has invited. A node without data has no shard to wait for, which only a primary knows for sure.
+    fn forget_displaced(&mut self) {
+        let is_unnamed = |node: &&Node| is_displaced(node) && name_of(node).is_none();
+        let mut displaced = self.members.others().filter(is_unnamed).filter(|_| self.has_seeds());
+        let replaced = displaced.find_map(|old| {
+            // nodes.conf does not keep a former address.
+            let is_there = |node: &&Node| match old.former_host.is_empty() {
+                true => node.bus_port == old.bus_port && node.about.zone == old.about.zone,
+                false => (node.host, node.bus_port) == (old.former_host, old.bus_port),
+            };
+            let new = self.members.all().filter(|node| node.is_ok()).find(is_there)?;
+            let is_member = new.owns_slots() || self.fitness(new).is_connected;
+            (is_member || self.members.me.owns_slots() && self.shard_primary(old).is_none())
+                .then(|| (old.key, old.title(), new.title()))
+        });
+        drop(displaced);
+        if let Some((key, old, new)) = replaced {
+            self.forget_replaced(key, &old, &new);
+        }
+    }
+
     fn forget_replaced(&mut self, key: NodeKey, old: &str, new: &str) {
-        if self.members.get(key).is_some_and(is_vacated) {
+        if self.members.get(key).is_some_and(|node| is_vacated(node) || is_displaced(node)) {
             let line = format!("Forgetting the failed node {old}: {new} has replaced it.");
             self.log(LogLevel::Notice, line);
             self.forget(key, self.ban_ms());
@@ -172,7 +195,7 @@ impl Core {
     }
 
     /// The primary with slots of the shard that a node belongs or belonged to.
-    fn shard_primary(&self, node: &Node) -> Option<&Node> {
+    pub(super) fn shard_primary(&self, node: &Node) -> Option<&Node> {
         let voters = || self.members.all().filter(|other| other.owns_slots());
         let shard = node.about.shard_id;
         let followed = voters().find(|voter| node.primary() == Some(voter.key));
@@ -206,6 +229,11 @@ impl Core {
 /// Whether a node has failed, and no slot depends on its return.
 fn is_vacated(node: &Node) -> bool {
     node.is_failed() && node.slots.is_empty()
+}
+
+/// Whether another node answers at a silent node's address. It may never count as failed, because the others may have forgotten it.
+fn is_displaced(node: &Node) -> bool {
+    node.no_address && !node.is_ok() && node.slots.is_empty()
 }
 
 /// What identifies a node across the loss of its files: its node name, or else its host name and port.

@@ -42,6 +42,8 @@ impl Core {
             synced_history: self.following.history.filter(|_| self.members.me.is_replica()),
             left_cluster: self.upkeep.removals.has_left,
             removed_nodes: self.upkeep.removals.removed.iter().copied().collect(),
+            removed_places: self.upkeep.removals.places.iter().copied().collect(),
+            rescued_mode: self.keeping.rescued_mode,
             roster: self.keeping.agent.saved().cloned(),
             in_sync: self.revival.in_sync.keys().copied().collect(),
             skipped: Vec::new(),
@@ -124,6 +126,8 @@ impl Core {
         self.imports = conf.imports.into_iter().take(IMPORTS_MAX).map(import).collect();
         self.upkeep.removals.has_left = conf.left_cluster;
         self.upkeep.removals.removed = conf.removed_nodes.into();
+        self.upkeep.removals.places = conf.removed_places.into();
+        self.keeping.rescued_mode = conf.rescued_mode;
         self.departed.slots = conf.departed;
         self.departed.grown = Some(self.now);
         if self.members.others().next().is_none() {

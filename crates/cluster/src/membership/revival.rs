@@ -6,20 +6,20 @@
 //! stayed away. A replica stands for election if a majority vouches for it. Keepers with full disks cannot
 //! update their lists, so the replica must also know by itself that its files had not fallen behind.
 
-use super::action::LogLevel;
 use super::core::Core;
+use super::lag::LOAD_SIGN_MS_MIN;
 use super::node::{Health, Node, NodeKey};
+use crate::bus::status;
 use crate::node_id::NodeId;
 use crate::roster::{Message, Mode};
 
-/// The primary gets so many node timeouts to return.
-const WAIT_TIMEOUTS: i64 = 5;
 /// The keepers review their lists and repeat their word at every so many ticks.
 const REVIEW_TICKS: u64 = 3;
 
 impl Core {
     pub(super) fn tick_revival(&mut self) {
-        if self.members.me.keeper != Some(true)
+        // In a small cluster, any node may become a keeper while a shard is down.
+        if self.members.me.keeper != Some(true) && !self.is_small()
             || self.keeping.agent.roster().is_none_or(|it| it.mode == Mode::NoLoss)
         {
             if !std::mem::take(&mut self.revival.in_sync).is_empty() {
@@ -27,7 +27,9 @@ impl Core {
             }
         } else if self.ticks.is_multiple_of(REVIEW_TICKS) {
             self.review_in_sync();
-            self.vouch();
+            if self.members.me.keeper == Some(true) {
+                self.vouch();
+            }
         }
     }
 
@@ -35,10 +37,20 @@ impl Core {
         let me = self.members.me.key;
         let heard = |node: &Node| if node.key == me { Some(self.now) } else { node.data_received };
         let last_in_sync = |node: &Node| {
-            let primary = node.primary().and_then(|key| self.members.get(key)).unwrap_or(node);
+            let primary = node.primary().and_then(|key| self.members.get(key));
+            let primary = primary.or_else(|| self.shard_primary(node))?;
+            let listed = self.revival.in_sync.get(&node.id).copied();
+            let has_all =
+                self.version_of(node).is_some() && self.compare_copies(node, primary).is_ge();
             let present = heard(node).filter(|_| self.is_in_sync(node) || node.owns_slots());
-            let last = present.max(self.revival.in_sync.get(&node.id).copied())?;
-            let is_outdated = heard(primary).is_some_and(|at| at.since(last) > self.timeout());
+            // A primary that writes nothing leaves no listed node behind.
+            let is_idle = has_all
+                || primary.reports(status::RECOVERING)
+                || primary.without_majority.is_some();
+            let last =
+                present.max(listed).max(heard(primary).filter(|_| is_idle && listed.is_some()))?;
+            let is_outdated =
+                heard(primary).is_some_and(|at| at.since(last) > self.timers().out_of_sync());
             (!is_outdated).then_some((node.id, last))
         };
         let in_sync = self.members.all().filter_map(last_in_sync).collect();
@@ -51,8 +63,9 @@ impl Core {
     fn vouch(&mut self) {
         let word_for = |node: &Node| {
             let primary = self.members.get(node.primary()?)?;
-            // Finding the failure has taken the first timeout.
-            let stays_away = matches!(primary.health, Health::Failed(at) if self.since(at) >= self.timeout() * (WAIT_TIMEOUTS - 1));
+            // Since 0.6, the replica decides how long to wait.
+            let wait = if node.failover.is_some() { 0 } else { self.timers().revival() };
+            let stays_away = matches!(primary.health, Health::Failed(at) if self.since(at) >= wait);
             let understands = node.services?.disk_works.is_some();
             let term = self.keeping.agent.roster()?.led_by(primary.id)?.term;
             (stays_away && understands && self.revival.in_sync.contains_key(&node.id))
@@ -76,30 +89,44 @@ impl Core {
         if self.keeping.agent.entry().is_none_or(|entry| entry.term != term) {
             return;
         }
-        let stood = self.may_revive_shard();
         self.revival.vouchers.retain(|_, until| now < *until);
         self.revival.vouchers.insert(keeper, now.saturating_add(valid));
-        if !stood && self.may_revive_shard() {
-            let line = format!(
-                "The primary has not returned after a restart of its shard. This replica was in sync, and stands for election. Writes beyond offset {} will be lost.",
-                self.shard_offset()
-            );
-            self.log(LogLevel::Warning, line);
-        }
     }
 
-    /// Whether this replica stands although it has not been in sync since it started. A snapshot may
-    /// be of any age, so it must have an AOF of the shard's present history.
+    /// The primary may have a few more writes, so it gets a node timeout to return. It gets more while it loads, and while a replica
+    /// is missing whose copy may be better.
+    fn has_waited_for_primary(&self) -> bool {
+        let Some(primary) = self.followed_node() else { return false };
+        let Health::Failed(failed) = primary.health else { return false };
+        let is_loading = !self.is_in_contact(primary)
+            && self.data.primary_reached.is_some_and(|at| self.since(at) < LOAD_SIGN_MS_MIN);
+        let is_back = |node: &Node| node.key == self.members.me.key || self.is_reached(node);
+        let is_complete = !is_loading && self.members.replicas_of(primary.key).all(is_back);
+        self.since(self.revival.started) >= self.timeout()
+            && (is_complete || self.since(failed) >= self.timers().revival())
+    }
+
+    /// Whether this replica may lead although it has not been in sync lately. After a restart it must have an AOF of the shard's
+    /// history, because a snapshot may be of any age.
     pub(super) fn may_revive_shard(&self) -> bool {
         let Some(roster) = self.keeping.agent.roster() else { return false };
         let vouches = |keeper: &&NodeId| {
             self.revival.vouchers.get(keeper).is_some_and(|until| self.now < *until)
         };
+        let has_version = self.version_of(&self.members.me).is_some();
+        let has_kept_copy = match self.following.last_in_sync {
+            Some(_) => has_version && !self.lag.is_too_long,
+            None => {
+                self.data.has_aof
+                    && !self.data.has_stale_files
+                    && (has_version || self.has_comparable_data())
+            }
+        };
+        // With a version, a better copy may lead too, and wins the election.
+        let is_comparable = |rival: &Node| has_version && self.version_of(rival).is_some();
         roster.keepers.iter().filter(vouches).count() > roster.keepers.len() / 2
-            && self.following.last_in_sync.is_none()
-            && self.data.has_aof
-            && !self.data.has_stale_files
-            && self.has_comparable_data()
-            && self.rivals().all(|it| it.offset <= Some(self.shard_offset()))
+            && has_kept_copy
+            && self.has_waited_for_primary()
+            && self.rivals().all(|it| is_comparable(it) || !self.is_further(it))
     }
 }

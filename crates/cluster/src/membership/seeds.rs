@@ -18,7 +18,7 @@ use super::core::Core;
 use super::event::LinkId;
 use super::node::{Node, NodeKey};
 use super::upkeep_state::Call;
-use crate::bus::{Address, Decoded, Gossip, Identity, Introduction, Nonces, Token};
+use crate::bus::{Address, Decoded, Gossip, Identity, Introduction, Nonces, Token, status};
 
 /// The time between the first searches, and how many of them there are.
 const SEARCH_MS: i64 = 1000;
@@ -42,8 +42,13 @@ impl Core {
         !self.settings.upkeep.seeds.is_empty() && self.settings.upkeep.secret.is_some()
     }
 
-    /// Whether this node has seeds, and neither a role nor data that a role would cost it.
+    /// Whether this node accepts an invitation into a shard.
     pub(super) fn seeks_shard(&self) -> bool {
+        self.is_unattached() && !self.settings.upkeep.is_witness
+    }
+
+    /// Whether this node has seeds, and neither a role nor data that a role would cost it.
+    fn is_unattached(&self) -> bool {
         let me = &self.members.me;
         self.has_seeds()
             && me.is_primary()
@@ -82,7 +87,7 @@ impl Core {
     }
 
     fn may_join(&self) -> bool {
-        self.members.len() == 1 && self.seeks_shard() && !self.is_busy()
+        self.members.len() == 1 && self.is_unattached() && !self.is_busy()
     }
 
     /// Whether a member has answered on the present link, and has not fallen silent since.
@@ -123,7 +128,7 @@ impl Core {
         } else {
             "it has slots or keys of its own"
         };
-        if self.members.len() == 1 && !self.seeks_shard() {
+        if self.members.len() == 1 && !self.is_unattached() {
             let line = format!(
                 "This node does not join its seeds, because {why}. Use 'larder cluster add' or CLUSTER MEET to add it."
             );
@@ -280,6 +285,8 @@ impl Core {
                 self.log(LogLevel::Notice, line);
                 self.upkeep.seeds.joined = Some(self.now);
                 self.add_handshake(seed.host, seed.port, seed.bus_port, true);
+                // With Larder's extensions, the greeting shows that no operator has sent it.
+                self.members.others_mut().for_each(|node| node.status |= status::PRESENT);
             }
             None => {}
         }

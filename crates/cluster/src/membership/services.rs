@@ -2,9 +2,10 @@
 
 use super::core::Core;
 use super::node::{Health, Node, NodeKey};
-use crate::bus::{Extensions, ServiceNotice, status};
+use crate::bus::{Extensions, FailoverNotice, ServiceNotice, status};
 use crate::node_id::NodeId;
 use crate::replication::SyncState;
+use crate::roster::flaws::{self, Flaw};
 use crate::routing::Ports;
 
 /// The figures of a node that change too often for the routing table.
@@ -65,8 +66,10 @@ impl Core {
             ports: self.settings.services,
             serves_copy: self.has_reader_port() && primary.is_some_and(|it| self.is_current(it)),
             has_short_lease: self.allows_quick_failover(),
-            disk_works: Some(self.has_reliable_disk()),
-            is_behind: matches!(self.sync_state(), Some(SyncState::Lagging | SyncState::BadDisk)),
+            disk_works: Some(self.has_reliable_disk() && !self.has_incomplete_aof()),
+            is_behind: self
+                .sync_state()
+                .is_some_and(|it| ![SyncState::InSync, SyncState::Disconnected].contains(&it)),
             has_unreplicated_writes: self.members.me.owns_slots()
                 && self.data.has_unreplicated_writes
                 && self.data.has_aof
@@ -99,6 +102,49 @@ impl Core {
             self.output.nodes_changed = true;
             self.review_primary_of(key);
         }
+    }
+
+    /// What this node announces to all others.
+    pub(super) fn failover_notice(&self) -> FailoverNotice {
+        FailoverNotice {
+            version: self.own_version(),
+            can_vote: !self.data.cannot_save && (!self.has_bad_disk() || self.data.is_disk_full),
+            was_in_sync: self.has_keepers() && self.was_in_sync(),
+            lacks_majority: self.lacks_majority() && !flaws::has(Flaw::LostMajorityIsNotReported),
+            has_released_lease: self.availability.has_released_lease,
+            withholds_lease: false,
+        }
+    }
+
+    /// Tells all nodes at once if a flag has changed. Only keepers act on them. Part of every event.
+    pub(super) fn review_failover_notice(&mut self) {
+        if self.has_keepers() {
+            let flags = FailoverNotice { version: None, ..self.failover_notice() };
+            if self.members.me.failover.replace(flags).is_some_and(|before| before != flags) {
+                self.broadcast_pong();
+            }
+        }
+    }
+
+    /// Takes the notice in a member's heartbeat. A broadcast is the same for all nodes, so only an answer can end a withholding.
+    pub(super) fn learn_failover_notice(
+        &mut self,
+        key: NodeKey,
+        is_answer: bool,
+        about: &mut Extensions,
+    ) {
+        let Some(node) = self.members.get(key) else { return };
+        let known = node.failover;
+        // A node that has just restarted sends none of Larder's extensions before it has heard this node.
+        let is_withheld = node.reports(status::PRESENT) && about.upkeep.is_none();
+        let kept = known
+            .filter(|_| is_withheld)
+            .map(|it| FailoverNotice { version: it.version, ..FailoverNotice::default() });
+        let notice = about.failover.take().or(kept).map(|mut notice| {
+            notice.withholds_lease |= !is_answer && known.is_some_and(|it| it.withholds_lease);
+            notice
+        });
+        self.members.take_failover_notice(key, notice, self.now);
     }
 
     /// A replica's notice can bring the suspicion of its primary forward.

@@ -102,6 +102,8 @@ pub struct UpkeepSettings {
     pub secret: Option<ClusterSecret>,
     /// `cluster-require-secret`.
     pub requires_secret: bool,
+    /// `cluster-witness`.
+    pub is_witness: bool,
 }
 
 /// A place where other nodes may be found.
@@ -121,6 +123,7 @@ impl Default for UpkeepSettings {
             seeds: Vec::new(),
             secret: None,
             requires_secret: false,
+            is_witness: false,
         }
     }
 }

@@ -9,14 +9,12 @@ use super::action::LogLevel;
 use super::core::Core;
 use super::node::{Health, Node, NodeKey};
 use crate::bus::{Gossip, Kind, flags, status};
+use crate::replication::Version;
 use crate::routing::{ClusterState, DownReason};
 
 /// A replica that does not answer holds its primary's return up for the node timeout, within these bounds.
 const WAIT_MS_MIN: i64 = 500;
 const WAIT_MS_MAX: i64 = 5000;
-
-/// A primary that gets no answers from a majority stops serving this part of the node timeout before they can suspect it.
-const LEASE_MARGIN: i64 = 10;
 
 /// A restarted primary waits so long for nodes that had failed before.
 const FAILED_NODE_MS: i64 = 1000;
@@ -31,6 +29,10 @@ pub(super) struct Availability {
     /// Since when a majority has answered that.
     majority_since: Option<Millis>,
     in_minority: bool,
+    /// This primary has told the keepers that they need not wait for its lease.
+    pub has_released_lease: bool,
+    /// When this node last served as a primary.
+    pub served_at: Option<Millis>,
     /// Set as long as this node is the primary that it was at its start.
     pub recovery: Option<Recovery>,
 }
@@ -40,6 +42,7 @@ pub(super) struct Availability {
 pub(super) struct Recovery {
     /// The offset of the loaded data.
     pub offset: u64,
+    pub version: Option<Version>,
     /// It loaded no key of its slots.
     pub empty: bool,
     pub started: Millis,
@@ -66,83 +69,18 @@ impl Availability {
             rejoining: Some((now, DownReason::Starting)),
             majority_since: None,
             in_minority: false,
+            has_released_lease: false,
+            served_at: None,
             recovery: None,
         }
+    }
+
+    pub fn rejoining_since(&self) -> Option<Millis> {
+        self.rejoining.map(|(since, _)| since)
     }
 }
 
 impl Core {
-    /// Until when workers may answer reads and writes without this core having run again. The deadline passes before the others
-    /// can agree that this node has failed, so a slot never has two primaries that serve it.
-    #[must_use]
-    pub fn deadline(&self) -> Millis {
-        match self.availability.state {
-            // The replica waits for the pause. Until then, the last writes must get their replies, or clients would repeat them.
-            _ if self.is_stepping_aside() && self.data.writes_paused => return Millis(i64::MIN),
-            // What ran before a slot lost its owner was right to run.
-            ClusterState::Ok | ClusterState::Down(DownReason::SlotsUncovered) => {}
-            ClusterState::Down(_) => return Millis(i64::MIN),
-        }
-        let standstill = self.now.saturating_add(self.timeout() / 2);
-        let voters = self.members.all().filter(|node| node.is_voter() && node.is_ok());
-        let is_short = self.is_on_short_lease();
-        let lease = |voter: &Node| {
-            let full = self.lease_from(voter).saturating_add(-self.timeout() / LEASE_MARGIN);
-            if is_short { full.min(Core::short_lease_from(voter)) } else { full }
-        };
-        let mut leases: Vec<Millis> = voters.map(lease).collect();
-        let last = self.members.quorum() - 1;
-        if last >= leases.len() {
-            return standstill;
-        }
-        let (_, majority, _) = leases.select_nth_unstable_by(last, |one, other| other.cmp(one));
-        standstill.min(*majority)
-    }
-
-    /// Until when a voter cannot suspect this node. Only its answers count: behind a one-way cut its other messages still arrive.
-    fn lease_from(&self, voter: &Node) -> Millis {
-        if voter.key == self.members.me.key {
-            return Millis::MAX;
-        }
-        let answered = voter.answered.unwrap_or(voter.created).saturating_add(self.timeout());
-        let lease = match voter.ping_sent {
-            _ if self.pings_everybody() => answered,
-            Some(asked) => answered.max(asked.saturating_add(self.timeout() / 2)),
-            None => Millis::MAX,
-        };
-        // A firewall that rejects this node's connections probably rejects the voter's, too.
-        let refused = voter.refused.filter(|_| self.members.me.had_replicas);
-        refused.map_or(lease, |at| lease.min(self.ended_from(at)))
-    }
-
-    /// Whether every node is pinged several times per node timeout. In a large cluster gossip replaces most pings.
-    pub(super) fn pings_everybody(&self) -> bool {
-        self.is_small() && self.ping_interval() <= self.timeout() / 4
-    }
-
-    /// A node has answered, without an objection, a ping that was sent at `asked` or later.
-    pub(super) fn renew_lease(&mut self, key: NodeKey, asked: Millis) {
-        let asked = self.availability.rejoining.map_or(asked, |(since, _)| asked.max(since));
-        let Some(node) = self.members.get_linked_mut(key) else { return };
-        let answered = node.answered.map_or(asked, |before| before.max(asked));
-        node.answered = Some(answered);
-        let unanswered = node.links_lost.filter(|(_, last)| asked < *last);
-        node.links_lost = unanswered.map(|(first, last)| (first.max(asked), last));
-        node.lost_as_replica &= unanswered.is_some();
-        // A late answer gives a lease that would run out before the next regular ping.
-        if self.pings_everybody() && self.since(answered) > self.timeout() / 2 {
-            self.send_ping(key, Kind::Ping);
-        }
-    }
-
-    /// A shorter node timeout must not end the leases before the next pings are answered. No lease gets longer than it was.
-    pub(super) fn keep_leases(&mut self, old_timeout: i64) {
-        let (now, shorter_by) = (self.now, (old_timeout - self.timeout()).max(0));
-        for node in self.members.others_mut() {
-            node.answered = node.answered.map(|at| at.saturating_add(shorter_by).min(now));
-        }
-    }
-
     /// Others may be replacing this primary: it asks them before it goes on.
     pub(super) fn doubt_own_role(&mut self) {
         let reason = self.availability.rejoining.map(|(_, reason)| reason);
@@ -169,7 +107,7 @@ impl Core {
     /// Sees whether this process itself did not run for a while.
     pub(super) fn notice_standstill(&mut self, last_run: Millis) {
         let gap = self.since(last_run);
-        if gap <= self.timeout() / 2 {
+        if gap <= self.timers().standstill() {
             return;
         }
         self.log(LogLevel::Warning, format!("This node stood still for {gap} milliseconds."));
@@ -180,6 +118,11 @@ impl Core {
             node.ping_sent = node.ping_sent.map(|_| now);
         }
         self.rejoin(DownReason::StoodStill);
+    }
+
+    /// Asks all nodes again. A node that is already asking keeps its reason.
+    pub(super) fn rejoin_for(&mut self, reason: DownReason) {
+        self.rejoin(self.availability.rejoining.map_or(reason, |(_, earlier)| earlier));
     }
 
     /// Asks everybody anew.
@@ -225,7 +168,7 @@ impl Core {
     /// Whether enough nodes have answered since the return of this one, and no replica is about to replace it.
     fn is_confirmed(&mut self) -> bool {
         let heard = self.members.overview().heard_voters + usize::from(self.members.me.is_voter());
-        if heard < self.members.quorum() {
+        if heard < self.lease_quorum() {
             self.availability.majority_since = None;
             return false;
         }
@@ -233,8 +176,10 @@ impl Core {
         let since = *self.availability.majority_since.get_or_insert(self.now);
         let waited = self.since(since);
         let recovery = self.availability.recovery.filter(|_| self.is_recovering());
-        let replicas_agree = self.members.replicas_of(self.members.me.key).all(|node| {
-            !(self.may_take_over(node) && self.is_in_contact(node))
+        // A replica that cannot reach the keepers would stay a candidate for ever.
+        let defers = waited <= self.recovery_wait_ms() || !self.is_fenced_by_keepers();
+        let replicas_agree = self.other_copies().all(|node| {
+            !(defers && self.may_take_over(node) && self.is_in_contact(node))
                 && match &recovery {
                     Some(recovery) => self.is_checked(node, recovery, waited),
                     None => node.heard || waited > self.replica_wait_ms(),
@@ -247,6 +192,15 @@ impl Core {
             && (!recovery.is_some_and(|recovery| recovery.empty)
                 || waited > self.recovery_wait_ms()
                 || self.members.others().all(has_reported))
+    }
+
+    /// The replicas of this primary. After a restart, its nodes.conf may still give another member of the shard an earlier role.
+    pub(super) fn other_copies(&self) -> impl Iterator<Item = &Node> {
+        let (me, by_shard) = (&self.members.me, self.has_keepers() && self.is_recovering());
+        self.members.others().filter(move |node| {
+            node.primary() == Some(me.key)
+                || by_shard && node.slots.is_empty() && node.about.shard_id == me.about.shard_id
+        })
     }
 
     fn may_take_over(&self, replica: &Node) -> bool {
@@ -282,6 +236,9 @@ impl Core {
     pub(super) fn objects(&self, key: NodeKey, gossip: &[Gossip]) -> bool {
         let me = &self.members.me;
         let Some(node) = self.members.get(key).filter(|_| me.owns_slots()) else { return false };
+        if self.denies_lease(node) {
+            return true;
+        }
         if node.primary() == Some(me.key) {
             return self.may_take_over(node)
                 || (self.is_recovering() && node.reports(status::REPLICATING));
@@ -302,19 +259,12 @@ impl Core {
         }
     }
 
-    /// The keepers' decision can outlast the pause of a planned failover if the replica falls silent. Writes after that pause would be lost,
-    /// except in no-loss mode, where they wait for the successor anyway.
-    fn awaits_late_decision(&self) -> bool {
-        self.keeping.agent.has_accepted_successor()
-            && !self.manual.is_running()
-            && !self.is_guarded()
-    }
-
     /// Recomputes whether this node serves.
     pub(super) fn update_state(&mut self) {
         let reachable =
             self.members.overview().reachable_voters + usize::from(self.members.me.is_voter());
-        let majority = reachable >= self.members.quorum();
+        let majority = reachable >= self.members.quorum() && !self.lacks_majority();
+        self.review_release();
         if majority && std::mem::take(&mut self.availability.in_minority) {
             self.rejoin(DownReason::Minority);
         }
@@ -325,20 +275,28 @@ impl Core {
             self.availability.rejoining = None;
         }
         self.review_recovery();
+        self.review_release();
         let others = self.members.overview();
         let assigned = others.slots + self.members.me.slots.len();
         let uncovered = assigned < Slot::COUNT || others.failed_owners > 0;
         let state = match self.availability.rejoining {
+            _ if self.is_removed_here() => ClusterState::Down(DownReason::Removed),
             _ if self.keeping.agent.is_unconfirmed() => ClusterState::Down(DownReason::Unconfirmed),
             _ if self.has_lost_data() => ClusterState::Down(DownReason::LostData),
             _ if self.availability.in_minority => ClusterState::Down(DownReason::Minority),
             Some((_, reason)) => ClusterState::Down(reason),
-            None if self.awaits_late_decision() => ClusterState::Down(DownReason::StoodStill),
+            // The writes that it accepted now would be lost.
+            None if self.has_proposed_successor() && !self.is_paused_for_failover() => {
+                ClusterState::Down(DownReason::StoodStill)
+            }
             None if uncovered && self.settings.require_full_coverage || !majority => {
                 ClusterState::Down(DownReason::SlotsUncovered)
             }
             None => ClusterState::Ok,
         };
+        if state == ClusterState::Ok && self.members.me.owns_slots() {
+            self.availability.served_at = Some(self.now);
+        }
         let before = std::mem::replace(&mut self.availability.state, state);
         if before == state {
             return;
@@ -351,7 +309,8 @@ impl Core {
         // The other reasons have lines of their own.
         let why = match state {
             ClusterState::Down(DownReason::Minority) if self.has_keepers() => {
-                "This node may be in a minority partition; it waits for most keepers to answer"
+                "This node may be in a minority partition; it waits for most keepers to answer. Only if the other machines are off, \
+                 `larder cluster fix ADDRESS --accept-loss` lets it serve without them"
             }
             ClusterState::Down(DownReason::Unconfirmed)
                 if self.keeping.agent.orders().term == 0 && !self.keeping.agent.is_member() =>
@@ -361,6 +320,10 @@ impl Core {
             }
             ClusterState::Down(DownReason::Minority) => {
                 "This node may be in a minority partition; it waits for most primaries to answer"
+            }
+            ClusterState::Down(DownReason::Removed) => {
+                "An operator has removed this node from the cluster. To use it again, stop it, delete its files, start it, and \
+                 add it with `larder cluster apply` or `add`"
             }
             ClusterState::Down(DownReason::SlotsUncovered) if assigned > 0 => {
                 "At least one hash slot is not served by any available node"

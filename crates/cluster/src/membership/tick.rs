@@ -43,6 +43,7 @@ impl Core {
             }
         }
         self.ask_objectors_again();
+        self.tick_lease();
         self.tick_lag();
         self.tick_recovery();
         self.tick_manual_failover();
@@ -132,6 +133,8 @@ impl Core {
         for key in due {
             let Some(node) = self.members.get(*key) else { continue };
             let one_way = node.outbound.is_some() && node.inbound.is_none() && !node.handshake;
+            // A member that has missed the removal would accept the greeting.
+            let one_way = one_way && !self.is_removed_here();
             let since = if one_way { node.one_way_since.or(Some(now)) } else { None };
             // Valkey 8.1 to 9.0.0 does not expect a second greeting.
             let abilities = node.peer_flags & (flags::LIGHT_PUBLISH | flags::LIGHT_MODULE);
@@ -161,8 +164,7 @@ impl Core {
         if let Ok(wanted @ 1..) = i64::try_from(self.settings.ping_interval_ms) {
             return wanted;
         }
-        let parts = if self.is_small() { 4 } else { 2 };
-        self.timeout() / parts
+        if self.is_small() { self.timers().ping() } else { self.timeout() / 2 }
     }
 
     fn ping_nodes(&mut self, due: &[NodeKey]) {

@@ -49,13 +49,15 @@ impl Core {
     }
 
     pub(super) fn catch_up_after_save(&mut self) {
-        let Deferred { events, messages, bytes } = std::mem::take(&mut self.deferred);
+        let Deferred { events, messages, bytes, .. } = std::mem::take(&mut self.deferred);
+        self.deferred.is_replaying = true;
         for (link, message) in messages {
             if self.links.get(link).is_some() {
                 self.receive(link, message);
                 self.settle();
             }
         }
+        self.deferred.is_replaying = false;
         for event in events {
             self.handle(self.now, event);
         }
@@ -67,11 +69,14 @@ impl Core {
 
     fn answer_or_defer(&mut self, now: Millis, link: LinkId, message: Decoded, len: usize) {
         if let Decoded::Full(Message { header, body }) = &message
-            && matches!(body, Body::Heartbeat { kind: Kind::Ping | Kind::Meet, .. })
+            && let Body::Heartbeat { kind: Kind::Ping | Kind::Meet, extensions, .. } = body
             && let Some(sender) = self.unopposed_sender(header)
         {
             self.identify_link(link, sender);
             self.members.hear(sender, now);
+            if !extensions.failover.is_some_and(|it| it.has_released_lease) {
+                self.members.set_granted(sender, Some(now));
+            }
             return self.send_bare_pong(link);
         }
         if let Decoded::Full(Message { header, body: Body::Roster(bytes) }) = &message {
@@ -105,6 +110,7 @@ impl Core {
             me.primary() == Some(node.key) && header.status & status::RECOVERING != 0;
         let is_opposed = node.owns_slots() && !node.is_ok()
             || self.keeping.agent.update_for(header.roster).is_some()
+            || self.keeping.agent.deposes(node.id)
             || compares_data;
         let is_member = node.key != me.key && !node.handshake;
         (is_member && (header.replica_of.is_some() || !is_opposed)).then_some(node.key)
@@ -119,6 +125,9 @@ impl Core {
             if let Some(notice) = &mut extensions.services {
                 (notice.serves_copy, notice.saw_crash) = (false, false);
                 (notice.is_behind, notice.disk_works) = (true, Some(false));
+            }
+            if let Some(notice) = &mut extensions.failover {
+                notice.can_vote = false;
             }
         }
         let header = Header { status: status::PRESENT, ..self.header() };

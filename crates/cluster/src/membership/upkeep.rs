@@ -14,6 +14,7 @@ impl Core {
         self.end_old_inquiries();
         if self.is_review_due() {
             self.review_roster();
+            self.review_rescue();
             self.review_removals();
             self.review_replacement();
             self.review_balance();

@@ -103,6 +103,12 @@ pub(super) struct Removals {
     pub returning_until: Option<Millis>,
     /// Nodes that must not return by themselves, oldest first.
     pub removed: VecDeque<NodeId>,
+    /// Digests of their names or addresses. An empty node that turns up there does not join by itself.
+    pub places: VecDeque<u64>,
+    /// The digests of the nodes that were forgotten lately. Their removal is announced only afterwards.
+    pub forgotten_places: BTreeMap<NodeId, u64>,
+    /// The member whose last answer has said that this node is removed.
+    pub reported_by: Option<NodeKey>,
     /// Nodes that were added again, and until when other members may still spread their old ban.
     pub readmitted: BTreeMap<NodeId, Millis>,
 }

@@ -58,6 +58,25 @@ impl ReplicationHistory {
         *self = ReplicationHistory::new(id);
     }
 
+    /// The earlier histories, the latest first, each with the last offset that this one shares with it.
+    #[must_use]
+    pub fn ancestors(&self) -> Vec<Position> {
+        let ended = [(self.previous, self.fork)].into_iter().chain(self.earlier);
+        let position = |(id, fork): (ReplicationId, Option<Offset>)| {
+            Some(Position { id, offset: Offset(fork?.0.checked_sub(1)?) })
+        };
+        ended.filter_map(position).collect()
+    }
+
+    /// A primary changes its ID. An ID that nothing was written under is dropped, if `is_unseen` says that no replica has it.
+    pub fn rename(&mut self, id: ReplicationId, end: Offset, is_unseen: bool) {
+        if is_unseen && self.fork.map_or(end == Offset(0), |fork| fork == end.plus(1)) {
+            self.id = id;
+        } else {
+            self.promote(id, end);
+        }
+    }
+
     /// Whether a node of this history, which still holds the bytes from `first` (an offset) up to `end`, can
     /// go on from where a replica stands that asks for the byte after `asked.offset`.
     ///

@@ -19,6 +19,8 @@ pub enum SyncState {
     Lagging,
     /// Its disk hangs, fails or is full. A disk that is only slow does not count.
     BadDisk,
+    /// Its AOF has no base yet, so a restart would bring back older data.
+    IncompleteAof,
 }
 
 impl SyncState {
@@ -30,13 +32,15 @@ impl SyncState {
             SyncState::Disconnected => "disconnected",
             SyncState::Lagging => "lagging",
             SyncState::BadDisk => "bad-disk",
+            SyncState::IncompleteAof => "incomplete-aof",
         }
     }
 
     /// The state with this word.
     #[must_use]
     pub fn named(name: &str) -> Option<SyncState> {
-        [SyncState::InSync, SyncState::Disconnected, SyncState::Lagging, SyncState::BadDisk]
+        use SyncState::{BadDisk, Disconnected, InSync, IncompleteAof, Lagging};
+        [InSync, Disconnected, Lagging, BadDisk, IncompleteAof]
             .into_iter()
             .find(|state| state.name() == name)
     }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use larder_base::replication::{Offset, ReplicationId};
 
+use super::era::{Era, Version};
 use crate::node_id::NodeId;
 
 /// The server at the other end of a replication link.
@@ -32,7 +33,7 @@ impl Source {
     }
 }
 
-/// The reply to `REPLCONF larder-node`, a simple string: `NODE <node id> <replication id> <restart offset or ->`.
+/// The reply to `REPLCONF larder-node`, a simple string: `NODE <node id> <replication id> <restart offset or -> FORKS [<era>:<offset> ...]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrimaryDescription {
     /// Its node ID.
@@ -41,6 +42,35 @@ pub struct PrimaryDescription {
     pub history: ReplicationId,
     /// The offset of the data that it started with. `None` if it became primary while it was running.
     pub restarted_at: Option<Offset>,
+    /// Where its history has left earlier ones. Releases before 0.6 do not say.
+    pub forks: Option<Forks>,
+}
+
+/// The last version of an earlier era that a history contains.
+pub type Fork = Version;
+
+/// The forks that a primary remembers, the latest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Forks([Option<Fork>; 4]);
+
+impl Forks {
+    /// Whether the primary's history contains a copy of an earlier era.
+    #[must_use]
+    pub fn contain(&self, copy: Version) -> bool {
+        self.0.iter().flatten().any(|fork| fork.era == copy.era && copy.offset <= fork.offset)
+    }
+}
+
+impl FromIterator<Fork> for Forks {
+    fn from_iter<I: IntoIterator<Item = Fork>>(forks: I) -> Forks {
+        let mut forks = forks.into_iter().fuse();
+        Forks(std::array::from_fn(|_| forks.next()))
+    }
+}
+
+fn parse_fork(word: &[u8]) -> Option<Fork> {
+    let (era, offset) = str::from_utf8(word).ok()?.split_once(':')?;
+    Some(Fork { era: Era(u64::from_str_radix(era, 16).ok()?), offset: offset.parse().ok()? })
 }
 
 impl PrimaryDescription {
@@ -54,7 +84,8 @@ impl PrimaryDescription {
             b"-" => None,
             offset => Some(Offset::parse(offset)?),
         };
-        Some(PrimaryDescription { node, history, restarted_at })
+        let forks = (words.next() == Some(b"FORKS")).then(|| words.map_while(parse_fork).collect());
+        Some(PrimaryDescription { node, history, restarted_at, forks })
     }
 }
 
@@ -62,9 +93,12 @@ impl fmt::Display for PrimaryDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "NODE {} {} ", self.node, self.history)?;
         match self.restarted_at {
-            Some(offset) => offset.fmt(f),
-            None => f.write_str("-"),
+            Some(offset) => offset.fmt(f)?,
+            None => f.write_str("-")?,
         }
+        let Some(Forks(forks)) = self.forks else { return Ok(()) };
+        f.write_str(" FORKS")?;
+        forks.iter().flatten().try_for_each(|fork| write!(f, " {:x}:{}", fork.era.0, fork.offset))
     }
 }
 
@@ -81,12 +115,14 @@ mod tests {
             seed: u64,
             bits: [u8; 20],
             offset: Option<u32>,
+            forks: Option<Vec<(u64, u64)>>,
             cut in 0..87usize,
         ) {
             let description = PrimaryDescription {
                 node: NodeId::random(&mut Rng::new(seed)),
                 history: ReplicationId::from_bits(bits),
                 restarted_at: offset.map(|offset| Offset(offset.into())),
+                forks: forks.map(|all| all.into_iter().map(|(era, offset)| Fork { era: Era(era), offset }).collect()),
             };
             let text = description.to_string();
             prop_assert_eq!(PrimaryDescription::parse(text.as_bytes()), Some(description));

@@ -154,7 +154,8 @@ impl Agent {
         let roster = self.saved.roster.as_ref()?;
         let lacks = match roster.founding == theirs.founding {
             true => theirs.number < roster.number && theirs.is_active,
-            false => roster.is_active() && !theirs.is_active,
+            false if theirs.is_active => (1..roster.number).contains(&theirs.number),
+            false => roster.is_active(),
         };
         lacks.then(|| Message::Chosen(Arc::clone(roster)))
     }
@@ -239,6 +240,7 @@ impl Agent {
     #[must_use]
     pub fn next_step(&self) -> Option<Millis> {
         let is_busy = self.deciding.is_busy
+            || self.deciding.holds_value()
             || self.standing.as_ref().is_some_and(Standing::is_due)
             || self.is_securing();
         let soon = is_busy.then(|| self.facts.now.saturating_add(HURRY_MS));
@@ -288,6 +290,12 @@ impl Agent {
     #[must_use]
     pub const fn member(&self) -> Member {
         Member { node: self.me, life: self.saved.life.id }
+    }
+
+    /// Whether this process has asked for its present term. Otherwise it may lack the data for which that term was given.
+    #[must_use]
+    pub fn has_asked_for_term(&self) -> bool {
+        self.entry().is_some_and(|entry| entry.process == self.process)
     }
 
     /// Whether this node holds every acknowledged write of its shard.
@@ -349,12 +357,22 @@ impl Agent {
         }
     }
 
+    /// Whether a roster has a keeper of the present one, and so cannot be that of another cluster.
+    #[must_use]
+    pub fn shares_keeper_with(&self, other: &Roster) -> bool {
+        self.roster().is_some_and(|own| own.keepers.iter().any(|id| other.keepers.contains(id)))
+    }
+
     /// Another node has sent a roster.
     fn offered(&mut self, roster: Arc<Roster>) {
         let own = self.stamp();
         let is_wanted = match own.founding == roster.founding {
             true => own.is_active && roster.number > own.number,
-            false => !own.is_active && roster.is_active() && roster.number > own.number,
+            // This node has missed a rescue.
+            false if own.is_active => {
+                roster.number > own.number && self.shares_keeper_with(&roster)
+            }
+            false => roster.is_active() && roster.number > own.number,
         };
         if is_wanted {
             self.learn(roster);

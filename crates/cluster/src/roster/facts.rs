@@ -31,6 +31,8 @@ pub struct Facts {
     pub is_fit: bool,
     /// It may replace its primary without an operator's command.
     pub may_stand: bool,
+    /// The nodes among [`Agent::deposed`](super::Agent::deposed) whose lease no longer rests on this node.
+    pub ungranted: Vec<NodeId>,
     /// A change that the node wants, beside those that the agent makes by itself.
     pub request: Option<Request>,
 }

@@ -35,6 +35,19 @@ pub(crate) enum Flaw {
     SoleMemberIsNotedUnsynced,
     LastDropPrecedesNote,
     SyncEndsBeforeJoinerKnows,
+    // The variants below concern clusters with keepers outside of no-loss mode.
+    SuccessorIgnoresLease,
+    PauseEndsUnconfirmed,
+    ReplacedNodeIsNotTold,
+    RescueForgetsSilentNodes,
+    AppointedNodeSkipsComparison,
+    LostMajorityIsNotReported,
+    OffsetsAloneDecide,
+    LostWritesAreJudgedByFlags,
+    CandidatesOutbidEachOther,
+    PauseEndsBeforeDecision,
+    AbandonedProposalLingers,
+    IncompleteAofCounts,
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ mod keepers;
 mod large;
 mod no_loss;
 mod node;
+mod promises;
 mod replication;
 mod restarts;
 mod scenarios;

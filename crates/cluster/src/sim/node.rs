@@ -195,6 +195,7 @@ impl SimNode {
                 .disk_fault_since
                 .filter(|_| now < self.disk_full_until)
                 .map(|since| now - since),
+            ..DataReport::default()
         }
     }
 

@@ -407,7 +407,7 @@ impl World {
                 self.nodes[node].follows = Some(host);
                 self.nodes[node].link_up = false;
             }
-            Action::BecomePrimary => {
+            Action::BecomePrimary { .. } => {
                 let this = &mut self.nodes[node];
                 this.follows = None;
                 this.link_up = false;
@@ -442,7 +442,10 @@ impl World {
             }
             Action::ResumeWrites => self.nodes[node].paused_until = None,
             Action::Route(table) => self.nodes[node].table = table,
-            Action::Obey(_) | Action::AwaitOffset(_) | Action::Deliver { .. } => {}
+            Action::Obey(_)
+            | Action::NameHistory(_)
+            | Action::AwaitOffset(_)
+            | Action::Deliver { .. } => {}
             Action::Log(level, line) => {
                 if level >= LogLevel::Notice {
                     self.log(node, &line);

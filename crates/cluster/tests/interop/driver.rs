@@ -184,7 +184,8 @@ impl Node {
                 self.data.source.clone_from(&self.source);
                 self.replication = None;
             }
-            Action::BecomePrimary => {
+            Action::NameHistory(_) => {}
+            Action::BecomePrimary { .. } => {
                 self.source = None;
                 self.replication = None;
             }

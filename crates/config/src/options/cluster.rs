@@ -88,6 +88,12 @@ pub(super) static ROWS: &[Row] = &[
         "Milliseconds without a change in the cluster before each step of balancing.",
     ),
     Row::new(
+        "cluster-witness",
+        Kind::Bool,
+        "no",
+        "This node only votes on failovers. It takes no slots and becomes no replica.",
+    ),
+    Row::new(
         "no-loss-copies",
         Kind::Integer(1, INT),
         "1",

@@ -16,6 +16,7 @@ const OF_MACHINE: &[&str] = &[
     "cluster-replica-no-failover",
     "cluster-secret",
     "cluster-seeds",
+    "cluster-witness",
     "daemonize",
     "enable-debug-command",
     "enable-protected-configs",

@@ -284,12 +284,12 @@ impl Bus {
     /// Ends a pause that is over, and lets the core know of an offset that it waits for.
     fn keep_up(&mut self) {
         let paused_until = self.server.cluster().paused_until.load(Ordering::Relaxed);
-        if paused_until != 0 && paused_until <= now().0 {
+        if paused_until != 0 && paused_until <= self.server.cluster().clock().0 {
             self.server.cluster().paused_until.store(0, Ordering::Relaxed);
             self.server.refresh_pause();
         }
         let drains_until = self.server.cluster().drains_until.load(Ordering::Relaxed);
-        if drains_until != 0 && drains_until <= now().0 {
+        if drains_until != 0 && drains_until <= self.server.cluster().clock().0 {
             hold_pops(&*self.server, None);
         }
         let awaited = &self.server.cluster().awaited_offset;
@@ -397,7 +397,10 @@ impl Bus {
     fn execute(&mut self, action: Action) {
         let may_change_role = matches!(
             action,
-            Action::BecomePrimary | Action::Follow { .. } | Action::Obey(_) | Action::Route(_)
+            Action::BecomePrimary { .. }
+                | Action::Follow { .. }
+                | Action::Obey(_)
+                | Action::Route(_)
         );
         if !(may_change_role && self.server.is_replica()) {
             return self.carry_out(action);
@@ -411,7 +414,7 @@ impl Bus {
     fn carry_out(&mut self, action: Action) {
         let server = Arc::clone(&self.server);
         self.next_table.install_before(&*server, &action);
-        if matches!(action, Action::Follow { .. } | Action::BecomePrimary) {
+        if matches!(action, Action::Follow { .. } | Action::BecomePrimary { .. }) {
             stretch(Passing::RoleChange);
         }
         let wall_time =
@@ -433,7 +436,8 @@ impl Bus {
             Action::Close(link) => self.close(link),
             Action::Send { link, frame } => self.send(link, frame),
             Action::Follow { host, port, .. } => follow(&*server, Primary { host, port }),
-            Action::BecomePrimary => roles::drain_and_lead(&*server),
+            Action::BecomePrimary { history } => roles::drain_and_lead(&*server, history),
+            Action::NameHistory(id) => server.node().exclusively(|_| roles::name(&*server, id)),
             Action::Obey(orders) => no_loss::obey(&*server, orders),
             Action::DeleteSlots(gone) => {
                 let theirs = Arc::clone(&server);
@@ -453,17 +457,16 @@ impl Bus {
                 server.receive_settings(*from.as_bytes(), bytes);
             }
             Action::Drain { until } => {
-                hold_pops(&*server, Some(wall_time(until)));
+                hold_pops(&*server, Some(until));
                 release_replies(&*server, wall_time(until));
             }
             Action::PauseWrites { until } => {
-                let until = wall_time(until);
                 // In the exclusive section: no write is between its judgement and its end.
                 server.node().exclusively(|_| {
                     server.cluster().paused_until.store(until.0, Ordering::Relaxed);
                     server.refresh_pause();
                 });
-                release_replies(&*server, until);
+                release_replies(&*server, wall_time(until));
                 self.events.push(Event::Data(report(&*server)));
             }
             Action::ResumeWrites => {

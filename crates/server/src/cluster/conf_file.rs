@@ -8,6 +8,8 @@
 //!   replacement, and moving a slot is several such changes.
 //! - On a slow disk, a change that must outlive a power cut extends the chain. That takes one sync instead of two, and a failover waits for
 //!   several such changes in a row. A change that nothing waits for is not synced at first, because the next vote would wait behind it.
+//! - A full disk has no room for a replacement. The file is therefore filled with zeros in advance, and the chain overwrites them. That
+//!   lets the node vote, which may be what its shard needs for a failover.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Read};
@@ -19,6 +21,7 @@ use larder_cluster::membership::Lasting;
 use larder_persist::crc64::Crc64;
 
 use crate::config::folder::{Draft, SHARED, sync_parent};
+use crate::durability::files::is_disk_full;
 use crate::system::clock::Instant;
 
 /// The extension that the second file adds to the name.
@@ -28,6 +31,9 @@ const SLOW_SYNC: Duration = Duration::from_millis(400);
 /// A longer chain is ended by a replacement, however slow the disk is.
 const CHAIN_BYTES_MAX: u64 = 4 << 20;
 
+/// The room that the second file keeps for a full disk. It takes some hundred texts of a small cluster.
+const RESERVED_BYTES: u64 = 256 << 10;
+
 /// The locked nodes.conf of this process.
 pub struct ConfFile {
     path: PathBuf,
@@ -36,11 +42,24 @@ pub struct ConfFile {
     newest: Option<File>,
     /// The part of the second file that must not be overwritten.
     chain: Chain,
-    /// nodes.conf and the names of both files are synced, so a synced chain survives a power cut.
-    is_anchored: bool,
+    /// How much of the second file may hold texts.
+    used_bytes: u64,
+    anchor: Anchor,
     is_slow: bool,
+    /// The last replacement has found the disk full.
+    is_full: bool,
     /// The text behind the chain is yet to be synced.
     has_deferred: bool,
+}
+
+/// What is known about nodes.conf, at which the chain begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Anchor {
+    /// It and the names of both files are synced, so a synced chain survives a power cut.
+    Synced,
+    Unsynced,
+    /// A failure may or may not have ended the chain, so the next save must be a replacement.
+    Unknown,
 }
 
 /// The end of a chain of texts.
@@ -78,13 +97,16 @@ impl ConfFile {
         file.read_to_string(&mut text).map_err(|error| format!("Can't read {shown}: {error}"))?;
         let (chain, newer) = newer_text(&path, &text);
         let newest = OpenOptions::new().write(true).open(path.with_added_extension(NEWEST)).ok();
+        let used_bytes = newest.as_ref().and_then(|it| it.metadata().ok()).map_or(0, |it| it.len());
         let conf = ConfFile {
             path,
             locked: file,
             newest,
             chain,
-            is_anchored: false,
+            used_bytes,
+            anchor: Anchor::Unsynced,
             is_slow: false,
+            is_full: false,
             has_deferred: false,
         };
         Ok((conf, newer.or_else(|| (!text.is_empty()).then_some(text))))
@@ -106,8 +128,13 @@ impl ConfFile {
         self.chain.bytes > 0 || self.has_deferred
     }
 
+    /// Whether the disk had no room for the last replacement.
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
     fn may_extend(&self) -> bool {
-        self.is_slow && self.is_anchored && self.chain.bytes < CHAIN_BYTES_MAX
+        self.is_slow && self.anchor == Anchor::Synced && self.chain.bytes < CHAIN_BYTES_MAX
     }
 
     /// Like [`ConfFile::save`], for a text that nothing waits for. A slow disk syncs it only with a later one.
@@ -127,13 +154,16 @@ impl ConfFile {
     /// # Errors
     /// The system's. A start then finds this text or the one before.
     pub fn save(&mut self, text: &str, lasting: Lasting) -> io::Result<()> {
-        match lasting {
-            // A replacement that has failed may or may not have ended the chain.
-            _ if self.is_behind() && !self.is_anchored => self.replace(text),
+        let result = match lasting {
+            _ if self.is_behind() && self.anchor != Anchor::Synced => self.replace(text),
             Lasting::Process => self.write_newest(text).map(drop),
             Lasting::File if !self.is_behind() => self.write(text, false),
             Lasting::File | Lasting::PowerCut if self.may_extend() => self.extend_chain(text),
             Lasting::File | Lasting::PowerCut => self.replace(text),
+        };
+        match result {
+            Err(_) if self.is_full && self.anchor != Anchor::Unknown => self.extend_chain(text),
+            result => result,
         }
     }
 
@@ -170,41 +200,68 @@ impl ConfFile {
         let (Chain { bytes: start, sum: before }, sum) = (self.chain, sum_of(text));
         let record = format!("{before:016x} {sum:016x} {}\n{text}", text.len());
         // What a longer text has left behind this one is not read.
+        let bytes = start + record.len() as u64;
+        self.used_bytes = self.used_bytes.max(bytes);
         self.newest()?.write_all_at(record.as_bytes(), start)?;
-        Ok(Chain { bytes: start + record.len() as u64, sum })
+        Ok(Chain { bytes, sum })
     }
 
     fn extend_chain(&mut self, text: &str) -> io::Result<()> {
-        // After a failed sync the state of the file is unknown, so the next save must be a replacement.
-        self.is_anchored = false;
+        if std::mem::replace(&mut self.anchor, Anchor::Unknown) == Anchor::Unsynced {
+            self.locked.sync_all()?;
+            sync_parent(&self.path)?;
+        }
         let (chain, begun) = (self.write_newest(text)?, Instant::now());
         self.newest()?.sync_data()?;
-        (self.chain, self.is_anchored, self.is_slow) = (chain, true, begun.elapsed() >= SLOW_SYNC);
+        (self.chain, self.anchor, self.is_slow) =
+            (chain, Anchor::Synced, begun.elapsed() >= SLOW_SYNC);
         Ok(())
     }
 
     fn write(&mut self, text: &str, synced: bool) -> io::Result<()> {
-        self.is_anchored = false;
         let beside = self.path.with_added_extension(format!("tmp-{}", std::process::id()));
-        let draft = Draft::write(&beside, SHARED, text.as_bytes())?;
-        if synced {
-            let begun = Instant::now();
-            draft.file().sync_all()?;
-            self.is_slow = begun.elapsed() >= SLOW_SYNC;
-            self.newest()?;
-        }
-        // It is locked before it gets its name, so that no other process finds it unlocked.
-        draft.file().lock()?;
+        let draft = self.draft(&beside, text, synced);
+        self.is_full = draft.as_ref().is_err_and(is_disk_full);
+        let draft = draft?;
+        self.anchor = Anchor::Unknown;
         self.locked = draft.rename(&self.path)?;
         if synced {
             sync_parent(&self.path)?;
         }
         // Only now, because a power cut could have undone the renaming. It must not stay: nodes.conf may get an earlier text again.
-        if let Some(newest) = &self.newest {
-            newest.set_len(0)?;
-        }
+        self.clear_newest()?;
         self.chain = Chain { bytes: 0, sum: sum_of(text) };
-        (self.is_anchored, self.has_deferred) = (synced, false);
+        self.anchor = if synced { Anchor::Synced } else { Anchor::Unsynced };
+        self.has_deferred = false;
+        Ok(())
+    }
+
+    fn draft<'p>(&mut self, beside: &'p Path, text: &str, synced: bool) -> io::Result<Draft<'p>> {
+        let draft = Draft::write(beside, SHARED, text.as_bytes())?;
+        if synced {
+            let begun = Instant::now();
+            draft.file().sync_all()?;
+            self.is_slow = begun.elapsed() >= SLOW_SYNC;
+        }
+        self.newest()?;
+        // It is locked before it gets its name, so that no other process finds it unlocked.
+        draft.file().lock()?;
+        Ok(draft)
+    }
+
+    /// Overwrites the texts of the second file with zeros, and reserves its room.
+    fn clear_newest(&mut self) -> io::Result<()> {
+        let zeros =
+            |bytes: u64| usize::try_from(bytes).map(|len| vec![0; len]).map_err(io::Error::other);
+        let used_bytes = self.used_bytes;
+        let file = self.newest()?;
+        let len = file.metadata()?.len();
+        file.write_all_at(&zeros(used_bytes.min(len))?, 0)?;
+        if len < RESERVED_BYTES {
+            // The next replacement tries again.
+            let _ = file.write_all_at(&zeros(RESERVED_BYTES - len)?, len);
+        }
+        self.used_bytes = 0;
         Ok(())
     }
 }
@@ -309,7 +366,8 @@ mod tests {
             assert_eq!(std::fs::read_to_string(&path).unwrap(), "first\n");
             drop(file);
             let bytes = std::fs::read(&newest).unwrap();
-            for cut in 0..=bytes.len() {
+            assert_eq!(bytes.len() as u64, RESERVED_BYTES);
+            for cut in 0..=bytes.iter().position(|byte| *byte == 0).unwrap() {
                 std::fs::write(&newest, &bytes[..cut]).unwrap();
                 let last = ends.iter().rfind(|(end, _)| *end <= cut as u64).unwrap().1;
                 assert_eq!(read(&path).as_deref(), Some(last));
@@ -318,9 +376,9 @@ mod tests {
             let (mut file, _) = ConfFile::open(path.clone()).unwrap();
             assert!(file.is_behind());
             file.save("caught up\n", Lasting::File).unwrap();
-            assert!(file.is_anchored && !file.is_behind());
+            assert!(file.anchor == Anchor::Synced && !file.is_behind());
             assert_eq!(std::fs::read_to_string(&path).unwrap(), "caught up\n");
-            assert_eq!(std::fs::read(&newest).unwrap(), b"");
+            assert!(std::fs::read(&newest).unwrap().iter().all(|byte| *byte == 0));
 
             file.expect_slow_sync();
             file.save_in_time("suspected\n", Lasting::PowerCut).unwrap();

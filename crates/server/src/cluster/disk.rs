@@ -10,9 +10,25 @@ use super::host::ClusterHost;
 use super::settings::syncs_every_write;
 use crate::durability::aof_log::wake_waiting;
 use crate::system::clock::now;
+use larder_cluster::policy::{self, Disk};
+use larder_cluster::timers::Timers;
 
-/// A disk that takes less for nodes.conf, and shows no other sign of a fault, may only be slow.
-const SLOW_MS_MAX: i64 = 3000;
+fn state(server: &dyn ClusterHost) -> Disk {
+    let (has_save_failed, saving_ms) = server.cluster().saver.trouble();
+    let stalled_ms = server.cluster().saving.lasts(0);
+    Disk { fault_ms: fault_ms(server), saving_ms, has_save_failed, stalled_ms }
+}
+
+fn timers(server: &dyn ClusterHost) -> Timers {
+    Timers::new(server.node().config().cluster_node_timeout)
+}
+
+/// Whether nodes.conf or the AOF has found the disk full.
+pub(super) fn is_full(server: &dyn ClusterHost) -> bool {
+    let durability = server.durability();
+    server.cluster().saver.is_disk_full()
+        || durability.gate.is_failing() && durability.aof.status().is_disk_full
+}
 
 /// For how many milliseconds the disk has kept writes from being acknowledged.
 pub(super) fn fault_ms(server: &dyn ClusterHost) -> Option<i64> {
@@ -25,8 +41,7 @@ pub(super) fn fault_ms(server: &dyn ClusterHost) -> Option<i64> {
 
 /// Whether nodes.conf cannot be written, or not in time for an election.
 pub(super) fn cannot_save(server: &dyn ClusterHost) -> bool {
-    let timeout = server.node().config().cluster_node_timeout;
-    server.cluster().saver.is_stuck(timeout.cast_signed().max(SLOW_MS_MAX))
+    state(server).cannot_save(timers(server))
 }
 
 /// Whether this replica is in sync; `None` on a primary, and outside a cluster.
@@ -36,40 +51,37 @@ pub fn sync_state(server: &dyn ClusterHost) -> Option<SyncState> {
     Some(if cannot_save(server) { SyncState::BadDisk } else { state })
 }
 
-/// Keeps the marker that lets this replica revive its shard after a restart. The bus thread cannot do that, because it may be waiting
+/// Keeps the marker that lets this node revive its shard after a restart. The bus thread cannot do that, because it may be waiting
 /// for the same disk.
 pub fn review_marker(server: &dyn ClusterHost) {
     let cluster = server.cluster();
     let has_aof = server.durability().durable().is_some() && !server.durability().gate.is_failing();
-    match sync_state(server).filter(|_| has_aof && cluster.has_keepers()) {
-        // Only the keepers know whether the primary goes on without this replica.
-        Some(SyncState::Disconnected) => {}
-        state => cluster.saver.set_marker(state == Some(SyncState::InSync)),
+    if let Some(wanted) = policy::wants_marker(sync_state(server), has_aof && cluster.has_keepers())
+    {
+        cluster.saver.set_marker(wanted);
     }
 }
 
 /// Whether the disk has failed so recently that a replica may still be about to take over.
 #[cold]
 pub fn expects_handover(server: &dyn ClusterHost) -> bool {
-    /// A handover begins after two thirds of the node timeout, and at least 2 s.
-    const WAIT_MS_MIN: u64 = 3000;
-    let (table, timeout) = (server.cluster().table(), server.node().config().cluster_node_timeout);
+    let table = server.cluster().table();
     let own = table.myself().map(|node| node.id);
     own.is_some()
         && table.nodes.iter().any(|node| node.primary == own && !node.is_failed)
-        && fault_ms(server).is_some_and(|ms| ms.unsigned_abs() < timeout.max(WAIT_MS_MIN))
+        && state(server).may_cause_handover(timers(server))
 }
 
 /// Whether writes run although the disk fails, because the replica that is about to take over keeps them. They must not if their
 /// replies would wait for this node's disk, since their clients would then never learn the outcome.
 pub fn relies_on_replica(server: &dyn ClusterHost) -> bool {
     server.engine().restrictions.has(Restriction::Draining)
-        && server.cluster().is_draining(now())
+        && server.cluster().is_draining()
         && !syncs_every_write(&server.node().config())
         && !server.durability().gate.needs_disk()
 }
 
-/// Makes new blocking pops wait until then; `None` ends that.
+/// Makes new blocking pops wait until that moment of the core's clock; `None` ends that.
 pub fn hold_pops(server: &dyn ClusterHost, until: Option<Millis>) {
     server.cluster().drains_until.store(until.map_or(0, Millis::get), Ordering::Relaxed);
     server.engine().restrictions.set(Restriction::Draining, until.is_some());
@@ -85,11 +97,7 @@ pub(super) fn release_replies(server: &dyn ClusterHost, until: Millis) {
 /// Whether this node has dropped out of its cluster because it cannot save nodes.conf. It learns of
 /// no failover meanwhile, so its clients must go to another node.
 pub fn has_dropped_out(server: &dyn ClusterHost) -> bool {
-    const FAULTY_MS_MAX: i64 = 200;
-    let cluster = server.cluster();
-    cluster
-        .saving
-        .lasts(FAULTY_MS_MAX)
-        .is_some_and(|ms| ms >= SLOW_MS_MAX || fault_ms(server).is_some())
-        && !cluster.is_before_deadline(now())
+    // Requests ask this, so a bus that is not saving is answered without a lock.
+    server.cluster().saving.lasts(0).is_some()
+        && state(server).has_dropped_out(server.cluster().is_before_deadline(now()))
 }

@@ -66,8 +66,8 @@ use larder_cluster::SlotSet;
 use larder_cluster::membership::{
     Command, CommandError, Core, Event, LinkId, Query, SlotChange, SyncRefusal, Value,
 };
-use larder_cluster::routing::{ClusterState, DownReason, Role, RoutingTable};
-use larder_cluster::{SlotImport, fence};
+use larder_cluster::routing::{ClusterState, Role, RoutingTable};
+use larder_cluster::{SlotImport, fence, policy};
 use larder_config::Config;
 use larder_forward::line::Line;
 use larder_net::Mailbox;
@@ -118,7 +118,7 @@ pub struct Cluster {
     deadline: AtomicI64,
     /// A client's write has been admitted since the start.
     written: AtomicBool,
-    /// Writes are paused for a failover up to this moment of the system's clock.
+    /// Writes are paused for a failover up to this moment of the core's clock.
     paused_until: AtomicI64,
     /// Blocking pops wait up to this moment.
     drains_until: AtomicI64,
@@ -231,10 +231,8 @@ impl Cluster {
     pub fn is_waking(&self) -> bool {
         let states = [self.table().state, self.newest.read().state];
         // The bus thread replaces a deadline that has passed as soon as it runs.
-        let is_unnoticed =
-            states == [ClusterState::Ok; 2] && self.deadline.load(Ordering::Relaxed) != i64::MIN;
-        (is_unnoticed || states.contains(&ClusterState::Down(DownReason::StoodStill)))
-            && self.saving.lasts(1000).is_none()
+        let is_noticed = self.deadline.load(Ordering::Relaxed) == i64::MIN;
+        policy::is_waking(states, is_noticed, self.saving.lasts(0))
     }
 
     /// See [`Core::may_hold_lost_writes`].
@@ -260,15 +258,14 @@ impl Cluster {
             *self.newest.write() = Arc::clone(&newest);
             self.open.retain(&own);
         }
-        // Writes that ran just before a demotion are lost, and must not be acknowledged.
-        let is_demoted = newest.role != Role::Primary && self.table.read().role == Role::Primary;
+        let installed = self.table();
         // The system's clock is read first, so that a pause between the two readings makes the deadline earlier.
         let moment = now();
-        let left = core.deadline().since(self.clock());
+        let left =
+            policy::time_left_ms([&installed.role, &newest.role], core.deadline(), self.clock());
         // A worker compares with the time that it read before its request, which may be any time ago. So a deadline that
         // has passed must lie before every such reading, and not merely before this one.
-        let deadline =
-            if is_demoted || left <= 0 { i64::MIN } else { moment.saturating_add(left).0 };
+        let deadline = left.map_or(i64::MIN, |ms| moment.saturating_add(ms).0);
         self.deadline.store(deadline, Ordering::Relaxed);
         // After the deadline, which must refuse the writes that were held until it passed.
         self.holds_writes.store(core.holds_writes(), Ordering::Release);
@@ -292,12 +289,18 @@ impl Cluster {
 
     /// Whether a failover by hand, or the last step of a move of slots, holds writes back.
     pub fn pauses_writes(&self, now: Millis) -> bool {
-        now.0 < self.paused_until.load(Ordering::Relaxed) || self.slot_jobs.pauses_writes(now)
+        self.is_before(&self.paused_until) || self.slot_jobs.pauses_writes(now)
     }
 
     /// Whether blocking pops wait for a handover that is about to begin.
-    pub fn is_draining(&self, now: Millis) -> bool {
-        now.0 < self.drains_until.load(Ordering::Relaxed)
+    pub fn is_draining(&self) -> bool {
+        self.is_before(&self.drains_until)
+    }
+
+    /// Zero stands for no moment, and saves the reading of the clock.
+    fn is_before(&self, moment: &AtomicI64) -> bool {
+        let moment = moment.load(Ordering::Relaxed);
+        moment != 0 && self.clock().0 < moment
     }
 
     /// Whether writes wait because this primary may be taken for crashed. Unlike a pause, this promises no final offset.

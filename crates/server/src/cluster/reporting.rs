@@ -90,12 +90,14 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         (source, state.synced, state.link == LinkState::Connected, state.history.id, loaded)
     };
     let is_replica = source.is_some();
+    let ancestors = server.replication().state().history.ancestors();
+    let aof = server.durability().aof.status();
     let reached = {
         let state = server.replication().state();
         if state.link == LinkState::Handshake { Some(uptime_ms()) } else { state.handshake_ended }
     };
     let heard = server.replication().heard.load(Ordering::Relaxed);
-    let silent_ms = now().since(Millis(heard)).max(0);
+    let silent_ms = uptime_ms().since(Millis(heard)).max(0);
     let offset = match (is_replica, synced) {
         (true, false) => 0,
         // Other kinds of primaries send their first full sync at offset 0, which would mean that there is no data.
@@ -107,6 +109,7 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         slots_with_keys,
         offset,
         history: Some(history),
+        ancestors,
         loaded,
         written: cluster.written.load(Ordering::Relaxed),
         source,
@@ -119,6 +122,8 @@ pub(super) fn report(server: &dyn ClusterHost) -> DataReport {
         syncs: syncs_every_write(&server.node().config())
             && (is_replica || server.durability().durable().is_some()),
         has_aof: server.durability().durable().is_some(),
+        lacks_aof_base: aof.on && aof.begins,
+        is_disk_full: super::disk::is_full(server),
         disk_fault_ms: super::disk::fault_ms(server),
         replicas_keep_up: server.replication().replicas.all_keep_up(),
         has_unreplicated_writes,

@@ -40,6 +40,7 @@ struct State {
     /// The bus waits for `unsaved`, or for a text that it has replaced.
     is_awaited: bool,
     is_disk_slow: bool,
+    is_disk_full: bool,
     has_failed: bool,
     wants_marker: bool,
     is_ending: bool,
@@ -81,9 +82,11 @@ impl Saver {
         let Some(text) = state.saved.clone().filter(|_| conf.is_behind()) else {
             return self.changed.wait(state);
         };
-        if self.changed.wait_for(state, QUIET).timed_out() && state.unsaved.is_none() {
+        let pause = if state.is_disk_full { RETRY } else { QUIET };
+        if self.changed.wait_for(state, pause).timed_out() && state.unsaved.is_none() {
             // The text stays in the second file, so after a failure it is enough to try again later.
             let _ = MutexGuard::unlocked(state, || conf.replace(&text));
+            state.is_disk_full = conf.is_full();
         }
     }
 
@@ -108,7 +111,7 @@ impl Saver {
             }
             result.is_ok()
         });
-        state.has_failed = !is_saved;
+        (state.has_failed, state.is_disk_full) = (!is_saved, conf.is_full());
         state.unsaved.take_if(|(newest, _)| is_saved && Arc::ptr_eq(newest, &text));
         if is_saved {
             state.saved = Some(text);
@@ -133,9 +136,14 @@ impl Saver {
         state.unsaved.is_none()
     }
 
-    /// Whether the last attempt has failed, or the present one has already taken so many milliseconds.
-    pub fn is_stuck(&self, ms: i64) -> bool {
-        self.state.lock().has_failed || self.writing.lasts(ms).is_some()
+    /// Whether the last attempt has failed, and for how many milliseconds the present one has run.
+    pub fn trouble(&self) -> (bool, Option<i64>) {
+        (self.state.lock().has_failed, self.writing.lasts(0))
+    }
+
+    /// Whether the last text had to go into the room that the second file has reserved.
+    pub fn is_disk_full(&self) -> bool {
+        self.state.lock().is_disk_full
     }
 
     pub fn has_marker(&self) -> bool {

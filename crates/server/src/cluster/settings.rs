@@ -115,6 +115,7 @@ fn upkeep(config: &Config) -> UpkeepSettings {
         bus_port: seed.bus_port.unwrap_or(own_port),
     };
     UpkeepSettings {
+        is_witness: config.cluster_witness,
         balance: config.cluster_balance,
         balance_delay_ms: config.cluster_balance_delay,
         seeds: seeds.map(seed).collect(),

@@ -33,6 +33,7 @@ use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::{aof_base, rdb_file};
 use crate::replication::history::keep_history;
 use crate::replication::lag::Lag;
+use crate::system::clock::uptime_ms;
 use crate::system::clock::{Instant, now};
 use crate::system::log::notice;
 use crate::system::thread_priority::{Share, give_way};
@@ -555,7 +556,7 @@ impl<'s> Export<'s> {
             return End::failed("The target node is too slow (memory-headroom)");
         }
         let behind = self.server.engine().journal.end().since(from);
-        match self.lag.is_too_long(self.server.node(), behind, now()) {
+        match self.lag.is_too_long(self.server.node(), behind, uptime_ms()) {
             true => End::failed("The target node is too slow (client-output-buffer-limit replica)"),
             false => Ok(()),
         }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::replication::primary::LinkState;
 use crate::server::Server;
-use crate::system::clock::Instant;
+use crate::system::clock::{Instant, now};
 
 /// The node timeouts in which a failover ends, even if its first election fails.
 const FAILOVER_TIMEOUTS: u32 = 5;
@@ -127,6 +127,10 @@ fn of_primary(server: &Server) -> Result<(), &'static str> {
     if server.cluster.is_on() && !(0..).map_while(Slot::new).any(|slot| table.is_own(slot)) {
         return Err("This node has no slots.");
     }
+    // A primary that hands over gives its lease up, and must keep its clients until the drain.
+    if !server.cluster.is_before_deadline(now()) && !server.cluster.pauses_writes(now()) {
+        return Err("This primary has no lease: a majority has not confirmed its role in time.");
+    }
     Ok(())
 }
 
@@ -169,6 +173,7 @@ fn explain(reason: DownReason) -> &'static str {
         DownReason::Minority => {
             "This node cannot reach a majority of the primaries, or of the keepers."
         }
+        DownReason::Removed => REMOVED,
         DownReason::Unconfirmed => "This primary cannot get its writes confirmed.",
         DownReason::LostData => "This node has lost data, and waits for a replica to take over.",
     }

@@ -20,6 +20,14 @@ pub const NO_LOSS: &[Metric] = &[
         let me = s.server.cluster.table().myself().map(|node| node.id);
         of_roster(s, |roster| Count(me.is_some_and(|me| roster.keepers.contains(&me)).into()))
     }),
+    Metric::gauge(
+        "cluster_is_witness",
+        Flag,
+        "Present if this node has cluster-witness yes.",
+        |s| {
+            if s.options.cluster_witness { Count(1) } else { Absent }
+        },
+    ),
     Metric::gauge("no_loss_enabled", Flag, "Whether the cluster is in no-loss mode.", |s| {
         of_roster(s, |roster| Count(roster.is_no_loss.into()))
     }),

@@ -11,6 +11,7 @@ use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::observe::replication_status::{Link, ReplicaStatus};
 use crate::observe::snapshot::Snapshot;
 use crate::replication::primary::LinkState;
+use crate::system::clock::uptime_ms;
 
 /// A figure that only a replica has.
 fn of_link(snapshot: &Snapshot<'_>, value: impl FnOnce(&Link) -> Value) -> Value {
@@ -25,8 +26,8 @@ fn of_sync(snapshot: &Snapshot<'_>, value: impl FnOnce([u64; 2]) -> Value) -> Va
     })
 }
 
-fn seconds_since(snapshot: &Snapshot<'_>, then: Millis) -> Value {
-    Signed(snapshot.now.since(then).max(0) / 1000)
+fn seconds_since(then: Millis) -> Value {
+    Signed(uptime_ms().since(then).max(0) / 1000)
 }
 
 fn good_replicas(snapshot: &Snapshot<'_>) -> Value {
@@ -35,7 +36,7 @@ fn good_replicas(snapshot: &Snapshot<'_>) -> Value {
     if snapshot.replication().link.is_some() || needed == 0 || lag == 0 {
         return Absent;
     }
-    Value::of(snapshot.server.replication.replicas.near(lag, snapshot.now))
+    Value::of(snapshot.server.replication.replicas.near(lag, uptime_ms()))
 }
 
 /// The role, and the link to the primary.
@@ -56,7 +57,7 @@ pub const ROLE: &[Metric] = &[
         "master_last_io_seconds_ago",
         Seconds,
         "Time since the primary last sent data; -1 while the link is down.",
-        |s| of_link(s, |link| if link.is_up() { seconds_since(s, link.heard) } else { Signed(-1) }),
+        |s| of_link(s, |link| if link.is_up() { seconds_since(link.heard) } else { Signed(-1) }),
     ),
     Metric::gauge("master_sync_in_progress", Flag, "Whether a full sync is being received.", |s| {
         of_link(s, |link| Value::flag(link.state == LinkState::Sync))
@@ -95,7 +96,7 @@ pub const ROLE: &[Metric] = &[
         "master_sync_last_io_seconds_ago",
         Seconds,
         "Time since data of the full sync last arrived.",
-        |s| of_link(s, |link| of_sync(s, |_| seconds_since(s, link.heard))),
+        |s| of_link(s, |link| of_sync(s, |_| seconds_since(link.heard))),
     ),
     Metric::gauge(
         "master_link_down_since_seconds",
@@ -104,7 +105,7 @@ pub const ROLE: &[Metric] = &[
         |s| {
             of_link(s, |link| match link.down_since {
                 _ if link.is_up() => Absent,
-                Some(then) => seconds_since(s, then),
+                Some(then) => seconds_since(then),
                 None => Signed(-1),
             })
         },

@@ -8,6 +8,7 @@ use larder_cluster::replication::{Offset, ReplicationHistory, Stage};
 
 use crate::replication::primary::{LinkState, Primary};
 use crate::server::Server;
+use crate::system::clock::uptime_ms;
 
 /// The state of replication at one moment.
 pub struct ReplicationStatus {
@@ -69,7 +70,7 @@ pub struct ReplicaStatus {
 
 impl ReplicationStatus {
     /// Copies the current state.
-    pub fn of(server: &Server, now: Millis) -> ReplicationStatus {
+    pub fn of(server: &Server) -> ReplicationStatus {
         let replication = &server.replication;
         let (link, history) = {
             let state = replication.state();
@@ -94,7 +95,7 @@ impl ReplicationStatus {
                 port: state.port,
                 stage: state.stage,
                 acked: state.acked,
-                lag_s: state.lag_s(now),
+                lag_s: state.lag_s(uptime_ms()),
                 snapshot_only: state.snapshot_only,
             }
         });

@@ -156,7 +156,7 @@ impl<'s> Snapshot<'s> {
 
     /// The state of replication.
     pub fn replication(&self) -> &ReplicationStatus {
-        self.replication.get_or_init(|| ReplicationStatus::of(self.server, self.now))
+        self.replication.get_or_init(|| ReplicationStatus::of(self.server))
     }
 
     /// Memory as the system and the allocator see it.

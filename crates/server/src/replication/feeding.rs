@@ -33,7 +33,7 @@ use crate::client::session::Role;
 use crate::durability::journal::{OutOfReach, Reader};
 use crate::durability::save_state::SaveError;
 use crate::node::budget::Transfer;
-use crate::system::clock::{Instant, now, uptime_ms};
+use crate::system::clock::{Instant, uptime_ms};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
 use sharing::Waiting;
@@ -97,7 +97,7 @@ pub fn take_over(server: &Arc<dyn ReplicationHost>, mut client: Client, request:
         .replication
         .replica_state
         .take()
-        .map_or_else(|| ReplicaState::new(now()), |told| *told);
+        .map_or_else(|| ReplicaState::new(uptime_ms()), |told| *told);
     replica_state.stage = Stage::Waiting;
     client.session.replication.role = Role::Replica;
     let input = std::mem::take(&mut client.connection.input).into_bytes();
@@ -231,10 +231,10 @@ impl<'s> ReplicaSender<'s> {
         let mut replica_state = self.replica.replica_state.lock();
         replica_state.stage = Stage::Online;
         // It counts as near from now on.
-        replica_state.acked_at = now();
+        replica_state.acked_at = uptime_ms();
         drop(replica_state);
         // While it received a copy it had nothing to say.
-        self.replica.note_heard(now());
+        self.replica.note_heard(uptime_ms());
         self.server.replication().refresh(&self.server.node().config());
         let reader = Arc::new(reader);
         self.replica.outlet.open(
@@ -522,7 +522,7 @@ impl<'s> ReplicaSender<'s> {
             return Err(End::Gone);
         }
         self.check_budget(Duration::ZERO)?;
-        let (config, moment) = (self.server.node().config(), now());
+        let (config, moment) = (self.server.node().config(), uptime_ms());
         if let Some(reader) = reader {
             let behind = self.server.engine().journal.end().since(reader.position())
                 + self.relief.stream.len();
@@ -636,7 +636,7 @@ fn listen(server: &dyn ReplicationHost, replica: &Replica, input: Vec<u8>) {
         }
         match replica.client.connection.stream.read(&mut buffer) {
             ReadOutcome::Bytes(count) => {
-                replica.note_heard(now());
+                replica.note_heard(uptime_ms());
                 input.extend_from_slice(buffer.get(..count).unwrap_or(&[]));
             }
             ReadOutcome::WouldBlock => {
@@ -668,7 +668,7 @@ fn hear(
                 if asks(server.engine(), replica, Args::new(&words)) {
                     return Err(Disobeys);
                 }
-                news |= take(server, replica, &words, now());
+                news |= take(server, replica, &words, uptime_ms());
                 consumed
             }
             // An empty line is a sign of life.
@@ -745,7 +745,8 @@ mod tests {
     #[test]
     fn a_replica_is_counted_off_once() {
         let server = server();
-        let replica = Arc::new(Replica::new(Client::unconnected(now()), ReplicaState::new(now())));
+        let replica =
+            Arc::new(Replica::new(Client::unconnected(Millis(0)), ReplicaState::new(uptime_ms())));
         server.replication.replicas.add(Arc::clone(&replica));
         server.node.connected.open.store(5, Ordering::Release);
         (0..2).for_each(|_| leave(&server, &replica));

@@ -66,14 +66,13 @@ pub fn tick(server: &dyn ReplicationHost) {
     }
     own_deadlines::tick(server, now);
     failover::tick(server, now);
-    let follows = replication.is_replica();
+    let (follows, now) = (replication.is_replica(), uptime_ms());
     let count = replication.replicas.len();
     if count > 0 {
         replication.alone_since.store(now.0, Ordering::Relaxed);
         let period = i64::from(config.repl_ping_replica_period) * 1000;
         let last = replication.pinged.load(Ordering::Relaxed);
-        // A last time that is still to come was told by a clock that was set back since.
-        let is_due = !(0..period).contains(&(now.0 - last));
+        let is_due = now.0 - last >= period;
         // Nothing is added to a history that is about to be handed over.
         if !follows && is_due && !replication.failover.is_running() {
             replication.pinged.store(now.0, Ordering::Relaxed);
@@ -149,7 +148,7 @@ pub(super) fn mark_full_sync(server: &dyn ReplicationHost) {
 /// have ended.
 pub fn finish(server: &dyn ReplicationHost) {
     let timeout_s = server.node().config().shutdown_timeout;
-    let until = now().saturating_add(i64::from(timeout_s) * 1000);
+    let until = uptime_ms().saturating_add(i64::from(timeout_s) * 1000);
     let lag = || server.replication().replicas.some_lag(server.engine().journal.end());
     // A replica that is not waited for is not asked either: the question would lie behind what was saved.
     if timeout_s == 0 || server.replication().hurries.load(Ordering::Acquire) || !lag() {
@@ -160,7 +159,7 @@ pub fn finish(server: &dyn ReplicationHost) {
         .exclusively(|_| server.replication().waits.ask(server, server.engine().journal.end()));
     server.replication().over.store(true, Ordering::Release);
     server.engine().journal.wake();
-    while now() < until && lag() {
+    while uptime_ms() < until && lag() {
         std::thread::sleep(Duration::from_millis(10));
     }
     if lag() {
@@ -197,7 +196,7 @@ mod tests {
     fn nothing_is_said_to_replicas_behind_the_last_save() {
         let config = Config::default().set(&[(b"shutdown-timeout", b"0")]).expect("an option").0;
         let server = server_with(config);
-        let mut replica_state = ReplicaState::new(now());
+        let mut replica_state = ReplicaState::new(uptime_ms());
         replica_state.stage = larder_cluster::replication::Stage::Online;
         server
             .replication
@@ -212,12 +211,13 @@ mod tests {
     }
 
     #[test]
-    fn replicas_hear_of_an_idle_primary_after_the_clock_was_set_back() {
+    fn replicas_hear_of_an_idle_primary_once_in_a_period_of_the_monotonic_clock() {
         let server = server_with(Config::default());
-        let replica = replicas::Replica::new(Client::unconnected(now()), ReplicaState::new(now()));
+        let replica =
+            replicas::Replica::new(Client::unconnected(now()), ReplicaState::new(uptime_ms()));
         server.replication.replicas.add(Arc::new(replica));
         server.set_journal(Mode::Own, Some(Offset(1000)));
-        server.replication.pinged.store(now().0 + 7_200_000, Ordering::Relaxed);
+        server.replication.pinged.store(uptime_ms().0 - 7_200_000, Ordering::Relaxed);
         (0..2).for_each(|_| tick(&server));
         assert_eq!(server.node.engine.journal.end().since(Offset(1000)), PING.len() as u64, "once");
     }

@@ -46,6 +46,8 @@ use crate::client::connection::Client;
 use crate::config::Config;
 use crate::durability::point::Point;
 use crate::system::clock::now;
+use crate::system::clock::uptime_ms;
+use larder_cluster::replication::Era;
 
 /// The reply to a write on a replica or on the reader port.
 pub const READ_ONLY_FAULT: CommandError =
@@ -175,8 +177,8 @@ impl Replication {
             kept: AtomicBool::new(false),
             hurries: AtomicBool::new(false),
             over: AtomicBool::new(false),
-            alone_since: AtomicI64::new(now().0),
-            pinged: AtomicI64::new(now().0),
+            alone_since: AtomicI64::new(uptime_ms().0),
+            pinged: AtomicI64::new(uptime_ms().0),
         }
     }
 }
@@ -225,13 +227,14 @@ impl Replication {
     /// The journal begins to record: what was changed before is in no history that anybody could continue.
     pub fn begin_history(&self) {
         let mut state = self.state.lock();
-        state.history.replace(fresh_id());
+        let id = Era::inherit(state.history.id, fresh_id());
+        state.history.replace(id);
         state.synced = true;
     }
 
     /// What configuration and part in replication forbid from now on.
     pub fn refresh(&self, config: &Config) {
-        let near = self.replicas.near(config.min_replicas_max_lag, now());
+        let near = self.replicas.near(config.min_replicas_max_lag, uptime_ms());
         // Held to the end: whoever sees a new part says last what it forbids.
         let state = self.state.lock();
         let (follows, connected) = (state.primary.is_some(), state.link == LinkState::Connected);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use larder_cluster::replication::{Position, ReplicationId};
+use larder_cluster::replication::{Era, Position, ReplicationId};
 use larder_commands::Flags;
 
 use super::fresh_id;
@@ -17,7 +17,7 @@ use crate::durability::point::Point;
 use crate::node::Node;
 use crate::node::client_slots::Others;
 use crate::node::worker_messages::WorkerMessage;
-use crate::system::clock::{Instant, now};
+use crate::system::clock::{Instant, uptime_ms};
 use crate::system::log::warning;
 
 /// Follows a primary from now on. What this server holds stays until the primary sends all of its data; if it
@@ -35,7 +35,7 @@ pub fn follow(
         let was_primary = state.primary.replace(primary).is_none();
         state.generation += 1;
         state.link = LinkState::Connect;
-        state.down_since = Some(now());
+        state.down_since = Some(uptime_ms());
         state.has_linked = false;
         state.asks_failover = asks_failover;
         state.synced = state.synced && recorded;
@@ -59,7 +59,7 @@ pub fn reconnect(server: &dyn ReplicationHost) {
     if state.primary.is_some() {
         state.generation += 1;
         state.link = LinkState::Connect;
-        state.down_since = state.down_since.or(Some(now()));
+        state.down_since = state.down_since.or(Some(uptime_ms()));
         if let Some(peer) = state.peer.take() {
             peer.connection.stream.shutdown();
         }
@@ -101,7 +101,7 @@ pub fn drain_link(server: &dyn ReplicationHost) -> bool {
 }
 
 /// Applies the writes that have arrived, and then becomes a primary. Call it outside of the exclusive section.
-pub fn drain_and_lead(server: &dyn ReplicationHost) {
+pub fn drain_and_lead(server: &dyn ReplicationHost, history: Option<ReplicationId>) {
     /// The caller is the cluster bus, which must not fall silent. A socket holds far less work than this.
     const DRAIN_MAX: Duration = Duration::from_secs(1);
     let replication = server.replication();
@@ -113,11 +113,15 @@ pub fn drain_and_lead(server: &dyn ReplicationHost) {
                 .wait_for_change(&mut state, until.saturating_duration_since(Instant::now()));
         }
     }
-    server.node().exclusively(|_| lead(server));
+    server.node().exclusively(|_| lead_as(server, history.unwrap_or_else(fresh_id)));
 }
 
 /// Is a primary from now on: what it followed stays known, so that those who followed the same can go on here.
 pub fn lead(server: &dyn ReplicationHost) {
+    lead_as(server, fresh_id());
+}
+
+fn lead_as(server: &dyn ReplicationHost, id: ReplicationId) {
     let replication = server.replication();
     let was_synced;
     {
@@ -134,9 +138,9 @@ pub fn lead(server: &dyn ReplicationHost) {
         }
         was_synced = !std::mem::take(&mut state.differs) && state.synced;
         if was_synced {
-            state.history.promote(fresh_id(), server.engine().journal.end());
+            state.history.promote(id, server.engine().journal.end());
         } else {
-            state.history.replace(fresh_id());
+            state.history.replace(id);
         }
         state.synced = true;
     }
@@ -147,6 +151,19 @@ pub fn lead(server: &dyn ReplicationHost) {
     // They learn the new name of the history when they come back.
     replication.replicas.close_all();
     enact(server);
+}
+
+/// Gives this primary's history the ID that its cluster has chosen. Only in the exclusive section.
+pub fn name(server: &dyn ReplicationHost, id: ReplicationId) {
+    let replication = server.replication();
+    if replication.is_replica() {
+        return;
+    }
+    let (end, is_unseen) = (server.engine().journal.end(), replication.replicas.is_empty());
+    replication.state().history.rename(id, end, is_unseen);
+    server.name_history();
+    // They learn the new ID when they come back.
+    replication.replicas.close_all();
 }
 
 /// The data that a start finds is this point of a history, and nothing was recorded since. One that is to follow goes
@@ -161,7 +178,7 @@ pub fn resume(server: &dyn ReplicationHost, point: Point) {
         state.loaded = Some(point);
         state.history.replace(id);
         if !follows {
-            state.history.promote(fresh_id(), offset);
+            state.history.promote(Era::inherit(id, fresh_id()), offset);
         }
         state.synced = true;
     }

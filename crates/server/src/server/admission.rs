@@ -49,7 +49,7 @@ impl Server {
         let writes = self.may_write(command, args) || *is_exec && queued().any(queued_writes);
         self.is_paused(writes, now)
             || self.holds_pop(session, command)
-            || (writes && command.flags.has(Flags::BLOCKING) && self.cluster.is_draining(now))
+            || (writes && command.flags.has(Flags::BLOCKING) && self.cluster.is_draining())
             || (writes && self.node.is_throttled())
             || self.cluster.slot_jobs.pauses_reads(now)
     }

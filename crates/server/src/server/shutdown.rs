@@ -23,6 +23,7 @@ use crate::durability::save_state::SaveError;
 use crate::node::worker_messages::WorkerMessage;
 use crate::server::Server;
 use crate::system::clock::now;
+use crate::system::clock::uptime_ms;
 use crate::system::log::{notice, warning};
 
 /// A failover by hand takes a fraction of a second; a node that does not answer in this time will not.
@@ -406,7 +407,7 @@ fn tell_of_replicas(server: &Server) {
             replica.host(&replica_state),
             replica_state.port,
             offset.since(replica_state.acked),
-            replica_state.lag_s(now()),
+            replica_state.lag_s(uptime_ms()),
             replica_state.stage.name(),
         ));
     }

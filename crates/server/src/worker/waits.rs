@@ -213,7 +213,7 @@ impl Worker {
         let node = &self.server.node;
         if !self.server.is_paused(true, self.now)
             && !node.is_throttled()
-            && !self.server.cluster.is_draining(self.now)
+            && !self.server.cluster.is_draining()
             && !node
                 .engine
                 .restrictions

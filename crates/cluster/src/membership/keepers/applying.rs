@@ -8,6 +8,7 @@ use crate::membership::core::Core;
 use crate::membership::log_phrases::ELECTION_WON;
 use crate::membership::node::{Node, NodeKey, NodeRole};
 use crate::node_id::NodeId;
+use crate::roster::flaws::{self, Flaw};
 use crate::roster::{Mode, Roster};
 use crate::routing::DownReason;
 
@@ -15,7 +16,9 @@ impl Core {
     /// Whether a roster is about this node's cluster. A stray node from another one must not take the slots of a whole cluster
     /// away.
     pub(super) fn is_own_cluster(&self, roster: &Roster) -> bool {
-        if self.keeping.agent.stamp().founding == roster.founding {
+        if self.keeping.agent.stamp().founding == roster.founding
+            || self.keeping.agent.shares_keeper_with(roster)
+        {
             return true;
         }
         let me = self.members.me.key;
@@ -26,7 +29,7 @@ impl Core {
         owners.peek().is_none() || owners.any(is_named)
     }
 
-    pub(super) fn apply_roster(&mut self) {
+    pub(in crate::membership) fn apply_roster(&mut self) {
         let Some(roster) = self.keeping.agent.last_roster().cloned() else { return };
         let before = self.keeping.applied.replace(Arc::clone(&roster));
         if before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &roster)) {
@@ -154,6 +157,12 @@ impl Core {
                 "{ELECTION_WON}: the keepers have made this node the primary, in term {term}."
             );
             self.log(LogLevel::Warning, line);
+            let is_own_term = self.keeping.agent.has_asked_for_term() || self.is_guarded();
+            if !is_own_term && !flaws::has(Flaw::AppointedNodeSkipsComparison) {
+                // An earlier process has won the term, and this one may have started from older files.
+                self.check_copy(self.shard_offset(), self.own_version());
+                self.rejoin(DownReason::Starting);
+            }
             self.become_primary();
         }
     }

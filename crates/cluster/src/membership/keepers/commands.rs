@@ -74,6 +74,9 @@ impl Core {
 
     /// `age` is how long the command has waited.
     pub(in crate::membership) fn try_command(&mut self, command: &Command, age: i64) -> Step {
+        if let Command::Keepers(false) | Command::NoLoss(false) = command {
+            self.end_rescue();
+        }
         match (command, self.authority()) {
             (Command::Keepers(true), _) => self.switch_keepers_on(),
             (Command::Keepers(false), _) => self.switch_keepers_off(),
@@ -184,7 +187,7 @@ impl Core {
         obstacle.next().map_or(Ok(()), fail)
     }
 
-    fn draft(&self) -> Result<Draft, CommandError> {
+    pub(in crate::membership) fn draft(&self) -> Result<Draft, CommandError> {
         if self.members.len() < KEEPERS_MIN {
             return fail(format!(
                 "Keepers need at least {KEEPERS_MIN} nodes, and this cluster has {}. Add a node: one without slots or data is enough",
@@ -236,22 +239,7 @@ impl Core {
         }
     }
 
-    fn abandon_keepers(&mut self) -> Reply {
-        let keepers = self.keeping.agent.roster().map_or(0, |roster| roster.keepers.len());
-        let answers = |node: &&Node| {
-            node.key == self.members.me.key || (node.is_ok() && self.is_in_contact(node))
-        };
-        if 2 * self.members.all().filter(|node| node.is_voter()).filter(answers).count() > keepers {
-            return fail(
-                "Most keepers have answered lately, so no loss needs to be accepted. Try again if they have just failed",
-            );
-        }
-        self.keeping.agent.abandon_keepers();
-        self.apply_roster();
-        ok()
-    }
-
-    fn switch_no_loss(&mut self, on: bool) -> Step {
+    pub(in crate::membership) fn switch_no_loss(&mut self, on: bool) -> Step {
         let Some(roster) = self.keeping.agent.roster() else {
             let needs = "No-loss mode needs keepers. Send CLUSTER KEEPERS ON first";
             return Ok(if on { fail(needs) } else { ok() });

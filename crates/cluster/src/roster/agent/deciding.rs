@@ -6,9 +6,11 @@ use larder_base::time::Millis;
 
 use super::{Agent, Output};
 use crate::node_id::NodeId;
+use crate::roster::flaws::{self, Flaw};
 use crate::roster::message::Message;
 use crate::roster::paxos::{Attempt, Ballot, Proposal};
 use crate::roster::record::{Mode, Roster};
+use crate::timers::Timers;
 
 /// Keepers that have not answered are asked again after this time, with the same ballot: a slow disk must not restart the run.
 const REPEAT_MS: i64 = 100;
@@ -19,9 +21,6 @@ const DOUBLINGS_MAX: u32 = 4;
 const SAVES: i64 = 4;
 /// A rival gets at most so many node timeouts for them.
 const YIELD_TIMEOUTS_MAX: i64 = 5;
-/// A keeper completes an abandoned decision after the node timeout, or after this time if that is shorter. The primary pauses for 5 s in a
-/// planned failover by default, and a decision after that pause would discard the writes that it has accepted since.
-const LINGER_MS_MAX: i64 = 3000;
 /// The numbers that a roster without a decision skips. It then also replaces those that the lost keepers chose unnoticed.
 const UNNOTICED_MAX: u64 = 1000;
 
@@ -39,6 +38,8 @@ pub(super) struct Deciding {
     yields_until: i64,
     /// When the last attempt began. Unlike the other times, this one is on the real clock, which also runs during a save.
     begun: Millis,
+    /// A value that this keeper accepts when the lease that it has given has ended: its proposer, and when that last asked.
+    held: Option<(NodeId, Proposal, i64)>,
     /// When this keeper last accepted a value.
     accepted_at: i64,
     /// This node has sent a value of its own, which may still be chosen. It goes on until it knows the next roster.
@@ -48,6 +49,10 @@ pub(super) struct Deciding {
 }
 
 impl Deciding {
+    pub const fn holds_value(&self) -> bool {
+        self.held.is_some()
+    }
+
     pub fn new(must_finish: bool) -> Deciding {
         Deciding { must_finish, ..Deciding::default() }
     }
@@ -63,13 +68,35 @@ impl Agent {
         attempt.keepers(roster).iter().filter(|id| !attempt.votes.contains(id)).copied().collect()
     }
 
-    /// Whether this primary, as a keeper, has accepted another primary for its shard. That may be chosen at any moment.
+    /// The primaries that this keeper has been asked to replace. That may be chosen at any moment, so they get no further lease.
+    pub fn deposed(&self) -> impl Iterator<Item = NodeId> {
+        let held = self.deciding.held.as_ref().map(|(_, proposal, _)| proposal);
+        let proposals = held.into_iter().chain(&self.saved.acceptor.accepted);
+        proposals.flat_map(|proposal| self.replaced_by(&proposal.roster))
+    }
+
+    /// Whether a node is among [`Agent::deposed`].
     #[must_use]
-    pub fn has_accepted_successor(&self) -> bool {
-        let successor = self.saved.acceptor.accepted.as_ref().and_then(|proposal| {
-            Some(proposal.roster.entry(self.roster()?.led_by(self.me)?.shard)?.primary)
-        });
-        successor.is_some_and(|node| node != self.me)
+    pub fn deposes(&self, node: NodeId) -> bool {
+        self.deposed().any(|it| it == node)
+    }
+
+    /// The primaries that the next roster would replace. No-loss mode has leases of its own.
+    fn replaced_by(&self, next: &Roster) -> impl Iterator<Item = NodeId> {
+        next.entries.iter().filter(|entry| entry.term == next.number).filter_map(|entry| {
+            let present = self.roster()?.entry(entry.shard)?;
+            (present.primary != entry.primary && !present.is_guarded()).then_some(present.primary)
+        })
+    }
+
+    /// Accepts the value that was held back, or gives it up if its proposer has.
+    fn review_held(&mut self, patience: i64) {
+        let Some((from, proposal, asked_at)) = self.deciding.held.take() else { return };
+        if self.replaced_by(&proposal.roster).all(|node| self.facts.ungranted.contains(&node)) {
+            self.answer_as_keeper(from, proposal.ballot, Some(proposal));
+        } else if self.awake - asked_at <= patience {
+            self.deciding.held = Some((from, proposal, asked_at));
+        }
     }
 
     /// Takes the requests to the other keepers out of the outputs, if the only unsaved change is this node's own vote. All keepers then save
@@ -102,6 +129,7 @@ impl Agent {
         };
         let is_ahead = number == self.stamp().number && ballot >= self.saved.acceptor.promised;
         let deciding = &mut self.deciding;
+        let is_ahead = is_ahead && !flaws::has(Flaw::CandidatesOutbidEachOther);
         if is_ahead && Some((ballot, has_value)) > deciding.rival {
             (deciding.rival, deciding.attempt) = (Some((ballot, has_value)), None);
             deciding.yields_until = self.awake + self.facts.timeout_ms;
@@ -118,9 +146,14 @@ impl Agent {
     }
 
     pub(super) fn advance_deciding(&mut self) {
+        let patience = match flaws::has(Flaw::AbandonedProposalLingers) {
+            true => self.facts.timeout_ms * YIELD_TIMEOUTS_MAX,
+            false => Timers::new(self.facts.timeout_ms.unsigned_abs()).abandoned_proposal(),
+        };
+        self.review_held(patience);
         // A value that its proposer has abandoned would otherwise take effect much later, with the next change.
         let lingers = self.saved.acceptor.accepted.is_some()
-            && self.awake - self.deciding.accepted_at > self.facts.timeout_ms.min(LINGER_MS_MAX);
+            && self.awake - self.deciding.accepted_at > patience;
         let is_accepting = self.deciding.attempt.as_ref().is_some_and(|one| one.value.is_some());
         let is_wanted = self.roster().is_some()
             && (lingers || is_accepting || self.deciding.must_finish || self.wish().is_some());
@@ -175,7 +208,18 @@ impl Agent {
             Message::Accept { number, proposal }
                 if number == own && proposal.roster.follows(&roster) =>
             {
-                self.answer_as_keeper(from, proposal.ballot, Some(proposal));
+                let must_wait = proposal.ballot >= self.saved.acceptor.promised
+                    && self.replaced_by(&proposal.roster).next().is_some();
+                if !must_wait {
+                    self.answer_as_keeper(from, proposal.ballot, Some(proposal));
+                } else if self
+                    .deciding
+                    .held
+                    .as_ref()
+                    .is_none_or(|it| it.1.ballot <= proposal.ballot)
+                {
+                    self.deciding.held = Some((from, proposal, self.awake));
+                }
             }
             Message::Promise { number, ballot, accepted }
                 if (number, Some(ballot)) == (own, ours)
@@ -273,7 +317,8 @@ impl Agent {
         let range = BACKOFF_MS << deciding.losses.min(DOUBLINGS_MAX);
         // On slow disks, two proposers would outbid each other for ever. The lost attempt shows how long a save takes. After
         // a first loss there may be no rival, but only an old promise.
-        let took = if deciding.losses > 0 { self.facts.now.since(deciding.begun) } else { 0 };
+        let has_rival = deciding.losses > 0 && !flaws::has(Flaw::CandidatesOutbidEachOther);
+        let took = if has_rival { self.facts.now.since(deciding.begun) } else { 0 };
         let yielded = (took * SAVES).min(self.facts.timeout_ms.saturating_mul(YIELD_TIMEOUTS_MAX));
         deciding.attempt = None;
         deciding.round = deciding.round.max(higher.round);

@@ -166,6 +166,7 @@ impl Machine {
             has_aof: self.has_aof && process.is_none_or(|process| process.durable.is_some()),
             is_fit: true,
             may_stand: true,
+            ungranted: process.into_iter().flat_map(|it| it.agent.deposed()).collect(),
             request: process.and_then(|process| process.request.clone()),
         }
     }

@@ -1,0 +1,84 @@
+//! The heartbeat extension on which the promises of failover rest. Releases before 0.6 neither send nor read it.
+//!
+//! | Bytes | Content |
+//! |---|---|
+//! | 0..2 | Flags |
+//! | 2..10 | The era of the sender's copy |
+//! | 10..18 | Its offset |
+//!
+//! Later versions may append fields.
+
+use crate::replication::{Era, Version};
+
+const HAS_VERSION: u16 = 1;
+const CAN_VOTE: u16 = 2;
+const WAS_IN_SYNC: u16 = 4;
+const LACKS_MAJORITY: u16 = 8;
+const HAS_RELEASED_LEASE: u16 = 16;
+const WITHHOLDS_LEASE: u16 = 32;
+
+/// What a node announces about its copy and about leases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FailoverNotice {
+    /// How new its copy is, if that is known.
+    pub version: Option<Version>,
+    /// It can save a vote.
+    pub can_vote: bool,
+    /// It is a replica that is known to have been in sync when its shard last served.
+    pub was_in_sync: bool,
+    /// It is a primary whose lease has ended, because most keepers do not answer its pings.
+    pub lacks_majority: bool,
+    /// It is a primary that acknowledges no write before a majority has answered a later ping.
+    pub has_released_lease: bool,
+    /// It is a keeper that has been asked to replace the receiver, so its answers give no lease.
+    pub withholds_lease: bool,
+}
+
+impl FailoverNotice {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let bits = [
+            (HAS_VERSION, self.version.is_some()),
+            (CAN_VOTE, self.can_vote),
+            (WAS_IN_SYNC, self.was_in_sync),
+            (LACKS_MAJORITY, self.lacks_majority),
+            (HAS_RELEASED_LEASE, self.has_released_lease),
+            (WITHHOLDS_LEASE, self.withholds_lease),
+        ];
+        let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
+        let (era, offset) = self.version.map_or((0, 0), |it| (it.era.0, it.offset));
+        [&flags.to_be_bytes()[..], &era.to_be_bytes(), &offset.to_be_bytes()].concat()
+    }
+
+    pub(super) fn decode(payload: &[u8]) -> Option<FailoverNotice> {
+        let (flags, rest) = payload.split_first_chunk()?;
+        let (era, rest) = rest.split_first_chunk()?;
+        let (era, offset) = (u64::from_be_bytes(*era), u64::from_be_bytes(*rest.first_chunk()?));
+        let has = |bit: u16| u16::from_be_bytes(*flags) & bit != 0;
+        Some(FailoverNotice {
+            version: has(HAS_VERSION).then_some(Version { era: Era(era), offset }),
+            can_vote: has(CAN_VOTE),
+            was_in_sync: has(WAS_IN_SYNC),
+            lacks_majority: has(LACKS_MAJORITY),
+            has_released_lease: has(HAS_RELEASED_LEASE),
+            withholds_lease: has(WITHHOLDS_LEASE),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_notice_is_read_back_and_a_short_one_is_refused(
+            payload in proptest::collection::vec(any::<u8>(), 0..32),
+        ) {
+            let notice = FailoverNotice::decode(&payload);
+            prop_assert_eq!(notice.is_some(), payload.len() >= 18);
+            prop_assert_eq!(notice.and_then(|it| FailoverNotice::decode(&it.encode())), notice);
+        }
+    }
+}

@@ -1,0 +1,359 @@
+//! The cluster that a seed draws, and the steps of its time.
+
+use std::collections::BTreeSet;
+
+use larder_base::Rng;
+
+use super::bus::Network;
+use super::checks::Audit;
+use super::machine::{Machine, Process, Write, host, random_id, slot_of, slots_of};
+use crate::bus::ClusterSecret;
+use crate::membership::{Command, Core, DataReport, Event, Seed, Settings, Start};
+use crate::node_id::NodeId;
+use crate::replication::{Era, Position, ReplicationHistory};
+
+pub const STEP_MS: i64 = 10;
+/// The time between two writes to a shard, and between two batches of an AOF.
+const WRITE_MS: i64 = 50;
+const BATCH_MS: i64 = 100;
+
+/// Everything about a cluster that stays the same during a run.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    pub shards: usize,
+    pub copies: usize,
+    pub has_witness: bool,
+    pub timeout: i64,
+    /// `appendfsync always`.
+    pub syncs: bool,
+    /// `aof-rely-on-replicas`.
+    pub batches: bool,
+    pub requires_secret: bool,
+    /// The usual time of a sync of a file.
+    pub fsync_ms: i64,
+    pub delay_ms_max: u64,
+    pub load_ms: i64,
+    pub full_sync_ms: i64,
+    /// For how long a replica's AOF is incomplete after a full sync.
+    pub rewrite_ms: i64,
+}
+
+impl Setup {
+    fn draw(rng: &mut Rng) -> Setup {
+        let recommended = (1, 3, false);
+        let shapes = [(1, 2, true), (2, 2, false), (3, 2, false), (2, 3, false), (1, 5, false)];
+        let (shards, copies, has_witness) = pick(rng, &[&[recommended; 7][..], &shapes].concat());
+        let syncs = rng.below(6) == 0;
+        Setup {
+            shards,
+            copies,
+            has_witness,
+            timeout: pick(rng, &[1000, 3000, 3000, 3000, 3000, 15_000]),
+            syncs,
+            batches: !syncs && rng.below(4) > 0,
+            requires_secret: rng.below(4) > 0,
+            fsync_ms: pick(rng, &[0, 0, 0, 20, 200]),
+            delay_ms_max: pick(rng, &[1, 1, 30]),
+            load_ms: pick(rng, &[50, 1000, 1000, 4000]),
+            full_sync_ms: pick(rng, &[100, 3000]),
+            rewrite_ms: pick(rng, &[0, 0, 3000]),
+        }
+    }
+
+    fn settings(&self, machine: usize, is_witness: bool) -> Settings {
+        let mut settings = Settings {
+            node_timeout_ms: self.timeout.unsigned_abs(),
+            port: 7000,
+            bus_port: 17_000,
+            zone: format!("zone-{}", machine / self.shards),
+            require_full_coverage: false,
+            allow_replica_migration: false,
+            ..Settings::default()
+        };
+        let seeds = (0..self.shards * self.copies + usize::from(self.has_witness)).map(host);
+        settings.upkeep.seeds = seeds.map(|host| Seed { host, bus_port: 17_000 }).collect();
+        settings.upkeep.secret = ClusterSecret::new("the secret of the simulation");
+        settings.upkeep.requires_secret = self.requires_secret;
+        settings.upkeep.is_witness = is_witness;
+        settings
+    }
+}
+
+pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below_usize(choices.len())]
+}
+
+pub struct World {
+    pub now: i64,
+    pub rng: Rng,
+    pub setup: Setup,
+    pub machines: Vec<Machine>,
+    pub network: Network,
+    /// Pairs in which the first machine cannot call the second, and pairs in which its packets do not arrive.
+    pub cuts: BTreeSet<(usize, usize)>,
+    pub drops: BTreeSet<(usize, usize)>,
+    pub writes: Vec<Write>,
+    pub audit: Audit,
+    /// The last reply to an operator's command.
+    pub reply: Option<Result<String, String>>,
+    pub print: bool,
+}
+
+impl World {
+    /// Forms a cluster as `larder cluster apply` does.
+    pub fn new(seed: u64, print: bool) -> Result<World, String> {
+        let mut rng = Rng::new(seed);
+        let setup = Setup::draw(&mut rng);
+        let (shards, members) = (setup.shards, setup.shards * setup.copies);
+        let mut world = World {
+            now: 0,
+            rng,
+            audit: Audit::new(shards),
+            machines: Vec::new(),
+            network: Network::default(),
+            cuts: BTreeSet::new(),
+            drops: BTreeSet::new(),
+            writes: vec![Write::default()],
+            reply: None,
+            print,
+            setup,
+        };
+        world.log(0, &format!("{:?}", world.setup));
+        for machine in 0..members + usize::from(world.setup.has_witness) {
+            world.add_machine((machine < members).then_some(machine % shards));
+            world.load(machine);
+            world.order(machine, Command::SetConfigEpoch(i64::try_from(machine + 1).unwrap()))?;
+        }
+        for machine in 1..world.machines.len() {
+            world.order(0, Command::Meet { host: host(machine), port: 7000, bus_port: None })?;
+        }
+        world.run_until("the nodes meet", 60_000, World::check_members)?;
+        for shard in 0..shards {
+            let last = if shard + 1 == shards { 16_383 } else { slot_of(shard + 1).get() - 1 };
+            world.order(shard, Command::AddSlots(vec![(slot_of(shard).get(), last)]))?;
+        }
+        for machine in shards..members {
+            world.order(machine, Command::Replicate(world.id_of(machine % shards).to_string()))?;
+        }
+        world.insist(0, &Command::Keepers(true))?;
+        world.await_healing()?;
+        Ok(world)
+    }
+
+    /// Adds a machine that has no files and is not running.
+    pub fn add_machine(&mut self, shard: Option<usize>) -> usize {
+        let settings = self.setup.settings(self.machines.len(), shard.is_none());
+        let rate = 955 + self.rng.below(90).cast_signed();
+        self.machines.push(Machine::new(settings, shard, rate, self.setup.fsync_ms));
+        self.audit.add_machine();
+        self.machines.len() - 1
+    }
+
+    pub fn id_of(&self, machine: usize) -> NodeId {
+        self.machines[machine].process.as_ref().expect("the node runs").core.my_id()
+    }
+
+    /// The machines that belong to the cluster.
+    pub fn members(&self) -> impl Iterator<Item = usize> + Clone {
+        (0..self.machines.len()).filter(|machine| !self.machines[*machine].is_removed)
+    }
+
+    pub fn log(&self, machine: usize, line: &str) {
+        if self.print {
+            println!("{:>7} ms  {machine}  {line}", self.now);
+        }
+    }
+
+    /// Shows what each node knows, after a run has failed.
+    pub fn log_nodes(&self) {
+        for (number, machine) in self.machines.iter().enumerate() {
+            let Some(Process { core, table, follows, last, .. }) = machine.process.as_deref()
+            else {
+                continue;
+            };
+            let (state, sync, source) = (table.state, core.sync_state(), core.check_source());
+            let conf = core.render_nodes_conf();
+            self.log(
+                number,
+                &format!("{state:?}, follows {follows:?}: {sync:?}, {source:?}, {last:?}\n{conf}"),
+            );
+        }
+    }
+
+    /// Starts a process, unless there is one.
+    pub fn start(&mut self, machine: usize) {
+        let this = &mut self.machines[machine];
+        this.has_power = true;
+        if this.process.is_none() {
+            let load_ms = if this.files.aof.is_some() { self.setup.load_ms } else { 0 };
+            this.loads_until.get_or_insert(self.now + load_ms);
+        }
+    }
+
+    /// A process has loaded its files. It learns its role only now, so it has already left the loaded history.
+    fn load(&mut self, machine: usize) {
+        let (fresh, seed) = (random_id(&mut self.rng), self.rng.next_u64());
+        let this = &mut self.machines[machine];
+        let (aof, mut history) = (this.files.aof, ReplicationHistory::new(fresh));
+        let last = aof.map(|aof| aof.last).unwrap_or_default();
+        if let Some(aof) = aof {
+            history.replace(aof.history);
+            history.promote(Era::inherit(aof.history, fresh), last.offset());
+        }
+        let data = DataReport {
+            slots_with_keys: slots_of(last),
+            offset: last.offset().0,
+            history: Some(history.id),
+            ancestors: history.ancestors(),
+            loaded: aof.map(|aof| Position { id: aof.history, offset: last.offset() }),
+            has_aof: true,
+            syncs: self.setup.syncs,
+            has_stale_files: !this.files.has_marker,
+            ..DataReport::default()
+        };
+        let nonce_key = std::array::from_fn(|at| seed.to_be_bytes()[at % 8]);
+        let start = Start { nodes_conf: this.files.nodes_conf.clone(), data, seed, nonce_key };
+        let clock = this.clock(self.now);
+        let core =
+            Core::new(this.settings.clone(), start, clock).expect("it wrote this file itself");
+        let mut process = Process::new(core, history, aof);
+        process.fence(clock);
+        (this.process, this.loads_until) = (Some(Box::new(process)), None);
+        this.life += 1;
+        self.log(machine, &format!("has loaded {aof:?}"));
+        self.run_bus(machine);
+    }
+
+    /// Ends a process. Without power, its machine closes no connection and loses what was not synced.
+    pub fn stop(&mut self, machine: usize, has_power: bool) {
+        self.end_streams_of(machine, has_power);
+        self.network.end_process(machine, has_power, self.now);
+        let this = &mut self.machines[machine];
+        (this.process, this.loads_until, this.is_frozen) = (None, None, false);
+        if !has_power {
+            (this.has_power, this.files) = (false, this.synced.clone());
+        }
+    }
+
+    /// Gives the core an event as a thread other than the bus does, together with the state of the data.
+    pub fn tell(&mut self, machine: usize, event: Option<Event>) {
+        let this = &mut self.machines[machine];
+        let (report, clock) = (this.report(self.now, self.setup.syncs), this.clock(self.now));
+        if let Some(process) = &mut this.process {
+            process.core.handle(clock, Event::Data(report));
+            event.into_iter().for_each(|event| process.core.handle(clock, event));
+        }
+    }
+
+    /// Sends a command without waiting for its reply.
+    pub fn command(&mut self, machine: usize, command: Command) {
+        self.log(machine, &format!("gets {command:?}"));
+        let report = self.machines[machine].report(self.now, self.setup.syncs);
+        if let Some(process) = &mut self.machines[machine].process {
+            process.inbox.extend([Event::Data(report), Event::Command { ticket: 0, command }]);
+        }
+    }
+
+    /// Sends a command that must succeed.
+    pub fn order(&mut self, machine: usize, command: Command) -> Result<(), String> {
+        self.ask(machine, command)?.map(drop)
+    }
+
+    fn ask(&mut self, machine: usize, command: Command) -> Result<Result<String, String>, String> {
+        self.reply = None;
+        self.command(machine, command);
+        let is_answered = |world: &World| world.reply.as_ref().map(drop).ok_or(String::new());
+        self.run_until("a command is answered", 60_000, is_answered)?;
+        Ok(self.reply.take().expect("it is answered"))
+    }
+
+    /// Repeats a command until it succeeds, as the tools do.
+    pub fn insist(&mut self, machine: usize, command: &Command) -> Result<(), String> {
+        let end = self.now + 10 * self.setup.timeout + 10_000;
+        loop {
+            match self.ask(machine, command.clone())? {
+                Err(_) if self.now < end => self.run(300)?,
+                reply => return reply.map(drop),
+            }
+        }
+    }
+
+    pub fn run(&mut self, ms: i64) -> Result<(), String> {
+        (0..ms / STEP_MS).try_for_each(|_| self.step())
+    }
+
+    /// Runs until a condition holds, which must be within so many milliseconds.
+    pub fn run_until(
+        &mut self,
+        what: &str,
+        ms: i64,
+        check: impl Fn(&World) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let end = self.now + ms;
+        loop {
+            match check(self) {
+                Ok(()) => return Ok(()),
+                Err(why) if self.now >= end => return Err(format!("waiting until {what}: {why}")),
+                Err(_) => self.run(5 * STEP_MS)?,
+            }
+        }
+    }
+
+    pub fn step(&mut self) -> Result<(), String> {
+        self.now += STEP_MS;
+        self.carry_packets();
+        let (count, first) = (self.machines.len(), self.rng.below_usize(self.machines.len()));
+        for machine in (first..count).chain(0..first) {
+            let this = &self.machines[machine];
+            if this.loads_until.is_some_and(|end| end <= self.now)
+                && !this.is_frozen
+                && !this.hangs()
+            {
+                self.load(machine);
+            }
+            if self.machines[machine].running().is_none() {
+                continue;
+            }
+            // A worker may run before the bus thread of a process that has just been resumed.
+            if let Some(shard) = self.machines[machine].shard.filter(|_| self.now % WRITE_MS == 0) {
+                self.write(machine, shard)?;
+            }
+            self.replicate(machine)?;
+            self.run_bus(machine);
+            self.machines[machine].write_files(self.now, self.now % BATCH_MS == 0);
+        }
+        self.check_step()
+    }
+
+    /// A client writes to a node. The write is in the replicas' sockets before its reply, and in the AOF unless a replica has it.
+    fn write(&mut self, machine: usize, shard: usize) -> Result<(), String> {
+        if !self.machines[machine].acknowledges(shard, self.now) {
+            return Ok(());
+        }
+        let parent = self.machines[machine].process.as_ref().expect("it serves").last;
+        let number = self.writes.len();
+        let write =
+            Write { number, parent: parent.number, depth: parent.depth + 1, shard, at: self.now };
+        self.writes.push(write);
+        let is_sent = self.send_to_replicas(machine, write);
+        let this = &mut self.machines[machine];
+        let process = this.process.as_mut().expect("it serves");
+        (process.last, process.has_written) = (write, true);
+        let has_aof = this.disk_fault.is_none() && self.now >= process.rewrites_until;
+        if has_aof && !(self.setup.batches && is_sent) {
+            this.files.aof = Some(process.aof());
+        }
+        if has_aof && self.setup.syncs {
+            (this.synced.aof, process.fsync) = (this.files.aof, None);
+        }
+        self.check_write(machine, write)
+    }
+
+    /// Whether the copy that ends with `last` has a write.
+    pub fn contains(&self, mut last: Write, write: Write) -> bool {
+        while last.depth > write.depth {
+            last = self.writes[last.parent];
+        }
+        last.number == write.number
+    }
+}
