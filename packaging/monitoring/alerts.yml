@@ -29,6 +29,16 @@ groups:
           summary: "At least half of the nodes of {{ $labels.job }} refuse requests."
           description: "`larder cluster status` names the slots that are not served."
 
+      - alert: LarderShardDown
+        # One node that is cut off reports this too, so at least half of them must.
+        expr: avg by (job) (redis_cluster_verdict{job=~"larder.*"} == bool 2) >= 0.5
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A shard of {{ $labels.job }} is down."
+          description: "`larder cluster status` names the shard, and its replicas' logs say why none takes over."
+
       - alert: LarderClusterAtRisk
         expr: max by (job, kind) (redis_cluster_findings{job=~"larder.*", verdict="at risk"}) > 0
         for: 10m

@@ -98,6 +98,23 @@ tests:
               summary: At least half of the nodes of larder refuse requests.
               description: "`larder cluster status` names the slots that are not served."
 
+  - name: a shard is down when most nodes say so
+    interval: 1m
+    input_series:
+      - { series: 'redis_cluster_verdict{job="larder", instance="a"}', values: 2+0x10 }
+      - { series: 'redis_cluster_verdict{job="larder", instance="b"}', values: 1+0x4 2+0x5 }
+      - { series: 'redis_cluster_verdict{job="larder", instance="c"}', values: 1+0x10 }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LarderShardDown
+      - eval_time: 6m
+        alertname: LarderShardDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: larder }
+            exp_annotations:
+              summary: A shard of larder is down.
+              description: "`larder cluster status` names the shard, and its replicas' logs say why none takes over."
+
   - name: only the node that differs from the majority is named
     interval: 1m
     input_series:

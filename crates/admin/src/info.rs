@@ -208,6 +208,12 @@ impl Info {
             && (!self.is_replica() || self.text("master_link_status") == "up")
     }
 
+    /// Whether the node has `cluster-witness yes`, and no data from before.
+    #[must_use]
+    pub fn is_witness(&self) -> bool {
+        self.text("cluster_is_witness") == "1" && !self.is_replica() && self.keys() == 0
+    }
+
     /// Fills in what a node reports of its memory, its disks and its replication.
     pub fn describe(&self, node: &mut Node) {
         let unless_none = |name| {
@@ -223,6 +229,7 @@ impl Info {
         node.slow_replicas = unless_none("replicas_too_slow");
         node.lagging_replicas = unless_none("replicas_lagging_addresses");
         node.sync_state = SyncState::named(self.text("replica_sync_state"));
+        node.is_witness = self.is_witness();
         node.has_never_synced = self.has_never_synced();
         node.work = self.work();
     }

@@ -51,6 +51,16 @@ pub struct State {
 pub struct Machine {
     pub host: String,
     pub zone: String,
+    /// It holds no data. The field is left out otherwise, so that earlier releases can read the profile.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_witness: bool,
+}
+
+impl State {
+    /// The machines that are no witnesses.
+    pub fn data_machines(&self) -> impl Iterator<Item = &Machine> {
+        self.machines.iter().filter(|machine| !machine.is_witness)
+    }
 }
 
 impl Profile {

@@ -106,10 +106,10 @@ impl Site {
             "/metrics" => {
                 let scrape = move || {
                     let mut samples = admitted.viewer.samples();
-                    let info = status::local::memory_info(&*admitted.viewer);
+                    let info = status::local::own_info(&*admitted.viewer);
                     samples.push(metrics::unevictable_ratio(&info));
                     let layout =
-                        status::local::layout_with_memory(&*host, &*admitted.viewer, &info);
+                        status::local::layout_with_own_state(&*host, &*admitted.viewer, &info);
                     samples.extend(layout.iter().flat_map(metrics::of_layout));
                     metrics::encode(samples).ok()
                 };

@@ -23,6 +23,8 @@ const NODES_MAX: usize = 16_384;
 pub struct Declaration {
     /// All nodes that are to be members.
     pub nodes: Vec<Address>,
+    /// Those of them that hold no data.
+    pub(super) witnesses: Vec<Address>,
     /// The numbers of shards and replicas.
     pub shape: Shape,
     /// Accepts a shape that would not survive the loss of a zone.
@@ -48,6 +50,8 @@ pub struct Declaration {
 #[serde(deny_unknown_fields, rename_all = "camelCase", expecting = "an object")]
 struct File {
     nodes: Nodes,
+    #[serde(default)]
+    witnesses: Vec<String>,
     shards: u16,
     replicas: u16,
     no_loss: Option<bool>,
@@ -92,6 +96,7 @@ impl Declaration {
         shape.require_nodes(nodes.len())?;
         Ok(Declaration {
             nodes,
+            witnesses: Vec::new(),
             shape,
             allows_risk: false,
             accepts_loss: false,
@@ -104,6 +109,28 @@ impl Declaration {
             restore_from: None,
             stateful_set: None,
         })
+    }
+
+    /// Adds members that only vote.
+    ///
+    /// # Errors
+    /// One is declared already, or there are too few nodes for a vote.
+    pub fn with_witnesses(mut self, witnesses: Vec<Address>) -> Result<Declaration, Failure> {
+        for witness in witnesses {
+            if self.nodes.contains(&witness) {
+                return Err(Failure::new(format!("The witness {witness} is declared twice."))
+                    .advise("Name it only as a witness, and not among the nodes."));
+            }
+            self.nodes.push(witness.clone());
+            self.witnesses.push(witness);
+        }
+        if !self.witnesses.is_empty() && self.nodes.len() < KEEPERS_MIN {
+            return Err(Failure::new(format!(
+                "A witness is of use only among at least {KEEPERS_MIN} nodes."
+            ))
+            .advise("Declare a replica too."));
+        }
+        Ok(self)
     }
 
     /// Reads the text of a file. `password` returns the password in another file, or `None` if that is missing or empty.
@@ -126,7 +153,9 @@ impl Declaration {
             Nodes::List(list) => list.iter().map(|it| address(it)).collect(),
             Nodes::Numbered(pattern) => numbered(pattern, 0..shape.nodes()),
         };
-        file.complete(Declaration::new(nodes.map_err(wrong)?, shape)?, password).map_err(wrong)
+        let witnesses: Result<_, _> = file.witnesses.iter().map(|it| address(it)).collect();
+        let base = Declaration::new(nodes.map_err(wrong)?, shape)?;
+        file.complete(base.with_witnesses(witnesses.map_err(wrong)?)?, password).map_err(wrong)
     }
 
     /// The checks that `apply` shares with other commands advise flags that it lacks, or `config set`, which it would undo.
@@ -165,6 +194,9 @@ impl File {
         };
         let stateful_set = match (self.stateful_set, self.nodes) {
             (None, _) => None,
+            _ if !base.witnesses.is_empty() => {
+                return Err("a statefulSet cannot have witnesses".to_owned());
+            }
             (Some(name), Nodes::Numbered(pattern)) if is_name(&name) => Some((name, pattern)),
             _ => {
                 return Err(format!(
@@ -280,6 +312,8 @@ mod tests {
             (":7000", "", "is not an address"),
             (r#""cache-{n}:7000""#, r#"["a:1"]"#, "needs 4 nodes, not 1"),
             (r#""cache","#, r#""a/b","#, "must be a name"),
+            (r#""noLoss""#, r#""witnesses": ["w:1"], "noLoss""#, "cannot have witnesses"),
+            (r#""noLoss""#, r#""witnesses": ["cache-0:7000"], "noLoss""#, "declared twice"),
             ("timeout", "timeuot", "no option timeuot"),
             ("timeout", "masterauth", "is a secret"),
             (": 5", ": null", "needs a text"),

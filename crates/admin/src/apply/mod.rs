@@ -234,6 +234,7 @@ impl Applier {
         }
         let wish = Wish {
             nodes: &declaration.nodes,
+            witnesses: &declaration.witnesses,
             others: &start.others,
             shape: declaration.shape,
             no_loss: declaration.no_loss,

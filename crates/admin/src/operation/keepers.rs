@@ -164,7 +164,7 @@ pub(super) fn require_majority(layout: &Layout) -> Result<(), Failure> {
     let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
     no_majority.filter(|_| layout.has_keepers()).map_or(Ok(()), |finding| {
         Err(Failure::new(finding.sentence(layout))
-            .advise("Start the keepers that are down, with their nodes.conf. If those files are gone for good, run `larder cluster fix --accept-loss`."))
+            .advise("Start the keepers that are down, with their nodes.conf. Only if the other machines are off, run `larder cluster fix --accept-loss`."))
     })
 }
 
@@ -219,34 +219,26 @@ fn most_advanced<'s>(survey: &'s Survey, owner: &'s Node) -> Option<&'s Node> {
 }
 
 /// `fix --accept-loss` without a majority of the keepers. The primaries vote again, so that `fix_slots` can repair the cluster like
-/// any other. New keepers take over if enough nodes are left.
+/// any other. The silent nodes stay members: they then learn of the rescue when they return, and form no second cluster.
 pub(super) fn replace_lost(
     session: &mut Session,
     fix_slots: fn(&mut Session) -> Result<Outcome, Failure>,
 ) -> Result<Outcome, Failure> {
-    let was_no_loss = session.layout().is_no_loss;
-    let again = format!(
-        "`larder cluster {} {} on`",
-        if was_no_loss { "no-loss" } else { "keepers" },
-        session.seed()
-    );
     let mut plan = plan_without_keepers(session)?;
-    plan.warnings.push(format!(
-        "Acknowledged writes that only the silent nodes have are lost. Those nodes must not be running anywhere. If this command \
-         is interrupted, repeat it, and then run {again}."
-    ));
+    plan.warnings.push(
+        "Do this only if the other machines are off. Acknowledged writes that only the silent nodes have are lost. If this command \
+         is interrupted, repeat it."
+            .to_owned(),
+    );
     if session.execute(&plan)? == Outcome::DryRun {
         return Ok(Outcome::DryRun);
     }
     session.refresh()?;
     fix_slots(session)?;
-    match require_fit(session, was_no_loss) {
-        Ok(()) => drop(switch(session, true, was_no_loss)?),
-        Err(failure) => session.operator.note(&format!(
-            "Warning: keepers and no-loss mode stay off. {failure} {} Then run {again}.",
-            failure.advice()
-        )),
-    }
+    session.operator.note(
+        "Warning: keepers and no-loss mode are off. They return by themselves once all nodes are back. Take a machine that is gone \
+         for good out with `larder cluster apply` or `remove`.",
+    );
     Ok(Outcome::Done)
 }
 
@@ -271,8 +263,6 @@ fn plan_without_keepers(session: &Session) -> Result<Plan<'static>, Failure> {
         },
     ));
     let is_silent = |node: &&Node| survey.info(node.id).is_none();
-    let mut gone: Vec<NodeId> =
-        layout.nodes.iter().filter(is_silent).filter(|it| it.is_keeper).map(|it| it.id).collect();
     for owner in layout.owners() {
         match most_advanced(survey, owner).map(|node| node.id) {
             Some(heir) if is_silent(&owner) || (heir != owner.id && !owner.is_member) => {
@@ -288,18 +278,12 @@ fn plan_without_keepers(session: &Session) -> Result<Plan<'static>, Failure> {
             }
             Some(_) => {}
             None => {
-                gone.retain(|id| *id != owner.id);
                 plan.warnings.push(format!(
                     "The keys of the shard of {} are lost for good.",
                     layout.name(owner.id)
                 ));
             }
         }
-    }
-    if !gone.is_empty() {
-        plan.tasks.push(Task::new(format!("Forget {}", layout.names(&gone)), move |session| {
-            steps::forget(session, &gone)
-        }));
     }
     Ok(plan)
 }

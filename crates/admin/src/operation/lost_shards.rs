@@ -73,7 +73,8 @@ pub(super) fn rebuild(
     plan.tasks.extend(joining.after);
     let empty =
         layout.nodes.iter().filter(|node| declared.contains(&node.id) && is_empty(survey, node));
-    let mut idle = empty.clone().filter(|node| node.is_primary() && node.slots.is_empty());
+    let mut idle =
+        empty.clone().filter(|node| node.is_primary() && node.slots.is_empty() && !node.is_witness);
     for owner in find(survey, declared) {
         let heir = empty.clone().find(|node| node.primary() == Some(owner)).or_else(|| idle.next());
         let heir =

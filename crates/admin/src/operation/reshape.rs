@@ -19,6 +19,8 @@ use crate::survey::{NodeState, Survey};
 /// What a pass aims at.
 pub struct Wish<'a> {
     pub nodes: &'a [Address],
+    /// Those of `nodes` that hold no data.
+    pub witnesses: &'a [Address],
     /// Nodes that are not declared, but may be or have been members.
     pub others: &'a [Address],
     pub shape: Shape,
@@ -44,6 +46,7 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
         Ok(nodes) => nodes,
         Err(failure) => return postpone(session, wish, failure),
     };
+    check_witnesses(wish, &nodes)?;
     session.refresh()?;
     let ids: Vec<NodeId> = nodes.iter().map(|(node, _)| node.id).collect();
     let is_new = is_uncreated(session.survey());
@@ -110,6 +113,25 @@ fn inspect(session: &mut Session, nodes: &[Address]) -> Result<Vec<(Node, NodeSt
         }
         result => result,
     }
+}
+
+/// A node's own option makes it a witness, because that must also hold when it returns without its files.
+fn check_witnesses(wish: &Wish<'_>, nodes: &[(Node, NodeState)]) -> Result<(), Failure> {
+    for (address, (_, state)) in wish.nodes.iter().zip(nodes) {
+        let Some(info) = &state.info else { continue };
+        match (wish.witnesses.contains(address), info.is_witness()) {
+            (true, false) => {
+                return Err(Failure::new(format!("Node {address} is declared as a witness, but is none."))
+                    .advise("Start it without data and with `cluster-witness yes`. If it is a member with data, remove it first."));
+            }
+            (false, true) => {
+                return Err(Failure::new(format!("Node {address} is a witness, but is declared as a node with data."))
+                    .advise("Declare it with --witness or under witnesses, or set `cluster-witness no` on it."));
+            }
+            (true, true) | (false, false) => {}
+        }
+    }
+    Ok(())
 }
 
 /// The shape has to wait for a node. A watch still changes the settings, so that an outage does not keep a password valid.

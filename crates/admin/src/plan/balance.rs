@@ -58,8 +58,11 @@ struct Shard {
 /// Evens out all working primaries, also those without slots. Replicas and roles change only where that cures a risk.
 pub fn rebalance(draft: &mut Draft, weights: &Weights) {
     let weigh = weights.combined();
-    let primaries =
-        draft.layout.nodes.iter().filter(|node| node.is_primary() && !node.health.is_down());
+    let primaries = draft
+        .layout
+        .nodes
+        .iter()
+        .filter(|node| node.is_primary() && !node.health.is_down() && !node.is_witness);
     let mut shards: Vec<Shard> = primaries
         .map(|node| {
             let slots = weigh(&node.slots);

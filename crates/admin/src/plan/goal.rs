@@ -55,8 +55,9 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
     }
 }
 
+/// Whether a node will be there to hold data.
 pub(super) fn stays(node: &Node, old: &[NodeId]) -> bool {
-    !old.contains(&node.id) && !node.health.is_down()
+    !old.contains(&node.id) && !node.health.is_down() && !node.is_witness
 }
 
 /// Brings each receiver up to an equal share of the slots, at the expense of the largest shards.

@@ -105,13 +105,15 @@ pub(super) fn assign_shares(
 /// The primaries without slots.
 fn idle(draft: &Draft) -> Vec<NodeId> {
     let idle = draft.layout.nodes.iter().filter(|node| node.is_primary() && node.slots.is_empty());
-    idle.map(|node| node.id).collect()
+    idle.filter(|node| !node.is_witness).map(|node| node.id).collect()
 }
 
 /// Makes shards and replicas of the `new` nodes. Shards that lack replicas are served first. Without `replicas`, new shards
 /// get as many as the old ones have on average.
 pub fn add(draft: &mut Draft, new: &[NodeId], replicas: Option<usize>) {
     let layout = &draft.layout;
+    let takes_data = |id: &NodeId| layout.node(*id).is_none_or(|node| !node.is_witness);
+    let new: &[NodeId] = &new.iter().copied().filter(takes_data).collect::<Vec<_>>();
     let is_old = |node: &&Node| !new.contains(&node.id) && !node.health.is_down();
     let old_shards = layout.owners().filter(is_old).count().max(1);
     let members = layout.owners().flat_map(|owner| layout.replicas_of(owner.id));

@@ -40,6 +40,9 @@ pub struct Arguments {
     /// Replicas per shard
     #[arg(long, value_name = "N", requires = "addresses")]
     replicas: Option<u16>,
+    /// A further node with `cluster-witness yes`, which only votes on failovers
+    #[arg(long = "witness", value_name = "NODE", requires = "addresses")]
+    witnesses: Vec<Address>,
     /// A JSON file with the nodes and the shape, and optionally no-loss mode, options and users [default: the profile's cluster.json]
     #[arg(long, conflicts_with_all = ["addresses", "shards", "replicas"])]
     file: Option<PathBuf>,
@@ -108,6 +111,7 @@ impl Arguments {
             (None, Some((shards, replicas))) => {
                 let shape = Shape { shards: shards.into(), replicas: replicas.into() };
                 Declaration::new(self.addresses.clone(), shape)?
+                    .with_witnesses(self.witnesses.clone())?
             }
             (None, None) => unreachable!("clap demands a file or a shape"),
         };

@@ -17,6 +17,9 @@ pub struct Arguments {
     /// Machines to add, each as an IP address or a host name, with its zone
     #[arg(value_name = "HOST=ZONE", value_parser = machine)]
     machines: Vec<Machine>,
+    /// A small machine to add that holds no data, and only votes on failovers
+    #[arg(long = "witness", value_name = "HOST=ZONE", value_parser = witness)]
+    witnesses: Vec<Machine>,
     /// A machine to take out
     #[arg(long, value_name = "HOST", value_parser = host)]
     remove: Vec<String>,
@@ -100,7 +103,8 @@ impl Arguments {
     }
 
     fn change_machines(&self, state: &mut State) -> Result<(), String> {
-        let (mut seen, hosts) = (BTreeSet::new(), self.machines.iter().map(|it| &it.host));
+        let added = self.machines.iter().chain(&self.witnesses);
+        let (mut seen, hosts) = (BTreeSet::new(), added.clone().map(|it| &it.host));
         if let Some(host) = hosts.chain(&self.remove).find(|host| !seen.insert(*host)) {
             return Err(format!("{host} is named twice. Each node needs an address of its own."));
         }
@@ -115,7 +119,7 @@ impl Arguments {
                     .to_owned(),
             );
         }
-        for new in &self.machines {
+        for new in added {
             if state.bind_own_address && new.host.parse::<IpAddr>().is_err() {
                 return Err(format!(
                     "--bind-own-address needs IP addresses, and {} is a name.",
@@ -123,12 +127,18 @@ impl Arguments {
                 ));
             }
             match state.machines.iter_mut().find(|it| it.host == new.host) {
+                Some(known) if known.is_witness != new.is_witness => {
+                    return Err(format!(
+                        "{} cannot change between witness and node with data. Take it out with --remove and `apply` first.",
+                        new.host
+                    ));
+                }
                 Some(known) => known.zone.clone_from(&new.zone),
                 None => state.machines.push(new.clone()),
             }
         }
         state.shards = self.shards.unwrap_or(state.shards).max(1);
-        let (count, shards) = (state.machines.len(), state.shards);
+        let (count, shards) = (state.data_machines().count(), state.shards);
         if count == 0 || !count.is_multiple_of(shards.into()) {
             return Err(format!(
                 "{count} machines cannot form {shards} equal shards. Change the machines, or --shards."
@@ -164,7 +174,11 @@ fn machine(text: &str) -> Result<Machine, String> {
     {
         return Err("a zone has 1 to 64 letters, digits, dots, dashes or underscores".to_owned());
     }
-    Ok(Machine { host: host(address)?, zone: zone.to_owned() })
+    Ok(Machine { host: host(address)?, zone: zone.to_owned(), is_witness: false })
+}
+
+fn witness(text: &str) -> Result<Machine, String> {
+    Ok(Machine { is_witness: true, ..machine(text)? })
 }
 
 /// The normal form of a host, which is also safe as the name of a folder.

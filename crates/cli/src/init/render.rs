@@ -81,8 +81,8 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
     )?;
     changes.generate("monitoring/password", format!("{}\n", password("monitor")?), PRIVATE)?;
     let own_host = state
-        .machines
-        .first()
+        .data_machines()
+        .next()
         .filter(|_| state.bind_own_address)
         .map_or("127.0.0.1", |it| &it.host);
     let backup = format!(
@@ -108,13 +108,19 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
     if zones.len() < 3 {
         changes.notes.push("Warning: a cluster needs three zones to survive the loss of one. `apply` may ask for --allow-risk.".to_owned());
     }
-    let list = |port| {
-        serde_json::Value::from_iter(
-            state.machines.iter().map(|it| Address::new(&it.host, port).to_string()),
-        )
+    let list = |port, is_listed: fn(&&Machine) -> bool| {
+        let machines = state.machines.iter().filter(is_listed);
+        serde_json::Value::from_iter(machines.map(|it| Address::new(&it.host, port).to_string()))
     };
-    let replicas = state.machines.len() / usize::from(state.shards) - 1;
-    let declaration = serde_json::json!({ "nodes": list(state.port), "shards": state.shards, "replicas": replicas });
+    let replicas = state.data_machines().count() / usize::from(state.shards) - 1;
+    let nodes = list(state.port, |it| !it.is_witness);
+    let mut declaration =
+        serde_json::json!({ "nodes": nodes, "shards": state.shards, "replicas": replicas });
+    if let Some(fields) =
+        declaration.as_object_mut().filter(|_| state.machines.iter().any(|it| it.is_witness))
+    {
+        fields.insert("witnesses".to_owned(), list(state.port, |it| it.is_witness));
+    }
     changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
     changes.generate("application/haproxy.cfg", haproxy(&state, None), PUBLIC)?;
     // A zone that has lost its last node may still have applications, so its file is kept up to date.
@@ -137,13 +143,13 @@ scrape_configs:
     static_configs:
       - targets: {}
 ",
-        list(port("http-port")?)
+        list(port("http-port")?, |_| true)
     );
     changes.generate("monitoring/prometheus.yml", job, PUBLIC)?;
     changes.generate("monitoring/alerts.yml", ALERTS.to_owned(), PUBLIC)
 }
 
-fn node_config(state: &State, Machine { host, zone }: &Machine) -> String {
+fn node_config(state: &State, Machine { host, zone, is_witness }: &Machine) -> String {
     let mut text = format!(
         "# The node {host}, written by `larder init`. CONFIG_DIR is the folder of this file.\n\
          # DATA_DIR is the same folder, or /var/lib/larder if this file is in /etc/larder.\n"
@@ -171,7 +177,13 @@ fn node_config(state: &State, Machine { host, zone }: &Machine) -> String {
             format!("cluster-announce-hostname {host}\ncluster-preferred-endpoint-type hostname")
         }
     };
-    format!("{text}{TLS}\navailability-zone {zone}\n{announced}\n")
+    let seeds: Vec<&str> = state.machines.iter().map(|it| it.host.as_str()).collect();
+    let seeds = quote(&seeds.join(" "));
+    let witness = if *is_witness { "cluster-witness yes\n" } else { "" };
+    format!(
+        "{text}{TLS}\navailability-zone {zone}\n{announced}\n{witness}\
+         # A node that has lost its files finds the cluster here.\ncluster-seeds {seeds}\n"
+    )
 }
 
 /// Each line for the template's first server is repeated for every machine. Reads prefer the machines of `own_zone`.
@@ -180,7 +192,7 @@ fn haproxy(state: &State, own_zone: Option<&str>) -> String {
     for line in HAPROXY.lines() {
         match line.split_whitespace().collect::<Vec<_>>().as_slice() {
             ["server", "n1", ..] => {
-                for (Machine { host, zone }, number) in state.machines.iter().zip(1..) {
+                for (Machine { host, zone, .. }, number) in state.data_machines().zip(1..) {
                     let host = if host.contains(':') { &format!("[{host}]") } else { host };
                     let line = if own_zone == Some(zone.as_str()) {
                         line.trim_end_matches(" backup")

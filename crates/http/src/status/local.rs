@@ -8,7 +8,7 @@ use larder_admin::{Address, Info, NodeState, Survey, Value};
 use larder_cluster::bus::flags;
 use larder_cluster::layout::{Health, Layout, Node, OpenMove, Role};
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
-use larder_cluster::routing::RoutingTable;
+use larder_cluster::routing::{ClusterState, RoutingTable};
 use larder_cluster::{NodeId, SlotSet};
 
 use crate::host::{Host, Viewer};
@@ -37,18 +37,31 @@ pub fn layout(host: &dyn Host, viewer: &dyn Viewer) -> Option<Layout> {
     Some(layout)
 }
 
-/// The sections of INFO that tell how full this node is.
-pub fn memory_info(viewer: &dyn Viewer) -> Info {
-    let info = viewer.read(&["INFO", "server", "memory", "keyspace", "storage", "replication"]);
-    info.map(|reply| Info::parse(text(&reply))).unwrap_or_default()
+/// The sections of INFO from which findings about this node come.
+pub fn own_info(viewer: &dyn Viewer) -> Info {
+    viewer.read(&["INFO"]).map(|reply| Info::parse(text(&reply))).unwrap_or_default()
 }
 
-/// The [`layout`], and whether this node is full or its storage tier has a fault. Gossip does not tell that of the others.
-pub fn layout_with_memory(host: &dyn Host, viewer: &dyn Viewer, info: &Info) -> Option<Layout> {
+/// The [`layout`], with all that `larder cluster status` would learn from this node. Gossip tells less of the others, so the worst
+/// verdict of all nodes is that of the cluster.
+pub fn layout_with_own_state(host: &dyn Host, viewer: &dyn Viewer, info: &Info) -> Option<Layout> {
+    let Topology::Cluster(table) = host.topology() else { return None };
     let mut layout = layout(host, viewer)?;
+    // The majority would soon agree on a real failure, so the fault lies on the path from here.
+    let voters = layout.reachable_voters();
+    let is_unreached =
+        |node: &&mut Node| node.health == Health::Suspected && node.address.is_known();
+    let mut unreached = Vec::new();
+    for node in layout.nodes.iter_mut().filter(is_unreached).filter(|_| voters.held > voters.of / 2)
+    {
+        node.health = Health::Up;
+        unreached.push(node.id);
+    }
     if let Some(own) = host.id().and_then(|id| layout.node_mut(id)) {
-        (own.is_full, own.storage_fault) = (info.is_full(), info.storage_fault());
-        own.unevictable = info.mostly_unevictable();
+        let serves = table.state == ClusterState::Ok || !own.is_primary();
+        own.health = if info.is_ready() && serves { Health::Up } else { Health::Unready };
+        own.unreached = unreached;
+        info.describe(own);
     }
     Some(layout)
 }
