@@ -3,6 +3,7 @@
 //! option can lock it out: nodes report over a private socket and are stopped by a signal.
 
 mod arguments;
+mod contents;
 mod extra_ports;
 mod folder;
 mod layout;
@@ -26,8 +27,8 @@ use larder_server::system::supervisor::Supervisor;
 pub use arguments::{Arguments, DEFAULT_FOLDER, split as split_arguments};
 use folder::Stored;
 pub use folder::ports_in;
+use layout::Layout;
 pub use layout::plural;
-use layout::{Layout, Shape};
 use options::Options;
 pub use process::end_with_parent;
 use process::{Process, say};
@@ -57,7 +58,7 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
     let stored = Stored::read(wanted, options)?;
     let shape = match &stored {
         Some(stored) => stored.shape.clone(),
-        None => Shape::new(wanted.shards.unwrap_or(3), wanted.replicas.unwrap_or(1)),
+        None => wanted.new_shape(),
     };
     options.network.check_free(shape.nodes())?;
     options.prepare_tls()?;
@@ -117,7 +118,7 @@ fn serve(
     watch::until_ready(nodes, options, ended)?;
     if !ended.load(Ordering::Acquire) {
         watch::show(nodes, options);
-        let extra = options.network.announce_extra_ports();
+        let extra = describe_ports(layout, options);
         say(&format!(
             "{extra}\nReady after {:.1} s. Try it in another terminal:\n\n    {} set hello world\n\n\
              Ctrl-C ends all nodes; their data stays in {} for the next larder up.",
@@ -131,6 +132,19 @@ fn serve(
     supervisor.stopping();
     say("Stopping all nodes");
     Ok(())
+}
+
+/// The further ports, and what differs there from a single server.
+fn describe_ports(layout: &Layout, options: &Options) -> String {
+    let (config, mut text) = (&options.config, options.network.announce_extra_ports());
+    if layout.shards > 1 && (config.forward_port != 0 || config.forward_tls_port != 0) {
+        let fate = if config.forward_split_transactions { "are not atomic" } else { "are refused" };
+        text += &format!(
+            "\nWith several shards, transactions across slots {fate} on the address for plain clients.\n\
+             Job queues need one shard: add --shards 1, in a new folder.\n"
+        );
+    }
+    text
 }
 
 /// The command that connects to the first node. It holds no password.

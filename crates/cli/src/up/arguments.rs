@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::value_parser;
 
+use super::layout::Shape;
+
 pub const DEFAULT_FOLDER: &str = "larder-cluster";
 
 #[derive(clap::Args, Clone, Debug)]
@@ -18,7 +20,7 @@ pub struct Arguments {
     /// The number of shards [default: 3]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(1..=1000))]
     pub shards: Option<u16>,
-    /// The replicas of each shard [default: 1]
+    /// The replicas of each shard [default: 1, or 2 with --shards 1]
     #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(0..=10))]
     pub replicas: Option<u16>,
     /// The zones that the nodes are spread over [default: 3]
@@ -50,6 +52,12 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// The shape of a cluster in a new folder. A single shard gets the three nodes of the recommended set-up.
+    pub(super) fn new_shape(&self) -> Shape {
+        let shards = self.shards.unwrap_or(3);
+        Shape::new(shards, self.replicas.unwrap_or(if shards == 1 { 2 } else { 1 }))
+    }
+
     /// Whether a server option is on the command line.
     pub fn has(&self, name: &str) -> bool {
         let mut names = self.options.iter().filter_map(|word| word.strip_prefix("--"));

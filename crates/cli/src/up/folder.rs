@@ -3,10 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::path::Path;
 
-use larder_base::sort::CompactSort;
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
 use larder_cluster::nodes_conf::{NodeLine, NodesConf};
@@ -15,6 +14,7 @@ use larder_server::cluster::conf_file::ConfFile;
 use larder_server::server::held_settings::start::store_secret;
 
 use super::arguments::Arguments;
+use super::contents::{node_ports, record_defaults};
 use super::layout::{self, Layout, Shape};
 use super::network::Ports;
 use super::options::{FIRST_PORT, Options};
@@ -118,6 +118,7 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
     if let Some(path) = paths.find(|path| path.exists()) {
         return Err(format!("cluster-config-file {} belongs to another cluster", path.display()));
     }
+    record_defaults(&options.folder)?;
     // Every node gets the secret now, so that one which is down during the first change of the settings can catch up.
     let secret = larder_admin::operation::new_secret().map_err(|failure| failure.problem)?;
     for (index, node) in (0..).zip(&layout.nodes) {
@@ -135,22 +136,6 @@ pub fn create(layout: &Layout, options: &Options) -> Result<(), String> {
 /// The ports of the cluster in a folder, or else the first port of a new cluster.
 pub fn ports_in(folder: &Path) -> Vec<u16> {
     node_ports(folder).ok().filter(|ports| !ports.is_empty()).unwrap_or(vec![FIRST_PORT])
-}
-
-/// The ports of the nodes that have a folder, ascending.
-fn node_ports(folder: &Path) -> Result<Vec<u16>, String> {
-    let failed = |error| format!("Can't use the folder {}: {error}", folder.display());
-    let entries = match fs::read_dir(folder) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries.map_err(failed)?,
-    };
-    let mut ports = Vec::new();
-    for entry in entries {
-        let name = entry.map_err(failed)?.file_name();
-        ports.extend(name.to_str().and_then(|name| name.parse::<u16>().ok()));
-    }
-    ports.compact_sort();
-    Ok(ports)
 }
 
 fn open(options: &Options, ports: Ports) -> Result<(ConfFile, NodesConf), String> {

@@ -74,7 +74,7 @@ pub struct Node {
 pub struct Layout {
     /// All nodes: the primaries first, then their first replicas, and so on.
     pub nodes: Vec<Node>,
-    shards: usize,
+    pub shards: usize,
     /// The first roster, if the cluster begins with keepers.
     roster: Option<Saved>,
     rng: Rng,

@@ -12,6 +12,7 @@ use larder_server::server::{acl_file, users};
 use larder_server::system::arguments;
 
 use super::arguments::{Arguments, declared};
+use super::contents;
 use super::extra_ports::EXTRA_PORTS;
 use super::network::{Network, Ports};
 use crate::tls_init;
@@ -51,6 +52,7 @@ impl Options {
             ("offload-long-requests", "yes".to_owned()),
             ("cluster-node-timeout", "1000".to_owned()),
         ];
+        defaults.extend(contents::defaults(&folder)?);
         let mut given = wanted.options.clone();
         let (raw, config) = parse(&defaults, &given)?;
         // If that fails, the nodes warn that `ps` shows the passwords.

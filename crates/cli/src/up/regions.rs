@@ -104,7 +104,7 @@ fn prepare(wanted: &Arguments, index: u16, first: Option<&Options>) -> Result<Re
         own.port = Some(shifted(ports.plain));
     }
     let mut options = Options::new(&own)?;
-    if own.shards.unwrap_or(3) * (own.replicas.unwrap_or(1) + 1) > PORT_DISTANCE {
+    if own.new_shape().nodes() > PORT_DISTANCE {
         return Err(format!("A region of larder up has at most {PORT_DISTANCE} nodes"));
     }
     let layout = super::prepare(&own, &mut options)?;
@@ -180,7 +180,7 @@ fn serve(
         }
         say(&format!(
             "{}\n{}",
-            first.options.network.announce_extra_ports(),
+            super::describe_ports(&first.layout, &first.options),
             advice(first, second, group)?
         ));
         say(&format!(

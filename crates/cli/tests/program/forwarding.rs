@@ -190,7 +190,7 @@ fn up_opens_and_prints_the_port() {
     let (folder, first) = (Folder::new("forward-up"), free_ports(6));
     let mut command = std::process::Command::new(PROGRAM);
     let line = format!(
-        "up --shards 1 --replicas 2 --cluster-node-timeout 20000 --port {first} --forward-port {}",
+        "up --shards 1 --cluster-node-timeout 20000 --port {first} --forward-port {}",
         first + 3
     );
     command.args(line.split(' ')).arg("--dir").arg(folder.path("up"));

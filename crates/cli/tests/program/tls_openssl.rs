@@ -46,7 +46,7 @@ fn a_cluster_and_larder_top_use_them() {
         let port = free_ports(2);
         // The client certificate is the one that the printed command gets, without a pass phrase.
         let options = format!(
-            "--shards 1 --port {port} --tls --tls-ca-cert-file ca.crt --tls-cert-file both.pem --tls-key-file both.pem \
+            "--shards 1 --replicas 1 --port {port} --tls --tls-ca-cert-file ca.crt --tls-cert-file both.pem --tls-key-file both.pem \
              --tls-key-file-pass word --tls-client-cert-file own.crt --tls-client-key-file own.key \
              --tls-ciphers ECDH+AESGCM:!RSA:@SECLEVEL=2"
         );

@@ -334,3 +334,33 @@ fn all_nodes_start_with_the_same_secret() {
     assert_eq!((first.len(), &first), (64, &second));
     assert!(!up.stop().contains(&first));
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_new_folder_serves_plain_applications_and_an_earlier_one_keeps_its_options() {
+    let (folder, port) = (Folder::new("up-defaults"), free_ports(4));
+    let options = format!(
+        "--port {port} --forward-port {} --shards 2 --replicas 0 --cluster-node-timeout 20000",
+        port + 2
+    );
+    for start in 1..=2 {
+        let up = Up::start(&folder, &options);
+        let mut client = Client::to(port + 2);
+        assert_eq!(client.ask("SELECT 15"), "OK");
+        assert_eq!(client.pipeline(["MULTI", "INCR a", "INCR b", "EXEC"])[3][1], start);
+        assert_eq!(client.ask("RENAME a d"), "OK");
+        assert_eq!(client.ask("RENAME d b2"), "OK");
+        let output = up.stop();
+        assert!(output.contains("are not atomic") && output.contains("--shards 1"), "{output}");
+    }
+
+    // Earlier releases wrote no such file.
+    let earlier = Folder::new("up-earlier");
+    Up::start(&earlier, &options).stop();
+    fs::remove_file(earlier.path("larder-cluster/defaults.conf")).unwrap();
+    let up = Up::start(&earlier, &options);
+    let mut client = Client::to(port + 2);
+    assert!(client.ask_error("SELECT 1").contains("not allowed"));
+    assert!(client.ask_error("RENAME a b").starts_with("CROSSSLOT"));
+    assert!(up.stop().contains("across slots are refused"));
+}
