@@ -68,10 +68,11 @@ impl Topology {
 }
 
 /// Whether a command with this route misses other nodes if it runs on one primary alone, as it does in a script.
+/// The primary of a single shard stands for the whole server, so PUBSUB may report its subscribers alone.
 pub fn needs_several_nodes(route: Route, table: &RoutingTable) -> bool {
     match route {
         Route::All { .. } | Route::Scan | Route::EverySlot => !is_one_shard(table),
-        Route::Nodes(_) => table.nodes.len() > 1,
+        Route::Nodes(_) => table.nodes.len() > 1 && !is_one_shard(table),
         Route::Entry | Route::Primary | Route::Owner | Route::Split(_) => false,
     }
 }

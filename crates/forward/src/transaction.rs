@@ -83,8 +83,9 @@ impl Planner<'_> {
     fn check(&self, request: &Request<'_>) -> Result<(), CommandError> {
         let is_allowed = match request.route() {
             Route::Owner | Route::Split(_) | Route::Primary => true,
-            Route::All { .. } | Route::Scan | Route::EverySlot => self.topology.is_one_shard,
-            Route::Nodes(_) => false,
+            Route::All { .. } | Route::Scan | Route::EverySlot | Route::Nodes(_) => {
+                self.topology.is_one_shard
+            }
             // The node that runs the transaction may not hold the cursor.
             Route::Entry if matches!(request.row.rules.forwarding, Forwarding::Search(_)) => false,
             Route::Entry => {

@@ -330,8 +330,6 @@ pub struct Multi {
     pub needs_settled: bool,
     /// Some command is not for a replica that has lost its primary.
     pub needs_fresh: bool,
-    /// One of its commands runs on every node if it arrives on the forwarding port.
-    pub asks_all_nodes: bool,
     /// The database that the last queued SELECT chooses.
     pub selected: Option<DbIndex>,
     /// How it will run.

@@ -158,11 +158,7 @@ impl Here<'_> {
         if session.watches.is_remote {
             return false;
         }
-        if self.port != PortRole::Reader
-            && self.has_all_slots()
-            && !multi.asks_all_nodes
-            && !self.may_overtake
-        {
+        if self.port != PortRole::Reader && self.has_all_slots() && !self.may_overtake {
             return true;
         }
         let words = queue::words_of(multi);

@@ -1,6 +1,6 @@
 //! The queue of an open transaction. `control::transactions` has the commands that begin and run it.
 
-use larder_commands::rules::{Route, Special, Touches};
+use larder_commands::rules::{Special, Touches};
 use larder_commands::{Args, CommandError, Flags};
 use larder_engine::Engine;
 use larder_protocol::reply::Reply;
@@ -26,7 +26,6 @@ pub fn queue(engine: &Engine, session: &mut Session, request: &Request<'_>, flag
     multi.needs_loaded |= !flags.has(Flags::LOADING);
     multi.needs_settled |= flags.has(Flags::NO_ASYNC_LOADING);
     multi.needs_fresh |= !flags.has(Flags::STALE);
-    multi.asks_all_nodes |= matches!(entry.command.row(args).rules.route, Route::Nodes(_));
     if let Touches::NextDatabase = entry.command.rules.touches {
         // One that fails leaves the database as it is.
         multi.selected = database_at(engine, args, 1).or(multi.selected);

@@ -119,6 +119,8 @@ fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
     let cluster = Cluster::start(&["0 16383"], 1, &[]);
     let mut listener = cluster.connect(1);
     listener.ask("SUBSCRIBE news; SSUBSCRIBE news");
+    let mut on_primary = cluster.connect(0);
+    on_primary.ask("SUBSCRIBE local");
     let sort = "SORT ids BY age:* GET name:*";
     for entry in 0..2 {
         let mut client = cluster.connect(entry);
@@ -128,8 +130,11 @@ fn one_shard_sorts_by_patterns_and_counts_its_replicas() {
         client.expect(&format!("MULTI; {sort} STORE out; EXEC"), "OK; QUEUED; [2]");
         client.expect(&format!("LRANGE out 0 -1; {CALL} 0 DBSIZE"), "[two one]; 6");
         client.expect("PUBSUB NUMSUB news; PUBSUB SHARDNUMSUB news", "[news 1]; [news 1]");
-        client.expect_in_last(&format!("{CALL} 0 PUBSUB NUMSUB news"), ONE_NODE);
-        client.expect_in_last("MULTI; PUBSUB NUMSUB news; EXEC", "PUBSUB cannot be part");
+        client.expect(&format!("{CALL} 0 PUBSUB NUMSUB local"), "[local 1]");
+        client.expect(
+            "MULTI; INCR a; PUBSUB NUMSUB local; EXEC",
+            "OK; QUEUED; QUEUED; [1 [local 1]]",
+        );
     }
     assert!(
         cluster[0].ask_error(sort).contains("denied in Cluster mode"),
