@@ -129,6 +129,8 @@ script-time-limit: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 script-memory-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 lua-enable-insecure-api: {"fileOnly":true,"pattern":"yes|no"}
 lua-enable-deprecated-api: {"fileOnly":true,"pattern":"yes|no"}
+hello-redis-version: {"pattern":"7.4.0|8.0.0|8.2.0|8.4.0|7.4|8.0|8.2|8.4"}
+info-redis-version: {"pattern":"7.4.0|8.0.0|8.2.0|8.4.0|7.4|8.0|8.2|8.4"}
 extended-redis-compatibility: {"pattern":"yes|no"}
 availability-zone: {}
 hide-user-data-from-log: {"pattern":"yes|no"}

@@ -18,7 +18,8 @@ mod typed;
 pub mod user_limits;
 pub mod values;
 
-/// The version of Redis whose commands and replies this server has: clients and tools choose by it.
+/// The version of Redis whose commands and replies this server has: clients and tools choose by it. Options can announce a later
+/// one in HELLO and INFO. RDB files always name this one, because Larder recognises its own files by it.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 pub use file::{LoadError, RawConfig};

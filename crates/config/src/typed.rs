@@ -278,6 +278,10 @@ config! {
     availability_zone: String = "availability-zone",
     /// Whether replies leave out the fields that only Valkey has.
     extended_redis_compatibility: bool = "extended-redis-compatibility",
+    /// The version of Redis in HELLO.
+    hello_redis_version: &'static str = "hello-redis-version",
+    /// The one in INFO.
+    info_redis_version: &'static str = "info-redis-version",
     /// Threads; 0 = one for each core.
     workers: usize = "workers",
     /// Which requests run apart from the event loops.

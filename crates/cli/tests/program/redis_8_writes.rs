@@ -177,3 +177,18 @@ fn a_slot_move_keeps_producers_and_released_entries() {
     until("the slot has moved", || ask_any(first + 1, "EXISTS s") == 1);
     assert_remembers(&nodes[1], "s");
 }
+
+#[test]
+fn hello_announces_a_version_that_has_these_commands_and_files_do_not() {
+    let folder = Folder::new("announced");
+    let server = crate::harness::larder().dir(&folder).start();
+    let announced = || [server.ask("HELLO")[3].text(), server.field("redis_version")];
+    assert_eq!(announced(), ["8.4.0", "7.4.0"]);
+    server.ask("CONFIG SET hello-redis-version 8.0 info-redis-version 8.2.0");
+    assert_eq!(announced(), ["8.0.0", "8.2.0"]);
+    assert!(server.ask_error("CONFIG SET hello-redis-version 7.2.0").contains("7.4.0"));
+
+    server.ask("SAVE");
+    let file = std::fs::read(folder.path("dump.rdb")).unwrap();
+    assert!(file.windows(15).any(|bytes| bytes == b"redis-ver\x057.4.0"));
+}

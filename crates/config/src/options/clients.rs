@@ -3,6 +3,11 @@
 use super::super::values::Permission;
 use super::{Announced, INT, Kind, LONG, NO_MODULES, NO_SCRIPTS, Row};
 
+/// The versions of Redis that a server may announce. Nodes that forward SCAN rely on at least 7.4 in HELLO.
+const VERSIONS: &[&str] = &["7.4.0", "8.0.0", "8.2.0", "8.4.0"];
+const SHORT_VERSIONS: &[(&str, &str)] =
+    &[("7.4", "7.4.0"), ("8.0", "8.0.0"), ("8.2", "8.2.0"), ("8.4", "8.4.0")];
+
 pub(super) static ROWS: &[Row] = &[
     Row::new("databases", Kind::Integer(1, 256), "16", "Number of databases.").immutable(),
     Row::new(
@@ -126,6 +131,21 @@ pub(super) static ROWS: &[Row] = &[
         .immutable()
         .hidden()
         .harmless(NO_SCRIPTS),
+    Row::new(
+        "hello-redis-version",
+        Kind::Choice(VERSIONS),
+        "8.4.0",
+        "The version of Redis in HELLO, by which some clients choose their commands. It does not change which commands work.",
+    )
+    .synonyms(SHORT_VERSIONS),
+    // From 8.4 on, RedisVL's MCP server sends FT.HYBRID, which Larder lacks, in place of a query that works.
+    Row::new(
+        "info-redis-version",
+        Kind::Choice(VERSIONS),
+        crate::REDIS_VERSION,
+        "The version of Redis in INFO. Raise it for an application that demands a later one.",
+    )
+    .synonyms(SHORT_VERSIONS),
     Row::new(
         "extended-redis-compatibility",
         Kind::Bool,

@@ -276,7 +276,7 @@ fn hello(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError
         reply.bulk(value.as_bytes());
     };
     text(&mut reply, "server", "redis");
-    text(&mut reply, "version", crate::config::REDIS_VERSION);
+    text(&mut reply, "version", config.hello_redis_version);
     reply.bulk(b"proto");
     reply.integer(if version == Version::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");

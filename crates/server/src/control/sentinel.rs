@@ -151,7 +151,7 @@ pub fn info(call: &mut Call<'_, '_, '_>, args: Args<'_>) {
     let approach = approach_of(call.client());
     let general = format!(
         "redis_version:{}\r\nredis_mode:sentinel\r\nrun_id:{}\r\ntcp_port:{}\r\n",
-        crate::config::REDIS_VERSION,
+        config.info_redis_version,
         table.myself().map_or("", |myself| myself.id.as_str()),
         if approach.is_tls { config.sentinel_tls_port } else { config.sentinel_port },
     );

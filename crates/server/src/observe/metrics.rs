@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use larder_base::hash::KeyHasher;
 
-use crate::config::REDIS_VERSION;
 use crate::observe::metric::Metric;
 use crate::observe::metric::Unit::{
     Bytes, Days, Flag, KibPerSecond, Microseconds, Milliseconds, Number, PerSecond, Percentage,
@@ -24,8 +23,8 @@ const fn of(count: usize) -> Value {
 
 /// The program and the process.
 pub const SERVER: &[Metric] = &[
-    Metric::text("redis_version", "The Redis version whose behaviour clients may expect.", |_| {
-        Word(REDIS_VERSION)
+    Metric::text("redis_version", "The Redis version whose behaviour clients may expect.", |s| {
+        Word(s.options.info_redis_version)
     }),
     Metric::text("server_name", "The name of the product.", |_| Word("larder")),
     Metric::text("larder_version", "The version of Larder.", |_| Word(env!("CARGO_PKG_VERSION"))),
