@@ -140,6 +140,17 @@ fn run_lines(console: &mut Console) -> u8 {
     worst
 }
 
+/// Answers `help COMMAND` without a server, as the prompt does.
+fn explain_command(words: &[Vec<u8>]) -> Result<u8, u8> {
+    let Some(text) = prompt::help(words) else {
+        complain(
+            &"Name a command after help, as in: help getex. larder cli --help lists the options.",
+        );
+        return Ok(WRONG_ARGUMENTS);
+    };
+    writeln!(io::stdout(), "{text}").map(|()| 0).map_err(|_| 0)
+}
+
 /// A session whose replies are printed.
 struct Console {
     session: Session,
@@ -151,6 +162,9 @@ struct Console {
 impl Console {
     /// Runs a command and prints its replies. Both sides hold an exit status; `Err` means that further commands make no sense.
     fn execute(&mut self, words: &[Vec<u8>]) -> Result<u8, u8> {
+        if session::word(words, 0) == "HELP" {
+            return explain_command(words);
+        }
         let (is_raw, is_text) = (self.is_raw, format::answers_with_text(words));
         let mut last_error = None;
         let result = self.session.run(words, &mut |reply: &Value| {

@@ -124,6 +124,26 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     })
 }
 
+/// Turns `help cluster apply` and `cluster help apply` into `cluster apply --help`.
+pub fn with_help_as_flag(args: Vec<OsString>) -> Vec<OsString> {
+    if args.iter().all(|word| word != "help") {
+        return args;
+    }
+    let tree = tree();
+    let mut command = &tree;
+    for (at, word) in args.iter().enumerate() {
+        if word == "help" && command.has_subcommands() {
+            let mut words = args.clone();
+            words.remove(at);
+            words.push("--help".into());
+            return words;
+        }
+        let Some(inner) = command.find_subcommand(word) else { break };
+        command = inner;
+    }
+    args
+}
+
 /// The exit status for wrong arguments.
 fn usage_status(subcommand: &str) -> u8 {
     match subcommand {

@@ -62,6 +62,7 @@ fn main() -> ExitCode {
         );
         return ExitCode::from(1);
     }
+    args = commands::with_help_as_flag(args);
     if let Some(code) = commands::run(&args) {
         return code;
     }

@@ -71,8 +71,7 @@ fn converse(console: &mut Console) -> Result<(), ReadlineError> {
             _ if words.is_empty() => continue,
             "QUIT" | "EXIT" => return Ok(()),
             "HELP" => {
-                let text = editor.helper().map(|commands| commands.help(&line)).unwrap_or_default();
-                writeln!(io::stdout(), "{text}")?;
+                writeln!(io::stdout(), "{}", help(&words).unwrap_or(HELP.to_owned()))?;
                 continue;
             }
             _ => {}
@@ -96,6 +95,19 @@ fn converse(console: &mut Console) -> Result<(), ReadlineError> {
     }
 }
 
+/// The usage of the command that is named after `help`, with its subcommands; `None` if there is no such command.
+pub fn help(words: &[Vec<u8>]) -> Option<String> {
+    let topic: Vec<_> = words.iter().skip(1).map(|word| String::from_utf8_lossy(word)).collect();
+    let wanted = name_of(topic.iter().map(|word| &**word));
+    let below = format!("{wanted}|");
+    let rows = Commands::new().0.into_iter();
+    let rows = rows.filter(|(name, _)| *name == wanted || name.starts_with(&below));
+    let rows = rows.map(|(name, (usage, summary))| {
+        format!("{} {usage}\n    {summary}", name.replace('|', " ").to_ascii_uppercase())
+    });
+    Some(rows.collect::<Vec<_>>().join("\n")).filter(|text| !text.is_empty())
+}
+
 fn prompt(session: &Session) -> String {
     let db = session.db().map(|db| format!("[{db}]")).unwrap_or_default();
     format!("{}{db}{}> ", session.address, if session.is_in_transaction() { "(TX)" } else { "" })
@@ -111,19 +123,6 @@ impl Commands {
 
     fn knows(&self, name: &str) -> bool {
         self.0.contains_key(&name.to_ascii_lowercase())
-    }
-
-    /// The reply to a line that begins with `help`.
-    fn help(&self, line: &str) -> String {
-        let wanted = name_of(line.split_whitespace().skip(1));
-        let below = format!("{wanted}|");
-        let rows = self.0.iter().filter(|(name, _)| **name == wanted || name.starts_with(&below));
-        let rows = rows.map(|(name, (usage, summary))| {
-            format!("{} {usage}\n    {summary}", name.replace('|', " ").to_ascii_uppercase())
-        });
-        Some(rows.collect::<Vec<_>>().join("\n"))
-            .filter(|text| !text.is_empty())
-            .unwrap_or(HELP.to_owned())
     }
 
     /// The words that may follow `before` and begin with `typed`, in the case of `typed`.
@@ -222,7 +221,8 @@ mod tests {
         assert_eq!(commands.candidates("CLUSTER", "nod"), ["nodes"]);
         assert_eq!(commands.candidates("set key value", "keep"), ["keepttl"]);
         assert_eq!(commands.candidates("config get", "maxmemory-p"), ["maxmemory-policy"]);
-        assert!(commands.help("help config get").starts_with("CONFIG GET "));
-        assert_eq!(commands.help("help"), HELP);
+        let help = |line: &str| help(&split_words(line.as_bytes()).unwrap());
+        assert!(help("help config get").unwrap().starts_with("CONFIG GET "));
+        assert_eq!(help("help"), None);
     }
 }

@@ -160,3 +160,25 @@ fn a_folder_that_takes_no_file_is_told_at_the_start_and_by_save() {
     assert_eq!(server.ask("SAVE"), "OK");
     assert!(folder.path("dump.rdb").exists());
 }
+
+#[test]
+fn help_explains_its_topic() {
+    for (line, start) in [
+        ("help cluster apply", "Usage: larder cluster apply"),
+        ("cluster help user set", "Usage: larder cluster user set"),
+        ("geo help", "Usage: larder geo"),
+        ("help up", "Usage: larder up"),
+        ("help cli", "Usage: larder cli"),
+        ("help server", "Usage: larder server"),
+        ("cli help config get", "CONFIG GET "),
+    ] {
+        let output = run(&line.split(' ').collect::<Vec<_>>());
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.success() && text.contains(start), "{line}: {text}");
+    }
+    for (line, hint) in [("help clustr", "larder cluster"), ("cli help nothing", "help getex")] {
+        let output = run(&line.split(' ').collect::<Vec<_>>());
+        let text = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && text.contains(hint), "{line}: {text}");
+    }
+}
