@@ -97,6 +97,8 @@ impl Login {
         let source = if user.is_some() { "--user" } else { "LARDER_USER" };
         let profile = self.profile()?.filter(|_| in_url.password.is_none());
         let user = user.or(profile.as_ref().map(|_| OPERATOR.to_owned())).or(inherited_user);
+        // A password that is given also gets its user past a damaged file in the profile.
+        let profile = profile.filter(|_| given.is_none());
         let stored =
             profile.zip(user.as_ref()).map(|(profile, user)| profile.password(user)).transpose()?;
         let password = given.or(in_url.password).or(stored.flatten()).or(inherited);

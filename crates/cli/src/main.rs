@@ -22,6 +22,7 @@ mod manual;
 mod memcached;
 #[cfg(target_os = "linux")]
 mod pages;
+mod password_file;
 #[cfg(target_os = "linux")]
 mod pieces;
 mod profile;

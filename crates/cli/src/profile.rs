@@ -12,6 +12,8 @@ use larder_net::TlsConfig;
 use larder_server::config::folder::{Draft, PRIVATE};
 use serde::{Deserialize, Serialize};
 
+use crate::password_file;
+
 pub const STATE_FILE: &str = "profile.json";
 pub const DECLARATION_FILE: &str = "cluster.json";
 pub const CA_FILE: &str = "ca.crt";
@@ -108,13 +110,13 @@ impl Profile {
 
     /// The one line of a file.
     pub fn secret(&self, name: &str) -> Result<Option<String>, String> {
-        let text = self.read(name)?.map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
-        Ok(text.filter(|text| !text.is_empty()))
+        Ok(password_file::read(&self.folder.join(name))?.filter(|text| !text.is_empty()))
     }
 
     /// The operator's earlier passwords, the newest first.
     pub fn retired_passwords(&self) -> Result<Vec<String>, String> {
-        Ok(self.read(RETIRED_FILE)?.unwrap_or_default().lines().map(str::to_owned).collect())
+        let text = self.read(RETIRED_FILE)?.unwrap_or_default();
+        Ok(password_file::lines(&text).map(str::to_owned).collect())
     }
 
     /// The new password of a rotation that has not ended.
@@ -124,6 +126,9 @@ impl Profile {
 
     /// Saves a new password before any node gets it, so that an interrupted rotation cannot lose it.
     pub fn begin_rotation(&self, user: &str, password: &str) -> Result<(), String> {
+        if !password_file::can_hold(password) {
+            return Err("A profile cannot hold a password with line breaks, or with spaces before or after it.".to_owned());
+        }
         self.write(&pending_file(user), &format!("{password}\n"), PRIVATE)
     }
 

@@ -15,8 +15,8 @@ use larder_admin::{Access, Address, Pool};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use super::console::{self, Conduct};
-use super::settings::password_in;
 use crate::login::Login;
+use crate::password_file;
 use crate::profile::{DECLARATION_FILE, OPERATOR};
 
 pub const NO_NODES: &str =
@@ -228,11 +228,5 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 fn read_password(path: &Path) -> Result<Option<String>, String> {
-    let text = match read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        result => result.map_err(|error| format!("can't read {}: {error}", path.display()))?,
-    };
-    let password = password_in(&text)
-        .map_err(|fault| format!("{} {}", path.display(), fault.trim_end_matches('.')))?;
-    Ok((!password.is_empty()).then(|| password.to_owned()))
+    Ok(password_file::read(path)?.filter(|password| !password.is_empty()))
 }

@@ -9,8 +9,8 @@ use larder_admin::{Access, Address, Pool, is_secret_option};
 
 use super::console::{self, say};
 use super::{NODE_PASSWORD_VARIABLE, Target};
-use crate::login;
 use crate::profile::{self, Profile};
+use crate::{login, password_file};
 
 const NEW_PASSWORD_VARIABLE: &str = "LARDER_NEW_PASSWORD";
 
@@ -210,14 +210,8 @@ impl NewPassword {
     /// `None` if neither a file nor the prompt is asked for.
     fn read(&self) -> Result<Option<String>, String> {
         let password = match &self.new_pass_file {
-            Some(path) => {
-                let text = std::fs::read_to_string(path);
-                let text =
-                    text.map_err(|error| format!("Can't read {}: {error}", path.display()))?;
-                password_in(&text)
-                    .map_err(|fault| format!("{} {fault}", path.display()))?
-                    .to_owned()
-            }
+            Some(path) => password_file::read(path)?
+                .ok_or_else(|| format!("Can't read {}: there is no such file", path.display()))?,
             None if self.ask_new_pass => console::ask_new_password()?,
             None => return Ok(None),
         };
@@ -225,21 +219,6 @@ impl NewPassword {
             true => Err("The new password is empty. Nothing was changed.".to_owned()),
             false => Ok(Some(password)),
         }
-    }
-}
-
-/// The password in a file. A trailing space is invisible, and would make later logins fail.
-pub(super) fn password_in(text: &str) -> Result<&str, &'static str> {
-    let mut lines = text
-        .trim_start_matches('\u{feff}')
-        .split(['\r', '\n'])
-        .filter(|line| !line.trim().is_empty());
-    match (lines.next().unwrap_or_default(), lines.next()) {
-        (_, Some(_)) => Err("has several lines. It must hold only the password."),
-        (line, None) if line.trim() != line => {
-            Err("has spaces before or after the password. Remove them.")
-        }
-        (line, None) => Ok(line),
     }
 }
 
@@ -422,19 +401,4 @@ fn table([name, value]: [&str; 2], listed: &[Listed], asked: usize) -> String {
         ]
     }));
     console::table(&rows)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_file_may_have_blank_lines_but_no_hidden_spaces() {
-        for text in ["a b", "a b\r\n", "a b\n\n", "\u{feff}a b\n \t\n"] {
-            assert_eq!(password_in(text), Ok("a b"), "{text:?}");
-        }
-        for (text, fault) in [("word \n", "spaces"), ("\tword", "spaces"), ("a\nb", "lines")] {
-            assert!(password_in(text).unwrap_err().contains(fault), "{text:?}");
-        }
-    }
 }

@@ -150,3 +150,16 @@ fn wrong_arguments_write_nothing() {
     expect(&folder, "init p a=z --certificates own", true, "three zones");
     expect(&folder, "check p/nodes/a/larder.conf", true, "sound");
 }
+
+#[test]
+fn an_edited_password_file_means_what_it_means_to_the_other_commands() {
+    let folder = Folder::new("init-edited");
+    expect(&folder, INIT, true, "");
+    let edit = |text: &str| fs::write(folder.path("p/passwords/default"), text).unwrap();
+    edit("\u{feff}\r\nmyownword\r\n \r\n");
+    expect(&folder, "init p", true, "");
+    let url = fs::read_to_string(folder.path("p/application/url")).unwrap();
+    assert!(url.contains(":myownword@"), "{url}");
+    edit("myownword \n");
+    expect(&folder, "init p", false, "passwords/default has spaces");
+}
