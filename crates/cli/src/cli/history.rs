@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use larder_server::config::meant;
+use larder_server::control::table::has_secret_arguments;
 
 use super::session::word;
 
@@ -53,7 +54,7 @@ pub fn holds_secret(words: &[Vec<u8>]) -> bool {
         "CONFIG" => {
             word(words, 1) != "GET" && rest.any(|word| meant::is_secret(&word.to_ascii_lowercase()))
         }
-        _ => false,
+        name => words.len() > 2 && has_secret_arguments(name),
     }
 }
 
@@ -74,12 +75,21 @@ mod tests {
             "config set requirepas x",
             "config set tls-key-file-pass x",
             "migrate host 1 key 0 9 auth2 me x",
+            "settings change setuser me >x",
+            "SETTINGS SECRET x",
+            "settings secrt x",
         ] {
             assert!(holds(line), "{line}");
         }
-        for line in
-            ["get auth", "hello 3", "acl getuser me", "config get requirepass", "config set port 1"]
-        {
+        for line in [
+            "get auth",
+            "set a b",
+            "settings list",
+            "hello 3",
+            "acl getuser me",
+            "config get requirepass",
+            "config set port 1",
+        ] {
             assert!(!holds(line), "{line}");
         }
     }

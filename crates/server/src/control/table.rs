@@ -6,6 +6,7 @@ use larder_acl::{Catalog, CatalogRow};
 use larder_commands::Command;
 use larder_commands::items;
 use larder_commands::list::across_slots;
+use larder_commands::rules::Secrets;
 use larder_engine::registry::Registry;
 
 use super::{
@@ -84,6 +85,13 @@ pub fn table() -> impl Iterator<Item = (String, &'static Command)> {
         std::iter::once((command.name.to_owned(), command))
             .chain(command.subcommands.iter().map(sub))
     })
+}
+
+/// Whether the row of a command, or of one of its subcommands, says that its arguments may hold a secret.
+pub fn has_secret_arguments(name: &str) -> bool {
+    let is_named =
+        |full: &str| full.split('|').next().is_some_and(|it| it.eq_ignore_ascii_case(name));
+    table().any(|(full, row)| is_named(&full) && row.rules.secrets != Secrets::None)
 }
 
 /// All commands as rules name them. A command's position is that of its statistics.
