@@ -259,10 +259,25 @@ pub(super) fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
     }
 }
 
-/// INFO lacks the limit of a control group, so a percentage may stand for less than this.
+/// Nodes before 0.6 do not report the limit of their control group, so a percentage may stand for less there.
 pub(super) fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
     match text.strip_suffix('%') {
-        Some(share) => (info.number("total_system_memory")? / 100).checked_mul(share.parse().ok()?),
+        Some(share) => {
+            let all = info.number("usable_system_memory").or(info.number("total_system_memory"))?;
+            (all / 100).checked_mul(share.parse().ok()?)
+        }
         None => parse_memory(text.as_bytes()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_percentage_refers_to_the_container_if_the_node_reports_its_limit() {
+        let half = |info: &str| limit_in_bytes("50%", &Info::parse(info));
+        assert_eq!(half("total_system_memory:8000\r\nusable_system_memory:1000"), Some(500));
+        assert_eq!(half("total_system_memory:8000"), Some(4000));
     }
 }

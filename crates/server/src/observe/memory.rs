@@ -95,6 +95,12 @@ pub const MEMORY: &[Metric] = &[
         Value::size(s.process().machine)
     }),
     Metric::gauge(
+        "usable_system_memory",
+        Bytes,
+        "Memory of the machine, or the lower limit of the container. A percentage in maxmemory refers to it.",
+        |s| of(s.process().usable),
+    ),
+    Metric::gauge(
         "used_memory_lua",
         Bytes,
         "Bytes of used_memory that interpreters keep for scripts.",

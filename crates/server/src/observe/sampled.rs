@@ -42,6 +42,8 @@ pub struct ProcessMemory {
     pub allocator: AllocatorFigures,
     /// The machine's bytes.
     pub machine: usize,
+    /// The same, or the lower limit of the control group.
+    pub usable: usize,
 }
 
 static MEMORY: Sampled<ProcessMemory> = Sampled(Mutex::new(None));
@@ -53,6 +55,7 @@ pub fn memory(node: &Node, used: usize) -> ProcessMemory {
         resident: crate::system::resident::bytes().unwrap_or(0),
         allocator: (node.memory.figures)(),
         machine: machine::memory_of_machine().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
+        usable: machine::memory().and_then(|bytes| bytes.try_into().ok()).unwrap_or(0),
     };
     MEMORY.get(|sample| sample.used.abs_diff(used) < DRIFT_MAX, read)
 }
