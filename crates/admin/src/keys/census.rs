@@ -263,6 +263,8 @@ impl Pass<'_> {
         }
         let mut rng = Rng::new(RandomState::new().hash_one(0));
         let asks_idle = !source.info.text("maxmemory_policy").ends_with("lfu");
+        let may_hide_keys =
+            !source.info.text("larder_version").is_empty() && is_confined(connection)?;
         let mut reader = Reader { connection, db: 0, asks_idle };
         for (db, keys) in source.databases(self.request) {
             match reader.select(db) {
@@ -273,26 +275,37 @@ impl Pass<'_> {
                 result => result?,
             }
             let rate = self.rate.max(DATABASE_SAMPLE_MIN / keys as f64);
-            if rate >= 1.0 {
-                self.measure_all(&mut reader)?;
-                continue;
+            let listed = if rate >= 1.0 {
+                self.measure_all(&mut reader)? as f64
+            } else {
+                let (connection, order) = (&mut *reader.connection, &source.order);
+                let (names, listed) = match may_hide_keys {
+                    true => sampling::draw_listed(connection, order, keys, rate, &mut rng)?,
+                    false => {
+                        (sampling::draw(connection, order, keys, rate, &mut rng)?, keys as f64)
+                    }
+                };
+                let weight = (listed / names.len() as f64).max(1.0);
+                names.chunks(STEP_KEYS).try_for_each(|it| self.measure(&mut reader, it, weight))?;
+                listed
+            };
+            if may_hide_keys {
+                self.tally().unreadable += (keys as f64 - listed).max(0.0);
             }
-            let names = sampling::draw(reader.connection, &source.order, keys, rate, &mut rng)?;
-            let weight = (keys as f64 / names.len() as f64).max(1.0);
-            names.chunks(STEP_KEYS).try_for_each(|it| self.measure(&mut reader, it, weight))?;
         }
         // The pool keeps the connection.
         reader.select(0)
     }
 
-    fn measure_all(&self, reader: &mut Reader<'_>) -> Result<(), Error> {
-        let mut cursor = 0;
+    /// Returns the number of names that were listed.
+    fn measure_all(&self, reader: &mut Reader<'_>) -> Result<usize, Error> {
+        let (mut cursor, mut listed) = (0, 0);
         loop {
             let page = Page::ask(reader.connection, cursor)?;
             self.measure(reader, &page.names, 1.0)?;
-            cursor = page.cursor;
+            (cursor, listed) = (page.cursor, listed + page.names.len());
             if cursor == 0 {
-                return Ok(());
+                return Ok(listed);
             }
         }
     }
@@ -324,6 +337,15 @@ impl Pass<'_> {
         let done = tally.looked_at;
         (self.request.progress)(Progress { done, planned: self.planned.max(done) });
         Ok(())
+    }
+}
+
+/// Whether the user may read only some keys. With `acl-filter-listings`, SCAN then hides the others. Such a user can usually read
+/// neither that option nor its own rules, so this asks about a key that only the pattern `*` is likely to match.
+fn is_confined(connection: &mut Connection) -> Result<bool, Error> {
+    match connection.call(&["MEMORY", "USAGE", "?larder-keys-probe?"]) {
+        Err(error) if error.reply().is_some() => Ok(error.has_code("NOPERM")),
+        reply => reply.map(|_| false),
     }
 }
 

@@ -111,6 +111,42 @@ pub fn draw(
     Ok(sample)
 }
 
+/// Draws from a database of Larder whose SCAN may hide keys from this user, so that no count of the server says how many are listed.
+/// Returns about the share `rate` of the listed names, and an estimate of their number.
+pub fn draw_listed(
+    connection: &mut Connection,
+    order: &Order,
+    keys: u64,
+    rate: f64,
+    rng: &mut Rng,
+) -> Result<(Vec<Vec<u8>>, f64), Error> {
+    let slots = match order {
+        Order::CountedSlots(slots) => (**slots).clone(),
+        Order::Hashed | Order::UncountedSlots => SlotSet::all(),
+    };
+    let (mut sample, mut listed) = (Vec::new(), 0.0);
+    // One step in each slot would read as many names.
+    if keys <= (slots.len() * RELIABLE_NAMES) as u64 {
+        let sample = scan_start(connection, usize::MAX, |_| {
+            listed += 1.0;
+            rng.unit_f64() < rate
+        })?;
+        return Ok((sample, listed));
+    }
+    // A part of the slots at a time bounds the names that are held.
+    for slots in slots.iter().map(Slot::get).collect::<Vec<u16>>().chunks(STEP_KEYS) {
+        let begin = |slot: &u16| Stratum { step_min: RELIABLE_NAMES, ..Stratum::new(*slot, None) };
+        let mut strata: Vec<Stratum> = slots.iter().map(begin).collect();
+        scan_slots(connection, &mut strata, rate)?;
+        for stratum in strata {
+            listed += stratum.size();
+            let chance = rate / stratum.covered();
+            sample.extend(stratum.names.into_iter().filter(|_| rng.unit_f64() < chance));
+        }
+    }
+    Ok((sample, listed))
+}
+
 /// Rounds up or down at random, so that the expected value stays.
 fn count_of(expected: f64, rng: &mut Rng) -> usize {
     usize::try_from(whole((expected + rng.unit_f64()).floor())).unwrap_or(usize::MAX)
@@ -141,11 +177,13 @@ struct Stratum {
     /// `None` at the end of the slot.
     cursor: Option<u64>,
     names: Vec<Vec<u8>>,
+    /// The least COUNT of a SCAN. A scan of many keys estimates the slot's size without a [`correction`].
+    step_min: usize,
 }
 
 impl Stratum {
     fn new(slot: u16, quota: Option<usize>) -> Stratum {
-        Stratum { slot, quota, cursor: Some(slot.into()), names: Vec::new() }
+        Stratum { slot, quota, cursor: Some(slot.into()), names: Vec::new(), step_min: 1 }
     }
 
     /// The share of the slot's table that has been scanned.
@@ -171,7 +209,9 @@ impl Stratum {
                 usize::try_from(missing).unwrap_or(STEP_KEYS).max(1)
             }
         };
-        self.cursor.filter(|_| missing > 0).map(|cursor| (cursor, missing.min(STEP_KEYS)))
+        self.cursor
+            .filter(|_| missing > 0)
+            .map(|cursor| (cursor, missing.clamp(self.step_min, STEP_KEYS)))
     }
 
     fn take(&mut self, page: Page) {

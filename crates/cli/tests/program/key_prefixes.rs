@@ -184,3 +184,27 @@ fn the_page_counts_hits_misses_and_evictions_of_the_prefixes_that_a_viewer_may_r
         "{words:?}"
     );
 }
+
+#[test]
+fn a_user_from_whom_keys_are_hidden_gets_the_figures_of_its_own() {
+    let setup = || larder().option("acl-filter-listings", "yes");
+    // A lone server lists all names of so few keys. This node has one large slot, of which only a part is scanned.
+    let node = setup()
+        .option("cluster-enabled", "yes")
+        .option("cluster-require-full-coverage", "no")
+        .start();
+    node.ask(format!("CLUSTER ADDSLOTS {}", node.ask("CLUSTER KEYSLOT a")));
+    until("the node serves", || node.ask("EXISTS a") == 0);
+    for server in [setup().start(), node] {
+        server.ask("ACL SETUSER shop on >word ~shop:* +@all");
+        let fill =
+            "for i=1,8000 do redis.call('SET', (i%4==0 and 'shop:{a}' or 'other:{a}')..i, 'x') end";
+        server.ask(["EVAL", fill, "1", "a"]);
+        for extent in ["--sample 3000", "--all"] {
+            let found = census(server.port, &format!("--user shop -a word {extent}"));
+            let [own, hidden] =
+                [&found["total"]["keys"], &found["unreadable_keys"]].map(|it| it.as_u64().unwrap());
+            assert!((1500..2500).contains(&own) && (5500..6500).contains(&hidden), "{found}");
+        }
+    }
+}
