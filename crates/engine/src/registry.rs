@@ -18,6 +18,8 @@ pub type Entry = &'static RegisteredCommand;
 pub struct RegisteredCommand {
     /// Its row.
     pub command: &'static Command,
+    /// For an internal command, the public one whose rights it needs.
+    pub rights_of: Option<&'static str>,
     /// The name that it is found by.
     called: &'static str,
     /// That name as one word, by which alone it is told from others; 0 if it is not short, or not of letters alone.
@@ -122,6 +124,7 @@ impl Registry {
             };
         self.add(Box::leak(Box::new(RegisteredCommand {
             command,
+            rights_of: None,
             called,
             word,
             control,
@@ -158,6 +161,7 @@ impl Registry {
         let Some(public) = found.filter(|entry| entry.command.name == stands_for) else { return };
         self.add(Box::leak(Box::new(RegisteredCommand {
             command,
+            rights_of: Some(public.command.name),
             called: command.name,
             word: 0,
             control,

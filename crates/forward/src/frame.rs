@@ -3,6 +3,9 @@
 use larder_base::number::parse_i64;
 use larder_protocol::token::{self, Framer, Token};
 
+/// The error for a part whose deadline has passed.
+pub(crate) const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
+
 /// Whether a whole reply is an error.
 pub fn is_error(reply: &[u8]) -> bool {
     matches!(reply.first(), Some(b'-' | b'!'))

@@ -12,7 +12,7 @@ use larder_base::limits::MIB;
 use larder_cluster::{NodeId, SlotSet};
 use larder_protocol::Reply;
 
-use crate::frame::{elements, error, is_error, string, unexpected};
+use crate::frame::{TIMED_OUT, elements, error, is_error, string, unexpected};
 use crate::part::{Needs, Part, Target};
 use crate::topology::Topology;
 
@@ -135,6 +135,8 @@ pub struct Gather {
     needs: Needs,
     /// The last round has covered further slots.
     has_advanced: bool,
+    /// The deadline is the query's own, and not that of `forward-timeout`.
+    pub(crate) has_own_timeout: bool,
     words: Vec<Vec<u8>>,
     /// What the parts of the running round have asked, in their order.
     questions: Vec<Question>,
@@ -180,6 +182,7 @@ impl Gather {
             command,
             needs,
             has_advanced: false,
+            has_own_timeout: false,
             words,
             questions: Vec::new(),
             results: Vec::new(),
@@ -202,6 +205,9 @@ impl Gather {
                     true => error(
                         "MIXED A primary runs an earlier release of Larder, which lacks this command. Finish the upgrade of the cluster",
                     ),
+                    false if self.has_own_timeout && *failure == error(TIMED_OUT) => {
+                        error("CLUSTERDOWN Not every shard answered within the query's TIMEOUT")
+                    }
                     false => failure.to_vec(),
                 },
             );

@@ -75,6 +75,13 @@ impl Plan {
         Plan::alone(parts, Join::Gather(Box::new((gather, ending))))
     }
 
+    /// Makes a search name its own TIMEOUT, in place of `forward-timeout`, if its deadline passes.
+    pub fn note_own_timeout(&mut self) {
+        if let Join::Gather(gathering) = &mut self.join {
+            gathering.0.has_own_timeout = true;
+        }
+    }
+
     /// A request for a search cursor, which one of the nodes that `may_hold` it has. It is never repeated, because that would skip rows.
     pub fn of_cursor(
         words: &[&[u8]],

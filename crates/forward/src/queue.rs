@@ -27,7 +27,7 @@ use self::absence::Silence;
 use self::blocking::Interrupt;
 pub use self::loss::Lost;
 use self::order::Standing;
-use crate::frame::error;
+use crate::frame::{TIMED_OUT, error};
 use crate::join::{Join, Joined, Plan};
 use crate::line::Member;
 use crate::part::{Kind, LinkId, Part, Target, Watched};
@@ -43,7 +43,6 @@ const BYTES_WANTED: usize = 4 << 20;
 const WINDOW_FIRST: usize = 16;
 const WINDOW_MAX: usize = 256;
 
-const TIMED_OUT: &str = "CLUSTERDOWN No node served the request within forward-timeout";
 const ABANDONED: &str = "CLUSTERDOWN The key's owner has failed, and the connection is ending";
 const GIVEN_UP: &str =
     "CLUSTERDOWN The write was delayed until its connection had ended, and has not run";

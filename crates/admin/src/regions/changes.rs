@@ -150,7 +150,7 @@ impl Operation<'_> {
         let mut warnings = Vec::new();
         if found.iter().filter(has_keys).count() > 1 && !group.patterns(Mode::Shared).is_empty() {
             warnings.push(
-                "Several regions hold keys. Where they hold different values under one shared key, only one value stays."
+                "Several regions hold keys. Collections under the same shared key are united. Of two strings or two types, only one value stays."
                     .to_owned(),
             );
         }

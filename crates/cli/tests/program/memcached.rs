@@ -93,6 +93,7 @@ fn logins_are_users_with_the_rights_of_the_redis_commands() {
             "{request}: {reply}"
         );
     }
+    assert!(reader.ask("incr app:a 1").ends_with("the 'incrby' command"));
     assert_eq!(reader.ask("flush_all"), "CLIENT_ERROR flush_all not allowed");
     let mut redis = server.connect();
     redis.ask("AUTH reader \"pass word\"");

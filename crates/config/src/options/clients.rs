@@ -159,7 +159,7 @@ pub(super) static ROWS: &[Row] = &[
         "This node's zone. A cluster spreads its primaries and replicas over zones.",
     ),
     Row::new("hide-user-data-from-log", Kind::Bool, "yes", "Keeps keys and values out of the log.")
-        .harmless("keys and values are never logged"),
+        .harmless("Larder logs no values, and names a key only in errors such as that of a damaged RDB file"),
     Row::new(
         "sanitize-dump-payload",
         Kind::Choice(&["no", "yes", "clients"]),

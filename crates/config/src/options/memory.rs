@@ -4,7 +4,8 @@
 use super::super::values::EvictionPolicy;
 use super::{INT, Kind, LONG, MEBI, Row};
 
-const LAZY: &str = "large values are always freed in the background";
+const LAZY: &str =
+    "large values are freed in the background anyway, unless thousands already wait for that";
 
 pub(super) static ROWS: &[Row] = &[
     Row::new("cache-tags", Kind::Bool, "no", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS. Regions do not support it."),
@@ -76,7 +77,7 @@ pub(super) static ROWS: &[Row] = &[
         "lazyfree-lazy-eviction",
         Kind::Bool,
         "yes",
-        "Propagates evictions as UNLINK instead of DEL. Larder itself always frees large values in the background.",
+        "Propagates evictions as UNLINK instead of DEL. It does not change how Larder itself frees values.",
     ),
     Row::new("lazyfree-lazy-expire", Kind::Bool, "yes", "Propagates expirations as UNLINK instead of DEL."),
     Row::new(

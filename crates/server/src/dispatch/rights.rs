@@ -197,7 +197,11 @@ pub fn judge(user: &User, request: &Request<'_>, db: DbIndex) -> Result<(), Refu
     }
     let needs = Needs::of(request, db);
     user.judge(&needs.call(request.entry, request.args)).map_err(|denial| {
-        let command = || full_name(request.entry, request.args).into();
+        // No rule can name an internal command, such as those of the memcached port.
+        let command = || match request.entry.rights_of {
+            Some(public) => public.into(),
+            None => full_name(request.entry, request.args).into(),
+        };
         let object = match denial {
             Denial::Database => {
                 let is_denied = |number: &&u32| {

@@ -38,6 +38,7 @@ pub fn plan(
     let args = request.args;
     let index = turn.server.search.find(args.at(1));
     let dialect = turn.server.node.config().search_default_dialect;
+    let usual_deadline = *deadline;
     let mut query = |kind| {
         let index = index.clone().ok_or_else(|| queries::no_such_index(kind, args.at(1)))?;
         let query = queries::parse(turn.server, kind, &index, args.from(2), dialect)?;
@@ -94,7 +95,11 @@ pub fn plan(
             [b"DIALECT".to_vec(), dialect.to_string().into_bytes()],
         );
     }
-    Ok(Plan::gather(command, Needs::Search, words, ending, planner.topology))
+    let mut plan = Plan::gather(command, Needs::Search, words, ending, planner.topology);
+    if *deadline < usual_deadline {
+        plan.note_own_timeout();
+    }
+    Ok(plan)
 }
 
 fn merge_results(

@@ -83,7 +83,7 @@ fn confirm(server: &dyn RegionHost) {
 fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
     if server.engine().keyspace.tags().index_bytes() > 0 {
         return Err(
-            "regions do not support 'cache-tags': delete the entries with tags first".to_owned()
+            "regions do not support tags, even outside their prefixes: delete all cache entries with tags first".to_owned()
         );
     }
     for replica in server.replication().replicas.all() {

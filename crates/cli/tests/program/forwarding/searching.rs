@@ -118,7 +118,7 @@ fn no_key_is_missed_or_doubled_while_slots_move_and_shards_fail() {
     });
     expect_all(&mut clients[0]);
     cluster.nodes.truncate(1);
-    clients[0].expect_in_last(&format!("{COUNT} TIMEOUT 100"), "CLUSTERDOWN");
+    clients[0].expect_in_last(&format!("{COUNT} TIMEOUT 100"), "within the query's TIMEOUT");
 }
 
 #[test]
