@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use larder_cluster::layout::Unevictable;
-use larder_config::key_groups::KeyGroups;
+use larder_config::key_groups::{KeyGroups, escape};
 use larder_store::kept::Kept;
 use serde::Serialize;
 
@@ -68,9 +68,51 @@ pub(crate) fn keeps_less(old: &str, new: &str) -> bool {
         || new.difference(&old).any(|(_, _, keeps)| !keeps)
 }
 
+/// The keys that the `old` value of `key-groups` keeps and the `new` one does not, each part in the words of a rule.
+pub(crate) fn released(old: &KeyGroups, new: &KeyGroups) -> Vec<String> {
+    let [before, after] = [old, new].map(|groups| Kept::new(groups.rules()));
+    let keeps = |rules: &Option<Kept>, db, key| rules.as_ref().is_some_and(|it| it.has(db, key));
+    // A key is kept exactly if the longest of these prefixes that it begins with is kept.
+    let prefixes: BTreeSet<&[u8]> =
+        [old, new].iter().flat_map(|it| it.rules()).map(|it| it.0).collect();
+    let (mut found, mut parts) = (Vec::<(&[u8], u8)>::new(), Vec::new());
+    for prefix in prefixes {
+        let is_named = |db: &u8| found.iter().any(|(it, own)| own == db && prefix.starts_with(it));
+        let lost =
+            (0..=u8::MAX).filter(|db| keeps(&before, *db, prefix) && !keeps(&after, *db, prefix));
+        let lost: Vec<u8> = lost.filter(|db| !is_named(db)).collect();
+        if lost.is_empty() {
+            continue;
+        }
+        let mut words =
+            Vec::from_iter((!prefix.is_empty()).then(|| format!("prefix={}", escape(prefix))));
+        // More databases than rules can name mean that the rule names none.
+        if lost.len() <= usize::from(u8::MAX / 2) {
+            words.extend(lost.iter().map(|db| format!("db={db}")));
+        }
+        found.extend(lost.into_iter().map(|db| (prefix, db)));
+        parts.push(words.join(" "));
+    }
+    parts
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn exactly_the_keys_that_lose_their_protection_are_named() {
+        let old = KeyGroups::parse("jobs prefix=a keep queues db=2 keep").unwrap();
+        for (new, parts) in [
+            ("all prefix=a prefix=b keep other db=2 keep logs prefix=c db=1", &[][..]),
+            ("", &["db=2", "prefix=a"]),
+            ("queues db=2 keep", &["prefix=a"]),
+            ("jobs prefix=a keep more prefix=b keep", &["db=2"]),
+            ("jobs prefix=a keep queues db=2 keep logs prefix=ab db=1", &["prefix=ab db=1"]),
+        ] {
+            assert_eq!(released(&old, &KeyGroups::parse(new).unwrap()), parts, "{new}");
+        }
+    }
 
     #[test]
     fn groups_may_grow_and_change_their_names() {

@@ -66,6 +66,9 @@ enum Action {
     /// Show or change the options of all nodes
     #[command(subcommand)]
     Config(settings::Config),
+    /// Add or remove a group of keys that eviction treats differently
+    #[command(subcommand)]
+    KeyGroup(settings::KeyGroup),
     /// Choose between settings that have diverged, or separate a copy of a cluster from its original
     #[command(subcommand)]
     Settings(settings::Settings),
@@ -243,6 +246,7 @@ pub fn run(arguments: &Arguments) -> ExitCode {
         }),
         Action::User(user) => access.and_then(|access| user.run(access)),
         Action::Config(config) => access.and_then(|access| config.run(access)),
+        Action::KeyGroup(group) => access.and_then(|access| group.run(access)),
         Action::Settings(settings) => access.and_then(|access| settings.run(access)),
         Action::RotatePassword(rotate) => {
             access.and_then(|access| rotate.run(access, arguments.login.profile()?))

@@ -68,22 +68,31 @@ impl KeyGroups {
         KeyGroups::default().extended(&text.split_ascii_whitespace().collect::<Vec<_>>())
     }
 
+    /// The same groups and one more. For a known name, `rules` may only add prefixes.
+    ///
+    /// # Errors
+    /// Those of [`KeyGroups::parse`], or the rules hold the name of a further group.
+    pub fn with(mut self, name: &str, rules: &[&str]) -> Result<KeyGroups, String> {
+        check_name(name)?;
+        let mut group = Group::default();
+        rules.iter().try_for_each(|word| group.apply(word))?;
+        self.add(name, group).map(|()| self)
+    }
+
+    /// Removes a group, and returns whether there was one with this name.
+    pub fn remove(&mut self, name: &str) -> bool {
+        self.0.remove(name).is_some()
+    }
+
     /// Adds the groups of one line. A line without words removes all groups.
     pub(super) fn extended(mut self, words: &[&str]) -> Result<KeyGroups, String> {
         let words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
         if words.is_empty() {
             return Ok(KeyGroups::default());
         }
-        let is_rule = |word: &str| word.contains('=') || word.eq_ignore_ascii_case(KEEP);
         for words in words.chunk_by(|_, next| is_rule(next)) {
             let [name, rules @ ..] = words else { continue };
-            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-            if is_rule(name) || !name.bytes().all(is_plain) {
-                return Err(format!("'{}' is not a name; {FORM}", name.escape_debug()));
-            }
-            let mut group = Group::default();
-            rules.iter().try_for_each(|word| group.apply(word))?;
-            self.add(name, group)?;
+            self = self.with(name, rules)?;
         }
         Ok(self)
     }
@@ -142,7 +151,20 @@ impl fmt::Display for KeyGroups {
     }
 }
 
-fn escape(prefix: &[u8]) -> String {
+fn is_rule(word: &str) -> bool {
+    word.contains('=') || word.eq_ignore_ascii_case(KEEP)
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    match name.is_empty() || is_rule(name) || !name.bytes().all(is_plain) {
+        true => Err(format!("'{}' is not a name; {FORM}", name.escape_debug())),
+        false => Ok(()),
+    }
+}
+
+/// A prefix as it is written after `prefix=`.
+pub fn escape(prefix: &[u8]) -> String {
     let shown = |byte: &u8| match byte.is_ascii_graphic() && !b"%*\"'\\".contains(byte) {
         true => char::from(*byte).to_string(),
         false => format!("%{byte:02X}"),

@@ -40,7 +40,7 @@ pub(crate) use settings::deleted_users;
 pub use settings::joining::NodeLogin;
 pub use settings::secret::new_secret;
 pub use settings::{
-    Change, Listed, Rotation, change_settings, keep_settings, list_options, list_users,
-    plan_changes, renew_settings, rotate_password,
+    Change, Listed, Rotation, add_key_group, change_settings, keep_settings, list_options,
+    list_users, plan_changes, remove_key_groups, renew_settings, rotate_password,
 };
 pub use shutdown::shutdown;

@@ -123,7 +123,7 @@ pub fn check_restart(survey: &Survey, data_bytes_max: u64) -> Result<(), Failure
 }
 
 /// The number of a node's keys that it may not evict now, but could under this policy.
-fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
+pub(super) fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
     // The evictable keys with a TTL, and those without one.
     let evictable = |evicts, has_groups: bool| {
         let kept = |name| info.number(name).filter(|_| has_groups).unwrap_or(0);

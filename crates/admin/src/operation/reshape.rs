@@ -10,7 +10,7 @@ use larder_cluster::roster::KEEPERS_MIN;
 use super::failure::{Failure, Remedy};
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
-use super::settings::{Change, change_settings, declared};
+use super::settings::{Change, declared};
 use super::{conditions, keepers, lost_shards, membership, protection, room, steps};
 use crate::info::Info;
 use crate::plan::{self, Draft, Shape, Step};
@@ -85,7 +85,7 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
             changes => {
                 let layout = session.layout().clone();
                 check_protection(session, wish, &layout)?;
-                change_settings(session, changes)
+                declared::change_alone(session, changes)
             }
         };
     }
@@ -122,7 +122,7 @@ fn postpone(session: &mut Session, wish: &Wish<'_>, cause: Failure) -> Result<Ou
         // Otherwise the postponed plan would find no protection left to respect.
         changes.retain(|change| wish.allows_eviction || !protection::depends_on(change));
         if !changes.is_empty() {
-            change_settings(session, &changes)?;
+            declared::change_alone(session, &changes)?;
         }
     }
     Err(cause)

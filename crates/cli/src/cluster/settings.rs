@@ -1,10 +1,10 @@
-//! `larder cluster user`, `config`, `settings` and `rotate-password`: their arguments, the sources of a new password, and their tables. It
+//! `larder cluster user`, `config`, `key-group`, `settings` and `rotate-password`: their arguments, the sources of a new password, and their tables. It
 //! must never decide how a change reaches the nodes.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use larder_admin::operation::{self, Change, Failure, Listed, Rotation, Session};
+use larder_admin::operation::{self, Change, Failure, Listed, Outcome, Rotation, Session};
 use larder_admin::{Access, Address, Pool, is_secret_option};
 
 use super::console::{self, say};
@@ -37,6 +37,24 @@ pub enum Config {
 }
 
 #[derive(Subcommand)]
+pub enum KeyGroup {
+    /// Add a group of keys, or prefixes to a group, and leave the other groups as they are
+    Add {
+        #[command(flatten)]
+        target: Target,
+        /// The name of the group
+        name: String,
+        /// Its keys as prefix=TEXT and db=N, and then keep if they must never be evicted
+        #[arg(required = true, value_name = "RULE")]
+        rules: Vec<String>,
+        #[command(flatten)]
+        saving: Saving,
+    },
+    /// Remove groups by their names; their keys are not deleted
+    Remove(Names),
+}
+
+#[derive(Subcommand)]
 pub(super) enum Settings {
     /// Give a primary and all its replicas the settings of the named node
     Keep {
@@ -51,7 +69,7 @@ pub(super) enum Settings {
 }
 
 #[derive(Args)]
-struct Saving {
+pub struct Saving {
     /// Change only the running nodes, and store nothing
     #[arg(long)]
     no_save: bool,
@@ -177,6 +195,21 @@ impl Config {
     }
 }
 
+impl KeyGroup {
+    pub fn run(&self, access: Access) -> Result<(), String> {
+        let pool = console::pool(access);
+        match self {
+            KeyGroup::Add { target, name, rules, saving } => {
+                let rules: Vec<&str> = rules.iter().flat_map(|it| it.split_whitespace()).collect();
+                saving.run(pool, target, |session| operation::add_key_group(session, name, &rules))
+            }
+            KeyGroup::Remove(Names { target, names, saving }) => {
+                saving.run(pool, target, |session| operation::remove_key_groups(session, names))
+            }
+        }
+    }
+}
+
 impl Settings {
     pub fn run(&self, access: Access) -> Result<(), String> {
         let mut pool = console::pool(access);
@@ -199,9 +232,18 @@ impl Settings {
 
 impl Saving {
     fn change(&self, pool: Pool, target: &Target, changes: &[Change]) -> Result<(), String> {
+        self.run(pool, target, |session| operation::change_settings(session, changes))
+    }
+
+    fn run(
+        &self,
+        pool: Pool,
+        target: &Target,
+        command: impl FnOnce(&mut Session) -> Result<Outcome, Failure>,
+    ) -> Result<(), String> {
         target.conduct.run_with(pool, &target.address, |session| {
             session.options.saves_files = !self.no_save;
-            operation::change_settings(session, changes)
+            command(session)
         })
     }
 }

@@ -73,6 +73,7 @@ mod redis_8_writes;
 mod redis_cli;
 mod regions;
 mod released;
+mod removals;
 mod replicas;
 mod replies;
 mod request_paths;

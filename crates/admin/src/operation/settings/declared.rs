@@ -8,14 +8,15 @@ use larder_cluster::layout::Node;
 use larder_config::user_limits::UserLimits;
 
 use super::change::{self, Change};
-use super::held::Held;
+use super::held::{Held, users_of_files};
 use super::{
-    DEFAULT_USER, answering, by_node, describe, options_after, require_cluster_wide, stored, trial,
+    DEFAULT_USER, answering, by_node, describe, lock, options_after, plan_changes,
+    require_cluster_wide, side_effects, stored, trial,
 };
 use crate::definitions::{comparable_rules, is_secret_option};
 use crate::operation::failure::Failure;
 use crate::operation::room;
-use crate::operation::session::{Session, Task};
+use crate::operation::session::{Outcome, Session, Task};
 use crate::plan::{Draft, Step};
 
 /// How the nodes write each user's declared rules. Asking them leaves lines in their logs, so a watch asks only once.
@@ -104,19 +105,6 @@ pub fn user_changes(
     Ok(changes)
 }
 
-/// The users that the files of any node declare. Earlier releases report none.
-fn users_of_files(session: &mut Session) -> Result<Vec<String>, Failure> {
-    let mut names = Vec::new();
-    for id in answering(session) {
-        let address = session.node(id)?.address.clone();
-        match session.pool.call(&address, &["SETTINGS", "FILEGET", "user"]) {
-            Err(error) if error.has_code("ERR") || error.has_code("LOADING") => {}
-            reply => names.extend(crate::replies::lossy(&reply?).split(' ').map(str::to_owned)),
-        }
-    }
-    Ok(names)
-}
-
 fn require_own_password(session: &Session, name: &str, rules: &[String]) -> Result<(), Failure> {
     let own = session.pool.access().password.as_ref().map(|password| format!(">{password}"));
     if rules.iter().any(|rule| rule == "nopass" || Some(rule) == own.as_ref()) {
@@ -145,6 +133,14 @@ pub fn split_off_lower_limits(
         if lowers { &mut lowering } else { &mut at_once }.push(change.clone());
     }
     Ok((at_once, lowering))
+}
+
+/// Makes declared changes in a plan of their own.
+pub fn change_alone(session: &mut Session, changes: &[Change]) -> Result<Outcome, Failure> {
+    lock(session)?;
+    let mut plan = plan_changes(session, changes)?;
+    plan.warnings.extend(side_effects::of_declaration(session, changes)?);
+    session.execute(&plan)
 }
 
 /// The steps that store changes within a longer plan.
@@ -180,6 +176,8 @@ pub fn plan(session: &mut Session, changes: &[Change], draft: &Draft) -> Result<
     }
     steps.warnings =
         stored::check(session, changes).map_err(|it| change::without_secrets(it, changes))?;
+    steps.warnings.extend(side_effects::of_declaration(session, changes)?);
+    steps.warnings.extend(side_effects::warnings(session, changes)?);
     for id in answering(session) {
         let options = options_after(session, id, changes)?;
         let slots = draft.slots(draft.layout.node(id).and_then(Node::primary).unwrap_or(id));

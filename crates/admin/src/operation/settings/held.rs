@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use larder_cluster::NodeId;
 
+use super::answering;
 use super::change::Change;
 use crate::definitions::main_name;
 use crate::info::SettingsState;
@@ -54,6 +55,19 @@ impl Held {
             }
         }
     }
+}
+
+/// The users that the files of any node declare. Earlier releases report none.
+pub(super) fn users_of_files(session: &mut Session) -> Result<Vec<String>, Failure> {
+    let mut names = Vec::new();
+    for id in answering(session) {
+        let address = session.node(id)?.address.clone();
+        match session.pool.call(&address, &["SETTINGS", "FILEGET", "user"]) {
+            Err(error) if error.has_code("ERR") || error.has_code("LOADING") => {}
+            reply => names.extend(lossy(&reply?).split(' ').map(str::to_owned)),
+        }
+    }
+    Ok(names)
 }
 
 /// The users that the cluster's settings record as deleted.

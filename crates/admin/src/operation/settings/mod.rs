@@ -6,6 +6,7 @@ mod by_node;
 mod change;
 mod copies;
 pub(crate) mod declared;
+mod groups;
 mod held;
 pub(super) mod joining;
 mod listing;
@@ -14,6 +15,7 @@ mod preconditions;
 mod rotation;
 pub(super) mod secret;
 mod sentinels;
+mod side_effects;
 mod stored;
 mod trial;
 
@@ -22,6 +24,7 @@ use larder_config::{options, user_limits};
 
 pub use self::change::Change;
 pub use self::copies::{keep_settings, renew_settings};
+pub use self::groups::{add_key_group, remove_key_groups};
 pub use self::held::deleted_users;
 pub use self::listing::{Listed, list_options, list_users};
 pub use self::rotation::{Rotation, rotate_password};
@@ -67,6 +70,7 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
     }
     let text = describe(session, changes)?;
     plan.warnings.extend(sentinels::warning(session, changes));
+    plan.warnings.extend(side_effects::warnings(session, changes)?);
     let options = change::options(changes);
     plan.warnings.extend(min_replicas::warning(session, &options)?);
     for id in answering(session) {
