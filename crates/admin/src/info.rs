@@ -6,6 +6,9 @@ use std::time::Duration;
 use larder_cluster::layout::{Address, Node, Work};
 use larder_cluster::replication::SyncState;
 
+/// The field that a node has only while a key group with `evict` widens its volatile policy.
+pub(crate) const EXPENDABLE_KEYS: &str = "evictable_keys_without_ttl";
+
 /// The keys that a `maxmemory-policy` may evict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evicts {
@@ -315,6 +318,8 @@ impl Info {
             Evicts::Nothing => false,
             Evicts::KeysWithTtl => {
                 self.keys_with_ttl() > self.number("kept_keys_with_ttl").unwrap_or(0)
+                    || self.number(EXPENDABLE_KEYS).is_some()
+                        && Some(self.keys()) > self.number("unevictable_keys")
             }
             Evicts::AnyKey => self.keys() > self.number("kept_keys").unwrap_or(0),
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use larder_cluster::layout::Unevictable;
 use larder_config::key_groups::{KeyGroups, escape};
+use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
 use serde::Serialize;
 
@@ -43,6 +44,11 @@ impl Info {
         KeptFigures { keys, bytes, bytes_without_ttl: bytes.saturating_sub(grouped), share }
     }
 
+    /// Whether the node runs a release whose key groups have `keep`, but not yet `evict`.
+    pub(crate) fn lacks_evict(&self) -> bool {
+        ["0.4.", "0.5."].iter().any(|release| self.text("larder_version").starts_with(release))
+    }
+
     /// The keys that the node cannot evict, if they will soon fill it.
     #[must_use]
     pub fn mostly_unevictable(&self) -> Option<Unevictable> {
@@ -58,6 +64,11 @@ impl Info {
 /// The rules in a value of the option; `None` if it keeps nothing.
 pub(crate) fn rules(option: &str) -> Option<Kept> {
     Kept::new(KeyGroups::parse(option).ok()?.rules())
+}
+
+/// The rules with `evict` in a value of the option; `None` if it has none.
+pub(crate) fn expendable(option: &str) -> Option<Expendable> {
+    Expendable::new(KeyGroups::parse(option).ok()?.evict_rules())
 }
 
 /// Whether a new value of `key-groups` lacks a rule that keeps keys, or adds one that may exempt some.

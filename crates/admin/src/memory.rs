@@ -3,7 +3,7 @@
 
 use larder_remote::{Connection, Error};
 
-use crate::info::{Evicts, Info};
+use crate::info::{EXPENDABLE_KEYS, Evicts, Info};
 use crate::replies;
 use crate::storage::{COLD_KEY_BYTES, KEYS_PERCENT, movable_bytes};
 
@@ -23,6 +23,8 @@ pub struct Amount {
     pub all: u64,
     /// The part that belongs to keys without a TTL.
     pub without_ttl: u64,
+    /// The part of that which a group with `evict` makes evictable. A sample leaves those keys out of `without_ttl` instead.
+    pub expendable: u64,
     /// The part that a storage tier can take.
     pub movable: u64,
     /// The part that `key-groups` keeps, and the part of that with a TTL.
@@ -41,6 +43,7 @@ impl Amount {
         Amount {
             all: self.all + other.all,
             without_ttl: self.without_ttl + other.without_ttl,
+            expendable: self.expendable + other.expendable,
             movable: self.movable + other.movable,
             kept: self.kept + other.kept,
             kept_with_ttl: self.kept_with_ttl + other.kept_with_ttl,
@@ -53,6 +56,7 @@ impl Amount {
         Amount {
             all: of(self.all),
             without_ttl: of(self.without_ttl),
+            expendable: of(self.expendable),
             movable: of(self.movable),
             kept: of(self.kept),
             kept_with_ttl: of(self.kept_with_ttl),
@@ -70,12 +74,17 @@ impl Amount {
         let [kept, kept_with_ttl] = ["kept_data", "kept_data_with_ttl"]
             .map(|name| share(all, info.number(name).unwrap_or(0), data).min(all));
         let without_ttl = match info.keys_with_ttl() {
+            // The node has counted which of the keys without a TTL must stay.
+            _ if room.evicts == Evicts::KeysWithTtl && info.number(EXPENDABLE_KEYS).is_some() => {
+                let staying = share(all, info.number("unevictable_data").unwrap_or(0), data);
+                Some(staying.min(all).saturating_sub(kept_with_ttl))
+            }
             count if count == 0 || room.evicts != Evicts::KeysWithTtl => Some(all),
             count if count == info.keys() => Some(0),
             _ => None,
         };
         if let Some(without_ttl) = without_ttl.filter(|_| room.disk == 0 || all == 0) {
-            return Ok(Amount { all, without_ttl, movable: 0, kept, kept_with_ttl });
+            return Ok(Amount { all, without_ttl, kept, kept_with_ttl, ..Amount::default() });
         }
         let keys = connection.pipeline(&vec![vec!["RANDOMKEY"]; SAMPLE])?;
         let keys = keys.iter().filter(|key| !key.is_error()).filter_map(|key| key.as_bytes());
@@ -99,6 +108,7 @@ impl Amount {
             all,
             kept,
             kept_with_ttl,
+            expendable: 0,
             without_ttl: without_ttl.unwrap_or(share(all, seen.without_ttl, seen.all)),
             // The values that are on disk may be in other databases.
             movable: share(all, seen.movable, seen.all).max(share(
@@ -173,7 +183,9 @@ impl Room {
     pub fn unevictable(&self, amount: Amount) -> u64 {
         match self.evicts {
             Evicts::Nothing => amount.all,
-            Evicts::KeysWithTtl => (amount.without_ttl + amount.kept_with_ttl).min(amount.all),
+            Evicts::KeysWithTtl => (amount.without_ttl.saturating_sub(amount.expendable)
+                + amount.kept_with_ttl)
+                .min(amount.all),
             Evicts::AnyKey => amount.kept.min(amount.all),
         }
     }

@@ -9,6 +9,7 @@ use crate::user_limits::unescape;
 pub const OPTION: &str = "key-groups";
 
 const KEEP: &str = "keep";
+const EVICT: &str = "evict";
 /// Eviction compares each sample with the rules, so their number is bounded.
 const GROUPS_MAX: usize = 32;
 const RULES_MAX: usize = 64;
@@ -20,6 +21,8 @@ struct Group {
     prefixes: BTreeSet<Vec<u8>>,
     databases: BTreeSet<u8>,
     keeps: bool,
+    /// Its strings can be evicted even without a TTL.
+    evicts: bool,
 }
 
 impl Group {
@@ -27,6 +30,7 @@ impl Group {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
         match name.to_ascii_lowercase().as_str() {
             KEEP if name == word => self.keeps = true,
+            EVICT if name == word => self.evicts = true,
             "prefix" if value.is_empty() => return Err("prefix= needs at least one byte".into()),
             "prefix" if value.contains(['*', '"', '\'']) => {
                 return Err("a prefix is not a pattern and takes no quotes. Leave them out, or write such a byte as %XX".into());
@@ -40,7 +44,9 @@ impl Group {
             }
             _ => {
                 let word = word.escape_debug();
-                return Err(format!("'{word}' is not a rule; use prefix=TEXT, db=N or keep"));
+                return Err(format!(
+                    "'{word}' is not a rule; use prefix=TEXT, db=N, keep or evict"
+                ));
             }
         }
         Ok(())
@@ -90,9 +96,17 @@ impl KeyGroups {
         if words.is_empty() {
             return Ok(KeyGroups::default());
         }
-        for words in words.chunk_by(|_, next| is_rule(next)) {
-            let [name, rules @ ..] = words else { continue };
-            self = self.with(name, rules)?;
+        let mut rest = words.as_slice();
+        while let [name, after @ ..] = rest {
+            let mut count = after.iter().take_while(|word| is_rule(word)).count();
+            // `evict` ends a group. Before a rule it is the name of the next group, as it was in earlier releases.
+            if after.get(count).is_some_and(|word| word.eq_ignore_ascii_case(EVICT))
+                && !after.get(count + 1).is_some_and(|word| is_rule(word))
+            {
+                count += 1;
+            }
+            let (rules, following) = after.split_at(count);
+            (self, rest) = (self.with(name, rules)?, following);
         }
         Ok(self)
     }
@@ -101,8 +115,12 @@ impl KeyGroups {
         if group.prefixes.is_empty() && group.databases.is_empty() {
             return Err(format!("the group '{name}' has neither prefix= nor db=; {FORM}"));
         }
+        if group.keeps && group.evicts {
+            return Err(format!("the group '{name}' cannot have both keep and evict"));
+        }
         if let Some(known) = self.0.remove(name) {
-            let form = |it: &Group| (it.keeps, it.prefixes.is_empty(), it.databases.clone());
+            let form =
+                |it: &Group| (it.keeps, it.evicts, it.prefixes.is_empty(), it.databases.clone());
             if form(&known) != form(&group) {
                 return Err(format!(
                     "the group '{name}' is defined twice, and a repeat may only add prefixes"
@@ -110,7 +128,7 @@ impl KeyGroups {
             }
             group.prefixes.extend(known.prefixes);
         }
-        let room = RULES_MAX.saturating_sub(self.rules().len());
+        let room = RULES_MAX.saturating_sub(self.evict_rules().len());
         if self.0.len() == GROUPS_MAX || group.selections().nth(room).is_some() {
             return Err(format!(
                 "at most {GROUPS_MAX} groups and {RULES_MAX} pairs of prefix and database are allowed"
@@ -125,10 +143,22 @@ impl KeyGroups {
         Ok(())
     }
 
-    /// Each prefix with its database, if it has one, and whether its keys are kept.
+    /// Each prefix with its database, if it has one, and whether its keys are kept. Groups with `evict` are left out, because `keep`
+    /// wins over them.
     pub fn rules(&self) -> Vec<(&[u8], Option<u8>, bool)> {
-        let groups = self.0.values();
+        let groups = self.0.values().filter(|group| !group.evicts);
         groups.flat_map(|it| it.selections().map(|(prefix, db)| (prefix, db, it.keeps))).collect()
+    }
+
+    /// The prefixes and databases of all groups, and whether their strings can be evicted without a TTL.
+    pub fn evict_rules(&self) -> Vec<(&[u8], Option<u8>, bool)> {
+        let groups = self.0.values();
+        groups.flat_map(|it| it.selections().map(|(prefix, db)| (prefix, db, it.evicts))).collect()
+    }
+
+    /// Whether a group has this name.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
     }
 
     /// One line of a configuration file for each group, without the option's name.
@@ -138,6 +168,7 @@ impl KeyGroups {
             words.extend(group.prefixes.iter().map(|it| format!("prefix={}", escape(it))));
             words.extend(group.databases.iter().map(|db| format!("db={db}")));
             words.extend(group.keeps.then(|| KEEP.to_owned()));
+            words.extend(group.evicts.then(|| EVICT.to_owned()));
             words.join(" ")
         };
         self.0.iter().map(line).collect()
@@ -178,6 +209,21 @@ mod tests {
 
     use super::*;
     use crate::RawConfig;
+
+    #[test]
+    fn evict_ends_a_group_and_may_still_be_the_name_of_one() {
+        for (text, evicting) in [
+            ("a db=1 evict", [true].as_slice()),
+            ("a db=1 evict b db=2 keep", &[true, false]),
+            ("a db=1 keep evict db=2", &[false, false]),
+            ("a db=1 evict evict db=2 evict", &[true, true]),
+        ] {
+            let groups = KeyGroups::parse(text).unwrap();
+            let found: Vec<bool> = groups.evict_rules().iter().map(|rule| rule.2).collect();
+            assert_eq!((found.as_slice(), groups.to_string().as_str()), (evicting, text));
+        }
+        assert!(KeyGroups::parse("a db=1 keep evict").unwrap_err().contains("both"));
+    }
 
     #[test]
     fn any_prefix_survives_the_option_and_a_file() {

@@ -576,7 +576,7 @@ impl Default for Config {
 impl Config {
     /// An option whose value the other options do not allow, and the reason.
     pub(super) fn conflict(&self) -> Option<(&'static str, &'static str)> {
-        let last_db = self.key_groups.rules().into_iter().filter_map(|(_, db, _)| db).max();
+        let last_db = self.key_groups.evict_rules().into_iter().filter_map(|(_, db, _)| db).max();
         if last_db.is_some_and(|db| usize::from(db) >= self.databases_in_use()) {
             return Some((
                 key_groups::OPTION,

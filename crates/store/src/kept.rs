@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 /// The rules of `key-groups`, of which at least one keeps keys.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 pub struct Kept {
     /// The first rule that matches decides.
     rules: Vec<Rule>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Hash)]
 struct Rule {
     prefix: Vec<u8>,
     db: Option<u8>,

@@ -7,6 +7,7 @@ pub mod compression;
 mod cursor;
 pub mod defragment;
 pub mod eviction;
+pub mod expendable;
 pub mod expiry;
 mod flushed;
 pub mod kept;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use larder_compression::Method;
 
 use crate::eviction::Eviction;
+use crate::expendable::Expendable;
 use crate::kept::Kept;
 use crate::keyspace::DbIndex;
 use crate::record::RecordRef;
@@ -54,6 +55,8 @@ pub struct Settings {
     pub eviction: Option<Eviction>,
     /// The keys that no policy may evict (`key-groups`).
     pub kept: Option<Arc<Kept>>,
+    /// The strings that a volatile policy may evict even without a deadline (`key-groups`).
+    pub expendable: Option<Arc<Expendable>>,
     /// What the eviction bits mean.
     pub eviction_bits: EvictionBits,
     /// Larger grows the frequency counter more slowly (`lfu-log-factor`).
@@ -84,9 +87,20 @@ impl Settings {
         self.kept.as_ref().is_some_and(|kept| kept.has(db.0, record.key()))
     }
 
+    #[inline]
+    pub(crate) fn is_expendable(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
+        self.expendable.as_ref().is_some_and(|rules| is_expendable(rules, db, record))
+    }
+
     pub(crate) fn keeps_all_of(&self, db: DbIndex) -> bool {
         self.kept.as_ref().is_some_and(|kept| kept.has_all_of(db.0))
     }
+}
+
+/// Whether a record needs no deadline to be evicted. Only strings qualify, because a queue has no deadline either.
+#[inline(never)]
+pub(crate) fn is_expendable(rules: &Expendable, db: DbIndex, record: RecordRef<'_>) -> bool {
+    rules.has_string(db.0, record.key()) && record.kind() == crate::value::Kind::String
 }
 
 impl Default for Settings {
@@ -95,6 +109,7 @@ impl Default for Settings {
             thresholds: Thresholds::default(),
             eviction: None,
             kept: None,
+            expendable: None,
             eviction_bits: EvictionBits::LastAccess,
             lfu_log_factor: 10,
             lfu_decay_minutes: 1,

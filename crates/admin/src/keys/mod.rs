@@ -5,6 +5,7 @@
 
 mod census;
 mod figures;
+pub(crate) mod lasting;
 mod pattern;
 mod rows;
 mod sampling;

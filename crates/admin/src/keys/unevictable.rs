@@ -27,14 +27,15 @@ impl Pool {
 
     fn unevictable_prefixes(&mut self, node: &Node, info: &Info) -> Option<Vec<String>> {
         let option = self.call(&node.address, &["CONFIG", "GET", key_groups::OPTION]).ok();
-        let rules = option.and_then(|it| kept::rules(replies::field_text(&it, key_groups::OPTION)));
+        let option = option.as_ref().map_or("", |it| replies::field_text(it, key_groups::OPTION));
+        let (rules, expendable) = (kept::rules(option), kept::expendable(option));
         let needs_ttl = info.evicts() == Evicts::KeysWithTtl;
         let stays = |db: u32, name: &[u8], key: &Measured| {
-            (needs_ttl && !key.has_ttl)
-                || rules
-                    .as_ref()
-                    .zip(u8::try_from(db).ok())
-                    .is_some_and(|(it, db)| it.has(db, name))
+            let Ok(db) = u8::try_from(db) else { return false };
+            // The sample does not tell types, so all keys of a group with `evict` pass for strings.
+            let is_expendable = expendable.as_ref().is_some_and(|it| it.has_string(db, name));
+            (needs_ttl && !key.has_ttl && !is_expendable)
+                || rules.as_ref().is_some_and(|it| it.has(db, name))
         };
         let found = Census::of_primary(self, node, info, &stays).ok()?.breakdown;
         let describe = |row: &Row| {

@@ -9,7 +9,7 @@ use super::measure;
 use super::room::{assume_maxstorage, limit_in_bytes};
 use super::session::Session;
 use super::settings::{Change, options_after};
-use crate::info::{Evicts, Info};
+use crate::info::{EXPENDABLE_KEYS, Evicts, Info};
 use crate::kept::keeps_less;
 use crate::memory::{Amount, Room, mib};
 use crate::survey::Survey;
@@ -131,7 +131,7 @@ pub(super) fn exposed(info: &Info, evicts: Evicts, drops_groups: bool) -> u64 {
         let all = info.keys().saturating_sub(kept("kept_keys"));
         match evicts {
             Evicts::Nothing => [0, 0],
-            Evicts::KeysWithTtl => [with_ttl, 0],
+            Evicts::KeysWithTtl => [with_ttl, kept(EXPENDABLE_KEYS)],
             Evicts::AnyKey => [with_ttl, all.saturating_sub(with_ttl)],
         }
     };

@@ -11,7 +11,7 @@ use larder_remote::{Connection, Error};
 use super::failure::Failure;
 use super::measure;
 use super::session::Session;
-use crate::info::{Evicts, Info};
+use crate::info::{EXPENDABLE_KEYS, Evicts, Info};
 use crate::memory::{Amount, Room, SAMPLE, mib, share};
 use crate::{kept, replies};
 
@@ -37,6 +37,9 @@ fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
 
 /// Lowers a node's kept data to the part that a new value of `key-groups` still keeps, going by a random sample.
 fn assume_groups(info: &mut Info, new: Option<&str>, node: &mut Connection) -> Result<(), Error> {
+    if new.is_some_and(|new| kept::expendable(new).is_none()) {
+        info.assume(EXPENDABLE_KEYS, String::new());
+    }
     let Some(new) = new.filter(|_| info.number("kept_keys").is_some_and(|keys| keys > 0)) else {
         return Ok(());
     };

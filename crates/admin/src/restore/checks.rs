@@ -25,9 +25,10 @@ pub fn require_fit(
     // A server that refuses CONFIG still refuses kept keys that do not fit.
     let groups = session.option(survey.seed, key_groups::OPTION).ok().flatten();
     let rules = groups.as_deref().and_then(kept::rules);
-    let kept = match &rules {
-        Some(rules) => source.kept_bytes(rules, now())?,
-        None => SlotTable::default(),
+    let expendable = groups.as_deref().and_then(kept::expendable);
+    let kept = match (&rules, &expendable) {
+        (None, None) => SlotTable::default(),
+        _ => source.grouped_bytes(rules.as_ref(), expendable.as_ref(), now())?,
     };
     for owner in survey.layout.owners() {
         let address = &owner.address;

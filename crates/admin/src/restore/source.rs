@@ -8,6 +8,7 @@ use larder_base::{Millis, Slot, SlotTable};
 use larder_cluster::SlotSet;
 use larder_persist::rdb::Entry;
 use larder_store::ValueRef;
+use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
 use larder_store::keyspace::tags::names;
 
@@ -194,17 +195,31 @@ impl Source {
         self.snapshots.len()
     }
 
-    /// For each slot, only the parts of [`Source::slot_bytes`] that these rules keep. It reads all keys again.
-    pub fn kept_bytes(&self, rules: &Kept, now: Millis) -> Result<SlotTable<Amount>, Failure> {
+    /// For each slot, only the parts of [`Source::slot_bytes`] that these rules keep, or make evictable without a TTL. It reads all
+    /// keys again.
+    pub fn grouped_bytes(
+        &self,
+        kept: Option<&Kept>,
+        expendable: Option<&Expendable>,
+        now: Millis,
+    ) -> Result<SlotTable<Amount>, Failure> {
         let mut slots = SlotTable::<Amount>::default();
         self.each_key(|entry| {
-            let is_kept = u8::try_from(entry.db).is_ok_and(|db| rules.has(db, &entry.key));
-            if is_kept && !values::has_expired(&entry, now) {
+            let Ok(db) = u8::try_from(entry.db) else { return Ok(()) };
+            let is_kept = kept.is_some_and(|rules| rules.has(db, &entry.key));
+            let is_expendable = entry.deadline.is_none()
+                && matches!(entry.value.as_ref(), ValueRef::Text(_))
+                && expendable.is_some_and(|rules| rules.has_string(db, &entry.key));
+            if (is_kept || is_expendable) && !values::has_expired(&entry, now) {
                 let size = values::Size::of(&entry).map_err(Failure::new)?;
                 let bytes = (entry.key.len() + size.bytes + KEY_OVERHEAD) as u64;
                 let amount = &mut slots[Slot::of_key(&entry.key)];
-                amount.kept += bytes;
-                amount.kept_with_ttl += entry.deadline.map_or(0, |_| bytes);
+                if is_kept {
+                    amount.kept += bytes;
+                    amount.kept_with_ttl += entry.deadline.map_or(0, |_| bytes);
+                } else {
+                    amount.expendable += bytes;
+                }
             }
             Ok(())
         })?;

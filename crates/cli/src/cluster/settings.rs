@@ -44,7 +44,7 @@ pub enum KeyGroup {
         target: Target,
         /// The name of the group
         name: String,
-        /// Its keys as prefix=TEXT and db=N, and then keep if they must never be evicted
+        /// Its keys as prefix=TEXT and db=N, and then keep (never evict them) or evict (their strings need no TTL to be evicted)
         #[arg(required = true, value_name = "RULE")]
         rules: Vec<String>,
         #[command(flatten)]

@@ -32,7 +32,7 @@ fn form(kind: Kind) -> Option<(String, &'static str)> {
             (list("[^ =]+( +max-(connections|rate)=[0-9]+)+"), "'shop max-rate=5000'")
         }
         Kind::KeyGroups => (
-            list("[-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+"),
+            list("[-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +evict)?"),
             "'jobs prefix=bull: db=0 keep', without wildcards",
         ),
         Kind::OutputLimits => (

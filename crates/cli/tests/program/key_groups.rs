@@ -92,6 +92,8 @@ fn a_wrong_rule_is_refused_with_its_cause() {
         ("prefix=a keep", "is not a name"),
         ("a prefix=job:* keep", "not a pattern"),
         ("a prefix= keep", "at least one byte"),
+        ("a db=1 keep evict", "both keep and evict"),
+        ("a db=16 evict", "database that this server lacks"),
         ("a db=1 keep=no", "is not a rule"),
         ("a db=16 keep", "database that this server lacks"),
         ("a db=1 keep b db=1", "the same keys"),
@@ -143,4 +145,35 @@ fn plans_refuse_targets_that_cannot_keep_the_keys() {
     target.ask(["CONFIG", "SET", "key-groups", GROUPS, "maxmemory", "12mb"]);
     refuses(&add, "key-groups leaves too little to evict");
     assert_eq!(source.ask("DBSIZE"), 2400);
+}
+
+#[test]
+fn a_cache_without_ttls_turns_over_once_its_group_has_evict() {
+    let server = cache("volatile-adaptive").start();
+    server.ask(["CONFIG", "SET", "key-groups", "web prefix=session: keep"]);
+    let mut client = server.connect();
+    client.pipeline([
+        "SET setting 1",
+        "SELECT 1",
+        "RPUSH queue job",
+        "SET session:1 Ada",
+        "SET views/first x",
+    ]);
+    let add = format!("cluster key-group add {} cache db=1 evict --yes", server.address());
+    let (has_succeeded, plan) = tool(&add);
+    assert!(has_succeeded && plan.contains("evictable, such as 'views/first' (db 1). "), "{plan}");
+
+    for number in 0..5000 {
+        client.ask(format!("SETRANGE views/{number} 10000 x"));
+    }
+    assert!(server.figure("evicted_keys") > 2000);
+    assert_eq!(client.ask("EXISTS queue session:1"), 2);
+    assert_eq!(server.ask("GET setting"), "1");
+    until("they are counted", || server.figure("evictable_keys_without_ttl") > 0);
+    assert_eq!(server.figure("unevictable_keys"), 3);
+    let (is_healthy, status) = tool(&format!("cluster status {}", server.address()));
+    assert!(is_healthy, "{status}");
+
+    let (_, plan) = tool(&format!("cluster key-group remove {} cache --dry-run", server.address()));
+    assert!(plan.contains("Warning: A rule with `evict` is removed"), "{plan}");
 }

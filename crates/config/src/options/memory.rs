@@ -25,7 +25,7 @@ pub(super) static ROWS: &[Row] = &[
         "key-groups",
         Kind::KeyGroups,
         "",
-        "Groups of keys, one on each line. Those with `keep` are never evicted. CONFIG SET replaces all lines.",
+        "Groups of keys, one on each line. Those with `keep` are never evicted, and the strings of those that end in `evict` need no TTL to be evicted. CONFIG SET replaces all lines.",
     ),
     Row::new(
         "maxmemory-samples",

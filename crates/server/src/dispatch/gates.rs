@@ -37,7 +37,7 @@ const FULL_OF_KEPT_KEYS: CommandError = CommandError::text(
 );
 const FULL_OF_KEYS_WITHOUT_TTL: CommandError = CommandError::text(
     "OOM command not allowed when used memory > 'maxmemory'. The 'maxmemory-policy' cannot evict keys without a TTL: \
-     give cache entries a TTL, delete keys, or raise 'maxmemory'.",
+     give cache entries a TTL or a key group with 'evict', delete keys, or raise 'maxmemory'.",
 );
 const FULL_OF_UNCOUNTED_KEYS: CommandError = CommandError::text(
     "OOM command not allowed when used memory > 'maxmemory'. The remaining keys have no TTL or are kept, so the \

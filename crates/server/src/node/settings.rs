@@ -6,6 +6,7 @@ use larder_base::hash::KeyHasher;
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_store::compression::Method;
 use larder_store::eviction::Eviction;
+use larder_store::expendable::Expendable;
 use larder_store::kept::Kept;
 use larder_store::settings::{Compression, EvictionBits, Lazily};
 use larder_store::value::{HASH_PACKED_BYTES, SHARDED_ENTRIES};
@@ -41,6 +42,7 @@ pub(crate) fn settings_of(config: &Config, hasher: KeyHasher) -> Settings {
         },
         eviction,
         kept: Kept::new(config.key_groups.rules()).map(Arc::new),
+        expendable: Expendable::new(config.key_groups.evict_rules()).map(Arc::new),
         eviction_bits: eviction.map_or(EvictionBits::LastAccess, Eviction::bits),
         lfu_log_factor: config.lfu_log_factor,
         lfu_decay_minutes: config.lfu_decay_time,

@@ -62,6 +62,7 @@ impl Surveyor {
             kept: engine.settings.kept.clone(),
             persistent: evicts(server)
                 && engine.settings.eviction.is_some_and(|it| it.volatile_only),
+            expendable: engine.settings.expendable.clone(),
         };
         if exempt != self.exempt {
             (self.walk, self.exempt) = (Some(Census::default()), exempt);
@@ -102,8 +103,16 @@ fn if_evicting(server: &Server, figure: fn(&KeptTotals) -> u64) -> Value {
     if evicts(server) { Count(figure(&totals(server))) } else { Absent }
 }
 
+/// A count from before a change of the groups with `evict` would go on reporting a full node that the change has cured.
 fn totals(server: &Server) -> KeptTotals {
-    *server.node.evictions.kept.lock()
+    let totals = *server.node.evictions.kept.lock();
+    let rules = server.node.engine.settings.expendable.as_ref().map(|it| it.fingerprint());
+    match totals.expendable_rules == rules {
+        true => totals,
+        false => {
+            KeptTotals { persistent_keys: 0, persistent_bytes: 0, expendable_keys: 0, ..totals }
+        }
+    }
 }
 
 /// They are part of `INFO memory`.
@@ -119,6 +128,20 @@ pub const UNEVICTABLE: &[Metric] = &[
         Bytes,
         "The size of the keys that the policy cannot evict, in memory and in the storage tier.",
         |s| if_evicting(s.server, KeptTotals::unevictable_bytes),
+    ),
+    Metric::gauge(
+        "evictable_keys_without_ttl",
+        Number,
+        "Strings without a TTL that a volatile policy can evict because their key group has evict, as last counted.",
+        |s| {
+            let settings = &s.server.node.engine.settings;
+            match settings.expendable.is_some()
+                && settings.eviction.is_some_and(|it| it.volatile_only)
+            {
+                true => if_evicting(s.server, |totals| totals.expendable_keys),
+                false => Absent,
+            }
+        },
     ),
     Metric::gauge(
         "kept_keys",

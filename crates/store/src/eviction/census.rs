@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use super::sampling::Held;
 use super::walk::Walk;
+use crate::expendable::Expendable;
 use crate::kept::Kept;
 use crate::keyspace::{DbIndex, Keyspace, SlotGuard};
+use crate::settings::is_expendable;
 
 /// The buckets of one step, which takes a millisecond or two.
 const STEP_BUCKETS: usize = 4096;
@@ -26,6 +28,10 @@ pub struct KeptTotals {
     pub persistent_keys: u64,
     /// Their bytes.
     pub persistent_bytes: u64,
+    /// The number of strings that can be evicted although they have no deadline.
+    pub expendable_keys: u64,
+    /// The [`Expendable::fingerprint`] of the rules by which those were counted.
+    pub expendable_rules: Option<u64>,
 }
 
 impl KeptTotals {
@@ -42,6 +48,8 @@ pub struct Exempt {
     pub kept: Option<Arc<Kept>>,
     /// Keys without a deadline stay too.
     pub persistent: bool,
+    /// The exceptions among those.
+    pub expendable: Option<Arc<Expendable>>,
 }
 
 /// A walk in progress.
@@ -65,6 +73,8 @@ impl Census {
             .collect();
         while read < STEP_BUCKETS {
             let Some((db, slot)) = walk.slot(keyspace, |db| wanted.contains(&db)) else {
+                totals.expendable_rules =
+                    exempt.expendable.as_ref().map(|rules| rules.fingerprint());
                 return Some(std::mem::take(totals));
             };
             let data = keyspace.lock_physical_soon(keyspace.physical(db), slot)?;
@@ -80,8 +90,16 @@ impl Census {
                     totals.bytes += bytes;
                     totals.volatile_bytes += volatile * bytes;
                 } else if exempt.persistent && record.deadline().is_none() {
-                    totals.persistent_keys += 1;
-                    totals.persistent_bytes += Held::footprint(record) as u64;
+                    if exempt
+                        .expendable
+                        .as_ref()
+                        .is_some_and(|rules| is_expendable(rules, db, record))
+                    {
+                        totals.expendable_keys += 1;
+                    } else {
+                        totals.persistent_keys += 1;
+                        totals.persistent_bytes += Held::footprint(record) as u64;
+                    }
                 }
             });
             SlotGuard::unlock_fair(data);

@@ -85,7 +85,7 @@ impl<'a> Draw<'a> {
                 let Some(data) = self.try_lock(slot).filter(|_| !giants.has(slot)) else {
                     continue;
                 };
-                let in_slot = data.in_scope(self.choice.eviction.volatile_only);
+                let in_slot = data.in_scope(self.choice.needs_deadline(self.db));
                 giants.note_other(in_slot);
                 if in_slot > 0 {
                     // A new giant gives no more than the largest ordinary slot.
@@ -103,7 +103,7 @@ impl<'a> Draw<'a> {
             wanted -= run;
             let Some(slot) = giants.slot_of(self.rng.below_usize(giants.keys())) else { return };
             let Some(data) = self.lock(slot) else { continue };
-            let keys = data.in_scope(self.choice.eviction.volatile_only);
+            let keys = data.in_scope(self.choice.needs_deadline(self.db));
             if keys > 0 {
                 let Visit { buckets, .. } = self.plan(slot, &data.table, run, keys);
                 self.read_locked(slot, buckets, &data.table);
@@ -138,7 +138,7 @@ impl<'a> Draw<'a> {
 
     /// Scores some buckets of a slot that the caller holds.
     pub fn read_locked(&mut self, slot: u16, buckets: Range<usize>, table: &Table) {
-        table.prefetch_heads(buckets.clone(), self.choice.eviction.volatile_only);
+        table.prefetch_heads(buckets.clone(), self.choice.needs_deadline(self.db));
         self.score(&Visit { slot, buckets }, table);
     }
 
@@ -158,7 +158,7 @@ impl<'a> Draw<'a> {
 
     /// Prefetches the records of all visits, and then scores them.
     fn read(&mut self, visits: &[Visit]) {
-        let volatile_only = self.choice.eviction.volatile_only;
+        let volatile_only = self.choice.needs_deadline(self.db);
         for visit in visits {
             if let Some(data) = self.try_lock(visit.slot) {
                 data.table.prefetch_heads(visit.buckets.clone(), volatile_only);
@@ -174,10 +174,13 @@ impl<'a> Draw<'a> {
     fn score(&mut self, visit: &Visit, table: &Table) {
         let Draw { choice, db, rng, found, samples, .. } = self;
         let moment = choice.keyspace.moment(choice.now);
+        let only_marked = choice.needs_deadline(*db);
         // Only records with a deadline, or with fields that have one, bear a mark.
-        table.sample(visit.buckets.clone(), choice.eviction.volatile_only, |record, identity| {
+        table.sample(visit.buckets.clone(), only_marked, |record, identity| {
             if !choice.may_take(*db, record) {
-                samples.sizes.kept += usize::from(choice.settings.keeps(*db, record));
+                let is_outside =
+                    !only_marked && !choice.eviction.covers(choice.settings, *db, record);
+                samples.sizes.kept += usize::from(is_outside || choice.settings.keeps(*db, record));
                 return;
             }
             let bits = record.eviction_bits();
@@ -197,7 +200,7 @@ impl<'a> Draw<'a> {
 
     /// Looks through the slots in order until one has candidates, for when chance has found none.
     pub fn search(&mut self) {
-        let volatile_only = self.choice.eviction.volatile_only;
+        let volatile_only = self.choice.needs_deadline(self.db);
         let (keyspace, before) = (self.choice.keyspace, self.found.len());
         let mut slots = keyspace.occupied_slots(self.db);
         let start = self.rng.below_usize(slots.len());

@@ -78,6 +78,7 @@ impl Sampler {
             bytes: u32::try_from(Held::footprint(record)).unwrap_or(u32::MAX),
             deadline: record.deadline().unwrap_or(Millis(i64::MAX)),
             is_kept: settings.keeps(db, record),
+            is_expendable: settings.is_expendable(db, record),
         };
         let access = match access {
             Access::Hit(record) => Access::Hit(held(record)),

@@ -138,8 +138,12 @@ impl Scene {
         let Cache { keyspace, settings, now, .. } = &self.cache;
         let hash = keyspace.hasher().hash(name.as_bytes());
         let is_estimated_hit = self.miniature.read(hash, *now, settings);
-        let held =
-            Held { bytes: bytes.try_into().unwrap(), deadline: Millis(i64::MAX), is_kept: false };
+        let held = Held {
+            bytes: bytes.try_into().unwrap(),
+            deadline: Millis(i64::MAX),
+            is_kept: false,
+            is_expendable: false,
+        };
         self.miniature.write(hash, held, *now, settings);
         let events = [true, !is_hit, !is_estimated_hit, !self.reference.touch(key, bytes)];
         for (count, event) in self.counts[key.0].iter_mut().zip(events) {

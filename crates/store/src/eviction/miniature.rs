@@ -25,7 +25,8 @@ struct Entry {
 
 impl Entry {
     fn may_go(&self, eviction: Eviction) -> bool {
-        !self.held.is_kept && (!eviction.volatile_only || self.deadline().is_some())
+        !self.held.is_kept
+            && (!eviction.volatile_only || self.deadline().is_some() || self.held.is_expendable)
     }
 
     fn deadline(&self) -> Option<Millis> {

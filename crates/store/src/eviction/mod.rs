@@ -50,7 +50,7 @@ pub enum Policy {
 pub struct Eviction {
     /// What makes a key go.
     pub policy: Policy,
-    /// Only keys with a deadline go.
+    /// Only keys with a deadline go, and the strings of [`Settings::expendable`].
     pub volatile_only: bool,
     /// Records looked at for each victim.
     pub samples: usize,
@@ -68,8 +68,15 @@ impl Eviction {
 
     /// Whether a record is in its scope.
     #[inline]
-    pub(crate) fn covers(self, record: RecordRef<'_>) -> bool {
-        !self.volatile_only || record.deadline().is_some()
+    pub(crate) fn covers(self, settings: &Settings, db: DbIndex, record: RecordRef<'_>) -> bool {
+        !self.volatile_only || record.deadline().is_some() || settings.is_expendable(db, record)
+    }
+
+    /// Whether the marks and counts of deadlines lead to all of a database's keys in its scope. Expendable strings have neither, so
+    /// their databases are sampled as a whole.
+    #[inline]
+    pub(crate) fn needs_deadline(self, settings: &Settings, db: DbIndex) -> bool {
+        self.volatile_only && !settings.expendable.as_ref().is_some_and(|it| it.has_some_of(db.0))
     }
 
     /// The databases that have keys in its scope, and how many. Wholly kept databases are left out.
@@ -78,9 +85,12 @@ impl Eviction {
         keyspace: &Keyspace,
         settings: &Settings,
     ) -> impl Iterator<Item = (DbIndex, usize)> {
-        let len = if self.volatile_only { Keyspace::volatile_len } else { Keyspace::len };
+        let len = move |db| match self.needs_deadline(settings, db) {
+            true => keyspace.volatile_len(db),
+            false => keyspace.len(db),
+        };
         let all = (0..=u8::MAX).take(keyspace.databases()).map(DbIndex);
-        all.map(move |db| (db, len(keyspace, db)))
+        all.map(move |db| (db, len(db)))
             .filter(move |(db, keys)| *keys > 0 && !settings.keeps_all_of(*db))
     }
 }
@@ -242,9 +252,7 @@ impl Pool {
         };
         let (samples, before) = ((wanted * per_victim).min(ROUND_SAMPLES_MAX), found.len());
         let databases: SmallVec<[(DbIndex, usize); 16]> = choice.databases().collect();
-        let has_kept =
-            |db: DbIndex| choice.settings.kept.as_ref().is_some_and(|it| it.has_some_of(db.0));
-        let sifts = choice.spares.is_none() && databases.iter().any(|(db, _)| has_kept(*db));
+        let sifts = choice.spares.is_none() && databases.iter().any(|(db, _)| choice.is_mixed(*db));
         let counts = match choice.eviction.policy {
             Policy::Adaptive => choice.keyspace.adaptive().begin_round(samples),
             _ => Samples::default(),
@@ -295,7 +303,7 @@ fn sample_databases(
     databases: &[(DbIndex, usize)],
     wanted: usize,
 ) -> Result<(), NoVictim> {
-    let Choice { keyspace, eviction, is_urgent, .. } = *draw.choice;
+    let Choice { keyspace, is_urgent, .. } = *draw.choice;
     let all: usize = databases.iter().map(|(_, keys)| keys).sum();
     let goal = draw.found.len() + wanted - wanted / 4;
     for _ in 0..ROUND_DRAWS_MAX {
@@ -305,7 +313,7 @@ fn sample_databases(
             if share == 0 {
                 continue;
             }
-            let giants = keyspace.giants(db, eviction.volatile_only, keys);
+            let giants = keyspace.giants(db, draw.choice.needs_deadline(db), keys);
             draw.db = db;
             draw.sample(share, &giants);
             if !is_urgent
@@ -330,8 +338,19 @@ impl Choice<'_> {
     }
 
     #[inline]
+    fn needs_deadline(&self, db: DbIndex) -> bool {
+        self.eviction.needs_deadline(self.settings, db)
+    }
+
+    /// Whether the count of a database's keys in scope includes some that must stay.
+    fn is_mixed(&self, db: DbIndex) -> bool {
+        self.settings.kept.as_ref().is_some_and(|it| it.has_some_of(db.0))
+            || self.eviction.volatile_only != self.needs_deadline(db)
+    }
+
+    #[inline]
     fn may_take(&self, db: DbIndex, record: RecordRef<'_>) -> bool {
-        self.eviction.covers(record)
+        self.eviction.covers(self.settings, db, record)
             && !self.settings.keeps(db, record)
             && self.spares.is_none_or(|spares| !spares(record))
     }

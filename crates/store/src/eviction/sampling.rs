@@ -24,6 +24,7 @@ pub(crate) struct Held {
     /// `i64::MAX` if it has none.
     pub deadline: Millis,
     pub is_kept: bool,
+    pub is_expendable: bool,
 }
 
 /// What happened to a key.

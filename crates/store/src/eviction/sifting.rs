@@ -21,14 +21,19 @@ pub(super) struct Sifting {
     /// The pass has left out a locked slot.
     pub has_skipped: bool,
     /// When a step last failed after a whole pass, and the [`conditions`] then.
-    failed: Option<(Millis, (u64, usize))>,
+    failed: Option<(Millis, (u64, [usize; 2]))>,
 }
 
 /// Changes when a key is added or the rules change, after which a search may succeed again.
-fn conditions(choice: &Choice<'_>) -> (u64, usize) {
-    let added = |(db, _)| choice.keyspace.turnover(db, choice.eviction.volatile_only).0;
-    let rules = choice.settings.kept.as_ref().map_or(0, |kept| Arc::as_ptr(kept).addr());
-    (choice.databases().map(added).sum(), rules)
+fn conditions(choice: &Choice<'_>) -> (u64, [usize; 2]) {
+    // Where all keys are sampled, a key also becomes evictable by getting a deadline.
+    let added = |(db, _)| {
+        let scopes = [choice.eviction.volatile_only, choice.needs_deadline(db)];
+        scopes.into_iter().map(|scope| choice.keyspace.turnover(db, scope).0).sum::<u64>()
+    };
+    let kept = choice.settings.kept.as_ref().map_or(0, |it| Arc::as_ptr(it).addr());
+    let expendable = choice.settings.expendable.as_ref().map_or(0, |it| Arc::as_ptr(it).addr());
+    (choice.databases().map(added).sum(), [kept, expendable])
 }
 
 impl Sifting {
@@ -60,7 +65,7 @@ impl Sifting {
             };
             draw.db = db;
             read += 1;
-            match draw.lock(slot).filter(|data| data.in_scope(choice.eviction.volatile_only) > 0) {
+            match draw.lock(slot).filter(|data| data.in_scope(choice.needs_deadline(db)) > 0) {
                 Some(data) => {
                     let buckets = self.walk.buckets(&data.table);
                     read += buckets.len();

@@ -4,6 +4,7 @@ use larder_base::hash::KeyHasher;
 use larder_base::slot::Slot;
 
 use super::*;
+use crate::expendable::Expendable;
 use crate::kept::Kept;
 use crate::value::Hash;
 use crate::view::Deadline;
@@ -409,4 +410,31 @@ fn a_new_rule_saves_the_victims_that_were_chosen_before() {
     cache.keep(&[("", Some(0), true)]);
     assert_eq!(cache.evict(), None);
     assert!((0..200).all(|key| cache.view().evict(key.to_string().as_bytes()).is_none()));
+}
+
+#[test]
+fn volatile_policies_take_the_expendable_strings_and_no_other_key_without_a_deadline() {
+    use Policy::{Adaptive, LeastFrequent, LeastRecent, NextToExpire, Random};
+    for policy in [Random, LeastRecent, LeastFrequent, NextToExpire, Adaptive] {
+        let mut cache = Cache::new(policy, true);
+        cache.keep(&[("page:home", None, true)]);
+        (0..5000).for_each(|key| cache.set(&format!("job:{key}"), None));
+        for key in ["page:1", "page:2", "page:home", "page:own:1"] {
+            cache.set(key, None);
+        }
+        let mut view = cache.view();
+        let mut hash = view.write_or_create::<Hash>(b"page:hash").expect("a hash");
+        hash.set(b"field", b"v", cache.now, &cache.settings.thresholds);
+        drop(view);
+        assert_eq!(cache.evict(), None, "{policy:?}");
+
+        let rules = vec![(&b"page:"[..], Some(0), true), (b"page:own:", None, false)];
+        cache.settings.expendable = Expendable::new(rules).map(Into::into);
+        cache.set("other", Some(9000));
+        let mut evicted: Vec<String> = std::iter::from_fn(|| cache.evict()).collect();
+        evicted.sort_unstable();
+        assert_eq!(evicted, ["other", "page:1", "page:2"], "{policy:?}");
+        cache.set("job:1", Some(9000));
+        assert_eq!(cache.evict().as_deref(), Some("job:1"), "{policy:?}");
+    }
 }

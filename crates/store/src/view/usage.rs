@@ -25,6 +25,7 @@ impl View<'_> {
         if self.settings.eviction_bits == EvictionBits::Usage
             && self.settings.eviction.is_some_and(|eviction| eviction.volatile_only)
             && let Some(record) = self.at(spot)
+            && !self.settings.is_expendable(self.db, record)
             && let Some(bits) = self.note_birth(Located { slot, hash: spot.hash }, record)
         {
             self.at_mut(spot).set_eviction_bits(bits);
@@ -49,7 +50,7 @@ impl View<'_> {
     /// The policy, if it may evict this record. Nothing is evicted from the shadow database.
     fn policy_for(&self, record: RecordRef<'_>) -> Option<Eviction> {
         self.settings.eviction.filter(|eviction| {
-            eviction.covers(record)
+            eviction.covers(self.settings, self.db, record)
                 && usize::from(self.db.0) < self.keyspace.databases()
                 && !self.settings.keeps(self.db, record)
         })

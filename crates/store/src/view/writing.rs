@@ -325,7 +325,10 @@ impl View<'_> {
         };
         // It was chosen a while ago: its deadline or the groups may have changed since.
         let chosen = self.at(spot)?;
-        if self.settings.eviction.is_some_and(|eviction| !eviction.covers(chosen))
+        if self
+            .settings
+            .eviction
+            .is_some_and(|eviction| !eviction.covers(self.settings, self.db, chosen))
             || self.settings.keeps(self.db, chosen)
         {
             return None;

@@ -1,30 +1,48 @@
 //! Warns of what a change of the settings takes away in passing: the protection of keys, the AOF, or a user. Each warning says how to
 //! keep it. It must never change a node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use larder_cluster::NodeId;
 use larder_config::key_groups::{self, KeyGroups};
+use larder_store::expendable::Expendable;
 
 use super::change::Change;
 use super::held::{Held, users_of_files};
 use super::{DEFAULT_USER, answering, options_after};
 use crate::definitions::main_name;
-use crate::info::Evicts;
+use crate::info::{Evicts, Info};
 use crate::kept;
+use crate::keys::lasting::Lasting;
 use crate::operation::failure::Failure;
 use crate::operation::protection;
 use crate::operation::session::Session;
+use crate::restore::values::shown;
+
+const POLICY: &str = "maxmemory-policy";
+/// The most keys that a warning shows.
+const SAMPLES_SHOWN: usize = 8;
 
 /// The warnings for any batch of changes.
 pub(super) fn warnings(session: &mut Session, changes: &[Change]) -> Result<Vec<String>, Failure> {
     let (mut warnings, mut exposed) = (BTreeSet::new(), 0);
+    let mut samples = Vec::new();
     for id in answering(session) {
-        for (name, new) in options_after(session, id, changes)? {
-            match main_name(&name).as_str() {
-                key_groups::OPTION => warnings.extend(about_groups(session, id, &new)?),
-                "appendonly" => warnings.extend(about_aof(session, id, &new)?),
-                "maxmemory-policy" => exposed += exposed_by_policy(session, id, &new),
+        let options = options_after(session, id, changes)?;
+        let policy = options.iter().find(|(name, _)| main_name(name) == POLICY).map(|it| &it.1);
+        for (name, new) in &options {
+            match main_name(name).as_str() {
+                key_groups::OPTION => {
+                    let old = session.option(id, key_groups::OPTION)?.unwrap_or_default();
+                    // The node itself refuses a value that cannot be read.
+                    let (Ok(old), Ok(new)) = (KeyGroups::parse(&old), KeyGroups::parse(new)) else {
+                        continue;
+                    };
+                    warnings.extend(about_kept_keys(&old, &new));
+                    warnings.extend(about_evict(session, id, [&old, &new], policy, &mut samples)?);
+                }
+                "appendonly" => warnings.extend(about_aof(session, id, new)?),
+                POLICY => exposed += exposed_by_policy(session, id, new),
                 _ => {}
             }
         }
@@ -35,6 +53,7 @@ pub(super) fn warnings(session: &mut Session, changes: &[Change]) -> Result<Vec<
              is, or first name them in `larder cluster key-group add` with `keep`."
         )
     }));
+    warnings.extend(about_samples(&samples));
     warnings.extend(about_unset_users(session, changes)?);
     Ok(warnings.into_iter().collect())
 }
@@ -58,20 +77,78 @@ pub(super) fn of_declaration(
     Ok(changes.iter().filter_map(warning).collect())
 }
 
-fn about_groups(session: &mut Session, id: NodeId, new: &str) -> Result<Option<String>, Failure> {
-    let old = session.option(id, key_groups::OPTION)?.unwrap_or_default();
-    // The node itself refuses a value that cannot be read.
-    let (Ok(old), Ok(new)) = (KeyGroups::parse(&old), KeyGroups::parse(new)) else {
-        return Ok(None);
-    };
-    let released = kept::released(&old, &new);
-    Ok((!released.is_empty()).then(|| {
+fn about_kept_keys(old: &KeyGroups, new: &KeyGroups) -> Option<String> {
+    let released = kept::released(old, new);
+    (!released.is_empty()).then(|| {
         format!(
             "These keys are no longer kept, and can be evicted: {}. To keep them, leave their groups in key-groups, which is now '{old}'. \
              `larder cluster key-group add` adds a group without replacing the others.",
             released.join(", ")
         )
-    }))
+    })
+}
+
+/// Warns of a group with `evict` that is dropped or has no effect. Adds a primary's sampled strings that become evictable to `samples`.
+fn about_evict(
+    session: &mut Session,
+    id: NodeId,
+    [old, new]: [&KeyGroups; 2],
+    new_policy: Option<&String>,
+    samples: &mut Vec<Lasting>,
+) -> Result<Option<String>, Failure> {
+    let [before, after] = [old, new].map(|groups| Expendable::new(groups.evict_rules()));
+    if after.is_some() && session.survey().info(id).is_some_and(Info::lacks_evict) {
+        let name = session.layout().name(id);
+        let problem =
+            format!("Node {name} runs a release before 0.6, which has no key groups with `evict`.");
+        return Err(Failure::new(problem).advise("Upgrade all nodes first."));
+    }
+    let Some(info) = session.survey().info(id).filter(|it| !it.is_replica() && before != after)
+    else {
+        return Ok(None);
+    };
+    let evicts =
+        new_policy.map_or(info.evicts(), |policy| Evicts::of(&policy.to_ascii_lowercase()));
+    let new_rules = new.evict_rules();
+    let drops_some = old.evict_rules().iter().any(|rule| rule.2 && !new_rules.contains(rule));
+    if evicts == Evicts::KeysWithTtl && after.is_some() {
+        let address = session.node(id)?.address.clone();
+        let sample = Lasting::sample(session.pool.connection(&address)?, new)?;
+        samples.extend(
+            sample
+                .into_iter()
+                .filter(|key| key.is_in(after.as_ref()) && !key.is_in(before.as_ref())),
+        );
+    }
+    Ok(match evicts {
+        Evicts::KeysWithTtl if drops_some => Some(format!(
+            "A rule with `evict` is removed, so its strings without a TTL can fill the memory. To prevent that, leave it in key-groups, which is now '{old}'."
+        )),
+        Evicts::Nothing if after.is_some() => {
+            Some("A group with `evict` has no effect under noeviction. Set maxmemory-policy to volatile-adaptive.".to_owned())
+        }
+        Evicts::Nothing | Evicts::KeysWithTtl | Evicts::AnyKey => None,
+    })
+}
+
+/// Shows different prefixes first, because the keys that must stay are usually few among many cache entries.
+fn about_samples(samples: &[Lasting]) -> Option<String> {
+    let mut by_prefix: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for key in samples {
+        by_prefix.entry((key.db, key.prefix())).or_default().insert((key.db, &key.name));
+    }
+    let rounds = (0..SAMPLES_SHOWN)
+        .flat_map(|round| by_prefix.values().filter_map(move |keys| keys.iter().nth(round)));
+    let names: Vec<String> = rounds
+        .take(SAMPLES_SHOWN)
+        .map(|(db, name)| format!("'{}' (db {db})", shown(name)))
+        .collect();
+    (!names.is_empty()).then(|| {
+        format!(
+            "Strings without a TTL become evictable, such as {}. To keep some of them, first name those in `larder cluster key-group add` with `keep`.",
+            names.join(", ")
+        )
+    })
 }
 
 fn about_aof(session: &mut Session, id: NodeId, new: &str) -> Result<Option<String>, Failure> {
