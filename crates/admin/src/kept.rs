@@ -57,6 +57,7 @@ impl Info {
             percent: whole(100.0 * share).min(100),
             lacks_ttl: bytes_without_ttl > bytes / 2,
             prefixes: Vec::new(),
+            group: None,
         })
     }
 }

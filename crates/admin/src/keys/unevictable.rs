@@ -2,8 +2,10 @@
 //! INFO need not be allowed to see the names of keys.
 
 use larder_cluster::layout::Node;
-use larder_config::key_groups;
+use larder_config::key_groups::{self, KeyGroups};
+use larder_store::expendable::Expendable;
 
+use super::lasting::{self, Lasting};
 use super::{Census, Measured, Row};
 use crate::info::Evicts;
 use crate::{Info, Pool, Survey, kept, replies};
@@ -12,17 +14,33 @@ const PREFIXES_MAX: usize = 3;
 const SHARE_MIN: f64 = 0.05;
 
 impl Pool {
-    /// Adds the largest prefixes to the findings about unevictable keys, as far as the user may measure those keys.
+    /// Adds the largest prefixes and a cure to the findings about unevictable keys, as far as the user may measure those keys.
     pub fn name_unevictable(&mut self, survey: &mut Survey) {
         let owners = survey.layout.nodes.iter_mut().filter(|node| node.owns_slots());
         for node in owners.filter(|node| node.unevictable.is_some()) {
-            if let Some(info) = survey.states.get(&node.id).and_then(|state| state.info.as_ref())
-                && let Some(prefixes) = self.unevictable_prefixes(node, info)
-                && let Some(unevictable) = &mut node.unevictable
-            {
-                unevictable.prefixes = prefixes;
+            let Some(info) = survey.states.get(&node.id).and_then(|state| state.info.as_ref())
+            else {
+                continue;
+            };
+            let (prefixes, group) =
+                (self.unevictable_prefixes(node, info), self.propose_group(node, info));
+            if let Some(unevictable) = &mut node.unevictable {
+                (unevictable.prefixes, unevictable.group) = (prefixes.unwrap_or_default(), group);
             }
         }
+    }
+
+    fn propose_group(&mut self, node: &Node, info: &Info) -> Option<String> {
+        node.unevictable.as_ref().filter(|it| it.lacks_ttl && !info.lacks_evict())?;
+        let option = self.call(&node.address, &["CONFIG", "GET", key_groups::OPTION]).ok()?;
+        let groups = KeyGroups::parse(replies::field_text(&option, key_groups::OPTION)).ok()?;
+        let expendable = Expendable::new(groups.evict_rules());
+        let mut sample = Lasting::sample(self.connection(&node.address).ok()?, &groups).ok()?;
+        sample.retain(|key| !key.is_in(expendable.as_ref()));
+        let rules = lasting::propose(&sample, info.kept().bytes_without_ttl)?;
+        let mut names =
+            std::iter::once("cache".to_owned()).chain((2..).map(|it| format!("cache-{it}")));
+        Some(format!("{} {rules} evict", names.find(|name| !groups.has(name))?))
     }
 
     fn unevictable_prefixes(&mut self, node: &Node, info: &Info) -> Option<Vec<String>> {

@@ -69,12 +69,22 @@ fn keys_without_a_ttl_are_reported_before_they_fill_the_memory() {
     }
     let (_, text) = tool(&status);
     assert!(text.contains("have no TTL. Largest prefixes: views/* (100 %). Give"), "{text}");
+    let cure = format!("key-group add {} cache prefix=views/ db=0 evict`", server.address());
+    assert!(text.contains(&cure), "{text}");
     let (_, metrics) = get(http, "/metrics");
     let ratio = metrics.lines().find_map(|line| line.strip_prefix("redis_unevictable_ratio "));
     assert!((0.79..1.0).contains(&ratio.unwrap().parse::<f64>().unwrap()), "{ratio:?}");
 
     let refusal = (stored..4000).find_map(&mut add).unwrap().to_string();
     assert!(refusal.contains("without a TTL") && !refusal.contains("key-groups"), "{refusal}");
+    server.ask([
+        "CONFIG",
+        "SET",
+        "key-groups",
+        "sessions prefix=session: keep cache prefix=views/ evict",
+    ]);
+    assert!(tool(&status).0, "the proposed cure ends the finding at once");
+    server.ask(["CONFIG", "SET", "key-groups", "sessions prefix=session: keep"]);
     for number in 0..4000 {
         client.ask(format!("EXPIRE views/{number} 9000"));
     }

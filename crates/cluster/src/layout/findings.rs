@@ -192,8 +192,12 @@ fn unevictable(layout: &Layout, id: NodeId) -> String {
         [] => "`larder keys --all` shows their prefixes".to_owned(),
         prefixes => format!("Largest prefixes: {}", prefixes.join(", ")),
     };
+    let proposal = keys.group.as_ref().map_or_else(String::new, |group| {
+        let address = layout.name(id);
+        format!(" If they are cache entries, `larder cluster key-group add {address} {group}` makes them evictable as they are.")
+    });
     format!(
-        " Unevictable keys take {} % of its room, mostly because {cause}. {largest}. {cure}, or raise maxmemory.",
+        " Unevictable keys take {} % of its room, mostly because {cause}. {largest}. {cure}, or raise maxmemory.{proposal}",
         keys.percent
     )
 }

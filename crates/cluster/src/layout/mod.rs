@@ -104,6 +104,8 @@ pub struct Unevictable {
     pub lacks_ttl: bool,
     /// Their largest prefixes as printable text, if those have been measured.
     pub prefixes: Vec<String>,
+    /// The name and rules of a key group with which most of them could be evicted, if a sample shows one.
+    pub group: Option<String>,
 }
 
 /// A state of a node's storage tier that needs an operator.
