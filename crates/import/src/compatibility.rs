@@ -8,6 +8,7 @@ use larder_base::modules;
 use larder_config::{RawConfig, Support, options};
 use larder_store::value::module;
 
+use crate::advice::{self, COMPARED};
 use crate::plan::Lacks;
 use crate::replay::CommandTable;
 use crate::side::{self, Shape, Shard, Side};
@@ -36,16 +37,6 @@ const TOOL_COMMANDS: [&str; 7] = [
     "hpexpiretime",
     "psync",
     "replconf",
-];
-/// The options whose values an application notices.
-const COMPARED: [&str; 7] = [
-    "maxmemory-policy",
-    "notify-keyspace-events",
-    "appendonly",
-    "appendfsync",
-    "min-replicas-to-write",
-    "timeout",
-    "proto-max-bulk-len",
 ];
 
 /// The options of one node.
@@ -164,14 +155,8 @@ impl Settings {
                 false => held.is_none() && target.is_complete && is_set(name, value),
             };
             lacks.options.extend(is_lacking.then(|| name.clone()));
-            if let Some(held) =
-                held.filter(|it| COMPARED.contains(&name.as_str()) && differ(name, value, it))
-            {
-                lacks
-                    .differences
-                    .insert(format!("{name} ('{value}' on the source, '{held}' on the target)"));
-            }
         }
+        lacks.differences.extend(advice::warnings(&self.values, &target.values));
     }
 }
 

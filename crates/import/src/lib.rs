@@ -7,7 +7,7 @@
 //!
 //! | Job | Modules | I/O |
 //! |---|---|---|
-//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `clearance`, `activity`, `signs`, `piece`, `fingerprint` | None |
+//! | Decide | `plan`, `advice`, `selection`, `replay`, `ledger`, `changes`, `clearance`, `activity`, `signs`, `piece`, `fingerprint` | None |
 //! | Read | `side`, `sentinel`, `databases`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
 //! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `room`, `functions`, `indexes` | Blocking |
 //! | Run | `inspect`, `compatibility`, `surplus`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
@@ -16,6 +16,7 @@
 
 mod abilities;
 mod activity;
+mod advice;
 mod changes;
 mod clearance;
 mod compare;

@@ -72,7 +72,7 @@ pub struct Lacks {
     pub types: BTreeMap<String, String>,
     pub commands: BTreeSet<String>,
     pub options: BTreeSet<String>,
-    /// The options that matter and have other values, with both values.
+    /// A warning for each option whose value on the target an application can notice.
     pub differences: BTreeSet<String>,
     pub users: BTreeSet<String>,
     /// The target's primaries that have tags off, if the source has cache entries with tags.
@@ -220,6 +220,7 @@ pub fn fit(
                 .to_owned()
         }
     };
+    let (mut excess, mut needed) = (0, 0);
     for shard in &target.shards {
         let Some(limit) = shard.info.memory_limit() else { continue };
         let (info, address) = (&shard.info, &shard.address);
@@ -245,22 +246,26 @@ pub fn fit(
         );
         if incoming <= likely_room {
             continue;
-        } else if wishes.allows_eviction {
-            verdict = format!("It may not fit: {figures}. The target may evict keys.");
+        }
+        excess += incoming - likely_room;
+        needed = needed.max(kept.max(overhead) + incoming);
+        let limits = match info.storage() {
+            Some(_) => format!("maxmemory or maxstorage by about {}", size(incoming - likely_room)),
+            None => format!("maxmemory to about {}mb", needed.div_ceil(1 << 20)),
+        };
+        if wishes.allows_eviction {
+            verdict = format!(
+                "It may not fit: {figures}. The target must evict about {}, unless you raise its {limits}.",
+                size(excess)
+            );
         } else if incoming / 100 * DENSEST_PERCENT > room {
-            let limits = match info.storage() {
-                Some(_) => "maxmemory or maxstorage".to_owned(),
-                None => format!(
-                    "maxmemory to about {}mb",
-                    (kept.max(overhead) + incoming).div_ceil(1 << 20)
-                ),
-            };
             return Err(Failure::new(format!("The target is too small: {figures}.")).advise(format!(
-                "Raise its {limits}, add shards, or select fewer keys with --match. With --allow-eviction the import goes on, and the target keeps what fits."
+                "Raise its {limits}, add shards, or select fewer keys with --match. With --allow-eviction the import goes on, and {address} evicts about {}.",
+                size(incoming - likely_room)
             )));
         } else {
             verdict = format!(
-                "It may not fit: {figures}. The import stops if the target fills up, and restores no key that it has deleted."
+                "It may not fit: {figures}. To be safe, raise its {limits}. The import stops if the target fills up, and restores no key that it has deleted."
             );
         }
     }
@@ -303,11 +308,6 @@ impl Lacks {
                 "See docs/configuration.md.",
             ),
             (
-                &self.differences,
-                "These options differ",
-                "An import copies no options; set them before the switch.",
-            ),
-            (
                 &self.without_tags,
                 "The source has cache entries with tags, but tags are off on the target",
                 "CACHE.GET refuses those entries until every node has 'cache-tags yes', which needs Larder outside a region.",
@@ -324,6 +324,7 @@ impl Lacks {
                 format!("{head}: {}. {cure}", listed(&Vec::from_iter(names.clone())))
             })
             .collect();
+        warnings.extend(self.differences.iter().cloned());
         if !self.unchecked.is_empty() {
             warnings.push(format!(
                 "These could not be checked, for lack of a command or a right: {}.",
@@ -450,5 +451,13 @@ mod tests {
         assert_eq!(verdict(70, false), "It may not fit");
         assert_eq!(verdict(70, true), "It fits below the target");
         assert_eq!(verdict(150, false), "The target is too small");
+
+        let amount = Amount { keys: 1, bytes: 120 << 20 };
+        let told = |wishes| fit(amount, &target, true, wishes).unwrap();
+        assert!(told(Wishes::default()).contains("raise its maxmemory to about 120mb"));
+        assert!(
+            told(Wishes { allows_eviction: true, ..Wishes::default() })
+                .contains("evict about 20.0 MiB")
+        );
     }
 }

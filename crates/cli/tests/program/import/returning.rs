@@ -172,8 +172,8 @@ fn the_plan_checks_a_target_that_is_not_larder() {
     source.ask("DEL doc hash");
     let named = [
         "HEXPIRE, JSON.SET",
-        "maxmemory-policy ('allkeys-lfu'",
-        "notify-keyspace-events (",
+        "maxmemory-policy is 'allkeys-lfu'",
+        "miss keyspace events",
         "workers",
     ];
     run("--dry-run").ends(0, &named);
