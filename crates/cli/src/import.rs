@@ -47,6 +47,9 @@ pub struct ImportArguments {
     /// Overwrite the target's keys of the same name, and keep its other keys
     #[arg(long)]
     merge: bool,
+    /// Also create the users that the target lacks, except default and those without a password
+    #[arg(long)]
+    users: bool,
     /// Go on if the target has to evict keys
     #[arg(long)]
     allow_eviction: bool,
@@ -137,6 +140,7 @@ pub fn import(arguments: &ImportArguments) -> ExitCode {
             allows_flush: arguments.allow_flush,
             allows_stale: arguments.allow_stale,
             allows_empty_source: arguments.allow_empty_source,
+            copies_users: arguments.users,
             state_folder: state_folder(),
             commands: CommandTable::new(larder_server::control::table::table()),
         };

@@ -312,11 +312,7 @@ impl Lacks {
                 "The source has cache entries with tags, but tags are off on the target",
                 "CACHE.GET refuses those entries until every node has 'cache-tags yes', which needs Larder outside a region.",
             ),
-            (
-                &self.users,
-                "The target lacks users of the source",
-                "An import copies no users; create them before the switch.",
-            ),
+            (&self.users, "The target lacks users of the source", "Add --users to copy them."),
         ];
         let lists = lists.into_iter().filter(|(names, ..)| !names.is_empty());
         let mut warnings: Vec<_> = lists

@@ -25,6 +25,7 @@ use crate::side::{self, Endpoint, Protocol, Shape, Side};
 use crate::stop::{Result, Stop};
 use crate::supervisor::{self, Definitions, Ending, Start};
 use crate::surplus::{Census, SWAP_ADVICE};
+use crate::users::Users;
 use crate::worker::{Job, Leftovers, Rate, View};
 use crate::{compatibility, databases, inspect};
 
@@ -58,6 +59,8 @@ pub struct Request {
     pub allows_stale: bool,
     /// Whether a source without keys may empty the target.
     pub allows_empty_source: bool,
+    /// Whether to create the source's users on the target.
+    pub copies_users: bool,
     /// Where the record for a restart is kept.
     pub state_folder: PathBuf,
     /// Larder's commands.
@@ -150,6 +153,8 @@ fn require_sense(request: &Request) -> Result<(), Failure> {
         )
     } else if is_memcached && request.method.is_some() {
         ("memcached has only one method.", "Leave out --method.")
+    } else if is_memcached && request.copies_users {
+        ("memcached does not list its users.", "Leave out --users.")
     } else if request.follows && request.existing == Existing::Merge {
         (
             "--merge cannot follow: after a gap in the changes, deleted keys could not be told from the target's own.",
@@ -212,6 +217,7 @@ impl Inspection<'_> {
         }
         let mut steps = self.steps(amount, libraries.as_ref(), is_resumed);
         let indexer = self.plan_indexes(is_resumed, &mut steps)?;
+        let users = self.plan_users(options, &mut steps)?;
         operator.show_plan(&steps.iter().map(String::as_str).collect::<Vec<_>>(), &self.warnings);
         if options.dry_run {
             return Ok(None);
@@ -226,6 +232,9 @@ impl Inspection<'_> {
             return Err(Failure::new("The plan was not confirmed.")
                 .advise("Answer y, or add --yes.")
                 .into());
+        }
+        if let Some(users) = users {
+            users.copy(&request.target, &self.target_shape, options)?;
         }
         let owns_libraries = request.existing != Existing::Merge && self.selection.is_everything();
         let owned: BTreeSet<String> =
@@ -351,7 +360,12 @@ impl Inspection<'_> {
             ),
             (
                 self.request.source.protocol == Protocol::Redis,
-                "users, options, cached scripts and pub/sub messages",
+                match self.request.copies_users {
+                    true => {
+                        "the user default, limits of users, options, cached scripts and pub/sub messages"
+                    }
+                    false => "users, options, cached scripts and pub/sub messages",
+                },
             ),
             (self.request.source.protocol == Protocol::Memcached, "CAS values"),
         ];
@@ -359,6 +373,22 @@ impl Inspection<'_> {
             kinds.iter().filter(|(applies, _)| *applies).map(|(_, text)| (*text).to_owned()),
         );
         operator.note(&format!("Omits:  {}.", omitted.join(", ")));
+    }
+
+    /// Puts the step for the users first, if they are to be copied.
+    fn plan_users(&mut self, options: &Options, steps: &mut Vec<String>) -> Result<Option<Users>> {
+        if !self.request.copies_users {
+            return Ok(None);
+        }
+        let source = (&mut self.source, &self.source_shape);
+        let users = Users::plan(
+            source,
+            (&self.request.target, &self.target_shape),
+            options,
+            &mut self.warnings,
+        )?;
+        steps.splice(0..0, users.step());
+        Ok(Some(users))
     }
 
     /// Puts the step for the search indexes before the others.
@@ -439,6 +469,8 @@ impl Inspection<'_> {
         )?;
         lacks.require_types()?;
         match (inspect::users(source, source_shape)?, inspect::users(target, target_shape)?) {
+            // The plan for the users says more about them.
+            _ if self.request.copies_users => {}
             (Some(wanted), Some(held)) => lacks.users = wanted.difference(&held).cloned().collect(),
             _ => lacks.skip("the users"),
         }

@@ -36,7 +36,7 @@ pub(crate) use reshape::{Wish, reshape, unrest};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};
 pub(crate) use settings::declared;
-pub(crate) use settings::deleted_users;
+pub use settings::deleted_users;
 pub use settings::joining::NodeLogin;
 pub use settings::secret::new_secret;
 pub use settings::{

@@ -266,3 +266,29 @@ fn bad_input_is_refused_with_its_cure_and_nothing_is_written() {
     .ends(0, &[]);
     assert_eq!(target.ask("KEYS *"), "k");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn users_are_copied_on_request_unless_that_would_change_or_open_a_login() {
+    let (folder, source, target) =
+        (Folder::new("import-users"), server(&[]), server(&["--appendonly", "yes"]));
+    let replica = larder().start_replica_of(&target);
+    write(
+        &source,
+        "SET a 1; ACL SETUSER default -keys; ACL SETUSER shop on >word ~shop:* +@all \"(~other +get)\"; \
+         ACL SETUSER open on nopass ~* +@all; ACL SETUSER bare on; ACL SETUSER both on >theirs",
+    );
+    write(&replica, "ACL SETUSER both on >ours");
+    let line = format!("import {} {} --users", source.port, target.port);
+    let plan = Tool::start(&folder, &format!("{line} --dry-run"))
+        .ends(0, &["passwords: shop\n", "no password: bare, open.", "these names: both."]);
+    assert!(!plan.contains("appendonly"), "{plan}");
+    assert_eq!(target.ask("ACL USERS"), ["default"]);
+
+    Tool::start(&folder, &line).ends(0, &["Copied 1 key"]);
+    assert_eq!(target.ask("ACL USERS"), ["default", "shop"]);
+    assert_eq!(target.ask("KEYS *"), ["a"]);
+    assert_eq!(target.ask("ACL GETUSER shop"), source.ask("ACL GETUSER shop"));
+    until("the replica has the user", || replica.ask_any("AUTH shop word") == "OK");
+    assert_eq!(replica.ask("AUTH both ours"), "OK");
+}

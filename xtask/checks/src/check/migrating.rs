@@ -139,12 +139,10 @@ impl Scene<'_> {
 fn cache(scene: &mut Scene<'_>) -> Result<()> {
     let [old, new] = scene.start_sides(&setup(&scene.peer, OLD_MB), 0)?;
     old[0].try_ask("ACL SETUSER shop on >word ~* +@all")?;
-    scene.shell.run("users")?;
-    new[0].try_ask("AUTH shop word")?;
-    new[0].try_ask(format!("CONFIG SET maxmemory {NEW_MB}mb"))?;
     let mut shop = Shop::open(&old)?;
     let before = shop.cached_pages()?;
     scene.shell.run_while("cache", 3, || shop.work())?;
+    new[0].try_ask("AUTH shop word")?;
     let lasting = &before & &shop.cached_pages()?;
     shop.connect(&new[0]);
     ensure!(shop.cached_pages()?.is_superset(&lasting), "pages are missing");
