@@ -47,7 +47,7 @@ tls-ciphersuites: {}
 cache-tags: {"pattern":"yes|no"}
 maxmemory: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[1-9][0-9]?%|100%"}
 maxmemory-policy: {"pattern":"volatile-lru|volatile-lfu|volatile-random|volatile-ttl|allkeys-lru|allkeys-lfu|allkeys-random|noeviction|allkeys-adaptive|volatile-adaptive|allkeys-s3fifo|volatile-s3fifo"}
-key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards","pattern":" *([-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +|$))*"}
+key-groups: {"example":"'jobs prefix=bull: db=0 keep', without wildcards","pattern":" *([-_.a-z0-9]+( +keep)*( +(prefix=[^ *]+|db=[0-9]+)( +keep)*)+( +evict)?( +|$))*"}
 maxmemory-samples: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 maxmemory-eviction-tenacity: {"pattern":"-?[0-9]+","range":["0","100"]}
 maxmemory-clients: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?|[0-9]{1,2}%|100%"}
@@ -129,6 +129,8 @@ script-time-limit: {"pattern":"-?[0-9]+","range":["0","9223372036854775807"]}
 script-memory-limit: {"example":"512mb or 1gb","pattern":"[0-9]+[kmg]?b?","range":["0","9223372036854775807"]}
 lua-enable-insecure-api: {"fileOnly":true,"pattern":"yes|no"}
 lua-enable-deprecated-api: {"fileOnly":true,"pattern":"yes|no"}
+hello-redis-version: {"pattern":"7.4.0|8.0.0|8.2.0|8.4.0|7.4|8.0|8.2|8.4"}
+info-redis-version: {"pattern":"7.4.0|8.0.0|8.2.0|8.4.0|7.4|8.0|8.2|8.4"}
 extended-redis-compatibility: {"pattern":"yes|no"}
 availability-zone: {}
 hide-user-data-from-log: {"pattern":"yes|no"}

@@ -22,6 +22,7 @@ mod manual;
 mod memcached;
 #[cfg(target_os = "linux")]
 mod pages;
+mod password_file;
 #[cfg(target_os = "linux")]
 mod pieces;
 mod profile;
@@ -62,6 +63,7 @@ fn main() -> ExitCode {
         );
         return ExitCode::from(1);
     }
+    args = commands::with_help_as_flag(args);
     if let Some(code) = commands::run(&args) {
         return code;
     }

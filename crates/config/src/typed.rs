@@ -278,6 +278,10 @@ config! {
     availability_zone: String = "availability-zone",
     /// Whether replies leave out the fields that only Valkey has.
     extended_redis_compatibility: bool = "extended-redis-compatibility",
+    /// The version of Redis in HELLO.
+    hello_redis_version: &'static str = "hello-redis-version",
+    /// The one in INFO.
+    info_redis_version: &'static str = "info-redis-version",
     /// Threads; 0 = one for each core.
     workers: usize = "workers",
     /// Which requests run apart from the event loops.
@@ -574,7 +578,7 @@ impl Default for Config {
 impl Config {
     /// An option whose value the other options do not allow, and the reason.
     pub(super) fn conflict(&self) -> Option<(&'static str, &'static str)> {
-        let last_db = self.key_groups.rules().into_iter().filter_map(|(_, db, _)| db).max();
+        let last_db = self.key_groups.evict_rules().into_iter().filter_map(|(_, db, _)| db).max();
         if last_db.is_some_and(|db| usize::from(db) >= self.databases_in_use()) {
             return Some((
                 key_groups::OPTION,

@@ -7,15 +7,16 @@
 //!
 //! | Job | Modules | I/O |
 //! |---|---|---|
-//! | Decide | `plan`, `selection`, `replay`, `ledger`, `changes`, `clearance`, `activity`, `signs`, `piece`, `fingerprint` | None |
+//! | Decide | `plan`, `advice`, `selection`, `replay`, `ledger`, `changes`, `clearance`, `activity`, `signs`, `piece`, `fingerprint` | None |
 //! | Read | `side`, `sentinel`, `databases`, `wire`, `abilities`, `walk`, `reader`, `pages`, `groups`, `unpack`, `spool`, `feed`, `memcached`, `memcached_stats` | Blocking |
-//! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `room`, `functions`, `indexes` | Blocking |
+//! | Write | `fence`, `writer`, `copier`, `staging`, `merging`, `sweep`, `room`, `functions`, `indexes`, `users` | Blocking |
 //! | Run | `inspect`, `compatibility`, `surplus`, `resume`, `run`, `supervisor`, `worker`, `scanning`, `replica`, `crawling`, `compare` | A thread for each shard of the source |
 //!
 //! A value of a further type travels as a DUMP payload, and its commands are replayed by their rows in the command table.
 
 mod abilities;
 mod activity;
+mod advice;
 mod changes;
 mod clearance;
 mod compare;
@@ -57,6 +58,7 @@ mod supervisor;
 mod surplus;
 mod sweep;
 mod unpack;
+mod users;
 mod walk;
 mod wire;
 mod worker;

@@ -36,11 +36,11 @@ pub(crate) use reshape::{Wish, reshape, unrest};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};
 pub(crate) use settings::declared;
-pub(crate) use settings::deleted_users;
+pub use settings::deleted_users;
 pub use settings::joining::NodeLogin;
 pub use settings::secret::new_secret;
 pub use settings::{
-    Change, Listed, Rotation, change_settings, keep_settings, list_options, list_users,
-    plan_changes, renew_settings, rotate_password,
+    Change, Listed, Rotation, add_key_group, change_settings, keep_settings, list_options,
+    list_users, plan_changes, remove_key_groups, renew_settings, rotate_password,
 };
 pub use shutdown::shutdown;

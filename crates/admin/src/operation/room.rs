@@ -11,7 +11,7 @@ use larder_remote::{Connection, Error};
 use super::failure::Failure;
 use super::measure;
 use super::session::Session;
-use crate::info::{Evicts, Info};
+use crate::info::{EXPENDABLE_KEYS, Evicts, Info};
 use crate::memory::{Amount, Room, SAMPLE, mib, share};
 use crate::{kept, replies};
 
@@ -37,6 +37,9 @@ fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
 
 /// Lowers a node's kept data to the part that a new value of `key-groups` still keeps, going by a random sample.
 fn assume_groups(info: &mut Info, new: Option<&str>, node: &mut Connection) -> Result<(), Error> {
+    if new.is_some_and(|new| kept::expendable(new).is_none()) {
+        info.assume(EXPENDABLE_KEYS, String::new());
+    }
     let Some(new) = new.filter(|_| info.number("kept_keys").is_some_and(|keys| keys > 0)) else {
         return Ok(());
     };
@@ -259,10 +262,25 @@ pub(super) fn assume_maxstorage(info: &mut Info, text: Option<&str>) {
     }
 }
 
-/// INFO lacks the limit of a control group, so a percentage may stand for less than this.
+/// Nodes before 0.6 do not report the limit of their control group, so a percentage may stand for less there.
 pub(super) fn limit_in_bytes(text: &str, info: &Info) -> Option<u64> {
     match text.strip_suffix('%') {
-        Some(share) => (info.number("total_system_memory")? / 100).checked_mul(share.parse().ok()?),
+        Some(share) => {
+            let all = info.number("usable_system_memory").or(info.number("total_system_memory"))?;
+            (all / 100).checked_mul(share.parse().ok()?)
+        }
         None => parse_memory(text.as_bytes()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_percentage_refers_to_the_container_if_the_node_reports_its_limit() {
+        let half = |info: &str| limit_in_bytes("50%", &Info::parse(info));
+        assert_eq!(half("total_system_memory:8000\r\nusable_system_memory:1000"), Some(500));
+        assert_eq!(half("total_system_memory:8000"), Some(4000));
     }
 }

@@ -1,16 +1,16 @@
-//! `larder cluster user`, `config`, `settings` and `rotate-password`: their arguments, the sources of a new password, and their tables. It
+//! `larder cluster user`, `config`, `key-group`, `settings` and `rotate-password`: their arguments, the sources of a new password, and their tables. It
 //! must never decide how a change reaches the nodes.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use larder_admin::operation::{self, Change, Failure, Listed, Rotation, Session};
+use larder_admin::operation::{self, Change, Failure, Listed, Outcome, Rotation, Session};
 use larder_admin::{Access, Address, Pool, is_secret_option};
 
 use super::console::{self, say};
 use super::{NODE_PASSWORD_VARIABLE, Target};
-use crate::login;
 use crate::profile::{self, Profile};
+use crate::{login, password_file};
 
 const NEW_PASSWORD_VARIABLE: &str = "LARDER_NEW_PASSWORD";
 
@@ -37,6 +37,24 @@ pub enum Config {
 }
 
 #[derive(Subcommand)]
+pub enum KeyGroup {
+    /// Add a group of keys, or prefixes to a group, and leave the other groups as they are
+    Add {
+        #[command(flatten)]
+        target: Target,
+        /// The name of the group
+        name: String,
+        /// Its keys as prefix=TEXT and db=N, and then keep (never evict them) or evict (their strings need no TTL to be evicted)
+        #[arg(required = true, value_name = "RULE")]
+        rules: Vec<String>,
+        #[command(flatten)]
+        saving: Saving,
+    },
+    /// Remove groups by their names; their keys are not deleted
+    Remove(Names),
+}
+
+#[derive(Subcommand)]
 pub(super) enum Settings {
     /// Give a primary and all its replicas the settings of the named node
     Keep {
@@ -51,7 +69,7 @@ pub(super) enum Settings {
 }
 
 #[derive(Args)]
-struct Saving {
+pub struct Saving {
     /// Change only the running nodes, and store nothing
     #[arg(long)]
     no_save: bool,
@@ -177,6 +195,21 @@ impl Config {
     }
 }
 
+impl KeyGroup {
+    pub fn run(&self, access: Access) -> Result<(), String> {
+        let pool = console::pool(access);
+        match self {
+            KeyGroup::Add { target, name, rules, saving } => {
+                let rules: Vec<&str> = rules.iter().flat_map(|it| it.split_whitespace()).collect();
+                saving.run(pool, target, |session| operation::add_key_group(session, name, &rules))
+            }
+            KeyGroup::Remove(Names { target, names, saving }) => {
+                saving.run(pool, target, |session| operation::remove_key_groups(session, names))
+            }
+        }
+    }
+}
+
 impl Settings {
     pub fn run(&self, access: Access) -> Result<(), String> {
         let mut pool = console::pool(access);
@@ -199,9 +232,18 @@ impl Settings {
 
 impl Saving {
     fn change(&self, pool: Pool, target: &Target, changes: &[Change]) -> Result<(), String> {
+        self.run(pool, target, |session| operation::change_settings(session, changes))
+    }
+
+    fn run(
+        &self,
+        pool: Pool,
+        target: &Target,
+        command: impl FnOnce(&mut Session) -> Result<Outcome, Failure>,
+    ) -> Result<(), String> {
         target.conduct.run_with(pool, &target.address, |session| {
             session.options.saves_files = !self.no_save;
-            operation::change_settings(session, changes)
+            command(session)
         })
     }
 }
@@ -210,14 +252,8 @@ impl NewPassword {
     /// `None` if neither a file nor the prompt is asked for.
     fn read(&self) -> Result<Option<String>, String> {
         let password = match &self.new_pass_file {
-            Some(path) => {
-                let text = std::fs::read_to_string(path);
-                let text =
-                    text.map_err(|error| format!("Can't read {}: {error}", path.display()))?;
-                password_in(&text)
-                    .map_err(|fault| format!("{} {fault}", path.display()))?
-                    .to_owned()
-            }
+            Some(path) => password_file::read(path)?
+                .ok_or_else(|| format!("Can't read {}: there is no such file", path.display()))?,
             None if self.ask_new_pass => console::ask_new_password()?,
             None => return Ok(None),
         };
@@ -225,21 +261,6 @@ impl NewPassword {
             true => Err("The new password is empty. Nothing was changed.".to_owned()),
             false => Ok(Some(password)),
         }
-    }
-}
-
-/// The password in a file. A trailing space is invisible, and would make later logins fail.
-pub(super) fn password_in(text: &str) -> Result<&str, &'static str> {
-    let mut lines = text
-        .trim_start_matches('\u{feff}')
-        .split(['\r', '\n'])
-        .filter(|line| !line.trim().is_empty());
-    match (lines.next().unwrap_or_default(), lines.next()) {
-        (_, Some(_)) => Err("has several lines. It must hold only the password."),
-        (line, None) if line.trim() != line => {
-            Err("has spaces before or after the password. Remove them.")
-        }
-        (line, None) => Ok(line),
     }
 }
 
@@ -422,19 +443,4 @@ fn table([name, value]: [&str; 2], listed: &[Listed], asked: usize) -> String {
         ]
     }));
     console::table(&rows)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_password_file_may_have_blank_lines_but_no_hidden_spaces() {
-        for text in ["a b", "a b\r\n", "a b\n\n", "\u{feff}a b\n \t\n"] {
-            assert_eq!(password_in(text), Ok("a b"), "{text:?}");
-        }
-        for (text, fault) in [("word \n", "spaces"), ("\tword", "spaces"), ("a\nb", "lines")] {
-            assert!(password_in(text).unwrap_err().contains(fault), "{text:?}");
-        }
-    }
 }
