@@ -169,9 +169,9 @@ pub const CI: Tier = Tier {
             &[
                 Cargo(
                     "LARDER_SIM_FIRST=20 LARDER_SIM_SEEDS=180 test --lib -- \
-                 clusters_survive_random_faults",
+                 clusters_survive_random_faults failover_keeps_its_promises",
                 ),
-                Cargo("test --lib -- --ignored sim::large::a_large_cluster"),
+                Cargo("test --lib -- --ignored sim::large::a_large_cluster every_broken_variant_of_failover"),
             ],
         )
         .covering(&[paths::CLUSTER_CRATE])

@@ -89,6 +89,8 @@ impl Changes {
 fn merge_json(edited: &str, generated: &str) -> Option<String> {
     let parse = |text| serde_json::from_str::<Map<String, Value>>(text).ok();
     let mut members = parse(edited.trim_start_matches('\u{feff}'))?;
+    // It is generated only while there are witnesses.
+    members.remove("witnesses");
     members.extend(parse(generated)?);
     Some(format!("{:#}\n", Value::Object(members)))
 }

@@ -178,7 +178,7 @@ fn node_config(state: &State, Machine { host, zone, is_witness }: &Machine) -> S
         }
     };
     let seeds: Vec<&str> = state.machines.iter().map(|it| it.host.as_str()).collect();
-    let seeds = quote(&seeds.join(" "));
+    let seeds = seeds.join(" ");
     let witness = if *is_witness { "cluster-witness yes\n" } else { "" };
     format!(
         "{text}{TLS}\navailability-zone {zone}\n{announced}\n{witness}\

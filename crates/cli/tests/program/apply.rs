@@ -61,6 +61,32 @@ fn it_creates_changes_roles_shrinks_and_replaces() {
 
 #[test]
 #[ignore = "needs several servers"]
+fn a_witness_gets_no_data_and_lets_two_nodes_fail_over() {
+    let mut cluster = Operated::start("abc", "");
+    let apply = "apply @0 @1 --witness @2 --shards 1 --replicas 1 --yes";
+    cluster.expect(apply, 1, &["is declared as a witness, but is none", "cluster-witness yes"]);
+    assert_eq!(cluster[2].ask("CONFIG SET cluster-witness yes"), "OK");
+    cluster.expect("apply @0 @1 @2 --shards 1 --replicas 2 --yes", 1, &["is a witness"]);
+    cluster.expect(apply, 0, &["3 keepers"]);
+    cluster.expect(apply, 0, &["Nothing to do"]);
+    cluster.expect("rebalance @0 --yes", 0, &["Nothing to do"]);
+    fill(&cluster[0]);
+    assert_eq!(cluster[2].ask("DBSIZE"), 0);
+    let primary = cluster.owner("key:0");
+    assert!(
+        cluster[2]
+            .ask_error(format!("CLUSTER REPLICATE {}", cluster[primary].id()))
+            .contains("witness")
+    );
+    assert_eq!(cluster[primary].ask("WAIT 1 0"), 1);
+    cluster.nodes[primary].kill().unwrap();
+    let heir = &cluster[1 - primary];
+    until("the replica has taken over", || heir.ask_any("SET key:0 0") == "OK");
+    check(heir);
+}
+
+#[test]
+#[ignore = "needs several servers"]
 fn bad_input_changes_nothing() {
     let mut cluster = Operated::start("aab", "");
     let all = "apply @0 @1 @2 --yes --shards 1 --replicas";

@@ -108,6 +108,29 @@ fn a_new_machine_reaches_an_edited_declaration() {
 }
 
 #[test]
+fn a_witness_is_a_seed_but_gets_no_data_and_no_clients() {
+    let folder = Folder::new("init-witness");
+    expect(&folder, "init p a=x b=y --witness w=z", true, "");
+    let read = |name: &str| fs::read_to_string(folder.path(&format!("p/{name}"))).unwrap();
+    let declared = || serde_json::from_str::<Value>(&read("cluster.json")).unwrap();
+    let whole =
+        json!({"nodes": ["a:7000", "b:7000"], "witnesses": ["w:7000"], "shards": 1, "replicas": 1});
+    assert_eq!(declared(), whole);
+    assert!(read("nodes/w/larder.conf").contains("cluster-witness yes"));
+    let own = read("nodes/a/larder.conf");
+    assert!(own.contains("cluster-seeds a b w\n") && !own.contains("cluster-witness"), "{own}");
+    assert!(!read("application/haproxy.cfg").contains(" w:"));
+    expect(&folder, "init p w=z", false, "cannot change between witness");
+    fs::write(
+        folder.path("p/cluster.json"),
+        read("cluster.json").replacen('{', "{\"noLoss\": true,", 1),
+    )
+    .unwrap();
+    expect(&folder, "init p c=z --remove w", true, "");
+    assert_eq!(declared().get("witnesses"), None);
+}
+
+#[test]
 fn one_run_cannot_replace_all_machines() {
     let folder = Folder::new("init-all");
     expect(&folder, "init p a=x b=y", true, "");

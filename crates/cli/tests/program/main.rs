@@ -22,6 +22,7 @@ mod cli;
 mod cluster;
 mod cluster_scripts;
 mod complete_copies;
+mod complete_files;
 mod defragmentation;
 mod differing_nodes;
 mod ending;

@@ -52,7 +52,9 @@ impl Core {
 
     fn unheard_from(&self, node: &Node) -> Option<Millis> {
         let heard = node.data_received.max(node.pong_received).unwrap_or(node.created);
-        let asked = node.ping_sent?.saturating_add(self.timeout() / 2);
+        // A node without an address cannot be asked.
+        let asked = node.ping_sent.or(node.no_address.then_some(node.created))?;
+        let asked = asked.saturating_add(self.timeout() / 2);
         let silent = asked.max(heard.saturating_add(self.timeout()));
         // A process that has ended is not waited for as long as one that may only be slow; but it may be started again at once.
         // Failing a primary early that nobody can replace would only take the other shards down.

@@ -57,27 +57,21 @@ fn the_planned_failover_of_a_replica_that_dies_is_decided_while_the_primary_is_p
 }
 
 #[test]
-fn a_shard_whose_only_replica_died_in_its_planned_failover_recovers_as_the_manual_says() {
+fn a_shard_whose_only_replica_died_in_its_planned_failover_recovers_by_itself() {
     let (primary, replica) = (1, 4);
     let mut formed = with_keepers(1, 3, 6, false).unwrap();
     set_timeout(&mut formed, 3000);
     formed.command(replica, Command::Failover(FailoverKind::Coordinated));
-    let mut outages = 0;
     while formed.nodes[replica].follows.is_some() {
-        let mut forced = formed.clone();
-        forced.stop(replica, false);
-        forced.run_until(forced.now + 20_000);
-        if forced.check_coverage().is_err() {
-            outages += 1;
-            let mut restarted = forced.clone();
-            restarted.start(replica);
-            check_no_loss(&mut restarted).unwrap();
-            forced.command(primary, Command::Failover(FailoverKind::Force));
-            check_no_loss(&mut forced).unwrap();
-        }
+        let mut world = formed.clone();
+        world.stop(replica, false);
+        world.run_until(world.now + 20_000);
+        world.check_coverage().unwrap();
+        assert!(world.nodes[primary].follows.is_none());
+        world.start(replica);
+        check_no_loss(&mut world).unwrap();
         formed.run_until(formed.now + 1);
     }
-    assert!(outages > 0, "the shard never stayed down, so the manual is out of date");
 }
 
 #[test]
@@ -119,7 +113,8 @@ fn the_last_keeper_is_overridden_only_without_a_majority_and_the_others_follow_i
         let end = world.now + 10_000;
         eventually(&mut world, end, World::check_coverage)?;
         (0..2).for_each(|node| world.start(node));
-        eventually(&mut world, end + 10_000, World::check_agreement)?;
-        all_have_keepers(&world, false)
+        world.run_until(world.now + 3000);
+        eventually(&mut world, end + 10_000, |world| all_have_keepers(world, true))?;
+        eventually(&mut world, end + 20_000, World::check_agreement)
     });
 }

@@ -112,7 +112,7 @@ fn a_restarted_shard_comes_back_without_its_primary() {
         // The odd seeds have keepers.
         let mut world = with_aof(2 * seed + 1, print);
         restart_all_but_the_primary(&mut world);
-        watch(&mut world, 4 * TIMEOUT)?;
+        watch(&mut world, TIMEOUT * 9 / 10)?;
         assert_eq!(successor(&world), None);
         watch(&mut world, 2 * TIMEOUT)?;
         successor(&world).ok_or("no replica has taken over")?;

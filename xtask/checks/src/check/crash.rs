@@ -1,7 +1,7 @@
 //! Kills a server with SIGKILL under load, again and again, at random moments: while it writes, rewrites its log, saves,
 //! or has just begun to start. After each death it must start and hold a cut of what was sent (`ledger`) with everything
-//! that it owes. What it owes depends on the mode: `always` everything acknowledged, `everysec` all but the last second of
-//! what was acknowledged (a disk that hangs for longer takes no more: nothing is acknowledged meanwhile), `rdb` exactly
+//! that it owes. What it owes depends on the mode: with an AOF everything acknowledged, except that a power cut may take the
+//! last second with `everysec` (a disk that hangs for longer takes no more: nothing is acknowledged meanwhile), `rdb` exactly
 //! what the last completed save saw (`saves`).
 
 pub mod ledger;
@@ -133,8 +133,9 @@ fn rounds_of(mode: &str, program: &str, rounds: u64, seed: u64, power: bool) -> 
     Ok(tally)
 }
 
-fn options<'a>(mode: &'a str, dir: &'a str) -> Vec<&'a str> {
-    let mut options = vec!["--dir", dir, "--workers", "2", "--spread-connections", "yes"];
+fn options<'a>(mode: &'a str, dir: &'a str, rng: &mut Rng) -> Vec<&'a str> {
+    let workers = if rng.below(2) == 0 { "1" } else { "2" };
+    let mut options = vec!["--dir", dir, "--workers", workers, "--spread-connections", "yes"];
     match mode {
         "rdb" => {}
         mode => options.extend(["--appendonly", "yes", "--appendfsync", mode]),
@@ -148,7 +149,7 @@ impl Life<'_> {
         if rng.below(4) == 0 {
             self.die_early(rng)?;
         }
-        let server = servers::start(self.program, &options(self.mode, self.dir))?;
+        let server = servers::start(self.program, &options(self.mode, self.dir, rng))?;
         let mut client = server.try_connect()?;
         self.check(&mut client)?;
         fill(&mut client)?;
@@ -223,7 +224,7 @@ impl Life<'_> {
     /// Dies within the first moments of a start.
     fn die_early(&mut self, rng: &mut Rng) -> Result<()> {
         let mut server =
-            servers::setup(self.program).args(&options(self.mode, self.dir)).try_launch()?;
+            servers::setup(self.program).args(&options(self.mode, self.dir, rng)).try_launch()?;
         std::thread::sleep(Duration::from_millis(rng.below(60)));
         server.kill()?;
         self.tally.early += 1;
@@ -242,11 +243,13 @@ impl Life<'_> {
         let span_ms = span.map_or(0, |span| u64::try_from(span.as_millis()).unwrap_or(u64::MAX));
         self.tally.span_ms = self.tally.span_ms.max(span_ms.min(age_ms));
         match self.mode {
-            "always" => ensure!(cut.lost == 0, "{} acknowledged writes are lost", cut.lost),
-            "everysec" => ensure!(
+            "everysec" if self.power.is_some() => ensure!(
                 age_ms.min(span_ms) <= 1000,
                 "a write is lost that was acknowledged {age_ms} ms before the death and {span_ms} ms before the last was"
             ),
+            "always" | "everysec" => {
+                ensure!(cut.lost == 0, "{} acknowledged writes are lost", cut.lost)
+            }
             "rdb" => self.saves.settle(client, &cut)?,
             other => bail!("no such mode: {other}"),
         }

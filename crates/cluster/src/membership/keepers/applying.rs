@@ -45,7 +45,10 @@ impl Core {
         self.assign_slots(&roster);
         self.take_appointed_role();
         let has = self.members.my_primary().map(|node| node.slots.clone()).unwrap_or_default();
-        if before.is_some() && !had.difference(&has).is_empty() {
+        // A roster from after a rescue gives the shards other names, so slots that seem to have moved may only have a new primary.
+        let is_comparable =
+            before.is_some_and(|it| it.founding == roster.founding || !has.is_empty());
+        if is_comparable && !had.difference(&has).is_empty() {
             self.slots_departed(&had.difference(&has));
         } else if has.is_empty() {
             self.follow_owner_of(&had);
