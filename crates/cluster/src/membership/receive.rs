@@ -505,8 +505,8 @@ impl Core {
             primary.had_replicas = true;
         }
         if known == Some(self.members.me.key) {
-            // After a restart this node must ask that replica for newer data.
-            self.save_unsynced();
+            // After a restart this node must ask that replica for newer data, or replace it if it has lost its files.
+            if self.has_keepers() { self.save_now() } else { self.save_unsynced() }
         }
         self.nodes_changed();
     }

@@ -221,7 +221,7 @@ pub const HISTORY: &[Metric] = &[
     }),
     Metric::text(
         "replica_sync_state",
-        "On a replica in a cluster: in-sync, disconnected, lagging or bad-disk.",
+        "On a replica in a cluster: in-sync, disconnected, lagging, bad-disk or incomplete-aof.",
         |s| crate::cluster::disk::sync_state(s.server).map_or(Absent, |state| Word(state.name())),
     ),
     Metric::text("master_failover_state", "The stage of a FAILOVER command.", |s| {
