@@ -1,5 +1,5 @@
 // What only the Node package has, loaded as CommonJS. test_values.py runs this in an empty folder, with a server at PORT.
-const { deepEqual, equal, ok, throws } = require("node:assert/strict");
+const { deepEqual, equal, ok, rejects, throws } = require("node:assert/strict");
 const { mkdirSync, writeFileSync } = require("node:fs");
 const { after, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
@@ -7,9 +7,13 @@ const Redis = require("ioredis");
 const { Cache, typedJson } = require("../../clients/node");
 const { createHandler } = require("../../clients/node/src/next");
 
-const client = new Redis(Number(process.env.PORT), "127.0.0.1");
+const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
 const [policy, patient] = [{ ttl: 600 }, { requestTimeout: 120, onWarning() {} }];
 after(() => client.quit());
+
+async function until(condition) {
+  while (!(await condition())) await sleep(10);
+}
 
 /** A client that fails each of these commands once. CACHE.GET reaches the server first. @param {string[]} commands */
 function flaky(...commands) {
@@ -71,6 +75,48 @@ test("a lease is released after a lost connection", async () => {
     equal(await new Cache(flaky(...commands), "lost", { ...patient, lease: 600 }).getOrLoad("k", String, policy), "k");
     while (await client.exists("lost:k")) await sleep(10);
   }
+});
+
+test("a load is aborted when its last caller has left, unless it is a refresh", async () => {
+  const cache = new Cache(client, "abort", { ...patient, maxWait: 120, lease: 600 });
+  const [loads, controllers] = [[], [new AbortController(), new AbortController(), new AbortController()]];
+  const hang = (_, { signal }) => new Promise((resolve, reject) => loads.push({ signal, resolve }) && (signal.onabort = () => reject(signal.reason)));
+  const call = (key, at) => rejects(cache.getOrLoad(key, hang, { ...policy, signal: controllers[at].signal }), { name: "AbortError" });
+  const calls = [call("k", 0), call("k", 1)];
+  await until(() => loads.length && cache.stats().waits);
+  controllers[0].abort();
+  await Promise.all([calls[0], sleep(20)]);
+  equal(loads[0].signal.aborted, false);
+  controllers[1].abort();
+  await calls[1];
+  await until(async () => loads[0].signal.aborted && !(await client.exists("abort:k")));
+
+  await cache.getOrLoad("stale", () => "old", { ttl: 0.001, stale: 600 });
+  await sleep(5);
+  const refresh = call("stale", 2);
+  await until(() => loads[1]);
+  controllers[2].abort();
+  await Promise.all([refresh, sleep(20)]);
+  loads[1].resolve("new");
+  await until(async () => (await cache.getOrLoad("stale", String, policy)) === "new");
+  equal(loads[1].signal.aborted, false);
+});
+
+test("a deadline aborts a load, and maxLoadTime a refresh", async () => {
+  const cache = new Cache(client, "deadline", { ...patient, timeout: 0.05, maxLoadTime: 0.1 });
+  await client.call("CACHE.SET", "deadline:stale", "1", "TTL", 1, "STALE", 600_000);
+  await sleep(5);
+  for (const key of ["stale", "missing"]) {
+    let seen;
+    await cache.getOrLoad(key, (_, { signal }) => new Promise(() => (seen = signal)), policy).catch((error) => equal(error.name, "CacheTimeout"));
+    await until(() => seen?.aborted);
+  }
+});
+
+test("a client without a timeout is reported once", () => {
+  const [warnings, careless] = [[], new Redis({ lazyConnect: true })];
+  for (const each of [careless, careless, client]) new Cache(each, "advice", { onWarning: (text) => warnings.push(text) });
+  deepEqual(warnings.map((text) => text.includes("socketTimeout")), [true]);
 });
 
 /** Returns an instance of Next.js, and a function that starts a request to it. @param {string} name */

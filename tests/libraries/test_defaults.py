@@ -3,7 +3,17 @@
 import time
 import unittest
 
-from stage import LIBRARIES, Server, cluster, each, reserve_port, server, until, worker
+from stage import (
+    LIBRARIES,
+    Server,
+    Worker,
+    cluster,
+    each,
+    reserve_port,
+    server,
+    until,
+    worker,
+)
 
 
 def exercise(one, has_tags=True):
@@ -120,6 +130,15 @@ class Defaults(unittest.TestCase):
             one.open(port=port, mode="down", request_timeout=0.05, timeout=0.05)
             for line in ["invalidate k", "tag t", "match *"]:
                 one.tell(line, "CacheError")
+
+    @each(LIBRARIES)
+    def test_an_outage_does_not_limit_loads_by_default(self, one: Worker) -> None:
+        one.open(port=reserve_port(), mode="down", request_timeout=0.05).tell("get k# 20")
+        for _ in range(20):
+            one.expect("load")
+        for _ in range(20):
+            one.tell("answer 1")
+        one.expect("got" + " 1" * 20)
 
     @each(LIBRARIES)
     def test_a_full_server_does_not_limit_loads(self, one):

@@ -5,12 +5,15 @@ import pickle
 import threading
 import time
 import unittest
+from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+from unittest import mock
 
 import redis.asyncio
 from larder_cache import AsyncCache, Cache
 from larder_cache.django import LarderCache
-from stage import PATIENCE, names, reserve_port, server
+from stage import PATIENCE, names, reserve_port, server, until
 
 
 def backend(prefix, port=None):
@@ -71,24 +74,80 @@ class Python(unittest.TestCase):
         cache = AsyncCache(Stubborn(), "stubborn", request_timeout=0.01)
         assert asyncio.run(cache.get_or_load("k", lambda key: asyncio.sleep(0, key), ttl=600)) == "k"
 
-    def test_a_load_outlives_its_cancelled_caller(self):
-        async def scene():
-            async with redis.asyncio.Redis(host="127.0.0.1", port=server().port) as client:
-                began, resume = asyncio.Event(), asyncio.Event()
+    def test_a_client_without_a_timeout_is_reported_once(self) -> None:
+        careless = redis.Redis(socket_timeout=None)
+        with self.assertLogs("larder_cache") as logs:
+            for client in [careless, careless, server().client]:
+                Cache(client, "advice")
+        assert ["socket_timeout" in line for line in logs.output] == [True]
 
-                @AsyncCache(client, next(names), request_timeout=PATIENCE).cached("{key}", ttl=600)
-                async def load(key, value):
-                    began.set()
-                    await resume.wait()
-                    return value
+    def test_no_thread_starts_under_a_lock(self) -> None:
+        """Under gevent that switches greenlets, and the next one may then block the process on the lock."""
+        cache, locked = Cache(redis.Redis(port=reserve_port(), socket_timeout=1, retry=None), "down"), []
 
-                first = asyncio.create_task(load("k", 1))
-                await began.wait()
-                first.cancel()
-                resume.set()
-                assert await load(key="k", value=2) == 1
+        def spawn(work: Coroutine[Any, Any, None]) -> None:
+            locked.append(cache._engine.lock.locked() or cache._engine.store.orphans.lock.locked())
+            work.close()
 
-        asyncio.run(scene())
+        with mock.patch.object(cache._engine.runtime, "spawn", spawn), self.assertLogs("larder_cache"):
+            cache.get_or_load("k", str, ttl=600)
+        assert locked == [False]
+
+
+class Cancellation(unittest.IsolatedAsyncioTestCase):
+    def open(self, **options: Any) -> None:
+        client = redis.asyncio.Redis(host="127.0.0.1", port=server().port, socket_timeout=PATIENCE)
+        self.addAsyncCleanup(client.aclose)
+        self.name, self.loads = next(names), []
+        self.cache = AsyncCache(client, self.name, request_timeout=PATIENCE, **{"lease": 600, "max_wait": PATIENCE, **options})
+
+    async def load(self, _: str) -> object:
+        self.loads.append(asyncio.get_running_loop().create_future())
+        return await self.loads[-1]
+
+    async def call(self, counter: str) -> asyncio.Task[object]:
+        """Returns a new call once it has increased the counter."""
+        before, task = self.cache.stats()[counter], asyncio.create_task(self.cache.get_or_load("k", self.load, ttl=600))
+        await asyncio.to_thread(until, lambda: self.cache.stats()[counter] > before)
+        return task
+
+    async def test_a_load_goes_on_for_other_callers(self) -> None:
+        self.open()
+        first, second = await self.call("loads"), await self.call("waits")
+        first.cancel()
+        await asyncio.sleep(0.02)
+        self.loads[0].set_result(1)
+        assert await second == 1
+
+    async def test_a_load_ends_with_its_last_caller(self) -> None:
+        self.open()
+        for task in [await self.call("loads"), await self.call("waits")]:
+            task.cancel()
+        await asyncio.to_thread(until, lambda: self.loads[0].cancelled() and not server().client.exists(f"{self.name}:k"))
+
+    async def test_later_callers_do_not_keep_a_hung_load(self) -> None:
+        self.open(max_wait=0.01, timeout=PATIENCE)
+        first = await self.call("loads")
+        await asyncio.sleep(0.02)
+        with self.assertLogs("larder_cache"):
+            later = await self.call("loads")
+        first.cancel()
+        await asyncio.to_thread(until, self.loads[0].cancelled)
+        self.loads[1].set_result(2)
+        assert await later == 2
+
+    async def test_a_refresh_goes_on_for_max_load_time(self) -> None:
+        for max_load_time in [600, 0.01]:
+            self.open(max_load_time=max_load_time)
+            server().ask("CACHE.SET", f"{self.name}:k", 1, "TTL", 1, "STALE", 600_000)
+            await asyncio.sleep(0.01)
+            (await self.call("loads")).cancel()
+            await asyncio.sleep(0.02)
+            if max_load_time == 600:
+                self.loads[0].set_result(2)
+                await asyncio.to_thread(until, lambda: server().ask("CACHE.GET", f"{self.name}:k", "LEASE", 0)[1] == b"2")
+            else:
+                await asyncio.to_thread(until, self.loads[0].cancelled)
 
 
 class Django(unittest.TestCase):

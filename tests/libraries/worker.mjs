@@ -13,7 +13,8 @@ async function connect(port, mode, options) {
   const address = { host: "127.0.0.1", port };
   if (kind === "ioredis") {
     const target = mode === "sentinel" ? { sentinels: [address], name: "mymaster" } : address;
-    const client = mode === "cluster" ? new library.Cluster([address], { slotsRefreshTimeout: 120_000, ...options }) : new library.Redis({ ...target, ...options });
+    const redisOptions = { socketTimeout: 120_000 };
+    const client = mode === "cluster" ? new library.Cluster([address], { slotsRefreshTimeout: 120_000, redisOptions, ...options }) : new library.Redis({ ...target, ...redisOptions, ...options });
     return client.on("error", () => {});
   }
   let client;

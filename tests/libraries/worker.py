@@ -115,7 +115,9 @@ class Worker:
             case ["cancel", name]:
                 self.calls[name].cancel()
                 await asyncio.wait([self.calls[name]])
-                self.named_answers.pop(name).set_result("cancel")
+                # A load that no other caller waits for has been cancelled together with its caller.
+                if not (answer := self.named_answers.pop(name)).cancelled():
+                    answer.set_result("cancel")
             case ["waits"]:
                 return str(self.cache.stats()["waits"])
             case ["answer", *answer]:

@@ -10,14 +10,14 @@ const { Local } = require("./local.js");
 const { Miss } = require("./miss.js");
 const { settingsFor } = require("./settings.js");
 const { Store, empty, ownsLease } = require("./store.js");
-const { Semaphore, now, within } = require("./waiting.js");
+const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
 /**
  * @import { Cache as Api, Client, Key, Loader, Options, Policy } from "./index.js"
  * @import { Entry } from "./store.js"
  */
 /**
- * @typedef {Required<Policy> & {loader: Loader<any, any>, isBatch: boolean, began: number, deadline: number}} Call
+ * @typedef {Required<Omit<Policy, "signal">> & {signal?: AbortSignal, loader: Loader<any, any>, isBatch: boolean, began: number, deadline: number}} Call
  * @typedef {{key: Key, name: string, entry: Entry}} Item
  */
 /**
@@ -68,7 +68,17 @@ class Cache {
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
-  async getOrLoad(key, loader, policy) {
+  getOrLoad(key, loader, policy) {
+    return unlessAborted(this.#getOrLoad(key, loader, policy), policy?.signal);
+  }
+
+  /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
+  getManyOrLoad(keys, loader, policy) {
+    return unlessAborted(this.#getManyOrLoad(keys, loader, policy), policy?.signal);
+  }
+
+  /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
+  async #getOrLoad(key, loader, policy) {
     const call = this.#call(loader, policy, false);
     const name = this.#name(key);
     const kept = this.#kept(name, call);
@@ -94,7 +104,7 @@ class Cache {
   }
 
   /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
-  async getManyOrLoad(keys, loader, policy) {
+  async #getManyOrLoad(keys, loader, policy) {
     const call = this.#call(loader, policy, true);
     const byName = new Map(keys.map((key) => [this.#name(key), key]));
     const values = new Map();
@@ -181,13 +191,14 @@ class Cache {
   /** @param {Call["loader"]} loader @param {Policy} policy @param {boolean} isBatch @returns {Call} */
   #call(loader, policy, isBatch) {
     for (const option in policy) {
-      if (option !== "ttl" && option !== "stale" && option !== "tags") throw new TypeError(`unknown option '${option}'`);
+      if (option !== "ttl" && option !== "stale" && option !== "tags" && option !== "signal") throw new TypeError(`unknown option '${option}'`);
     }
-    const { ttl, stale = ttl / 2, tags = [] } = policy;
+    const { ttl, stale = ttl / 2, tags = [], signal } = policy;
+    signal?.throwIfAborted();
     if (!(ttl > 0 && stale >= 0 && Number.isFinite(ttl + stale))) throw new RangeError("ttl must be a number above 0, and stale at least 0");
     if (!Array.isArray(tags)) throw new TypeError("tags must be an array of strings");
     const began = now();
-    return { loader, ttl, stale, tags, isBatch, began, deadline: began + this.#timeout };
+    return { loader, ttl, stale, tags, signal, isBatch, began, deadline: began + this.#timeout };
   }
 
   /** @param {string} name @param {Call} call */

@@ -8,16 +8,19 @@ const { TIMER_MAX, millis, now } = require("./waiting.js");
 
 /**
  * @import { Entry } from "./store.js"
- * @typedef {{entry: Entry, began: number}} Running A load of one key in this process.
+ * @typedef {{entry: Entry, began: number, abortUnlessWanted: () => void}} Running A load of one key in this process.
  */
 
 const LEASE_ID_LENGTH = 16;
+const LARGE_CROWD = 16;
 
 /** The callers and loads of one missing key in this process. */
 class Crowd {
   /** @type {Set<() => void>} */
   #sleepers = new Set();
   waiters = 0;
+  /** When each call began that still needs the key, whether it waits or loads. @type {Map<object, number>} */
+  calls = new Map();
   /** @type {Running[]} */
   loads = [];
   /** One waiter asks the server for all. @type {object | undefined} */
@@ -93,7 +96,7 @@ class Waiter {
 
   aloneAt() {
     // An invalidation makes loads start over. A crowd that is too large to load one by one gives them the time for that.
-    const isPatient = this.#isVoided && this.crowd.waiters > this.settings.maxFallbackLoads;
+    const isPatient = this.#isVoided && this.crowd.waiters > Math.min(LARGE_CROWD, this.settings.maxFallbackLoads);
     return this.shareAt + this.settings.maxWait * (isPatient ? 2 : 1);
   }
 

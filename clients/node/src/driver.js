@@ -8,12 +8,15 @@
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
+ * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
  */
 
 const AS_BUFFERS = { typeMapping: { ["$".charCodeAt(0)]: Buffer } };
 // With this as its receiver, ioredis's callBuffer returns the command instead of sending it. That gives a command of the
 // application's own copy of ioredis, without a key prefix and without auto-pipelining, which misroutes unknown commands.
 const BUILDER = { options: {}, sendCommand: (/** @type {unknown} */ command) => command };
+
+const advised = new WeakSet();
 
 /** @param {any} client @returns {Driver} */
 function driverFor(client) {
@@ -27,6 +30,7 @@ function ioredis(client) {
   return {
     prefix: text(client.options.keyPrefix),
     isReconnecting: () => client.status === "reconnecting",
+    needsAdvice: () => !(client.isCluster ? client.options.redisOptions : client.options)?.socketTimeout && !advised.has(client) && Boolean(advised.add(client)),
     send(words, key) {
       const command = client.callBuffer.apply(BUILDER, words);
       if (client.isCluster && key) command.getKeys = () => [key];
@@ -44,6 +48,7 @@ function nodeRedis(client) {
   return {
     prefix: text(client._self?._keyPrefix),
     isReconnecting: () => !isCluster && !isSentinel && client.isReady === false,
+    needsAdvice: () => false,
     send(words, key) {
       if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);
       return isSentinel ? client.sendCommand(false, words, AS_BUFFERS) : client.sendCommand(words, AS_BUFFERS);

@@ -40,7 +40,7 @@ export interface Options {
   lease?: number;
   /** How long a running load keeps extending its lease: 300. */
   maxLoadTime?: number;
-  /** The most concurrent loads while the server is unavailable, or of callers that have waited twice: 16. */
+  /** The most concurrent loads while the server is unavailable, or of callers that have waited twice: no limit. */
   maxFallbackLoads?: number;
   /** The largest share by which a TTL is shortened at random: 0.1. */
   jitter?: number;
@@ -60,11 +60,15 @@ export interface Policy {
   /** The further seconds for which it is served during a refresh, or if that fails. The default is half the TTL. */
   stale?: number;
   tags?: readonly string[];
+  /** Ends this call, which rejects with the signal's reason. Other callers of the key are not affected. */
+  signal?: AbortSignal;
 }
 
 export interface Load {
   /** Adds tags to what the loader returns. */
   addTags(...tags: string[]): void;
+  /** Is aborted when no caller in this process waits for the load any more. A refresh first gets `maxLoadTime` to finish. */
+  readonly signal: AbortSignal;
 }
 
 export type Loader<K, V> = (key: K, load: Load) => V | PromiseLike<V>;

@@ -1,7 +1,7 @@
 // Runs a loader, stores its values, and gives its result to the waiters.
 "use strict";
 const { AsyncLocalStorage } = require("node:async_hooks");
-const { now, within } = require("./waiting.js");
+const { TIMER_MAX, millis, now, unlessAborted, within } = require("./waiting.js");
 
 /**
  * @import { Call, Item, Parts } from "./cache.js"
@@ -24,12 +24,16 @@ class Load {
   /** @type {Load[]} */
   #outer = outerLoads();
   #sharesError;
+  #controller = new AbortController();
+  /** @type {NodeJS.Timeout | undefined} */
+  #abortion;
+  #hasLoaded = false;
 
   /** @param {Parts} parts @param {Call} call @param {(Item & {crowd: Crowd})[]} items @param {boolean} hasPermit */
   constructor(parts, call, items, hasPermit) {
     this.parts = parts;
     this.call = call;
-    this.items = items.map((item) => ({ ...item, began: Infinity }));
+    this.items = items.map((item) => ({ ...item, began: Infinity, abortUnlessWanted: () => this.#abortUnlessWanted() }));
     this.names = new Set(items.map(({ name }) => name));
     this.hasPermit = hasPermit;
     this.waited = now() - call.began;
@@ -40,14 +44,25 @@ class Load {
   /** Returns the loaded entries, or the cached ones if a refresh fails. @returns {Promise<Item[]>} */
   async values() {
     try {
-      return await within(this.#run(), this.call.deadline - now());
+      return await within(unlessAborted(this.#run(), this.call.signal), this.call.deadline - now());
     } catch (error) {
       // A load that outlives its caller may fail only because that caller's connections are closed.
       this.#sharesError = false;
-      if (this.items.some(({ entry }) => entry.state !== "hit")) throw error;
+      if (this.call.signal?.aborted || this.items.some(({ entry }) => entry.state !== "hit")) throw error;
       this.parts.store.warn("A refresh failed, so the cached value is served", error);
       return this.items;
     }
+  }
+
+  /** A load that nobody waits for would only hold its database connection. A refresh goes on, for `maxLoadTime`. */
+  #abortUnlessWanted() {
+    const { maxWait, timeout, maxLoadTime } = this.parts.settings;
+    const began = this.call.began + this.waited;
+    if (this.#abortion || this.#hasLoaded) return;
+    // Later calls do not wait for a load that is overdue, and a steady stream of them must not keep a hung one alive.
+    for (const { crowd } of this.items) for (const call of crowd.calls.values()) if (call < began + Math.min(maxWait, timeout)) return;
+    const delay = this.items.some(({ entry }) => entry.state === "hit") ? began + maxLoadTime - now() : 0;
+    this.#abortion = setTimeout(() => this.#controller.abort(), Math.min(Math.max(millis(delay), 0), TIMER_MAX)).unref();
   }
 
   async #run() {
@@ -59,6 +74,7 @@ class Load {
       if (this.items.some(({ entry }) => entry.state === "down" && !entry.isFull) && ![this, ...this.#outer].some((load) => load.hasPermit)) {
         await fallbackLoads.acquire(this.call.deadline);
         this.hasPermit = true;
+        this.#controller.signal.throwIfAborted();
       }
       return await this.#loadAndStore();
     } catch (error) {
@@ -80,6 +96,7 @@ class Load {
 
   #finish() {
     this.isDone = true;
+    clearTimeout(this.#abortion);
     for (const item of this.items) {
       const { crowd } = item;
       crowd.loads = crowd.loads.filter((load) => load !== item);
@@ -102,8 +119,10 @@ class Load {
     const tags = [...call.tags];
     const keys = items.map(({ key }) => key);
     // Awaiting within the context extends it to query builders, which start their work in `then`.
-    const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more) });
+    const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
     const result = await context.run([this, ...this.#outer], load);
+    this.#hasLoaded = true;
+    clearTimeout(this.#abortion);
     const byName = call.isBatch && new Map([...result].map(([key, value]) => [parts.name(key), value]));
     const scoped = parts.scoped(tags);
     const isCacheable = store.acceptsTags(scoped);

@@ -5,7 +5,7 @@ const { CacheTimeout } = require("./errors.js");
 const { Load, outerLoads } = require("./loading.js");
 const { MAX_WAIT } = require("./settings.js");
 const { empty, ownsLease } = require("./store.js");
-const { POLL, now } = require("./waiting.js");
+const { POLL, now, unlessAborted } = require("./waiting.js");
 
 /**
  * @import { Call, Item, Parts } from "./cache.js"
@@ -20,6 +20,8 @@ class Miss {
   #places = new Set();
   /** @type {Map<string, any>} */
   #values = new Map();
+  /** @type {Crowd[]} */
+  #crowds = [];
   #outer = outerLoads();
   #hasWaited = false;
   #pollAt = -Infinity;
@@ -35,6 +37,7 @@ class Miss {
     try {
       for (const item of items) this.#join(item);
       while (this.#places.size) {
+        this.call.signal?.throwIfAborted();
         const decided = now();
         const load = this.#chooseLoad(this.#collect());
         if (load) for (const { name, entry } of await load.values()) this.#values.set(name, entry.value);
@@ -42,7 +45,12 @@ class Miss {
       }
       return this.#values;
     } finally {
-      for (const place of this.#places) this.#leave(place);
+      for (const place of this.#places) {
+        if (place.reply) void this.parts.store.release(place.name, place.reply);
+        this.#leave(place);
+      }
+      for (const crowd of this.#crowds) crowd.calls.delete(this);
+      for (const crowd of this.#crowds) for (const load of crowd.loads) load.abortUnlessWanted();
     }
   }
 
@@ -54,6 +62,8 @@ class Miss {
     const crowd = crowds.get(name) ?? new Crowd(() => crowds.get(name) === crowd && crowds.delete(name));
     crowds.set(name, crowd);
     crowd.waiters++;
+    crowd.calls.set(this, this.call.began);
+    this.#crowds.push(crowd);
     const waiter = new Waiter(crowd, settings, this.call.began, this.#outer.reduce((sum, load) => sum + load.waited, 0));
     // The first reply does not describe the lease, so it must not replace one that does.
     this.#places.add({ key, name, crowd, waiter, reply: entry.state === "busy" ? empty("busy") : entry });
@@ -144,7 +154,7 @@ class Miss {
     } else if (now() >= waiter.aloneAt()) {
       until = now() + PERMIT_POLL;
     }
-    return crowd.sleep(Math.min(until, call.deadline, waiter.nextChange(decided)));
+    return unlessAborted(crowd.sleep(Math.min(until, call.deadline, waiter.nextChange(decided))), call.signal);
   }
 
   async #poll() {

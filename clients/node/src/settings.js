@@ -20,7 +20,7 @@ function settingsFor(name, options) {
     requestTimeout: 2,
     lease: 10,
     maxLoadTime: 300,
-    maxFallbackLoads: 16,
+    maxFallbackLoads: Infinity,
     jitter: 0.1,
     localTtl: 0,
     localSize: 1000,

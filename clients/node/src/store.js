@@ -53,6 +53,7 @@ class Store {
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
     this.#lease = settings.lease === SERVER_LEASE ? [] : ["LEASE", `${millis(settings.lease)}`];
+    if (driver.needsAdvice()) settings.onWarning("The client has no 'socketTimeout', so it stays with a frozen primary after a failover. Set that option.");
   }
 
   /** @param {Word[]} words A command whose first argument is its key. */

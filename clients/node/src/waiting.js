@@ -35,6 +35,23 @@ function within(work, seconds) {
   });
 }
 
+/**
+ * Rejects with the reason of an abort. The work itself goes on.
+ * @template T
+ * @param {Promise<T>} work
+ * @param {AbortSignal | undefined} signal
+ * @returns {Promise<T>}
+ */
+function unlessAborted(work, signal) {
+  if (!signal) return work;
+  return new Promise((resolve, reject) => {
+    const abort = () => reject(signal.reason);
+    if (signal.aborted) abort();
+    signal.addEventListener("abort", abort);
+    work.then(resolve, reject).finally(() => signal.removeEventListener("abort", abort));
+  });
+}
+
 class Semaphore {
   /** @type {Set<() => void>} */
   #waiters = new Set();
@@ -68,4 +85,4 @@ class Semaphore {
   }
 }
 
-module.exports = { POLL, Semaphore, TIMER_MAX, millis, now, within };
+module.exports = { POLL, Semaphore, TIMER_MAX, millis, now, unlessAborted, within };

@@ -5,6 +5,7 @@ A load may have begun before an invalidation, even one by another process. A cal
 """
 
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -13,6 +14,7 @@ from ._runtime import now
 from ._store import Entry
 
 LEASE_ID_LENGTH = 16
+LARGE_CROWD = 16
 Step = Literal["wait", "load for all", "load alone"]
 
 
@@ -21,6 +23,7 @@ class Running:
     """A load of one key in this process."""
 
     entry: Entry
+    cancel_unless_wanted: Callable[[], None]
     began: float = math.inf
 
     @property
@@ -33,6 +36,8 @@ class Crowd:
     """The callers and loads of one missing key in this process. The engine's lock guards it."""
 
     waiters: int = 0
+    # When each call began that still needs the key, whether it waits or loads.
+    calls: dict[object, float] = field(default_factory=dict)
     loads: list[Running] = field(default_factory=list)
     # One waiter asks the server for all. The others sleep until the event is set.
     poller: object = None
@@ -78,7 +83,7 @@ class Waiter:
 
     def alone_at(self) -> float:
         # An invalidation makes loads start over. A crowd that is too large to load one by one gives them the time for that.
-        is_patient = self.is_voided and self.crowd.waiters > self.settings.max_fallback_loads
+        is_patient = self.is_voided and self.crowd.waiters > min(LARGE_CROWD, self.settings.max_fallback_loads)
         return self.share_at + self.settings.max_wait * (2 if is_patient else 1)
 
     def overdue_at(self, load: Running) -> float:

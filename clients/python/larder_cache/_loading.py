@@ -58,7 +58,9 @@ class Load:
         self.waited = now() - call.began
         self.permits, self.has_permit = engine.fallback_loads, has_permit
         self.shares_error = not call.is_batch and not has_permit
-        self.places = {name: (crowds[name], Running(it)) for name, it in entries.items()}
+        self.cancel_in: Callable[[float], Any] | None = None
+        self.cancellation: Any = None
+        self.places = {name: (crowds[name], Running(it, self.cancel_unless_wanted)) for name, it in entries.items()}
         for crowd, running in self.places.values():
             crowd.loads.append(running)
 
@@ -78,13 +80,31 @@ class Load:
             # A load that outlives its caller may fail only because that caller's connections are closed.
             self.shares_error = False
 
+    def cancel_unless_wanted(self) -> None:
+        """A load that nobody waits for would only hold its database connection. A refresh goes on, for `max_load_time`."""
+        settings, began = self.store.settings, self.call.began + self.waited
+        # Later calls do not wait for a load that is overdue, and a steady stream of them must not keep a hung one alive.
+        overdue_at = began + min(settings.max_wait, settings.timeout)
+        if not self.cancel_in or self.cancellation or any(it < overdue_at for crowd, _ in self.places.values() for it in crowd.calls.values()):
+            return
+        is_refresh = any(entry.state == "hit" for entry in self.entries.values())
+        self.cancellation = self.cancel_in(began + settings.max_load_time - now() if is_refresh else 0)
+
+    def keep(self) -> None:
+        """Once the loader has ended, its value is stored or its lease is released, whoever still waits."""
+        self.cancel_in = None
+        if self.cancellation:
+            self.cancellation.cancel()
+
     async def run(self) -> dict[str, Entry]:
         context, loaded = current.set(self), {}
+        self.cancel_in = self.engine.runtime.canceller()
         try:
             await self.prepare()
             loaded = await self.load_and_store()
             return loaded
         except BaseException as error:
+            self.keep()
             # The waiters must have the error before the release lets one of them take the lease.
             if isinstance(error, Exception) and self.shares_error:
                 with self.engine.lock:
@@ -120,6 +140,7 @@ class Load:
             running.began = began
         wanted = [self.keys[name] for name in self.entries]
         result = await self.engine.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
+        self.keep()
         if call.is_batch:
             result = {self.engine.name(key): value for key, value in result.items()}
         for name, entry in self.entries.items():

@@ -3,7 +3,7 @@
 import math
 from typing import TYPE_CHECKING, Any
 
-from ._crowd import Waiter
+from ._crowd import Crowd, Waiter
 from ._loading import TOO_LATE, Call, Load, outer_loads
 from ._options import MAX_WAIT, CacheTimeout
 from ._orphans import Orphan
@@ -23,6 +23,8 @@ class Miss:
         self.engine, self.store, self.runtime, self.call, self.keys = engine, engine.store, engine.runtime, call, keys
         self.outer = outer_loads()
         self.waiters: dict[str, Waiter] = {}
+        self.crowds: list[Crowd] = []
+        self.unused: list[Orphan] = []
         self.has_waited = self.is_overdue = False
         self.poll_at = -math.inf
 
@@ -48,6 +50,12 @@ class Miss:
             with self.engine.lock:
                 for name in list(self.waiters):
                     self.leave(name)
+                for crowd in self.crowds:
+                    del crowd.calls[self]
+                for running in [it for crowd in self.crowds for it in crowd.loads]:
+                    running.cancel_unless_wanted()
+            for orphan in self.unused:
+                self.store.orphans.add(orphan)
 
     def join(self, replies: dict[str, Entry]) -> None:
         waited = sum(load.waited for load in self.outer)
@@ -59,6 +67,8 @@ class Miss:
             with self.engine.lock:
                 crowd = self.engine.crowd(name)
                 crowd.waiters += 1
+                crowd.calls[self] = self.call.began
+                self.crowds.append(crowd)
                 self.waiters[name] = Waiter(crowd, self.store.settings, self.call.began, waited)
 
     def leave(self, name: str) -> None:
@@ -84,7 +94,7 @@ class Miss:
             reply, has_result = replies.get(name), crowd.result.valid_at > self.call.began
             if not has_result and crowd.error and crowd.error_valid_at > self.call.began and not self.call.is_batch:
                 if reply and reply.owns_lease():
-                    self.store.orphans.add(Orphan(name, reply.token))
+                    self.unused.append(Orphan(name, reply.token))
                 raise crowd.error
             if has_result and not (reply and self.must_load(reply)):
                 found[name] = crowd.result

@@ -1,6 +1,7 @@
 """Options and errors."""
 
 import math
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, TypedDict
@@ -46,7 +47,7 @@ class Settings:
     timeout: float = 30
     lease: float = 10
     max_load_time: float = 300
-    max_fallback_loads: int = 16
+    max_fallback_loads: int = sys.maxsize
     jitter: float = 0.1
     local_ttl: float = 0
     local_size: int = 1000

@@ -32,20 +32,22 @@ class Orphans:
     def add(self, orphan: Orphan) -> None:
         """A lease for which the queue has no room expires by itself."""
         with self.lock:
+            is_first = not self.queue
             if len(self.queue) < ORPHANS_MAX:
                 self.queue.append(orphan)
-                if len(self.queue) == 1:
-                    self.runtime.spawn(self.drain())
+        if is_first:
+            self.runtime.spawn(self.drain(self.queue))
 
-    async def drain(self) -> None:
+    async def drain(self, queue: list[Orphan]) -> None:
+        """A greenlet survives a fork, so it keeps the queue with which it began."""
         await self.runtime.sleep(DELAY)
         while True:
-            orphan = self.queue[0]
+            orphan = queue[0]
             while now() < orphan.lost + self.lease and not await self.release(orphan):
                 await self.runtime.sleep(RETRY)
             with self.lock:
-                del self.queue[0]
-                if not self.queue:
+                del queue[0]
+                if not queue:
                     return
 
     async def release(self, orphan: Orphan) -> bool:

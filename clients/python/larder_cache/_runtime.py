@@ -2,20 +2,30 @@
 
 The rest of the package is written once, as coroutines. With `Threads` they block instead of suspending, so `finish` runs
 them without an event loop.
+
+No code may block or start a thread while it holds a lock. gevent may patch the threads after the lock was created, and a
+greenlet that waits for such a lock stops the whole process.
 """
 
 import asyncio
 import inspect
+import logging
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
+from weakref import WeakSet
+
+from ._connections import lacks_timeout
 
 T = TypeVar("T")
 Work = Coroutine[Any, Any, T]
 Command = tuple[str | bytes | int, ...]
 now = time.perf_counter
+log = logging.getLogger("larder_cache")
+NO_TIMEOUT = "The client has no 'socket_timeout', so a server that stops answering blocks its callers. Set it, and 'socket_connect_timeout'."
+advised: WeakSet[Any] = WeakSet()
 
 
 def finish(work: Work[T]) -> T:
@@ -35,13 +45,20 @@ def pipeline(client: Any, commands: Sequence[Command]) -> Any:
 
 
 class Threads:
-    event = threading.Event
-    semaphore = threading.Semaphore
-
     def __init__(self, client: Any) -> None:
         if inspect.iscoroutinefunction(client.execute_command):
             raise TypeError("a client of redis.asyncio needs AsyncCache")
         self.client = client
+        if lacks_timeout(client) and client not in advised:
+            advised.add(client)
+            log.warning(NO_TIMEOUT)
+
+    def event(self) -> Any:
+        """Looks the class up each time, because gevent replaces it."""
+        return threading.Event()
+
+    def semaphore(self, permits: int) -> Any:
+        return threading.Semaphore(permits)
 
     async def send(self, commands: Sequence[Command], patience: float | None) -> Any:
         """Only the client's own timeouts can end a blocking request."""
@@ -77,6 +94,9 @@ class Threads:
     async def within(self, work: Work[T], deadline: float) -> T | None:
         """Runs to the end on this thread, because a loader may use the thread's database connection."""
         return await work
+
+    def canceller(self) -> None:
+        """A load ends together with its caller, so nothing is left to cancel."""
 
 
 class Deadline:
@@ -161,6 +181,12 @@ class Tasks:
         task.add_done_callback(lambda _: task.cancelled() or task.exception())
         await asyncio.wait([task], timeout=max(0, deadline - now()))
         return task.result() if task.done() else None
+
+    def canceller(self) -> Callable[[float], asyncio.TimerHandle]:
+        """Returns a function that cancels the current task after some seconds."""
+        task = asyncio.current_task()
+        assert task
+        return lambda seconds: task.get_loop().call_later(seconds, task.cancel)
 
 
 async def succeeds(work: Work[Any], deadline: float) -> bool:

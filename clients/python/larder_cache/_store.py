@@ -1,6 +1,5 @@
 """The commands for Larder, the fallback for other servers, and the meaning of their errors."""
 
-import logging
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,9 +9,7 @@ from typing import Any
 from ._codecs import Json, changed_by_json
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
-from ._runtime import Command, Tasks, Threads, now
-
-log = logging.getLogger("larder_cache")
+from ._runtime import Command, Tasks, Threads, log, now
 
 COUNTERS = ("hits", "misses", "loads", "load_errors", "waits", "fallbacks", "refused_stores")
 ENTRY_MAGIC = b"L\x01"
