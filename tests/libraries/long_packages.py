@@ -39,6 +39,24 @@ class Packages(unittest.TestCase):
         subprocess.run(["npm", "install", "--silent", "--install-links", ROOT / "clients/node", "jest@30", "ioredis@5"], cwd=project, check=True)
         subprocess.run(["npx", "jest", "--testTimeout=120000"], cwd=project, env={**os.environ, "PORT": str(Server().port)}, check=True)
 
+    def test_django_rediss_own_tests(self) -> None:
+        place, wanted = folder(), f"django-redis=={version('django-redis')}"
+        pip = [sys.executable, "-m", "pip", "--quiet"]
+        subprocess.run([*pip, "download", "--no-deps", "--no-binary", "django-redis", "--dest", place, wanted], check=True)
+        subprocess.run(["tar", "-xf", next(place.iterdir()), "--strip-components=1"], cwd=place, check=True)
+        subprocess.run([*pip, "install", "--no-compile", "--target", place / "tools", "pytest", "pytest-mock", "pytest-xdist", "msgpack"], check=True)
+        # The suite has the address of its server in several files, and selects the back end by its name.
+        port = Server().port
+        for file in (place / "tests").rglob("*.py"):
+            text = file.read_text().replace("127.0.0.1:6379", f"127.0.0.1:{port}")
+            file.write_text(text.replace('"BACKEND": "django_redis.cache.RedisCache"', '"BACKEND": "larder_cache.django.LarderCache"'))
+        env = {**os.environ, "PYTHONPATH": os.pathsep.join([str(place / "tools"), os.environ["PYTHONPATH"]])}
+        # The other variants of the settings need further servers and packages.
+        command = [sys.executable, "-m", "pytest", "--quiet", "--override-ini", "addopts=", "-k", "not sqlite_"]
+        run = subprocess.run(command, cwd=place, env=env, capture_output=True, text=True, check=False)
+        assert run.returncode == 0, run.stdout[-5000:]
+        print("django-redis:", run.stdout.splitlines()[-1])
+
     def test_djangos_own_tests(self):
         place = folder()
         download = ["download", "--quiet", "--no-deps", "--no-binary", "django", "--dest", place, DJANGO]

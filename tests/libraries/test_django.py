@@ -2,8 +2,10 @@
 
 import asyncio
 import itertools
+import pickle
 import unittest
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 from unittest import mock
 
@@ -19,6 +21,8 @@ from django.middleware.csrf import get_token
 from django.template import engines
 from django.template.response import SimpleTemplateResponse
 from django.test import RequestFactory
+from django.utils.cache import get_cache_key
+from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache.django import LarderCache, cache_page
@@ -42,6 +46,8 @@ def setUpModule() -> None:
         TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": {"loaders": [loader]}}],
         CACHES={
             "default": {**backend, "OPTIONS": {"USERNAME": "site", "PASSWORD": "site"}},
+            "plain": backend,
+            "compressed": {**backend, "OPTIONS": {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor"}},
             "hasty": {**backend, "LARDER": {"max_wait": 0.05}},
             "down": {**backend, "LOCATION": url(reserve_port()), "OPTIONS": {"IGNORE_EXCEPTIONS": True}},
             "valkey": {**backend, "LOCATION": url(server("valkey").port)},
@@ -54,7 +60,7 @@ def setUpModule() -> None:
 def page(change: Callable[[Any, Any], object] = lambda *_: None, timeout: float = 600, **options: Any) -> Callable[..., bytes]:
     """Returns a function that requests a new page, whose content differs with each render."""
 
-    @cache_page(timeout, key_prefix=next(names), **options)
+    @cache_page(timeout, **{"key_prefix": next(names), **options})
     def view(request: Any) -> HttpResponse:
         response = HttpResponse(str(next(numbers)))
         change(request, response)
@@ -62,7 +68,7 @@ def page(change: Callable[[Any, Any], object] = lambda *_: None, timeout: float 
 
     def get(method: str = "GET", **headers: str) -> bytes:
         request = RequestFactory().generic(method, "/", headers=headers)
-        request.session = SessionStore()
+        request.session = SessionStore(request.COOKIES.get("sessionid"))
         return view(request).content
 
     return get
@@ -107,11 +113,100 @@ class Pages(unittest.TestCase):
     def test_each_variant_has_its_own_page(self) -> None:
         for header, get in [
             ("accept", page(lambda _, response: response.headers.setdefault("Vary", "Accept"))),
-            ("cookie", page(lambda request, _: request.session.get("user"))),
+            ("cookie", page(lambda request, _: request.headers.get("Cookie"))),
+            ("cookie", page(lambda request, _: request.META.get("HTTP_COOKIE"))),
+            ("cookie", page(lambda request, _: dict(request.COOKIES))),
             ("authorization", page()),
         ]:
             first, second = ([get(), get(**{header: "a"}), get(**{header: "b"})] for _ in range(2))
             assert first == second and len({*first, get("POST")}) == 4
+
+    def test_a_page_varies_only_on_the_cookies_that_it_reads(self) -> None:
+        sessions = [SessionStore(), SessionStore()]
+        for user, session in enumerate(sessions):
+            session["user"] = user
+            session.save()
+        for name, get in [
+            ("sessionid", page(lambda request, _: request.session.get("user"))),
+            ("theme", page(lambda request, _: (request.session.get("user"), request.COOKIES.get("theme")))),
+            ("theme", page(lambda request, _: "theme" in request.COOKIES)),
+        ]:
+            cookies = ["", *(f"{name}={it.session_key}" for it in sessions)]
+            pages = [{get(cookie=f"visitor={next(numbers)}; {own}") for _ in range(3)} for own in cookies]
+            assert list(map(len, pages)) == [1, 1, 1] and len(set().union(*pages)) == 3
+
+    def test_a_hit_tells_other_caches_that_it_depends_on_cookies(self) -> None:
+        view = cache_page(600, key_prefix=next(names))(lambda request: HttpResponse(request.COOKIES.get("theme")))
+        assert [view(RequestFactory().get("/"))["Vary"] for _ in range(2)] == ["Cookie"] * 2
+
+    def test_djangos_own_keys_purge_all_variants(self) -> None:
+        for alias in ["default", "plain", "valkey"]:
+            one, prefix = caches[alias], next(names)
+            get = page(lambda _, response: response.headers.setdefault("Vary", "Accept"), cache=alias, key_prefix=prefix)
+            for purge in [
+                lambda one=one, prefix=prefix: one.delete(get_cache_key(RequestFactory().get("/"), prefix, cache=one)),
+                lambda one=one, prefix=prefix: one.delete_pattern(f"views.decorators.cache.cache_header.{prefix}.*"),
+            ]:
+                old = {get(accept=it) for it in "abab"}
+                assert purge()
+                new = {get(accept=it) for it in "baba"}
+                assert len(old) == len(new) == 2 and not old & new
+
+    def test_both_decorators_run_side_by_side(self) -> None:
+        for headers in [{}, {"Vary": "Accept"}]:
+            prefix, renders = next(names), []
+            views = [it(600, key_prefix=prefix)(lambda _, headers=headers, renders=renders: HttpResponse(renders.append(1), headers=headers)) for it in [cache_page, plain_cache_page]]
+            for view in views * 5:
+                view(RequestFactory().get("/"))
+            assert len(renders) == 3
+            cache.delete(get_cache_key(RequestFactory().get("/"), prefix))
+            views[0](RequestFactory().get("/"))
+            assert len(renders) == 4
+
+    def test_head_uses_the_page_of_get(self) -> None:
+        get = page()
+        assert get() == get("HEAD")
+
+    def test_a_fresh_page_is_not_refreshed_early(self) -> None:
+        get = page(key_prefix=(prefix := next(names)))
+        old = get()
+        [key] = [it for it in server().client.keys(f"*cache_page.{prefix}.*") if server().client.getrange(it, 0, 1) == b"L\1"]
+        # The page was stored long ago, by a very slow render.
+        server().client.setrange(key, 28, (1).to_bytes(8))
+        server().client.setrange(key, 44, b"\xff" * 4)
+        assert {get() for _ in range(3)} == {old}
+
+    def test_a_lease_ends_however_its_render_ends(self) -> None:
+        def template(**context: object) -> SimpleTemplateResponse:
+            return SimpleTemplateResponse(engines["django"].from_string("{{ it }}"), context)
+
+        def unpicklable() -> HttpResponse:
+            response = HttpResponse()
+            response.extra = lambda: None
+            return response
+
+        def fail(*_: object) -> None:
+            raise RuntimeError
+
+        waits = cache.stats()["waits"]
+        for respond, use in [
+            (fail, lambda *_: None),
+            (unpicklable, lambda *_: None),
+            (lambda: template(it=fail), lambda _, response: response.render()),
+            (template, lambda request, _: request.close()),  # A middleware has replaced the response.
+        ]:
+            view = cache_page(600, key_prefix=next(names))(lambda _, respond=respond: respond())
+            for request in [RequestFactory().get("/"), RequestFactory().get("/")]:
+                with suppress(RuntimeError, AttributeError, pickle.PicklingError):
+                    use(request, view(request))
+        assert cache.stats()["waits"] == waits
+
+    def test_pages_and_fragments_use_the_compressor(self) -> None:
+        prefix, text = next(names), "row " * 10_000
+        view = cache_page(600, cache="compressed", key_prefix=prefix)(lambda _: HttpResponse(f"{next(numbers)} {text}"))
+        fragment = engines["django"].from_string("{% load larder_cache %}{% cache 600 " + prefix + " using='compressed' %}{{ it }}{% endcache %}")
+        assert len({view(RequestFactory().get("/")).content for _ in "ab"}) == len({fragment.render({"it": text + it}) for it in "ab"}) == 1
+        assert 0 < sum(map(server().client.strlen, server().client.keys(f"*.{prefix}.*"))) < len(text) / 10
 
     def test_requests_and_invalidations_during_a_render(self) -> None:
         meanwhile, seen = [lambda: cache.invalidate_tags("t")], []
@@ -170,24 +265,60 @@ class Moving(unittest.TestCase):
             assert "k" not in second
 
     def test_the_methods_of_django_redis(self) -> None:
-        for one in [cache, caches["valkey"]]:
+        for one in [caches["default"], caches["plain"], caches["valkey"]]:
+            one.delete("b")
             one.set_many({"a1": 1, "a2": 2}, 600)
             assert one.set("b", 1, None, nx=True) and not one.set("b", 2, nx=True)
             assert 0 < one.ttl("a1") <= 600 and one.ttl("b") is None
             assert one.delete_pattern("a?") == 2 and one.ttl("a1") == 0 and "b" in one
             with one.lock("lock", timeout=600):
                 assert not one.lock("lock").acquire(blocking=False)
+            key = next(names)
+            assert one.set(key, 1.5) is True and one.incr(key) == 2.5 and list(one.iter_keys(key)) == [key]
+            assert one.persist(key) and one.ttl(key) is None and one.delete_many([key]) == 1
+            assert not one.set(key, 1, xx=True) and one.incr(key, ignore_key_check=True) == 1 == one.delete(key)
+            assert one.sadd(key, 7, "a") == 2 and one.smembers(key) == {7, "a"} and one.delete(key)
+            assert isinstance(one, LarderCache)
         assert get_redis_connection().acl_whoami() == "site"
 
     def test_a_lock_keeps_fractions_of_a_second(self) -> None:
-        with mock.patch.object(cache._cache, "_run", wraps=cache._cache._run) as run:
-            assert cache.set("short", 1, 0.5, nx=True)
-        assert run.call_args.args[-3:] == ("NX", "PX", 500)
+        for one in [cache, caches["plain"]]:
+            key = next(names)
+            assert one.set(key, 1, 600.9, nx=True)
+            # A slow machine can only lower the time that is left.
+            until(lambda one=one, key=key: one.delete(key) and one.set(key, 1, 600.9, nx=True) and one.pttl(key) > 600_000)
+
+    def test_django_redis_takes_a_lease_for_a_missing_key(self) -> None:
+        for one, (call, result, left) in itertools.product([cache, caches["plain"]], [
+            (lambda it, key: (it.get(key, 0), it.get_many([key]), key in it, it.ttl(key), it.pttl(key)), (0, {}, False, 0, 0), "loaded"),
+            (lambda it, key: it.add(key, "added"), True, "added"),
+            (lambda it, key: it.set(key, "set", xx=True), False, None),
+            (lambda it, key: it.touch(key, None), False, None),
+            (lambda it, key: it.expire(key, 600), False, None),
+            (lambda it, key: it.incr(key, ignore_key_check=True), 1, 1),
+            (lambda it, key: self.assertRaises(ValueError, it.incr, key), None, None),
+        ]):
+            key, seen = next(names), []
+            one.get_or_set(key, lambda one=one, key=key, call=call, seen=seen: seen.append(call(one, key)) or "loaded")
+            assert (seen, one.get(key)) == ([result], left)
+
+    def test_a_back_end_for_each_request_opens_no_connection(self) -> None:
+        for options in [{}, {"socket_timeout": 99}, {"SOCKET_TIMEOUT": 99}]:
+            ids = {LarderCache(url(), {"OPTIONS": options}).client.get_client().client_id() for _ in range(3)}
+            assert len(ids) == 1
+
+    def test_the_options_work_without_django_redis(self) -> None:
+        with mock.patch("larder_cache.django.on_django_redis", lambda: None):
+            one = LarderCache(url(), {"KEY_PREFIX": "site", "OPTIONS": {"USERNAME": "site", "PASSWORD": "site", "PICKLE_VERSION": 4}})
+            key = next(names)
+            assert one.get_or_set(key, [1]) == cache.get(key) == [1] and one.client.get_client().acl_whoami() == "site"
+            self.assertRaisesRegex(ImproperlyConfigured, "CLOSE_CONNECTION", LarderCache, url(), {"OPTIONS": {"CLOSE_CONNECTION": True}})
+            self.assertRaisesRegex(TypeError, "django-redis", one.set, key, 1, xx=True)
 
     def test_the_options_of_django_redis(self) -> None:
         options = {"SENTINELS": [("127.0.0.1", cluster().sentinel)], "SOCKET_TIMEOUT": 99, "CONNECTION_POOL_KWARGS": {"max_connections": 3}}
         one = LarderCache("redis://mymaster/0", {"OPTIONS": {"CLIENT_CLASS": "django_redis.client.SentinelClient", **options}})
         pool = one.client.get_client().connection_pool
         assert (one.get_or_set("k", 1), one.get("k"), pool.max_connections, pool.connection_kwargs["socket_timeout"]) == (1, 1, 3, 99)
-        for name, value in [("CLIENT_CLASS", "django_redis.client.ShardClient"), ("CLOSE_CONNECTION", True)]:
-            self.assertRaisesRegex(ImproperlyConfigured, name, LarderCache, url(), {"OPTIONS": {name: value}})
+        for name in ["ShardClient", "HerdClient"]:
+            self.assertRaisesRegex(ImproperlyConfigured, name, LarderCache, url(), {"OPTIONS": {"CLIENT_CLASS": f"django_redis.client.{name}"}})

@@ -1,4 +1,7 @@
-"""Translates the `OPTIONS` of django-redis, which are upper case, into those of Django's own back end."""
+"""Translates the `OPTIONS` of django-redis, which are upper case, into those of Django's own back end.
+
+This serves the settings that cannot run on django-redis itself: that package is missing, or they also have options of Django's.
+"""
 
 import pickle
 from contextlib import suppress

@@ -1,7 +1,7 @@
 """Django's `cache_page` with one render per expiry.
 
-The key of a URL holds one variant of its page, with the headers that it varies on. A request for another variant goes on to a key
-that includes its values of those headers. No page is served unless the request matches the page's own headers.
+The key of a URL holds one variant of its page, with the headers and cookies that it varies on. A request for another variant goes on
+to a key that includes its values of those. No page is served unless the request matches the page's own list.
 """
 
 import functools
@@ -19,20 +19,26 @@ from django.utils import timezone, translation
 from django.utils.cache import patch_vary_headers
 from django.views.decorators.cache import cache_page as plain_cache_page
 
+from ._inputs import Inputs
 from ._runtime import finish, now
+from ._stamps import Stamps
 from ._store import Entry
 
 View = TypeVar("View", bound=Callable[..., Any])
 Tags = Sequence[str] | Callable[..., Sequence[str]]
-LOOKUPS_MAX = 3
+LOOKUPS_MAX = 5
+# A page's stamp follows the names that it varies on, so that version 0.5 can still unpack the entry.
+STAMPED = "stamp:"
+# A stamp is renewed shortly before its page is stored, and must not expire first.
+STAMP_MARGIN = 10
 
 
 def digest(*parts: object) -> str:
     return hashlib.sha256(ascii(parts).encode()).hexdigest()[:32]
 
 
-def variant(request: Any, headers: Sequence[str]) -> str:
-    return digest([(header, request.META.get(header)) for header in headers])
+def variant(inputs: Inputs, names: Sequence[str]) -> str:
+    return digest([(name, inputs.value(name)) for name in names if not name.startswith(STAMPED)])
 
 
 class Verdict(CacheMiddleware):
@@ -52,10 +58,8 @@ class Verdict(CacheMiddleware):
             self.ttl = timeout
 
     def _should_update_cache(self, request: Any, response: Any) -> bool:
-        # The middleware that adds cookies and `Vary` for these runs only after a view's decorators.
+        # The middleware that adds cookies for these runs only after a view's decorators.
         session, messages = getattr(request, "session", None), getattr(request, "_messages", None)
-        if getattr(session, "accessed", False):
-            patch_vary_headers(response, ["Cookie"])
         has_messages = getattr(messages, "added_new", False) or getattr(messages, "used", False) and len(messages or ())
         return not (response.cookies or has_messages or getattr(session, "modified", False) or request.META.get("CSRF_COOKIE_NEEDS_UPDATE"))
 
@@ -64,75 +68,139 @@ class Visit:
     """One request for a cached view."""
 
     def __init__(self, request: Any, verdict: Verdict, tags: Sequence[str], stale: float) -> None:
-        self.request, self.verdict, self.tags, self.stale = request, verdict, tags, stale
+        # A REST framework wraps Django's request.
+        self.request, self.verdict, self.tags, self.stale = getattr(request, "_request", request), verdict, tags, stale
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
-        self.key = ""
-        self.outer: tuple[Visit, ...] = getattr(request, "_larder_visits", ())
+        self.key, self.has_ended, self.began = "", False, now()
+        self.outer: tuple[Visit, ...] = getattr(self.request, "_larder_visits", ())
+        self.inputs, self.stamps = Inputs(self.request), Stamps(self.cache, self.request, verdict.key_prefix)
 
     def cached_response(self) -> Any:
-        request, began, suffix, store = self.request, now(), "", self.renders.store
+        request, store = self.request, self.renders.store
         # The site-wide middleware would store a copy without the tags.
-        getattr(request, "_request", request)._cache_update_cache = False
+        request._cache_update_cache = False
         language = getattr(request, "LANGUAGE_CODE", translation.get_language())
         url = digest(request.build_absolute_uri(), language, timezone.get_current_timezone_name())
         for outer in self.outer:
             # The outer page contains this one. It may also hold the lease of the same key, for which this request would wait.
             outer.tags = [*outer.tags, *self.tags]
-        self.key = f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{request.method}.{url}"
+        self.key, key_of_get = (f"views.decorators.cache.cache_page.{self.verdict.key_prefix}.{it}.{url}" for it in (request.method, "GET"))
         if any(outer.key == self.key for outer in self.outer):
             return None
-        for _ in range(LOOKUPS_MAX):
-            self.name = self.cache.make_key(self.key + suffix)
-            entry = finish(self.renders.read(self.name, bool(self.tags), began))
-            if entry.value:
-                headers, own_variant, stored, response = entry.value
-                if (wanted := variant(request, headers)) != own_variant:
-                    finish(store.release({self.name: entry}))
-                    suffix = f".{wanted}"
-                    continue
-                if not entry.token:
-                    store.count("hits")
-                    response["Age"] = max(0, int(time.time() - stored))
-                    return response
-            self.entry = entry
-            break
+        response = finish(self.look_up(key_of_get, may_render=False)) if request.method == "HEAD" else None
+        if response is not None or (response := finish(self.look_up(self.key, may_render=True))) is not None:
+            store.count("hits")
+            return response
         store.count("hits" if self.entry.value else "misses")
         store.count("loads")
         if not self.entry.owns_lease():
             store.count("fallbacks")
+        if self.has_ended:  # An async view was cancelled while this thread asked the server.
+            finish(store.release({self.name: self.entry}))
+        return None
+
+    async def look_up(self, key: str, may_render: bool) -> Any:
+        store, suffix = self.renders.store, ""
+        for _ in range(LOOKUPS_MAX):
+            name = self.cache.make_key(key + suffix)
+            entry = await (self.renders.read(name, bool(self.tags), self.began) if may_render else store.peek(name))
+            if entry.value:
+                names, own_variant, stored, response = entry.value
+                if (wanted := variant(self.inputs, names)) != own_variant:
+                    await store.release({name: entry})
+                    suffix = f".{wanted}"
+                    continue
+                try:
+                    if names and names[-1].startswith(STAMPED) and names[-1] != f"{STAMPED}{await self.stamps.current()}":
+                        await self.stamps.delete_page(name)
+                        continue
+                except store.errors as error:
+                    store.warn("The cache is unavailable, so pages are rendered", error)
+                    await store.release({name: entry})
+                    break
+                if not entry.token and (may_render or not entry.is_stale):
+                    response["Age"] = max(0, int(time.time() - stored))
+                    return response
+            if may_render:
+                self.name, self.entry = name, entry
+            break
         return None
 
     @contextmanager
     def rendering(self) -> Iterator[None]:
         self.request._larder_visits = (*self.outer, self)
+        self.inputs.watch()
         try:
             yield
-        except BaseException as error:
-            self.renders.store.count("load_errors")
-            # A thread does it, because an async view fails on the event loop.
-            self.renders.engine.runtime.spawn(self.renders.decline(self.name, self.entry, isinstance(error, Http404)))
-            raise
         finally:
             self.request._larder_visits = self.outer
 
+    @contextmanager
+    def guarding(self, is_async: bool = False) -> Iterator[None]:
+        try:
+            yield
+        except BaseException as error:
+            self.abandon(isinstance(error, Http404), is_async)
+            raise
+
+    def abandon(self, is_gone: bool = False, is_async: bool = False) -> None:
+        """Ends a render that has failed, or whose response nobody will render."""
+        if self.has_ended:
+            return
+        self.has_ended = True
+        self.renders.store.count("load_errors")
+        # The event loop must not wait for the server.
+        (self.renders.engine.runtime.spawn if is_async else finish)(self.renders.decline(self.name, self.entry, is_gone))
+
     def finish(self, response: Any) -> Any:
-        if callable(getattr(response, "render", None)):
-            # Middleware and REST frameworks still change a response before they render it.
-            response.add_post_render_callback(self.store)
-        else:
+        if not callable(getattr(response, "render", None)) or getattr(response, "is_rendered", False):
             self.store(response)
+            return response
+        # Middleware and REST frameworks still change a response before they render it. They may also replace it.
+        render, close, earlier = response.render, self.request.close, vars(response).get("render")
+
+        def guarded_render() -> Any:
+            # The page could not be pickled with this function in it.
+            vars(response).pop("render", None)
+            if earlier:
+                response.render = earlier
+            with self.guarding():
+                return render()
+
+        def guarded_close() -> None:
+            # Without this, the request would refer to itself until the next garbage collection.
+            vars(self.request).pop("close", None)
+            self.abandon()
+            close()
+
+        response.render, self.request.close = guarded_render, guarded_close
+        response.add_post_render_callback(self.store)
         return response
 
+    def stamp(self) -> str | None:
+        """Returns None if the page cannot be stored."""
+        try:
+            if self.entry.token or self.entry.state == "miss":
+                return finish(self.stamps.renew(self.verdict.ttl + self.stale + STAMP_MARGIN))
+        except self.renders.store.errors as error:
+            self.renders.store.warn("A page was not stored", error)
+        return None
+
     def store(self, response: Any) -> None:
-        verdict = self.verdict
+        verdict, used = self.verdict, self.inputs.used()
         verdict.process_response(self.request, response)
-        if verdict.ttl <= 0:
+        if used:
+            # Caches downstream know only whole headers, and on a hit the session's middleware adds nothing.
+            patch_vary_headers(response, ["Cookie"])
+        if verdict.ttl > 0 and (stamp := self.stamp()):
+            is_public = "public" in response.get("Cache-Control", "").lower()
+            names = [*verdict.headers, *used, *([] if is_public else ["HTTP_AUTHORIZATION"]), STAMPED + stamp]
+            page = (names, variant(self.inputs, names), time.time(), response)
+            finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.tags))
+        else:
             finish(self.renders.decline(self.name, self.entry, response.status_code in (301, 404, 410)))
-            return
-        headers = [*verdict.headers, *([] if "public" in response.get("Cache-Control", "").lower() else ["HTTP_AUTHORIZATION"])]
-        page = (headers, variant(self.request, headers), time.time(), response)
-        finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.tags))
+        self.has_ended = True
 
 
 def cache_page(
@@ -161,18 +229,20 @@ def cache_page(
         def serve(request: Any, /, *args: Any, **kwargs: Any) -> Any:
             if not (visit := begin(request, args, kwargs)):
                 return plain(request, *args, **kwargs)
-            if (response := visit.cached_response()) is not None:
-                return response
-            with visit.rendering():
-                return visit.finish(view(request, *args, **kwargs))
+            with visit.guarding():
+                if (response := visit.cached_response()) is not None:
+                    return response
+                with visit.rendering():
+                    return visit.finish(view(request, *args, **kwargs))
 
         async def serve_async(request: Any, /, *args: Any, **kwargs: Any) -> Any:
             if not (visit := begin(request, args, kwargs)):
                 return await plain(request, *args, **kwargs)
-            if (response := await sync_to_async(visit.cached_response)()) is not None:
-                return response
-            with visit.rendering():
-                return await sync_to_async(visit.finish)(await view(request, *args, **kwargs))
+            with visit.guarding(is_async=True):
+                if (response := await sync_to_async(visit.cached_response)()) is not None:
+                    return response
+                with visit.rendering():
+                    return await sync_to_async(visit.finish)(await view(request, *args, **kwargs))
 
         return cast(View, functools.wraps(view)(serve_async if iscoroutinefunction(view) else serve))
 

@@ -42,6 +42,10 @@ class Renders:
                 has_waited = True
                 self.store.count("waits")
             await self.engine.runtime.sleep(POLL)
+        if entry.value and entry.token and not entry.is_stale:
+            # An early refresh would cost a render, and fail a request while Django would still serve the page.
+            await self.store.release({name: entry})
+            entry.token = None
         if entry.value and entry.lease and not (now() >= entry.leased_at + self.max_wait and self.claim(name, entry)):
             entry.token = None
         return entry

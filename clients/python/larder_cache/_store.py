@@ -22,6 +22,7 @@ WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
 CHANGED = "JSON changes %s, so callers do not get what the loader returned. Use the option codec=TypedJson()."
+OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
 NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node"
 
 
@@ -163,6 +164,21 @@ class Store:
             raise
         return entries
 
+    async def peek(self, name: str) -> Entry:
+        """Reads without taking a lease."""
+        if self.failures and self.is_paused():
+            return Entry("down")
+        sent = now()
+        if sent < self.plain_until:
+            return (await self.read_plain([name]))[0]
+        [reply] = await self.send([("CACHE.GET", name, "LEASE", 0)])
+        if is_unknown(reply):
+            self.fall_back()
+            return (await self.read_plain([name]))[0]
+        if isinstance(reply, Exception):
+            return Entry("miss", sent) if says(reply, *OTHER_FORMAT) else self.failed(reply)
+        return reply[0] != b"miss" and self.hit(sent, reply[1], None, reply[0] == b"stale") or Entry("miss", sent)
+
     async def read_plain(self, names: Sequence[str]) -> list[Entry]:
         sent, entries = now(), []
         for reply in await self.send([("GET", name) for name in names]):
@@ -201,7 +217,7 @@ class Store:
                 raise TagsUnsupported(NO_TAGS) from error
             self.fall_back()
             return (await self.read_plain([name]))[0]
-        if says(error, "not a cache entry", "larder-client", "entry is damaged", "tags are off"):
+        if says(error, *OTHER_FORMAT):
             return await self.discard(name)
         return self.failed(error)
 

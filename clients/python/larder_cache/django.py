@@ -1,33 +1,23 @@
-"""A Django cache back end whose `get_or_set` takes a lease, with the common additions of django-redis.
+"""A Django cache back end whose `get_or_set` takes a lease. It builds on Django's Redis back end, or on django-redis's."""
 
-Values stay plain strings in Django's format, so counters and expiry work as usual. A key holds one of Larder's entries only
-while it is being loaded, and all other methods treat such a key as missing.
-"""
-
-import math
-import pickle
-import re
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
-from dataclasses import replace
-from functools import cached_property
+from abc import ABC
+from collections.abc import Callable, Iterable
+from functools import cache, cached_property
 from importlib import import_module
+from importlib.util import find_spec
+from numbers import Number
 from typing import TYPE_CHECKING, Any
 
-from asgiref.sync import sync_to_async
 from django.conf import settings as site
 from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.cache.backends.redis import RedisCache, RedisCacheClient
-from django.core.exceptions import ImproperlyConfigured
-from redis.exceptions import NoPermissionError, ResponseError
+from redis.exceptions import ResponseError
 
+from ._django_leases import Leases
 from ._django_redis import translate
-from ._engine import Engine
-from ._loading import Call, outer_loads
-from ._options import TagsUnsupported, settings_for
-from ._renders import Renders
-from ._runtime import Command, Threads, finish, now
-from ._store import ENTRY_MAGIC, Entry, Store, is_unknown, millis, says
+from ._django_values import END_LEASE, RUN, clear, delete_matching, is_value
+from ._loading import outer_loads
+from ._store import Store, millis
 
 if TYPE_CHECKING:
     from ._pages import cache_page
@@ -42,70 +32,27 @@ else:
 
 __all__ = ["LarderCache", "cache_page"]
 
-OPTIONS = {"max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "on_event", "take_leases"}
-END_LEASE = r"if redis.pcall('GETRANGE', KEYS[1], 0, 1) == 'L\1' then redis.call('DEL', KEYS[1]) end "
-RUN = END_LEASE + "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))"
 # The result is read as text, because Lua's numbers cannot hold 64 bits.
 INCREMENT = END_LEASE + """
 if redis.call('EXISTS', KEYS[1]) == 0 then return false end
 redis.call('INCRBY', KEYS[1], ARGV[1])
 return redis.call('GET', KEYS[1])"""
-SET_IF_LEASED = """
-if redis.pcall('CACHE.RELEASE', KEYS[1], ARGV[1]) ~= 1 then return 0 end
-redis.call('SET', KEYS[1], unpack(ARGV, 2))
-return 1"""
 TIME_LEFT = r"if redis.pcall('GETRANGE', KEYS[1], 0, 2) == 'L\1\2' then return -2 end return redis.call('TTL', KEYS[1])"
-# The lease of a page is not extended, because a response may be dropped without being rendered.
-RENDER_LEASE = 60
+# The options that only Django's own back end understands. The other lower-case options go to the pool.
+DJANGOS_OWN = {"serializer", "pool_class", "parser_class"}
 
-# Django creates a back end for each thread, but all threads must share their requests.
-shared: dict[str, tuple["LeaseAwareClient", Engine, Renders]] = {}
-
-
-class PlainValues(Store):
-    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False) -> list[Entry]:
-        [name] = names
-        if self.is_paused():
-            return [Entry("down")]
-        sent = now()
-        [data] = await self.send([("GET", name)])
-        if isinstance(data, Exception):
-            return [self.failed(data)]
-        if is_value(data):
-            return [self.hit(sent, data, None) or await self.discard(name)]
-        return [Entry("miss", sent) if sent < self.plain_until else await self.take_lease(name, shares)]
-
-    async def take_lease(self, name: str, shares: bool) -> Entry:
-        sent = now()
-        [reply] = await self.send([("CACHE.GET", name, *self.read_options(shares))])
-        if is_unknown(reply):
-            self.fall_back()
-            return Entry("miss", sent)
-        if says(reply, "not a cache entry"):  # The value has just arrived.
-            return Entry("busy")
-        if isinstance(reply, Exception):
-            return await self.recover(name, reply, False, sent)
-        state, _, token, *lease = reply
-        if state not in (b"miss", b"busy"):
-            return await self.discard(name)
-        entry = Entry(state.decode(), sent, token=token)
-        return entry.with_lease(*lease) if lease else entry
-
-    def encode(self, value: Any) -> bytes:
-        data: object = self.settings.codec.dumps(value)
-        return data if isinstance(data, bytes) else str(data).encode()
-
-    def write_command(self, name: str, entry: Entry, ttl: float, stale: float, tags: Sequence[str]) -> Command:
-        if tags:
-            raise TagsUnsupported("get_or_set has no tags: use larder_cache.Cache")
-        expiry: Command = () if ttl == math.inf else ("PX", millis(ttl))
-        if entry.token:
-            return ("EVAL", SET_IF_LEASED, 1, name, entry.token, entry.data or b"", *expiry)
-        return ("EVAL", RUN, 1, name, "SET", entry.data or b"", "NX", *expiry)
+# Under ASGI and gevent, Django creates a back end for each request, which must not open connections of its own.
+clients: dict[str, "LeaseAwareClient"] = {}
 
 
-def is_value(data: bytes | None) -> bool:
-    return data is not None and not data.startswith(ENTRY_MAGIC)
+@cache
+def on_django_redis() -> Any:
+    """Returns None if django-redis is not installed."""
+    if not find_spec("django_redis"):
+        return None
+    module = import_module("._on_django_redis", __package__)
+    LarderCache.register(module.OnDjangoRedis)
+    return module
 
 
 class LeaseAwareClient(RedisCacheClient):
@@ -134,6 +81,14 @@ class LeaseAwareClient(RedisCacheClient):
         expiry = () if timeout is None else ("PX", millis(timeout))
         return self._run("SET", key, self._serializer.dumps(value), "NX", *expiry)
 
+    def set(self, key: str, value: Any, timeout: float | None) -> bool:
+        if timeout == 0:
+            return bool(self.delete(key))
+        return bool(self.get_client(key, write=True).set(key, self._serializer.dumps(value), px=timeout and millis(timeout)))
+
+    def delete_many(self, keys: list[str]) -> int:
+        return int(self.get_client(write=True).delete(*keys))
+
     def touch(self, key: str, timeout: int | None) -> bool:
         return self._run("PERSIST", key) if timeout is None else self._run("EXPIRE", key, timeout)
 
@@ -148,23 +103,10 @@ class LeaseAwareClient(RedisCacheClient):
         return None if seconds == -1 else max(0, seconds)
 
     def delete_matching(self, pattern: str, count: int) -> int:
-        client = self.get_client(write=True)
-        try:
-            return int(client.execute_command("CACHE.INVALIDATE", "MATCH", pattern))
-        except ResponseError as error:
-            if not is_unknown(error) and not says(error, "MIXED", "region") and not isinstance(error, NoPermissionError):
-                raise
-        return sum(client.delete(key) for key in client.scan_iter(match=pattern, count=count))
+        return delete_matching(self.get_client(write=True), pattern, count)
 
     def clear(self, own_keys: str | None = None) -> bool:
-        try:
-            return bool(super().clear())
-        except NoPermissionError:
-            # A user that is confined to a prefix may not flush the database.
-            if not own_keys:
-                raise
-        self.delete_matching(own_keys, 1000)
-        return True
+        return clear(self.get_client(write=True), own_keys)
 
 
 class Forgiving:
@@ -187,93 +129,89 @@ class Forgiving:
 
 
 class Connections:
-    """What `django_redis.get_redis_connection` expects of a back end's `client`."""
+    """A back end's `client` while django-redis is not installed."""
 
     def __init__(self, client: LeaseAwareClient) -> None:
         self.get_client: Callable[..., Any] = lambda write=True: client.get_client(write=write)
 
 
-class LarderCache(RedisCache):
+class LarderCache(Leases, RedisCache, ABC):
     """Takes the settings of Django's Redis back end or of django-redis, and its own options under `LARDER`."""
 
-    def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
-        super().__init__(server, params)
-        options = dict(params.get("LARDER", {}))
-        if unknown := options.keys() - OPTIONS:
-            raise ImproperlyConfigured(f"LARDER takes {sorted(OPTIONS)}, not {sorted(unknown)}")
-        identity = repr((server, self._options, options, self.key_prefix))
-        self.takes_leases = options.pop("take_leases", True)
-        self._shared_client, self._engine, self.renders = shared.get(identity) or shared.setdefault(identity, self._open(options))
+    def __new__(cls, server: Any = None, params: dict[str, Any] | None = None) -> Any:
+        options = (params or {}).get("OPTIONS", {})
+        is_django_redis = site.configured and any(map(str.isupper, options) if options else [hasattr(site, "DJANGO_REDIS_CONNECTION_FACTORY")])
+        if cls is LarderCache and is_django_redis and not options.keys() & DJANGOS_OWN and on_django_redis():
+            # Python would call this class's `__init__` on the result if that were a real subclass, but not on a registered one.
+            return on_django_redis().OnDjangoRedis(server, params)
+        return super().__new__(cls)
 
-    def _open(self, options: dict[str, Any]) -> tuple[LeaseAwareClient, Engine, Renders]:
-        client = LeaseAwareClient(self._servers, **translate(self._options))
-        settings, runtime = settings_for(codec=client._serializer, **options), Threads(client.get_client(write=True))
-        values = PlainValues(runtime, settings)
-        if not self.takes_leases:
-            values.plain_until = math.inf
-        pages = Store(runtime, replace(settings, codec=pickle, jitter=0, lease=options.get("lease", RENDER_LEASE)))
-        pages.counts = values.counts
-        return client, Engine(values, "", ""), Renders(Engine(pages, "", self.key_prefix))
+    def __init__(self, server: str | list[str], params: dict[str, Any]) -> None:
+        RedisCache.__init__(self, server, params)
+        self._configure(server, params)
+        self._params, options = params, translate(self._options)
+        if self._options.keys() & {"max_connections", "pool_class"} and not any(map(str.isupper, self._options)):
+            # Django applies such a limit to each thread.
+            self._connections = LeaseAwareClient(self._servers, **options)
+        else:
+            # The default limit of redis-py 8 would refuse the 101st thread.
+            options = options if "pool_class" in options else {"max_connections": 2**31, **options}
+            self._connections = clients.get(self._identity) or clients.setdefault(self._identity, LeaseAwareClient(self._servers, **options))
+        self._store = self._engines.values.store
+
+    def _parts(self) -> tuple[Any, Any, Any]:
+        codec = self._connections._serializer
+        # The engine's requests must not use up a pool that is meant for one thread.
+        source = self._connections if self._identity in clients else LeaseAwareClient(self._servers, **translate(self._options))
+        return source.get_client(write=True), codec, getattr(codec, "compressor", None)
 
     @cached_property
     def _cache(self) -> Any:
-        # django-redis has one pool for a process, and Django's own back end has one for each thread.
-        client = self._shared_client if any(map(str.isupper, self._options)) else LeaseAwareClient(self._servers, **self._options)
         ignores = self._options.get("IGNORE_EXCEPTIONS", site.configured and getattr(site, "DJANGO_REDIS_IGNORE_EXCEPTIONS", False))
-        return Forgiving(client, self._engine.store) if ignores else client
+        return Forgiving(self._connections, self._store) if ignores else self._connections
 
     @cached_property
-    def client(self) -> Connections:
-        return Connections(self._cache)
+    def _extras(self) -> Any:
+        return on_django_redis().Extras(self, self._params) if site.configured and on_django_redis() else None
 
-    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        ttl = self.get_backend_timeout(timeout)
-        if ttl == 0:
-            return super().get_or_set(key, default, timeout, version)
-        name, store, has_loaded = self.make_and_validate_key(key, version=version), self._engine.store, False
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_") or not hasattr(self._extras, name):
+            raise AttributeError(f"LarderCache has no attribute {name!r}")
+        return getattr(self._extras, name)
 
-        def load(_: str) -> Any:
-            nonlocal has_loaded
-            has_loaded = True
-            return default() if callable(default) else default
+    def _by_django_redis(self, method: str, *args: Any, **options: Any) -> Any:
+        if not self._extras:
+            raise TypeError(f"{method}() takes {sorted(options)} only if django-redis is installed")
+        return getattr(self._extras, method)(*args, **options)
 
-        value = finish(self._engine.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
-        if has_loaded and not store.failures:
-            # Django's callers expect that a value which was set during the load wins.
-            with suppress(*store.errors):
-                data = store.runtime.client.get(name)
-                return store.decode(data) if is_value(data) else value
-        return value
-
-    async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        return await sync_to_async(self.get_or_set)(key, default, timeout, version)
-
-    def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
-        """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction."""
-        import_module("django.db.transaction").on_commit(lambda: self.delete(key, version), using=using)
-
-    def stats(self) -> dict[str, int]:
-        """Returns this process's counters, which the caching guide describes."""
-        return dict(self._engine.store.counts)
-
-    def invalidate_tags(self, *tags: str) -> None:
-        """Invalidates the pages and fragments with any of the tags. Repeat it after a `CacheError`."""
-        finish(self.renders.engine.invalidate_tags(tags))
-
-    def _pattern(self, pattern: str, version: int | str | None, prefix: str | None = None) -> str:
-        literal = re.sub(r"[*?\[\]\\]", r"\\\g<0>", self.key_prefix if prefix is None else prefix)
-        return str(self.key_func(pattern, literal, self.version if version is None else version))
+    @cached_property
+    def client(self) -> Any:
+        return self._extras.client if self._extras else Connections(self._connections)
 
     def clear(self) -> Any:
-        return self._cache.clear(self._pattern("*", "*") if self.key_prefix else None)
+        return self._cache.clear(self._own_keys())
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
-        # Django rounds down to whole seconds, after which a lock of half a second would exclude nobody.
-        seconds = max(0, timeout) if isinstance(timeout, float) else self.get_backend_timeout(timeout)
-        return self._cache.add(self.make_and_validate_key(key, version=version), value, seconds)
+        return self._cache.add(self._name(key, version), value, self._seconds(timeout))
 
-    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False) -> Any:
-        return (self.add if nx else super().set)(key, value, timeout, version)
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, nx: bool = False, **options: Any) -> Any:
+        if options:
+            return self._by_django_redis("set", key, value, timeout, version, nx=nx, **options)
+        return (self._cache.add if nx else self._cache.set)(self._name(key, version), value, self._seconds(timeout))
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
+        names = [self._name(key, version) for key in keys]
+        return self._cache.delete_many(names) if names else None
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None, **options: Any) -> Any:
+        if not options:
+            try:
+                return super().incr(key, delta, version)
+            except ResponseError:
+                # django-redis also counts with numbers that the server cannot.
+                if not self._extras or not isinstance(self.get(key, version=version), Number):
+                    raise
+        return self._by_django_redis("incr", key, delta, version, **options)
 
     def delete_pattern(self, pattern: str, version: int | None = None, prefix: str | None = None, *, itersize: int | None = None) -> Any:
         """Deletes the keys that match a glob pattern, and returns their number."""

@@ -9,9 +9,9 @@ from django.template import Library, Node, TemplateSyntaxError
 from django.template.base import Token
 from django.templatetags.cache import do_cache
 
+from .._django_leases import Leases
 from .._loading import Call
 from .._runtime import finish
-from ..django import LarderCache
 
 FOREVER = 10 * 365 * 86_400
 register = Library()
@@ -29,7 +29,7 @@ class Fragment(Node):
             ttl = FOREVER if timeout is None else min(int(timeout), FOREVER)
         except (InvalidCacheBackendError, TypeError, ValueError):
             return plain.render(context)  # It raises Django's own error.
-        if not isinstance(cache, LarderCache) or not cache.takes_leases or ttl <= 0:
+        if not isinstance(cache, Leases) or not cache.takes_leases or ttl <= 0:
             # Django's own tag would store a fragment that no tag can invalidate.
             return (self.nodelist if "tags" in self.options else plain).render(context)
         options = {name: value.resolve(context) for name, value in self.options.items()}
