@@ -2,43 +2,18 @@
 
 import os
 import re
-import shutil
-import socket
 import subprocess
-import sys
-import threading
 import time
 import unittest
-from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from importlib.metadata import version
 from pathlib import Path
-from urllib.error import HTTPError
-from urllib.request import Request, urlopen
 
 import redis
-from stage import HERE, PATIENCE, ROOT, cleanup, folder, reserve_port, spawn, until
-from test_manual import blocks, file_of
+from sites import django_site, listens, next_site, request, source, start
+from stage import PATIENCE, ROOT, folder, reserve_port, spawn, until
 
-DJANGO = " ".join(f"{name}=={version(name)}" for name in ["django", "gunicorn"])
-NEXT = "next@16.5.3 react@19.3.1 react-dom@19.3.1"
-# A busy machine must not look like an outage or a hung render.
-PATIENT = '"shop", { maxWait: 20, requestTimeout: 5 })'
-versions: Counter[str] = Counter()
-reads: Counter[str] = Counter()
-
-
-class Database(BaseHTTPRequestHandler):
-    def do_GET(self) -> None:
-        row = self.path[1:]
-        reads[row] += 1
-        body = f"{row}={versions[row]};".encode()
-        time.sleep(0.3)
-        self.send_response_only(200)
-        self.end_headers()
-        self.wfile.write(body)
+versions, reads = source("larder").versions, source("larder").reads
 
 
 class Cluster:
@@ -82,24 +57,15 @@ class Cluster:
 
     def expire(self, pattern: str) -> None:
         """Ends the freshness of entries. With a short TTL instead, a slow machine would see several expiries."""
-        keys = self.client.keys(pattern)
+        keys = [key for key in self.client.keys(pattern) if self.client.getrange(key, 0, 1) == b"L\1"]
         assert keys
         for key in keys:
             self.client.setrange(key, 36, int(time.time() * 1000 - 1).to_bytes(8))
 
 
-def listens(port: int) -> bool:
-    with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-        return True
-    return False
-
-
 def get(port: int, path: str, headers: dict[str, str] | None = None, body: bytes | None = None) -> str:
-    try:
-        with urlopen(Request(f"http://127.0.0.1:{port}{path}", body, {"Host": "localhost", **(headers or {})}), timeout=PATIENCE) as response:
-            return response.read().decode()
-    except HTTPError as error:
-        return str(error.code)
+    status, text = request(port, path, headers, body)
+    return text if status == 200 else str(status)
 
 
 def is_current(port: int, path: str) -> bool:
@@ -108,24 +74,8 @@ def is_current(port: int, path: str) -> bool:
 
 
 class Frameworks(unittest.TestCase):
-    def setUp(self) -> None:
-        database = ThreadingHTTPServer(("127.0.0.1", 0), Database)
-        threading.Thread(target=database.serve_forever, daemon=True).start()
-        self.env = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "NODE_PATH")}
-        self.env |= {"ORIGIN": f"http://127.0.0.1:{database.server_port}", "NEXT_TELEMETRY_DISABLED": "1"}
-        self.pip, self.npm = blocks("sh")[0].replace("/path/to/larder", str(ROOT)).splitlines()
-
-    def shell(self, script: str, place: Path) -> None:
-        subprocess.run(["sh", "-ec", script], cwd=place, env=self.env, check=True, stdout=subprocess.DEVNULL)
-
     def instances(self, command: str, place: Path) -> list[int]:
-        ports = [reserve_port(), reserve_port()]
-        for port, url in zip(ports, self.cluster.urls):
-            process = spawn(f"{command}{port}".split(), cwd=place, env={**self.env, "LARDER_URL": url}, stdout=subprocess.DEVNULL)
-            # A killed gunicorn would leave its workers behind.
-            cleanup.callback(lambda it=process: it.terminate() or it.wait(PATIENCE))
-            until(lambda port=port: listens(port))
-        return ports
+        return start(command, place, self.cluster.urls[:2])[0]
 
     def one_render(self, ports: list[int], path: str, allows_stale: bool = False) -> None:
         row = path.rpartition("/")[2]
@@ -142,10 +92,10 @@ class Frameworks(unittest.TestCase):
         get(port, query or f"/invalidate?tag={row}")
         until(lambda: query.startswith("/api") or self.cluster.invalidations() > before)
 
-    def expiry_and_failover(self, ports: list[int], pattern: str) -> None:
+    def expiry_and_failover(self, ports: list[int], expire: Callable[[], None]) -> None:
         self.one_render(ports, "/item/a")
         versions["a"] += 1
-        self.cluster.expire(pattern)
+        expire()
         self.one_render(ports, "/item/a", allows_stale=True)
         for port in ports:
             self.change(port, "a")
@@ -162,31 +112,24 @@ class Frameworks(unittest.TestCase):
         self.cluster.stop()
 
     def test_django(self) -> None:
-        place, self.cluster = folder(), Cluster()
-        shutil.copy(HERE / "website.py", place)
-        self.shell(f"{sys.executable} -m venv venv\n. venv/bin/activate\n{self.pip} --no-compile {DJANGO}", place)
+        place, self.cluster = django_site(), Cluster()
         ports = self.instances("venv/bin/gunicorn website --preload --workers 2 --threads 25 --log-level warning --bind 127.0.0.1:", place)
         users = {name: {"Cookie": "sessionid=" + get(ports[0], f"/login/{name}")} for name in ["ada", "grace"]} | {"AnonymousUser": {}}
         with ThreadPoolExecutor(60) as pool:
             assert all(pool.map(lambda port, name: get(port, "/me", users[name]).startswith(name), ports * 60, [*users] * 40))
         assert reads["me"] == 3, reads
         assert len({get(port, "/form") for port in ports * 2}) == 4
-        self.expiry_and_failover(ports, "*cache_page*")
+        self.expiry_and_failover(ports, lambda: self.cluster.expire("*cache_page*"))
         self.outage(ports)
 
     def test_next(self) -> None:
-        place, builds = folder(), ["classic", "components"]
-        (place / "package.json").write_text("{}")
-        self.shell(f"{self.npm} {NEXT}", place)
-        for build in builds:
-            for part in ["common", build]:
-                shutil.copytree(HERE / "next" / part, place / build, dirs_exist_ok=True)
-            (place / build / "larder.cjs").write_text(file_of("js", "// larder.cjs").replace('"shop")', PATIENT))
-            (place / build / "next.config.js").write_text(file_of("js", "// next.config.js") + "module.exports.cacheComponents = module.exports.partialPrefetching = true;" * (build != "classic"))
-            self.shell(f"LARDER_URL=redis://127.0.0.1:{reserve_port()} ../node_modules/.bin/next build", place / build)
+        builds = ["classic", "components"]
+        places = [next_site(build, "larder") for build in builds]
         self.cluster = Cluster()
-        classic, components = (self.instances("../node_modules/.bin/next start -H 127.0.0.1 -p ", place / it) for it in builds)
-        self.expiry_and_failover(classic, "shop:*/item/a")
+        classic, components = (self.instances("../node_modules/.bin/next start -H 127.0.0.1 -p ", place) for place in places)
+        # The builds have rendered this page.
+        self.change(classic[0], "a")
+        self.expiry_and_failover(classic, lambda: self.change(classic[0], "a", "/invalidate?tag=a&profile=max"))
         self.one_render(components, "/item/a")
         assert all(f"{build} a=" in get(ports[0], "/item/a") for build, ports in zip(builds, [classic, components]))
         for path in ["/item/a", "/data/d"]:
@@ -211,9 +154,12 @@ class Frameworks(unittest.TestCase):
         assert all(is_current(port, "/item/a") for port in ports)
 
     def routes_and_pages_router(self, ports: list[int]) -> None:
-        self.one_render(ports, "/route")
-        self.one_render(ports, "/old/b")
+        before = reads.total()
+        assert all(is_current(port, path) for port in ports for path in ["/route", "/old/b"]) and reads.total() == before
         assert {get(port, path) for port in ports for path in ["/old/missing", "/old/unknown", "/item/unknown"]} == {"404"}
         for path, endpoint in [("/route", "/invalidate"), ("/old/b", "/api/revalidate"), ("/old/missing", "/api/revalidate")]:
-            self.change(ports[0], path.rpartition("/")[2], f"{endpoint}?path={path}")
-            self.one_render(ports, path)
+            row = path.rpartition("/")[2]
+            before = reads[row]
+            self.change(ports[0], row, f"{endpoint}?path={path}")
+            with ThreadPoolExecutor(100) as pool:
+                assert all(pool.map(is_current, ports * 50, [path] * 100)) and reads[row] == before + 1, path

@@ -1,6 +1,8 @@
-// What only the Node package has, loaded as CommonJS. test_values.py runs this in an empty folder, with a server at PORT.
+// What only the Node package has, loaded as CommonJS. test_values.py runs this in an empty folder, with a server at PORT,
+// and one at OWN_PORT whose options it may change.
 const { deepEqual, equal, ok, rejects, throws } = require("node:assert/strict");
 const { mkdirSync, writeFileSync } = require("node:fs");
+const { createServer } = require("node:http");
 const { after, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");
@@ -23,7 +25,7 @@ function flaky(...commands) {
     if (words[0] === "CACHE.GET") await client.call(...words);
     throw new Error("connection lost");
   };
-  return { withTypeMapping() {}, sendCommand };
+  return { withTypeMapping() {}, sendCommand, errors };
 }
 
 test("typed values come back unchanged, and JSON warns once", async () => {
@@ -120,13 +122,12 @@ test("a client without a timeout is reported once", () => {
 });
 
 /** Returns an instance of Next.js, and a function that starts a request to it. @param {string} name */
-function instance(name, build = "one", connection = client) {
+function instance(name, build = "one", connection = client, options = {}) {
   mkdirSync(build, { recursive: true });
-  const dynamicRoutes = { "/late/[id]": { fallback: "/late/[id].html", routeRegex: "^/late/[^/]+$" } };
-  const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: [], dynamicRoutes } };
+  const files = { BUILD_ID: "same", "required-server-files.json": { config: { deploymentId: build } }, "prerender-manifest.json": { notFoundRoutes: ["/gone"] } };
   for (const [file, content] of Object.entries(files)) writeFileSync(`${build}/${file}`, JSON.stringify(content));
-  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
-  return [Handler, () => new Handler({ serverDistDir: `${build}/server` })];
+  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05, ...options });
+  return [Handler, (_requestHeaders = {}) => new Handler({ serverDistDir: `${build}/server`, _requestHeaders })];
 }
 
 const TAG = "t".repeat(256);
@@ -149,12 +150,6 @@ test("a page from before a revalidation is not stored, however the renders overl
     await setPage(request(), "without a miss");
     deepEqual([await visit(request(), "new"), await visit(request(), "newer")], ["new", "new"]);
   }
-});
-
-test("a page with a fallback is rendered by the request that has its lease", async () => {
-  const [, request] = instance("fallback");
-  deepEqual(await request().get("/late/1", { kind: "PAGES" }), { value: null, lastModified: -1 });
-  equal(await request().get("/other", { kind: "PAGES" }), null);
 });
 
 test("a function from before a revalidation is not stored, nor is a page that has joined it", async () => {
@@ -180,10 +175,136 @@ test("data is shared by paths, until the reader's path is revalidated or the rec
 });
 
 test("builds have their own pages, and a failed revalidation reaches both in the end", async () => {
-  const [[, one], [, two]] = [instance("builds", "one", flaky("EVAL")), instance("builds", "two")];
+  const connection = flaky();
+  const [[, one], [, two]] = [instance("builds", "one", connection), instance("builds", "two")];
   deepEqual([await visit(one(), "one"), await visit(two(), "two"), await getPage(one())], ["one", "two", "one"]);
+  connection.errors.add("EVAL").add("CACHE.INVALIDATE");
   await one().revalidateTag([TAG]);
   equal(await getPage(one()), undefined);
   while (await getPage(two())) await sleep(10);
   for (const key of await client.keys("builds:*")) ok((await client.ttl(key)) !== -1);
+});
+
+/** Returns a function that starts a request, and the counters that have grown. No lock of this instance ends by itself. */
+function patientInstance(name) {
+  const events = [];
+  return [instance(name, "one", client, { maxWait: 600, onEvent: (it) => events.push(it) })[1], events];
+}
+
+const PAGE = { kind: "APP_PAGE" };
+const age = (entry) => (performance.timeOrigin + performance.now() - entry.lastModified) / 1000;
+const isDue = (entry) => age(entry) > entry.cacheControl.revalidate && entry.cacheControl.revalidate !== false;
+
+test("a fresh page has its true age, and one request renders a stale one", async () => {
+  const [request] = patientInstance("ages");
+  const first = request();
+  await first.get("/", PAGE);
+  await first.set("/", { html: "old" }, { cacheControl: { revalidate: 600 } });
+  const { lastModified } = await request().get("/", PAGE);
+  await sleep(5);
+  equal((await request().get("/", PAGE)).lastModified, lastModified);
+
+  await first.set("/other", { html: "old" }, { cacheControl: { revalidate: 0.001 } });
+  await sleep(5);
+  const began = performance.timeOrigin + performance.now();
+  const entries = [await request({ purpose: "prefetch" }).get("/other", PAGE), await request().get("/other", PAGE), await request().get("/other", PAGE)];
+  deepEqual(entries.map((it) => it.lastModified < began), [true, true, false]);
+});
+
+test("a revalidation with a profile leaves entries stale until it expires", async () => {
+  const [request] = patientInstance("profile");
+  const [first, DATA] = [request(), { kind: "FETCH", revalidate: 600, tags: [TAG] }];
+  await visit(first, "old");
+  await first.get("data", DATA);
+  await first.set("data", { data: "old", revalidate: 600 }, { tags: [TAG] });
+  await request().revalidateTag([TAG], { expire: 600 });
+  const renderer = request();
+  const [mine, others] = [await renderer.get("/", PAGE), await request().get("/", PAGE)];
+  deepEqual([mine.value.html, isDue(mine), others.value.html, isDue(others)], ["old", true, "old", false]);
+  // Each reader that may build a page from the data learns that it is stale.
+  for (const reader of [renderer, request()]) ok(age(await reader.get("data", DATA)) > 600);
+  await setPage(renderer, "new");
+  const fresh = await request().get("/", PAGE);
+  deepEqual([fresh.value.html, isDue(fresh)], ["new", false]);
+  await request().revalidateTag([TAG], { expire: 0.001 });
+  await sleep(5);
+  equal(await getPage(request()), undefined);
+});
+
+test("a function that is marked stale is served, and asks for its refresh", async () => {
+  const [Handler] = instance("marked");
+  await Handler.get("f", []);
+  await Handler.set("f", result("old"));
+  await Handler.updateTags([TAG], { expire: 600 });
+  equal((await Handler.get("f", [])).revalidate, -1);
+  await Handler.set("f", result("new"));
+  equal((await Handler.get("f", [])).revalidate, 600);
+});
+
+test("expired data is kept for the time when its source is down", async () => {
+  const [request] = patientInstance("kept");
+  const first = request();
+  await first.get("data", { kind: "FETCH" });
+  await first.set("data", { data: "old", revalidate: 0.001 }, {});
+  await sleep(5);
+  equal((await request().get("data", { kind: "FETCH" })).value.data, "old");
+});
+
+test("requests wait for a running render, and for nothing else", async (context) => {
+  const [request, events] = patientInstance("idle");
+  const server = createServer((incoming, response) => getPage(request(incoming.headers)).then(() => response.end()));
+  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+  context.after(() => server.close().closeAllConnections());
+  const action = request();
+  for (const lookUp of [
+    () => getPage(request({ "next-action": "1" })),
+    () => getPage(action).then(() => action.revalidateTag(["other"])),
+    () => fetch(`http://127.0.0.1:${server.address().port}`).then(() => until(async () => !(await client.keys("idle:*render")).length)),
+  ]) await lookUp();
+  const renderer = request();
+  await getPage(renderer);
+  ok(!events.includes("waits"));
+  const waiters = Array.from({ length: 20 }, () => getPage(request()));
+  await until(() => events.filter((it) => it === "waits").length === 20);
+  await setPage(renderer, "once");
+  deepEqual(new Set(await Promise.all(waiters)), new Set(["once"]));
+});
+
+test("res.revalidate() wins over a render that was already running", async () => {
+  const [, request] = instance("demand");
+  const [slow, onDemand] = [request(), request({ "x-prerender-revalidate": "secret" })];
+  await getPage(slow);
+  await visit(onDemand, "new");
+  await setPage(slow, "old");
+  equal(await getPage(request()), "new");
+});
+
+test("a page of the build is used until it is replaced, or the revalidations are lost", async () => {
+  const read = async (request) => (await request.get("/gone", { kind: "PAGES" })).lastModified > 0;
+  const [[, replaced], [, lost]] = [instance("replaced"), instance("lost")];
+  const first = replaced();
+  deepEqual([await read(first), await read(lost())], [true, true]);
+  await first.set("/gone", { html: "back" }, { cacheControl: { revalidate: false } });
+  await client.del(...(await client.keys("replaced:*/gone")), "lost:revalidations");
+  deepEqual([await read(replaced()), await read(lost())], [false, false]);
+});
+
+test("one handler stores images again after a failed one", async () => {
+  const [request, events] = patientInstance("images");
+  const [handler, IMAGE] = [request(), { kind: "IMAGE" }];
+  deepEqual([await handler.get("i", IMAGE), await handler.get("i", IMAGE)], [null, null]);
+  await handler.set("i", { ...IMAGE, etag: "1" }, { cacheControl: { revalidate: 600 } });
+  deepEqual([(await handler.get("i", IMAGE)).value.etag, events.includes("waits")], ["1", false]);
+});
+
+test("a full cache records revalidations", async () => {
+  const full = new Redis(Number(process.env.OWN_PORT), "127.0.0.1", { socketTimeout: 120_000 });
+  const [[, one], [, two]] = [instance("full", "one", full), instance("full", "one", full)];
+  await visit(one(), "old");
+  await full.config("SET", "maxmemory", 1);
+  await one().revalidateTag([TAG], { expire: 600 });
+  ok(isDue(await two().get("/", PAGE)));
+  await one().revalidateTag([TAG]);
+  equal(await getPage(two()), undefined);
+  await full.quit();
 });

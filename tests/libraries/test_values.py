@@ -18,7 +18,7 @@ import pydantic
 import redis.asyncio
 import valkey.asyncio
 from larder_cache import AsyncCache, Cache, CacheError, TypedJson
-from stage import HERE, PATIENCE, folder, names, reserve_port, server, until
+from stage import HERE, PATIENCE, Server, folder, names, reserve_port, server, until
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +107,6 @@ class Values(unittest.TestCase):
                 asyncio.run(scene(errors))
 
     def test_node(self) -> None:
-        env = {**os.environ, "PORT": str(server().port)}
+        env = {**os.environ, "PORT": str(server().port), "OWN_PORT": str(Server().port)}
         run = subprocess.run(["node", HERE / "node_tests.js"], cwd=folder(), env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
         assert run.returncode == 0, run.stdout + run.stderr

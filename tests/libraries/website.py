@@ -1,19 +1,29 @@
-"""The site that long_frameworks.py runs under gunicorn."""
+"""The site that sites.py starts, with Larder's back end and `cache_page`, or with Django's own."""
 
+import asyncio
 import os
 from typing import Any
 from urllib.request import urlopen
 
 from django.conf import settings
 from django.contrib import auth
+from django.core.asgi import get_asgi_application
 from django.core.cache import cache
 from django.core.management import call_command
 from django.core.wsgi import get_wsgi_application
-from django.db import connection
-from django.http import HttpResponse
+from django.http import Http404, HttpResponse, HttpResponseRedirect
 from django.middleware.csrf import get_token
+from django.template.response import TemplateResponse
 from django.urls import path
-from larder_cache.django import cache_page
+from django.utils.cache import get_cache_key
+from django.views.decorators.cache import cache_page as own_cache_page
+from larder_cache.django import cache_page as larder_cache_page
+
+IS_OWN = os.environ["SIDE"] == "own"
+BACKEND = "django.core.cache.backends.redis.RedisCache" if IS_OWN else "larder_cache.django.LarderCache"
+TEMPLATES = {"row.html": "{{ row }}", "visitor.html": "{% if user.is_authenticated %}user{% endif %} {{ row }}"}
+LOADING = {"loaders": [("django.template.loaders.locmem.Loader", TEMPLATES)], "context_processors": ["django.contrib.auth.context_processors.auth"]}
+cache_page = own_cache_page if IS_OWN else larder_cache_page
 
 settings.configure(
     SECRET_KEY="test", ALLOWED_HOSTS=["*"], ROOT_URLCONF=__name__,
@@ -23,12 +33,11 @@ settings.configure(
         "django.middleware.csrf.CsrfViewMiddleware",
         "django.contrib.auth.middleware.AuthenticationMiddleware",
     ],
+    TEMPLATES=[{"BACKEND": "django.template.backends.django.DjangoTemplates", "OPTIONS": LOADING}],
     DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "site.db"}},
-    CACHES={"default": {"BACKEND": "larder_cache.django.LarderCache", "LOCATION": os.environ["LARDER_URL"], "LARDER": {"max_wait": 20}}},
+    CACHES={"default": {"BACKEND": BACKEND, "LOCATION": os.environ["LARDER_URL"], "LARDER": {"max_wait": 20}}},
 )
-application = get_wsgi_application()
-call_command("migrate", verbosity=0)
-connection.close()
+application, asgi = get_wsgi_application(), get_asgi_application()
 
 
 def read(row: str) -> str:
@@ -41,10 +50,36 @@ def log_in(request: Any, name: str) -> HttpResponse:
     return HttpResponse(request.session.session_key)
 
 
+def page(request: Any, row: str) -> HttpResponse:
+    if row in ("missing", "moved", "private"):
+        text = read(row)
+        if row == "missing":
+            raise Http404
+        return HttpResponseRedirect("/") if row == "moved" else HttpResponse(f"user={request.COOKIES['user']}; {text}", headers={"Cache-Control": "private"})
+    # The template reads the row, as with a lazy query.
+    return TemplateResponse(request, "visitor.html" if row == "visitor" else "row.html", {"row": lambda: read(row)})
+
+
+async def async_page(request: Any, row: str) -> HttpResponse:
+    return HttpResponse(await asyncio.to_thread(read, row))
+
+
+def purge(request: Any) -> HttpResponse:
+    request.path, request.META["QUERY_STRING"] = request.GET["path"], ""
+    return HttpResponse(cache.delete(get_cache_key(request)))
+
+
 urlpatterns = [
-    path("item/<row>", cache_page(600, tags=["{row}"], stale=600)(lambda request, row: HttpResponse(read(row)))),
+    path("page/short<row>", cache_page(3)(lambda request, row: page(request, f"short{row}"))),
+    path("page/<row>", cache_page(600)(page)),
+    path("async/<row>", cache_page(600)(async_page)),
+    path("purge", purge),
+    path("item/<row>", larder_cache_page(600, tags=["{row}"], stale=600)(lambda request, row: HttpResponse(read(row)))),
     path("me", cache_page(600)(lambda request: HttpResponse(f"{request.user} {read('me')}"))),
     path("form", cache_page(600)(lambda request: HttpResponse(get_token(request)))),
     path("invalidate", lambda request: HttpResponse(cache.invalidate_tags(request.GET["tag"]))),
     path("login/<name>", log_in),
 ]
+
+if __name__ == "__main__":
+    call_command("migrate", verbosity=0)

@@ -58,7 +58,20 @@ class Store {
 
   /** @param {Word[]} words A command whose first argument is its key. */
   async #send(...words) {
-    return within(this.#driver.send(words, words[1]), this.#settings.requestTimeout);
+    return this.request(words, words[1]);
+  }
+
+  /** @param {Word[]} words @param {Word} key */
+  async request(words, key) {
+    return within(this.#driver.send(words, key), this.#settings.requestTimeout);
+  }
+
+  /** After several timeouts in a row, only one read per pause tries the server. */
+  #isPaused() {
+    if (this.#failures < FAILURES_BEFORE_PAUSE) return false;
+    if (now() < this.#pausedUntil || this.#driver.isReconnecting()) return true;
+    this.#pausedUntil = now() + PAUSE;
+    return false;
   }
 
   /** @param {string} what @param {unknown} error */
@@ -110,11 +123,7 @@ class Store {
   /** With `shares`, the entry also describes another caller's lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
   async read(name, hasTags, shares = false) {
     const sent = now();
-    // After several timeouts in a row, only one read per pause tries the server.
-    if (this.#failures >= FAILURES_BEFORE_PAUSE) {
-      if (sent < this.#pausedUntil || this.#driver.isReconnecting()) return empty("down");
-      this.#pausedUntil = sent + PAUSE;
-    }
+    if (this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
     try {
@@ -141,11 +150,33 @@ class Store {
       }
       if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? this.#discard(name) : this.#failed(error);
     }
+    this.#fallBack(hasTags);
+    return this.#readPlain(name);
+  }
+
+  /** Reads without taking a lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
+  async peek(name, hasTags) {
+    const sent = now();
+    if (this.#isPaused()) return empty("down");
+    if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
+    try {
+      const [state, data] = await this.#send("CACHE.GET", name, "LEASE", "0");
+      this.#failures = 0;
+      const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null);
+      return entry ? { ...entry, isStale: `${state}` === "stale" } : empty("miss", sent);
+    } catch (error) {
+      if (!UNKNOWN.test(`${error}`)) return OTHER_FORMAT.test(`${error}`) ? empty("miss", sent) : this.#failed(error);
+    }
+    this.#fallBack(hasTags);
+    return this.#readPlain(name);
+  }
+
+  /** @param {boolean} hasTags */
+  #fallBack(hasTags) {
     if (hasTags) throw new TagsUnsupported();
     this.warnOnce("plain", "The server lacks CACHE.GET. Using GET and SET, without protection from stampedes and stale values.");
     // The server is probed again later, because the application may be moved while it runs.
     this.#plainUntil = now() + PROBE_INTERVAL;
-    return this.#readPlain(name);
   }
 
   /** If one read is refused, the leases of the others are released. @param {string[]} names @param {boolean} hasTags */
@@ -208,19 +239,45 @@ class Store {
   async write(name, entry, { ttl, stale }, tags) {
     const { data, token } = entry;
     if (!token && tags.length) throw new TagsUnsupported();
-    const options = ["TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
-    if (!data) options.push("ABSENT");
-    if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
     const sent = now();
     try {
       if (!token) await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(ttl)}`);
-      else if (Number(await this.#send("CACHE.SET", name, data ?? "", "TOKEN", token, ...options)) === 1) entry.validAt = sent;
+      else if (Number(await this.#set(name, data, { ttl, stale }, tags, ["TOKEN", token])) === 1) entry.validAt = sent;
       else this.count("refusedStores");
     } catch (error) {
       if (tags.length && /tags are off|syntax error/.test(`${error}`)) throw new TagsUnsupported();
       this.warn("A loaded value was not stored", error);
       void this.release(name, entry);
     }
+  }
+
+  /**
+   * Stores a value without a token, which ends the lease of any running load.
+   * @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags
+   */
+  async put(name, data, times, tags) {
+    try {
+      await this.#set(name, data, times, tags, []);
+    } catch (error) {
+      if (tags.length && (UNKNOWN.test(`${error}`) || /tags are off|syntax error/.test(`${error}`))) throw new TagsUnsupported();
+      if (UNKNOWN.test(`${error}`)) {
+        this.#fallBack(false);
+        await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
+      } else if (OTHER_FORMAT.test(`${error}`)) {
+        await this.#send("DEL", name);
+        await this.#set(name, data, times, tags, []);
+      } else {
+        throw error;
+      }
+    }
+  }
+
+  /** @param {string} name @param {Buffer | null} data @param {{ttl: number, stale: number}} times @param {string[]} tags @param {Word[]} token */
+  #set(name, data, { ttl, stale }, tags, token) {
+    const options = [...token, "TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
+    if (!data) options.push("ABSENT");
+    if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
+    return this.#send("CACHE.SET", name, data ?? "", ...options);
   }
 
   /** @param {string} name @param {Entry} entry */

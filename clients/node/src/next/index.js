@@ -1,39 +1,29 @@
-// The handler for Next.js. Its instances serve pages, routes and `fetch`, and its static methods serve "use cache".
+// The handler for Next.js. Its instances serve pages, routes, images and `fetch`, and its static methods serve "use cache".
 "use strict";
-const { readFileSync } = require("node:fs");
-const { join } = require("node:path");
-const { performance } = require("node:perf_hooks");
+const { Build, tagsOfPage } = require("./build.js");
 const { Functions } = require("./functions.js");
+const { Internals } = require("./internals.js");
 const { Renders, handlerSettings } = require("./renders.js");
-const { digest } = require("./revalidations.js");
+const { currentRequest } = require("./requests.js");
+const { clock } = require("./revalidations.js");
 
-// Next.js treats `Date.now()` during a render as a sign of dynamic content.
-const clock = () => performance.timeOrigin + performance.now();
+/**
+ * @import { Found, Render } from "./renders.js"
+ * @typedef {{revalidate: number | false, expire?: number}} Lifetime
+ */
 
-/** @param {string} serverDistDir */
-function describeBuild(serverDistDir) {
-  const read = (/** @type {string} */ file) => readFileSync(join(serverDistDir, "..", file), "utf8");
-  const { config } = JSON.parse(read("required-server-files.json"));
-  const { notFoundRoutes, dynamicRoutes = {} } = JSON.parse(read("prerender-manifest.json"));
-  const emptyShells = Object.values(dynamicRoutes).filter((it) => config.partialPrefetching && it.response === "empty" && it.remainingPrerenderableParams?.length);
-  const patterns = emptyShells.map((it) => new RegExp(it.routeRegex));
-  const fallbacks = Object.values(dynamicRoutes).filter((it) => `${it.fallback}`.endsWith(".html")).map((it) => new RegExp(it.routeRegex));
-  const withoutLocale = (/** @type {string} */ path) => (config.i18n ? path.replace(/^\/[^/]+/, "") : path);
-  return {
-    // With a deployment ID, all builds have the same BUILD_ID.
-    id: digest([read("BUILD_ID"), config.deploymentId].join()).slice(0, 16),
-    /**
-     * Whether a miss must be reported as an expired entry. Next.js would otherwise bring back the "not found" of the build, or ask
-     * for an empty shell, which only the build can render. With `fallback: true`, it would send a placeholder and leave the lease unused.
-     * @param {string} key @param {string} kind
-     */
-    needsFullRender(key, kind) {
-      const path = key.replace(/^.*?\/\$(?=\/)/, "");
-      if (kind === "PAGES") return notFoundRoutes.includes(path) || fallbacks.some((it) => it.test(withoutLocale(path)));
-      return kind === "APP_PAGE" && patterns.some((it) => it.test(path));
-    },
-  };
+/** The longest that Next.js's profiles let an entry be served stale, in seconds. */
+const FOREVER = 2 ** 32;
+
+/** @param {number} lastModified @param {Lifetime} [lifetime] */
+function byAge(lastModified, lifetime) {
+  const age = (clock() - lastModified) / 1000;
+  if (age > (lifetime?.expire ?? Infinity)) return "expired";
+  return typeof lifetime?.revalidate === "number" && age > lifetime.revalidate ? "stale" : "fresh";
 }
+
+/** Next.js takes only an entry's age as a sign that it is stale. @param {any} entry @param {number} seconds */
+const olderThan = (entry, seconds) => ({ ...entry, lastModified: Math.min(entry.lastModified, clock() - seconds * 1000 - 1) });
 
 /** @param {() => import("../index.js").Client} connect @param {string} name @param {import("./index.js").HandlerOptions} options */
 function createHandler(connect, name, options = {}) {
@@ -41,82 +31,160 @@ function createHandler(connect, name, options = {}) {
   const settings = handlerSettings(name, options);
   /** @type {Functions | undefined} */
   let opened;
-  /** @type {ReturnType<typeof describeBuild> | undefined} */
+  /** @type {Build | undefined} */
   let build;
-  const isOff = () => process.env.NEXT_PHASE === "phase-production-build" || process.env.NODE_ENV === "development";
-  const functions = () => (opened ??= new Functions(new Renders(connect(), settings)));
-  /** @param {string | string[]} tags */
-  const revalidate = async (tags) => (isOff() || !tags.length ? undefined : functions().renders.revalidations.revalidate([tags].flat()));
+  /** @type {Internals | undefined} */
+  let borrowed;
+  /** @type {any} */
+  let functionsOfBuild;
+  const internals = (folder = ".") => (borrowed ??= new Internals(folder));
+  // A build shares data among its pages only in memory. It must not depend on the server, nor on what an earlier build has fetched.
+  const isBuilding = () => process.env.NEXT_PHASE === "phase-production-build";
+  const isOff = () => isBuilding() || process.env.NODE_ENV === "development";
+  const functions = () => (opened ??= new Functions(new Renders(connect(), settings), internals()));
+  const functionCache = () => (!isOff() ? functions() : isBuilding() ? (functionsOfBuild ??= internals().functionCache()) : undefined);
+  /** @param {string | string[]} tags @param {{expire?: number}} [profile] */
+  const revalidate = async (tags, profile) => {
+    if (!isOff() && tags.length) await functions().renders.revalidations.revalidate([tags].flat(), profile ? Math.min(profile.expire ?? FOREVER, FOREVER) : 0);
+  };
 
   return class Handler {
     /** @param {string} key @param {string[]} softTags */
-    static get = async (key, softTags = []) => (isOff() ? undefined : functions().get(key, softTags));
+    static get = async (key, softTags = []) => functionCache()?.get(key, softTags);
     /** @param {string} key @param {Promise<any>} pending */
-    static set = async (key, pending) => (isOff() ? undefined : functions().set(key, pending));
+    static set = async (key, pending) => functionCache()?.set(key, pending);
     static refreshTags = async () => {};
     /** Infinity makes Next.js leave the tags of paths to `get`. */
     static getExpiration = async () => Infinity;
     static updateTags = revalidate;
 
     /**
-     * The misses that await their `set`. Next.js creates a handler for each request. If misses of one key still overlap, only the
-     * first one's token is old enough for all of them.
-     * @type {Map<string, {render?: import("./renders.js").Render, count: number}>}
+     * The last read of each key, and how many calls of `set` it awaits. Next.js creates a handler for each request. If misses of one
+     * key still overlap, only the first one's position is old enough for all of them.
+     * @type {Map<string, {render?: Render, count: number}>}
      */
-    #open = new Map();
+    #reads = new Map();
     #context;
-    revalidateTag = revalidate;
+    #headers;
+    #firstRequest = currentRequest();
 
     /** @param {{serverDistDir: string, _requestHeaders?: Record<string, unknown>}} context */
     constructor(context) {
       this.#context = context;
+      this.#headers = context._requestHeaders ?? {};
+      internals(context.serverDistDir);
     }
 
     resetRequestCache() {}
 
+    /** @param {string | string[]} tags @param {{expire?: number}} [profile] */
+    async revalidateTag(tags, profile) {
+      // No render revalidates, so this request has only looked its entries up.
+      await Promise.all([revalidate(tags, profile), this.#request.release()]);
+    }
+
+    /** The Pages Router may use the handler of another request. */
+    get #request() {
+      return currentRequest(this.#firstRequest);
+    }
+
+    get #build() {
+      return (build ??= new Build(this.#context, internals()));
+    }
+
+    /** @param {string} key @param {{kind: string, isFallback?: boolean, revalidate?: number | false, tags?: string[], softTags?: string[]}} context */
+    async get(key, context) {
+      const { kind } = context;
+      if (isOff()) return (isBuilding() && kind === "FETCH" && (await internals().fileCache(this.#context)?.get(key, context))) || null;
+      if (kind === "FETCH") return this.#getData(key, context);
+      if (this.#build.isPlaceholder(key, context)) return (await this.#build.page(key, context)) ?? null;
+      if (kind !== "IMAGE") return this.#getPage(key, context);
+      // One handler serves all images, so it cannot tell when a request has failed. Each instance therefore renders for itself.
+      const reading = { request: this.#request, tags: [], byAge: () => byAge(clock()), willRender: () => false };
+      return (await functions().renders.read(`${this.#build.id}:${key}`, reading)).value ?? null;
+    }
+
+    /** @param {string} key @param {{revalidate?: number | false, tags?: string[], softTags?: string[]}} context */
+    async #getData(key, { revalidate, tags = [], softTags = [] }) {
+      // Another caller may have stored a `fetch` for longer than this one accepts.
+      const seconds = (/** @type {any} */ entry) => revalidate || entry.value.revalidate;
+      const isDynamicRead = internals().isDynamicRead();
+      const { value: entry, verdict, isRefreshing } = await this.#read(key, {
+        tags: [...tags, ...softTags],
+        byAge: (it) => byAge(it.lastModified, { revalidate: seconds(it) }),
+        willRender: () => true,
+      });
+      if (verdict !== "stale") return entry ?? null;
+      // A page must not be built from stale data, so only a dynamic reader leaves the refresh to another request.
+      return isRefreshing && isDynamicRead ? { ...entry, lastModified: clock() } : olderThan(entry, seconds(entry) || FOREVER);
+    }
+
+    /** @param {string} key @param {{kind: string}} context */
+    async #getPage(key, context) {
+      const headers = this.#headers;
+      const isOnDemand = "x-prerender-revalidate" in headers;
+      const built = async () => {
+        const value = this.#build.has(key) && (await this.#build.page(key, context));
+        return value ? { value, tags: tagsOfPage(value.value), build: this.#build.id, key } : undefined;
+      };
+      const { value: entry, verdict, isRefreshing, render } = await this.#read(key, {
+        tags: [],
+        built,
+        byAge: (it) => byAge(it.lastModified, it.cacheControl),
+        // A Server Action renders no missing page, and a prefetch no stale one.
+        willRender: (due) => !isOnDemand && (due === "stale" ? headers.purpose !== "prefetch" : !("next-action" in headers)),
+      });
+      // `res.revalidate()` always renders. Its later position makes it win over the renders that are already running.
+      if (isOnDemand && render) render.position = await functions().renders.revalidations.record().catch(() => render.position);
+      // After a plain miss, Next.js would bring back the "not found" of the build.
+      if (!entry) return this.#build.isNotFound(key, context) ? { value: null, lastModified: -1 } : null;
+      if (verdict !== "stale") return entry;
+      // Next.js renders whatever looks stale, so the age is hidden while another instance renders the page.
+      if (isRefreshing) return { ...entry, lastModified: clock() };
+      const cacheControl = { ...entry.cacheControl, revalidate: entry.cacheControl?.revalidate || 1 };
+      return { ...olderThan(entry, cacheControl.revalidate), cacheControl };
+    }
+
+    /** @param {string} key @param {Omit<import("./renders.js").Reading, "request">} reading @returns {Promise<Found>} */
+    async #read(key, reading) {
+      const found = await functions().renders.read(`${this.#build.id}:${key}`, { ...reading, request: this.#request });
+      this.#request.firstRead ??= found.render;
+      const earlier = this.#reads.get(key);
+      const read = earlier?.count ? earlier : { render: found.render, count: 0 };
+      if (found.verdict !== "fresh") read.count++;
+      this.#reads.set(key, read);
+      return found;
+    }
+
+    /** Next.js does not read the data of `res.revalidate()` first. The request's first read is old enough for it. @param {string} key */
+    #renderFor(key) {
+      const read = this.#reads.get(key);
+      if (read?.count) read.count--;
+      if (read) return read.render;
+      const { position, began = 0 } = this.#request.firstRead ?? {};
+      return position && { name: this.#name(key), position, began };
+    }
+
     /** @param {string} key */
     #name(key) {
-      build ??= describeBuild(this.#context.serverDistDir);
-      return `${build.id}:${key}`;
+      return `${functions().renders.prefix}${this.#build.id}:${key}`;
     }
 
-    /** @param {string} key @param {{kind: string, revalidate?: number | false, tags?: string[], softTags?: string[]}} context */
-    async get(key, { kind, revalidate, tags = [], softTags = [] }) {
-      if (isOff()) return null;
+    /** @param {string} key @param {any} value @param {{fetchCache?: boolean, tags?: string[], cacheControl?: Lifetime}} context */
+    async set(key, value, context) {
+      const { fetchCache, tags = [], cacheControl } = context;
+      if (isOff()) return void (isBuilding() && fetchCache && (await internals().fileCache(this.#context)?.set(key, value, context)));
       const { renders } = functions();
-      // Another caller may have stored a `fetch` for longer than this one accepts.
-      const accepts = (/** @type {any} */ it) => !revalidate || clock() <= it.lastModified + revalidate * 1000;
-      const dataTags = kind === "FETCH" ? [...tags, ...softTags] : undefined;
-      const { value: cached, render } = await renders.read(this.#name(key), dataTags, !this.#open.has(key), accepts);
-      // Next.js renders whatever looks stale, so only the holder of a token may see an entry's age.
-      if (cached && !render) return { ...cached, lastModified: clock() };
-      const open = this.#open.get(key) ?? { render, count: 0 };
-      open.count++;
-      this.#open.set(key, open);
-      const seconds = cached?.cacheControl?.revalidate;
-      if (seconds) return { ...cached, lastModified: Math.min(cached.lastModified, clock() - seconds * 1000 - 1) };
-      return build?.needsFullRender(key, kind) ? { value: null, lastModified: -1 } : null;
-    }
-
-    /** @param {string} key @param {any} value @param {{kind?: string, tags?: string[], cacheControl?: {revalidate: number | false, expire?: number}}} context */
-    async set(key, value, { kind, tags = [], cacheControl }) {
-      if (isOff()) return;
-      const { renders } = functions();
-      const open = this.#open.get(key);
-      if (open && !--open.count) this.#open.delete(key);
-      // `res.revalidate()` renders without a token. The deletion also voids older renders, and the next request stores the page.
-      if (this.#context._requestHeaders?.["x-prerender-revalidate"]) return renders.delete(this.#name(key));
-      const render = open?.render;
-      if (!render) return;
-      const all = [...tags, ...(value?.headers?.["x-next-cache-tags"]?.split(",") ?? [])];
-      // After a failed render, Next.js stores the previous entry again, even the empty one from `get`.
-      const isEmpty = kind === "APP_PAGE" && !value;
-      if (isEmpty || (await functions().suspicionOf(render.began, all))) return renders.store.release(render.name, render.entry);
-      const seconds = cacheControl?.revalidate ?? value?.revalidate;
-      const ttl = typeof seconds === "number" ? seconds : settings.maxTtl;
-      // Data has no stale period, or a page could be rebuilt from stale data.
-      const stale = cacheControl ? (cacheControl.expire ?? Infinity) - ttl : 0;
-      await renders.write(render, { value, cacheControl, lastModified: clock() }, { ttl, stale, tags: all });
+      const entry = { value, cacheControl, lastModified: clock() };
+      if (value?.kind === "IMAGE") return void (await renders.write({ name: this.#name(key), began: clock() }, entry, { tags: [] }));
+      const render = this.#renderFor(key);
+      const all = [...tags, ...tagsOfPage(value)];
+      if (render && !(await functions().suspicionOf(render.began, all))) {
+        // The entry outlasts its lifetime, because Next.js falls back on it while the source is down.
+        await renders.write(render, entry, { tags: all, replaces: this.#build.has(key) ? { build: this.#build.id, key } : undefined });
+      }
+      // The end of a page's render is also the end of the loads within it, of which some may have failed.
+      await (cacheControl ? this.#request.release() : render?.lock?.release());
     }
   };
 }

@@ -1,28 +1,39 @@
 // Reads and stores for a framework that renders between two separate calls, and may never make the second one.
 //
-// A lease that gets no value is left in place. Once it is older than `maxWait`, nobody waits for it and every render may store.
+// Next.js decides when an entry is due, so the server only keeps entries and never asks for a refresh.
 "use strict";
-const { createHash } = require("node:crypto");
-const { setTimeout: sleep } = require("node:timers/promises");
 const { deserialize, serialize } = require("node:v8");
 const { driverFor } = require("../driver.js");
 const { settingsFor } = require("../settings.js");
-const { Store, empty, ownsLease } = require("../store.js");
-const { POLL, millis, now, within } = require("../waiting.js");
-const { EVERYTHING, Revalidations } = require("./revalidations.js");
+const { Store, TAGS_MAX } = require("../store.js");
+const { Locks } = require("./locks.js");
+const { Revalidations, clock } = require("./revalidations.js");
 
 /**
- * @import { Entry } from "../store.js"
- * @typedef {{name: string, entry: Entry, began: number, position?: import("./revalidations.js").Position}} Render The right to store.
- * @typedef {{ttl: number, stale: number, tags: string[]}} Policy
+ * @import { Position, Verdict } from "./revalidations.js"
+ * @typedef {object} Render The right to store what a render that begins now produces.
+ * @property {string} name
+ * @property {Position} [position] Images have none, because nothing revalidates them.
+ * @property {number} began
+ * @property {number} [seen] When the entry was stored that the render replaces.
+ * @property {import("./requests.js").Lock} [lock]
+ */
+/**
+ * @typedef {object} Reading
+ * @property {import("./requests.js").Request} request
+ * @property {string[]} tags The reader's own.
+ * @property {(value: any) => Verdict} byAge
+ * @property {(verdict: Verdict) => boolean} willRender Whether a render is likely to follow if the entry is due.
+ * @property {() => Promise<{value: any, tags: string[], build: string, key: string} | undefined>} [built] The page from the build.
+ */
+/**
+ * @typedef {object} Found Without a render, the cache is unavailable.
+ * @property {any} [value] It is withheld if one of its tags has expired.
+ * @property {Verdict} verdict
+ * @property {Render} [render]
+ * @property {boolean} [isRefreshing] Another request is rendering the stale entry.
  */
 
-/** A render that takes longer is not stored, unless further requests for it extend the lease. */
-const LEASE = 60;
-// A plain DEL by each reader of an outdated value would void the lease that the first of them has taken.
-const DELETE_VALUE = `
-local value = redis.call('CACHE.GET', KEYS[1], 'LEASE', 0)[2]
-if value and redis.sha1hex(value) == ARGV[1] then redis.call('DEL', KEYS[1]) end`;
 const OPTIONS = ["maxWait", "maxTtl", "requestTimeout", "onEvent", "onWarning"];
 
 /** @param {string} name @param {import("./index.js").HandlerOptions} options */
@@ -33,102 +44,110 @@ function handlerSettings(name, options) {
   if (!(maxTtl > 0 && maxTtl <= 1e9)) throw new RangeError("maxTtl must be above 0, and at most 1e9");
   // Pages contain Buffers and Maps.
   const codec = { encode: serialize, decode: deserialize };
-  return { ...settingsFor(name, { requestTimeout: 1, ...others, codec, lease: LEASE, jitter: 0 }), maxTtl };
+  return { ...settingsFor(name, { requestTimeout: 1, ...others, codec, jitter: 0 }), maxTtl };
 }
 
 class Renders {
-  /** @type {Map<string, Promise<Entry>>} */
-  #polls = new Map();
-
   /** @param {import("../index.js").Client} client @param {ReturnType<typeof handlerSettings>} settings */
   constructor(client, settings) {
     const driver = driverFor(client);
-    this.driver = driver;
     this.settings = settings;
     this.store = new Store(driver, settings);
     this.prefix = `${driver.prefix}${settings.tagScope}:`;
-    this.revalidations = new Revalidations(driver, this.store, this.prefix, settings);
+    this.revalidations = new Revalidations(this.store, this.prefix, settings);
+    this.locks = new Locks(this.store, settings.maxWait);
+  }
+
+  /** @param {string} key @param {Reading} reading @returns {Promise<Found>} */
+  async read(key, reading) {
+    const { store } = this;
+    /** @type {Found} */
+    const found = await this.#claim(this.prefix + key, reading).catch((error) => {
+      store.warn("The cache cannot be read, so pages are rendered without it", error);
+      return { verdict: "expired" };
+    });
+    store.count(found.verdict === "expired" ? "misses" : "hits");
+    if (found.verdict !== "fresh" && !found.isRefreshing && reading.willRender(found.verdict)) {
+      store.count("loads");
+      if (!found.render?.lock) store.count("fallbacks");
+    }
+    return found;
+  }
+
+  /** @param {string} name @param {Reading} reading @returns {Promise<Found>} */
+  async #claim(name, reading) {
+    for (let hasWaited = false; ; hasWaited = true) {
+      const found = await this.#look(name, reading);
+      if (found.verdict === "fresh" || !found.render || !reading.willRender(found.verdict)) return found;
+      const { lock, holder } = await this.locks.take(name, reading.request);
+      if (lock) return this.#lookAgain(name, reading, lock);
+      if (holder && found.verdict === "stale") return { ...found, isRefreshing: true };
+      // If the awaited render has brought nothing, the waiters do not take turns.
+      if (!holder || hasWaited) return found;
+      this.store.count("waits");
+      await this.locks.wait(name, holder);
+    }
+  }
+
+  /** The last holder of the lock may have stored the entry just before. @param {string} name @param {Reading} reading @param {import("./requests.js").Lock} lock */
+  async #lookAgain(name, reading, lock) {
+    let found;
+    try {
+      found = await this.#look(name, reading);
+      // A stale entry is served first, and rendered in the background.
+      lock.outlivesResponse = found.verdict === "stale";
+      if (found.render && found.verdict !== "fresh") found.render.lock = lock;
+      return found;
+    } finally {
+      if (!found?.render?.lock) void lock.release();
+    }
+  }
+
+  /** @param {string} name @param {Reading} reading @returns {Promise<Found>} */
+  async #look(name, reading) {
+    const { store, revalidations } = this;
+    if (revalidations.isBehind) return { verdict: "expired" };
+    const { state, value: entry } = await store.peek(name, true);
+    if (state === "down") return { verdict: "expired" };
+    const built = entry ? undefined : await reading.built?.();
+    const { verdict, position } = await (built
+      ? revalidations.checkBuilt(built, built.value.lastModified, built.tags)
+      : revalidations.check(entry?.position, entry ? [...entry.tags, ...reading.tags] : []));
+    const render = { name, position, began: clock(), seen: entry?.stored };
+    const value = (entry ?? built)?.value;
+    if (!value || verdict === "expired") return { verdict: "expired", render };
+    const byAge = reading.byAge(value);
+    return { value, render, verdict: byAge === "fresh" ? verdict : byAge };
   }
 
   /**
-   * Returns a value, a render, both for a refresh, or neither in an outage.
-   * @param {string} key @param {string[] | undefined} dataTags The reader's tags, unless the entry is a page.
-   * @param {boolean} waits @param {(value: any) => boolean} accepts
-   * @returns {Promise<{value?: any, render?: Render}>}
+   * Returns false if the value may be outdated.
+   * @param {Render} render @param {unknown} value @param {{ttl?: number, tags: string[], replaces?: {build: string, key: string}}} policy
    */
-  async read(key, dataTags, waits = true, accepts = () => true) {
+  async write(render, value, { ttl = Infinity, tags, replaces }) {
     const { store, revalidations, settings } = this;
-    const name = this.prefix + key;
-    const deadline = now() + (waits ? settings.maxWait : 0);
+    const { name, position } = render;
     try {
-      for (let tries = 0; tries < 2 && !revalidations.isBehind; tries++) {
-        const entry = await this.#awaitEntry(name, deadline);
-        const found = entry.value;
-        if (found && dataTags && !(accepts(found.value) && (await revalidations.noneSince(found.position, [...found.tags, ...dataTags])))) {
-          const hash = createHash("sha1").update(entry.data ?? "").digest("hex");
-          await within(this.driver.send(["EVAL", DELETE_VALUE, "1", name, hash], name), settings.requestTimeout);
-          continue;
-        }
-        if (!found && !entry.token) break;
-        store.count(found ? "hits" : "misses");
-        if (!entry.token || (found && entry.lease && now() < entry.lease.began + settings.maxWait)) return { value: found.value };
-        store.count("loads");
-        if (entry.lease) {
-          store.count("fallbacks");
-          store.extend(name, entry);
-        }
-        const position = dataTags && (await revalidations.record());
-        return { value: found?.value, render: { name, entry: { ...entry, data: null, value: null }, position, began: now() } };
+      const [{ verdict }, { state, value: other }] = await Promise.all([revalidations.check(position, tags), store.peek(name, true)]);
+      // Of two overlapping renders, the first to finish wins, unless the other began after a revalidation.
+      const isBeaten = position && other?.stored !== render.seen && other?.position?.epoch === position.epoch && other.position.number >= position.number;
+      if (verdict === "expired" || isBeaten || state === "down") {
+        store.count("refusedStores");
+      } else if (ttl > 0) {
+        if (replaces) await revalidations.markReplaced(replaces);
+        // The server's index only frees the memory of expired entries early, so an entry can do without it.
+        const indexed = revalidations.scoped(tags).slice(0, TAGS_MAX);
+        await store.put(name, store.encode({ value, tags, position, stored: clock() }), { ttl: Math.min(ttl, settings.maxTtl), stale: 0 }, indexed);
+        await this.locks.clear(name);
       }
-    } catch (error) {
-      store.warn("The cache cannot be read, so pages are rendered without it", error);
-    }
-    for (const counter of /** @type {const} */ (["misses", "loads", "fallbacks"])) store.count(counter);
-    return {};
-  }
-
-  /** @param {string} name @param {number} deadline */
-  async #awaitEntry(name, deadline) {
-    let entry = await this.store.read(name, true, true);
-    const awaited = entry.lease;
-    const end = Math.min(deadline, (awaited?.began ?? Infinity) + this.settings.maxWait);
-    if (entry.state === "busy" && now() < end) this.store.count("waits");
-    while (entry.state === "busy" && now() < end && (entry.lease ?? awaited)?.id === awaited?.id) entry = await this.#poll(name);
-    return entry;
-  }
-
-  /** Waiters share a request only until it is sent, so its reply is new enough for all of them. @param {string} name */
-  async #poll(name) {
-    const shared = this.#polls.get(name);
-    if (shared) return shared.then((entry) => (ownsLease(entry) ? empty("busy") : { ...entry, value: this.store.decode(entry.data) }));
-    const poll = sleep(millis(POLL)).then(() => {
-      this.#polls.delete(name);
-      return this.store.read(name, true, true);
-    });
-    this.#polls.set(name, poll);
-    return poll;
-  }
-
-  /** Returns false if the value may be outdated. @param {Render} render @param {unknown} value @param {Policy} policy */
-  async write({ name, entry, position }, value, policy) {
-    const { store, revalidations, settings } = this;
-    const tags = [...policy.tags, EVERYTHING];
-    const ttl = Math.min(policy.ttl, settings.maxTtl);
-    const stale = Math.max(0, Math.min(policy.stale, settings.maxTtl - ttl));
-    try {
-      const scoped = revalidations.scoped(tags);
-      if (ttl > 0 && store.acceptsTags(scoped)) await store.write(name, { ...entry, data: store.encode({ value, tags, position }) }, { ttl, stale }, scoped);
-      return !position || (await revalidations.noneSince(position, tags));
+      return verdict === "fresh";
     } catch (error) {
       store.warn("A render was not stored", error);
       return false;
+    } finally {
+      await render.lock?.release();
     }
-  }
-
-  /** @param {string} key */
-  delete(key) {
-    return within(this.store.delete([this.prefix + key]), this.settings.requestTimeout);
   }
 }
 
-module.exports = { LEASE, Renders, handlerSettings };
+module.exports = { Renders, handlerSettings };

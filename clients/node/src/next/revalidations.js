@@ -1,42 +1,57 @@
 // Revalidates tags on all instances.
 //
-// The server's index deletes the entries that were stored with a tag. That is not enough for data, which other paths read under
-// further tags, and which must be gone before a page can be rebuilt from it. So one hash also numbers the revalidations, and data
-// is valid only if none of its tags has a later number. Losing the hash changes its epoch, which invalidates all data.
+// One hash numbers the revalidations. An entry has the number from before its render, and is outdated if one of its tags, or one of
+// its reader's, has a later number. The numbers are microseconds of the server's clock, so a page from the build can be compared
+// with them too. Losing the hash changes its epoch, which outdates all entries.
 "use strict";
 const { createHash } = require("node:crypto");
+const { performance } = require("node:perf_hooks");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { millis, within } = require("../waiting.js");
 
-/** @typedef {{epoch: string, number: number}} Position */
+/**
+ * @typedef {{epoch: string, number: number}} Position
+ * @typedef {"fresh" | "stale" | "expired"} Verdict
+ */
 
-/** Every entry has this tag, which replaces a backlog that grows too long. */
+/** Every entry counts as having this tag, which replaces a backlog that grows too long. */
 const EVERYTHING = "_larder_all";
 const BACKLOG_MAX = 10_000;
 const RETRY_MS = 500;
-const RECORD = `
-if redis.call('HEXISTS', KEYS[1], 'epoch') == 0 then redis.call('HSET', KEYS[1], 'epoch', table.concat(redis.call('TIME'), '.')) end
-local number = redis.call('HINCRBY', KEYS[1], 'number', 1)
-for at = 2, #ARGV do redis.call('HSET', KEYS[1], ARGV[at], number) end
+// The hash is bounded, so it may grow in a full cache. A revalidation must not be lost there.
+const RECORD = `#!lua flags=allow-oom
+local time = redis.call('TIME')
+redis.call('HSETNX', KEYS[1], 'epoch', table.concat(time, '.'))
+local number = string.format('%.0f', math.max(time[1] * 1e6 + time[2], 1 + (redis.call('HGET', KEYS[1], 'number') or 0)))
+redis.call('HSET', KEYS[1], 'number', number)
+for at = 2, #ARGV, 2 do redis.call('HSET', KEYS[1], ARGV[at], number .. ARGV[at + 1]) end
 redis.call('PEXPIRE', KEYS[1], ARGV[1])
 return {redis.call('HGET', KEYS[1], 'epoch'), number}`;
 
+// Next.js treats `Date.now()` during a render as a sign of dynamic content.
+const clock = () => performance.timeOrigin + performance.now();
 /** @param {string} text */
 const digest = (text) => createHash("sha256").update(text).digest("hex").slice(0, 32);
 /** Tags share 65,536 fields, which bounds the hash. A collision costs only another load. @param {string} tag */
-const field = (tag) => digest(tag).slice(0, 4);
+const expiredField = (tag) => digest(tag).slice(0, 4);
+/** Its number is followed by the time at which the stale entries expire. @param {string} tag */
+const staleField = (tag) => `s${expiredField(tag)}`;
+/** Its number is followed by the ID of the build whose page was rendered again. @param {string} key */
+const replacedField = (key) => `p${digest(key).slice(0, 8)}`;
 
 class Revalidations {
-  /** The tags whose revalidation has failed. @type {Set<string>} */
-  #backlog = new Set();
-  /** @type {{tags: Set<string>, sent: Promise<void>} | undefined} */
+  /** The tags whose revalidation has failed, with the seconds for which their entries may be served stale. @type {Map<string, number>} */
+  #backlog = new Map();
+  /** @type {{tags: Map<string, number>, sent: Promise<void>} | undefined} */
   #batch;
   /** Nothing is served from the cache until the backlog has reached the server. */
   isBehind = false;
+  /** The position at which this instance began. @type {Position | undefined} */
+  #start;
+  #renewAt = 0;
 
-  /** @param {import("../driver.js").Driver} driver @param {import("../store.js").Store} store @param {string} prefix @param {{maxTtl: number, requestTimeout: number}} times */
-  constructor(driver, store, prefix, times) {
-    this.driver = driver;
+  /** @param {import("../store.js").Store} store @param {string} prefix @param {{maxTtl: number, requestTimeout: number}} times */
+  constructor(store, prefix, times) {
     this.store = store;
     this.prefix = prefix;
     this.times = times;
@@ -48,40 +63,88 @@ class Revalidations {
     return [...new Set(tags)].map((tag) => this.prefix + (Buffer.byteLength(this.prefix + tag) > 255 ? digest(tag) : tag));
   }
 
-  /** Without tags, this only returns the position for a load that begins now. @param {string[]} tags @returns {Promise<Position>} */
-  async record(tags = []) {
-    const [epoch, number] = await this.#send(["EVAL", RECORD, "1", this.key, `${millis(2 * this.times.maxTtl)}`, ...tags.map(field)]);
-    return { epoch: `${epoch}`, number: Number(number) };
+  /** Returns a position after all earlier ones. @param {string[]} fields Names and suffixes in turn. @returns {Promise<Position>} */
+  async record(fields = []) {
+    const [epoch, number] = await this.#send(["EVAL", RECORD, "1", this.key, `${millis(2 * this.times.maxTtl)}`, ...fields]);
+    const position = { epoch: `${epoch}`, number: Number(number) };
+    this.#start ??= position;
+    this.#renewAt = clock() + millis(this.times.maxTtl / 2);
+    return position;
   }
 
-  /** @param {Position} position @param {string[]} tags */
-  async noneSince(position, tags) {
-    const [epoch, ...numbers] = await this.#send(["HMGET", this.key, "epoch", ...[...new Set(tags)].map(field)]);
-    return `${epoch}` === position.epoch && numbers.every((/** @type {Buffer | null} */ it) => Number(it) <= position.number);
+  /** Keeps a page of the build from coming back when its successor is evicted. @param {{build: string, key: string}} page */
+  markReplaced({ build, key }) {
+    return this.record([replacedField(key), ` ${build}`]);
   }
 
-  /** Next.js calls each of its handlers with the same tags, and those calls share one revalidation. @param {string[]} tags */
-  revalidate(tags) {
-    const all = this.#batch?.tags ?? new Set();
-    for (const tag of tags) all.add(tag);
+  /**
+   * Judges an entry, and returns the position for a render that begins now.
+   * @param {Position | undefined} since @param {string[]} tags @returns {Promise<{verdict: Verdict, position: Position}>}
+   */
+  async check(since, tags) {
+    const { position, judge } = await this.#read(tags, []);
+    // The pages of version 0.5 have no position. Every revalidation deletes them.
+    return { position, verdict: !since ? "fresh" : since.epoch === position.epoch ? judge(since.number) : "expired" };
+  }
+
+  /**
+   * The same for a page from the build.
+   * @param {{build: string, key: string}} page @param {number} builtAt @param {string[]} tags @returns {ReturnType<Revalidations["check"]>}
+   */
+  async checkBuilt({ build, key }, builtAt, tags) {
+    const { position, judge, further: [replaced] } = await this.#read(tags, [replacedField(key)]);
+    const start = this.#start ?? position;
+    // After the loss of the hash, this instance cannot tell what was revalidated. A new one starts from the build, as Next.js's own cache does.
+    if (position.epoch !== start.epoch || `${replaced}`.endsWith(` ${build}`)) return { position, verdict: "expired" };
+    // The clock of the build's machine may be ahead.
+    return { position, verdict: judge(Math.min(builtAt * 1000, start.number)) };
+  }
+
+  /** @param {string[]} tags @param {string[]} fields */
+  async #read(tags, fields) {
+    // The hash must outlast every entry, and the pages of the build last as long as they are read.
+    if (clock() >= this.#renewAt) await this.record();
+    const all = [...new Set([...tags, EVERYTHING])];
+    const [epoch, number, ...values] = await this.#send(["HMGET", this.key, "epoch", "number", ...all.map(expiredField), ...all.map(staleField), ...fields]);
+    const position = epoch ? { epoch: `${epoch}`, number: Number(number) } : await this.record();
+    /** @type {[Buffer[], Buffer[]]} */
+    const [expired, stale] = [values.splice(0, all.length), values.splice(0, all.length)];
+    /** @param {number} since @returns {Verdict} */
+    const judge = (since) => {
+      const ends = stale.map((it) => `${it ?? 0}`.split(" ").map(Number)).filter(([at]) => at > since).map(([, end]) => end);
+      if (expired.some((it) => Number(it) > since) || ends.some((end) => end <= clock())) return "expired";
+      return ends.length ? "stale" : "fresh";
+    };
+    return { position, judge, further: values };
+  }
+
+  /**
+   * Next.js calls each of its handlers with the same tags, and those calls share one revalidation.
+   * @param {string[]} tags @param {number} seconds For how long the entries may be served stale.
+   */
+  revalidate(tags, seconds) {
+    const all = this.#batch?.tags ?? new Map();
+    for (const tag of tags) add(all, tag, seconds);
     this.#batch ??= {
       tags: all,
       sent: Promise.resolve().then(() => {
         this.#batch = undefined;
-        return this.#invalidate([...all]);
+        return this.#invalidate(all);
       }),
     };
     return this.#batch.sent;
   }
 
-  /** @param {string[]} tags */
+  /** @param {Map<string, number>} tags */
   async #invalidate(tags) {
+    const fields = [...tags].flatMap(([tag, seconds]) => (seconds > 0 ? [staleField(tag), ` ${Math.ceil(clock() + seconds * 1000)}`] : [expiredField(tag), ""]));
+    // Only the entries of version 0.5 are indexed under EVERYTHING. Its instances know no stale marks, and may run beside this one.
+    const deleted = [...tags].map(([tag, seconds]) => (seconds > 0 ? EVERYTHING : tag));
     try {
-      await this.record(tags);
-      await within(this.store.deleteIndexed(this.scoped(tags)), 10 * this.times.requestTimeout);
+      await Promise.all([this.record(fields), within(this.store.deleteIndexed(this.scoped(deleted)), 10 * this.times.requestTimeout)]);
     } catch (cause) {
       // The application cannot repeat it, because Next.js revalidates after its code has returned.
-      for (const tag of tags) this.#backlog.add(this.#backlog.size < BACKLOG_MAX ? tag : EVERYTHING);
+      for (const [tag, seconds] of tags) add(this.#backlog, this.#backlog.size < BACKLOG_MAX ? tag : EVERYTHING, seconds);
       if (!this.isBehind) void this.#catchUp();
       this.store.warn("A revalidation failed, and is repeated until it succeeds", cause);
     }
@@ -90,8 +153,8 @@ class Revalidations {
   async #catchUp() {
     for (this.isBehind = true; this.#backlog.size; ) {
       await sleep(RETRY_MS, null, { ref: false });
-      const tags = [...this.#backlog];
-      this.#backlog.clear();
+      const tags = this.#backlog;
+      this.#backlog = new Map();
       await this.#invalidate(tags);
     }
     this.isBehind = false;
@@ -99,8 +162,11 @@ class Revalidations {
 
   /** @param {string[]} words */
   #send(words) {
-    return within(this.driver.send(words, this.key), this.times.requestTimeout);
+    return this.store.request(words, this.key);
   }
 }
 
-module.exports = { EVERYTHING, Revalidations, digest };
+/** Of two revalidations of a tag, the stricter one counts. @param {Map<string, number>} tags @param {string} tag @param {number} seconds */
+const add = (tags, tag, seconds) => tags.set(tag, Math.min(seconds, tags.get(tag) ?? Infinity));
+
+module.exports = { Revalidations, clock, digest };

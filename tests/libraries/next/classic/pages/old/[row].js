@@ -4,7 +4,7 @@ export const getStaticPaths = () => ({ paths: ["/old/b", "/old/missing"], fallba
 
 export async function getStaticProps({ params }) {
   const text = await read(params.row);
-  return text === "missing=0;" ? { notFound: true } : { props: { text } };
+  return text.startsWith("missing=0;") ? { notFound: true } : { props: { text } };
 }
 
 export default function Page({ text }) {

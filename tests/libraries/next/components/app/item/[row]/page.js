@@ -1,6 +1,6 @@
 import { updateTag } from "next/cache";
 import { createElement } from "react";
-import { cached } from "../../../cached.js";
+import { load } from "../../../load.js";
 
 export const generateStaticParams = () => [{ row: "a" }];
 
@@ -10,5 +10,5 @@ async function action() {
 }
 
 export default async function Page({ params }) {
-  return createElement("form", { action }, `components ${await cached((await params).row)}`);
+  return createElement("form", { action }, `components ${await load((await params).row)}`);
 }

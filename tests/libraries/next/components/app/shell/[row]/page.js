@@ -1,9 +1,9 @@
 import { Suspense, createElement } from "react";
-import { cached } from "../../../cached.js";
+import { load } from "../../../load.js";
 
 export const generateStaticParams = () => [{ row: "s" }];
 
-const Row = async ({ params }) => cached((await params).row);
+const Row = async ({ params }) => load((await params).row);
 
 export default function Page({ params }) {
   return createElement(Suspense, { fallback: "loading" }, createElement(Row, { params }));

@@ -1,0 +1,3 @@
+import { load } from "../../../load.js";
+
+export const GET = async (_, { params }) => new Response(await load((await params).row));
