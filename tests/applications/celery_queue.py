@@ -2,7 +2,6 @@
 
 import os
 import re
-import runpy
 import socket
 import ssl
 import sys
@@ -18,8 +17,8 @@ app = celery.Celery(broker=";".join(f"sentinel://:{PASSWORD}@127.0.0.1:{port}/0"
 if SERVICE:
     app.conf.broker_transport_options = {"master_name": SERVICE}
 if os.environ["APP_RETRIES"]:
-    advice = runpy.run_path(Path(__file__).parents[2] / "packaging/recommended/celery_retry.py")
-    app.steps["consumer"].add(advice["RetryAcknowledgements"])
+    sys.path.append(str(Path(__file__).parents[2] / "clients/python"))
+    app.steps["consumer"].add("larder_cache.celery:RetryAcknowledgements")
 
 
 def record(event, job):
