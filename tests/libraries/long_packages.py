@@ -7,7 +7,7 @@ import unittest
 from importlib.metadata import version
 
 import test_manual
-from stage import ROOT, Server, folder
+from stage import PATIENCE, ROOT, Server, folder, reserve_port, worker
 
 DJANGO = f"django=={version('django')}"
 JEST = """
@@ -18,6 +18,30 @@ test("a load", async () => {
   await client.quit();
   expect([value, onWarning.mock.calls]).toEqual([{ a: [1] }, []]);
 });
+"""
+COMPRESSION = """
+import json, sys, types, redis, larder_cache
+client, text = redis.Redis(port=int(sys.argv[1]), socket_timeout=120), "row," * 5000
+cache = larder_cache.Cache(client, "c", compress_above=100)
+cache.set("set", text, ttl=600)
+assert cache.get_or_load("loaded", lambda _: text, ttl=600) == cache.get("loaded") == cache.get("set") == text
+padded = types.SimpleNamespace(dumps=lambda value: json.dumps(value).encode().ljust(5000), loads=json.loads)
+larder_cache.Cache(client, "c", compress_above=100, codec=padded).set("number", 7, ttl=600, tags=["t"])
+assert client.strlen("c:number") < 1000
+"""
+# As under `gunicorn --preload`, the caches exist before the threads are patched.
+LATE_PATCH = """
+import logging, sys, time, redis, larder_cache
+logging.disable()
+caches = [larder_cache.Cache(redis.Redis(port=int(port), socket_timeout=120, retry=None), "g", local_ttl=600) for port in sys.argv[1:]]
+import gevent.monkey, gevent.util
+gevent.monkey.patch_all(ssl=False)
+def load(key):
+    time.sleep(0.05)
+    return 10 // key
+for cache in caches * 2:
+    calls = [gevent.spawn(gevent.util.wrap_errors(ZeroDivisionError, cache.get_or_load), number % 5, load, ttl=600) for number in range(50)]
+    assert [it.get() for it in calls][1:5] == [10, 5, 3, 2]
 """
 
 
@@ -31,6 +55,14 @@ class Packages(unittest.TestCase):
             script = script.replace("/path/to/larder", str(ROOT))
             subprocess.run(["sh", "-ec", script], cwd=project, env=env, check=True, stdout=subprocess.DEVNULL)
             test_manual.run_examples(project / "venv/bin/python", project, env)
+
+    def test_the_extra_for_compression_and_a_preloaded_gevent_worker(self) -> None:
+        place, server = folder(), Server()
+        subprocess.run([sys.executable, "-m", "pip", "--quiet", "install", "--no-compile", "--target", place, f"{ROOT}/clients/python[lz4]", "gevent"], check=True)
+        for script in [COMPRESSION, LATE_PATCH]:
+            subprocess.run([sys.executable, "-c", script, str(server.port), str(reserve_port())], env={"PYTHONPATH": str(place)}, check=True, timeout=PATIENCE)
+        assert 0 < server.client.strlen("c:loaded") == server.client.strlen("c:set") < 1000
+        worker("ioredis").open("c", server.port).hits("number", 7)
 
     def test_jest(self) -> None:
         project = folder()

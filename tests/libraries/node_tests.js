@@ -52,6 +52,23 @@ test("seeded typed values come back unchanged", () => {
   for (const original of Array.from({ length: 300 }, () => value(4))) deepEqual(codec.decode(Buffer.from(codec.encode(original))), original);
 });
 
+test("the server restores seeded values that were compressed", async () => {
+  let seed = 1;
+  const draw = (count) => (seed = (seed * 48271) % 2147483647) % count;
+  const cache = new Cache(client, "lz4", { ...patient, compressAbove: 0, codec: { encode: (it) => it, decode: (it) => Buffer.from(it) } });
+  let compressed = 0;
+  for (let round = 0; round < 100; round++) {
+    // The lengths lie around those at which the format needs a further byte, and around its greatest distance.
+    const piece = () => Buffer.from(Array.from({ length: [1, 4, 15, 19, 270, 274, 65_535][draw(round ? 6 : 7)] + draw(3) }, () => draw(256)));
+    const pieces = Array.from({ length: 1 + draw(8) }, piece);
+    const value = Buffer.concat(Array.from({ length: 1 + draw(40) }, () => pieces[draw(pieces.length)]));
+    await cache.getOrLoad(round, () => value, policy);
+    deepEqual(await cache.get(round), value);
+    compressed += (await client.strlen(`lz4:${round}`)) < value.length;
+  }
+  ok(compressed > 50);
+});
+
 test("a paused cache sends nothing until its client has reconnected", async () => {
   let sent = 0;
   const silent = { isReady: false, withTypeMapping() {}, sendCommand: () => new Promise(() => void sent++) };

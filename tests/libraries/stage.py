@@ -88,7 +88,7 @@ def cluster(kind="larder"):
         nodes[-1].ask("CLUSTER", "ADDSLOTSRANGE", *slots)
     nodes[0].ask("CLUSTER", "MEET", "127.0.0.1", nodes[1].port, buses[1])
     until(lambda: all("cluster_state:ok" in str(node.ask("CLUSTER", "INFO")) for node in nodes))
-    nodes[0].sentinel = sentinel
+    nodes[0].sentinel, nodes[0].primaries = sentinel, nodes
     return nodes[0]
 
 

@@ -152,21 +152,13 @@ class Defaults(unittest.TestCase):
         one.expect("got 1 1")
 
     @each(LIBRARIES)
-    def test_the_local_cache_is_bounded_in_size_and_time(self, one):
+    def test_the_local_cache_follows_its_own_invalidations(self, one):
         exercise(one.open(local_ttl=600))
-        one.open(local_ttl=600, local_size=1).loads("a", 1)
-        server().client.delete(f"{one.name}:a")
-        one.hits("a", 1)
-        one.loads("b", 1)
-        one.begin("a")
-        one.tell("invalidate a")
+        one.begin("k")
+        one.tell("invalidate k")
         one.tell("answer 2")
         one.expect("got 2")
-        one.loads("a", 3)
-        one.open(local_ttl=0.05).loads("a", 1)
-        server().client.delete(f"{one.name}:a")
-        time.sleep(0.05)
-        one.loads("a", 2)
+        one.loads("k", 3)
 
     @each(LIBRARIES)
     def test_valkey_works_without_tags(self, one):

@@ -138,13 +138,6 @@ class Waiting(unittest.TestCase):
         until(lambda: server().ask("CACHE.GET", key)[:2] == [b"hit", b"2"])
 
     @each(LIBRARIES)
-    def test_a_loader_bypasses_local_copies(self, one: Worker) -> None:
-        one.open(local_ttl=NEVER).loads("price", 1)
-        server().client.delete(f"{one.name}:price")
-        begin(one, "a")
-        finish(one, "a", "@price", gets=0)
-
-    @each(LIBRARIES)
     def test_a_value_with_too_many_tags_is_returned_uncached(self, one: Worker) -> None:
         one.open().loads("k", 1, " ".join(map(str, range(1025))))
         assert len(one.warnings) == 1 and not server().client.exists(f"{one.name}:k")

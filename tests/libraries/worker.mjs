@@ -71,6 +71,8 @@ const verbs = {
     calls.get(id)("cancel");
     calls.set(id, null);
   },
+  read: (key) => cache.get(key).then((value) => (value === undefined ? "missing" : `${value ?? "none"}`)),
+  set: (key, value, ...tags) => cache.set(key, JSON.parse(value), { ...policy, tags }),
   waits: () => `${cache.stats().waits}`,
   answer: (...words) => loads.shift()(words),
   invalidate: (key) => cache.invalidate(key),

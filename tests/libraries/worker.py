@@ -118,6 +118,10 @@ class Worker:
                 # A load that no other caller waits for has been cancelled together with its caller.
                 if not (answer := self.named_answers.pop(name)).cancelled():
                     answer.set_result("cancel")
+            case ["read", key]:
+                return str(await self.run(self.cache.get, key, "missing")).lower()
+            case ["set", key, value, *tags]:
+                await self.run(self.cache.set, key, json.loads(value), tags=tags, **self.policy)
             case ["waits"]:
                 return str(self.cache.stats()["waits"])
             case ["answer", *answer]:

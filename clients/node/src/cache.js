@@ -4,7 +4,7 @@
 // only if its `validAt` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 "use strict";
 const { driverFor } = require("./driver.js");
-const { CacheError, CacheTimeout } = require("./errors.js");
+const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
 const { outerLoads } = require("./loading.js");
 const { Local } = require("./local.js");
 const { Miss } = require("./miss.js");
@@ -55,7 +55,7 @@ class Cache {
     this.#prefix = `${driver.prefix}${name}:`;
     this.#scope = driver.prefix + settings.tagScope;
     this.#timeout = settings.timeout;
-    this.#local = settings.localTtl ? new Local(settings.localTtl, settings.localSize) : undefined;
+    this.#local = settings.localTtl ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
     this.#parts = {
       store: this.#store,
       settings,
@@ -81,7 +81,8 @@ class Cache {
   async #getOrLoad(key, loader, policy) {
     const call = this.#call(loader, policy, false);
     const name = this.#name(key);
-    const kept = this.#kept(name, call);
+    if (this.#local?.needsTurn()) await this.#local.takeTurn();
+    const kept = this.#kept(name, call.ttl);
     if (kept) return this.#hit(this.#store.decode(kept.data));
     for (let running; (running = this.#flights.get(name)); ) {
       const shared = await running.catch(() => undefined);
@@ -108,8 +109,9 @@ class Cache {
     const call = this.#call(loader, policy, true);
     const byName = new Map(keys.map((key) => [this.#name(key), key]));
     const values = new Map();
+    if (this.#local?.needsTurn()) await this.#local.takeTurn();
     for (const name of byName.keys()) {
-      const kept = this.#kept(name, call);
+      const kept = this.#kept(name, call.ttl);
       if (kept) values.set(name, this.#hit(this.#store.decode(kept.data)));
     }
     const names = [...byName.keys()].filter((name) => !values.has(name));
@@ -127,6 +129,40 @@ class Cache {
     }
     if (unserved.length) for (const [name, value] of await new Miss(this.#parts, call).values(unserved)) values.set(name, value);
     return new Map(keys.map((key) => [key, values.get(this.#name(key))]));
+  }
+
+  /** @param {Key} key */
+  async get(key) {
+    const name = this.#name(key);
+    if (this.#local?.needsTurn()) await this.#local.takeTurn();
+    const kept = this.#kept(name, Infinity);
+    if (kept) return this.#hit(this.#store.decode(kept.data));
+    const entry = await this.#store.peek(name, false);
+    // No refresh would follow, so a stale value counts as missing.
+    if (entry.state !== "hit" || entry.isStale) return void this.#store.count("misses");
+    this.#local?.put(name, entry);
+    return this.#hit(entry.value);
+  }
+
+  /** @param {Key} key @param {unknown} value @param {Omit<Policy, "signal">} policy */
+  async set(key, value, policy) {
+    if ("signal" in policy) throw new TypeError("unknown option 'signal'");
+    const [name, call] = [this.#name(key), this.#call(() => value, policy, false)];
+    const tags = this.#scoped([...call.tags]);
+    /** An error of the value or its tags, which repeating cannot fix. @type {unknown} */
+    let refusal;
+    const store = async () => {
+      const data = this.#store.encode(value);
+      if (!this.#store.acceptsTags(tags)) return false;
+      return this.#store.put(name, data, call, tags).then(() => true, (error) => {
+        if (error instanceof TagsUnsupported) throw error;
+        return this.#store.warn("A value was not stored", error);
+      });
+    };
+    // The old value must go even if the new one cannot be stored.
+    const work = store().catch((error) => void (refusal = error)).then((isStored) => (isStored ? undefined : this.#store.delete([name])));
+    await this.#invalidating(work, [name]);
+    if (refusal) throw refusal;
   }
 
   /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe */
@@ -201,10 +237,10 @@ class Cache {
     return { loader, ttl, stale, tags, signal, isBatch, began, deadline: began + this.#timeout };
   }
 
-  /** @param {string} name @param {Call} call */
-  #kept(name, call) {
-    // A local copy may have missed an invalidation, and a loader would store what it builds from it for a whole TTL.
-    return this.#local && !outerLoads().length ? this.#local.get(name, call.ttl) : undefined;
+  /** @param {string} name @param {number} ttl */
+  #kept(name, ttl) {
+    // A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
+    return this.#local && !outerLoads().length ? this.#local.get(name, ttl) : undefined;
   }
 
   /** @param {any} value */

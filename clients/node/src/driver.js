@@ -1,5 +1,6 @@
 // One interface to ioredis and node-redis. Commands carry whole keys, and strings in replies are Buffers.
 "use strict";
+const { ioredisLines, nodeRedisLines } = require("./lines.js");
 
 /**
  * @typedef {string | Buffer} Word
@@ -7,6 +8,8 @@
  * @property {string} prefix The client's key prefix, which `send` does not add.
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
+ * @property {boolean} isCluster
+ * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
  * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
  */
@@ -29,6 +32,8 @@ function driverFor(client) {
 function ioredis(client) {
   return {
     prefix: text(client.options.keyPrefix),
+    isCluster: Boolean(client.isCluster),
+    newLine: ioredisLines(client),
     isReconnecting: () => client.status === "reconnecting",
     needsAdvice: () => !(client.isCluster ? client.options.redisOptions : client.options)?.socketTimeout && !advised.has(client) && Boolean(advised.add(client)),
     send(words, key) {
@@ -47,6 +52,8 @@ function nodeRedis(client) {
   const isSentinel = "getMasterNode" in client;
   return {
     prefix: text(client._self?._keyPrefix),
+    isCluster,
+    newLine: nodeRedisLines(client),
     isReconnecting: () => !isCluster && !isSentinel && client.isReady === false,
     needsAdvice: () => false,
     send(words, key) {

@@ -44,10 +44,12 @@ export interface Options {
   maxFallbackLoads?: number;
   /** The largest share by which a TTL is shortened at random: 0.1. */
   jitter?: number;
-  /** Turns the local cache on. It may miss the invalidations of others for this long. */
+  /** Turns the local cache on, and is the longest that it keeps a copy. The server's notice of a change drops the copy earlier. */
   localTtl?: number;
   /** The most entries in the local cache: 1,000. */
   localSize?: number;
+  /** Values of more bytes than this are stored compressed with LZ4: none. */
+  compressAbove?: number;
   /** Receives the name of a counter whenever it grows by one. */
   onEvent?: (counter: keyof Stats) => void;
   /** Receives warnings, instead of `console.warn`. */
@@ -82,6 +84,10 @@ export class Cache {
   getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy): Promise<Cached<V>>;
   /** Loads the missing keys together. A key that the loader leaves out is cached as `null`. */
   getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy): Promise<Map<K, Cached<V> | null>>;
+  /** Returns the fresh cached value, or else `undefined`, as also in an outage. It neither loads nor waits. */
+  get<V = unknown>(key: Key): Promise<Cached<V> | undefined>;
+  /** Caches a value that the database has committed, and voids the key's running loads. Repeat it after a `CacheError`. */
+  set(key: Key, value: unknown, policy: Omit<Policy, "signal">): Promise<void>;
   /** Caches a function under the key and policy that `describe` derives from its arguments. */
   cached<A extends unknown[], V, This = unknown>(
     fn: (this: This, ...args: A) => V | PromiseLike<V>,

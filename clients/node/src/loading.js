@@ -133,7 +133,8 @@ class Load {
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data) };
       // A miss has no token only on a server without leases.
       if (isCacheable && (token || state === "miss")) await store.write(name, entry, call, scoped);
-      if (isCacheable) parts.local?.put(name, entry);
+      // The notice of this store may arrive after the caller's next read.
+      parts.local?.forget([name]);
       crowd.observe(entry);
       return { key, name, entry };
     });

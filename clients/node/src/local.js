@@ -1,31 +1,70 @@
-// The optional cache in the memory of the process.
+// The optional cache in the memory of the process. It serves copies only while its listener receives invalidations.
 "use strict";
+const { setImmediate: nextTurn } = require("node:timers/promises");
+const { Listener } = require("./listener.js");
 const { now } = require("./waiting.js");
+
+const CHANGES_MAX = 10_000;
+const RETRY = 1;
+const TURN = 0.005;
 
 class Local {
   /** The least recently used comes first. @type {Map<string, {validAt: number, data: Buffer | null}>} */
   #entries = new Map();
-  #invalidatedAt = -Infinity;
+  /** The recent changes of single keys. Earlier ones count as changes of all keys, at `#changedAt`. @type {Map<string, number>} */
+  #changes = new Map();
+  #changedAt = -Infinity;
+  #retryAt = -Infinity;
+  /** @type {Listener | undefined} */
+  #listener;
+  readAt = now();
 
-  /** @param {number} ttl @param {number} size */
-  constructor(ttl, size) {
-    this.ttl = ttl;
-    this.size = size;
+  /** @param {import("./driver.js").Driver} driver @param {import("./store.js").Store} store @param {string} prefix @param {import("./settings.js").Settings} settings */
+  constructor(driver, store, prefix, { localTtl, localSize }) {
+    this.driver = driver;
+    this.store = store;
+    this.prefix = prefix;
+    this.ttl = localTtl;
+    this.size = localSize;
+  }
+
+  /** Hits wait for nothing, so a stream of them would never let the event loop read a notice. */
+  needsTurn() {
+    return now() >= this.readAt + TURN;
+  }
+
+  async takeTurn() {
+    await nextTurn();
+    this.readAt = now();
+  }
+
+  /** Is called by the listener when it ends. @param {unknown} error */
+  stop(error) {
+    this.#listener = undefined;
+    this.#retryAt = now() + RETRY;
+    this.forget();
+    if (error) this.store.warn("The local cache is off until it can receive invalidations", error);
+  }
+
+  #isCurrent() {
+    return now() < (this.#listener?.heardUntil ?? -Infinity);
   }
 
   /** @param {string} name @param {number} ttl */
   get(name, ttl) {
     const entry = this.#entries.get(name);
     this.#entries.delete(name);
-    if (!entry || now() >= entry.validAt + Math.min(this.ttl, ttl)) return undefined;
+    if (!entry || now() >= entry.validAt + Math.min(this.ttl, ttl) || !this.#isCurrent()) return undefined;
     this.#entries.set(name, entry);
     return entry;
   }
 
   /** @param {string} name @param {import("./store.js").Entry} entry */
-  put(name, { validAt, data }) {
+  put(name, { validAt, data, isStale }) {
+    // After a hit, the client is known to reach the server.
+    if (!this.#listener && now() >= this.#retryAt) void (this.#listener = new Listener(this, this.driver)).run();
     // A reply that was on its way during an invalidation may hold the old value.
-    if (validAt <= this.#invalidatedAt) return;
+    if (validAt <= (this.#changes.get(name) ?? this.#changedAt) || isStale || !this.#isCurrent()) return;
     // Without a copy, the entry would keep the client's whole read buffer alive.
     this.#entries.set(name, { validAt, data: data && Buffer.from(data) });
     if (this.#entries.size > this.size) {
@@ -36,9 +75,14 @@ class Local {
 
   /** @param {string[]} [names] All keys by default. */
   forget(names) {
-    this.#invalidatedAt = now();
-    if (names) names.forEach((name) => this.#entries.delete(name));
-    else this.#entries.clear();
+    if (!names) this.#entries.clear();
+    for (const name of names ?? []) {
+      this.#entries.delete(name);
+      this.#changes.set(name, now());
+    }
+    if (names && this.#changes.size <= CHANGES_MAX) return;
+    this.#changes.clear();
+    this.#changedAt = now();
   }
 }
 

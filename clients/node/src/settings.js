@@ -24,6 +24,7 @@ function settingsFor(name, options) {
     jitter: 0.1,
     localTtl: 0,
     localSize: 1000,
+    compressAbove: Infinity,
     onEvent: () => {},
     onWarning: (message) => console.warn(`larder-cache: ${message}`),
   };
@@ -37,6 +38,7 @@ function settingsFor(name, options) {
   if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
     throw new RangeError("lease must be at most 3600, jitter from 0 to 1, and localTtl at least 0");
   }
+  if (!(settings.compressAbove >= 0)) throw new RangeError("compressAbove must be at least 0");
   settings.requestTimeout = Math.min(settings.requestTimeout, settings.timeout);
   return settings;
 }

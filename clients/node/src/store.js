@@ -2,6 +2,7 @@
 "use strict";
 const { changedByJson, json } = require("./codecs.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { compress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
 const { millis, now, within } = require("./waiting.js");
 
@@ -26,7 +27,12 @@ const PAUSE = 1;
 const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
-const UNKNOWN = /unknown command|unsupported command/;
+const UNKNOWN = /unknown command|unsupported command|command called from script/;
+// CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
+const SET_COMPRESSED = `
+local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
+if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
+return stored`;
 const OTHER_FORMAT = /not a cache entry|larder-client|entry is damaged|tags are off/;
 
 /** @param {Entry["state"]} state @param {number} validAt @param {Buffer | null} token @returns {Entry} */
@@ -263,7 +269,7 @@ class Store {
       if (UNKNOWN.test(`${error}`)) {
         this.#fallBack(false);
         await this.#send("SET", name, data ?? PLAIN_ABSENT, "PX", `${millis(times.ttl)}`);
-      } else if (OTHER_FORMAT.test(`${error}`)) {
+      } else if (OTHER_FORMAT.test(`${error}`) || /WRONGTYPE/.test(`${error}`)) {
         await this.#send("DEL", name);
         await this.#set(name, data, times, tags, []);
       } else {
@@ -277,6 +283,10 @@ class Store {
     const options = [...token, "TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
     if (!data) options.push("ABSENT");
     if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
+    if (data && data.length > this.#settings.compressAbove) {
+      const packed = compress(data);
+      if (packed.length < 0.9 * data.length) return this.request(["EVAL", SET_COMPRESSED, "1", name, packed, ...options], name);
+    }
     return this.#send("CACHE.SET", name, data ?? "", ...options);
   }
 

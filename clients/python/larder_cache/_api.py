@@ -75,6 +75,14 @@ class Cache:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
         return finish(self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout)))
 
+    def get(self, key: str | int, default: Any = None) -> Any:
+        """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
+        return finish(self._engine.peek(key, default))
+
+    def set(self, key: str | int, value: Any, *, ttl: float, stale: float | None = None, tags: Sequence[str] = ()) -> None:
+        """Caches a value that the database has committed, and voids the key's running loads. Repeat it after a `CacheError`."""
+        finish(self._engine.put(key, value, ttl, stale, tags))
+
     def cached(
         self, key: str, *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
     ) -> Callable[[Callable[P, V]], Callable[P, V]]:
@@ -133,6 +141,14 @@ class AsyncCache:
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
         return await self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout))
+
+    async def get(self, key: str | int, default: Any = None) -> Any:
+        """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
+        return await self._engine.peek(key, default)
+
+    async def set(self, key: str | int, value: Any, *, ttl: float, stale: float | None = None, tags: Sequence[str] = ()) -> None:
+        """Caches a value that the database has committed, and voids the key's running loads. Repeat it after a `CacheError`."""
+        await self._engine.put(key, value, ttl, stale, tags)
 
     def cached(
         self, key: str, *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),

@@ -1,5 +1,6 @@
 """Derives further connections from the application's client, for one server, Sentinel or a cluster."""
 
+import random
 from typing import Any
 
 
@@ -9,8 +10,10 @@ def is_cluster(client: Any) -> bool:
 
 def new_connection(client: Any, **changes: Any) -> Any:
     """Returns an unopened RESP2 connection with the client's address, login, TLS and timeouts. It belongs to no pool."""
-    source = client.get_default_node() if is_cluster(client) else client
-    source = getattr(source, "redis_connection", source)
+    # A retry must not always go to the same dead node.
+    source = random.choice(client.get_nodes()) if is_cluster(client) else client
+    if hasattr(source, "redis_connection"):
+        source = client.get_redis_connection(source)
     source = getattr(source, "connection_pool", source)
     # Notifications of maintenance need RESP3, and their handlers would act on the application's pool.
     options = {name: value for name, value in source.connection_kwargs.items() if "maint_notifications" not in name}

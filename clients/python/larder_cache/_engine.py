@@ -14,7 +14,7 @@ from typing import Any
 from weakref import WeakSet
 
 from ._crowd import Crowd
-from ._loading import TOO_LATE, Call, outer_loads
+from ._loading import TOO_LATE, Call, checked_stale, outer_loads
 from ._local import Local
 from ._miss import Miss
 from ._options import CacheError, CacheTimeout
@@ -46,7 +46,7 @@ class Engine:
         self.refresh_checks: dict[str, float] = {}
         self.store.orphans.reset()
         self.fallback_loads = self.runtime.semaphore(self.settings.max_fallback_loads)
-        self.local = Local(self.settings.local_ttl, self.settings.local_size) if self.settings.local_ttl else None
+        self.local = Local(self.store, self.prefix) if self.settings.local_ttl else None
 
     def name(self, key: str | int) -> str:
         if not isinstance(key, (str, int)):
@@ -66,10 +66,35 @@ class Engine:
         if not crowd.waiters and not crowd.loads and self.crowds.get(name) is crowd:
             del self.crowds[name]
 
+    async def kept(self, local: Local, name: str, ttl: float) -> Entry | None:
+        # A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
+        if outer_loads():
+            return None
+        await local.prepare()
+        return local.get(name, ttl)
+
+    async def peek(self, key: str | int, default: Any) -> Any:
+        name = self.name(key)
+        if self.local and (kept := await self.kept(self.local, name, math.inf)):
+            self.store.count("hits")
+            return self.store.decode(kept.data)
+        entry = await self.store.peek(name)
+        # No refresh would follow, so a stale value counts as missing.
+        if entry.state != "hit" or entry.is_stale:
+            self.store.count("misses")
+            return default
+        if self.local:
+            self.local.put(name, entry)
+        self.store.count("hits")
+        return entry.value
+
+    async def put(self, key: str | int, value: Any, ttl: float, stale: float | None, tags: Sequence[str]) -> None:
+        name, stale = self.name(key), checked_stale(ttl, stale, tags)
+        await self.invalidating(self.store.put(name, value, ttl, stale, self.scoped(tags)), [name])
+
     async def get(self, key: str | int, call: Call) -> Any:
         name = self.name(key)
-        # A local copy may have missed an invalidation, and a loader would store what it builds from it for a whole TTL.
-        if self.local and not outer_loads() and (kept := self.local.get(name, call.ttl)):
+        if self.local and (kept := await self.kept(self.local, name, call.ttl)):
             self.store.count("hits")
             return self.store.decode(kept.data)
         while True:
@@ -112,8 +137,8 @@ class Engine:
         names = {key: self.name(key) for key in keys}
         by_name = {name: key for key, name in names.items()}
         values, unserved = {}, {}
-        if self.local and not outer_loads():
-            values = {name: self.store.decode(kept.data) for name in by_name if (kept := self.local.get(name, call.ttl))}
+        if self.local:
+            values = {name: self.store.decode(kept.data) for name in by_name if (kept := await self.kept(self.local, name, call.ttl))}
         missing = [name for name in by_name if name not in values]
         entries = dict(zip(missing, await self.store.read(missing, bool(call.tags)))) if missing else {}
         for name, entry in (await self.check_refreshes(entries, call)).items():
@@ -189,6 +214,8 @@ engines: WeakSet[Engine] = WeakSet()
 def reset_after_fork() -> None:
     """The threads that hold locks and run shared requests do not exist in the child."""
     for engine in engines:
+        if engine.local and engine.local.listener:
+            engine.local.listener.leave_to_parent()
         engine.reset()
 
 

@@ -31,17 +31,22 @@ def outer_loads() -> list["Load"]:
     return [it for it in (load, *load.outer) if not it.done.is_set()] if load else []
 
 
+def checked_stale(ttl: float, stale: float | None, tags: Sequence[str]) -> float:
+    """Checks the arguments of a call, and returns its stale period."""
+    if stale is None:
+        stale = ttl / 2
+    if not (ttl > 0 and stale >= 0):
+        raise ValueError("ttl must be above 0, and stale at least 0")
+    if isinstance(tags, str):
+        raise TypeError("tags must be a list of strings")
+    return stale
+
+
 class Call:
     __slots__ = ("began", "deadline", "is_batch", "loader", "stale", "tags", "ttl")
 
     def __init__(self, loader: Callable[[Any], Any], ttl: float, stale: float | None, tags: Sequence[str], timeout: float) -> None:
-        if stale is None:
-            stale = ttl / 2
-        if not (ttl > 0 and stale >= 0):
-            raise ValueError("ttl must be above 0, and stale at least 0")
-        if isinstance(tags, str):
-            raise TypeError("tags must be a list of strings")
-        self.loader, self.ttl, self.stale, self.tags = loader, ttl, stale, tags
+        self.loader, self.ttl, self.stale, self.tags = loader, ttl, checked_stale(ttl, stale, tags), tags
         self.is_batch = False
         self.began = now()
         self.deadline = self.began + timeout
@@ -153,8 +158,8 @@ class Load:
         storable = {name: it for name, it in loaded.items() if it.token or self.entries[name].state == "miss"}
         await store.write(storable, call.ttl, call.stale, tags)
         if self.engine.local:
-            for name, entry in loaded.items():
-                self.engine.local.put(name, entry)
+            # The notice of this store may arrive after the caller's next read.
+            self.engine.local.forget(list(loaded))
         return loaded
 
     def publish(self, loaded: dict[str, Entry]) -> None:

@@ -1,34 +1,67 @@
-"""The optional cache in the memory of the process."""
+"""The optional cache in the memory of the process. It serves copies only while its listener receives invalidations."""
 
 import math
 import threading
 from collections import OrderedDict
 from collections.abc import Sequence
 
+from ._listener import Listener
 from ._runtime import now
-from ._store import Entry
+from ._store import Entry, Store
+
+# Keys share the times of their last changes, so that frequent changes of other keys rarely keep a copy out.
+GROUPS = 1024
+RETRY = 1
+TURN = 0.005
 
 
 class Local:
-    def __init__(self, ttl: float, size: int) -> None:
-        self.ttl = ttl
-        self.size = size
+    def __init__(self, store: Store, prefix: str) -> None:
+        self.store, self.prefix, self.ttl, self.size = store, prefix, store.settings.local_ttl, store.settings.local_size
         self.lock = threading.Lock()
         self.entries: OrderedDict[str, Entry] = OrderedDict()
-        self.invalidated_at = -math.inf
+        self.changed_at = [-math.inf] * GROUPS
+        self.listener: Listener | None = None
+        self.cleared_at = self.retry_at = -math.inf
+        self.read_at = now()
+
+    async def prepare(self) -> None:
+        """Precedes each read. Hits wait for nothing, so a stream of them would never let the listener's task or greenlet run."""
+        if now() >= self.read_at + TURN:
+            await self.store.runtime.sleep(0)
+            self.read_at = now()
+
+    def start(self) -> None:
+        with self.lock:
+            if self.listener or now() < self.retry_at:
+                return
+            listener = self.listener = Listener(self, self.store, self.prefix)
+        self.store.runtime.spawn(listener.run())
+
+    def stop(self, listener: Listener) -> None:
+        with self.lock:
+            if self.listener is listener:
+                self.listener, self.retry_at = None, now() + RETRY
+        self.forget(None)
+
+    def is_current(self) -> bool:
+        return self.listener is not None and now() < self.listener.heard_until
 
     def get(self, name: str, ttl: float) -> Entry | None:
         with self.lock:
             entry = self.entries.get(name)
-            if entry is None or now() >= entry.valid_at + min(self.ttl, ttl):
+            if entry is None or now() >= entry.valid_at + min(self.ttl, ttl) or not self.is_current():
                 return None
             self.entries.move_to_end(name)
             return entry
 
     def put(self, name: str, entry: Entry) -> None:
+        # After a hit, the client is known to reach the server.
+        if not self.listener:
+            self.start()
         with self.lock:
             # A reply that was on its way during an invalidation may hold the old value.
-            if entry.valid_at > self.invalidated_at:
+            if entry.valid_at > max(self.cleared_at, self.changed_at[hash(name) % GROUPS]) and not entry.is_stale and self.is_current():
                 self.entries[name] = Entry("hit", entry.valid_at, entry.data)
                 self.entries.move_to_end(name)
                 if len(self.entries) > self.size:
@@ -37,8 +70,9 @@ class Local:
     def forget(self, names: Sequence[str] | None) -> None:
         """None stands for all keys."""
         with self.lock:
-            self.invalidated_at = now()
             if names is None:
+                self.cleared_at = now()
                 self.entries.clear()
             for name in names or ():
+                self.changed_at[hash(name) % GROUPS] = now()
                 self.entries.pop(name, None)

@@ -4,6 +4,7 @@ import math
 import sys
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from importlib.util import find_spec
 from typing import Any, TypedDict
 
 from ._codecs import Codec, Json
@@ -36,6 +37,7 @@ class Options(TypedDict, total=False):
     jitter: float
     local_ttl: float
     local_size: int
+    compress_above: int
     on_event: Callable[[str], object]
 
 
@@ -51,6 +53,7 @@ class Settings:
     jitter: float = 0.1
     local_ttl: float = 0
     local_size: int = 1000
+    compress_above: int | None = None
     on_event: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
@@ -59,6 +62,10 @@ class Settings:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
             raise ValueError("lease must be at most 3600, jitter from 0 to 1, and local_ttl at least 0")
+        if self.compress_above is not None and self.compress_above < 0:
+            raise ValueError("compress_above must be at least 0")
+        if self.compress_above is not None and not find_spec("lz4"):
+            raise ImportError("compress_above needs the package lz4, which the extra larder-cache[lz4] installs")
 
 
 def settings_for(**options: Any) -> Settings:

@@ -76,6 +76,10 @@ class Threads:
     async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:
         return loader(argument)
 
+    async def receive(self, connection: Any, seconds: float) -> Any:
+        """Returns None if nothing has arrived in time."""
+        return connection.read_response() if connection.can_read(seconds) else None
+
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
@@ -154,6 +158,9 @@ class Tasks:
 
     async def call(self, loader: Callable[[Any], Any], argument: Any) -> Any:
         return await loader(argument)
+
+    async def receive(self, connection: Any, seconds: float) -> Any:
+        return await connection.read_response(timeout=seconds)
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)

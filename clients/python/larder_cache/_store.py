@@ -22,6 +22,11 @@ WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
 CHANGED = "JSON changes %s, so callers do not get what the loader returned. Use the option codec=TypedJson()."
+# CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
+SET_COMPRESSED = """
+local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
+if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
+return stored"""
 OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
 NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node"
 
@@ -59,7 +64,7 @@ def says(reply: object, *phrases: str) -> bool:
 
 
 def is_unknown(reply: object) -> bool:
-    return says(reply, "unknown command", "unsupported command", "command doesn't exist")
+    return says(reply, "unknown command", "unsupported command", "command doesn't exist", "command called from script")
 
 
 class Store:
@@ -246,10 +251,41 @@ class Store:
             if tags:
                 raise TagsUnsupported(NO_TAGS)
             return ("SET", name, PLAIN_ABSENT if entry.data is None else entry.data, "PX", millis(ttl))
+        return self.set_command(name, entry.data, ttl, stale, tags, ("TOKEN", entry.token))
+
+    def set_command(self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str], token: Command) -> Command:
         times = ("TTL", millis(ttl), "STALE", millis(stale), "JITTER", round(self.settings.jitter * 100))
-        absent = ("ABSENT",) if entry.data is None else ()
+        absent = ("ABSENT",) if data is None else ()
         tagged: Command = ("TAGS", len(tags), *tags) if tags else ()
-        return ("CACHE.SET", name, entry.data or b"", "TOKEN", entry.token, *times, *absent, *tagged)
+        if data and self.settings.compress_above is not None and len(data) > self.settings.compress_above:
+            packed = import_module("lz4.block").compress(data)
+            if len(packed) < 0.9 * len(data):
+                return ("EVAL", SET_COMPRESSED, 1, name, packed, *token, *times, *tagged)
+        return ("CACHE.SET", name, data or b"", *token, *times, *absent, *tagged)
+
+    async def put(self, name: str, value: Any, ttl: float, stale: float, tags: Sequence[str]) -> None:
+        """Stores a value without a token, which ends the lease of any running load. If that fails, the old value is deleted."""
+        is_stored = False
+        try:
+            is_stored = self.accepts_tags(tags) and await self.try_put(name, self.encode(value), ttl, stale, tags)
+        finally:
+            if not is_stored:
+                await self.delete([name])
+
+    async def try_put(self, name: str, data: bytes | None, ttl: float, stale: float, tags: Sequence[str]) -> bool:
+        command = self.set_command(name, data, ttl, stale, tags, ())
+        [reply] = await self.send([command])
+        if tags and (is_unknown(reply) or says(reply, "tags are off", "syntax error")):
+            raise TagsUnsupported(NO_TAGS) from reply
+        if is_unknown(reply):
+            self.fall_back()
+            [reply] = await self.send([self.write_command(name, Entry("miss", data=data), ttl, stale, ())])
+        elif says(reply, *OTHER_FORMAT, "WRONGTYPE"):
+            await self.delete([name])
+            [reply] = await self.send([command])
+        if isinstance(reply, Exception):
+            self.warn("A value was not stored", reply)
+        return not isinstance(reply, Exception)
 
     async def write(self, entries: dict[str, Entry], ttl: float, stale: float, tags: Sequence[str]) -> None:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
