@@ -287,6 +287,16 @@ test("requests wait for a running render, and for nothing else", async (context)
   deepEqual(new Set(await Promise.all(waiters)), new Set(["once"]));
 });
 
+test("nobody waits for data that the last render has not stored", async () => {
+  const [request, events] = patientInstance("unstored");
+  const first = request();
+  await getPage(first);
+  await first.get("data", { kind: "FETCH" });
+  await setPage(first, "without the data");
+  await Promise.all([request().get("data", { kind: "FETCH" }), request().get("data", { kind: "FETCH" })]);
+  ok(!events.includes("waits"));
+});
+
 test("res.revalidate() wins over a render that was already running", async () => {
   const [, request] = instance("demand");
   const [slow, onDemand] = [request(), request({ "x-prerender-revalidate": "secret" })];

@@ -174,7 +174,10 @@ class Visit:
             self.abandon()
             close()
 
-        response.render, self.request.close = guarded_render, guarded_close
+        self.request.close = guarded_close
+        # Django must still recognise a method that it has to await.
+        if not iscoroutinefunction(render):
+            response.render = guarded_render
         response.add_post_render_callback(self.store)
         return response
 

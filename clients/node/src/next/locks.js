@@ -10,7 +10,13 @@ const { POLL, millis, now } = require("../waiting.js");
 /** @import { Lock, Request } from "./requests.js" */
 
 const LOCK_MAX = 3600;
-const RELEASE = "if redis.call('GET', KEYS[1]) == ARGV[1] then redis.call('DEL', KEYS[1]) end";
+// Data that is never stored, such as a `fetch` that gets a 404, would make each request wait for the whole response of another.
+// Its lock is therefore replaced with this marker, for which nobody waits. A stored value removes the marker.
+const UNSTORED = "unstored";
+const RELEASE = `
+if redis.call('GET', KEYS[1]) ~= ARGV[1] then return end
+redis.call('DEL', KEYS[1])
+if ARGV[2] then redis.call('SET', KEYS[1], ARGV[2], 'EX', 10) end`;
 
 class Locks {
   /** @type {Map<string, Promise<string>>} */
@@ -23,23 +29,23 @@ class Locks {
   }
 
   /**
-   * Returns the lock, or the ID of another request's. It returns neither if this request has it already, or if the cache is full.
-   * @param {string} name @param {Request} request @returns {Promise<{lock?: Lock, holder?: string}>}
+   * Returns the lock, or the ID of another request's. It returns neither if this request has it already, if nobody should wait, or if the cache is full.
+   * @param {string} name @param {Request} request @param {boolean} isData @returns {Promise<{lock?: Lock, holder?: string}>}
    */
-  async take(name, { locks }) {
+  async take(name, { locks }, isData) {
     const [key, id] = [lockKey(name), randomUUID()];
     if (locks.has(name)) return {};
     try {
       const holder = await this.store.request(["SET", key, id, "NX", "GET", "PX", `${millis(this.seconds)}`], key);
-      if (holder) return locks.has(name) ? {} : { holder: `${holder}` };
+      if (holder) return locks.has(name) || `${holder}` === UNSTORED ? {} : { holder: `${holder}` };
     } catch (error) {
       if (/\bOOM /.test(`${error}`)) return {};
       throw error;
     }
     const expiry = setTimeout(() => locks.delete(name), millis(this.seconds)).unref();
-    const release = async () => {
+    const release = async (isUnused = false) => {
       clearTimeout(expiry);
-      if (locks.get(name) === lock && locks.delete(name)) await this.store.request(["EVAL", RELEASE, "1", key, id], key).catch(() => {});
+      if (locks.get(name) === lock && locks.delete(name)) await this.store.request(["EVAL", RELEASE, "1", key, id, ...(isData && isUnused ? [UNSTORED] : [])], key).catch(() => {});
     };
     const lock = { release, outlivesResponse: false };
     locks.set(name, lock);

@@ -24,7 +24,7 @@ const { Revalidations, clock } = require("./revalidations.js");
  * @property {string[]} tags The reader's own.
  * @property {(value: any) => Verdict} byAge
  * @property {(verdict: Verdict) => boolean} willRender Whether a render is likely to follow if the entry is due.
- * @property {() => Promise<{value: any, tags: string[], build: string, key: string} | undefined>} [built] The page from the build.
+ * @property {() => Promise<{value: any, tags: string[], build: string, key: string} | undefined>} [built] The page from the build. Data has no such function.
  */
 /**
  * @typedef {object} Found Without a render, the cache is unavailable.
@@ -79,7 +79,7 @@ class Renders {
     for (let hasWaited = false; ; hasWaited = true) {
       const found = await this.#look(name, reading);
       if (found.verdict === "fresh" || !found.render || !reading.willRender(found.verdict)) return found;
-      const { lock, holder } = await this.locks.take(name, reading.request);
+      const { lock, holder } = await this.locks.take(name, reading.request, !reading.built);
       if (lock) return this.#lookAgain(name, reading, lock);
       if (holder && found.verdict === "stale") return { ...found, isRefreshing: true };
       // If the awaited render has brought nothing, the waiters do not take turns.

@@ -5,7 +5,7 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { subscribe } = require("node:diagnostics_channel");
 
-/** @typedef {{release: () => Promise<void>, outlivesResponse: boolean}} Lock */
+/** @typedef {{release: (isUnused?: boolean) => Promise<void>, outlivesResponse: boolean}} Lock */
 
 class Request {
   /** Its locks by the names of their entries. @type {Map<string, Lock>} */
@@ -15,7 +15,7 @@ class Request {
 
   /** @param {(lock: Lock) => boolean} selects */
   async release(selects = () => true) {
-    await Promise.all([...this.locks.values()].filter(selects).map((lock) => lock.release()));
+    await Promise.all([...this.locks.values()].filter(selects).map((lock) => lock.release(true)));
   }
 }
 
