@@ -100,8 +100,10 @@ def failing(site: Site) -> None:
 
 
 def missing_and_moved(site: Site) -> None:
-    for path in ["/page/missing", "/page/moved", "/item/unknown/path"] * 3:
-        site.get(path)
+    for _ in range(3):
+        for path in ["/page/missing", "/page/moved", "/item/unknown/path"]:
+            site.get(path)
+        settle()
 
 
 def private(site: Site, path: str) -> None:
@@ -217,6 +219,7 @@ def repeated_misses(site: Site) -> None:
         for _ in range(3):
             site.get(path, headers)
         settle()
+    assert set(site.figures.statuses) <= {200, 404}, site.figures
 
 
 def server_actions(site: Site) -> None:

@@ -287,6 +287,25 @@ test("requests wait for a running render, and for nothing else", async (context)
   deepEqual(new Set(await Promise.all(waiters)), new Set(["once"]));
 });
 
+test("a lock outlasts its response while the value is being stored", async (context) => {
+  const [Handler] = instance("storing", "one", client, { maxWait: 600 });
+  let finish, stored;
+  const server = createServer(async (_, response) => {
+    await Handler.get("f", []);
+    const entry = result("late");
+    stored = Handler.set("f", new Promise((resolve) => (finish = () => resolve(entry))));
+    response.end();
+  });
+  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+  context.after(() => server.close().closeAllConnections());
+  await fetch(`http://127.0.0.1:${server.address().port}`);
+  const waiter = sleep(20).then(() => Handler.get("f", []));
+  await sleep(50);
+  finish();
+  await stored;
+  equal(await new Response((await waiter).value).text(), "late");
+});
+
 test("nobody waits for data that the last render has not stored", async () => {
   const [request, events] = patientInstance("unstored");
   const first = request();

@@ -18,7 +18,7 @@ from pathlib import Path
 from stage import HERE, PATIENCE, ROOT, cleanup, folder, reserve_port, spawn, until
 from test_manual import blocks, file_of
 
-DJANGO = " ".join(f"{name}=={version(name)}" for name in ["django", "gunicorn"]) + " gevent==26.9.0 uvicorn==0.58.0"
+DJANGO = " ".join(f"{name}=={version(name)}" for name in ["django", "gunicorn"]) + " gevent==26.9.0 packaging uvicorn==0.58.0"
 NEXT = "next@16.5.3 react@19.3.1 react-dom@19.3.1"
 # A busy machine must not look like an outage or a hung render.
 MAX_WAIT = 20
@@ -98,19 +98,22 @@ def next_site(build: str, side: str) -> Path:
         (place / "larder.cjs").write_text(file_of("js", "// larder.cjs").replace('"shop")', PATIENT))
         config = file_of("js", "// next.config.js")
     (place / "next.config.js").write_text(config + "module.exports.cacheComponents = module.exports.partialPrefetching = true;" * (build != "classic"))
+    source(side).versions.clear()
     shell(f"RENDERER=build LARDER_URL=redis://127.0.0.1:{reserve_port()} ../node_modules/.bin/next build", place, side)
     return place
 
 
 def start(command: str, place: Path, urls: list[str], side: str = "larder") -> tuple[list[int], list[subprocess.Popen[bytes]]]:
-    """Starts an instance for each URL of the cache. The port is appended to the command."""
+    """Starts an instance for each URL of the cache. The port is appended to the command. The rows are again as at the build."""
+    source(side).versions.clear()
     ports, processes = [reserve_port() for _ in urls], []
     for port, url in zip(ports, urls):
         env = environment(side) | {"LARDER_URL": url, "RENDERER": "server"}
         with (place / "errors.log").open("a") as log:
             processes.append(spawn(f"{command}{port}".split(), cwd=place, env=env, stdout=subprocess.DEVNULL, stderr=log))
         cleanup.callback(stop, processes[-1])
-        until(lambda port=port: listens(port))
+        until(lambda port=port: listens(port) or processes[-1].poll() is not None)
+        assert processes[-1].poll() is None, (place / "errors.log").read_text()[-3000:]
     return ports, processes
 
 
@@ -131,6 +134,9 @@ def request(port: int, path: str, headers: dict[str, str] | None = None, body: b
     try:
         connection.request("GET" if body is None else "POST", path, body, {"Host": "localhost", **(headers or {})})
         response = connection.getresponse()
+        # Next.js redirects such a request to a URL with the hash of its headers.
+        if response.status == 307 and "RSC" in (headers or {}) and "_rsc" not in path:
+            return request(port, response.headers["Location"], headers)
         return response.status, response.read().decode()
     finally:
         connection.close()

@@ -55,6 +55,7 @@ class Functions {
 
   /** @param {string} key @param {Promise<any>} pending */
   async set(key, pending) {
+    for (const { lock } of this.#open.get(digest(key)) ?? []) if (lock) lock.isStoring = true;
     const entry = await Promise.resolve(pending).catch(async (error) => {
       await this.#release(key);
       throw error;

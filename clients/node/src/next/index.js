@@ -178,13 +178,14 @@ function createHandler(connect, name, options = {}) {
       const entry = { value, cacheControl, lastModified: clock() };
       if (value?.kind === "IMAGE") return void (await renders.write({ name: this.#name(key), began: clock() }, entry, { tags: [] }));
       const render = this.#renderFor(key);
+      if (render?.lock) render.lock.isStoring = true;
       const all = [...tags, ...tagsOfPage(value)];
       if (render && !(await functions().suspicionOf(render.began, all))) {
         // The entry outlasts its lifetime, because Next.js falls back on it while the source is down.
         await renders.write(render, entry, { tags: all, replaces: this.#build.has(key) ? { build: this.#build.id, key } : undefined });
       }
       // The end of a page's render is also the end of the loads within it, of which some may have failed.
-      await (cacheControl ? this.#request.release() : render?.lock?.release());
+      await Promise.all([render?.lock?.release(), cacheControl && this.#request.release()]);
     }
   };
 }

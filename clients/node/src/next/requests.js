@@ -5,7 +5,7 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { subscribe } = require("node:diagnostics_channel");
 
-/** @typedef {{release: (isUnused?: boolean) => Promise<void>, outlivesResponse: boolean}} Lock */
+/** @typedef {{release: (isUnused?: boolean) => Promise<void>, outlivesResponse: boolean, isStoring?: boolean}} Lock */
 
 class Request {
   /** Its locks by the names of their entries. @type {Map<string, Lock>} */
@@ -13,9 +13,9 @@ class Request {
   /** Its first read, which is old enough for all that it renders. @type {import("./renders.js").Render | undefined} */
   firstRead;
 
-  /** @param {(lock: Lock) => boolean} selects */
+  /** A lock whose value is on its way to the server is released after that. @param {(lock: Lock) => boolean} selects */
   async release(selects = () => true) {
-    await Promise.all([...this.locks.values()].filter(selects).map((lock) => lock.release(true)));
+    await Promise.all([...this.locks.values()].filter((lock) => !lock.isStoring && selects(lock)).map((lock) => lock.release(true)));
   }
 }
 

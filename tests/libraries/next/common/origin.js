@@ -10,4 +10,4 @@ export function read(row) {
 }
 
 /** The seconds for which a row is cached. @param {string} row */
-export const lifetime = (row) => (row.startsWith("short") ? 3 : 600);
+export const lifetime = (row) => (row.startsWith("short") ? 3 : 7200);

@@ -5,6 +5,6 @@ import { lifetime, read } from "./origin.js";
 export async function load(row) {
   "use cache";
   cacheTag(row);
-  cacheLife({ stale: 300, revalidate: lifetime(row), expire: 3600 });
+  cacheLife({ stale: 300, revalidate: lifetime(row), expire: 86_400 });
   return read(row);
 }
