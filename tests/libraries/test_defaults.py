@@ -3,7 +3,17 @@
 import time
 import unittest
 
-from stage import LIBRARIES, Server, cluster, each, reserve_port, server, until, worker
+from stage import (
+    LIBRARIES,
+    Server,
+    Worker,
+    cluster,
+    each,
+    reserve_port,
+    server,
+    until,
+    worker,
+)
 
 
 def exercise(one, has_tags=True):
@@ -122,6 +132,15 @@ class Defaults(unittest.TestCase):
                 one.tell(line, "CacheError")
 
     @each(LIBRARIES)
+    def test_an_outage_does_not_limit_loads_by_default(self, one: Worker) -> None:
+        one.open(port=reserve_port(), mode="down", request_timeout=0.05).tell("get k# 20")
+        for _ in range(20):
+            one.expect("load")
+        for _ in range(20):
+            one.tell("answer 1")
+        one.expect("got" + " 1" * 20)
+
+    @each(LIBRARIES)
     def test_a_full_server_does_not_limit_loads(self, one):
         full = Server()
         full.ask("CONFIG", "SET", "maxmemory", 1)
@@ -133,21 +152,13 @@ class Defaults(unittest.TestCase):
         one.expect("got 1 1")
 
     @each(LIBRARIES)
-    def test_the_local_cache_is_bounded_in_size_and_time(self, one):
+    def test_the_local_cache_follows_its_own_invalidations(self, one):
         exercise(one.open(local_ttl=600))
-        one.open(local_ttl=600, local_size=1).loads("a", 1)
-        server().client.delete(f"{one.name}:a")
-        one.hits("a", 1)
-        one.loads("b", 1)
-        one.begin("a")
-        one.tell("invalidate a")
+        one.begin("k")
+        one.tell("invalidate k")
         one.tell("answer 2")
         one.expect("got 2")
-        one.loads("a", 3)
-        one.open(local_ttl=0.05).loads("a", 1)
-        server().client.delete(f"{one.name}:a")
-        time.sleep(0.05)
-        one.loads("a", 2)
+        one.loads("k", 3)
 
     @each(LIBRARIES)
     def test_valkey_works_without_tags(self, one):

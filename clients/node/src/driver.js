@@ -1,5 +1,6 @@
 // One interface to ioredis and node-redis. Commands carry whole keys, and strings in replies are Buffers.
 "use strict";
+const { ioredisLines, nodeRedisLines } = require("./lines.js");
 
 /**
  * @typedef {string | Buffer} Word
@@ -7,13 +8,18 @@
  * @property {string} prefix The client's key prefix, which `send` does not add.
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
+ * @property {boolean} isCluster
+ * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
+ * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
  */
 
 const AS_BUFFERS = { typeMapping: { ["$".charCodeAt(0)]: Buffer } };
 // With this as its receiver, ioredis's callBuffer returns the command instead of sending it. That gives a command of the
 // application's own copy of ioredis, without a key prefix and without auto-pipelining, which misroutes unknown commands.
 const BUILDER = { options: {}, sendCommand: (/** @type {unknown} */ command) => command };
+
+const advised = new WeakSet();
 
 /** @param {any} client @returns {Driver} */
 function driverFor(client) {
@@ -26,7 +32,10 @@ function driverFor(client) {
 function ioredis(client) {
   return {
     prefix: text(client.options.keyPrefix),
+    isCluster: Boolean(client.isCluster),
+    newLine: ioredisLines(client),
     isReconnecting: () => client.status === "reconnecting",
+    needsAdvice: () => !(client.isCluster ? client.options.redisOptions : client.options)?.socketTimeout && !advised.has(client) && Boolean(advised.add(client)),
     send(words, key) {
       const command = client.callBuffer.apply(BUILDER, words);
       if (client.isCluster && key) command.getKeys = () => [key];
@@ -43,7 +52,10 @@ function nodeRedis(client) {
   const isSentinel = "getMasterNode" in client;
   return {
     prefix: text(client._self?._keyPrefix),
+    isCluster,
+    newLine: nodeRedisLines(client),
     isReconnecting: () => !isCluster && !isSentinel && client.isReady === false,
+    needsAdvice: () => false,
     send(words, key) {
       if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);
       return isSentinel ? client.sendCommand(false, words, AS_BUFFERS) : client.sendCommand(words, AS_BUFFERS);
