@@ -17,7 +17,7 @@ class TagsUnsupported extends CacheError {
   name = "TagsUnsupported";
 
   constructor() {
-    super("tags need Larder 0.4 or later with 'cache-tags yes' on every node");
+    super("tags need Larder 0.4 or later with 'cache-tags yes' on every node: run 'larder cluster config set HOST:PORT cache-tags yes'");
   }
 }
 

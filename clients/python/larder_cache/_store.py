@@ -28,7 +28,7 @@ local stored = redis.call('CACHE.SET', KEYS[1], unpack(ARGV))
 if stored == 1 then redis.call('SETRANGE', KEYS[1], 3, string.char(0x32)) end
 return stored"""
 OTHER_FORMAT = ("not a cache entry", "larder-client", "entry is damaged", "tags are off")
-NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node"
+NO_TAGS = "tags need Larder 0.4 or later with 'cache-tags yes' on every node: run 'larder cluster config set HOST:PORT cache-tags yes'"
 
 
 @dataclass(slots=True)
