@@ -40,18 +40,19 @@ impl Core {
             let primary = node.primary().and_then(|key| self.members.get(key));
             let primary = primary.or_else(|| self.shard_primary(node))?;
             let listed = self.revival.in_sync.get(&node.id).copied();
-            let has_all =
-                self.version_of(node).is_some() && self.compare_copies(node, primary).is_ge();
             let present = heard(node).filter(|_| self.is_in_sync(node) || node.owns_slots());
+            let last = present.max(listed)?;
+            // A replica may show writes that its primary has not announced any more.
+            let mut copies = self.members.replicas_of(primary.key).chain([primary]);
+            let has_all = self.version_of(node).is_some()
+                && copies.all(|other| self.compare_copies(node, other).is_ge());
             // A primary that writes nothing leaves no listed node behind.
             let is_idle = has_all
                 || primary.reports(status::RECOVERING)
                 || primary.without_majority.is_some();
-            let last =
-                present.max(listed).max(heard(primary).filter(|_| is_idle && listed.is_some()))?;
             let is_outdated =
                 heard(primary).is_some_and(|at| at.since(last) > self.timers().out_of_sync());
-            (!is_outdated).then_some((node.id, last))
+            (!is_outdated || is_idle && listed.is_some()).then_some((node.id, last))
         };
         let in_sync = self.members.all().filter_map(last_in_sync).collect();
         let before = std::mem::replace(&mut self.revival.in_sync, in_sync);
