@@ -277,6 +277,7 @@ cluster-allow-replica-migration: {"pattern":"yes|no"}
 cluster-migration-barrier: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 cluster-balance: {"pattern":"yes|no"}
 cluster-balance-delay: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
+cluster-witness: {"pattern":"yes|no"}
 no-loss-copies: {"pattern":"-?[0-9]+","range":["1","2147483647"]}
 cluster-seeds: {}
 cluster-secret: {"fileOnly":true}

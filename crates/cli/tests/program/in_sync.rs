@@ -66,7 +66,9 @@ fn a_primary_that_returns_too_late_keeps_its_aof_for_the_operator() {
     crash_with_unreplicated_job(&mut cluster);
     until("a replica takes over", || (1..3).any(|node| cluster[node].ask_any("LLEN jobs") == 0));
     cluster[0].start_again().unwrap();
-    until("it has a new AOF", || has_marker(&cluster[0]));
+    until("it has synced", || {
+        cluster[0].ask_any("INFO replication").contains("replica_sync_state:in-sync")
+    });
     let copy = cluster[0].field("aof_diverged_copy");
     let folder = cluster[0].path("recovered");
     std::fs::create_dir(&folder).unwrap();

@@ -106,7 +106,8 @@ impl Core {
     /// Forgets a failed node at whose address a member of its shard is in sync. That member may be an earlier identity of the same
     /// machine, which no primary has invited. A node without data has no shard to wait for, which only a primary knows for sure.
     fn forget_displaced(&mut self) {
-        let is_unnamed = |node: &&Node| is_displaced(node) && name_of(node).is_none();
+        let is_unnamed =
+            |node: &&Node| is_vacated(node) && node.no_address && name_of(node).is_none();
         let mut displaced = self.members.others().filter(is_unnamed).filter(|_| self.has_seeds());
         let replaced = displaced.find_map(|old| {
             // nodes.conf does not keep a former address.
@@ -126,7 +127,7 @@ impl Core {
     }
 
     fn forget_replaced(&mut self, key: NodeKey, old: &str, new: &str) {
-        if self.members.get(key).is_some_and(|node| is_vacated(node) || is_displaced(node)) {
+        if self.members.get(key).is_some_and(is_vacated) {
             let line = format!("Forgetting the failed node {old}: {new} has replaced it.");
             self.log(LogLevel::Notice, line);
             self.forget(key, self.ban_ms());
@@ -226,14 +227,10 @@ impl Core {
     }
 }
 
-/// Whether a node has failed, and no slot depends on its return.
+/// Whether a node has failed, and no slot depends on its return. One that has lost its address to another node may stay a mere
+/// suspect, because nobody gossips about it.
 fn is_vacated(node: &Node) -> bool {
-    node.is_failed() && node.slots.is_empty()
-}
-
-/// Whether another node answers at a silent node's address. It may never count as failed, because the others may have forgotten it.
-fn is_displaced(node: &Node) -> bool {
-    node.no_address && !node.is_ok() && node.slots.is_empty()
+    (node.is_failed() || node.no_address && !node.is_ok()) && node.slots.is_empty()
 }
 
 /// What identifies a node across the loss of its files: its node name, or else its host name and port.

@@ -266,7 +266,9 @@ impl World {
             let table = &process(machine)?.table;
             let known: Vec<NodeId> = table.nodes.iter().map(|node| node.id).collect();
             if known != ids || table.nodes.iter().any(|node| node.is_failed) {
-                return Err(format!("node {machine} knows {:?}", table.nodes));
+                return Err(format!(
+                    "node {machine} knows {known:?}, or takes one of them for failed"
+                ));
             }
         }
         Ok(())
