@@ -39,7 +39,7 @@ use self::users::Accounts;
 use crate::client::session::{Session, Via};
 use crate::cluster::Cluster;
 use crate::config::{Config, RawConfig};
-use crate::durability::aof_lending::{self, Copies};
+use crate::durability::aof_lending::{Copies, Lending};
 use crate::durability::host::Durability;
 use crate::durability::journal::Mode;
 use crate::events::EventFlags;
@@ -78,6 +78,8 @@ pub struct Server {
     pub search: Indexes,
     /// Snapshots, the AOF and the commit gate.
     pub durability: Durability,
+    /// Lets the workers write the AOF.
+    pub aof_lending: Arc<Lending>,
     /// The server's part in replication: its primary and its replicas.
     pub replication: Replication,
     /// The server's part in a cluster.
@@ -142,6 +144,7 @@ impl Server {
             tier: Tier::default(),
             search: Indexes::default(),
             durability: Durability::new(&restrictions),
+            aof_lending: Arc::default(),
             memory_marks: MemoryMarks::default(),
             replication: Replication::new(restrictions),
             cluster: Cluster::new(config.cluster_enabled),
@@ -374,7 +377,7 @@ impl Server {
             relied_on: if relies { replicas.furthest_sent() } else { Offset(0) },
             may_hand_over: self.cluster.is_on() && !replicas.is_empty(),
         };
-        aof_lending::secure(self, goal, copies);
+        self.aof_lending.secure(self, goal, copies);
     }
 
     /// Says who writes the journal, and from which offset on (`None`: it goes on): the keyspace tells what goes of itself

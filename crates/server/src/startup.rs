@@ -418,7 +418,7 @@ fn load(server: &Arc<Server>) -> Result<(), String> {
         false => save::load_at_start(&**server).map(|()| None),
     };
     loaded.and_then(|log| {
-        aof::start(&(Arc::clone(server) as _), log)
+        aof::start(&(Arc::clone(server) as _), Arc::clone(&server.aof_lending), log)
             .map_err(|error| format!("No thread for the log: {error}"))
     })
 }

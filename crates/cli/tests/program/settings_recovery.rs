@@ -289,7 +289,7 @@ fn the_last_keeper_recovers_the_cluster_with_its_data() {
     [1, 0].into_iter().for_each(|node| nodes.nodes[node].kill().unwrap());
     run(&nodes, "fix @2", 1, &["--accept-loss"]);
     run(&nodes, "failover @2 @0", 1, &["fix --accept-loss"]);
-    run(&nodes, "fix @2 --accept-loss", 0, &["no-loss mode stay off"]);
+    run(&nodes, "fix @2 --accept-loss", 0, &["keepers and no-loss mode are off"]);
     assert_eq!(nodes[2].ask("GETSET key other"), "value");
     assert!(!accepts(&nodes[2], "leaver word"));
 }

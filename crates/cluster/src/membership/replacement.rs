@@ -110,13 +110,10 @@ impl Core {
             |node: &&Node| is_vacated(node) && node.no_address && name_of(node).is_none();
         let mut displaced = self.members.others().filter(is_unnamed).filter(|_| self.has_seeds());
         let replaced = displaced.find_map(|old| {
-            // nodes.conf does not keep a former address.
-            let is_there = |node: &&Node| match old.former_host.is_empty() {
-                true => node.bus_port == old.bus_port && node.about.zone == old.about.zone,
-                false => (node.host, node.bus_port) == (old.former_host, old.bus_port),
-            };
+            let is_there = |new: &&Node| has_address_of(new, old);
             let new = self.members.all().filter(|node| node.is_ok()).find(is_there)?;
-            let is_member = new.owns_slots() || self.fitness(new).is_connected;
+            let is_member = (new.owns_slots() || self.fitness(new).is_connected)
+                && (new.about.shard_id == old.about.shard_id || !old.former_host.is_empty());
             (is_member || self.members.me.owns_slots() && self.shard_primary(old).is_none())
                 .then(|| (old.key, old.title(), new.title()))
         });
@@ -184,8 +181,7 @@ impl Core {
         if let (Some(one), Some(other)) = (name_of(new), name_of(old)) {
             return (one == other).then_some(Likeness::Name);
         }
-        let old_host = if old.no_address { old.former_host } else { old.host };
-        if (new.host, new.bus_port) == (old_host, old.bus_port) {
+        if has_address_of(new, old) {
             return Some(Likeness::Address);
         }
         let latest = new.created.saturating_add(self.timeout().saturating_mul(FAILURE_TIMEOUTS));
@@ -231,6 +227,15 @@ impl Core {
 /// suspect, because nobody gossips about it.
 fn is_vacated(node: &Node) -> bool {
     (node.is_failed() || node.no_address && !node.is_ok()) && node.slots.is_empty()
+}
+
+/// nodes.conf does not keep an address that a node has lost, so after a restart its port and its zone must do.
+fn has_address_of(new: &Node, old: &Node) -> bool {
+    let host = if old.no_address { old.former_host } else { old.host };
+    let is_same_zone = !old.about.zone.is_empty() && new.about.zone == old.about.zone;
+    new.has_address()
+        && new.bus_port == old.bus_port
+        && (new.host == host || old.no_address && host.is_empty() && is_same_zone)
 }
 
 /// What identifies a node across the loss of its files: its node name, or else its host name and port.

@@ -47,9 +47,11 @@ impl Core {
             let has_all = self.version_of(node).is_some()
                 && copies.all(|other| self.compare_copies(node, other).is_ge());
             // A primary that writes nothing leaves no listed node behind.
-            let is_idle = has_all
-                || primary.reports(status::RECOVERING)
-                || primary.without_majority.is_some();
+            let is_stopped = match primary.key == me {
+                true => self.is_recovering() || self.lacks_majority(),
+                false => primary.reports(status::RECOVERING) || primary.without_majority.is_some(),
+            };
+            let is_idle = has_all || is_stopped;
             let is_outdated =
                 heard(primary).is_some_and(|at| at.since(last) > self.timers().out_of_sync());
             (!is_outdated || is_idle && listed.is_some()).then_some((node.id, last))

@@ -19,11 +19,11 @@ use larder_cluster::replication::Offset;
 use larder_engine::restrictions::Restriction;
 
 use super::aof_files::{Started, reason_of, select};
+use super::aof_lending::Lending;
 use super::aof_log::{Log, Trouble, wake_workers};
 use super::aof_state::Aof;
 use super::cut::{Cut, cut};
 use super::diverged;
-use super::files::is_disk_full;
 use super::fsync::{AWAITED_HANG_MS, Syncer};
 use super::gate::{Promise, Watermark};
 use super::host::DurabilityHost;
@@ -34,6 +34,7 @@ use crate::config::{AppendFsync, Config};
 use crate::system::clock::{Instant, now};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
+use crate::system::writeback::is_disk_full;
 
 /// How long the thread sleeps at most before it looks whether anything was asked.
 const LOOK: Duration = Duration::from_millis(100);
@@ -146,7 +147,11 @@ impl Aof {
 ///
 /// # Errors
 /// If there is no thread to be had.
-pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::Result<()> {
+pub fn start(
+    server: &Arc<dyn DurabilityHost>,
+    lending: Arc<Lending>,
+    started: Option<Started>,
+) -> io::Result<()> {
     let on = started.is_some();
     server.durability().aof.wish.lock().on = on;
     server.durability().aof.note(|status| status.on = on);
@@ -160,6 +165,7 @@ pub fn start(server: &Arc<dyn DurabilityHost>, started: Option<Started>) -> io::
         let mut writer = Writer {
             log,
             server: theirs,
+            lending,
             rewrite: None,
             failed: None,
             not_before: Instant::now(),
@@ -224,6 +230,7 @@ fn promise_to_gate(server: &dyn DurabilityHost, begins: bool, rewrites: bool) ->
 struct Writer {
     server: Arc<dyn DurabilityHost>,
     log: Option<Log>,
+    lending: Arc<Lending>,
     rewrite: Option<Rewrite>,
     /// When a failure was told last.
     failed: Option<Instant>,
@@ -330,7 +337,7 @@ impl Writer {
         if idle && !log.reader.is_current(&server.engine().journal) {
             return Err(Trouble::Lost);
         }
-        let (lending, before) = (&server.durability().aof.lending, log.position);
+        let (lending, before) = (Arc::clone(&self.lending), log.position);
         let is_batching = promise == Promise::Second
             && log.unsynced.is_some()
             && server.durability().gate.relies_on_replica(now())
@@ -443,7 +450,7 @@ impl Writer {
             && self.server.durability().gate.relies_on_replica(now());
         let (position, at_most) = (log.position, if is_quiet { IDLE } else { due.min(LOOK) });
         let wait = || self.server.engine().journal.wait_beyond(position, at_most);
-        self.server.durability().aof.lending.during(&mut self.log, wait)
+        self.lending.during(&mut self.log, wait)
     }
 
     /// The disk fails: says so, and waits a little before the next attempt.

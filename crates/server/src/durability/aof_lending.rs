@@ -38,6 +38,21 @@ struct Loan {
 }
 
 impl Lending {
+    /// Makes the journal up to `goal` survive a kill of this process, or has the thread do so. The gate learns of it either way.
+    pub fn secure(&self, server: &dyn DurabilityHost, goal: Offset, copies: Copies) {
+        let (aof, journal) = (&server.durability().aof, &server.engine().journal);
+        // A replica has acknowledged none of these writes.
+        if copies.relied_on >= goal || !journal.records_effects() || self.is_postponing(server) {
+            note_secured(server, goal);
+        } else if (copies.may_hand_over || !self.write_borrowed(server, goal))
+            && !self.is_awaited.swap(true, Ordering::SeqCst)
+        {
+            // The lock orders this call with the thread's look at the flag.
+            drop(aof.wish.lock());
+            aof.ring(server);
+        }
+    }
+
     /// Lets the workers have the log during `sleep`.
     pub(super) fn during(
         &self,
@@ -104,22 +119,7 @@ pub struct Copies {
     pub may_hand_over: bool,
 }
 
-/// Makes the journal up to `goal` survive a kill of this process, or has the thread do so. The gate learns of it either way.
-pub fn secure(server: &dyn DurabilityHost, goal: Offset, copies: Copies) {
-    let (aof, journal) = (&server.durability().aof, &server.engine().journal);
-    // A replica has acknowledged none of these writes.
-    if copies.relied_on >= goal || !journal.records_effects() || aof.lending.is_postponing(server) {
-        note_secured(server, goal);
-    } else if (copies.may_hand_over || !aof.lending.write_borrowed(server, goal))
-        && !aof.lending.is_awaited.swap(true, Ordering::SeqCst)
-    {
-        // The lock orders this call with the thread's look at the flag.
-        drop(aof.wish.lock());
-        aof.ring(server);
-    }
-}
-
-pub(super) fn note_secured(server: &dyn DurabilityHost, offset: Offset) {
+fn note_secured(server: &dyn DurabilityHost, offset: Offset) {
     if server.durability().gate.secure(offset) {
         wake_waiting(server.node(), &server.durability().gate);
     }

@@ -5,7 +5,6 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
 
-use super::aof_lending::Lending;
 use super::fsync::SyncTimes;
 use super::received::Received;
 use crate::blocking::Waiter;
@@ -75,7 +74,6 @@ pub struct Aof {
     pub(super) round: Watchdog,
     /// How long the disk takes to sync.
     pub syncs: Arc<SyncTimes>,
-    pub(super) lending: Lending,
     /// The snapshot of the last sync, until the thread takes it.
     pub(super) received: Mutex<Option<Received>>,
     pub(super) status: Mutex<Status>,
@@ -105,7 +103,6 @@ impl Default for Aof {
             wish: Mutex::default(),
             round: Watchdog::default(),
             syncs: Arc::default(),
-            lending: Lending::default(),
             received: Mutex::default(),
             bell: Condvar::new(),
             status: Mutex::new(status),

@@ -18,6 +18,7 @@ use larder_persist::aof::set::TEMPORARY;
 fn writer(server: &Arc<Server>) -> Writer {
     Writer {
         server: Arc::clone(server) as _,
+        lending: Arc::clone(&server.aof_lending),
         log: None,
         rewrite: None,
         failed: None,

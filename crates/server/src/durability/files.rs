@@ -10,11 +10,6 @@ use crate::config::folder::sync_folder;
 use larder_base::sort::CompactSort;
 use larder_persist::disk::{Disk, DiskWriter};
 
-/// Whether an error says that the disk, or the user's quota on it, has no room.
-pub fn is_disk_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
 /// What is written to see whether there is room.
 const TRIAL_BYTES: usize = 64 << 10;
 

@@ -15,9 +15,9 @@ use larder_store::DbIndex;
 
 use super::aof_files::{Started, reason_of, select};
 use super::files::FolderDisk;
-use super::host::DurabilityHost;
 use super::journal::Reader;
 use super::leftovers;
+use crate::config::Config;
 use crate::system::log::warning;
 use crate::system::writeback;
 
@@ -45,15 +45,15 @@ pub struct Received {
 
 impl SnapshotFile {
     /// An empty file for a snapshot that is loaded as it arrives. `None` if the AOF would not adopt it.
-    pub fn create(server: &dyn DurabilityHost) -> Option<SnapshotFile> {
-        let (folder, name) = place(server)?;
+    pub fn create(config: &Config) -> Option<SnapshotFile> {
+        let (folder, name) = place(config)?;
         let file = leftovers::create(&folder.join(&name)).inspect_err(give_up).ok()?;
         Some(SnapshotFile { file, folder, name, len: 0 })
     }
 
     /// Moves a complete snapshot into the AOF's folder, and syncs it. `None` if the AOF cannot adopt it.
-    pub fn take(server: &dyn DurabilityHost, path: &Path) -> Option<SnapshotFile> {
-        let (folder, name) = place(server)?;
+    pub fn take(config: &Config, path: &Path) -> Option<SnapshotFile> {
+        let (folder, name) = place(config)?;
         let moved = File::open(path).and_then(|file| {
             let len = file.metadata()?.len();
             std::fs::rename(path, folder.join(&name))?;
@@ -89,11 +89,10 @@ impl Drop for SnapshotFile {
 }
 
 /// Each file gets a name of its own, because the thread may still hold that of the last sync.
-fn place(server: &dyn DurabilityHost) -> Option<(PathBuf, String)> {
+fn place(config: &Config) -> Option<(PathBuf, String)> {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    let config = server.node().config();
     let name = format!("{TEMPORARY}sync-{}.rdb", COUNT.fetch_add(1, Ordering::Relaxed));
-    let is_wanted = server.durability().aof.status().on && config.aof_use_rdb_preamble;
+    let is_wanted = config.appendonly && config.aof_use_rdb_preamble;
     is_wanted.then(|| (PathBuf::from(&config.appenddirname), name))
 }
 

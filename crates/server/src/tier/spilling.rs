@@ -10,11 +10,11 @@ use larder_store::cold::{Admission, Sweep};
 use larder_tier::{Batch, WriteError};
 
 use super::{Obstacle, PATIENCE_MICROS, Runtime, State, Tier, TierHost, micros, rest, wake};
-use crate::durability::files::is_disk_full;
 use crate::node::Node;
 use crate::node::budget::Spilling;
 use crate::system::clock::{Instant, now, thread_cpu_nanos};
 use crate::system::log::{notice, verbose, warning};
+use crate::system::writeback::is_disk_full;
 
 /// The least that one write should hold, because it is padded to a whole block.
 const BATCH_BYTES_MIN: usize = 64 << 10;

@@ -1,9 +1,9 @@
-//! The connections of the cluster bus, and the bus thread of a process.
+//! The packets of the cluster bus, and the bus thread of a process.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use super::machine::{Save, Stream, host, machine_at, random_id};
+use super::network::{Connection, End, Packet};
 use super::world::World;
 use crate::membership::{Action, Event, Lasting, LinkId, LogLevel};
 use crate::replication::Position;
@@ -12,55 +12,6 @@ use crate::replication::Position;
 const RETRY_MS: i64 = 1000;
 /// The bus answers pings during a save that takes longer.
 const USUAL_SAVE_MS: i64 = 300;
-
-enum Packet {
-    Bytes(Arc<[u8]>),
-    End,
-}
-
-/// One end of a connection.
-struct End {
-    machine: usize,
-    /// `None` once its process has closed it or has ended.
-    link: Option<LinkId>,
-    /// The packets for this end, each with the moment of its arrival.
-    arriving: VecDeque<(i64, Packet)>,
-}
-
-/// The first end has opened the connection.
-struct Connection {
-    ends: [End; 2],
-    /// When the next attempt to connect arrives; `None` once one has succeeded.
-    attempt: Option<i64>,
-}
-
-#[derive(Default)]
-pub struct Network(Vec<Connection>);
-
-impl Network {
-    fn find(&mut self, machine: usize, link: LinkId) -> Option<(&mut Connection, usize)> {
-        let side = usize::from(matches!(link, LinkId::Inbound(_)));
-        let is_it = |it: &&mut Connection| {
-            (it.ends[side].machine, it.ends[side].link) == (machine, Some(link))
-        };
-        Some((self.0.iter_mut().find(is_it)?, side))
-    }
-
-    pub fn end_process(&mut self, machine: usize, has_power: bool, now: i64) {
-        for connection in &mut self.0 {
-            for side in
-                (0..2).filter(|side| connection.ends[*side].machine == machine).collect::<Vec<_>>()
-            {
-                let was_open = connection.ends[side].link.take().is_some();
-                let arriving = &mut connection.ends[1 - side].arriving;
-                match has_power {
-                    true => arriving.extend(was_open.then_some((now, Packet::End))),
-                    false => arriving.clear(),
-                }
-            }
-        }
-    }
-}
 
 impl World {
     /// Whether packets pass from one machine to another, on a connection that `caller` has opened.

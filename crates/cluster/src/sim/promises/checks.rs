@@ -1,5 +1,6 @@
 //! The promises, judged by what has really happened and not by what the nodes believe.
 
+use super::audit::Shard;
 use super::machine::{Write, slot_of};
 use super::world::World;
 use crate::node_id::NodeId;
@@ -12,66 +13,6 @@ const HEALING_TIMEOUTS: i64 = 8;
 const SAVES_MAX: i64 = 20;
 /// A replica has been in sync for long enough that its files and the keepers' lists say so.
 const SETTLED_MS: i64 = 2500;
-
-/// What the checks remember about a shard.
-#[derive(Clone, Debug, Default)]
-pub struct Shard {
-    /// The last acknowledged write, its node, and that node's term.
-    pub last: Write,
-    primary: usize,
-    term: u64,
-    /// Every later write must rest on this one.
-    pub safe: Write,
-}
-
-/// What the checks remember about a machine.
-#[derive(Clone, Debug, Default)]
-pub struct Member {
-    /// Since when it has been without a fault.
-    healthy_since: Option<i64>,
-    in_sync_since: Option<i64>,
-    /// It was in sync at its shard's last write, and has kept its files.
-    pub may_lead: bool,
-    /// It has started from an older folder in this round.
-    pub has_old_files: bool,
-    disk_fault_at: Option<i64>,
-    /// When its lease was last seen to be valid, or its state to say that it has none.
-    honest_at: i64,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct Audit {
-    pub shards: Vec<Shard>,
-    pub members: Vec<Member>,
-    /// When a fault last began or ended.
-    pub changed_at: i64,
-    /// The faults of this round must lose no write.
-    pub is_lossless: bool,
-    /// An operator has accepted a loss.
-    pub has_consent: bool,
-    /// Promise 1 does not apply, because a rescue is under way.
-    pub may_split: bool,
-    /// A node has started from files that lack one of its votes.
-    pub has_forgotten_vote: bool,
-    pub has_lost_folder: bool,
-    /// The longest time of a sync in this round.
-    pub fsync_ms_max: i64,
-    failure: Option<String>,
-}
-
-impl Audit {
-    pub fn new(shards: usize) -> Audit {
-        Audit { shards: vec![Shard::default(); shards], ..Audit::default() }
-    }
-
-    pub fn add_machine(&mut self) {
-        self.members.push(Member::default());
-    }
-
-    pub fn fail(&mut self, why: String) {
-        self.failure.get_or_insert(why);
-    }
-}
 
 impl World {
     /// The node that acknowledges a shard's writes now.
@@ -107,6 +48,8 @@ impl World {
         if parent != before.last && !self.audit.has_consent && !self.audit.may_split {
             self.check_loss(machine, parent, &before)?;
         }
+        // A successor that is killed before a replica has reached it is a second fault.
+        self.audit.is_lossless &= machine == before.primary;
         let safe = if parent == before.last || self.contains(parent, before.safe) {
             before.safe
         } else {
@@ -140,7 +83,8 @@ impl World {
         }
         let began = self.now - 2 * self.setup.timeout - 8 * self.audit.fsync_ms_max;
         let is_better = |other: &usize| {
-            let is_present = self.audit.members[*other].healthy_since.is_some_and(|at| at < began);
+            let is_present = self.audit.members[*other].healthy_since.is_some_and(|at| at < began)
+                && self.can_call(winner, *other);
             self.machines[*other].process.as_ref().is_some_and(|theirs| {
                 is_present
                     && theirs.last.depth > copy.depth
@@ -315,7 +259,7 @@ impl World {
         self.run_until("the cluster heals", 2 * self.healing_ms(), World::check_whole)?;
         self.run(200)?;
         let last: Vec<Write> = self.audit.shards.iter().map(|shard| shard.last).collect();
-        self.run(SETTLED_MS + 2 * self.setup.fsync_ms)?;
+        self.run(SETTLED_MS + 2 * self.audit.fsync_ms_max.max(self.setup.fsync_ms))?;
         self.run_until("the cluster stays whole", self.healing_ms(), World::check_whole)?;
         for (shard, last) in last.into_iter().enumerate() {
             if self.contains(self.audit.shards[shard].last, last) {

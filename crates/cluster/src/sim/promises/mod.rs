@@ -6,10 +6,12 @@
 //!
 //! Steps of the time of day do not reach the core, so the tests of the program cover them. No-loss mode has `sim::no_loss`.
 
+mod audit;
 mod bus;
 mod checks;
 mod faults;
 mod machine;
+mod network;
 mod rounds;
 mod streams;
 mod tests;

@@ -106,6 +106,8 @@ impl World {
         let (replica, ms) = (pick(&mut self.rng, &replicas), self.span(&[1, 10, 25, 120, 500]));
         let fault = |at, kind, machine, ms| Fault { at, kind, machine: Some(machine), ms };
         let fsync_ms = pick(&mut self.rng, &[self.setup.fsync_ms, 300, 1200, 2500, 4000]);
+        // A save that takes longer counts as failed.
+        let fsync_ms = fsync_ms.min(self.machines[0].timers().hanging_save() - 500);
         let slow = |it| fault(0, Kind::SlowDisk(fsync_ms), it, 40 * fsync_ms);
         let slow: Vec<Fault> = self.members().map(slow).collect();
         let during_decision = self.rng.below(3 * fsync_ms.unsigned_abs() + 150).cast_signed();

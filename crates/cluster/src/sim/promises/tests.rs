@@ -1,3 +1,5 @@
+//! The random runs, and the broken variants that they must catch.
+
 use super::rounds::run;
 use crate::roster::flaws::{CURRENT, Flaw};
 use crate::sim::scenarios::for_each_seed;

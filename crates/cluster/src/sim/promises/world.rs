@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use larder_base::Rng;
 
-use super::bus::Network;
-use super::checks::Audit;
+use super::audit::Audit;
 use super::machine::{Machine, Process, Write, host, random_id, slot_of, slots_of};
+use super::network::Network;
 use crate::bus::ClusterSecret;
 use crate::membership::{Command, Core, DataReport, Event, Seed, Settings, Start};
 use crate::node_id::NodeId;

@@ -199,7 +199,8 @@ impl<'s> Call<'s, '_> {
             Some(_) => self.begin_beside(copying)?,
             None => self.empty(false)?,
         }
-        let kept = SnapshotFile::create(server).and_then(|file| file.append(&part));
+        let kept =
+            SnapshotFile::create(&server.node().config()).and_then(|file| file.append(&part));
         let mut incoming =
             Incoming { call: self, wire, part, at: 0, kept, ended: false, failed: None };
         let source = BufReader::new(&mut incoming);
@@ -256,7 +257,7 @@ impl<'s> Call<'s, '_> {
         // Nothing may fail between the end of the old data and `take_over`.
         source.rewind().map_err(no_file)?;
         self.keep_lost_writes(copying);
-        self.snapshot_file = SnapshotFile::take(server, path);
+        self.snapshot_file = SnapshotFile::take(&server.node().config(), path);
         server.durability().load_progress.begin(len);
         self.empty(copying.changes)?;
         let loaded = match copying.changes {
