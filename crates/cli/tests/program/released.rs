@@ -256,3 +256,37 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
     }
     assert!(count >= 5, "a cluster was not looked at");
 }
+
+fn stored_by_0_5(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/f36c3bcf").join(name)
+}
+
+/// The node was killed while its last slot was only in nodes.conf.newest.
+#[test]
+fn the_newest_cluster_configuration_of_an_earlier_release_counts() {
+    let folder = Folder::new("released-newest");
+    copy(&stored_by_0_5("killed"), &folder.0);
+    let node = larder().dir(&folder).cluster_enabled().start();
+    assert!(node.ask("CLUSTER NODES").contains(" 0-100 200-201\n"));
+}
+
+/// The profile's keys and passwords were made for this test. Its node certificates expire, so the test renews them.
+#[test]
+fn a_profile_of_an_earlier_release_is_renewed_and_keeps_its_secrets() {
+    let folder = Folder::new("released-profile");
+    copy(&stored_by_0_5("profile"), &folder.0);
+    let read = |name: &str| fs::read_to_string(folder.path(name)).unwrap();
+    let secrets = || {
+        ["passwords/default", "nodes/127.0.0.2/secrets.conf", "nodes/127.0.0.2/ca.crt"].map(read)
+    };
+    let (before, conf) = (secrets(), folder.path("nodes/127.0.0.2/larder.conf"));
+    for args in [
+        ["init", folder.0.to_str().unwrap(), "--renew"],
+        ["check", conf.to_str().unwrap(), "--elsewhere"],
+    ] {
+        let output = Command::new(PROGRAM).args(args).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    assert_eq!(secrets(), before);
+    assert!(read("nodes/127.0.0.2/larder.conf").contains("cluster-seeds 127.0.0.2"));
+}
