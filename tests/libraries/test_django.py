@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import pickle
+import time
 import unittest
 from collections.abc import Callable
 from contextlib import suppress
@@ -26,7 +27,7 @@ from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
 from larder_cache.django import LarderCache, cache_page
-from stage import cluster, names, reserve_port, server, until
+from stage import HERE, cluster, names, reserve_port, server, until
 from test_manual import file_of
 
 numbers = itertools.count()
@@ -72,6 +73,17 @@ def page(change: Callable[[Any, Any], object] = lambda *_: None, timeout: float 
         return view(request).content
 
     return get
+
+
+def restore(file: str) -> None:
+    """Stores the entries of a file as if they had just been written. architecture/formats.md describes the times in their headers."""
+    for key, value in (line.split() for line in (HERE / file).read_text().splitlines() if not line.startswith("#")):
+        entry = bytearray.fromhex(value)
+        age = int(time.time() * 1000) - int.from_bytes(entry[28:36], "big")
+        for start, end in [(28, 36), (36, 44), (50, 56)]:
+            if moment := int.from_bytes(entry[start:end], "big"):
+                entry[start:end] = (moment + age).to_bytes(end - start, "big")
+        server().client.set(key, bytes(entry))
 
 
 class Pages(unittest.TestCase):
@@ -253,6 +265,21 @@ class Pages(unittest.TestCase):
 
 
 class Moving(unittest.TestCase):
+    def test_the_pages_and_fragments_of_release_0_5_are_served_until_invalidated(self) -> None:
+        @cache_page(600, key_prefix="released", tags=["released"])
+        def view(request: Any) -> HttpResponse:
+            return HttpResponse("new", headers={"Vary": "Accept"})
+
+        def get(accept: str) -> str:
+            return view(RequestFactory().get("/", headers={"accept": accept})).content.decode()
+
+        fragment = engines["django"].from_string('{% load larder_cache %}{% cache 600 released 7 tags="released" %}new{% endcache %}')
+        restore("cached-pages-0.5.txt")
+        assert [get("text/html"), get("text/plain"), fragment.render()] == ["0.5 text/html", "0.5 text/plain", "0.5 fragment"]
+        assert get("text/csv") == "new"
+        cache.invalidate_tags("released")
+        assert [get("text/html"), get("text/plain"), fragment.render()] == ["new"] * 3
+
     def test_each_step_of_the_switch_runs_beside_the_next(self) -> None:
         formats = {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor", "SERIALIZER": "django_redis.serializers.json.JSONSerializer"}
         for kind, options in [(RedisCache, {}), (DjangoRedis, {"CLIENT_CLASS": "django_redis.client.DefaultClient"}), (DjangoRedis, formats)]:
