@@ -480,6 +480,15 @@ impl Core {
         let Some(node) = self.members.get(key).filter(|node| !self.is_appointed(node)) else {
             return;
         };
+        // A node's two links keep no common order, so a message from before its promotion can follow its claim.
+        let is_overtaken = header.config_epoch < node.config_epoch
+            && node.slots.intersects(&header.slots)
+            && known
+                .and_then(|key| self.members.get(key))
+                .is_some_and(|it| it.primary() == Some(key));
+        if is_overtaken {
+            return;
+        }
         let role = match (primary, node.role) {
             (None, _) => NodeRole::Primary,
             // Its primary is not known here yet: keep what is known.
