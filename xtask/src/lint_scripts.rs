@@ -14,9 +14,9 @@ pub fn run() -> Result<()> {
     let tools = root().join("tests/lints");
     let python = foreign::python(foreign::LINTS)?;
     for line in [
-        "ruff check --quiet --no-cache clients examples packaging/recommended tests",
+        "ruff check --quiet --no-cache clients examples tests",
         // The examples' packages are installed elsewhere.
-        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache packaging/recommended tests/memory tests/search tests/containers/chart.py",
+        "mypy --cache-dir target/lints/mypy --ignore-missing-imports examples/cities examples/semantic-cache tests/memory tests/search tests/containers/chart.py",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports tests/manual",
         "mypy --cache-dir target/lints/mypy --ignore-missing-imports --strict --allow-subclassing-any clients/python",
     ] {

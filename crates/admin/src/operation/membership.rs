@@ -386,6 +386,10 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
     steps::await_quiet(session, &addresses);
     for old in nodes {
         let (node, state) = session.pool.inspect_alone(&old.address)?;
+        // An empty node with seeds may have reset itself.
+        if node.id != old.id && node.slots.is_empty() && state.view.len() == 1 {
+            continue;
+        }
         if node.id != old.id || !node.slots.is_empty() {
             return Err(Failure::passing(format!(
                 "Node {} has changed its ID or gained slots.",

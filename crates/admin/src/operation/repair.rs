@@ -206,13 +206,18 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
     {
         node.health = Health::Up;
     }
+    let has_no_shard = draft.layout.owners().next().is_none() && !lost.is_empty();
     let mut plan = steps::plan_of(session.layout(), &draft);
     let loss = |id: &NodeId| {
         format!("The keys of the shard of {} are lost for good.", session.layout().name(*id))
     };
     plan.warnings.extend(lost.iter().map(loss));
     let outcome = session.execute(&plan)?;
-    if !session.options.dry_run {
+    if has_no_shard {
+        session.operator.note(
+            "No shard is left. Run `larder cluster apply` to form new ones from the empty nodes.",
+        );
+    } else if !session.options.dry_run {
         session.wait_until(|survey| {
             conditions::serving(survey).or_else(|| conditions::agreed(survey, &[]))
         })?;

@@ -179,10 +179,13 @@ fn node_config(state: &State, Machine { host, zone, is_witness }: &Machine) -> S
     };
     let seeds: Vec<&str> = state.machines.iter().map(|it| it.host.as_str()).collect();
     let seeds = seeds.join(" ");
+    let name = host.replace(':', "-");
     let witness = if *is_witness { "cluster-witness yes\n" } else { "" };
     format!(
         "{text}{TLS}\navailability-zone {zone}\n{announced}\n{witness}\
-         # A node that has lost its files finds the cluster here.\ncluster-seeds {seeds}\n"
+         # A node that has lost its files finds the cluster here.\ncluster-seeds {seeds}\n\
+         # It then replaces only the member with this name. Other machines are replaced by `larder cluster apply`.\n\
+         cluster-announce-human-nodename {name}\n"
     )
 }
 

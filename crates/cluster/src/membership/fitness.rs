@@ -7,7 +7,6 @@ use super::core::Core;
 use super::node::Node;
 use crate::bus::status;
 use crate::replication::{Era, SyncState, Version};
-use crate::roster::flaws::{self, Flaw};
 
 /// How fit a replica is to lead, apart from the age of its copy. A greater value is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +40,7 @@ impl Core {
     }
 
     pub(super) fn has_incomplete_aof(&self) -> bool {
-        self.data.lacks_aof_base && !flaws::has(Flaw::IncompleteAofCounts)
+        self.data.lacks_aof_base
     }
 
     /// Judges this node by its state, and any other by what it has announced. Releases before 0.5 report only their link.
@@ -82,7 +81,7 @@ impl Core {
     /// The version of a node's copy, where versions decide.
     pub(super) fn version_of(&self, node: &Node) -> Option<Version> {
         match node.key == self.members.me.key {
-            _ if !self.has_keepers() || flaws::has(Flaw::OffsetsAloneDecide) => None,
+            _ if !self.has_keepers() => None,
             true => self.own_version(),
             false => node.failover?.version,
         }

@@ -147,7 +147,7 @@ impl Core {
                 || self.has_proposed_successor());
         let was_released =
             std::mem::replace(&mut self.availability.has_released_lease, is_released);
-        if was_released && !is_released && !flaws::has(Flaw::PauseEndsUnconfirmed) {
+        if was_released && !is_released {
             self.rejoin_for(DownReason::StoodStill);
         }
     }

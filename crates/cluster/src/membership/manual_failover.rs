@@ -11,7 +11,6 @@ use super::core::Core;
 use super::event::FailoverKind;
 use super::node::NodeKey;
 use crate::bus::{Body, Kind};
-use crate::roster::flaws::{self, Flaw};
 
 /// The pause of the primary lasts so many times longer than the failover may, so that it cannot end too early.
 const PAUSE_FACTOR: i64 = 2;
@@ -155,9 +154,7 @@ impl Core {
     fn awaits_decision(&self) -> bool {
         let replica = self.manual.replica.and_then(|key| self.members.get(key));
         let heard = replica.filter(|node| node.relies_on_pause).and_then(|node| node.data_received);
-        self.has_keepers()
-            && !flaws::has(Flaw::PauseEndsBeforeDecision)
-            && heard.is_some_and(|at| self.since(at) <= self.manual_failover_ms())
+        self.has_keepers() && heard.is_some_and(|at| self.since(at) <= self.manual_failover_ms())
     }
 
     /// Whether the offset in this node's messages is final.

@@ -8,6 +8,7 @@ use crate::bus::{
     Address, Body, Decoded, Extensions, Gossip, Header, Kind, Message, flags, status,
 };
 use crate::node_id::NodeId;
+use crate::roster::flaws::{self, Flaw};
 
 /// Most nodes that greeted this one and have not answered yet. Anybody who reaches the bus port can greet.
 const UNCONFIRMED_MAX: usize = 1000;
@@ -61,7 +62,9 @@ impl Core {
                 link.stranger = Some(header.sender);
             }
             // It may be a replaced primary that has returned.
-            if self.has_shared_roster(header) && !self.is_removed(header.sender) {
+            // Its roster may be from before a rescue. The receiver checks whether the new one is of its own cluster.
+            let has_roster = header.roster.is_active && !flaws::has(Flaw::ReplacedNodeIsNotTold);
+            if (has_roster || self.has_shared_roster(header)) && !self.is_removed(header.sender) {
                 self.update_roster_of(link, header);
             }
         }

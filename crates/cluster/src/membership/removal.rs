@@ -107,10 +107,13 @@ impl Core {
         }
     }
 
-    /// An empty node that is removed resets itself, so that an operator can add it again at once.
+    /// An empty node that has come through its seeds, and learns that it is removed, resets itself. An operator can then add it again at
+    /// once. A running command resets the nodes that it removes, and must find them unchanged.
     fn leave_if_empty(&mut self) {
         let me = &self.members.me;
         if self.is_removed_here()
+            && self.upkeep.seeds.joined.is_some()
+            && !self.data.operator_present
             && me.is_primary()
             && me.slots.is_empty()
             && self.data.slots_with_keys.is_empty()

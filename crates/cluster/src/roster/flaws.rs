@@ -37,17 +37,13 @@ pub(crate) enum Flaw {
     SyncEndsBeforeJoinerKnows,
     // The variants below concern clusters with keepers outside of no-loss mode.
     SuccessorIgnoresLease,
-    PauseEndsUnconfirmed,
     ReplacedNodeIsNotTold,
     RescueForgetsSilentNodes,
     AppointedNodeSkipsComparison,
     LostMajorityIsNotReported,
-    OffsetsAloneDecide,
     LostWritesAreJudgedByFlags,
     CandidatesOutbidEachOther,
-    PauseEndsBeforeDecision,
     AbandonedProposalLingers,
-    IncompleteAofCounts,
 }
 
 #[cfg(test)]

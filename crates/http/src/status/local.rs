@@ -52,7 +52,11 @@ pub fn layout_with_own_state(host: &dyn Host, viewer: &dyn Viewer, info: &Info) 
     let is_unreached =
         |node: &&mut Node| node.health == Health::Suspected && node.address.is_known();
     let mut unreached = Vec::new();
-    for node in layout.nodes.iter_mut().filter(is_unreached).filter(|_| voters.held > voters.of / 2)
+    for node in layout
+        .nodes
+        .iter_mut()
+        .filter(is_unreached)
+        .filter(|_| voters.of > 1 && voters.held > voters.of / 2)
     {
         node.health = Health::Up;
         unreached.push(node.id);

@@ -10,9 +10,13 @@ use super::received::Received;
 use crate::blocking::Waiter;
 use crate::system::clock::Instant;
 use crate::system::watchdog::Watchdog;
+use std::time::Duration;
 
 /// Bytes that the AOF may lag behind before commands are held back.
 pub const LAG_BYTES_MAX: u64 = 64 << 20;
+
+/// A replica with a slower disk goes on, and reports its AOF as incomplete meanwhile.
+const ADOPTION_MAX: Duration = Duration::from_secs(2);
 
 /// What others want of the thread.
 #[derive(Default)]
@@ -125,6 +129,15 @@ impl Aof {
     /// The journal has just started again from this snapshot. Only in the exclusive section.
     pub fn offer(&self, received: Received) {
         *self.received.lock() = Some(received);
+    }
+
+    /// Waits a moment for the thread to adopt that snapshot, so that the replica acknowledges nothing that a kill would undo.
+    pub fn await_adoption(&self) {
+        let until = Instant::now() + ADOPTION_MAX;
+        let is_pending = |status: Status| status.awaits_base() && status.rewriting.is_none();
+        while is_pending(self.status()) && Instant::now() < until {
+            std::thread::sleep(Duration::from_millis(1));
+        }
     }
 
     /// Changes what INFO shows.

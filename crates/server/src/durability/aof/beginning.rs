@@ -6,6 +6,7 @@ use larder_persist::aof::set::{LogSet, TEMPORARY};
 
 use super::{AGAIN, Writer, promise_to_gate};
 use crate::client::depends::Depends;
+use crate::config::FieldTtlFormat;
 use crate::durability::aof_files::{Started, notes, open, reason_of, select};
 use crate::durability::aof_log::Log;
 use crate::durability::cut::{Cut, cut};
@@ -76,11 +77,15 @@ impl Writer {
             return Some(set);
         }
         rewrite::collect(server.node(), &mut set);
-        let (has_changes, history) = (received.changes_since.is_some(), received.history);
+        // A rewrite gives the files the format that other servers expect in this folder.
+        let has_own_format = server.durability().saves.predecessor.is_valkey()
+            || server.node().config().rdb_field_ttl_format != FieldTtlFormat::Auto;
+        let needs_rewrite = received.changes_since.is_some() || has_own_format;
+        let history = received.history;
         let started = received.into_started(set, old_bytes);
         aof.note(|status| {
             (status.base_size, status.again) = (started.before, false);
-            status.scheduled |= has_changes;
+            status.scheduled |= needs_rewrite;
         });
         self.log.insert(Log::new(started, &*server)).told = Some(history);
         self.owed = false;

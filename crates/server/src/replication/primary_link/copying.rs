@@ -301,6 +301,7 @@ impl<'s> Call<'s, '_> {
     ) -> Result<(), End> {
         let server = self.server;
         let at_once = !server.node().config().replica_lazy_flush;
+        let has_file = self.snapshot_file.is_some();
         let result = server.node().exclusively(|_| {
             let result = match (&loaded, failed) {
                 (_, Some(end)) => Err(end),
@@ -334,6 +335,10 @@ impl<'s> Call<'s, '_> {
         server.node().wake_all();
         self.snapshot_file = None;
         result?;
+        if has_file {
+            server.engine().journal.ring();
+            server.durability().aof.await_adoption();
+        }
         let keys = loaded.as_ref().map_or(0, |loaded| loaded.keys);
         let what = if copying.changes { "changed keys" } else { "full copy" };
         notice(&format!("MASTER <-> REPLICA sync: Finished with success ({what}: {keys} keys)"));
