@@ -1,6 +1,6 @@
 //! Puts a write into the AOF before its reply leaves, with `appendfsync everysec` and `no`, so that a kill of the process loses nothing.
 //!
-//! The AOF's thread lends its [`Log`] to the workers while it sleeps. A worker then writes the journal itself, once in each turn, which
+//! The AOF's thread lends its `Log` to the workers while it sleeps. A worker then writes the journal itself, once in each turn, which
 //! is much cheaper than waking the thread and waiting for it. While the thread needs the log, replies wait at the commit gate. A worker
 //! never waits for the thread, because that may need the exclusive section.
 
