@@ -96,7 +96,7 @@ class Load:
         self.cancellation = self.cancel_in(began + settings.max_load_time - now() if is_refresh else 0)
 
     def keep(self) -> None:
-        """Once the loader has ended, its value is stored or its lease is released, whoever still waits."""
+        """Once the loader has ended, its value is stored or its lease is released, even if no caller waits."""
         self.cancel_in = None
         if self.cancellation:
             self.cancellation.cancel()

@@ -52,7 +52,7 @@ class Locks {
     return { lock };
   }
 
-  /** Ends the waiting for an entry that has been stored, whoever has its lock. @param {string} name */
+  /** Ends the waiting for an entry that has been stored, even if another request has its lock. @param {string} name */
   async clear(name) {
     await this.store.request(["DEL", lockKey(name)], lockKey(name));
   }
