@@ -40,9 +40,9 @@ impl Writer {
         rewrite::note_failure(&*self.server);
     }
 
-    /// The journal began anew, as a replica's does after a full copy: the AOF begins anew with it.
+    /// The journal has restarted, as a replica's does after a full sync, so the AOF must restart too.
     pub(super) fn begin_again(&mut self) {
-        notice("The journal began anew: the append-only file does, too");
+        notice("The journal has restarted, so the append-only file restarts too");
         self.cancel();
         promise_to_gate(&*self.server, true, false);
         let Some(mut log) = self.log.take() else { return };
