@@ -422,7 +422,7 @@ fn timed_a_log_that_begins_anew_far_on_holds_nobody_back() {
     // The new log's first base is not there for ten minutes.
     assert_eq!(server.ask("CONFIG SET rdb-key-save-delay 600000000"), "OK");
     let _link = led(&server, &folder, 5_000_000_000);
-    until("it begins anew", || in_log(&folder, "The journal began anew"));
+    until("its AOF restarts", || in_log(&folder, "The journal has restarted"));
     look();
     // Nor where it cannot begin.
     // The server may be putting a file there at this moment.
