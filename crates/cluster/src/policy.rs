@@ -65,11 +65,13 @@ pub fn is_waking(states: [ClusterState; 2], is_noticed: bool, stalled_ms: Option
 /// Whether a node is to have the marker that lets it take over after a restart; `None` leaves the marker as it is.
 /// `has_aof` says that keepers are on, and that the AOF is complete and works.
 #[must_use]
-pub fn wants_marker(state: Option<SyncState>, has_aof: bool) -> Option<bool> {
+pub fn wants_marker(state: Option<SyncState>, is_linked: bool, has_aof: bool) -> Option<bool> {
     match state {
         _ if !has_aof => Some(false),
         // Only the keepers know whether the primary goes on without this replica.
         Some(SyncState::Disconnected) => None,
+        // Without a link no write arrives that the files could miss.
+        Some(SyncState::BadDisk) if !is_linked => None,
         None | Some(SyncState::InSync) => Some(true),
         Some(SyncState::Lagging | SyncState::BadDisk | SyncState::IncompleteAof) => Some(false),
     }

@@ -5,6 +5,8 @@
 //! | 0..2 | Flags |
 //! | 2..10 | The era of the sender's copy |
 //! | 10..18 | Its offset |
+//! | 18..26 | The number of its roster, or 0 |
+//! | 26..34 | A digest of that roster |
 //!
 //! Later versions may append fields.
 
@@ -32,6 +34,8 @@ pub struct FailoverNotice {
     pub has_released_lease: bool,
     /// It is a keeper that has been asked to replace the receiver, so its answers give no lease.
     pub withholds_lease: bool,
+    /// The number of its roster, and a digest of the content.
+    pub roster: (u64, u64),
 }
 
 impl FailoverNotice {
@@ -46,13 +50,14 @@ impl FailoverNotice {
         ];
         let flags = bits.iter().filter(|(_, is_set)| *is_set).fold(0, |all, (bit, _)| all | bit);
         let (era, offset) = self.version.map_or((0, 0), |it| (it.era.0, it.offset));
-        [&flags.to_be_bytes()[..], &era.to_be_bytes(), &offset.to_be_bytes()].concat()
+        let words = [era, offset, self.roster.0, self.roster.1].map(u64::to_be_bytes);
+        [&flags.to_be_bytes()[..], words.as_flattened()].concat()
     }
 
     pub(super) fn decode(payload: &[u8]) -> Option<FailoverNotice> {
         let (flags, rest) = payload.split_first_chunk()?;
-        let (era, rest) = rest.split_first_chunk()?;
-        let (era, offset) = (u64::from_be_bytes(*era), u64::from_be_bytes(*rest.first_chunk()?));
+        let [era, offset, number, digest] =
+            rest.as_chunks().0.first_chunk()?.map(u64::from_be_bytes);
         let has = |bit: u16| u16::from_be_bytes(*flags) & bit != 0;
         Some(FailoverNotice {
             version: has(HAS_VERSION).then_some(Version { era: Era(era), offset }),
@@ -61,6 +66,7 @@ impl FailoverNotice {
             lacks_majority: has(LACKS_MAJORITY),
             has_released_lease: has(HAS_RELEASED_LEASE),
             withholds_lease: has(WITHHOLDS_LEASE),
+            roster: (number, digest),
         })
     }
 }
@@ -74,10 +80,10 @@ mod tests {
     proptest! {
         #[test]
         fn a_notice_is_read_back_and_a_short_one_is_refused(
-            payload in proptest::collection::vec(any::<u8>(), 0..32),
+            payload in proptest::collection::vec(any::<u8>(), 0..48),
         ) {
             let notice = FailoverNotice::decode(&payload);
-            prop_assert_eq!(notice.is_some(), payload.len() >= 18);
+            prop_assert_eq!(notice.is_some(), payload.len() >= 34);
             prop_assert_eq!(notice.and_then(|it| FailoverNotice::decode(&it.encode())), notice);
         }
     }

@@ -16,6 +16,7 @@ use super::members::Members;
 use super::node::{Health, Node, NodeKey};
 use crate::bus::{Body, ExtensionSet, Kind, status};
 use crate::node_id::NodeId;
+use crate::roster::flaws::{self, Flaw};
 
 /// A report counts for so many node timeouts.
 const REPORT_TIMEOUTS: i64 = 2;
@@ -173,6 +174,24 @@ impl Core {
         );
         self.log(LogLevel::Notice, line);
         self.set_failed(about);
+    }
+
+    /// A keeper gets answers from a node. If that is a primary which failed some time ago and is not heard here, the cluster has
+    /// taken it back, and the fault lies on the path to this node. A replica must not replace it for that.
+    pub(super) fn doubt_failure(&mut self, key: NodeKey) {
+        let is_outdated = |node: &Node| {
+            matches!(node.health, Health::Failed(at) if self.since(at) > self.timeout())
+                && node.owns_slots()
+                && !self.is_in_contact(node)
+                && self.has_keepers()
+                && !flaws::has(Flaw::FailureOutlastsReturn)
+        };
+        if self.members.get(key).is_some_and(is_outdated)
+            && let Some(node) = self.members.get_mut(key)
+        {
+            (node.health, node.resigned) = (Health::Suspected, false);
+            self.nodes_changed();
+        }
     }
 
     /// Number of reports about a node that still count.

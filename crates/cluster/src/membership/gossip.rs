@@ -40,6 +40,9 @@ impl Core {
             if entry.flags & flags::FAIL != 0 {
                 self.failure_gossiped(sender, key);
             }
+            if !failing && votes && entry.pong_received_secs != 0 {
+                self.doubt_failure(key);
+            }
             if !failing {
                 self.reported_alive(key, entry, precise);
             }

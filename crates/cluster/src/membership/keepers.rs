@@ -27,8 +27,8 @@ impl Core {
     /// At the start, once nodes.conf is restored.
     pub(super) fn start_agent(&mut self, saved: Option<Saved>, seed: u64) {
         let agent = Agent::new(self.my_id(), saved, self.data.loaded, self.facts(), seed);
-        self.keeping.applied = agent.last_roster().cloned();
         self.keeping.agent = agent;
+        self.keeping.note_applied();
         if let Some(roster) = self.keeping.agent.roster().cloned() {
             self.appoint_keepers(&roster);
             self.resume_imports();
@@ -45,8 +45,8 @@ impl Core {
         let failures = self.keeping.orders.failures + u64::from(self.keeping.orders.is_gated);
         self.keeping.agent = idle_agent(self.my_id(), self.now, self.rng.next_u64());
         self.keeping.agent.continue_failures(failures);
-        (self.keeping.applied, self.keeping.chore) = (None, None);
-        self.keeping.rescued_mode = None;
+        self.keeping.note_applied();
+        (self.keeping.chore, self.keeping.rescued_mode) = (None, None);
         self.members.me.keeper = None;
     }
 

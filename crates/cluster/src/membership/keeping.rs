@@ -16,6 +16,8 @@ pub(super) struct Keeping {
     pub agent: Agent,
     /// The roster that roles and slots were last taken from.
     pub applied: Option<Arc<Roster>>,
+    /// Its number and digest.
+    pub fingerprint: (u64, u64),
     /// What the data plane was last told.
     pub orders: Orders,
     pub frozen: SlotSet,
@@ -42,12 +44,20 @@ impl Keeping {
         Keeping {
             agent,
             applied: None,
+            fingerprint: (0, 0),
             orders,
             frozen,
             pending: Vec::new(),
             chore: None,
             rescued_mode: None,
         }
+    }
+
+    /// Notes the agent's newest roster as applied, and returns the one before.
+    pub fn note_applied(&mut self) -> Option<Arc<Roster>> {
+        let roster = self.agent.last_roster().cloned();
+        self.fingerprint = roster.as_ref().map_or((0, 0), |it| (it.number, it.digest()));
+        std::mem::replace(&mut self.applied, roster)
     }
 }
 

@@ -104,7 +104,16 @@ impl Core {
             || node.stamp.number > 0 && node.stamp.founding != own.founding;
         self.has_keepers()
             && (is_of_other_roster && !flaws::has(Flaw::ReplacedNodeIsNotTold)
-                || withholds_lease(node))
+                || withholds_lease(node)
+                || self.has_rival_roster(node))
+    }
+
+    /// Whether a node has another roster with this one's number. Two can be chosen if a keeper starts from older files.
+    pub(super) fn has_rival_roster(&self, node: &Node) -> bool {
+        let (number, digest) = self.keeping.fingerprint;
+        node.stamp == self.keeping.agent.stamp()
+            && node.failover.is_some_and(|it| it.roster.0 == number && it.roster.1 != digest)
+            && !flaws::has(Flaw::EqualNumbersMeanEqualRosters)
     }
 
     /// The keepers, if this node is a primary whose lease they give.

@@ -110,12 +110,15 @@ impl Core {
             |node: &&Node| is_vacated(node) && node.no_address && name_of(node).is_none();
         let mut displaced = self.members.others().filter(is_unnamed).filter(|_| self.has_seeds());
         let replaced = displaced.find_map(|old| {
-            let is_there = |new: &&Node| has_address_of(new, old);
-            let new = self.members.all().filter(|node| node.is_ok()).find(is_there)?;
-            let is_member = (new.owns_slots() || self.fitness(new).is_connected)
-                && (new.about.shard_id == old.about.shard_id || !old.former_host.is_empty());
-            (is_member || self.members.me.owns_slots() && self.shard_primary(old).is_none())
-                .then(|| (old.key, old.title(), new.title()))
+            let is_member = |new: &Node| {
+                (new.owns_slots() || self.fitness(new).is_connected)
+                    && (new.about.shard_id == old.about.shard_id || !old.former_host.is_empty())
+            };
+            let has_no_shard = self.members.me.owns_slots() && self.shard_primary(old).is_none();
+            let mut there =
+                self.members.all().filter(|new| new.is_ok() && has_address_of(new, old));
+            let new = there.find(|new| has_no_shard || is_member(new))?;
+            Some((old.key, old.title(), new.title()))
         });
         drop(displaced);
         if let Some((key, old, new)) = replaced {

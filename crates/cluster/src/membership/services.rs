@@ -113,13 +113,14 @@ impl Core {
             lacks_majority: self.lacks_majority() && !flaws::has(Flaw::LostMajorityIsNotReported),
             has_released_lease: self.availability.has_released_lease,
             withholds_lease: false,
+            roster: self.keeping.fingerprint,
         }
     }
 
     /// Tells all nodes at once if a flag has changed. Only keepers act on them. Part of every event.
     pub(super) fn review_failover_notice(&mut self) {
         if self.has_keepers() {
-            let flags = FailoverNotice { version: None, ..self.failover_notice() };
+            let flags = FailoverNotice { version: None, roster: (0, 0), ..self.failover_notice() };
             if self.members.me.failover.replace(flags).is_some_and(|before| before != flags) {
                 self.broadcast_pong();
             }

@@ -451,6 +451,7 @@ impl Agent {
                 next.entries.retain(|entry| entry.primary != *node);
                 return Some(next);
             }
+            Request::Renew => return Some(roster.next()),
             Request::Enter if self.facts.primary == self.me && self.entry().is_none() => {
                 roster.next()
             }

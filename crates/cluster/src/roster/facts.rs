@@ -53,6 +53,8 @@ pub enum Request {
     Enter,
     /// Remove the entry of this primary if it has no slots.
     Remove(NodeId),
+    /// Change nothing but the number, so that this roster replaces another with the same number.
+    Renew,
 }
 
 /// What a founder makes the first roster of.

@@ -44,6 +44,8 @@ pub(crate) enum Flaw {
     LostWritesAreJudgedByFlags,
     CandidatesOutbidEachOther,
     AbandonedProposalLingers,
+    EqualNumbersMeanEqualRosters,
+    FailureOutlastsReturn,
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::saved::checksum;
 use super::words::{Reader, Writer};
 use crate::SlotSet;
 use crate::node_id::NodeId;
@@ -117,6 +118,14 @@ impl Roster {
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         Stamp { founding: self.founding, number: self.number, is_active: self.is_active() }
+    }
+
+    /// Tells two rosters with the same number apart. They exist only after a keeper has forgotten its vote.
+    #[must_use]
+    pub fn digest(&self) -> u64 {
+        let mut out = Writer::default();
+        self.write(&mut out);
+        checksum(&out.0)
     }
 
     /// The entry of the shard whose primary is `node`.

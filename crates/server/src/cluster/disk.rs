@@ -9,6 +9,7 @@ use larder_engine::restrictions::Restriction;
 use super::host::ClusterHost;
 use super::settings::syncs_every_write;
 use crate::durability::aof_log::wake_waiting;
+use crate::replication::primary::LinkState;
 use crate::system::clock::now;
 use larder_cluster::policy::{self, Disk};
 use larder_cluster::timers::Timers;
@@ -56,7 +57,9 @@ pub fn sync_state(server: &dyn ClusterHost) -> Option<SyncState> {
 pub fn review_marker(server: &dyn ClusterHost) {
     let cluster = server.cluster();
     let has_aof = server.durability().durable().is_some() && !server.durability().gate.is_failing();
-    if let Some(wanted) = policy::wants_marker(sync_state(server), has_aof && cluster.has_keepers())
+    let is_linked = server.replication().state().link == LinkState::Connected;
+    if let Some(wanted) =
+        policy::wants_marker(sync_state(server), is_linked, has_aof && cluster.has_keepers())
     {
         cluster.saver.set_marker(wanted);
     }

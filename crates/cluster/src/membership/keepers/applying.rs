@@ -31,11 +31,10 @@ impl Core {
 
     pub(in crate::membership) fn apply_roster(&mut self) {
         let Some(roster) = self.keeping.agent.last_roster().cloned() else { return };
-        let before = self.keeping.applied.replace(Arc::clone(&roster));
-        if before.as_ref().is_some_and(|before| Arc::ptr_eq(before, &roster)) {
+        if self.keeping.applied.as_ref().is_some_and(|before| Arc::ptr_eq(before, &roster)) {
             return;
         }
-        let before = before.filter(|before| before.is_active());
+        let before = self.keeping.note_applied().filter(|before| before.is_active());
         let had = self.members.my_primary().map(|node| node.slots.clone()).unwrap_or_default();
         let was_unconfirmed = self.keeping.orders.is_gated && self.keeping.orders.term == 0;
         self.log_roster(before.as_deref(), &roster);
@@ -43,6 +42,7 @@ impl Core {
         (self.presumed, self.keeping.chore) = (None, None);
         self.appoint_keepers(&roster);
         self.assign_slots(&roster);
+        self.remove_placeholders(&roster);
         self.take_appointed_role();
         let has = self.members.my_primary().map(|node| node.slots.clone()).unwrap_or_default();
         // A roster from after a rescue gives the shards other names, so slots that seem to have moved may only have a new primary.
@@ -99,6 +99,22 @@ impl Core {
             node.no_address = true;
             Some(node.key)
         })
+    }
+
+    /// Removes the nodes that only an earlier roster has named, and whose address never came.
+    fn remove_placeholders(&mut self, roster: &Roster) {
+        let followed = self.members.me.primary();
+        let is_unnamed = |node: &&Node| {
+            node.no_address
+                && node.bus_port == 0
+                && Some(node.key) != followed
+                && !roster.keepers.contains(&node.id)
+                && roster.led_by(node.id).is_none()
+        };
+        let unnamed = self.members.others().filter(is_unnamed).map(|node| node.key);
+        for key in unnamed.collect::<Vec<_>>() {
+            self.remove_node(key);
+        }
     }
 
     /// Makes the keepers the voters on failures.

@@ -1,5 +1,5 @@
 //! Keeps the roster in shape without an operator: replaces keepers that are gone, spreads them over the zones, and removes
-//! entries without slots.
+//! entries without slots. It also ends a tie between two rosters with the same number.
 
 use crate::bus::status;
 use crate::membership::core::Core;
@@ -17,6 +17,9 @@ impl Core {
 
     fn next_chore(&self) -> Option<Request> {
         let (roster, me) = (self.keeping.agent.roster()?, &self.members.me);
+        if self.members.others().any(|node| node.is_ok() && self.has_rival_roster(node)) {
+            return self.has_most_keepers().then_some(Request::Renew);
+        }
         if self.has_empty_entry() && self.imports.is_empty() && self.departed.slots.is_empty() {
             return self.keeping.pending.is_empty().then_some(Request::Remove(me.id));
         }
@@ -30,6 +33,17 @@ impl Core {
             return Some(Request::Remove(orphan.primary));
         }
         self.place_keepers(None).filter(|keepers| *keepers != roster.keepers).map(Request::Keepers)
+    }
+
+    /// Whether no rival roster can have more of the working keepers than this one. Only a primary with a majority can have served, so its
+    /// roster must win. If both sides have as many, both ask, and the keepers choose one.
+    fn has_most_keepers(&self) -> bool {
+        let shares = |node: &Node| {
+            node.key == self.members.me.key
+                || node.failover.is_some_and(|it| it.roster == self.keeping.fingerprint)
+        };
+        let keepers = || self.members.all().filter(|node| node.is_voter() && node.is_ok());
+        2 * keepers().filter(|node| shares(node)).count() >= keepers().count()
     }
 
     /// Whether the roster names this node as a primary without slots.

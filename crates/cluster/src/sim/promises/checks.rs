@@ -183,7 +183,9 @@ impl World {
             |machine: &usize| &self.machines[*machine].process.as_ref().expect("it runs").core;
         let rosters = healthy.iter().filter_map(|it| core(it).roster_status());
         let Some(roster) = rosters.max_by_key(|roster| roster.number) else { return Ok(()) };
+        let saves_in_time = |it: &&usize| self.machines[**it].fsync_ms <= self.setup.timeout;
         let keepers = healthy.iter().filter(|it| roster.keepers.contains(&core(it).my_id()));
+        let keepers = keepers.filter(saves_in_time);
         let probation = self.machines[0].timers().probation() + self.healing_ms();
         let may_lead = |machine: &&usize| {
             let member = &self.audit.members[**machine];

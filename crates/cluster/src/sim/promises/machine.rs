@@ -308,8 +308,7 @@ impl Machine {
 
     /// The threads that write the AOF, nodes.conf and the marker do their work. `is_due` says that the AOF's batch is written now.
     pub fn write_files(&mut self, now: i64, is_due: bool) {
-        let (fault, cannot_save) = (self.disk_fault, self.disk(now).cannot_save(self.timers()));
-        let hangs = self.hangs();
+        let (fault, hangs) = (self.disk_fault, self.hangs());
         let Some(process) = self.process.as_deref_mut().filter(|_| !self.is_frozen) else { return };
         if hangs {
             return;
@@ -322,8 +321,12 @@ impl Machine {
             self.files.aof = Some(process.aof());
         }
         if is_due {
-            let has_aof = has_aof && !cannot_save && process.core.has_keepers();
-            let wanted = policy::wants_marker(process.core.sync_state(), has_aof);
+            // An AOF fails only when there is something to write.
+            let is_complete =
+                now >= process.rewrites_until && self.files.aof == Some(process.aof());
+            let has_aof = is_complete && process.core.has_keepers();
+            let wanted =
+                policy::wants_marker(process.core.sync_state(), process.is_linked(), has_aof);
             self.files.has_marker = wanted.unwrap_or(self.files.has_marker);
             self.synced.has_marker &= self.files.has_marker;
         }

@@ -191,8 +191,13 @@ impl World {
         for machine in self.members().collect::<Vec<_>>() {
             let seeds = &mut self.machines[machine].settings.upkeep.seeds;
             seeds.iter_mut().filter(|it| it.host == host(old)).for_each(|it| it.host = host(new));
-            if self.machines[machine].running().is_some_and(|it| it.table.node(id).is_some()) {
-                self.insist(machine, &Command::Forget(id.to_string()))?;
+            let knows = |world: &World| {
+                world.machines[machine].running().is_some_and(|it| it.table.node(id).is_some())
+            };
+            if knows(self) {
+                // As the tool does, this accepts a node that has forgotten the old one by itself meanwhile.
+                let result = self.insist(machine, &Command::Forget(id.to_string()));
+                result.or_else(|error| if knows(self) { Err(error) } else { Ok(()) })?;
             }
         }
         self.await_healing()?;

@@ -5,7 +5,7 @@ use crate::roster::flaws::{CURRENT, Flaw};
 use crate::sim::scenarios::for_each_seed;
 
 /// Each broken variant, with a seed that catches it. If a change moves that seed, later ones are tried.
-const FLAWS: [(Flaw, u64); 8] = [
+const FLAWS: [(Flaw, u64); 10] = [
     (Flaw::SuccessorIgnoresLease, 94),
     (Flaw::ReplacedNodeIsNotTold, 2),
     (Flaw::RescueForgetsSilentNodes, 3),
@@ -14,6 +14,8 @@ const FLAWS: [(Flaw, u64); 8] = [
     (Flaw::LostWritesAreJudgedByFlags, 3),
     (Flaw::CandidatesOutbidEachOther, 17),
     (Flaw::AbandonedProposalLingers, 359),
+    (Flaw::EqualNumbersMeanEqualRosters, 2004),
+    (Flaw::FailureOutlastsReturn, 4931),
 ];
 
 #[test]

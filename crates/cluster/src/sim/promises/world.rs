@@ -233,6 +233,8 @@ impl World {
         if !has_power {
             (this.has_power, this.files) = (false, this.synced.clone());
         }
+        // Its AOF was failing, so after the restart it cannot tell how much the file lacks.
+        self.audit.members[machine].may_lead &= this.disk_fault.is_none() || this.files.has_marker;
     }
 
     /// Gives the core an event as a thread other than the bus does, together with the state of the data.
