@@ -116,7 +116,7 @@ def read_page(db, city):
     return {
         "id": city, "version": version, "name": name, "country": country, "continent": continent, "capital": capital,
         "share": round(share, 3), "region": region, "zone": zone, "at": [latitude, longitude],
-        "population": population, "rank": rank, "region_mates": region_mates, "near": [list(row) for row in near],
+        "population": population, "rank": rank, "region_mates": list(region_mates), "near": [list(row) for row in near],
         "aliases": aliases,
     }
 
