@@ -12,6 +12,8 @@ noLoss: false
 acceptLoss: false
 # Lets a change evict keys that `noeviction`, a `volatile-` policy or a kept group protects now. Set it for one upgrade only.
 allowEviction: false
+# Lets the cluster grow beyond one shard although recent requests would then get CROSSSLOT. Set it for one upgrade only.
+allowCrossslot: false
 
 auth:
   # false: the default user needs no password. A change restarts the nodes.

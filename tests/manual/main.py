@@ -33,6 +33,7 @@ def play(page: str, larder: Path, redis_server: Path) -> bool:
         (tools / "redis-cli").write_text(f'#!/bin/sh\nexec {cli} -e "$@"\n')
         (tools / "redis-cli").chmod(0o755)
         environment = {"PATH": f"{tools}:{os.environ['PATH']}", "HOME": f"{folder}/home"}
+        environment["NODE_PATH"] = os.environ.get("NODE_PATH", "")
         command = [*UNSHARE, sys.executable, "-B", str(Path(__file__).with_name("play.py")), page, folder]
         return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, check=False).returncode == 0
 

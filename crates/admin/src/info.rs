@@ -109,7 +109,8 @@ impl Info {
     }
 
     /// The databases that have keys, in order, each with its number of keys.
-    pub(crate) fn databases(&self) -> Vec<(u32, u64)> {
+    #[must_use]
+    pub fn databases(&self) -> Vec<(u32, u64)> {
         let databases = self.0.iter().filter_map(|(name, line)| {
             Some((name.strip_prefix("db")?.parse().ok()?, part(line, "keys")?.parse().ok()?))
         });
@@ -235,6 +236,8 @@ impl Info {
         node.is_witness = self.is_witness();
         node.has_never_synced = self.has_never_synced();
         node.work = self.work();
+        node.traffic = self.traffic();
+        node.is_resizing = self.text("cluster_resizing") == "1";
     }
 
     /// Its running loads, syncs, saves and slot moves.

@@ -30,6 +30,7 @@ pub mod restore;
 mod standalone;
 pub mod storage;
 mod survey;
+mod traffic;
 
 pub use definitions::is_secret_option;
 pub use info::Info;

@@ -46,7 +46,7 @@ enum Action {
     Add(Add),
     /// Take nodes out, after moving their slots and roles away
     Remove(Remove),
-    /// Even out the shards by bytes and load, and spread the primaries over the zones
+    /// Move slots so that the cache misses less, and spread the primaries over the zones
     Rebalance(Rebalance),
     /// Make a replica the primary of its shard
     Failover(Failover),
@@ -132,6 +132,9 @@ struct Add {
     /// The password in the files of those nodes; prefer the environment variable LARDER_NODE_PASSWORD
     #[arg(long, value_name = "PASSWORD", allow_hyphen_values = true)]
     node_pass: Option<String>,
+    /// Accept a second shard although it would refuse requests that the nodes have seen
+    #[arg(long)]
+    allow_crossslot: bool,
     #[command(flatten)]
     moves: Moves,
 }
@@ -154,6 +157,9 @@ struct Remove {
 struct Rebalance {
     #[command(flatten)]
     target: Target,
+    /// Accept a second shard although it would refuse requests that the nodes have seen
+    #[arg(long)]
+    allow_crossslot: bool,
     #[command(flatten)]
     moves: Moves,
 }
@@ -226,12 +232,15 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             access.and_then(|access| add.run(pool_for_new_nodes(access, &arguments.login)?))
         }
         Action::Remove(remove) => access.and_then(|access| remove.run(access)),
-        Action::Rebalance(Rebalance { target, moves }) => access.and_then(|access| {
-            target.conduct.run(access, &target.address, |session| {
-                session.options.key_by_key = moves.key_by_key;
-                operation::rebalance(session)
+        Action::Rebalance(Rebalance { target, moves, allow_crossslot }) => {
+            access.and_then(|access| {
+                target.conduct.run(access, &target.address, |session| {
+                    session.options.key_by_key = moves.key_by_key;
+                    session.options.allows_cross_slot = *allow_crossslot;
+                    operation::rebalance(session)
+                })
             })
-        }),
+        }
         Action::Failover(failover) => access.and_then(|access| failover.run(access)),
         Action::Fix(Fix { target, accept_loss }) => access.and_then(|access| {
             target.conduct.run(access, &target.address, |it| operation::fix(it, *accept_loss))
@@ -304,6 +313,7 @@ impl Add {
         let login = NodeLogin { user: self.node_user.clone(), password };
         self.target.conduct.run_with(pool, &self.target.address, |session| {
             session.options.key_by_key = self.moves.key_by_key;
+            session.options.allows_cross_slot = self.allow_crossslot;
             operation::add(session, &self.new, &AddOptions { replicas, replica_of, login })
         })
     }

@@ -28,6 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a single table, which no later refresh corrects. On a busy machine, the first TLS handshake of a process
 /// can take over a second, because it gathers entropy.
 const PLAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A single table waits this long at most for the first pass over the keys.
+const PLAIN_SCAN_MAX: Duration = Duration::from_secs(30);
 /// The width of a table that is written into a file or a pipe.
 const PLAIN_WIDTH: usize = 200;
 
@@ -91,6 +93,8 @@ fn watch(mut fleet: Fleet) -> Result<(), String> {
         // Rates need a second look.
         std::thread::sleep(PERIOD);
         fleet.refresh();
+        let begun = Instant::now();
+        while begun.elapsed() < PLAIN_SCAN_MAX && fleet.scan() {}
         for line in screen::draw(&fleet, PLAIN_WIDTH, usize::MAX, false) {
             crate::cluster::console::say(line.trim_end());
         }

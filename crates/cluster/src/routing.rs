@@ -165,6 +165,8 @@ pub struct RoutingTable {
     pub frozen: SlotSet,
     /// This node was reset, as a removal does, and has not joined a cluster since.
     pub has_left: bool,
+    /// The number of primaries with slots.
+    pub shards: usize,
     pub(crate) owners: SlotTable<u16>,
     pub(crate) myself: u16,
 }
@@ -185,6 +187,7 @@ impl RoutingTable {
             departed: SlotSet::new(),
             frozen: SlotSet::new(),
             has_left: false,
+            shards: 0,
             owners: SlotTable::filled(NOBODY),
             myself: 0,
         }

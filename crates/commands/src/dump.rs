@@ -78,6 +78,8 @@ struct Events {
     frequency: Option<i64>,
     /// The note of a memcached item, which comes as several IDLETIME options.
     note: Option<Note>,
+    /// The key's age and use count, which come as the first of two IDLETIME options.
+    history: Option<bits::History>,
 }
 
 fn dump(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
@@ -155,6 +157,9 @@ fn told(args: Args<'_>) -> Result<Events, CommandError> {
         at += 1;
     }
     told.note = NoteOptions::parse(&idle_times);
+    if let [first, _] = *idle_times {
+        told.history = bits::History::from_number(first);
+    }
     Ok(told)
 }
 
@@ -284,6 +289,9 @@ fn repeat_field_ttl(ctx: &mut Context<'_>, key: &[u8]) -> Result<(), CommandErro
 
 /// Lets the eviction policy know what it knew of the key elsewhere.
 fn mark(ctx: &mut Context<'_>, key: &[u8], told: &Events) {
+    if let Some(history) = told.history {
+        return ctx.keys.set_history(key, history);
+    }
     let now = ctx.keys.now();
     let bits = match (ctx.settings.eviction_bits, told.idle_s, told.frequency) {
         (EvictionBits::LastAccess, Some(idle), _) => {

@@ -11,6 +11,7 @@ pub mod limits;
 pub mod listings;
 pub mod long;
 mod lookups;
+pub mod multi_slot;
 pub mod order;
 pub mod outcome;
 mod ports;

@@ -306,6 +306,9 @@ impl Server {
         /// More kinds than this are an accident or an attack.
         const KINDS_MAX: usize = 128;
         let code = text.split([' ', '\r', '\n']).next().unwrap_or("ERR");
+        if code == "CROSSSLOT" {
+            self.node.key_stats.cross_slot.note_error(crate::system::clock::uptime_ms());
+        }
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(code) {
             *count += 1;

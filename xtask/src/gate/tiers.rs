@@ -254,7 +254,7 @@ pub const CI: Tier = Tier {
         step(
             "manual",
             "the manual's blocks work as printed, and its links resolve",
-            &[REDIS_70, PythonPackages, Need::Haproxy, Need::OwnNetwork],
+            &[REDIS_70, PythonPackages, Node, Need::Haproxy, Need::OwnNetwork],
             &[Check("manual")],
         )
         .covering(&[&["tests/manual/", "*.md", "docs/", "packaging/"]]),

@@ -33,6 +33,8 @@ pub struct Declaration {
     pub accepts_loss: bool,
     /// Accepts the eviction of keys that the present options protect.
     pub allows_eviction: bool,
+    /// Accept a second shard although it would refuse requests that the nodes have seen.
+    pub allows_cross_slot: bool,
     /// Replaces the outdated pods of the StatefulSet.
     pub restarts_pods: bool,
     /// Values that count as declared where a node runs with them, so that a cluster keeps a former default of its files.
@@ -61,6 +63,8 @@ struct File {
     accept_loss: bool,
     #[serde(default)]
     allow_eviction: bool,
+    #[serde(default)]
+    allow_crossslot: bool,
     #[serde(default)]
     keep_options: BTreeMap<String, Value>,
     options: Option<BTreeMap<String, Value>>,
@@ -101,6 +105,7 @@ impl Declaration {
             allows_risk: false,
             accepts_loss: false,
             allows_eviction: false,
+            allows_cross_slot: false,
             restarts_pods: false,
             keep_options: BTreeMap::new(),
             no_loss: None,
@@ -209,6 +214,7 @@ impl File {
             allows_risk: self.allow_risk,
             accepts_loss: self.accept_loss,
             allows_eviction: self.allow_eviction,
+            allows_cross_slot: self.allow_crossslot,
             keep_options: self.keep_options.into_iter().map(option).collect::<Result<_, _>>()?,
             no_loss: self.no_loss,
             options: self.options.map(|all| all.into_iter().map(option).collect()).transpose()?,

@@ -246,6 +246,7 @@ impl Applier {
             // After its first step, a run waits for its own changes to settle.
             is_watching: self.is_watching && !session.has_begun(),
         };
+        session.options.allows_cross_slot = declaration.allows_cross_slot;
         reshape(session, &wish)
     }
 }

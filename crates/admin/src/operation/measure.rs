@@ -1,7 +1,7 @@
 //! Estimates the bytes and the load of each slot. It must never change a node.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use larder_base::Slot;
 use larder_cluster::{NodeId, SlotSet};
@@ -10,6 +10,7 @@ use larder_remote::{Connection, Error};
 
 use super::failure::Failure;
 use super::session::Session;
+use crate::info::Info;
 use crate::replies;
 
 /// The keys per slot whose size is asked for. Where only a few slots have keys, each gets a larger sample.
@@ -18,8 +19,6 @@ const SAMPLE: usize = 8;
 const BATCH: usize = 128;
 /// Load is what the nodes do during this time.
 const LOAD_WINDOW: Duration = Duration::from_secs(2);
-/// Less CPU time than this in the window is noise.
-const LOAD_MICROS_MIN: u64 = 2000;
 
 /// Runs `work` in each database of a node that has keys, and returns to database 0.
 pub(crate) fn in_each_database(
@@ -121,40 +120,57 @@ fn mean_sizes(connection: &mut Connection, slots: &[(Slot, u64)]) -> Result<Vec<
     samples.iter().map(mean).collect()
 }
 
-/// The CPU time of each slot during a short window; empty if the cluster is idle. `None` unless all primaries count it.
-pub(super) fn load(session: &mut Session) -> Result<Option<BTreeMap<Slot, u64>>, Failure> {
+/// The cores that each slot has kept busy during a short window; empty unless all primaries count the CPU time of their slots. Most
+/// of a node's time goes into the network, so all of it is divided among the slots as their commands' time is.
+pub(super) fn load(session: &mut Session) -> Result<BTreeMap<Slot, f64>, Failure> {
     let owners: Vec<NodeId> = session.layout().owners().map(|node| node.id).collect();
-    let Some(before) = cpu_times(session, &owners)? else { return Ok(None) };
+    let read = |session: &mut Session| -> Result<Option<Vec<CpuTimes>>, Failure> {
+        owners.iter().map(|owner| cpu_times(session, *owner)).collect()
+    };
+    let mut load = BTreeMap::new();
+    let Some(before) = read(session)? else { return Ok(load) };
     session.operator.progress("Measuring the load.");
     std::thread::sleep(LOAD_WINDOW);
-    let Some(mut load) = cpu_times(session, &owners)? else { return Ok(None) };
-    for (slot, micros) in &mut load {
-        *micros = micros.saturating_sub(before.get(slot).copied().unwrap_or(0));
+    for (mut after, before) in read(session)?.into_iter().flatten().zip(before) {
+        for (slot, micros) in &mut after.slot_micros {
+            *micros = micros.saturating_sub(before.slot_micros.get(slot).copied().unwrap_or(0));
+        }
+        let cores = (after.seconds - before.seconds).max(0.0)
+            / after.at.duration_since(before.at).as_secs_f64();
+        let all = after.slot_micros.values().sum::<u64>().max(1) as f64;
+        load.extend(
+            after.slot_micros.iter().map(|(slot, micros)| (*slot, cores * *micros as f64 / all)),
+        );
     }
-    if load.values().sum::<u64>() < LOAD_MICROS_MIN {
-        load.clear();
-    }
-    Ok(Some(load))
+    Ok(load)
 }
 
-fn cpu_times(
-    session: &mut Session,
-    owners: &[NodeId],
-) -> Result<Option<BTreeMap<Slot, u64>>, Failure> {
-    let mut times = BTreeMap::new();
-    for owner in owners {
-        let address = session.node(*owner)?.address.clone();
-        // The command refuses this order where CPU time is not counted.
-        let words = ["CLUSTER", "SLOT-STATS", "ORDERBY", "cpu-usec", "LIMIT", "16384"];
-        let reply = match session.pool.call(&address, &words) {
-            Err(error) if error.reply().is_some() => return Ok(None),
-            reply => reply?,
-        };
-        times.extend(replies::items(&reply).iter().filter_map(|entry| {
-            let [slot, fields] = replies::items(entry) else { return None };
-            let slot = Slot::new(u16::try_from(slot.as_integer()?).ok()?)?;
-            Some((slot, number(replies::field(fields, "cpu-usec")?)?))
-        }));
-    }
-    Ok(Some(times))
+/// The CPU time of a node and of its slots so far.
+struct CpuTimes {
+    at: Instant,
+    seconds: f64,
+    slot_micros: BTreeMap<Slot, u64>,
+}
+
+fn cpu_times(session: &mut Session, owner: NodeId) -> Result<Option<CpuTimes>, Failure> {
+    let address = session.node(owner)?.address.clone();
+    // The command refuses this order where CPU time is not counted.
+    let words = ["CLUSTER", "SLOT-STATS", "ORDERBY", "cpu-usec", "LIMIT", "16384"];
+    let reply = match session.pool.call(&address, &words) {
+        Err(error) if error.reply().is_some() => return Ok(None),
+        reply => reply?,
+    };
+    let slot_micros = replies::items(&reply).iter().filter_map(|entry| {
+        let [slot, fields] = replies::items(entry) else { return None };
+        let slot = Slot::new(u16::try_from(slot.as_integer()?).ok()?)?;
+        Some((slot, number(replies::field(fields, "cpu-usec")?)?))
+    });
+    let info = Info::parse(&session.pool.text(&address, &["INFO", "cpu"])?);
+    let seconds =
+        ["used_cpu_sys", "used_cpu_user"].map(|name| info.text(name).parse().unwrap_or(0.0));
+    Ok(Some(CpuTimes {
+        at: Instant::now(),
+        seconds: seconds.iter().sum(),
+        slot_micros: slot_micros.collect(),
+    }))
 }

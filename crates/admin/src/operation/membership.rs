@@ -11,7 +11,7 @@ use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::secret;
-use super::{conditions, keepers, steps};
+use super::{conditions, first_split, keepers, resizing, steps, weighing};
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
 use crate::regions::region_at;
@@ -165,6 +165,7 @@ pub fn add(
         draft.steps.insert(0, Step::Join(new.clone()));
     }
     draft.layout.nodes.iter_mut().filter(|node| new.contains(&node.id)).for_each(assume_up);
+    let joining = joining::prepare(session, &new)?;
     if let Some(name) = &options.replica_of {
         let member = session.find(name)?;
         let primary = session.primary_of(member)?;
@@ -178,16 +179,22 @@ pub fn add(
         }
         plan::add_replicas(&mut draft, &new, primary);
     } else {
-        plan::add(&mut draft, &new, options.replicas);
+        weighing::plan(session, &mut draft, |draft| {
+            plan::add(draft, &new, options.replicas);
+            Ok(())
+        })?;
     }
-    let joining = joining::prepare(session, &new)?;
+    let breaks = first_split::check(session, &draft, &[])?;
     let evictions = steps::check(session, &draft)?;
     let mut plan = steps::plan_of(session.layout(), &draft);
     let met = usize::from(has_to_meet);
     plan.tasks.splice(met..met, joining.after);
     plan.tasks.splice(0..0, joining.before);
-    plan.warnings.extend(joining.warnings.into_iter().chain(evictions));
-    steps::execute_and_settle(session, &plan)
+    plan.warnings.extend(joining.warnings.into_iter().chain(evictions).chain(breaks));
+    match options.replica_of {
+        Some(_) => steps::execute_and_settle(session, &plan),
+        None => resizing::execute(session, &plan, draft.has_moves()),
+    }
 }
 
 /// Refuses nodes that are neither members nor empty.
@@ -317,7 +324,7 @@ pub fn remove(
     }
     session.leaving.clone_from(&ids);
     let mut draft = steps::begin(session)?;
-    plan::remove(&mut draft, &ids, shards)?;
+    weighing::plan(session, &mut draft, |draft| Ok(plan::remove(draft, &ids, shards)?))?;
     if session.layout().has_keepers() {
         let advice = "Add another node first, or switch the keepers off.";
         keepers::require_enough_nodes(draft.layout.nodes.len(), advice)?;
@@ -329,7 +336,7 @@ pub fn remove(
 
     old.compact_sort_by_key(|node| node.id == first_seed);
     plan_resets(session, &mut plan, old);
-    steps::execute_and_settle(session, &plan)
+    resizing::execute(session, &plan, draft.has_moves())
 }
 
 /// Adds the step that resets forgotten nodes, and a warning for each one that does not answer.
@@ -406,6 +413,13 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
         if is_old && let Some(settings) = region_at(&mut session.pool, &old.address)? {
             let left = Settings { epoch: settings.epoch + 1, ..settings.left() };
             session.pool.call(&old.address, &["REGION", "CONFIGURE", &left.to_string()])?;
+        }
+        // Quiet clients would otherwise wait here for good. A node that refuses the login by now has closed them itself.
+        let kills = ["normal", "pubsub"].map(|kind| vec!["CLIENT", "KILL", "TYPE", kind]);
+        for _ in 0..2 {
+            if session.pool.connection(&old.address).and_then(|it| it.pipeline(&kills)).is_ok() {
+                break;
+            }
         }
     }
     Ok(())

@@ -7,6 +7,7 @@
 
 mod conditions;
 mod failure;
+mod first_split;
 mod keepers;
 mod key_moves;
 mod lock;
@@ -18,6 +19,7 @@ pub(crate) mod protection;
 mod readers;
 mod repair;
 mod reshape;
+mod resizing;
 mod restart;
 mod restart_risks;
 mod room;
@@ -26,6 +28,7 @@ mod settings;
 mod shutdown;
 mod slot_moves;
 mod steps;
+mod weighing;
 
 pub use failure::{Failure, Remedy};
 pub use keepers::{keepers, no_loss};

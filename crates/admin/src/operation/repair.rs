@@ -2,6 +2,7 @@
 //! up data unless the operator has said so.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use larder_base::Slot;
 use larder_cluster::layout::{Finding, Health, Layout, Node};
@@ -10,8 +11,8 @@ use larder_cluster::{NodeId, SlotSet};
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session};
 use super::settings::joining;
-use super::{conditions, keepers, measure, steps};
-use crate::plan::{self, Draft, FailoverMode, Step, Weights};
+use super::{conditions, first_split, keepers, measure, resizing, steps, weighing};
+use crate::plan::{self, Basis, Draft, FailoverMode, Step, Weights};
 
 /// Which node a failover promotes. Both forms describe a result, so repeating one changes nothing.
 #[derive(Clone, Debug)]
@@ -22,24 +23,31 @@ pub enum Promotion {
     From(String),
 }
 
-/// Evens out the shards by bytes and load, and cures the risks that failovers and moved replicas can cure.
+/// Moves slots so that the cache misses less, and cures the risks that failovers and moved replicas can cure.
 ///
 /// # Errors
 /// The cluster is down, a node is too full, or a step fails.
 pub fn rebalance(session: &mut Session) -> Result<Outcome, Failure> {
     let mut draft = steps::begin(session)?;
     let load = measure::load(session)?;
-    if load.is_none() {
-        session.operator.note(
-            "Balancing by bytes alone. Load counts too if all primaries have `cluster-slot-stats-enabled yes`.",
-        );
+    draft.weights = Rc::new(Weights { load, ..weighing::weights(session)? });
+    match plan::rebalance(&mut draft) {
+        Basis::Bytes => {}
+        Basis::Misses(before, after) if after > before => session.operator.note(&format!(
+            "The hit ratio is predicted to rise from {:.0} % to {:.0} %, once the shards have refilled.",
+            100.0 * before,
+            100.0 * after
+        )),
+        Basis::Misses(..) => session.operator.note("No move of slots is predicted to raise the hit ratio enough."),
+        Basis::Warming => session.operator.note(
+            "No slot moves, because some primaries have not yet seen enough reads to estimate their misses. Try again in a few minutes.",
+        ),
     }
-    let bytes = measure::bytes(session, &SlotSet::all())?;
-    plan::rebalance(&mut draft, &Weights { bytes, load: load.unwrap_or_default() });
-    let evictions = steps::check(session, &draft)?;
+    let (evictions, breaks) =
+        (steps::check(session, &draft)?, first_split::check(session, &draft, &[])?);
     let mut plan = steps::plan_of(session.layout(), &draft);
-    plan.warnings.extend(evictions);
-    steps::execute_and_settle(session, &plan)
+    plan.warnings.extend(evictions.into_iter().chain(breaks));
+    resizing::execute(session, &plan, false)
 }
 
 /// Promotes a replica.

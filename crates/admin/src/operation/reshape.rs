@@ -11,7 +11,10 @@ use super::failure::{Failure, Remedy};
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::{Change, declared};
-use super::{conditions, keepers, lost_shards, membership, protection, room, steps};
+use super::{
+    conditions, first_split, keepers, lost_shards, membership, protection, resizing, room, steps,
+    weighing,
+};
 use crate::info::Info;
 use crate::plan::{self, Draft, Shape, Step};
 use crate::survey::{NodeState, Survey};
@@ -94,14 +97,15 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
     }
 
     session.leaving = undeclared(session.layout(), &ids);
-    let draft = if is_new {
+    let mut draft = if is_new {
         session.lock()?;
         Draft::new(session.layout().clone())
     } else {
         steps::begin(session)?
     };
-    let plan = plan_all(session, wish, draft, &ids, &new)?;
-    steps::execute_and_settle(session, &plan)
+    draft.is_resizing |= resizing::is_unknown(session.survey());
+    let plan = plan_all(session, wish, &mut draft, &ids, &new)?;
+    resizing::execute(session, &plan, draft.has_moves())
 }
 
 fn inspect(session: &mut Session, nodes: &[Address]) -> Result<Vec<(Node, NodeState)>, Failure> {
@@ -199,7 +203,10 @@ fn modes(layout: &Layout, wish: &Wish<'_>) -> (bool, bool) {
 
 fn has_shape(survey: &Survey, wish: &Wish<'_>, ids: &[NodeId]) -> bool {
     let (layout, mut draft) = (&survey.layout, Draft::new(survey.layout.clone()));
+    let is_marked = draft.is_resizing;
+    draft.is_resizing = resizing::is_unknown(survey);
     plan::reshape(&mut draft, wish.shape, &undeclared(layout, ids)).is_ok()
+        && !is_marked
         && draft.steps.is_empty()
         && layout.moves.is_empty()
         && steps::strangers(survey).is_empty()
@@ -238,7 +245,7 @@ fn await_calm(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failure
 fn plan_all(
     session: &mut Session,
     wish: &Wish<'_>,
-    mut draft: Draft,
+    draft: &mut Draft,
     ids: &[NodeId],
     new: &[NodeId],
 ) -> Result<Plan<'static>, Failure> {
@@ -248,20 +255,22 @@ fn plan_all(
     }
     let leaving = undeclared(&before, ids);
     session.leaving.clone_from(&leaving);
-    plan::reshape(&mut draft, wish.shape, &leaving)?;
+    // New nodes may take their memory limit from the cluster's settings.
+    let joining = joining::prepare(session, new)?;
+    weighing::plan(session, draft, |draft| Ok(plan::reshape(draft, wish.shape, &leaving)?))?;
     draft.layout.nodes.iter_mut().for_each(membership::assume_up);
     let (has_keepers, no_loss) = modes(&before, wish);
     keepers::assume(&mut draft.layout, has_keepers, no_loss);
     let (switches_off, switches_on) = plan_modes(session, wish)?;
-    check_zones(session, wish, &draft)?;
-    let joining = joining::prepare(session, new)?;
+    check_zones(session, wish, draft)?;
     check_protection(session, wish, &draft.layout)?;
-    let settings = declared::plan(session, wish.changes, &draft)?;
+    let settings = declared::plan(session, wish.changes, draft)?;
 
-    let mut plan = steps::plan_of(&before, &draft);
+    let mut plan = steps::plan_of(&before, draft);
     plan.warnings.extend(joining.warnings.into_iter().chain(settings.warnings));
-    plan.warnings.extend(steps::check(session, &draft)?);
-    plan.warnings.extend(check_smaller_replicas(session, &draft)?);
+    plan.warnings.extend(first_split::check(session, draft, wish.changes)?);
+    plan.warnings.extend(steps::check(session, draft)?);
+    plan.warnings.extend(check_smaller_replicas(session, draft)?);
 
     let assigned = draft.steps.iter().take_while(|it| matches!(it, Step::Assign { .. })).count();
     let mut rest = plan.tasks.split_off(assigned);

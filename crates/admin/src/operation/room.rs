@@ -18,7 +18,7 @@ use crate::{kept, replies};
 /// One atomic move brings at most this part of what an evicting target can hold, because arriving keys cannot be evicted.
 const BATCH_SHARE: u64 = 4;
 
-fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
+pub(super) fn room_of(session: &mut Session, id: NodeId) -> Result<Option<Room>, Failure> {
     let Some(mut info) = session.survey().info(id).cloned() else { return Ok(None) };
     let inherited = |name: &str| session.inherited.get(&id)?.get(name);
     if let Some(limit) = inherited("maxmemory").and_then(|text| limit_in_bytes(text, &info)) {

@@ -46,6 +46,8 @@ pub struct Options {
     pub timeout: Duration,
     /// Move slots key by key even where whole slots could move.
     pub key_by_key: bool,
+    /// Add a second shard even if it would refuse requests that the nodes have seen.
+    pub allows_cross_slot: bool,
     /// Store changed users and options in the cluster's settings, or else in the nodes' configuration and ACL files.
     pub saves_files: bool,
 }
@@ -90,6 +92,8 @@ pub struct Session {
     pub(super) leaving: Vec<NodeId>,
     /// The options that new nodes will take over from the cluster's settings. Plans are checked against these.
     pub(super) inherited: BTreeMap<NodeId, BTreeMap<String, String>>,
+    /// The nodes are to be marked as resizing before the next slot changes its owner.
+    pub(super) must_mark_resize: bool,
     survey: Survey,
     seed: Address,
     /// Nodes that appear in the survey before they are members.
@@ -131,6 +135,7 @@ impl Session {
             options,
             leaving: Vec::new(),
             inherited: BTreeMap::new(),
+            must_mark_resize: false,
             seed: seed.clone(),
             guests: Vec::new(),
             name: lock::new_name(),

@@ -17,10 +17,6 @@ use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
 
-/// A forwarding port accepts keys of any slots in one request only while there is one shard.
-const FIRST_SPLIT: &str = "With more than one shard, transactions, scripts and atomic commands such as RENAME get CROSSSLOT if \
-                           their keys are in several slots, also on the forwarding port. Give such keys a common hash tag first.";
-
 /// Time for what an interrupted run has set in motion, such as a failover, to come to its end.
 pub(super) const SETTLE: Duration = Duration::from_secs(10);
 /// A manual failover that has not succeeded by then has timed out.
@@ -95,19 +91,15 @@ pub(super) fn plan_open_slots(survey: &Survey, draft: &mut Draft) {
 pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let findings = draft.layout.findings().into_iter();
     let risks = findings.filter(|finding| match finding {
-        Finding::Disagreement(_) => false,
+        Finding::Disagreement(_) | Finding::CrossSlot(_) => false,
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
         Finding::RefusesWrites(_, code) => code == "MISCONF" || code == "DISKHANG",
         _ => finding.verdict() != Verdict::Healthy,
     });
-    let is_first_split = before.owners().count() == 1
-        && draft.layout.owners().count() > 1
-        && draft.steps.iter().any(|step| matches!(step, Step::Move { .. }));
     Plan {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
         warnings: risks
             .map(|risk| format!("Afterwards: {}", risk.sentence(&draft.layout)))
-            .chain(is_first_split.then(|| FIRST_SPLIT.to_owned()))
             .collect(),
     }
 }
@@ -186,6 +178,11 @@ fn check_replication_login(
 }
 
 fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {
+    if matches!(step, Step::Assign { .. } | Step::Move { .. })
+        && std::mem::take(&mut session.must_mark_resize)
+    {
+        super::resizing::mark(session, true)?;
+    }
     match step {
         Step::Assign { node, slots } => assign(session, *node, slots),
         Step::Join(_) => join(session),

@@ -1,7 +1,11 @@
 //! The steps that change a cluster's layout, and a plan under construction. It must never do I/O.
 
+use std::rc::Rc;
+
 use larder_cluster::layout::{Health, Layout, Role, ranges_text};
 use larder_cluster::{NodeId, SlotSet};
+
+use super::weights::Weights;
 
 /// One change of the layout. Taking a step twice does no harm.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,13 +77,24 @@ pub struct Draft {
     pub layout: Layout,
     /// The steps in their order.
     pub steps: Vec<Step>,
+    /// What is known about the slots and the nodes.
+    pub weights: Rc<Weights>,
+    /// A change of the set of shards may have been interrupted, so unequal shares need not be intended.
+    pub is_resizing: bool,
 }
 
 impl Draft {
     /// A plan without steps.
     #[must_use]
     pub fn new(layout: Layout) -> Draft {
-        Draft { layout, steps: Vec::new() }
+        let is_resizing = layout.nodes.iter().any(|node| node.is_resizing);
+        Draft { layout, steps: Vec::new(), weights: Rc::default(), is_resizing }
+    }
+
+    /// Whether a step moves slots.
+    #[must_use]
+    pub fn has_moves(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Move { .. }))
     }
 
     /// Appends a step.

@@ -1,5 +1,6 @@
 //! The planner behind `create`, `add`, `remove` and `apply`. Each of them states a [`Goal`], and this module finds the steps and
-//! their order. Slots are shared out by number here; `balance` weighs them. It must never do I/O.
+//! their order. Slots are shared out by number here, and `balance` replaces that where their weights speak against it.
+//! It must never do I/O.
 
 use std::cmp::Reverse;
 
@@ -7,6 +8,7 @@ use larder_base::Slot;
 use larder_cluster::layout::Node;
 use larder_cluster::{NodeId, SlotSet};
 
+use super::balance;
 use super::draft::{Draft, FailoverMode, Step};
 use super::placement::{Sizes, best_heir, place_replicas};
 
@@ -21,14 +23,16 @@ pub(super) struct Goal<'a> {
     pub spares: &'a [NodeId],
     /// Nodes that the cluster forgets.
     pub leaving: &'a [NodeId],
-    /// With [`Sizes::Equal`], the old shards get a fair share of the slots too.
+    /// How alike the numbers of replicas have to be.
     pub sizes: Sizes,
+    /// The old shards get a fair share of the slots too.
+    pub fills_all: bool,
 }
 
 /// Adds the steps to the goal. Their order keeps the data copied: a closing shard keeps its replicas until it is empty, a new
 /// shard gets its replicas before its slots, and nodes leave last.
 pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
-    let Goal { opening, closing, spares, leaving, sizes } = *goal;
+    let Goal { opening, closing, spares, leaving, sizes, fills_all } = *goal;
     for primary in draft.owners() {
         if leaving.contains(&primary)
             && !closing.contains(&primary)
@@ -37,7 +41,12 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
             draft.push(Step::FailOver(heir, FailoverMode::Coordinated));
         }
     }
-    drain(draft, closing);
+    if !closing.is_empty() {
+        let (mut by_number, mut staying) = (draft.clone(), draft.owners());
+        staying.retain(|id| !closing.contains(id));
+        drain(&mut by_number, closing);
+        balance::resize(draft, by_number, (&staying, closing), leaving);
+    }
 
     let mut shards = draft.owners();
     shards.extend(opening.iter().filter(|id| draft.slots(**id).is_empty()));
@@ -49,7 +58,11 @@ pub(super) fn reach(draft: &mut Draft, goal: &Goal<'_>) {
     let freed = draft.layout.nodes.iter().filter(is_freed).map(|node| node.id);
     let spares: Vec<NodeId> = spares.iter().copied().chain(freed).collect();
     place_replicas(draft, &shards, &spares, leaving, sizes);
-    fill(draft, &shards, if sizes == Sizes::Equal { &shards } else { opening });
+    if fills_all || !opening.is_empty() {
+        let mut by_number = draft.clone();
+        fill(&mut by_number, &shards, if fills_all { &shards } else { opening });
+        balance::resize(draft, by_number, (&shards, &[]), leaving);
+    }
     if !leaving.is_empty() {
         draft.push(Step::Forget(leaving.to_vec()));
     }

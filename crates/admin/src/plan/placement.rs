@@ -195,10 +195,12 @@ pub fn best_heir(layout: &Layout, primary: NodeId, ignored: &[NodeId]) -> Option
         .map(|node| node.id)
 }
 
-/// Adds the failovers that take the majority of primaries away from a zone or machine, if there are any.
+/// Adds the failovers that take the majority of primaries away from a zone or machine, or with keepers relieve a crowded zone.
 pub fn spread_primaries(draft: &mut Draft) {
-    let risks =
-        |layout: &Layout| layout.losses().iter().filter(|loss| loss.majority.is_some()).count();
+    let risks = |layout: &Layout| {
+        let surplus: usize = layout.crowds().iter().map(|crowd| crowd.held - crowd.share).sum();
+        surplus + layout.losses().iter().filter(|loss| loss.majority.is_some()).count()
+    };
     let (mut layout, mut pending) = (draft.layout.clone(), Vec::new());
     while risks(&layout) > 0
         && let Some(replicas) = less_crowded(&layout)

@@ -45,6 +45,7 @@ impl Shape {
 pub fn reshape(draft: &mut Draft, shape: Shape, leaving: &[NodeId]) -> Result<(), Refusal> {
     shape.require_nodes(draft.layout.nodes.iter().filter(|node| stays(node, leaving)).count())?;
     let slots = draft.layout.unassigned();
+    let is_unfinished = draft.is_resizing || !slots.is_empty();
     if !slots.is_empty()
         && let Err(refusal) = assign_shares(draft, shape.shards, shape.replicas)
     {
@@ -79,10 +80,10 @@ pub fn reshape(draft: &mut Draft, shape: Shape, leaving: &[NodeId]) -> Result<()
 
     let spares: Vec<NodeId> =
         outside(&draft.layout, &shards, leaving).iter().map(|node| node.id).collect();
-    reach(
-        draft,
-        &Goal { opening: &opening, closing, spares: &spares, leaving, sizes: Sizes::Equal },
-    );
+    // Unequal shares of unchanged shards are the work of `rebalance`, or of the operator.
+    let fills_all = is_unfinished || owners.len() != shape.shards;
+    let sizes = Sizes::Equal;
+    reach(draft, &Goal { opening: &opening, closing, spares: &spares, leaving, sizes, fills_all });
     Ok(())
 }
 

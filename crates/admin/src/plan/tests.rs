@@ -1,5 +1,7 @@
 //! Properties of the plans: they reach their goal, keep the data safe on the way, and continue after any step.
 
+mod bytes;
+mod misses;
 mod shapes;
 
 use larder_base::Slot;
@@ -151,30 +153,6 @@ proptest! {
         let mut layout = created(&zones, 1);
         failed.into_iter().for_each(|number| layout.fail_over(id(number)));
         prop_assert_eq!(planned(&layout, spread_primaries).layout.verdict(), Verdict::Healthy);
-    }
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
-
-    #[test]
-    fn shards_end_within_one_slot_or_the_tolerance_of_each_other(
-        bytes in prop::collection::btree_map(0..6000_u16, 1..50_000_000_u64, 0..60),
-        load in prop::collection::btree_map(0..16384_u16, 1..1000_u64, 0..20),
-        cut: usize,
-    ) {
-        let by_slot = |table: std::collections::BTreeMap<u16, u64>| {
-            table.into_iter().map(|(slot, value)| (Slot::new(slot).unwrap(), value)).collect()
-        };
-        let weights = Weights { bytes: by_slot(bytes), load: by_slot(load) };
-        let layout = interrupted(&created(&[0, 1, 2, 0], 0), cut, |draft| rebalance(draft, &weights));
-        let weigh = weights.combined();
-        let totals: Vec<u64> =
-            layout.owners().map(|node| weigh(&node.slots).iter().map(|(_, weight)| weight).sum()).collect();
-        let heaviest = weigh(&SlotSet::all()).into_iter().map(|(_, weight)| weight).max().unwrap();
-        let gap = totals.iter().max().unwrap() - totals.iter().min().unwrap();
-        prop_assert_eq!(totals.len(), 4);
-        prop_assert!(gap <= heaviest + totals.iter().sum::<u64>() / 4 / 24, "{:?}", totals);
     }
 }
 

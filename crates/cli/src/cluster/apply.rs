@@ -58,6 +58,9 @@ pub struct Arguments {
     /// Accept the eviction of keys that the cluster's present options protect
     #[arg(long)]
     allow_eviction: bool,
+    /// Accept a second shard although it would refuse requests that the nodes have seen
+    #[arg(long)]
+    allow_crossslot: bool,
     /// Replace the outdated pods of the file's statefulSet, one at a time
     #[arg(long, requires_all = ["watch", "file"])]
     restart_pods: bool,
@@ -118,6 +121,7 @@ impl Arguments {
         declaration.allows_risk |= self.allow_risk;
         declaration.accepts_loss |= self.accept_loss;
         declaration.allows_eviction |= self.allow_eviction;
+        declaration.allows_cross_slot |= self.allow_crossslot;
         declaration.restarts_pods = self.restart_pods;
         Ok(declaration)
     }

@@ -90,8 +90,13 @@ impl Conduct {
     /// The options of a command, and the terminal as its operator.
     pub fn operator(&self) -> (Options, Box<dyn Operator>) {
         let timeout = self.timeout();
-        let options =
-            Options { dry_run: self.dry_run, timeout, key_by_key: false, saves_files: true };
+        let options = Options {
+            dry_run: self.dry_run,
+            timeout,
+            key_by_key: false,
+            allows_cross_slot: false,
+            saves_files: true,
+        };
         (options, operator(self.yes))
     }
 

@@ -40,6 +40,7 @@ pub fn run(arguments: &Arguments, access: Result<Access, String>) -> ExitCode {
         })?;
         pool.compare(&mut survey, &|_| true);
         pool.name_unevictable(&mut survey);
+        pool.name_hot_slots(&mut survey);
         Ok(survey)
     });
     let survey = match survey {

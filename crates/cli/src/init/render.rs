@@ -79,6 +79,10 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
         format!("{scheme}://default:{encoded}@{balancer}\n"),
         PRIVATE,
     )?;
+    // Cluster clients bypass the balancer, and the nodes' own port always has TLS.
+    let seeds = state.data_machines().map(|it| Address::new(&it.host, state.port));
+    let urls: String = seeds.map(|seed| format!("rediss://default:{encoded}@{seed}\n")).collect();
+    changes.generate("application/cluster-urls", urls, PRIVATE)?;
     changes.generate("monitoring/password", format!("{}\n", password("monitor")?), PRIVATE)?;
     let own_host = state
         .data_machines()

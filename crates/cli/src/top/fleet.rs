@@ -10,6 +10,8 @@ use super::sample::{Activity, Sample, latencies};
 
 /// Latency and hit ratio are those of this time.
 const WINDOW: Duration = Duration::from_secs(10);
+/// The time of each refresh that may go into the scans of all primaries together.
+const SCAN_TIME: Duration = Duration::from_millis(500);
 
 /// One server.
 #[derive(Default)]
@@ -86,6 +88,7 @@ impl Fleet {
         self.survey = self.pool.survey(&self.seed).ok();
         // Digests are cheap enough for every refresh, and need no further rights.
         self.survey.iter_mut().for_each(|survey| self.pool.compare(survey, &|_| false));
+        self.survey.iter_mut().for_each(|survey| self.pool.name_hot_slots(survey));
         let mut silent = BTreeMap::new();
         if let Some(survey) = &self.survey {
             let mut before = std::mem::take(&mut self.nodes);
@@ -108,6 +111,26 @@ impl Fleet {
         }
         self.pool.retain(|address| self.nodes.contains_key(address) || *address == self.seed);
         self.sample(silent);
+        self.scan();
+    }
+
+    /// Looks at further keys of each primary. Returns whether some of them have not had a whole pass yet.
+    pub fn scan(&mut self) -> bool {
+        let is_scanned =
+            |node: &Node| node.is_primary() && node.last().is_some_and(|it| it.info.is_ready());
+        let count = self.nodes.values().filter(|node| is_scanned(node)).count();
+        let time = SCAN_TIME / u32::try_from(count.max(1)).unwrap_or(u32::MAX);
+        let mut goes_on = false;
+        for (address, node) in self.nodes.iter_mut().filter(|(_, node)| is_scanned(node)) {
+            let Some(sample) = node.samples.back() else { continue };
+            let link = self.pool.connection(address);
+            match link.and_then(|link| node.keys.advance(link, &sample.info, Instant::now() + time))
+            {
+                Ok(is_first_pass) => goes_on |= is_first_pass,
+                Err(error) => node.fail(error.cause.to_string()),
+            }
+        }
+        goes_on
     }
 
     /// `silent` has the servers that were just found not to answer, with the reasons.
@@ -119,17 +142,10 @@ impl Fleet {
             self.nodes.entry(address).or_default().fail(reason);
         }
         for (address, answer) in asked.into_iter().zip(answers) {
-            let node = self.nodes.entry(address.clone()).or_default();
-            let sampled = answer.and_then(|(at, info, histograms)| {
-                if info.text("role") == "master" && info.is_ready() {
-                    let counts_accesses = info.text("maxmemory_policy").ends_with("lfu");
-                    node.keys.step(self.pool.connection(&address)?, counts_accesses)?;
-                }
-                node.record(at, info, &histograms);
-                Ok(())
-            });
-            if let Err(error) = sampled {
-                node.fail(error.cause.to_string());
+            let node = self.nodes.entry(address).or_default();
+            match answer {
+                Ok((at, info, histograms)) => node.record(at, info, &histograms),
+                Err(error) => node.fail(error.cause.to_string()),
             }
         }
     }
@@ -137,6 +153,13 @@ impl Fleet {
 
 fn ask(connection: &mut Connection) -> Result<(Instant, Info, Value), Error> {
     let info = Info::parse(&connection.text(&["INFO"])?);
+    // Without an HTTP port, a node samples its requests for hot slots only after this command. An error does no harm.
+    if info.number("cluster_resizing").is_some()
+        && info.number("http_port").is_none()
+        && !info.is_replica()
+    {
+        connection.pipeline(&[vec!["KEYSTATS"]])?;
+    }
     // A user without the right to this command sees no latencies.
     let histograms = connection.pipeline(&[vec!["LATENCY", "HISTOGRAM"]])?.pop();
     Ok((Instant::now(), info, histograms.unwrap_or(Value::Null)))

@@ -1,11 +1,15 @@
-//! Big and hot keys of one server, found by looking at some keys each time: a whole pass over the keyspace takes as long as it
-//! takes, and costs the server little at any moment.
+//! Big and hot keys of one server, found by looking at some keys each time. The first pass over the databases is quick, and later ones
+//! cost the server little.
 
-use larder_admin::{Connection, Error, Value};
+use std::time::Instant;
+
+use larder_admin::{Connection, Error, Info, Value};
 use larder_base::sort::CompactSort;
 
-/// Keys looked at each time, about: what SCAN is asked for.
-const STEP: &str = "100";
+/// What SCAN is asked for. A short pipeline does not hold up the server's clients.
+const STEP: u64 = 250;
+/// The most keys that are looked at each time, in the first pass and in later ones.
+const QUOTAS: [u64; 2] = [40_000, 1000];
 /// Keys remembered of each kind.
 const KEPT: usize = 10;
 
@@ -23,6 +27,7 @@ struct Pass {
 /// See the head of this file.
 #[derive(Debug, Default)]
 pub struct KeySampler {
+    db: u32,
     cursor: Vec<u8>,
     now: Pass,
     /// The last whole pass: what is shown until the present one has been there again.
@@ -30,17 +35,51 @@ pub struct KeySampler {
 }
 
 impl KeySampler {
-    /// Looks at the next keys. Accesses are counted only where eviction goes by them.
+    /// Looks at the next keys, until its quota is used up, a pass is complete, or `end` has come. Returns whether the first pass is
+    /// still going on.
     ///
     /// # Errors
     /// The connection fails.
-    pub fn step(&mut self, link: &mut Connection, counts_accesses: bool) -> Result<(), Error> {
+    pub fn advance(
+        &mut self,
+        link: &mut Connection,
+        info: &Info,
+        end: Instant,
+    ) -> Result<bool, Error> {
+        // Accesses are counted only where eviction goes by them.
+        let counts_accesses = info.text("maxmemory_policy").ends_with("lfu");
+        let [first, later] = QUOTAS;
+        for _ in 0..if self.before.is_none() { first } else { later } / STEP {
+            let select = |db: u32| [vec!["SELECT".to_owned(), db.to_string()]];
+            let is_allowed =
+                self.db == 0 || link.pipeline(&select(self.db))?.iter().all(|it| !it.is_error());
+            let has_more = is_allowed && self.step(link, counts_accesses)?;
+            if self.db != 0 {
+                link.pipeline(&select(0))?;
+            }
+            if !has_more {
+                let next = info.databases().into_iter().map(|(db, _)| db).find(|db| *db > self.db);
+                (self.db, self.cursor) = (next.unwrap_or(0), Vec::new());
+                if next.is_none() {
+                    self.before = Some(std::mem::take(&mut self.now));
+                    break;
+                }
+            }
+            if Instant::now() >= end {
+                break;
+            }
+        }
+        Ok(self.before.is_none())
+    }
+
+    /// Returns whether the selected database has further keys.
+    fn step(&mut self, link: &mut Connection, counts_accesses: bool) -> Result<bool, Error> {
         let cursor = if self.cursor.is_empty() { b"0".to_vec() } else { self.cursor.clone() };
-        let scan = vec![b"SCAN".to_vec(), cursor, b"COUNT".to_vec(), STEP.into()];
+        let scan = vec![b"SCAN".to_vec(), cursor, b"COUNT".to_vec(), STEP.to_string().into()];
         let reply = link.pipeline(&[scan])?.pop();
         let Some([cursor, keys]) = reply.as_ref().and_then(Value::as_array) else {
             // This user may not scan: then there is nothing to show.
-            return Ok(());
+            return Ok(false);
         };
         let keys: Vec<&[u8]> =
             keys.as_array().unwrap_or_default().iter().filter_map(Value::as_bytes).collect();
@@ -51,14 +90,11 @@ impl KeySampler {
         }
         let replies = if commands.is_empty() { Vec::new() } else { link.pipeline(&commands)? };
         let (sizes, accesses) = replies.split_at(keys.len().min(replies.len()));
-        keep_largest(&mut self.now.big, &keys, sizes);
-        keep_largest(&mut self.now.hot, &keys, accesses);
+        keep_largest(&mut self.now.big, self.db, &keys, sizes);
+        keep_largest(&mut self.now.hot, self.db, &keys, accesses);
         self.now.seen += keys.len() as u64;
         self.cursor = cursor.as_bytes().unwrap_or_default().to_vec();
-        if self.cursor == b"0" {
-            self.before = Some(std::mem::take(&mut self.now));
-        }
-        Ok(())
+        Ok(self.cursor != b"0")
     }
 
     /// The largest keys, largest first.
@@ -88,16 +124,21 @@ impl KeySampler {
     }
 }
 
-fn keep_largest(list: &mut Vec<Ranked>, keys: &[&[u8]], values: &[Value]) {
+fn keep_largest(list: &mut Vec<Ranked>, db: u32, keys: &[&[u8]], values: &[Value]) {
+    let least = list.get(KEPT - 1).map_or(0, |(value, _)| *value);
+    let place = if db == 0 { String::new() } else { format!(" (database {db})") };
     for (key, value) in keys.iter().zip(values) {
         // A key that is gone meanwhile has no value. SCAN may name a key twice.
         let Some(value) = value.as_integer().and_then(|value| u64::try_from(value).ok()) else {
             continue;
         };
-        list.retain(|(_, known)| known != key);
-        list.push((value, key.to_vec()));
+        if value > least || list.len() < KEPT {
+            let name = [key, place.as_bytes()].concat();
+            list.retain(|(_, known)| *known != name);
+            list.push((value, name));
+            rank(list);
+        }
     }
-    rank(list);
 }
 
 /// Sorts, largest first, and drops what is beyond the number kept.

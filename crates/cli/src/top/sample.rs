@@ -15,13 +15,16 @@ const NOT_CLIENTS: &[&str] = &[
     "cluster|info",
     "cluster|nodes",
     "cluster|shards",
+    "cluster|getkeysinslot",
     "info",
+    "keystats",
     "latency|histogram",
     "memory|usage",
     "object|freq",
     "psync",
     "replconf",
     "scan",
+    "select",
 ];
 
 /// What a primary repeats to its replicas, which count it as their own. Were it shown there, a write to a primary with two

@@ -183,6 +183,10 @@ fn an_edited_password_file_means_what_it_means_to_the_other_commands() {
     expect(&folder, "init p", true, "");
     let url = fs::read_to_string(folder.path("p/application/url")).unwrap();
     assert!(url.contains(":myownword@"), "{url}");
+    let urls = fs::read_to_string(folder.path("p/application/cluster-urls")).unwrap();
+    let is_seed =
+        |url: &&str| url.starts_with("rediss://default:myownword@") && url.ends_with(":7000");
+    assert_eq!(urls.lines().filter(is_seed).count(), 3, "{urls}");
     edit("myownword \n");
     expect(&folder, "init p", false, "passwords/default has spaces");
 }

@@ -85,6 +85,7 @@ mod search;
 mod securing;
 mod settings_guards;
 mod settings_recovery;
+mod shards;
 mod shared_settings;
 mod sick_nodes;
 mod slot_failures;

@@ -2,8 +2,8 @@
 //! shown.
 
 use super::{
-    Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, StorageFault, Work,
-    ranges_text,
+    Crowd, Difference, Domain, Health, HotSlot, Layout, Loss, Node, OpenMove, Share, StorageFault,
+    Work, load, ranges_text,
 };
 use crate::replication::SyncState;
 use crate::{NodeId, SlotSet};
@@ -66,6 +66,16 @@ pub enum Finding {
     NeverSynced(NodeId),
     /// This replica is not in sync with its primary.
     Syncing(NodeId),
+    /// This zone has more than its share of the primaries.
+    Crowded(Crowd),
+    /// This primary evicts, and hits the first percentage of its reads. The other shards hit the second.
+    Pressure(NodeId, u64, u64),
+    /// One slot gets a large part of this primary's requests.
+    HotSlot(NodeId, HotSlot),
+    /// These nodes keep answering `CROSSSLOT`.
+    CrossSlot(Vec<NodeId>),
+    /// A change of the number of shards is running, or was interrupted.
+    Resizing,
     /// This primary has no slots.
     Idle(NodeId),
     /// This node is busy with long work.
@@ -117,6 +127,7 @@ impl Layout {
         }
         findings.extend(self.differences.iter().cloned().map(Finding::Differs));
         findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
+        findings.extend(self.load_findings());
         findings.extend(self.long_work());
         findings.extend(self.exposures());
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
@@ -247,6 +258,10 @@ impl Finding {
             }
             Finding::OpenMove(OpenMove { is_atomic: true, .. })
             | Finding::Syncing(_)
+            | Finding::Crowded(_)
+            | Finding::Pressure(..)
+            | Finding::HotSlot(..)
+            | Finding::Resizing
             | Finding::DivergedAof(..)
             | Finding::Working(..)
             | Finding::OpenBus(_)
@@ -254,6 +269,7 @@ impl Finding {
             | Finding::Idle(_) => Verdict::Healthy,
             Finding::Loss(_)
             | Finding::OneCopy(_)
+            | Finding::CrossSlot(_)
             | Finding::NodeDown(_)
             | Finding::NodeUnknown(_)
             | Finding::Full(_)
@@ -302,6 +318,11 @@ impl Finding {
             Finding::Differs(difference) => difference.topic.kind(),
             Finding::NeverSynced(_) => "replica_never_synced",
             Finding::Syncing(_) => "replica_syncing",
+            Finding::Crowded(_) => "crowded_zone",
+            Finding::Pressure(..) => "shard_under_pressure",
+            Finding::HotSlot(..) => "hot_slot",
+            Finding::CrossSlot(_) => "crossslot_errors",
+            Finding::Resizing => "resizing",
             Finding::Idle(_) => "idle_primary",
             Finding::Working(..) => "long_work",
             Finding::OpenBus(_) => "open_bus",
@@ -391,6 +412,11 @@ impl Finding {
             Finding::Syncing(id) => {
                 format!("Replica {} is not in sync with its primary.", name(id))
             }
+            Finding::Crowded(crowd) => crowd.sentence(layout),
+            Finding::Pressure(id, own, others) => load::pressure(&name(id), *own, *others),
+            Finding::HotSlot(id, hot) => hot.sentence(&name(id)),
+            Finding::CrossSlot(ids) => load::cross_slot(&layout.names(ids)),
+            Finding::Resizing => load::RESIZING.to_owned(),
             Finding::Idle(id) => format!("Primary {} has no slots.", name(id)),
             Finding::Working(id, work) => format!("Node {} is {work}.", name(id)),
             Finding::OpenBus(ids) => format!(

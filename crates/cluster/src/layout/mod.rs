@@ -4,6 +4,7 @@
 
 mod differences;
 mod findings;
+mod load;
 mod losses;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use std::net::IpAddr;
 pub use differences::{Definitions, Difference, Topic, differences};
 pub use findings::{Finding, Verdict};
 pub use larder_base::address::{Address, BadAddress};
+pub use load::{Crowd, HotSlot, Reads, Traffic};
 pub use losses::{Domain, Loss, Share};
 pub use work::{Work, WorkKind};
 
@@ -95,6 +97,10 @@ pub struct Node {
     pub unencrypted: Option<String>,
     /// Its running loads, syncs, saves and slot moves.
     pub work: Vec<Work>,
+    /// Its recent requests.
+    pub traffic: Traffic,
+    /// A tool has begun to change the number of shards, and has not finished.
+    pub is_resizing: bool,
 }
 
 /// Keys that fill a node, and that its policy cannot evict.
@@ -277,6 +283,8 @@ impl Node {
             is_member: true,
             has_never_synced: false,
             work: Vec::new(),
+            traffic: Traffic::default(),
+            is_resizing: false,
             has_open_bus: false,
             unencrypted: None,
         }

@@ -111,3 +111,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_shard_under_pressure_and_a_hot_key_are_notices_and_crossslot_errors_a_risk() {
+    let mut layout = three_zones();
+    for (node, hit_percent) in layout.nodes.iter_mut().zip([28, 84, 84]) {
+        node.traffic.reads = Some(Reads { per_second: 500, hit_percent });
+    }
+    assert_eq!(layout.findings(), [], "misses in a shard with room are not for lack of memory");
+    layout.nodes.iter_mut().for_each(|node| node.traffic.evicts = true);
+    let hot = HotSlot { slot: 9000, per_second: 900, percent: 60, cause: None };
+    layout.nodes[1].traffic.hot_slot = Some(hot.clone());
+    assert_eq!(layout.findings(), [Finding::Pressure(id(0), 28, 84), Finding::HotSlot(id(1), hot)]);
+    assert_eq!(layout.verdict(), Verdict::Healthy);
+    layout.nodes[4].traffic.refuses_cross_slot = true;
+    assert_eq!(layout.findings()[0], Finding::CrossSlot(vec![id(4)]));
+    assert_eq!(layout.verdict(), Verdict::AtRisk);
+}

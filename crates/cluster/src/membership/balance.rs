@@ -15,7 +15,7 @@ use super::event::FailoverKind;
 use super::node::{Health, Node};
 use super::upkeep_state::{Balance, BalanceStage};
 use crate::bus::Kind;
-use crate::layout::{self, Address, Finding, Layout, Role};
+use crate::layout::{self, Address, Layout, Role};
 
 /// A step that has to wait is tried again after this time, and after this time for each node of the cluster.
 const RETRY_MS: i64 = 1000;
@@ -156,7 +156,7 @@ impl Core {
     }
 
     fn reason_for(&self, cure: &Cure) -> String {
-        Finding::Loss(cure.loss.clone()).sentence(&self.layout())
+        cure.reason.sentence(&self.layout())
     }
 
     fn take_step(&mut self, cure: Cure) -> BalanceStage {

@@ -1,4 +1,4 @@
-//! Chooses the next step against a loss that a cluster would not survive. The choice depends on the [`Layout`] alone, so all
+//! Chooses the next step against a loss that a cluster would not survive, or against a crowded zone. The choice depends on the [`Layout`] alone, so all
 //! nodes make the same one.
 //!
 //! Balancing always settles. A failover is planned only as part of a sequence that cures a zone or machine without endangering
@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use larder_base::sort::CompactSort;
 
-use crate::layout::{Domain, Layout, Loss, Node};
+use crate::layout::{Domain, Finding, Layout, Node};
 use crate::node_id::NodeId;
 
-/// A step, and the loss that it works against.
+/// A step, and the finding that it works against.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cure {
     /// The replica that acts.
     pub replica: NodeId,
     /// The primary that it moves to. With `None` it replaces its own primary.
     pub moves_to: Option<NodeId>,
-    pub loss: Loss,
+    pub reason: Finding,
 }
 
 /// For each replica that may leave its shard, the number of replicas that the shard must keep.
@@ -32,10 +32,19 @@ pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
     losses.reverse();
     let shards = shards(layout);
     let failover = losses.iter().filter(|loss| loss.majority.is_some()).find_map(|loss| {
-        let replica = first_failover(shards.clone(), &loss.domain)?;
-        Some(Cure { replica, moves_to: None, loss: loss.clone() })
+        // With keepers, no failover changes which nodes vote.
+        let limit = (!layout.has_keepers()).then(|| majority_limit(&shards))?;
+        let replica = first_failover(shards.clone(), &loss.domain, limit)?;
+        Some(Cure { replica, moves_to: None, reason: Finding::Loss(loss.clone()) })
     });
-    failover.or_else(|| {
+    let spreading = || {
+        layout.crowds().into_iter().find_map(|crowd| {
+            let zone = Domain::Zone(crowd.zone.clone());
+            let replica = first_failover(shards.clone(), &zone, crowd.share)?;
+            Some(Cure { replica, moves_to: None, reason: Finding::Crowded(crowd) })
+        })
+    };
+    failover.or_else(spreading).or_else(|| {
         let mut spares = spares(&shards, barriers);
         spares.retain(|spare| spare.harm == 0);
         let mut exposed =
@@ -45,7 +54,7 @@ pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
             let helps =
                 |spare: &&Spare<'_>| spare.node.may_fail_over && !spare.node.is_in(&loss.domain);
             let replica = best_spare(spares.iter().filter(helps), target)?;
-            Some(Cure { replica, moves_to: Some(primary), loss: loss.clone() })
+            Some(Cure { replica, moves_to: Some(primary), reason: Finding::Loss(loss.clone()) })
         })
     })
 }
@@ -112,17 +121,17 @@ impl Level {
 struct Loads<'a> {
     level: Level,
     held: BTreeMap<Place<'a>, usize>,
-    /// A place with more would take the majority with it.
+    /// The most that a place should hold.
     limit: usize,
 }
 
 impl<'a> Loads<'a> {
-    fn new(shards: &[Shard<'a>], level: Level) -> Loads<'a> {
+    fn new(shards: &[Shard<'a>], level: Level, limit: usize) -> Loads<'a> {
         let mut held = BTreeMap::new();
         for shard in shards {
             *held.entry(level.place(shard.primary)).or_default() += 1;
         }
-        Loads { level, held, limit: shards.len().saturating_sub(1) / 2 }
+        Loads { level, held, limit }
     }
 
     fn at(&self, place: Place<'a>) -> usize {
@@ -134,8 +143,17 @@ impl<'a> Loads<'a> {
     }
 }
 
-/// Plays through the failovers that relieve a domain, and returns the first one if they cure it.
-fn first_failover<'a>(mut shards: Vec<Shard<'a>>, domain: &'a Domain) -> Option<NodeId> {
+/// A place with more primaries would take the majority with it.
+const fn majority_limit(shards: &[Shard<'_>]) -> usize {
+    shards.len().saturating_sub(1) / 2
+}
+
+/// Plays through the failovers that relieve a domain, and returns the first one if they bring it down to `limit` primaries.
+fn first_failover<'a>(
+    mut shards: Vec<Shard<'a>>,
+    domain: &'a Domain,
+    limit: usize,
+) -> Option<NodeId> {
     let (level, crowded) = match domain {
         Domain::Zone(name) => (Level::Zone, Place::Named(name)),
         Domain::Machine(name) => (Level::Machine, Place::Named(name)),
@@ -144,7 +162,7 @@ fn first_failover<'a>(mut shards: Vec<Shard<'a>>, domain: &'a Domain) -> Option<
     let mut first = None;
     // Only one other place can be full without being over the limit, so each primary leaves within a few steps.
     for _ in 0..=3 * shards.len() {
-        let loads = Loads::new(&shards, level);
+        let loads = Loads::new(&shards, level, limit);
         if loads.at(crowded) <= loads.limit {
             return first;
         }
@@ -166,7 +184,8 @@ fn next_failover<'a>(
     crowded: Place<'a>,
 ) -> Option<(usize, &'a Node)> {
     let level = loads.level;
-    let (zones, machines) = (Loads::new(shards, Level::Zone), Loads::new(shards, Level::Machine));
+    let [zones, machines] =
+        [Level::Zone, Level::Machine].map(|it| Loads::new(shards, it, loads.limit));
     let spares_zones = |primary: &'a Node, heir: &'a Node| {
         level == Level::Zone || heir.zone == primary.zone || zones.beside(heir) != zones.limit
     };

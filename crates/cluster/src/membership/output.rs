@@ -293,6 +293,7 @@ impl Core {
         table.imports = self.imports.iter().map(|import| import.about.clone()).collect();
         table.departed = self.departed.slots.clone();
         table.has_left = self.upkeep.removals.has_left;
+        table.shards = self.members.all().filter(|node| node.owns_slots()).count();
         table.frozen = self.keeping.frozen.clone();
         match me.primary().and_then(|key| self.members.get(key)) {
             Some(primary) => table.role = Role::Replica { primary: primary.id },

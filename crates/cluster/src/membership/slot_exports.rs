@@ -34,6 +34,13 @@ impl Core {
         node.is_some_and(|node| node.reports(status::PRESENT))
     }
 
+    /// Whether a target can be told the ages and use counts of the keys. That came with the release that sends notices on failover.
+    #[must_use]
+    pub fn takes_key_usage(&self, target: NodeId) -> bool {
+        let node = self.members.key_of(target).and_then(|key| self.members.get(key));
+        node.is_some_and(|node| node.failover.is_some())
+    }
+
     /// Lets `target` request these slots. Writes are paused until it has, or until [`Core::keep_slots`].
     pub(super) fn grant_slots(&mut self, target: NodeId, slots: SlotSet) -> Reply {
         if self.manual.replica().is_some() {

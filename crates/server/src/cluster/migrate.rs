@@ -321,7 +321,7 @@ fn request(
     key: &[u8],
     wanted: &Wanted,
 ) -> Option<Vec<u8>> {
-    let moment = view.now();
+    let (moment, history) = (view.now(), view.history(key).filter(|_| server.cluster().is_on()));
     let record = view.record(key)?;
     // An absolute time would mean another moment by the target's clock.
     let ttl = record.deadline().map_or(0, |when: Millis| when.since(moment).max(1)).to_string();
@@ -333,6 +333,11 @@ fn request(
         words.push(b"REPLACE");
     }
     words.extend(note.iter().flat_map(NoteOptions::words));
+    // Other servers go by the last IDLETIME, which is the plain idle time.
+    let history = history.filter(|_| note.is_none());
+    let idle_times = history.map(|it| [it.number(), it.idle_ms() / 1000].map(|it| it.to_string()));
+    words
+        .extend(idle_times.iter().flatten().flat_map(|it| [b"IDLETIME".as_slice(), it.as_bytes()]));
     let mut bytes = Vec::with_capacity(payload.len() + key.len() + 64);
     encode_command(&mut bytes, &words);
     Some(bytes)

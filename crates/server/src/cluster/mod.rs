@@ -110,6 +110,10 @@ pub struct Cluster {
     table: RwLock<Arc<RoutingTable>>,
     /// The core's latest table. It becomes `table` once nodes.conf is written.
     newest: RwLock<Arc<RoutingTable>>,
+    /// The last table with other nodes' slots, while this node is removed.
+    before_removal: RwLock<Option<Arc<RoutingTable>>>,
+    /// See [`Cluster::is_resizing`].
+    is_resizing: AtomicBool,
     /// The state machine, once the data is loaded. The lock is a leaf: it is never held while anything else is locked.
     core: Mutex<Option<Core>>,
     inbox: OnceLock<Mailbox<Request>>,
@@ -162,6 +166,8 @@ impl Cluster {
             announced: Mutex::default(),
             table: RwLock::new(Arc::new(RoutingTable::empty())),
             newest: RwLock::new(Arc::new(RoutingTable::empty())),
+            before_removal: RwLock::default(),
+            is_resizing: AtomicBool::new(false),
             core: Mutex::default(),
             inbox: OnceLock::new(),
             outbox: Outbox::default(),
@@ -487,9 +493,35 @@ impl Cluster {
         self.outbox.bytes() > 0
     }
 
+    /// Whether a tool has begun to change the set of shards, and has not finished. Every node keeps this in memory.
+    pub fn is_resizing(&self) -> bool {
+        self.is_resizing.load(Ordering::Relaxed)
+    }
+
+    /// CLUSTER RESIZING.
+    pub fn set_resizing(&self, is_on: bool) {
+        self.is_resizing.store(is_on, Ordering::Relaxed);
+    }
+
+    /// What this node last knew of the cluster from which it was removed; `None` once it is a member of any.
+    pub fn table_before_removal(&self) -> Option<Arc<RoutingTable>> {
+        self.before_removal.read().clone()
+    }
+
     /// Lets requests for other shards follow a table that is yet to be installed. It must give this node the same duties.
     fn redirect_by(&self, table: &Arc<RoutingTable>) {
-        *self.table.write() = Arc::clone(table);
+        self.replace_table(Arc::clone(table));
+    }
+
+    fn replace_table(&self, table: Arc<RoutingTable>) {
+        let is_removed = table.is_removed();
+        let former = std::mem::replace(&mut *self.table.write(), table);
+        if !is_removed {
+            *self.before_removal.write() = None;
+        } else if former.nodes.len() > 1 && former.own_slots.is_empty() {
+            *self.before_removal.write() = Some(former);
+            self.set_resizing(false);
+        }
     }
 
     /// Takes a new routing table over. Only in the exclusive section: no request is between its judgement and its end then.
@@ -510,7 +542,7 @@ impl Cluster {
             table.state == ClusterState::Ok && table.myself().is_some_and(|it| it.serves_copy);
         let slots = (0..).map_while(Slot::new).take_while(|_| has_copy);
         self.copied.store(&slots.filter(|slot| table.is_copy_readable(*slot)).collect());
-        *self.table.write() = table;
+        self.replace_table(table);
     }
 }
 

@@ -295,6 +295,9 @@ impl<'s> Export<'s> {
         };
         self.job.enter(Stage::Snapshotting);
         let slots = self.job.about.slots.clone();
+        let core = &server.cluster().core;
+        let sends_usage =
+            core.lock().as_ref().is_some_and(|it| it.takes_key_usage(self.job.target));
         let from = reader.as_ref().map_or(Offset(0), Reader::position);
         let transfer = server.node().budget.begin_transfer();
         let set_budgeted = |is| reader.iter().for_each(|reader| reader.set_budgeted(is));
@@ -305,8 +308,13 @@ impl<'s> Export<'s> {
             transfer.advance(seen, all);
             meter.advance(seen as u64, all as u64);
         };
-        let written =
-            aof_base::write_slots(server.node(), &mut snapshot, &slots, &mut wire, progress);
+        let written = aof_base::write_slots(
+            server.node(),
+            &mut snapshot,
+            (&slots, sends_usage),
+            &mut wire,
+            progress,
+        );
         let end = wire.end.take();
         set_budgeted(false);
         reader.iter().for_each(Reader::set_paced);

@@ -20,8 +20,9 @@ use larder_net::{ReadOutcome, Until};
 use larder_persist::limits::TEXT_BYTES_MAX;
 use larder_protocol::encode::encode_command;
 use larder_protocol::reply::{Reply, Version};
+use larder_store::eviction::bits::History;
 use larder_store::keyspace::Located;
-use larder_store::{DbIndex, Settings};
+use larder_store::{DbIndex, ExpiryMode, Settings};
 
 use super::host::ClusterHost;
 use super::slot_jobs::{SlotJob, Stage};
@@ -267,6 +268,7 @@ impl<'s> Import<'s> {
         let next = match self.job.stage() {
             _ if args.is(2, "ACK") && self.job.stage() != Stage::WaitingForAck => return Ok(()),
             Stage::WaitingForAck if args.is(2, "ACK") => (Stage::ReceivingSnapshot, "ACK"),
+            Stage::ReceivingSnapshot if args.is(2, "USAGE") => return self.take_usage(args),
             Stage::ReceivingSnapshot if args.is(2, "SNAPSHOT-EOF") => {
                 region_moves::check_source(self.server.node(), self.has_named_region)
                     .map_err(End)?;
@@ -289,6 +291,26 @@ impl<'s> Import<'s> {
         };
         self.job.enter(next.0);
         self.send(&word(next.1))
+    }
+
+    /// Gives the keys that have arrived the ages and use counts that they had at the source.
+    fn take_usage(&self, args: Args<'_>) -> Result<(), End> {
+        let (keyspace, _role) =
+            (&self.server.engine().keyspace, self.server.node().applier_state.lock());
+        for at in (3..args.len()).step_by(3) {
+            let db = args.i64(at).ok().and_then(|db| u8::try_from(db).ok()).ok_or(Garbled)?;
+            let history = args.i64(at + 2).ok().and_then(History::from_number).ok_or(Garbled)?;
+            let key = args.at(at + 1);
+            if usize::from(db) < keyspace.databases()
+                && self.job.about.slots.contains(Slot::of_key(key))
+            {
+                let mut view =
+                    keyspace.view(&self.settings, DbIndex(db), &[keyspace.locate(key)], now());
+                view.set_expiry_mode(ExpiryMode::Hide);
+                view.set_history(key, history);
+            }
+        }
+        Ok(())
     }
 
     /// Repeats what happened at the source.

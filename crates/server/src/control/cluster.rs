@@ -115,6 +115,11 @@ fn cluster(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandErr
     if !server.cluster.is_started() {
         return Err(crate::dispatch::gates::LOADING);
     }
+    if name == "resizing" {
+        server.cluster.set_resizing(switch_of(args)?);
+        call.reply().ok();
+        return Ok(());
+    }
     if name == "slot-stats" {
         return slot_stats::run(call, args);
     }

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 
 use super::forwarding::{self, Site};
 use super::outcome::Stop;
-use super::queue;
+use super::{multi_slot, queue};
 use crate::client::flow::Wait;
 use crate::client::rejection::{Redirect, Rejection, Unserved};
 use crate::client::session::{PortRole, Session, Via};
@@ -71,7 +71,12 @@ pub fn of_request(
     } else {
         match look_closer(server, session, request, now, alone)? {
             verdict @ (Verdict::Forwarded | Verdict::Deferred) => return Ok(verdict),
-            verdict => verdict,
+            verdict => {
+                if !alone && takes_any_keys(server, session) {
+                    multi_slot::note_request(server, session, request);
+                }
+                verdict
+            }
         }
     };
     // Writes without keys also run while the node starts. A FUNCTION LOAD at start-up must not keep a replica from restoring the shard's keys.
@@ -272,7 +277,7 @@ fn look_closer(
         return of_keyless(server, request);
     };
     let table = server.cluster.table_for(slot);
-    let owner = table.owner(slot).ok_or(UNSERVED)?;
+    let owner = table.owner(slot).ok_or_else(|| without_owner(server, slot))?;
     let is_cross_slot = wanted.slots.iter().any(|(other, ..)| *other != slot);
     if is_cross_slot && (session.via == Via::Direct || !is_one_shard(&table)) {
         return Err(CROSS_SLOT);
@@ -321,6 +326,13 @@ fn look_closer(
     Err(Rejection::moved(slot, owner))
 }
 
+/// A removed node sends its clients to the last owner that it knew. Some would never look for the cluster after an error.
+fn without_owner(server: &Server, slot: Slot) -> Rejection {
+    let former = server.cluster.table_before_removal();
+    let owner = former.as_ref().and_then(|table| table.owner(slot));
+    owner.map_or(UNSERVED, |owner| Rejection::moved(slot, owner))
+}
+
 /// A primary that may have been replaced refuses writes without keys too, because the failover would undo them.
 fn check_not_fenced(server: &Server, now: Millis) -> Result<(), Rejection> {
     let cluster = &server.cluster;
@@ -330,7 +342,8 @@ fn check_not_fenced(server: &Server, now: Millis) -> Result<(), Rejection> {
     if is_fenced { Err(DOWN) } else { Ok(()) }
 }
 
-/// Any other request without keys runs in any state, unless its reply would wait at a commit gate that cannot open.
+/// Any other request without keys runs in any state, unless its reply would wait at a commit gate that cannot open. On a removed node,
+/// publishers and subscribers would miss each other without noticing.
 fn of_keyless(server: &Server, request: &Request<'_>) -> Result<Verdict, Rejection> {
     let flags = request.entry.command.flags;
     let is_shut = server.durability.gate.awaits_replicas()
@@ -338,7 +351,8 @@ fn of_keyless(server: &Server, request: &Request<'_>) -> Result<Verdict, Rejecti
             .iter()
             .any(|flag| flags.has(*flag))
         && server.cluster.table().state == ClusterState::Down(DownReason::Unconfirmed);
-    if is_shut { Err(DOWN) } else { Ok(Verdict::Served) }
+    let is_stranded = flags.has(Flags::PUBSUB) && server.cluster.table_before_removal().is_some();
+    if is_shut || is_stranded { Err(DOWN) } else { Ok(Verdict::Served) }
 }
 
 /// Whether the cluster is in a state in which this may be served.

@@ -11,6 +11,7 @@ use larder_cluster::SlotSet;
 use larder_commands::with_item_restore;
 use larder_persist::rdb::{self, Version};
 use larder_protocol::encode::encode_command;
+use larder_store::eviction::bits::History;
 use larder_store::snapshot::{Head, Item, Snapshot};
 use larder_store::value::Kind;
 use larder_store::{DbIndex, Payload, Readable, Text, ValueRef};
@@ -20,6 +21,7 @@ use super::save_state::SaveError;
 use super::staged::Staged;
 use crate::node::Node;
 use crate::search::SearchHost;
+use crate::system::clock::now;
 
 /// Records or members shown in one go, under the lock of a slot.
 const STEP: usize = 128;
@@ -59,21 +61,21 @@ pub fn write(
 }
 
 /// Writes the keys of some slots as commands. The sink is flushed after each step, between two commands. `progress` gets the
-/// number of keys that were visited, and that of all keys.
+/// number of keys that were visited, and that of all keys. With `sends_usage`, the keys' ages and use counts follow them in batches.
 ///
 /// # Errors
 /// If the sink fails.
 pub fn write_slots(
     server: &Node,
     snapshot: &mut Snapshot,
-    slots: &SlotSet,
+    (slots, sends_usage): (&SlotSet, bool),
     sink: &mut dyn Write,
     progress: impl Fn(usize, usize),
 ) -> Result<(), SaveError> {
     let mut base = Base::new(&server.budget.staged);
     let mut pace = Pace::of(snapshot.key_delay);
     let (step, staged) = if pace.is_slow() { (1, 0) } else { (STEP, STAGED) };
-    let mut wanted = false;
+    let (mut wanted, mut usage) = (false, Usage::default());
     let has = |key: &[u8]| slots.contains(Slot::of_key(key));
     loop {
         let more =
@@ -86,8 +88,12 @@ pub fn write_slots(
                 }
                 if wanted {
                     base.put(&item);
+                    if sends_usage {
+                        usage.note(server, &item);
+                    }
                 }
             });
+        usage.write(&mut base.out);
         base.failure.take().map_or(Ok(()), Err)?;
         base.out.pour(sink, if more { staged } else { 0 })?;
         let (seen, all) = snapshot.progress();
@@ -97,6 +103,41 @@ pub fn write_slots(
             return Ok(());
         }
         pace.wait(&server.stopping, || sink.flush())?;
+    }
+}
+
+/// The words of the next CLUSTER SYNCSLOTS USAGE: a database, a key and its history, for each key that is complete.
+#[derive(Default)]
+struct Usage {
+    words: Vec<Vec<u8>>,
+    /// Those of the collection whose members are being written.
+    open: Option<[Vec<u8>; 3]>,
+}
+
+impl Usage {
+    fn note(&mut self, server: &Node, item: &Item<'_>) {
+        let words = |db: DbIndex, key: &[u8], bits| {
+            let history =
+                History::of(bits, server.engine.keyspace.moment(now()), &server.engine.settings);
+            [db.0.to_string().into(), key.to_vec(), history.number().to_string().into()]
+        };
+        match item {
+            Item::Record(db, record) => {
+                self.words.extend(words(*db, record.key(), record.eviction_bits()))
+            }
+            Item::Begin(head) => self.open = Some(words(head.db, head.key, head.eviction_bits)),
+            Item::End => self.words.extend(self.open.take().into_iter().flatten()),
+            Item::Member(..) | Item::Unreadable(_) => {}
+        }
+    }
+
+    fn write(&mut self, out: &mut Staged<'_>) {
+        if !self.words.is_empty() {
+            let mut words: Vec<&[u8]> = vec![b"CLUSTER", b"SYNCSLOTS", b"USAGE"];
+            words.extend(self.words.iter().map(Vec::as_slice));
+            command(out, &words);
+            self.words.clear();
+        }
     }
 }
 

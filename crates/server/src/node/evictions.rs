@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use larder_store::eviction::census::KeptTotals;
+use larder_store::eviction::estimate::SIZES;
+use larder_store::eviction::recent::Recent;
 use larder_store::eviction::{Eviction, Policy, Pool};
 use larder_store::per_thread::PerThread;
 use parking_lot::Mutex;
@@ -25,7 +27,9 @@ thread_local! {
 /// What was evicted, by policy.
 pub struct Evictions {
     /// The estimated hit ratios with other amounts of memory.
-    pub hit_ratios: Mutex<Option<[f64; larder_store::eviction::estimate::SIZES.len()]>>,
+    pub hit_ratios: Mutex<Option<[f64; SIZES.len()]>>,
+    /// The recent reads, and what other amounts of memory would miss and evict.
+    pub recent: Mutex<Option<Recent<{ SIZES.len() }>>>,
     /// The keys that cannot be evicted, as last counted.
     pub kept: Mutex<KeptTotals>,
     has_old_name: AtomicBool,
@@ -81,6 +85,7 @@ impl Default for Evictions {
         let by_policy = std::array::from_fn(|_| book());
         Evictions {
             hit_ratios: Mutex::default(),
+            recent: Mutex::default(),
             kept: Mutex::default(),
             has_old_name: AtomicBool::new(false),
             evictors: PerThread::default(),

@@ -28,6 +28,7 @@ pub mod sampled;
 mod search;
 pub mod sections;
 mod settings;
+mod shards;
 pub mod sizing;
 pub mod snapshot;
 mod storage;
@@ -106,6 +107,7 @@ pub fn reset(call: &mut Call<'_, '_, '_>) {
     call.runner.commands.fill(CommandStats::default());
     let server = call.runner.server;
     server.errors.lock().clear();
+    server.node.key_stats.cross_slot.reset();
     server.node.connected.rejected.store(0, Ordering::Relaxed);
     server.node.connected.reserve.closed.store(0, Ordering::Relaxed);
     server.replication.reset_counts();

@@ -4,8 +4,8 @@ use crate::observe::metric::{Description, Group, Rows};
 use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, exposure, forwarding, lists, long_requests, memcached, memory, metrics,
-    modules, no_loss, persistence, regions, replication, search, settings, sizing, storage, turns,
-    unevictable, users, working_memory,
+    modules, no_loss, persistence, regions, replication, search, settings, shards, sizing, storage,
+    turns, unevictable, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -79,14 +79,18 @@ pub const SECTIONS: &[Section] = &[
     section("Commandstats", Shown::WithAll, &[&lists::COMMANDS]),
     section("Errorstats", Shown::Usually, &[&lists::ERRORS]),
     section("Latencystats", Shown::WithAll, &[&lists::LATENCIES]),
-    section("Userstats", Shown::WithAll, &[&users::USERS]),
-    section("Cluster", Shown::Usually, &[&metrics::CLUSTER, &no_loss::NO_LOSS]),
+    section("Userstats", Shown::WithAll, &[&users::USERS, &shards::MULTI_SLOT]),
+    section("Cluster", Shown::Usually, &[&metrics::CLUSTER, &no_loss::NO_LOSS, &shards::TRAFFIC]),
     section("Regions", Shown::Usually, &[&regions::REGION, &regions::PEERS]),
     section("Settings", Shown::Usually, &[&settings::SETTINGS]),
     section("Search", Shown::Usually, &[&search::SEARCH]),
     section("Keyspace", Shown::Usually, &[&lists::DATABASES]),
     section("TLS", Shown::WithAll, &[&lists::CERTIFICATES]),
-    section("Eviction", Shown::WithAll, &[&lists::EVICTIONS, &sizing::ESTIMATES]),
+    section(
+        "Eviction",
+        Shown::WithAll,
+        &[&lists::EVICTIONS, &sizing::ESTIMATES, &shards::WARMING, &shards::RATES],
+    ),
     section("Definitions", Shown::WithAll, &[&definitions::DEFINITIONS]),
     section("Debug", Shown::Alone, &[&turns::DEBUG]),
 ];

@@ -32,14 +32,16 @@ const WORKER_BYTES: usize = 1 << 20;
 /// If the system has no thread.
 pub fn start(server: &Arc<Server>) -> io::Result<()> {
     let (mut estimator, mut reads_before) = (None::<Estimator>, [0; 2]);
-    let mut active = (0, Instant::now());
+    let (mut active, mut turned, mut slots) = ((0, Instant::now()), Instant::now(), 0);
     chores::start("estimate", server, move |server| {
         let (maxmemory, sampler) =
             (server.node.maxmemory.load(Relaxed), server.node.engine.keyspace.sampler());
+        let seconds = std::mem::replace(&mut turned, Instant::now()).elapsed().as_secs_f64();
         if maxmemory < MAXMEMORY_MIN {
             if estimator.take().is_some() {
                 sampler.stop();
                 *server.node.evictions.hit_ratios.lock() = None;
+                *server.node.evictions.recent.lock() = None;
             }
             return chores::IDLE;
         }
@@ -53,6 +55,10 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
             // CONFIG RESETSTAT.
             estimator.reset();
         }
+        let before = std::mem::replace(&mut slots, server.cluster.table().own_slots.len());
+        if ![0, slots].contains(&before) {
+            estimator.note_other_slots();
+        }
         let fixed = TABLES + server.node.workers.len() * WORKER_BYTES;
         let overhead = server.memory_marks.at_start.load(Relaxed) + totals.clients.bytes + fixed;
         let conditions = Conditions {
@@ -63,10 +69,12 @@ pub fn start(server: &Arc<Server>) -> io::Result<()> {
             }),
             keys_wanted: (maxmemory >> 15).clamp(1024, 4096),
             accesses_max: ACCESSES_PER_TURN,
+            seconds,
         };
         let new = [hits.saturating_sub(hits_before), misses.saturating_sub(misses_before)];
         estimator.turn(sampler, new, conditions);
         *server.node.evictions.hit_ratios.lock() = estimator.hit_ratios();
+        *server.node.evictions.recent.lock() = estimator.recent();
         let accesses = hits + misses + totals.stats.dirty;
         if accesses != active.0 {
             active = (accesses, Instant::now());

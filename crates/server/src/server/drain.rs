@@ -1,7 +1,9 @@
 //! A node that shuts down, was removed or has lost its slots sends its forwarding clients to other nodes. `course` decides when,
+//! and `spread` does so for a primary whose cluster has grown.
 //! `shutdown` closes the ports, and `worker::draining` closes the clients. This is the state that they share.
 
 pub mod course;
+mod spread;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use self::course::{Course, Facts, Orders, Scope};
+use self::spread::Spread;
 use crate::client::connection::{Connection, Service};
 use crate::config::Config;
 use crate::system::clock::uptime_ms;
@@ -23,13 +26,14 @@ pub(super) fn check_interval_ms(config: &Config) -> Option<i64> {
     config.forward_follow_primary.then_some(config.forward_check_interval)
 }
 
-/// The closing of forwarding clients. Its lock is a leaf.
+/// The closing of forwarding clients. Nothing else is locked under its locks.
 #[derive(Default)]
 pub struct Drain {
     state: Mutex<(Course, Orders)>,
     is_on: AtomicBool,
-    /// Each client of the forwarding port holds a copy.
-    port_clients: Arc<()>,
+    /// Each client of the forwarding port holds a copy of the first. Those that are being spread hold the second instead.
+    port_clients: Mutex<[Arc<()>; 2]>,
+    spread: Mutex<Spread>,
     /// Everything else that a shutdown waits for holds a copy.
     others: Arc<()>,
 }
@@ -58,20 +62,25 @@ impl Drain {
 
     /// The same for a client of this service.
     pub(super) fn presence_on(&self, service: Service) -> Arc<()> {
-        Arc::clone(if service == Service::Forwarding { &self.port_clients } else { &self.others })
+        if service == Service::Forwarding {
+            Arc::clone(&self.port_clients.lock()[0])
+        } else {
+            self.presence()
+        }
     }
 
     /// Whether a connection belongs to these clients.
     pub fn covers(&self, scope: Scope, connection: &Connection) -> bool {
         connection.forwarding.presence.as_ref().is_some_and(|presence| match scope {
             Scope::Nothing => false,
-            Scope::Forwarding => Arc::ptr_eq(presence, &self.port_clients),
+            Scope::Earlier => Arc::ptr_eq(presence, &self.port_clients.lock()[1]),
+            Scope::Forwarding => !Arc::ptr_eq(presence, &self.others),
             Scope::All => true,
         })
     }
 
     pub(super) fn has_port_clients(&self) -> bool {
-        Arc::strong_count(&self.port_clients) > 1
+        self.port_clients.lock().iter().any(|clients| Arc::strong_count(clients) > 1)
     }
 
     pub(super) fn has_clients(&self) -> bool {
@@ -85,14 +94,24 @@ impl Drain {
     /// Returns the former orders and the new ones.
     pub(super) fn review(&self, facts: Facts) -> (Orders, Orders) {
         let (course, orders) = &mut *self.state.lock();
-        let new = course.review(facts, uptime_ms());
+        let (new, spreading) = (course.review(facts, uptime_ms()), self.review_spread(facts));
+        let new = if new == Orders::default() { spreading } else { new };
         let closes = match new.closed_clients {
             Scope::Nothing => false,
             Scope::Forwarding => facts.has_clients,
-            Scope::All => true,
+            Scope::Earlier | Scope::All => true,
         };
         self.is_on.store(closes || new.pauses_pops, Ordering::Relaxed);
         (std::mem::replace(orders, new), new)
+    }
+
+    fn review_spread(&self, facts: Facts) -> Orders {
+        let (mut spread, now) = (self.spread.lock(), uptime_ms());
+        let [present, earlier] = &mut *self.port_clients.lock();
+        if spread.begins(facts, now) {
+            *earlier = std::mem::take(present);
+        }
+        spread.orders(Arc::strong_count(earlier) > 1, now)
     }
 
     /// Records that the caller has closed all ports, and has the clients closed without waiting for the next review.

@@ -240,7 +240,7 @@ pub fn review_drain(server: &Server) {
     }
     let (before, orders) = server.shutdown.drain.review(drain_facts(server));
     let is_closed = |service: Service| match orders.closed_ports {
-        Scope::Nothing => false,
+        Scope::Nothing | Scope::Earlier => false,
         Scope::Forwarding => service == Service::Forwarding,
         Scope::All => service.forwards(),
     };
@@ -269,6 +269,11 @@ pub fn review_drain(server: &Server) {
         (Scope::Forwarding, Scope::Nothing) => notice("The forwarding port is open again."),
         _ => {}
     }
+    if orders.closed_clients == Scope::Earlier {
+        notice(
+            "The cluster has grown, so this primary closes its forwarding clients once to spread them (forward-follow-primary).",
+        );
+    }
     // An idle worker would not notice its orders before its next tick.
     server.node.workers.iter().for_each(|worker| worker.mailbox.wake());
 }
@@ -293,6 +298,8 @@ fn drain_facts(server: &Server) -> Facts {
         is_down: table.state != ClusterState::Ok,
         interval_ms: check_interval_ms(&server.node.config()),
         has_clients: server.shutdown.drain.has_port_clients(),
+        shards: table.shards,
+        is_changing: server.cluster.is_resizing() || server.cluster.operators.any(),
         is_stopping: matches!(phase, Some(Phase::Clients)),
         is_unfit: matches!(phase, Some(Phase::Replicas))
             || server.durability.saves.is_wanted_at_end()

@@ -67,6 +67,8 @@ struct Counts {
     seconds: f64,
     sets: Vec<[Candidate; WAYS]>,
     slots: Vec<f64>,
+    /// As of the last tick.
+    busiest: Option<(usize, f64, f64)>,
 }
 
 #[derive(Default)]
@@ -170,6 +172,11 @@ impl HotKeys {
         state.counts.as_ref().map(|counts| counts.rates(now)).unwrap_or_default()
     }
 
+    /// The slot with the most requests, their rate, and their share of all. This does not switch sampling on.
+    pub fn busiest_slot(&self) -> Option<(usize, f64, f64)> {
+        self.state.lock().counts.as_ref()?.busiest
+    }
+
     fn apply(&self, state: &mut State) {
         let is_on = state.is_always_on || state.records_events || state.wanted.is_some();
         if is_on != state.counts.is_some() {
@@ -192,6 +199,7 @@ impl Counts {
             seconds: 0.0,
             sets: (0..SETS).map(|_| Default::default()).collect(),
             slots: vec![0.0; Slot::COUNT],
+            busiest: None,
         }
     }
 
@@ -221,7 +229,13 @@ impl Counts {
         for one in self.sets.iter_mut().flatten() {
             [&mut one.inherited, &mut one.requests, &mut one.samples].into_iter().for_each(fade);
         }
-        self.slots.iter_mut().for_each(fade);
+        let (mut all, mut most) = (0.0, (0, 0.0));
+        for (slot, count) in self.slots.iter_mut().enumerate().filter(|(_, count)| **count > 0.0) {
+            fade(count);
+            all += *count;
+            most = if *count > most.1 { (slot, *count) } else { most };
+        }
+        self.busiest = (all > 0.0).then(|| (most.0, most.1 / self.seconds.max(0.1), most.1 / all));
         // At the same load, the next second has between a quarter and half of the most samples.
         let ratio = std::mem::take(&mut self.requests) / u64::from(SAMPLES_MAX / 4);
         (self.shift, self.samples) = (ratio.max(1).ilog2().clamp(SHIFT_MIN, SHIFT_MAX), 0);

@@ -3,6 +3,7 @@
 pub mod big_keys;
 pub mod change_log;
 pub mod commandlog;
+pub mod cross_slot;
 pub mod histogram;
 pub mod hot_keys;
 pub mod key_events;
@@ -25,6 +26,8 @@ pub struct KeyStats {
     pub events: key_events::KeyEvents,
     /// What the commands of each hash slot take.
     pub slots: slot_stats::SlotStats,
+    /// Requests with keys of several slots.
+    pub cross_slot: cross_slot::CrossSlot,
 }
 
 impl KeyStats {

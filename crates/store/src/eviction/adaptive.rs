@@ -252,6 +252,11 @@ impl Adaptive {
         Usage::NEW.bits_after_use(self.tick())
     }
 
+    /// The bits of a key that has this past.
+    pub fn aged(&self, uses: u32, age: u32) -> u32 {
+        Usage { uses, age: 0 }.bits_after_use(self.tick().wrapping_sub(age))
+    }
+
     /// Counts a read or an overwrite, and returns the key's new bits. Further uses within a tick tell nothing new.
     #[inline(always)]
     pub fn used(&self, bits: u32) -> u32 {

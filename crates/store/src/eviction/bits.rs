@@ -96,6 +96,65 @@ impl EvictionBits {
     }
 }
 
+/// A key's age and use count, in a form that any policy on another node can take over.
+///
+/// | Bits | Content |
+/// |---|---|
+/// | 48..64 | A tag |
+/// | 40..48 | The LFU counter, or its start value plus the adaptive policy's uses |
+/// | 24..40 | The adaptive policy's age, or else the idle seconds |
+/// | 0..24 | The idle time, in units of 128 ms |
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct History(u64);
+
+/// As an idle time in seconds, a number with this tag would be billions of years.
+const HISTORY_TAG: u64 = 0x4d02;
+
+impl History {
+    /// What a record's bits say.
+    pub fn of(bits: u32, moment: Moment<'_>, settings: &Settings) -> History {
+        let idle_ms = settings.eviction_bits.idle_ms(bits, moment);
+        let (count, age) = match settings.eviction_bits {
+            EvictionBits::LastAccess => (LFU_START, idle_ms / 1000),
+            EvictionBits::Frequency => (decayed(bits, moment.now, settings), idle_ms / 1000),
+            EvictionBits::Usage => {
+                let usage = moment.adaptive.usage(bits);
+                (LFU_START + usage.uses, usage.age.into())
+            }
+        };
+        let idle = (idle_ms >> 7).min(0xef_ffff);
+        History(HISTORY_TAG << 48 | u64::from(count) << 40 | age.min(0xffff) << 24 | idle)
+    }
+
+    /// The history that [`History::number`] has written; `None` for any other number.
+    pub fn from_number(number: i64) -> Option<History> {
+        Some(History(number.cast_unsigned())).filter(|it| it.0 >> 48 == HISTORY_TAG)
+    }
+
+    /// It as a positive number.
+    pub fn number(self) -> i64 {
+        self.0.cast_signed()
+    }
+
+    /// The milliseconds since the key's last use.
+    pub fn idle_ms(self) -> i64 {
+        (self.0 & 0xff_ffff).cast_signed() << 7
+    }
+
+    /// The bits that say the same here.
+    pub fn bits(self, moment: Moment<'_>, settings: &Settings) -> u32 {
+        let [_, _, _, low, high, count, ..] = self.0.to_le_bytes();
+        match settings.eviction_bits {
+            EvictionBits::LastAccess => last_access(moment.now.saturating_add(-self.idle_ms())),
+            EvictionBits::Frequency => frequency(moment.now, count),
+            EvictionBits::Usage => {
+                let uses = u32::from(count).saturating_sub(LFU_START);
+                moment.adaptive.aged(uses, u16::from_le_bytes([low, high]).into())
+            }
+        }
+    }
+}
+
 /// LRU bits of a key that was used then.
 pub fn last_access(when: Millis) -> u32 {
     clock(when, 24)
@@ -135,4 +194,32 @@ fn clock(now: Millis, width: u32) -> u32 {
 
 fn minutes(now: Millis) -> u32 {
     u32::try_from((now.0 / 60_000) & 0xffff).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_history_is_read_back_under_every_policy_and_any_number_is_safe(
+            (count, age, idle) in (5..13_u64, 0..0xffff_u64, 0..0xef_ffff_u64),
+            other: i64,
+        ) {
+            let adaptive = Adaptive::default();
+            let moment = Moment { now: Millis(1_800_000_000_000), adaptive: &adaptive };
+            let history = History(HISTORY_TAG << 48 | count << 40 | age << 24 | idle);
+            prop_assert_eq!(History::from_number(history.number()), Some(history));
+            let kept = [(EvictionBits::LastAccess, 0xff_ffff), (EvictionBits::Frequency, 0xff << 40), (EvictionBits::Usage, 0xff_ffff << 24)];
+            for (eviction_bits, mask) in kept {
+                let settings = Settings { eviction_bits, ..Settings::default() };
+                let again = History::of(history.bits(moment, &settings), moment, &settings);
+                prop_assert_eq!(again.0 & mask, history.0 & mask);
+                let any = History(HISTORY_TAG << 48 | other.cast_unsigned() >> 16);
+                prop_assert!(any.bits(moment, &settings) < 1 << 24);
+            }
+        }
+    }
 }

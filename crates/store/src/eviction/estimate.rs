@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use larder_base::time::Millis;
 
 use super::miniature::Miniature;
+use super::recent::{Recent, Tally, Window};
 use super::sampling::{ALL, Access, Held, Sampled, Sampler, lot_of};
 use crate::keyspace::DbIndex;
 use crate::record::RecordRef;
@@ -30,21 +31,16 @@ pub struct Conditions<'s> {
     pub keys_wanted: usize,
     /// How many sampled accesses a turn may cost.
     pub accesses_max: usize,
+    /// The time since the last turn.
+    pub seconds: f64,
 }
 
 /// See the head of this file.
 pub struct Estimator {
     caches: [Miniature; SIZES.len()],
     threshold: u32,
-    /// Misses of each cache, each weighted by the number of keys that its key stands for.
-    misses: [f64; SIZES.len()],
-    /// All reads of the same time, sampled or not. Dividing by this number, instead of the weighted reads of the sample,
-    /// keeps the estimate from depending on whether the sample has the hottest keys.
-    reads: f64,
-    /// The real cache's misses of that time, and those in the sample by their weights. Their ratio shows whether the sample
-    /// has more or fewer than its share of the keys that miss.
-    real_misses: [f64; 2],
-    sampled_reads: usize,
+    tally: Tally<{ SIZES.len() }>,
+    window: Window<{ SIZES.len() }>,
     /// Changes places with the sampler's queue.
     batch: Vec<Sampled>,
 }
@@ -54,10 +50,8 @@ impl Default for Estimator {
         Estimator {
             caches: SIZES.map(|_| Miniature::new()),
             threshold: ALL,
-            misses: [0.0; SIZES.len()],
-            reads: 0.0,
-            real_misses: [0.0; 2],
-            sampled_reads: 0,
+            tally: Tally::default(),
+            window: Window::default(),
             batch: Vec::new(),
         }
     }
@@ -110,20 +104,32 @@ impl Estimator {
         let is_complete = accesses == self.batch.len();
         // Of a turn whose queue overflowed, only the share that was played counts.
         let played = if is_complete { 1.0 } else { self.batch.len() as f64 / accesses as f64 };
-        self.reads += (hits + misses) as f64 * played;
-        self.real_misses[0] += misses as f64 * played;
+        let mut turn = Tally {
+            seconds: conditions.seconds * played,
+            reads: (hits + misses) as f64 * played,
+            real_misses: [misses as f64 * played, 0.0],
+            ..Tally::default()
+        };
         let mut batch = std::mem::take(&mut self.batch);
-        let weight = f64::from(ALL) / f64::from(self.threshold);
         self.resize(conditions);
-        batch.drain(..).for_each(|sampled| self.play(sampled, weight, conditions.settings));
+        batch.drain(..).for_each(|sampled| self.play(sampled, &mut turn, conditions.settings));
         self.batch = batch;
-        if self.sampled_reads > READS_MAX {
-            self.misses = self.misses.map(|misses| misses / 2.0);
-            self.real_misses = self.real_misses.map(|misses| misses / 2.0);
-            (self.reads, self.sampled_reads) = (self.reads / 2.0, self.sampled_reads / 2);
+        let weight = self.weight();
+        turn.evicted =
+            self.caches.each_mut().map(|it| std::mem::take(&mut it.evicted) as f64 * weight);
+        let real = &self.caches[REAL];
+        self.window.add(&turn, real.is_full().then_some((REAL, real.bytes as f64 * weight)));
+        self.tally.add(&turn);
+        if self.tally.sampled_reads > READS_MAX {
+            self.tally.halve();
         }
         self.adapt(accesses, conditions);
         sampler.threshold.store(self.threshold, Relaxed);
+    }
+
+    /// The number of keys that a key of the sample stands for.
+    fn weight(&self) -> f64 {
+        f64::from(ALL) / f64::from(self.threshold)
     }
 
     fn resize(&mut self, conditions: Conditions<'_>) {
@@ -150,16 +156,22 @@ impl Estimator {
         }
     }
 
-    fn play(&mut self, Sampled { hash, now, access }: Sampled, weight: f64, settings: &Settings) {
+    fn play(
+        &mut self,
+        Sampled { hash, now, access }: Sampled,
+        turn: &mut Tally<{ SIZES.len() }>,
+        settings: &Settings,
+    ) {
         if lot_of(hash) >= self.threshold {
             return;
         }
         let [.., largest] = &self.caches;
         // A key that was cached before it joined the sample.
         let is_older = matches!(access, Access::Hit(_)) && !largest.contains(hash, now);
-        self.sampled_reads += usize::from(matches!(access, Access::Hit(_) | Access::Miss));
-        self.real_misses[1] += if matches!(access, Access::Miss) { weight } else { 0.0 };
-        for (at, (cache, misses)) in self.caches.iter_mut().zip(&mut self.misses).enumerate() {
+        let weight = self.weight();
+        turn.sampled_reads += usize::from(matches!(access, Access::Hit(_) | Access::Miss));
+        turn.real_misses[1] += if matches!(access, Access::Miss) { weight } else { 0.0 };
+        for (at, (cache, misses)) in self.caches.iter_mut().zip(&mut turn.misses).enumerate() {
             match access {
                 Access::Hit(held) => {
                     let is_hit = cache.read(hash, now, settings) || (is_older && at >= REAL);
@@ -178,18 +190,26 @@ impl Estimator {
 
     /// The hit ratio at each of the [`SIZES`]; `None` until there were enough reads.
     pub fn hit_ratios(&self) -> Option<[f64; SIZES.len()]> {
-        let is_known = self.sampled_reads >= READS_MIN && self.reads > 0.0;
-        // A few misses say little about the sample, so the correction begins at 1.
-        let prior = READS_MIN as f64 * f64::from(ALL) / f64::from(self.threshold);
-        let [all, sampled] = self.real_misses;
-        let per_read = (all + prior) / (sampled + prior) / self.reads;
-        is_known.then(|| self.misses.map(|misses| (1.0 - misses * per_read).max(0.0)))
+        let Tally { reads, sampled_reads, .. } = self.tally;
+        let misses = self.tally.corrected_misses(READS_MIN as f64 * self.weight());
+        (sampled_reads >= READS_MIN && reads > 0.0)
+            .then(|| misses.map(|it| (1.0 - it / reads).max(0.0)))
+    }
+
+    /// The recent rates; `None` until there were some reads.
+    pub fn recent(&self) -> Option<Recent<{ SIZES.len() }>> {
+        let bytes = self.caches.each_ref().map(|cache| cache.bytes as f64 * self.weight());
+        self.window.recent(bytes, READS_MIN as f64 * self.weight())
     }
 
     /// Forgets the reads so far, but not the keys.
     pub fn reset(&mut self) {
-        (self.misses, self.reads, self.sampled_reads) = ([0.0; SIZES.len()], 0.0, 0);
-        self.real_misses = [0.0; 2];
+        self.tally = Tally::default();
+    }
+
+    /// The cache has got other slots, so the recent rates no longer describe it.
+    pub fn note_other_slots(&mut self) {
+        self.window.unsettle();
     }
 }
 
@@ -224,8 +244,13 @@ mod tests {
             };
             // A key takes 100 bytes. The real cache here never evicts, which the miniatures cannot tell.
             let room = SIZES.map(|percent| 1600 * percent);
-            let conditions =
-                Conditions { settings: &settings, room, keys_wanted: 200, accesses_max: 1000 };
+            let conditions = Conditions {
+                settings: &settings,
+                room,
+                keys_wanted: 200,
+                accesses_max: 1000,
+                seconds: 1.0,
+            };
             let (keyspace, mut rng) = (Keyspace::new(KeyHasher::new(1, 2), 1), Rng::new(1));
             let (mut estimator, mut reads) = (Estimator::default(), [0; 2]);
             for turn in 0..600 {

@@ -37,7 +37,9 @@ impl Entry {
 /// See the head of this file.
 pub(super) struct Miniature {
     pub capacity: usize,
-    bytes: usize,
+    pub bytes: usize,
+    /// The bytes that it has evicted before their deadlines. The reader resets this.
+    pub evicted: usize,
     entries: Vec<Entry>,
     /// Its keys are keyed hashes already, so clients cannot make them collide.
     index: HashMap<u64, usize, FxBuildHasher>,
@@ -53,6 +55,7 @@ impl Miniature {
         Miniature {
             capacity: 0,
             bytes: 0,
+            evicted: 0,
             entries: Vec::new(),
             index: HashMap::default(),
             pool: Vec::new(),
@@ -103,9 +106,9 @@ impl Miniature {
             // Where nothing may be evicted, the write is refused.
             let victim =
                 settings.eviction.and_then(|eviction| self.victim(eviction, now, settings));
-            if !self.depart(victim.unwrap_or(hash), true, settings) {
-                break;
-            }
+            let Some(victim) = self.get(victim.unwrap_or(hash)) else { break };
+            self.evicted += if victim.held.deadline > now { victim.held.bytes as usize } else { 0 };
+            self.depart(victim.hash, true, settings);
         }
     }
 

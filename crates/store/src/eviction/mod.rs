@@ -12,6 +12,7 @@ pub mod estimate;
 pub(crate) mod giants;
 mod miniature;
 mod patience;
+pub mod recent;
 pub mod sampling;
 mod sifting;
 mod walk;

@@ -2,6 +2,7 @@
 
 use super::{Spot, View};
 use crate::eviction::adaptive::KeyId;
+use crate::eviction::bits::History;
 use crate::eviction::{Eviction, weight};
 use crate::keyspace::Located;
 use crate::record::RecordRef;
@@ -18,6 +19,18 @@ impl View<'_> {
             return bits;
         }
         meaning.fresh(self.keyspace.moment(self.now))
+    }
+
+    /// The age and use count of a key.
+    pub fn history(&mut self, key: &[u8]) -> Option<History> {
+        let spot = self.live(key)?;
+        let bits = self.at(spot)?.eviction_bits();
+        Some(History::of(bits, self.keyspace.moment(self.now), self.settings))
+    }
+
+    /// Gives a key the age and use count that it had on another node.
+    pub fn set_history(&mut self, key: &[u8], history: History) {
+        self.set_eviction_bits(key, history.bits(self.keyspace.moment(self.now), self.settings));
     }
 
     /// A key has gained or lost its deadline. For `volatile-adaptive` it is born with the deadline, as in HSET and then EXPIRE.
@@ -42,6 +55,10 @@ impl View<'_> {
     #[inline(never)]
     fn note_birth(&self, at: Located, record: RecordRef<'_>) -> Option<u32> {
         let (eviction, keyspace) = (self.policy_for(record)?, self.keyspace);
+        // A key that arrives with its slot is not new. As a birth, it would age the resident keys but not those that follow it.
+        if keyspace.is_hidden(at.slot) {
+            return None;
+        }
         let in_scope = || eviction.databases(keyspace, self.settings).map(|(_, keys)| keys).sum();
         let key = KeyId { hash: at.hash, slot: at.slot, db: self.db.0 };
         Some(keyspace.adaptive().born(key, weight(record), Some(self.now), in_scope))

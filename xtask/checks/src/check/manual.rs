@@ -21,5 +21,6 @@ pub fn run(args: &Args) -> Result<()> {
     let mut command = Command::new(foreign::python(foreign::REDIS_PY)?);
     command.args(["-B", "-u"]).arg(foreign::root().join("tests/manual/main.py"));
     command.arg(args.subject.tested()).arg(foreign::peer(Peer::Redis70)?);
+    command.env("NODE_PATH", foreign::node_clients()?.join("node_modules"));
     foreign::run(command.args(&args.pages))
 }

@@ -62,9 +62,14 @@ fn take_all(layout: &mut Layout, steps: &[Step], shape: Shape) {
 /// Runs a plan up to a step. A move stops halfway, since its slots go in batches.
 fn begin(layout: &mut Layout, wish: &Wish, cut: usize) {
     let mut steps = steps_to(layout, wish);
+    let moves = |steps: &[Step]| steps.iter().any(|step| matches!(step, Step::Move { .. }));
+    let is_resize = moves(&steps);
     steps.truncate(cut / 2 % (steps.len() + 1));
     if let Some(Step::Move { slots, .. }) = steps.last_mut().filter(|_| cut % 2 == 1) {
         *slots = slots.iter().take(slots.len().div_ceil(2)).collect();
+    }
+    if moves(&steps) || is_resize && steps.iter().any(|step| matches!(step, Step::Assign { .. })) {
+        layout.nodes.iter_mut().for_each(|node| node.is_resizing = true);
     }
     take_all(layout, &steps, wish.0);
 }
@@ -76,6 +81,7 @@ fn complete(layout: &mut Layout, wish: &Wish) -> Vec<Step> {
     assert_eq!((layout.nodes.len(), layout.owners().count()), (shape.nodes(), shape.shards));
     assert!(layout.owners().all(|owner| layout.replicas_of(owner.id).count() == shape.replicas));
     assert!(layout.unassigned().is_empty() && spread_of_slots(layout) < shape.shards);
+    layout.nodes.iter_mut().for_each(|node| node.is_resizing = false);
     assert_eq!(steps_to(layout, wish), []);
     steps
 }
@@ -118,4 +124,16 @@ fn no_slot_moves_while_the_number_of_shards_stays() {
         let steps = complete(&mut layout, &(Shape { shards: 3, replicas }, numbers.collect()));
         assert!(!steps.iter().any(|step| matches!(step, Step::Move { .. })), "{steps:?}");
     }
+}
+
+#[test]
+fn unequal_numbers_of_slots_stay_unless_a_change_of_shards_was_interrupted() {
+    let (mut layout, wish) = (Layout::default(), on_first_nodes(Shape { shards: 2, replicas: 1 }));
+    complete(&mut layout, &wish);
+    let owners: Vec<NodeId> = layout.owners().map(|node| node.id).collect();
+    let slots = layout.node(owners[0]).unwrap().slots.iter().take(3000).collect();
+    Step::Move { from: owners[0], to: owners[1], slots }.apply(&mut layout);
+    assert_eq!(steps_to(&mut layout, &wish), []);
+    layout.nodes[0].is_resizing = true;
+    assert_eq!(complete(&mut layout, &wish).len(), 1);
 }

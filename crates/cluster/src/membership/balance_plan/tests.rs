@@ -127,3 +127,15 @@ proptest! {
         prop_assert!(crowded_zones(&layout).is_empty() || !is_curable(&layout, &primaries));
     }
 }
+
+#[test]
+fn with_keepers_the_primaries_spread_evenly_over_the_zones() {
+    for (shards, most) in [(1, 1), (2, 1), (3, 1), (4, 2), (7, 3)] {
+        let places: Vec<String> = (0..shards).map(|it| format!("a{it} b{it} c{it}")).collect();
+        let mut layout = cluster(&places);
+        layout.place_keepers();
+        assert_eq!(layout.crowds().len(), usize::from(shards > 1));
+        assert_eq!(steps(&mut layout).len(), shards - most);
+        assert_eq!(layout.findings(), []);
+    }
+}

@@ -285,6 +285,16 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
+        name: "resizing",
+        arity: 3,
+        since: "0.6.0",
+        flags: RESETS,
+        complexity: "O(1)",
+        summary: "Notes on this node that a change of the number of shards has begun or ended.",
+        usage: "<ON | OFF>",
+        ..BASE.with(Rules::LOCAL.stands_for(&["cluster|setslot"]))
+    },
+    Command {
         name: "roster",
         arity: 2,
         since: "0.1.0",

@@ -27,7 +27,7 @@ use crate::control::nested::{self, Locked, Part};
 use crate::dispatch::gates;
 use crate::dispatch::recorder::CompletedCommand;
 use crate::dispatch::runner::Call;
-use crate::dispatch::{rights, routing};
+use crate::dispatch::{multi_slot, rights, routing};
 use crate::durability::record::{Copies, Transaction};
 use crate::node::functions;
 use crate::node::slow_scripts::{BUSY_WITH_SCRIPT, SlowScript};
@@ -95,6 +95,8 @@ pub(super) struct ScriptHost<'h, 's, 'w, 'g, 'c> {
     /// In a cluster: the only slot that it may touch, once that is known.
     slot: Option<u16>,
     keeps_to_slot: bool,
+    /// It runs on the only shard, and has so far touched no key that a second shard could take out of its reach.
+    needs_no_other_slot: bool,
     has_written: bool,
     /// It has set `AllScripts::is_explorer_long`.
     is_long_explorer: bool,
@@ -140,17 +142,19 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
         let mut memory = MemoryBudget::of(&server.node, call.runner.now);
         // Each argument counts with the framing that a reply would have: an empty one takes memory, too.
         memory.receive(what.1.from(3).iter().map(|argument| argument.len() + 6).sum());
-        let keeps_to_slot =
-            server.cluster.is_on() && !crosses && !routing::takes_any_keys(server, call.session);
+        let takes_any_keys =
+            server.cluster.is_on() && routing::takes_any_keys(server, call.session);
+        let keeps_to_slot = server.cluster.is_on() && !crosses && !takes_any_keys;
         ScriptHost {
             call,
             locked,
             is_own,
             is_read_only: is_read_only || flags.has(ScriptFlags::NO_WRITES),
             is_short,
-            slot: (has_keys && keeps_to_slot)
+            slot: (has_keys && (keeps_to_slot || takes_any_keys))
                 .then(|| server.node.engine.keyspace.locate(declared).slot),
             keeps_to_slot,
+            needs_no_other_slot: takes_any_keys,
             has_written: false,
             is_long_explorer: false,
             has_used_keys: false,
@@ -288,6 +292,11 @@ impl<'h, 's, 'w, 'g, 'c> ScriptHost<'h, 's, 'w, 'g, 'c> {
             Err(rejection) => return Err(cluster_refusal(&rejection, request)),
         }
         self.has_used_keys |= !request.keys.is_empty();
+        if self.needs_no_other_slot && request.keys.iter().any(|key| Some(key.at.slot) != self.slot)
+        {
+            self.needs_no_other_slot = false;
+            multi_slot::note_script(server, session, self.what.1);
+        }
         for key in request.keys.iter().filter(|_| self.keeps_to_slot) {
             if *self.slot.get_or_insert(key.at.slot) != key.at.slot {
                 return Err(CROSS_SLOT);

@@ -7,7 +7,7 @@ use larder_base::time::Millis;
 
 /// Workers of job queues get this long to record and acknowledge the jobs that they have taken. Celery loses or repeats a job
 /// if one of those writes meets a closed connection.
-const POP_PAUSE_MS: i64 = 500;
+pub(super) const POP_PAUSE_MS: i64 = 500;
 /// The forwarding port stays closed for so many check intervals.
 const CLOSED_INTERVALS: i64 = 5;
 
@@ -17,6 +17,8 @@ pub enum Scope {
     /// No port.
     #[default]
     Nothing,
+    /// No port, but the clients that the forwarding port had when the cluster grew.
+    Earlier,
     /// The forwarding port.
     Forwarding,
     /// The reader port and the memcached port too.
@@ -49,6 +51,10 @@ pub(crate) struct Facts {
     pub is_stopping: bool,
     /// Requests would fail or hang, so nothing is gained by waiting.
     pub is_unfit: bool,
+    /// The number of primaries with slots.
+    pub shards: usize,
+    /// A tool is changing the cluster, or has left a change unfinished.
+    pub is_changing: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -159,6 +165,8 @@ mod tests {
         has_clients: true,
         is_stopping: false,
         is_unfit: false,
+        shards: 1,
+        is_changing: false,
     };
     const REPLICA: Facts = Facts { role: Some(Role::Replica), ..OWNER };
     const SPARE: Facts = Facts { role: Some(Role::Spare), ..OWNER };
