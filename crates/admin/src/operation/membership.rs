@@ -11,7 +11,7 @@ use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::secret;
-use super::{conditions, first_split, keepers, resizing, steps, weighing};
+use super::{conditions, first_split, keepers, steps, weighing};
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
 use crate::regions::region_at;
@@ -193,7 +193,7 @@ pub fn add(
     plan.warnings.extend(joining.warnings.into_iter().chain(evictions).chain(breaks));
     match options.replica_of {
         Some(_) => steps::execute_and_settle(session, &plan),
-        None => resizing::execute(session, &plan, draft.has_moves()),
+        None => steps::execute_resize(session, &plan, draft.has_moves()),
     }
 }
 
@@ -336,7 +336,7 @@ pub fn remove(
 
     old.compact_sort_by_key(|node| node.id == first_seed);
     plan_resets(session, &mut plan, old);
-    resizing::execute(session, &plan, draft.has_moves())
+    steps::execute_resize(session, &plan, draft.has_moves())
 }
 
 /// Adds the step that resets forgotten nodes, and a warning for each one that does not answer.

@@ -11,7 +11,7 @@ use larder_cluster::{NodeId, SlotSet};
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session};
 use super::settings::joining;
-use super::{conditions, first_split, keepers, measure, resizing, steps, weighing};
+use super::{conditions, first_split, keepers, measure, steps, weighing};
 use crate::plan::{self, Basis, Draft, FailoverMode, Step, Weights};
 
 /// Which node a failover promotes. Both forms describe a result, so repeating one changes nothing.
@@ -47,7 +47,7 @@ pub fn rebalance(session: &mut Session) -> Result<Outcome, Failure> {
         (steps::check(session, &draft)?, first_split::check(session, &draft, &[])?);
     let mut plan = steps::plan_of(session.layout(), &draft);
     plan.warnings.extend(evictions.into_iter().chain(breaks));
-    resizing::execute(session, &plan, false)
+    steps::execute_resize(session, &plan, false)
 }
 
 /// Promotes a replica.

@@ -105,7 +105,7 @@ pub fn reshape(session: &mut Session, wish: &Wish<'_>) -> Result<Outcome, Failur
     };
     draft.is_resizing |= resizing::is_unknown(session.survey());
     let plan = plan_all(session, wish, &mut draft, &ids, &new)?;
-    resizing::execute(session, &plan, draft.has_moves())
+    steps::execute_resize(session, &plan, draft.has_moves())
 }
 
 fn inspect(session: &mut Session, nodes: &[Address]) -> Result<Vec<(Node, NodeState)>, Failure> {

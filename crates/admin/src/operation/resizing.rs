@@ -1,11 +1,10 @@
-//! Runs a plan that may change the set of shards. While its slots move, the nodes carry a mark. Without it, `apply` could not tell an
-//! interrupted change from the unequal shares that `rebalance` has chosen.
+//! The mark that nodes carry while a change of the set of shards moves slots. Without it, `apply` could not tell an interrupted
+//! change from the unequal shares that `rebalance` has chosen.
 
 use larder_cluster::layout::Address;
 
 use super::failure::Failure;
-use super::session::{Outcome, Plan, Session};
-use super::steps;
+use super::session::Session;
 use crate::survey::Survey;
 
 const FIELD: &str = "cluster_resizing";
@@ -35,20 +34,4 @@ pub(super) fn mark(session: &mut Session, is_on: bool) -> Result<(), Failure> {
         }
     }
     Ok(())
-}
-
-/// Runs the plan. With `marks`, the nodes get the mark before the first slot changes its owner.
-pub(super) fn execute(
-    session: &mut Session,
-    plan: &Plan<'_>,
-    marks: bool,
-) -> Result<Outcome, Failure> {
-    session.must_mark_resize = marks;
-    let outcome = steps::execute_and_settle(session, plan);
-    session.must_mark_resize = false;
-    if outcome.is_ok() && !session.options.dry_run {
-        mark(session, false)?;
-        session.refresh()?;
-    }
-    outcome
 }

@@ -12,7 +12,7 @@ use larder_remote::Cause;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, key_moves, room, slot_moves};
+use super::{conditions, key_moves, resizing, room, slot_moves};
 use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
@@ -122,6 +122,22 @@ pub(super) fn execute_and_settle(
     Ok(outcome)
 }
 
+/// Runs a plan that may change the set of shards. With `marks`, the nodes get the mark before the first slot changes its owner.
+pub(super) fn execute_resize(
+    session: &mut Session,
+    plan: &Plan<'_>,
+    marks: bool,
+) -> Result<Outcome, Failure> {
+    session.must_mark_resize = marks;
+    let outcome = execute_and_settle(session, plan);
+    session.must_mark_resize = false;
+    if outcome.is_ok() && !session.options.dry_run {
+        resizing::mark(session, false)?;
+        session.refresh()?;
+    }
+    outcome
+}
+
 /// Refuses a plan that would fill a node, or whose nodes could not log in to each other. Returns a warning for
 /// each node that will evict keys, and for slots that cannot move whole.
 pub(super) fn check(session: &mut Session, draft: &Draft) -> Result<Vec<String>, Failure> {
@@ -181,7 +197,7 @@ fn take(session: &mut Session, step: &Step) -> Result<(), Failure> {
     if matches!(step, Step::Assign { .. } | Step::Move { .. })
         && std::mem::take(&mut session.must_mark_resize)
     {
-        super::resizing::mark(session, true)?;
+        resizing::mark(session, true)?;
     }
     match step {
         Step::Assign { node, slots } => assign(session, *node, slots),

@@ -3,8 +3,7 @@
 use larder_base::time::Millis;
 
 use super::record::{Entry, Mode};
-use super::saved::checksum;
-use super::words::Writer;
+use super::words::{Writer, checksum};
 use crate::node_id::NodeId;
 use crate::replication::ReplicationId;
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::saved::checksum;
-use super::words::{Reader, Writer};
+use super::words::{Reader, Writer, checksum};
 use crate::SlotSet;
 use crate::node_id::NodeId;
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::flaws::{self, Flaw};
 use super::paxos::{Acceptor, Ballot, Proposal};
 use super::record::{Entry, Mode, Roster};
-use super::words::{Reader, Writer};
+use super::words::{Reader, Writer, checksum};
 use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::replication::{Offset, Position, ReplicationId};
@@ -172,10 +172,4 @@ impl fmt::Display for Saved {
         self.life.write(&mut out);
         write!(f, "{}/{}", out.0, checksum(&out.0))
     }
-}
-
-/// FNV-1a. Each step is invertible, so the sum changes with any single byte.
-pub(super) fn checksum(text: &str) -> u64 {
-    let step = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
 }

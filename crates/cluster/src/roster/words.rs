@@ -10,6 +10,12 @@ use crate::SlotSet;
 use crate::node_id::NodeId;
 use crate::slot_import::render_slots;
 
+/// FNV-1a. Each step is invertible, so the sum changes with any single byte.
+pub(super) fn checksum(text: &str) -> u64 {
+    let step = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    text.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
 /// A text that is being written.
 #[derive(Default)]
 pub(super) struct Writer(pub String);

@@ -32,7 +32,7 @@ pub struct Drain {
     state: Mutex<(Course, Orders)>,
     is_on: AtomicBool,
     /// Each client of the forwarding port holds a copy of the first. Those that are being spread hold the second instead.
-    port_clients: Mutex<[Arc<()>; 2]>,
+    port_clients: Mutex<(Arc<()>, Arc<()>)>,
     spread: Mutex<Spread>,
     /// Everything else that a shutdown waits for holds a copy.
     others: Arc<()>,
@@ -63,7 +63,7 @@ impl Drain {
     /// The same for a client of this service.
     pub(super) fn presence_on(&self, service: Service) -> Arc<()> {
         if service == Service::Forwarding {
-            Arc::clone(&self.port_clients.lock()[0])
+            Arc::clone(&self.port_clients.lock().0)
         } else {
             self.presence()
         }
@@ -73,14 +73,15 @@ impl Drain {
     pub fn covers(&self, scope: Scope, connection: &Connection) -> bool {
         connection.forwarding.presence.as_ref().is_some_and(|presence| match scope {
             Scope::Nothing => false,
-            Scope::Earlier => Arc::ptr_eq(presence, &self.port_clients.lock()[1]),
+            Scope::Earlier => Arc::ptr_eq(presence, &self.port_clients.lock().1),
             Scope::Forwarding => !Arc::ptr_eq(presence, &self.others),
             Scope::All => true,
         })
     }
 
     pub(super) fn has_port_clients(&self) -> bool {
-        self.port_clients.lock().iter().any(|clients| Arc::strong_count(clients) > 1)
+        let clients = self.port_clients.lock();
+        Arc::strong_count(&clients.0) > 1 || Arc::strong_count(&clients.1) > 1
     }
 
     pub(super) fn has_clients(&self) -> bool {
@@ -107,7 +108,7 @@ impl Drain {
 
     fn review_spread(&self, facts: Facts) -> Orders {
         let (mut spread, now) = (self.spread.lock(), uptime_ms());
-        let [present, earlier] = &mut *self.port_clients.lock();
+        let (present, earlier) = &mut *self.port_clients.lock();
         if spread.begins(facts, now) {
             *earlier = std::mem::take(present);
         }

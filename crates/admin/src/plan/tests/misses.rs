@@ -118,6 +118,7 @@ impl Model {
         value * (1.0 + NOISE * (2.0 * self.rng.unit_f64() - 1.0))
     }
 
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "sizes in bytes")]
     fn measure(&mut self, layout: &Layout) -> Weights {
         let mut weights = Weights::default();
         for (node, capacity) in layout.nodes.iter().zip(self.capacities.clone()) {

@@ -83,7 +83,7 @@ mod tests {
         let growth =
             [vec![(1, false)], vec![(2, true); 9], vec![(3, true)], vec![(3, false); 20]].concat();
         assert_eq!(beginnings(Some(500), &growth), [14]);
-        assert_eq!(beginnings(None, &growth), []);
+        assert!(beginnings(None, &growth).is_empty());
         let slowly =
             [[(9, false); 9], [(10, false); 9], [(11, false); 9], [(12, false); 9]].concat();
         assert_eq!(beginnings(Some(500), &slowly), [30]);
