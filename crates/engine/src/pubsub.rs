@@ -4,6 +4,8 @@
 //! A message is posted once to each worker that has subscribers, under a lock for its channel. Mailboxes keep their order, so all
 //! subscribers of a channel receive its messages in the same order.
 
+mod listeners;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -37,22 +39,10 @@ pub enum Space {
 /// The subscribers of each channel and pattern, sorted by address.
 #[derive(Default)]
 pub struct PubSub {
-    spaces: [HashMap<Vec<u8>, Vec<Listener>>; 3],
+    spaces: [HashMap<Vec<u8>, Listeners>; 3],
 }
 
-/// One subscriber of a name.
-#[derive(Clone, Copy)]
-struct Listener {
-    address: Address,
-    kind: Subscriber,
-}
-
-impl Listener {
-    fn join(self, listeners: &mut Vec<Listener>) {
-        let at = listeners.partition_point(|other| other.address <= self.address);
-        listeners.insert(at, self);
-    }
-}
+type Listeners = listeners::Listeners<Address, Subscriber>;
 
 /// How a subscriber takes part in forwarding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,11 +65,11 @@ pub enum Counted {
 }
 
 impl Counted {
-    fn among(self, listeners: &[Listener]) -> usize {
+    fn among(self, listeners: &Listeners) -> usize {
         match self {
             Counted::Connections => listeners.len(),
             Counted::Clients => {
-                listeners.iter().filter(|listener| listener.kind != Subscriber::Relay).count()
+                listeners.iter().filter(|(_, kind)| *kind != Subscriber::Relay).count()
             }
         }
     }
@@ -215,9 +205,8 @@ impl PubSub {
 
     /// Adds a listener of any kind.
     pub fn subscribe_as(&mut self, kind: Subscriber, space: Space, name: &[u8], who: Address) {
-        let listener = Listener { address: who, kind };
         if let Some(names) = self.spaces.get_mut(space as usize) {
-            listener.join(names.entry(name.to_vec()).or_default());
+            names.entry(name.to_vec()).or_default().insert(who, kind);
         }
     }
 
@@ -225,12 +214,10 @@ impl PubSub {
     pub fn unsubscribe(&mut self, space: Space, name: &[u8], who: Address) {
         let Some(names) = self.spaces.get_mut(space as usize) else { return };
         if let Some(listeners) = names.get_mut(name)
-            && let Ok(at) = listeners.binary_search_by_key(&who, |one| one.address)
+            && listeners.remove(who).is_some()
+            && listeners.is_empty()
         {
-            listeners.remove(at);
-            if listeners.is_empty() {
-                names.remove(name);
-            }
+            names.remove(name);
         }
     }
 
@@ -238,9 +225,9 @@ impl PubSub {
     pub fn readdress(&mut self, space: Space, name: &[u8], old: Address, new: Address) {
         let names = self.spaces.get_mut(space as usize);
         if let Some(listeners) = names.and_then(|names| names.get_mut(name))
-            && let Ok(at) = listeners.binary_search_by_key(&old, |one| one.address)
+            && let Some(kind) = listeners.remove(old)
         {
-            Listener { address: new, ..listeners.remove(at) }.join(listeners);
+            listeners.insert(new, kind);
         }
     }
 
@@ -253,8 +240,12 @@ impl PubSub {
         let mut taken = Vec::new();
         shards.retain(|name, all| {
             if unwanted(name) {
-                let direct = all.extract_if(.., |one| one.kind == Subscriber::Direct);
-                taken.push((name.clone(), direct.map(|one| one.address).collect()));
+                let direct = all.iter().filter(|(_, kind)| *kind == Subscriber::Direct);
+                let direct: Vec<Address> = direct.map(|(address, _)| address).collect();
+                for address in &direct {
+                    all.remove(*address);
+                }
+                taken.push((name.clone(), direct));
             }
             !all.is_empty()
         });
@@ -294,10 +285,10 @@ impl Engine {
         let pubsub = self.pubsub.read();
         let [channels, patterns, _] = &pubsub.spaces;
         let (mut count, mut order) = (0, None);
-        let mut send = |listeners: &[Listener], message: Message| {
+        let mut send = |listeners: &Listeners, message: Message| {
             let message = Arc::new(message);
             order.get_or_insert_with(|| self.lock_channel(channel));
-            self.post(listeners, &message);
+            self.post(listeners.iter(), &message);
             count += listeners.len();
         };
         // Matching can take long, so it precedes the lock.
@@ -316,11 +307,12 @@ impl Engine {
         self.channel_order.lock(self.keyspace.hasher().hash(channel))
     }
 
-    fn post(&self, listeners: &[Listener], message: &Arc<Message>) {
-        for group in listeners.chunk_by(|a, b| a.address.worker == b.address.worker) {
-            let [first, ..] = group else { continue };
-            let tokens = &mut group.iter().map(|one| one.address.token);
-            self.host.tell(first.address.worker, tokens, message, true);
+    fn post(&self, listeners: impl Iterator<Item = (Address, Subscriber)>, message: &Arc<Message>) {
+        let mut addresses = listeners.map(|(address, _)| address).peekable();
+        while let Some(worker) = addresses.peek().map(|it| it.worker) {
+            let own = std::iter::from_fn(|| addresses.next_if(|it| it.worker == worker));
+            let tokens: SmallVec<[u64; 16]> = own.map(|it| it.token).collect();
+            self.host.tell(worker, &mut tokens.iter().copied(), message, true);
         }
     }
 
@@ -348,10 +340,8 @@ impl Engine {
         let [_, _, shards] = &pubsub.spaces;
         let Some(listeners) = shards.get(channel) else { return 0 };
         let message = Arc::new(Message::Shard(channel.to_vec(), payload.to_vec()));
-        let hearing: SmallVec<[_; 8]> =
-            listeners.iter().copied().filter(|it| hears(it.kind)).collect();
         let _order = self.lock_channel(channel);
-        self.post(&hearing, &message);
+        self.post(listeners.iter().filter(|(_, kind)| hears(*kind)), &message);
         listeners.len()
     }
 }
