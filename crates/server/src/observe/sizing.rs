@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use larder_store::eviction::estimate::{Conditions, Estimator, SIZES};
+use larder_store::value::SharedNames;
 
 use crate::node::chores;
 use crate::observe::metric::Unit::{Bytes, Number, Ratio};
@@ -129,6 +130,18 @@ pub const ESTIMATES: Table<Estimate> = Table {
 
 /// They are part of `INFO memory`.
 pub const COMPRESSION: &[Metric] = &[
+    Metric::gauge(
+        "shared_field_name_lists",
+        Number,
+        "Lists of field names that hashes can share.",
+        |_| Count(SharedNames::totals().lists.into()),
+    ),
+    Metric::gauge(
+        "shared_field_name_memory",
+        Bytes,
+        "The memory of the field names that hashes share.",
+        |_| Count(SharedNames::totals().bytes as u64),
+    ),
     Metric::gauge("compressed_values", Number, "Strings that are compressed in memory.", |s| {
         Count(s.compression().values as u64)
     }),

@@ -8,6 +8,7 @@
 mod build;
 mod fields;
 mod flat;
+mod names;
 mod small;
 
 use larder_base::rng::Rng;
@@ -19,6 +20,7 @@ use super::packed::{Form, FormMut, OneWord, Plain};
 use super::shards::{Large, Shards};
 use super::{Progress, Text, Thresholds};
 pub use build::HashBuilder;
+pub use names::SharedNames;
 
 /// A map from texts to texts.
 pub struct Hash {

@@ -28,7 +28,7 @@ use crate::record::RecordRef;
 use crate::snapshot::Weight;
 use crate::table::Table;
 
-pub use hash::{Hash, HashBuilder};
+pub use hash::{Hash, HashBuilder, SharedNames};
 pub use list::{End, List, ListBuilder};
 pub use module::Module;
 pub(crate) use remains::Remains;

@@ -118,6 +118,12 @@ impl<'a> Encoded<'a> {
         self.size() + BackLength::len_of(self.size())
     }
 
+    /// Its bytes, in two pieces.
+    #[inline]
+    pub fn parts(&self) -> [&[u8]; 2] {
+        [self.head_bytes(), self.tail]
+    }
+
     #[inline]
     fn head_bytes(&self) -> &[u8] {
         self.head.get(..usize::from(self.head_len)).unwrap_or_default()
@@ -404,6 +410,17 @@ pub(in crate::value) struct PackedView<'a, const BACK: bool> {
 }
 
 impl<'a, const BACK: bool> PackedView<'a, BACK> {
+    /// So many elements, which [`PackedView::bytes`] has given.
+    #[inline]
+    pub fn of(bytes: &'a [u8], count: usize) -> Self {
+        PackedView { bytes, count }
+    }
+
+    /// The elements as they are stored.
+    pub fn bytes(self) -> &'a [u8] {
+        self.bytes
+    }
+
     /// Number of elements.
     #[inline]
     pub fn count(self) -> usize {

@@ -15,6 +15,8 @@ const NOW: Millis = Millis(i64::MIN);
 pub struct HashBuilder {
     /// Fields with their values, as long as they fit the small form.
     small: Gathered,
+    /// Room for the values alone, if the names are shared.
+    values: Gathered,
     stage: Stage,
 }
 
@@ -92,12 +94,17 @@ impl HashBuilder {
     /// Takes the hash out; `None` if a field came twice. The builder can then build another one.
     #[must_use]
     pub fn finish(&mut self) -> Option<Hash> {
-        let packed = match std::mem::take(&mut self.stage) {
+        let stage = std::mem::take(&mut self.stage);
+        let are_distinct = self.small.are_keys_distinct(2);
+        let packed = match stage {
             Stage::Large(hash) => return Some(hash),
-            Stage::Short => self.small.pack(),
+            Stage::Short => {
+                let shared =
+                    are_distinct.then(|| small::as_shared(self.small.as_view(), &mut self.values));
+                shared.flatten().unwrap_or_else(|| self.small.pack())
+            }
             Stage::Long { .. } => small::as_table(self.small.as_view()),
         };
-        let are_distinct = self.small.are_keys_distinct(2);
         self.small.clear();
         are_distinct.then(|| Hash { word: OneWord::small(packed) })
     }

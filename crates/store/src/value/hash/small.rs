@@ -1,9 +1,11 @@
-//! The small form of a hash, in one of two layouts. The short one has each value behind its field. In the other, for
+//! The small form of a hash, in one of three layouts. The short one has each value behind its field. The shared one is the
+//! same without the names, which are in a list that many hashes have in common (`names`). In the third, for
 //! hashes with long values or with deadlines, values stand at the end, in reverse order, so that a search passes through
 //! names alone, which lie close together:
 //!
 //! ```text
 //! short:            field value, field value, ...
+//! shared:           list, value, value, ...
 //! long:             field size, field size, ...  ... value, value
 //! with deadlines:   earliest, field size deadline, field size deadline, ...  ... value, value
 //! ```
@@ -15,6 +17,7 @@
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 
+use super::names::Names;
 use crate::value::packed::{Encoded, Gathered, PackedView, Plain};
 use crate::value::{PACKED_BYTES_MAX, Text, Thresholds};
 
@@ -24,6 +27,8 @@ const SHORT: u32 = 0;
 const AS_TABLE: u32 = 1;
 /// There are deadlines, or have been.
 const DATED: u32 = 2;
+/// The form of the shared layout.
+const SHARED: u32 = 4;
 
 /// A field with its value and deadline.
 type Entry<'a> = (Text<'a>, Text<'a>, Option<Millis>);
@@ -88,9 +93,20 @@ impl<'a> Small<'a> {
     pub fn len(self) -> usize {
         match self.form {
             SHORT => self.view.count() / 2,
+            SHARED => self.view.count() - 1,
             form if form & DATED == 0 => self.view.count() / 3,
             _ => self.view.count() / 4,
         }
+    }
+
+    /// In the shared layout: its names, and the position of its first value.
+    #[inline]
+    fn shared(self) -> Option<(&'static Names, usize)> {
+        let (number, first) = (self.form == SHARED).then(|| self.view.size(0))?;
+        let Some(names) = Names::numbered(number) else {
+            unreachable!("lists of names stay for ever")
+        };
+        Some((names, first))
     }
 
     // ---- the long layout ----
@@ -135,7 +151,7 @@ impl<'a> Small<'a> {
         Err(at)
     }
 
-    // ---- both layouts ----
+    // ---- all layouts ----
 
     /// The value of a live field.
     #[inline]
@@ -145,26 +161,33 @@ impl<'a> Small<'a> {
             let at = self.view.find(&field, 0, 2)?;
             return self.view.get(self.view.skip(at, 1));
         }
+        if let Some((names, first)) = self.shared() {
+            return self.view.get(self.view.skip(first, names.position(&field)?));
+        }
         let spot = self.find(&field).ok().filter(|spot| spot.is_live(now))?;
         self.view.get(spot.value)
     }
 
     /// The deadline of a live field: outer `None` = no such field, inner `None` = it has none.
     pub fn deadline(self, field: &[u8], now: Millis) -> Option<Option<Millis>> {
-        let field = Encoded::text(field);
-        if self.form == SHORT {
-            return self.view.find(&field, 0, 2).map(|_| None);
+        if !self.is_dated() {
+            return self.get(field, now).map(|_| None);
         }
-        let spot = self.find(&field).ok().filter(|spot| spot.is_live(now))?;
+        let spot = self.find(&Encoded::text(field)).ok().filter(|spot| spot.is_live(now))?;
         Some(spot.deadline)
     }
 
     /// All fields, expired or not.
     pub fn entries(self) -> impl Iterator<Item = Entry<'a>> {
-        let (mut elements, mut spots) = (self.view.iter(), self.spots());
+        let (mut names, first) =
+            self.shared().map_or((None, 0), |(names, first)| (Some(names.view().iter()), first));
+        let (mut elements, mut spots) = (self.view.from(first), self.spots());
         std::iter::from_fn(move || {
             if self.form == SHORT {
                 return Some((elements.next()?, elements.next()?, None));
+            }
+            if let Some(names) = &mut names {
+                return Some((names.next()?, elements.next()?, None));
             }
             let spot = spots.next()?;
             Some((self.view.get(spot.field)?, self.view.get(spot.value)?, spot.deadline))
@@ -206,6 +229,10 @@ impl<'a> Small<'a> {
             let (field, next) = self.view.next(self.view.skip(0, 2 * index))?;
             return Some((field, self.view.get(next)?));
         }
+        if let Some((names, first)) = self.shared() {
+            let name = names.view().get(names.view().skip(0, index))?;
+            return Some((name, self.view.get(self.view.skip(first, index))?));
+        }
         let spot = self.spots().filter(|spot| spot.is_live(now)).nth(index)?;
         Some((self.view.get(spot.field)?, self.view.get(spot.value)?))
     }
@@ -213,7 +240,7 @@ impl<'a> Small<'a> {
     /// How OBJECT ENCODING calls it.
     pub fn encoding_name(self) -> &'static str {
         match self.form {
-            SHORT => "listpack",
+            SHORT | SHARED => "listpack",
             form if form & AS_TABLE != 0 => "hashtable",
             _ => "listpackex",
         }
@@ -233,6 +260,13 @@ pub(super) fn set(
 ) -> Option<bool> {
     let (name, text) = (Encoded::text(field), Encoded::text(value));
     let is_long = field.len().max(value.len()) > limits.hash_value;
+    if packed.form() == SHARED || packed.count() == 0 {
+        let created = (!is_long).then(|| set_shared(packed, [&name, &text], limits)).flatten();
+        if created.is_some() {
+            return created;
+        }
+        unshare(packed);
+    }
     if packed.form() == SHORT && !is_long {
         let view = packed.as_view();
         let found = view.find(&name, 0, 2);
@@ -257,7 +291,66 @@ pub(super) fn set(
     set_long(packed, [name, text], is_long, keeps_deadline, now, limits)
 }
 
-/// The same in the long layout. An empty hash is in both.
+/// The same in the shared layout, or for an empty hash. `None`, changing nothing, if the hash cannot have that layout afterwards.
+#[inline]
+fn set_shared(
+    packed: &mut Plain,
+    [name, text]: [&Encoded<'_>; 2],
+    limits: &Thresholds,
+) -> Option<bool> {
+    let small = Small::of(packed);
+    let (shared, len) = (small.shared(), small.len());
+    if len > limits.hash_entries || packed.end() + text.size() > PACKED_BYTES_MAX / 2 {
+        return None;
+    }
+    let usual = shared.and_then(|(names, _)| names.followed_by(name));
+    if let Some((names, first)) = shared.filter(|_| usual.is_none())
+        && let Some(index) = names.position(name)
+    {
+        packed.replace(small.view.skip(first, index), 1, &[*text]);
+        return Some(false);
+    }
+    let longer = (len < limits.hash_entries)
+        .then(|| usual.or_else(|| Names::extended(shared.map(|it| it.0), name)))??;
+    let number = Encoded::integer(longer.number.into());
+    if shared.is_some() {
+        packed.replace(0, 1, &[number]);
+        packed.push(&[*text]);
+    } else {
+        packed.push(&[number, *text]);
+        packed.set_form(SHARED);
+    }
+    Some(true)
+}
+
+/// Gives a hash in the shared layout names of its own.
+#[inline]
+fn unshare(packed: &mut Plain) {
+    if packed.form() == SHARED {
+        let mut own = Plain::new();
+        for (name, value, _) in Small::of(packed).entries() {
+            own.push(&[Encoded::of(name), Encoded::of(value)]);
+        }
+        *packed = own;
+    }
+}
+
+/// Distinct fields from a file, in the short layout, as a hash that shares their names. `values` is room to work in.
+pub(super) fn as_shared(view: PackedView<'_, false>, values: &mut Gathered) -> Option<Plain> {
+    let mut names = None::<&'static Names>;
+    for name in view.iter().step_by(2).map(Encoded::of) {
+        let usual = names.and_then(|it| it.followed_by(&name));
+        names = Some(usual.or_else(|| Names::extended(names, &name))?);
+    }
+    values.clear();
+    values.push_text(Text::Int(names?.number.into()));
+    view.iter().skip(1).step_by(2).for_each(|value| values.push_text(value));
+    let mut packed = values.pack();
+    packed.set_form(SHARED);
+    Some(packed)
+}
+
+/// The same as [`set`] in the long layout. An empty hash is in both.
 fn set_long(
     packed: &mut Plain,
     [name, text]: [Encoded<'_>; 2],
@@ -304,6 +397,10 @@ fn set_long(
 
 /// Takes a field out. Returns whether a live one was there.
 pub(super) fn remove(packed: &mut Plain, field: &[u8], now: Millis) -> bool {
+    if packed.form() == SHARED && Small::of(packed).get(field, now).is_none() {
+        return false;
+    }
+    unshare(packed);
     let (small, name) = (Small::of(packed), Encoded::text(field));
     if small.form == SHORT {
         let found = small.view.find(&name, 0, 2);
@@ -340,6 +437,7 @@ pub(super) fn set_deadline(
 ) -> bool {
     /// Of a size and a deadline.
     const BYTES: usize = 9;
+    unshare(packed);
     let small = Small::of(packed);
     let fresh = if small.is_dated() { 1 } else { small.len() + 1 };
     if packed.end() + fresh * BYTES > limits.hash_packed_bytes {
