@@ -1,7 +1,7 @@
 # Made from the option table by `cargo test --test program chart::`.
 bind: {"fileOnly":true}
 port: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","65535"]}
-protected-mode: {"pattern":"yes|no"}
+protected-mode: {"pattern":"yes|no|private"}
 tcp-backlog: {"fileOnly":true,"pattern":"-?[0-9]+","range":["0","2147483647"]}
 tcp-keepalive: {"pattern":"-?[0-9]+","range":["0","2147483647"]}
 timeout: {"pattern":"-?[0-9]+","range":["0","2147483647"]}

@@ -11,7 +11,7 @@ use std::time::Duration;
 use larder_admin::backup::{Place, manifest};
 use larder_admin::restore;
 use larder_persist::check::{CheckError, Summary, check};
-use larder_server::config::{RawConfig, meant, text};
+use larder_server::config::{Config, ProtectedMode, RawConfig, meant, text};
 use larder_server::control::table::{catalog, registry};
 use larder_server::server::{acl_file, validation};
 use larder_server::startup::rehearsal;
@@ -21,6 +21,10 @@ use crate::cluster::console;
 const BUFFER_BYTES: usize = 256 << 10;
 const NOT_FIXED: &str = "nothing was changed: only the torn tail of a log can be cut";
 const NO_BIND: &str = "Without 'bind', Larder listens only on loopback, unlike Redis and Valkey. If other machines connect, add 'bind * -::*'";
+const SERVICE_FOLDER: &str = "/etc/larder";
+/// What `ProtectSystem`, `ProtectHome` and `PrivateTmp` in packaging/larder.service cover.
+const CLOSED_TO_SERVICE: [&str; 7] =
+    ["/usr", "/boot", "/etc", "/home", "/root", "/tmp", "/var/tmp"];
 /// The longest silence of a store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -143,8 +147,9 @@ fn notices_of(path: &Path, is_elsewhere: bool) -> Result<Vec<String>, String> {
     let (config, mut all) = validation::parse(&raw, &registry(&[]), catalog())?;
     validation::check_options(&config)?;
     let mut notices = [raw.notices(), config.notices()].concat();
-    let is_for_other_machines =
-        !config.requirepass.is_empty() || config.aclfile.is_some() || !config.protected_mode;
+    let is_for_other_machines = !config.requirepass.is_empty()
+        || config.aclfile.is_some()
+        || config.protected_mode != ProtectedMode::Yes;
     let is_bind = |line: &str| {
         line.split_whitespace().next().is_some_and(|it| it.eq_ignore_ascii_case("bind"))
     };
@@ -163,7 +168,26 @@ fn notices_of(path: &Path, is_elsewhere: bool) -> Result<Vec<String>, String> {
             })?;
     }
     notices.extend(acl_file::overridden_password(&config, &all));
+    if std::path::absolute(path).is_ok_and(|path| path.starts_with(SERVICE_FOLDER)) {
+        notices.extend(closed_to_service(&config));
+    }
     Ok(notices)
+}
+
+/// The files that the packaged unit would keep the server from writing, whatever their permissions.
+fn closed_to_service(config: &Config) -> impl Iterator<Item = String> {
+    let written = [
+        ("dir", Some(&config.dir)),
+        ("logfile", config.logfile.as_ref()),
+        ("unixsocket", config.unixsocket.as_ref()),
+    ];
+    written.into_iter().filter_map(|(option, path)| {
+        let path = path.filter(|path| !Path::new(path).starts_with(SERVICE_FOLDER))?;
+        let folder = CLOSED_TO_SERVICE.iter().find(|folder| Path::new(path).starts_with(folder))?;
+        Some(format!(
+            "Warning: larder.service hides or protects {folder}, so '{option} {path}' does not work there. Choose a folder in /var, /srv or /run/larder"
+        ))
+    })
 }
 
 fn beside(path: &Path, name: &[u8]) -> PathBuf {

@@ -13,8 +13,8 @@ use super::user_limits::{self, LimitsByUser, UserLimits};
 use super::values::{
     AppendFsync, DisklessLoad, EndpointType, EvictionPolicy, FieldTtlFormat, FromValue,
     KeyspaceEvents, LogFormat, LogLevel, LogTime, MemcachedProtocol, MemoryLimit, Offload,
-    OomScoreAdj, OutputLimits, Permission, PubsubDefault, Reason, Secret, StoredSettings,
-    Supervision, TlsAuthClients, TlsUser, Value, ValueCompression, parse,
+    OomScoreAdj, OutputLimits, Permission, ProtectedMode, PubsubDefault, Reason, Secret,
+    StoredSettings, Supervision, TlsAuthClients, TlsUser, Value, ValueCompression, parse,
 };
 
 macro_rules! config {
@@ -115,7 +115,7 @@ config! {
     /// Their clients may end the server.
     memcached_enable_shutdown: bool = "memcached-enable-shutdown",
     /// Refuses foreign hosts while there is no password.
-    protected_mode: bool = "protected-mode",
+    protected_mode: ProtectedMode = "protected-mode",
     /// Connections waiting to be accepted.
     tcp_backlog: i32 = "tcp-backlog",
     /// Seconds; 0 = never.

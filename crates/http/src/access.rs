@@ -67,7 +67,9 @@ pub fn admit_probe(host: &dyn Host, origin: &Origin, headers: &HeaderMap) -> Res
 }
 
 fn is_kept_out(policy: &Policy, peer: SocketAddr) -> bool {
-    policy.protected_mode && !policy.needs_password && !PeerAddr::Tcp(peer).is_local()
+    let peer = PeerAddr::Tcp(peer);
+    let is_near = if policy.admits_private { peer.is_private() } else { peer.is_local() };
+    policy.protected_mode && !policy.needs_password && !is_near
 }
 
 /// The checks for every other request. They are repeated for each request, so a change of the users applies at once.
@@ -110,13 +112,22 @@ mod tests {
 
     #[test]
     fn protected_mode_keeps_other_machines_out_while_there_is_no_password() {
-        for (protected_mode, needs_password, peer, expected) in [
-            (true, false, "192.0.2.1:1", true),
-            (true, false, "[::ffff:127.0.0.1]:1", false),
-            (true, true, "192.0.2.1:1", false),
-            (false, false, "192.0.2.1:1", false),
+        for (protected_mode, admits_private, needs_password, peer, expected) in [
+            (true, false, false, "192.0.2.1:1", true),
+            (true, false, false, "10.0.0.1:1", true),
+            (true, false, false, "[::ffff:127.0.0.1]:1", false),
+            (true, false, true, "192.0.2.1:1", false),
+            (false, false, false, "192.0.2.1:1", false),
+            (true, true, false, "10.0.0.1:1", false),
+            (true, true, false, "192.0.2.1:1", true),
         ] {
-            let policy = Policy { tls: None, allows_plain: true, needs_password, protected_mode };
+            let policy = Policy {
+                tls: None,
+                allows_plain: true,
+                needs_password,
+                protected_mode,
+                admits_private,
+            };
             assert_eq!(is_kept_out(&policy, peer.parse().unwrap()), expected, "{peer}");
         }
     }

@@ -99,6 +99,8 @@ pub struct Policy {
     pub needs_password: bool,
     /// The option `protected-mode`.
     pub protected_mode: bool,
+    /// Whether protected mode lets private addresses in.
+    pub admits_private: bool,
 }
 
 /// What a request offers as proof of its user.

@@ -180,8 +180,8 @@ fn refuse(refusal: Refusal) -> Response {
             return response;
         }
         Refusal::ProtectedMode => {
-            "Larder is running in protected mode: no password is set, so only connections from this machine \
-             are accepted. Set requirepass, or protected-mode no."
+            "Larder is running in protected mode: no password is set, so connections from your address \
+             are refused. Set requirepass, or protected-mode no."
         }
         Refusal::NeedsTls => "This server accepts clients only over TLS. Use https://.",
         Refusal::ForeignHost => {

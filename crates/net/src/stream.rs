@@ -42,6 +42,21 @@ impl PeerAddr {
         }
     }
 
+    /// Whether the peer is on this machine, or has an address that the internet does not route.
+    pub fn is_private(&self) -> bool {
+        let PeerAddr::Tcp(addr) = self else { return true };
+        match addr.ip().to_canonical() {
+            IpAddr::V4(ip) => {
+                // Container networks and VPNs also use 100.64.0.0/10.
+                let is_shared = matches!(ip.octets(), [100, 64..=127, ..]);
+                ip.is_loopback() || ip.is_private() || ip.is_link_local() || is_shared
+            }
+            IpAddr::V6(ip) => {
+                ip.is_loopback() || ip.is_unique_local() || ip.is_unicast_link_local()
+            }
+        }
+    }
+
     /// Whether it came over IPv6.
     pub fn is_ipv6(&self) -> bool {
         matches!(self, PeerAddr::Tcp(addr) if addr.ip().to_canonical().is_ipv6())
@@ -230,6 +245,16 @@ impl Stream {
             }
         }
         Err(failed)
+    }
+
+    /// Connects to a Unix socket.
+    ///
+    /// # Errors
+    /// The system's.
+    pub fn connect_unix(path: &str) -> io::Result<Stream> {
+        let socket = std::os::unix::net::UnixStream::connect(path)?;
+        socket.set_nonblocking(true)?;
+        Ok(Stream::new(socket.into(), PeerAddr::Unix(path.to_owned()), String::new()))
     }
 
     /// Begins to connect to a TCP port and does not wait: the stream shows as writable once that is done, or has failed

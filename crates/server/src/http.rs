@@ -19,6 +19,7 @@ use larder_commands::rules::Replay;
 use larder_http::{Duty, Host, Login, Policy, Topology, Viewer};
 use larder_net::TlsConfig;
 
+use crate::config::ProtectedMode;
 use crate::node::listening;
 use crate::observe::replication_status::ReplicationStatus;
 use crate::server::Server;
@@ -62,7 +63,8 @@ impl Host for HttpHost {
             tls: certificates.and_then(|certificates| certificates.clients().ok()),
             allows_plain: config.port != 0 || config.tls_port == 0,
             needs_password: self.0.protected.load(Ordering::Acquire),
-            protected_mode: config.protected_mode,
+            protected_mode: config.protected_mode != ProtectedMode::No,
+            admits_private: config.protected_mode == ProtectedMode::Private,
         }
     }
 

@@ -15,6 +15,7 @@ mod kept_keys;
 pub mod leaving;
 mod memory_accounts;
 pub mod password_file;
+pub mod protected_mode;
 pub mod renames;
 pub mod shutdown;
 pub mod shutdown_state;

@@ -32,7 +32,7 @@ use crate::node::worker_messages::WorkerHandle;
 use crate::regions;
 use crate::replication::lifecycle;
 use crate::server::validation::{self, without_tls};
-use crate::server::{Server, acl_file, held_settings, shutdown};
+use crate::server::{Server, acl_file, held_settings, protected_mode, shutdown};
 use crate::system::delays::{Passing, stretch};
 use crate::system::descriptors::clients_possible;
 use crate::system::log::{notice, warning};
@@ -478,11 +478,12 @@ fn announce(server: &Server) {
     } else {
         notice(&format!("Data is saved to {}/{}", config.dir, config.dbfilename));
     }
-    if !server.protected.load(Ordering::Acquire) {
+    let has_password = server.protected.load(Ordering::Acquire);
+    if !has_password {
         warning("WARNING: no password is set (requirepass)");
     }
-    if !config.protected_mode {
-        warning("WARNING: protected mode is off");
+    if let Some(text) = protected_mode::warning(config.protected_mode, has_password) {
+        warning(text);
     }
     if config.maxmemory == 0 {
         warning("WARNING: maxmemory is 0: memory is not limited");

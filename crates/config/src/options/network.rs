@@ -1,5 +1,6 @@
 //! Rows: listening sockets, connections, TLS. They must never know how sockets are opened.
 
+use super::super::values::ProtectedMode;
 use super::{Kind, Row};
 
 pub(super) static ROWS: &[Row] = &[
@@ -12,9 +13,9 @@ pub(super) static ROWS: &[Row] = &[
     Row::new("port", Kind::Integer(0, 65535), "6379", "TCP port; 0 = none."),
     Row::new(
         "protected-mode",
-        Kind::Bool,
+        Kind::Choice(ProtectedMode::NAMES),
         "yes",
-        "Refuses clients from other hosts while the user default needs no password.",
+        "Refuses clients from other hosts while the user default needs no password. With private, it refuses only public addresses.",
     ),
     Row::new(
         "tcp-backlog",

@@ -33,6 +33,17 @@ choice! {
     }
 }
 choice! {
+    /// `protected-mode`: which clients are served while the default user needs no password.
+    ProtectedMode {
+        /// Only those on this machine.
+        Yes = "yes",
+        /// All.
+        No = "no",
+        /// Also those with a private address.
+        Private = "private",
+    }
+}
+choice! {
     /// `maxmemory-policy`.
     EvictionPolicy {
         /// Least recently used of the keys with a time to live.

@@ -206,7 +206,7 @@ fn take_returned_secret(
 fn caller(call: &Call<'_, '_, '_>) -> Caller {
     Caller {
         user: call.session.username().to_vec(),
-        is_local: call.session.remote.address.is_local(),
+        address: call.session.remote.address.clone(),
         actor: change_log::actor(call.session),
     }
 }

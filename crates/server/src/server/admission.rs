@@ -12,6 +12,7 @@ use larder_engine::restrictions::Restriction;
 use larder_net::Stream;
 
 use super::held_settings::needs_settings;
+use super::protected_mode;
 use crate::client::codec::Codec;
 use crate::client::connection::{Admitted, Client, Connection, Service};
 use crate::client::memcached::MemcachedCodec;
@@ -81,16 +82,13 @@ impl Server {
         }
         let config = self.node.config();
         let unauthenticated = self.protected.load(Ordering::Relaxed);
-        let is_denied = config.protected_mode && !unauthenticated && !stream.peer().is_local();
-        let refusal = if !self.has_room_for_client() {
-            Some("ERR max number of clients reached")
-        } else if is_denied {
-            Some(
-                "DENIED Larder is running in protected mode: no password is set, so only connections \
-                  from this machine are accepted. Set requirepass, or protected-mode no.",
-            )
+        let denial = protected_mode::refusal(config.protected_mode, stream.peer())
+            .filter(|_| !unauthenticated);
+        let is_denied = denial.is_some();
+        let refusal = if self.has_room_for_client() {
+            denial
         } else {
-            None
+            Some("ERR max number of clients reached")
         };
         let may_enter_reserve = || {
             !is_denied

@@ -8,9 +8,9 @@ use larder_store::DbIndex;
 use crate::config::Config;
 use crate::dispatch::rights;
 use crate::request::Request;
-use crate::server::Server;
 use crate::server::held_settings::Caller;
 use crate::server::users::is_open;
+use crate::server::{Server, protected_mode};
 
 /// The options and users of this node, before or after a change.
 #[derive(Clone)]
@@ -72,9 +72,14 @@ pub fn check(
         ));
     }
     let replicas = server.replication.replicas.all();
-    let is_remote = !caller.is_local
-        || replicas.iter().any(|replica| !replica.client.session.remote.address.is_local());
-    if is_remote && breaks(&|it| !(it.config.protected_mode && is_open(it.users.default_user()))) {
+    let is_locked_out = |peer| {
+        breaks(&|it| {
+            !is_open(it.users.default_user())
+                || protected_mode::refusal(it.config.protected_mode, peer).is_none()
+        })
+    };
+    let peers = replicas.iter().map(|replica| &replica.client.session.remote.address);
+    if peers.chain([&caller.address]).any(is_locked_out) {
         return Err("Without a password for the default user, protected mode would refuse all other hosts. Keep a \
                     password, or set protected-mode no in the same change"
             .to_owned());

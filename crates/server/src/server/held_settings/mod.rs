@@ -116,8 +116,8 @@ pub enum Request {
 pub struct Caller {
     /// The name of its user.
     pub user: Vec<u8>,
-    /// It connects from this machine.
-    pub is_local: bool,
+    /// Where it connects from.
+    pub address: larder_net::PeerAddr,
     /// Its user and address, for the log.
     pub actor: String,
 }
