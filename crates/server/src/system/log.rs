@@ -3,8 +3,8 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::{LazyLock, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
@@ -91,8 +91,27 @@ pub fn line(level: Level, text: &str) {
     let line = render(format, level, &timestamp(time, since, offset_s), &escaped(text));
     let _ = match FILE.get() {
         Some(path) => append(path).and_then(|mut file| file.write_all(line.as_bytes())),
+        None if *IS_JOURNAL => {
+            io::stdout().lock().write_all(format!("<{}>{line}", priority(level)).as_bytes())
+        }
         None => io::stdout().lock().write_all(line.as_bytes()),
     };
+}
+
+/// Whether the standard output leads to systemd's journal. The variable alone may be inherited from a parent whose output does.
+static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
+    let own = rustix::fs::fstat(io::stdout()).map(|it| format!("{}:{}", it.st_dev, it.st_ino));
+    own.is_ok_and(|own| std::env::var("JOURNAL_STREAM") == Ok(own))
+});
+
+/// The priority of syslog, which the journal takes off the start of a line.
+fn priority(level: Level) -> u8 {
+    match level {
+        Level::Debug => 7,
+        Level::Verbose => 6,
+        Level::Notice => 5,
+        Level::Warning | Level::Nothing => 4,
+    }
 }
 
 /// `text` has no control characters.
