@@ -235,6 +235,18 @@ impl Info {
         node.is_witness = self.is_witness();
         node.has_never_synced = self.has_never_synced();
         node.work = self.work();
+        node.has_old_program = self.has_old_program();
+        node.certificate_days = self.number("tls_days_left");
+    }
+
+    /// Releases before 0.6 do not notice that their file was replaced, so the version counts too.
+    fn has_old_program(&self) -> bool {
+        let numbers = |version: &str| -> Vec<u64> {
+            version.split(['.', '-']).map_while(|part| part.parse().ok()).collect()
+        };
+        let own = numbers(self.text("larder_version"));
+        self.text("executable_replaced") == "1"
+            || !own.is_empty() && own < numbers(env!("CARGO_PKG_VERSION"))
     }
 
     /// Its running loads, syncs, saves and slot moves.

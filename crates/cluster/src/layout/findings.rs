@@ -3,7 +3,7 @@
 
 use super::{
     Difference, Domain, Health, Layout, Loss, Node, OpenMove, Share, StorageFault, Work,
-    ranges_text,
+    ranges_text, upkeep,
 };
 use crate::replication::SyncState;
 use crate::{NodeId, SlotSet};
@@ -74,6 +74,10 @@ pub enum Finding {
     OpenBus(Vec<NodeId>),
     /// These nodes use TLS, but not for these ports and links.
     Unencrypted(Vec<NodeId>, String),
+    /// These nodes need a restart to run the new program.
+    OldProgram(Vec<NodeId>),
+    /// Certificates of these nodes expire soon, the first in so many days.
+    CertificateExpiring(Vec<NodeId>, u64),
 }
 
 impl Layout {
@@ -118,7 +122,7 @@ impl Layout {
         findings.extend(self.differences.iter().cloned().map(Finding::Differs));
         findings.extend(self.moves.iter().cloned().map(Finding::OpenMove));
         findings.extend(self.long_work());
-        findings.extend(self.exposures());
+        findings.extend(self.exposures().chain(self.upkeep()));
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict()));
         findings
     }
@@ -250,6 +254,7 @@ impl Finding {
             | Finding::DivergedAof(..)
             | Finding::Working(..)
             | Finding::OpenBus(_)
+            | Finding::OldProgram(_)
             | Finding::Unencrypted(..)
             | Finding::Idle(_) => Verdict::Healthy,
             Finding::Loss(_)
@@ -263,6 +268,7 @@ impl Finding {
             | Finding::LaggingReplicas(..)
             | Finding::SlowDisk(..)
             | Finding::BadDisk(_)
+            | Finding::CertificateExpiring(..)
             | Finding::Storage(..)
             | Finding::BrokenPath(..)
             | Finding::Disagreement(_)
@@ -306,6 +312,8 @@ impl Finding {
             Finding::Working(..) => "long_work",
             Finding::OpenBus(_) => "open_bus",
             Finding::Unencrypted(..) => "unencrypted_ports",
+            Finding::OldProgram(_) => "old_program",
+            Finding::CertificateExpiring(..) => "certificate_expiring",
         }
     }
 
@@ -393,6 +401,10 @@ impl Finding {
             }
             Finding::Idle(id) => format!("Primary {} has no slots.", name(id)),
             Finding::Working(id, work) => format!("Node {} is {work}.", name(id)),
+            Finding::OldProgram(ids) => upkeep::old_program(&layout.names(ids)),
+            Finding::CertificateExpiring(ids, days) => {
+                upkeep::certificate_expiring(&layout.names(ids), *days)
+            }
             Finding::OpenBus(ids) => format!(
                 "Any host can join through the cluster bus of {}. Set cluster-require-secret yes, or use TLS.",
                 layout.names(ids)

@@ -7,6 +7,7 @@ mod findings;
 mod losses;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod work;
 
 use std::net::IpAddr;
@@ -93,6 +94,10 @@ pub struct Node {
     pub has_open_bus: bool,
     /// Its ports and links without TLS, if others have TLS.
     pub unencrypted: Option<String>,
+    /// Its program has been replaced on disk, or is of an earlier release than the one that asks.
+    pub has_old_program: bool,
+    /// The whole days until the first of its certificates expires.
+    pub certificate_days: Option<u64>,
     /// Its running loads, syncs, saves and slot moves.
     pub work: Vec<Work>,
 }
@@ -279,6 +284,8 @@ impl Node {
             work: Vec::new(),
             has_open_bus: false,
             unencrypted: None,
+            has_old_program: false,
+            certificate_days: None,
         }
     }
 

@@ -35,6 +35,7 @@ mod storage;
 mod tests;
 pub mod turns;
 pub mod unevictable;
+mod upkeep;
 mod users;
 mod working_memory;
 

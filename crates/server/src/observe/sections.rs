@@ -5,7 +5,7 @@ use crate::observe::snapshot::Snapshot;
 use crate::observe::{
     caching, definitions, exposure, forwarding, lists, long_requests, memcached, memory, metrics,
     modules, no_loss, persistence, regions, replication, search, settings, sizing, storage, turns,
-    unevictable, users, working_memory,
+    unevictable, upkeep, users, working_memory,
 };
 
 /// When INFO prints a section that was not asked for by name.
@@ -46,7 +46,11 @@ const fn section(name: &'static str, shown: Shown, rows: &'static [&'static dyn 
 
 /// All sections, in the order of INFO.
 pub const SECTIONS: &[Section] = &[
-    section("Server", Shown::Usually, &[&metrics::SERVER, &exposure::EXPOSURE, &lists::LISTENERS]),
+    section(
+        "Server",
+        Shown::Usually,
+        &[&metrics::SERVER, &exposure::EXPOSURE, &upkeep::UPKEEP, &lists::LISTENERS],
+    ),
     section(
         "Clients",
         Shown::Usually,
