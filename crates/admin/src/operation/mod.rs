@@ -6,6 +6,7 @@
 //! [`Session::survey`], and passes it to [`Session::execute`].
 
 mod conditions;
+mod dead_links;
 mod failure;
 mod keepers;
 mod key_moves;

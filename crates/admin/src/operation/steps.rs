@@ -12,7 +12,7 @@ use larder_remote::Cause;
 
 use super::failure::Failure;
 use super::session::{Outcome, Plan, Session, Task};
-use super::{conditions, key_moves, room, slot_moves};
+use super::{conditions, dead_links, key_moves, room, slot_moves};
 use crate::info::Info;
 use crate::plan::{Draft, FailoverMode, Step, close_open_slots};
 use crate::survey::Survey;
@@ -95,7 +95,8 @@ pub(super) fn plan_open_slots(survey: &Survey, draft: &mut Draft) {
 pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let findings = draft.layout.findings().into_iter();
     let risks = findings.filter(|finding| match finding {
-        Finding::Disagreement(_) => false,
+        // A plan ends only when the replicas that stay are in sync.
+        Finding::Disagreement(_) | Finding::LaggingReplicas(..) => false,
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
         Finding::RefusesWrites(_, code) => code == "MISCONF" || code == "DISKHANG",
         _ => finding.verdict() != Verdict::Healthy,
@@ -395,6 +396,7 @@ pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failur
         })
     })?;
     let survey = session.survey();
+    let silent_hosts = dead_links::silent_hosts(survey, ids);
     let staying = survey.layout.nodes.iter().filter(|node| !ids.contains(&node.id));
     let mut staying: Vec<_> =
         staying.filter(|node| survey.info(node.id).is_some()).cloned().collect();
@@ -410,6 +412,7 @@ pub(super) fn forget(session: &mut Session, ids: &[NodeId]) -> Result<(), Failur
             }
         }
     }
+    dead_links::close(session, &silent_hosts);
     Ok(())
 }
 
