@@ -1,21 +1,25 @@
-//! `larder cli`: sends one command, the lines of the standard input, or what is typed at a prompt.
+//! `larder cli`: sends one command, the lines of the standard input, or what is typed at a prompt. Under the name redis-cli, it
+//! has that program's output and exit status, on which scripts and health checks rely.
 
+mod arguments;
+mod bulk;
 mod format;
 mod history;
+mod printer;
 mod prompt;
 mod session;
 
-use std::ffi::OsString;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use larder_admin::{Address, Cause, Value};
+use larder_admin::{Access, Cause, Value};
 use larder_protocol::split_words;
+use larder_server::config::REDIS_VERSION;
 
-use crate::complain;
-use crate::login::{self, Login};
+use crate::{complain, login};
+pub use arguments::{AS_REDIS_CLI, Arguments, alternative};
+use printer::Printer;
 use session::{Session, Stop};
 
 /// The exit status after an error reply.
@@ -24,81 +28,41 @@ const WRONG_ARGUMENTS: u8 = 2;
 /// The exit status when there was no connection or no reply.
 const UNREACHABLE: u8 = 3;
 
-#[derive(clap::Args)]
-#[command(
-    after_help = "Without a command it opens a prompt, or reads one command a line from a pipe. It follows the redirects of a cluster.\n\
-    Exit status: 0 without errors, 1 after an error reply, 2 for wrong arguments, 3 without a connection or a reply."
-)]
-pub struct Arguments {
-    /// The server, as HOST:PORT or a redis:// URL; it may also be the first argument
-    #[arg(short = 'u', long = "url", value_name = "ADDRESS", default_value = "127.0.0.1:6379")]
-    address: Address,
-    /// The database to select
-    #[arg(short = 'n', long, value_name = "NUMBER")]
-    db: Option<u32>,
-    /// Give up if a connection or a reply takes longer
-    #[arg(short, long, value_name = "SECONDS", value_parser = seconds)]
-    timeout: Option<Duration>,
-    /// Use RESP3
-    #[arg(short = '3', long)]
-    resp3: bool,
-    /// Read the command's last argument from the standard input
-    #[arg(short = 'x', long, requires = "command")]
-    stdin: bool,
-    /// Print replies as they are; the default unless the output is a terminal
-    #[arg(long, overrides_with = "no_raw")]
-    raw: bool,
-    /// Print replies with their types and quotes, also into a pipe
-    #[arg(long)]
-    no_raw: bool,
-    /// Show redirects as errors instead of following them
-    #[arg(long)]
-    no_redirect: bool,
-    /// Flags of redis-cli that ask for what this command always does
-    #[arg(short = 'c', short_alias = 'e', long = "no-auth-warning", hide = true)]
-    _implied: bool,
-    /// The command and its arguments
-    #[arg(trailing_var_arg = true)]
-    command: Vec<OsString>,
-    #[command(flatten)]
-    login: Login,
-}
-
-fn seconds(text: &str) -> Result<Duration, &'static str> {
-    let time = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    time.filter(|time| !time.is_zero()).ok_or("it must be a number above 0")
-}
-
 /// Runs the commands, and returns the exit status.
-pub fn run(arguments: Arguments) -> ExitCode {
-    let access = match arguments.login.access() {
-        Ok(access) => access,
+pub fn run(arguments: &Arguments) -> ExitCode {
+    if arguments.version {
+        let line = format!("redis-cli {REDIS_VERSION} (Larder {})\n", env!("CARGO_PKG_VERSION"));
+        return crate::manual::print(line.as_bytes());
+    }
+    let status = match arguments.login.access() {
+        Ok(access) => run_mode(&mut Console::new(arguments, access), arguments),
         Err(reason) => {
             complain(&reason);
-            return ExitCode::from(WRONG_ARGUMENTS);
+            WRONG_ARGUMENTS
         }
     };
-    let mut session =
-        Session::new(arguments.address, access, arguments.timeout, !arguments.no_redirect);
-    if arguments.resp3 {
-        session.remember(&[b"HELLO".to_vec(), b"3".to_vec()]);
-    }
-    if let Some(db) = arguments.db {
-        session.remember(&[b"SELECT".to_vec(), db.to_string().into_bytes()]);
-    }
-    let is_raw = arguments.raw || !(arguments.no_raw || io::stdout().is_terminal());
-    let mut console = Console { session, is_raw, last_error: None };
-    let words: Vec<Vec<u8>> = arguments.command.into_iter().map(OsString::into_vec).collect();
-    ExitCode::from(if !words.is_empty() {
-        run_one(&mut console, words, arguments.stdin)
-    } else if io::stdin().is_terminal() {
-        prompt::run(&mut console)
-    } else {
-        run_lines(&mut console)
-    })
+    // redis-cli has one exit status for all failures.
+    ExitCode::from(if arguments.as_redis_cli { status.min(1) } else { status })
 }
 
-fn run_one(console: &mut Console, mut words: Vec<Vec<u8>>, reads_last: bool) -> u8 {
+fn run_mode(console: &mut Console, arguments: &Arguments) -> u8 {
+    let result = if arguments.scan {
+        bulk::scan(console, arguments)
+    } else if arguments.pipe {
+        bulk::pipe(console, arguments)
+    } else if arguments.eval.is_some() || !arguments.command.is_empty() {
+        request(arguments).map_err(Stop::Input).map(|words| repeat(console, &words, arguments))
+    } else if io::stdin().is_terminal() {
+        Ok(prompt::run(console))
+    } else {
+        Ok(run_lines(console))
+    };
+    result.unwrap_or_else(|stop| console.explain(&stop))
+}
+
+/// The command that the arguments describe.
+fn request(arguments: &Arguments) -> Result<Vec<Vec<u8>>, String> {
+    let mut words: Vec<_> = arguments.command.iter().map(|it| it.as_bytes().to_vec()).collect();
     if history::holds_secret(&words) {
         words
             .iter()
@@ -106,15 +70,44 @@ fn run_one(console: &mut Console, mut words: Vec<Vec<u8>>, reads_last: bool) -> 
             .filter_map(|word| str::from_utf8(word).ok())
             .for_each(login::hide_argument);
     }
-    if reads_last {
-        let mut last = Vec::new();
-        if let Err(error) = io::stdin().read_to_end(&mut last) {
-            complain(&format!("Can't read the standard input: {error}"));
-            return WRONG_ARGUMENTS;
-        }
-        words.push(last);
+    if let Some(path) = &arguments.eval {
+        let script = std::fs::read(path)
+            .map_err(|error| format!("Can't read {}: {error}", path.display()))?;
+        let comma = words.iter().position(|word| word == b",");
+        comma.map(|at| words.remove(at));
+        let keys = comma.unwrap_or(words.len()).to_string();
+        words.splice(0..0, [b"EVAL".to_vec(), script, keys.into_bytes()]);
     }
-    console.execute(&words).unwrap_or_else(|status| status)
+    if arguments.stdin || arguments.stdin_for.is_some() {
+        let mut input = Vec::new();
+        io::stdin()
+            .read_to_end(&mut input)
+            .map_err(|error| format!("Can't read the standard input: {error}"))?;
+        match &arguments.stdin_for {
+            Some(tag) => {
+                let found = words.iter_mut().find(|word| *word == tag.as_bytes());
+                *found.ok_or_else(|| format!("-X {tag}: the command has no such argument"))? =
+                    input;
+            }
+            None => words.push(input),
+        }
+    }
+    Ok(words)
+}
+
+fn repeat(console: &mut Console, words: &[Vec<u8>], arguments: &Arguments) -> u8 {
+    let mut worst = 0;
+    for round in 0..u64::try_from(arguments.repeat.unwrap_or(1)).unwrap_or(u64::MAX) {
+        if round > 0 {
+            std::thread::sleep(arguments.interval.unwrap_or_default());
+        }
+        match console.execute(words) {
+            Ok(REFUSED) if arguments.fails_on_error => return REFUSED,
+            Ok(status) => worst = worst.max(status),
+            Err(status) => return status.max(worst),
+        }
+    }
+    worst
 }
 
 /// Goes on after an error reply, and stops at anything else that fails.
@@ -125,15 +118,26 @@ fn run_lines(console: &mut Console) -> u8 {
             let is_comment = line.trim_ascii_start().starts_with(b"#");
             split_words(if is_comment { b"" } else { &line }).ok_or("a quote is not closed".into())
         });
-        match words {
-            Ok(words) if words.is_empty() => {}
-            Ok(words) => match console.execute(&words) {
-                Ok(status) => worst = worst.max(status),
-                Err(status) => return status.max(worst),
-            },
+        let mut words = match words {
+            Ok(words) => words,
             Err(reason) => {
                 complain(&format!("Stopped at line {number}: {reason}"));
                 return WRONG_ARGUMENTS;
+            }
+        };
+        let first = session::word(&words, 0);
+        if words.is_empty() {
+            continue;
+        } else if console.is_redis_cli && matches!(first.as_str(), "QUIT" | "EXIT") {
+            break;
+        }
+        // As in `3 incr key`.
+        let times = first.parse::<u64>().ok().filter(|_| console.is_redis_cli && words.len() > 1);
+        words.drain(..usize::from(times.is_some()));
+        for _ in 0..times.unwrap_or(1) {
+            match console.execute(&words) {
+                Ok(status) => worst = worst.max(status),
+                Err(status) => return status.max(worst),
             }
         }
     }
@@ -151,48 +155,82 @@ fn explain_command(words: &[Vec<u8>]) -> Result<u8, u8> {
     writeln!(io::stdout(), "{text}").map(|()| 0).map_err(|_| 0)
 }
 
+/// Writes to the standard output at once, also without a line break at the end.
+fn print(text: &[u8]) -> io::Result<()> {
+    let mut output = io::stdout().lock();
+    output.write_all(text).and_then(|()| output.flush())
+}
+
 /// A session whose replies are printed.
 struct Console {
     session: Session,
-    is_raw: bool,
-    /// The error reply to the last command.
-    last_error: Option<String>,
+    printer: Printer,
+    is_redis_cli: bool,
+    /// An error reply goes to the standard error and into the exit status. redis-cli prints it like any other reply.
+    reports_errors: bool,
 }
 
 impl Console {
+    fn new(arguments: &Arguments, access: Access) -> Console {
+        let is_redis_cli = arguments.as_redis_cli;
+        let follows = !arguments.no_redirect && (arguments.follows_redirects || !is_redis_cli);
+        let timeout = arguments.timeout.filter(|time| !time.is_zero());
+        let mut session = Session::new(arguments.address.clone(), access, timeout, follows);
+        if let Some(path) = &arguments.socket {
+            session.use_socket(path);
+        }
+        if is_redis_cli {
+            session.wait_for_replies_without_limit();
+        }
+        if arguments.resp3 || (arguments.json && !arguments.resp2) {
+            session.remember(&[b"HELLO".to_vec(), b"3".to_vec()]);
+        }
+        if let Some(db) = arguments.db {
+            session.remember(&[b"SELECT".to_vec(), db.to_string().into_bytes()]);
+        }
+        if let Some(name) = &arguments.name {
+            session.remember(&[b"CLIENT".to_vec(), b"SETNAME".to_vec(), name.clone().into()]);
+        }
+        let reports_errors = !is_redis_cli || arguments.fails_on_error;
+        Console { session, printer: Printer::new(arguments), is_redis_cli, reports_errors }
+    }
+
     /// Runs a command and prints its replies. Both sides hold an exit status; `Err` means that further commands make no sense.
     fn execute(&mut self, words: &[Vec<u8>]) -> Result<u8, u8> {
         if session::word(words, 0) == "HELP" {
             return explain_command(words);
         }
-        let (is_raw, is_text) = (self.is_raw, format::answers_with_text(words));
-        let mut last_error = None;
-        let result = self.session.run(words, &mut |reply: &Value| {
-            let text = if is_raw {
-                format::raw(reply)
-            } else {
-                format::typed(reply, is_text).into_bytes()
-            };
+        let Console { session, printer, is_redis_cli, reports_errors } = self;
+        let (is_text, mut status) = (format::answers_with_text(words), 0);
+        let mut show = |reply: &Value| {
             // EXEC and scripts may have errors among their results.
-            let mut all = std::iter::once(reply).chain(reply.as_array().unwrap_or_default());
-            if let Some(error) = all.find(|it| it.is_error()).and_then(Value::as_bytes) {
-                last_error = Some(String::from_utf8_lossy(error).into_owned());
+            let results = reply.as_array().filter(|_| !*is_redis_cli).unwrap_or_default();
+            if *reports_errors && (reply.is_error() || results.iter().any(Value::is_error)) {
+                status = REFUSED;
             }
-            if reply.is_error() {
-                io::stderr().write_all(&text)
+            match (reply.is_error() && *reports_errors, &*printer) {
+                (false, _) => print(&printer.render(reply, is_text)),
+                (true, Printer::Typed(_)) if !*is_redis_cli => {
+                    io::stderr().write_all(&printer.render(reply, is_text))
+                }
+                (true, _) => io::stderr().write_all(&format::raw(reply)),
+            }
+        };
+        let mut result = session.run(words, &mut show);
+        // redis-cli sends the command also after a refused login, and prints what the server says to that.
+        while let Err(Stop::Server(error)) = &result
+            && *is_redis_cli
+            && error.is_login()
+        {
+            let text = error.reply().unwrap_or_default().to_owned();
+            result = if session.forget_login() {
+                complain(&format!("AUTH failed: {text}"));
+                session.run(words, &mut show)
             } else {
-                io::stdout().write_all(&text)
-            }
-        });
-        self.last_error = last_error;
-        match result {
-            Ok(()) if self.last_error.is_some() => Ok(REFUSED),
-            Ok(()) => Ok(0),
-            Err(Stop::Interrupted) => Err(0),
-            // The reader has seen enough, as `head` does.
-            Err(Stop::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(0),
-            Err(stop) => Err(self.explain(&stop)),
+                show(&Value::Error(text.into())).map_err(Stop::Output)
+            };
         }
+        result.map(|()| status).map_err(|stop| self.explain(&stop))
     }
 
     /// Prints why a command failed, and returns the exit status.
@@ -200,13 +238,16 @@ impl Console {
         let (hint, status) = match stop {
             Stop::Server(error) => match &error.cause {
                 Cause::Reply(_) => ("", REFUSED),
-                Cause::Refused if error.address.port == 6379 => {
+                Cause::Refused if error.address.port == 6379 && !self.is_redis_cli => {
                     ("; the cluster of larder up is at -p 7000", UNREACHABLE)
                 }
                 _ => (login::hint(error, self.session.access()), UNREACHABLE),
             },
-            Stop::Unsupported(_) => ("", WRONG_ARGUMENTS),
-            Stop::Interrupted | Stop::Output(_) => ("", REFUSED),
+            Stop::Unsupported(_) | Stop::Input(_) => ("", WRONG_ARGUMENTS),
+            Stop::Interrupted => return 0,
+            // The reader has seen enough, as `head` does.
+            Stop::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => return 0,
+            Stop::Output(_) => ("", REFUSED),
         };
         complain(&format!("{stop}{hint}"));
         status

@@ -32,7 +32,7 @@ enum Command {
     /// Join servers or clusters into active-active regions, and watch their links
     Geo(geo::Arguments),
     /// Send commands to a server or a cluster, or open a prompt
-    Cli(cli::Arguments),
+    Cli(Box<cli::Arguments>),
     /// Show what a server or a whole cluster is doing
     Top(top::Arguments),
     /// Show which key prefixes fill a server or a cluster
@@ -83,11 +83,13 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     if name == "memcached" {
         rest = memcached::split_flags(&rest);
     }
+    let is_redis_cli = rest.first().is_some_and(|first| first == cli::AS_REDIS_CLI);
+    let usage_status = ExitCode::from(if is_redis_cli { 1 } else { usage_status(name) });
     let rest = match address::normalize(subcommand, rest) {
         Ok(rest) => rest,
         Err(reason) => {
             complain(&reason);
-            return Some(ExitCode::from(usage_status(name)));
+            return Some(usage_status);
         }
     };
     let words = ["larder", name].map(OsString::from).into_iter().chain(rest);
@@ -95,8 +97,9 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let command = match parsed.and_then(|found| clap::FromArgMatches::from_arg_matches(&found)) {
         Ok(command) => command,
         Err(error) if error.use_stderr() => {
-            complain(&error.to_string().trim_end());
-            return Some(ExitCode::from(usage_status(name)));
+            let alternative = cli::alternative(&error).filter(|_| name == "cli");
+            complain(&alternative.unwrap_or_else(|| error.to_string()).trim_end());
+            return Some(usage_status);
         }
         Err(help) => {
             // The reader may have closed the pipe.
@@ -110,7 +113,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
         Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
         Command::Init(arguments) => finish(init::run(&arguments)),
         Command::Geo(arguments) => geo::run(&arguments),
-        Command::Cli(arguments) => cli::run(arguments),
+        Command::Cli(arguments) => cli::run(&arguments),
         Command::Cluster(arguments) => cluster::run(&arguments),
         Command::Top(arguments) => finish(top::run(&arguments)),
         Command::Keys(arguments) => finish(keys::run(&arguments)),

@@ -12,7 +12,7 @@ use crate::endpoint::Endpoint;
 use crate::profile::{CA_FILE, OPERATOR, Profile};
 
 /// The environment variables that may hold the password. The first one that is set counts.
-const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
+const PASSWORD_VARIABLES: [&str; 3] = ["LARDER_PASSWORD", "REDISCLI_AUTH", "VALKEYCLI_AUTH"];
 
 // No doc comment: clap would show it as the description of each subcommand that includes the group.
 #[derive(clap::Args, Clone, Default)]

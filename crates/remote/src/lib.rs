@@ -117,7 +117,28 @@ impl Connection {
         access: &Access,
         timeout: Duration,
     ) -> Result<Connection, Error> {
-        let mut connection = Connection::connect(address, timeout)
+        Connection::begin(Connection::connect(address, timeout), address, access)
+    }
+
+    /// The same over the Unix socket whose path is the host of `address`.
+    ///
+    /// # Errors
+    /// As [`Connection::open`].
+    pub fn open_unix(
+        address: &Address,
+        access: &Access,
+        timeout: Duration,
+    ) -> Result<Connection, Error> {
+        let stream = Stream::connect_unix(&address.host);
+        Connection::begin(stream.map(|it| Connection::over(it, address, timeout)), address, access)
+    }
+
+    fn begin(
+        connected: io::Result<Connection>,
+        address: &Address,
+        access: &Access,
+    ) -> Result<Connection, Error> {
+        let mut connection = connected
             .and_then(|connection| connection.encrypt(access.tls.as_ref()))
             .map_err(|error| Error { address: address.clone(), cause: error.into() })?;
         if let Some(password) = &access.password {

@@ -4,6 +4,15 @@ use larder_admin::Value;
 
 use super::session::word;
 
+/// The characters that a quoted string shows as they are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Alphabet {
+    /// All printable ones.
+    Unicode,
+    /// Only those of ASCII, as in redis-cli.
+    Ascii,
+}
+
 /// Whether the reply to a command is prose or a table, which people want to see without quotes.
 pub fn answers_with_text(words: &[Vec<u8>]) -> bool {
     matches!(
@@ -33,11 +42,26 @@ pub fn raw(reply: &Value) -> Vec<u8> {
 }
 
 /// A reply for a terminal. No control character of the server's gets through.
-pub fn typed(reply: &Value, is_text: bool) -> String {
-    lines(reply, is_text).into_iter().map(|line| line + "\n").collect()
+pub fn typed(reply: &Value, is_text: bool, alphabet: Alphabet) -> String {
+    lines(reply, is_text, alphabet).into_iter().map(|line| line + "\n").collect()
 }
 
-fn lines(reply: &Value, is_text: bool) -> Vec<String> {
+/// A string in the quotes that the prompt reads.
+pub fn quoted(bytes: &[u8], alphabet: Alphabet) -> String {
+    let ascii = |byte: &u8| match byte {
+        b'\'' => "'".to_owned(),
+        7 => r"\a".to_owned(),
+        8 => r"\b".to_owned(),
+        _ => byte.escape_ascii().to_string(),
+    };
+    match alphabet {
+        Alphabet::Unicode => format!("\"{}\"", escaped(bytes, &['"', '\\'])),
+        Alphabet::Ascii => format!("\"{}\"", bytes.iter().map(ascii).collect::<String>()),
+    }
+}
+
+fn lines(reply: &Value, is_text: bool, alphabet: Alphabet) -> Vec<String> {
+    let lines = |reply: &Value, is_text| lines(reply, is_text, alphabet);
     let tagged = |tag: &str, text: &[u8]| format!("({tag}) {}", escaped(text, &[]));
     vec![match reply {
         Value::Bulk(text) if is_text => return text_lines(text),
@@ -55,10 +79,11 @@ fn lines(reply: &Value, is_text: bool) -> Vec<String> {
         }
         Value::Array(_) | Value::Push(_) => "(empty array)".to_owned(),
         Value::Set(_) => "(empty set)".to_owned(),
+        Value::Map(_) if alphabet == Alphabet::Ascii => "(empty hash)".to_owned(),
         Value::Map(_) => "(empty map)".to_owned(),
         Value::Null | Value::NullArray => "(nil)".to_owned(),
         Value::Simple(text) => escaped(text, &[]),
-        Value::Bulk(text) => format!("\"{}\"", escaped(text, &['"', '\\'])),
+        Value::Bulk(text) => quoted(text, alphabet),
         Value::Error(text) | Value::BulkError(text) => tagged("error", text),
         Value::Double(text) => tagged("double", text),
         Value::BigNumber(text) => tagged("big number", text),
@@ -112,14 +137,14 @@ mod tests {
         let wire = b"*3\r\n:1\r\n*2\r\n$1\r\na\r\n_\r\n%1\r\n+k\r\n~2\r\n#t\r\n,1.5\r\n";
         let (reply, _) = larder_protocol::parse(wire).unwrap().unwrap();
         let expected = "1) (integer) 1\n2) 1) \"a\"\n   2) (nil)\n3) 1# k => 1~ (true)\n           2~ (double) 1.5\n";
-        assert_eq!(typed(&reply, false), expected);
+        assert_eq!(typed(&reply, false, Alphabet::Unicode), expected);
         assert_eq!(raw(&reply), b"1\na\n\nk\n1\n1.5\n");
     }
 
     #[test]
     fn a_printed_string_can_be_typed_again_and_cannot_command_the_terminal() {
         let bytes: Vec<u8> = (0..=255).chain("é\u{9b}".bytes()).collect();
-        let printed = typed(&Value::Bulk(bytes.clone()), false);
+        let printed = typed(&Value::Bulk(bytes.clone()), false, Alphabet::Unicode);
         assert!(printed.contains('é') && !printed.trim_end().contains(char::is_control));
         assert_eq!(larder_protocol::split_words(printed.as_bytes()), Some(vec![bytes]));
     }

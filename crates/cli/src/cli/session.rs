@@ -20,6 +20,8 @@ const REDIRECTS_MAX: usize = 16;
 pub enum Stop {
     Server(Error),
     Interrupted,
+    /// Something that the command is made of cannot be read.
+    Input(String),
     Output(io::Error),
     Unsupported(&'static str),
 }
@@ -29,6 +31,7 @@ impl fmt::Display for Stop {
         match self {
             Stop::Server(error) => error.fmt(f),
             Stop::Interrupted => f.write_str("Interrupted"),
+            Stop::Input(reason) => f.write_str(reason),
             Stop::Output(error) => write!(f, "Can't write the reply: {error}"),
             Stop::Unsupported(reason) => f.write_str(reason),
         }
@@ -50,7 +53,11 @@ pub struct Session {
     /// Set by a signal, to stop waiting.
     pub interrupted: Arc<AtomicBool>,
     access: Access,
-    timeout: Option<Duration>,
+    /// For connecting and sending.
+    timeout: Duration,
+    reply_timeout: Option<Duration>,
+    /// The address that stands for a Unix socket. A redirect must never lead to one.
+    socket: Option<Address>,
     follows_redirects: bool,
     connections: BTreeMap<Address, Connection>,
     /// The commands that a new connection repeats, the latest of each kind.
@@ -71,13 +78,30 @@ impl Session {
             address,
             interrupted: Arc::default(),
             access,
-            timeout,
+            timeout: timeout.unwrap_or(TIMEOUT),
+            reply_timeout: timeout,
+            socket: None,
             follows_redirects,
             connections: BTreeMap::new(),
             setup: Vec::new(),
             queued: None,
             is_watching: false,
         }
+    }
+
+    /// Sends the next command to a Unix socket.
+    pub fn use_socket(&mut self, path: &str) {
+        self.address = self.socket.insert(Address::new(path, 0)).clone();
+    }
+
+    /// Lets the timeout bound only connecting and sending.
+    pub fn wait_for_replies_without_limit(&mut self) {
+        self.reply_timeout = None;
+    }
+
+    /// Opens further connections without a login. Returns whether there was one.
+    pub fn forget_login(&mut self) -> bool {
+        self.access.password.take().is_some()
     }
 
     pub fn access(&self) -> &Access {
@@ -107,7 +131,15 @@ impl Session {
 
     /// Connects to the current node, unless that has happened.
     pub fn connect(&mut self) -> Result<(), Stop> {
-        Ok(self.connection(&self.address.clone()).map(drop)?)
+        self.own_connection().map(drop)
+    }
+
+    /// The connection to the current node, for requests that are never redirected.
+    pub fn own_connection(&mut self) -> Result<&mut Connection, Stop> {
+        let timeout = self.reply_timeout.unwrap_or(Duration::MAX);
+        let connection = self.connection(&self.address.clone())?;
+        connection.set_timeout(timeout);
+        Ok(connection)
     }
 
     /// Sends a command, and shows its reply. After SUBSCRIBE or MONITOR it shows messages until something stops it.
@@ -172,10 +204,10 @@ impl Session {
                 self.connection(&target)?.call(&["ASKING"])?;
             }
             self.connection(&target)?.send(words)?;
-            let mut reply = self.receive(&target, self.timeout)?;
+            let mut reply = self.receive(&target, self.reply_timeout)?;
             while matches!(reply, Value::Push(_)) && !word(words, 0).ends_with("SUBSCRIBE") {
                 show(&reply).map_err(Stop::Output)?;
-                reply = self.receive(&target, self.timeout)?;
+                reply = self.receive(&target, self.reply_timeout)?;
             }
             redirects += 1;
             let may_follow =
@@ -223,11 +255,13 @@ impl Session {
     }
 
     fn connection(&mut self, address: &Address) -> Result<&mut Connection, Error> {
-        let timeout = self.timeout.unwrap_or(TIMEOUT);
+        let timeout = self.timeout;
         let connection = match self.connections.entry(address.clone()) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(place) => {
-                let mut connection = Connection::open(address, &self.access, timeout)?;
+                let is_socket = self.socket.as_ref() == Some(address);
+                let open = if is_socket { Connection::open_unix } else { Connection::open };
+                let mut connection = open(address, &self.access, timeout)?;
                 self.setup.iter().try_for_each(|words| connection.call(words).map(drop))?;
                 place.insert(connection)
             }
