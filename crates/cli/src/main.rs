@@ -53,10 +53,7 @@ fn main() -> ExitCode {
     if is_called("check-rdb") || is_called("check-aof") {
         args.insert(0, "check".into());
     }
-    if Path::new(&program).file_name().is_some_and(|name| name == "memcached") {
-        args.insert(0, "memcached".into());
-    }
-    container::skip_to_memcached(&mut args);
+    container::choose_subcommand(&program, &mut args);
     if is_called("sentinel") || args.iter().any(|arg| arg == "--sentinel") {
         complain(
             &"Larder is no Sentinel for other servers. A cluster serves Sentinel clients itself: set sentinel-port",
@@ -97,17 +94,26 @@ fn serve(base: Option<&Path>, args: Vec<OsString>, memcached: Option<AsMemcached
         complain(&"An argument is not valid UTF-8");
         return ExitCode::from(1);
     };
-    let base = base.map_or_else(|| Ok(RawConfig::default()), RawConfig::from_file);
-    let raw = match base.and_then(|base| base.with_arguments(&args)) {
-        Ok(raw) => raw,
-        Err(error) => {
-            complain(&error);
-            if let Some(hint) = args.first().and_then(|first| hints::of(first)) {
-                complain(&hint);
-            }
-            return ExitCode::from(1);
-        }
+    let variables = match container::compat::Variables::read() {
+        Ok(variables) => variables,
+        Err(reason) => return finish(Err(reason)),
     };
+    let base = base.map_or_else(|| Ok(RawConfig::default()), RawConfig::from_file);
+    let parts = [&variables.before, &args, &variables.after];
+    let raw =
+        match base.and_then(|base| parts.iter().try_fold(base, |raw, it| raw.with_arguments(it))) {
+            Ok(raw) => raw,
+            Err(error) => {
+                complain(&error);
+                if let Some(hint) = args.first().and_then(|first| hints::of(first)) {
+                    complain(&hint);
+                }
+                return ExitCode::from(1);
+            }
+        };
+    if let Err(reason) = container::compat::give_up_root(&raw) {
+        return finish(Err(reason));
+    }
     broken::end_at_once();
     #[cfg(target_os = "linux")]
     pieces::install();

@@ -1,7 +1,7 @@
 //! `larder memcached`: takes memcached's flags and Debian's memcached.conf, and runs the server as a pure cache.
 
 mod options;
-mod user;
+pub mod user;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};

@@ -39,7 +39,7 @@ pub fn prepare(name: &str, logfile: Option<&Path>) -> Result<Option<ChangeUser>,
 
 /// Uses the C library's functions, which change every thread. The system calls change only the caller, and the allocator has
 /// threads already.
-fn change(uid: u32, gid: u32) -> io::Result<()> {
+pub fn change(uid: u32, gid: u32) -> io::Result<()> {
     let check = |status| if status == 0 { Ok(()) } else { Err(io::Error::last_os_error()) };
     // SAFETY: an empty list is not read.
     match check(unsafe { libc::setgroups(0, std::ptr::null()) }) {
