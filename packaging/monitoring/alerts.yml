@@ -222,8 +222,27 @@ groups:
           summary: "The last backup of {{ $labels.job }} is more than 26 hours old."
           description: "The log of the timer or the CronJob shows why."
 
+      - alert: LarderBackupMissing
+        # A job that never logs in leaves no trace on the nodes, so the scrape job says that backups are expected.
+        expr: max by (job) (redis_backup_last_time_seconds{job=~"larder.*", backups="scheduled"}) == 0
+        for: 26h
+        labels:
+          severity: warning
+        annotations:
+          summary: "The scheduled backup of {{ $labels.job }} has never succeeded."
+          description: "Check that the timer or the CronJob is enabled, and read its log."
+
+      - alert: LarderCertificateAboutToExpire
+        # Certificates that were issued together expire together, and the whole cluster then stops.
+        expr: redis_tls_cert_expires_in_seconds{job=~"larder.*"} < 7 * 86400
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+
       - alert: LarderCertificateExpiring
-        expr: redis_tls_cert_expires_in_seconds{job=~"larder.*"} < 14 * 86400
+        expr: redis_tls_cert_expires_in_seconds{job=~"larder.*"} < 30 * 86400
         for: 1h
         labels:
           severity: warning

@@ -32,7 +32,7 @@ def play(page: str, larder: Path, redis_server: Path) -> bool:
         cli = shlex.quote(str(redis_server.with_name("redis-cli")))
         (tools / "redis-cli").write_text(f'#!/bin/sh\nexec {cli} -e "$@"\n')
         (tools / "redis-cli").chmod(0o755)
-        environment = {"PATH": f"{tools}:{os.environ['PATH']}", "HOME": f"{folder}/home"}
+        environment = {"PATH": f"{tools}:{os.environ['PATH']}", "HOME": f"{folder}/home", "USER": "reader"}
         command = [*UNSHARE, sys.executable, "-B", str(Path(__file__).with_name("play.py")), page, folder]
         return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, check=False).returncode == 0
 

@@ -81,6 +81,37 @@ tests:
               summary: The last backup of larder is more than 26 hours old.
               description: The log of the timer or the CronJob shows why.
 
+  - name: a schedule of backups that has never succeeded raises an alert
+    interval: 1m
+    input_series:
+      - { series: 'redis_backup_last_time_seconds{job="larder", instance="a", backups="scheduled"}', values: 0+0x1800 }
+      - { series: 'redis_backup_last_time_seconds{job="larder-works", instance="b", backups="scheduled"}', values: 0+0x1800 }
+      - { series: 'redis_backup_last_time_seconds{job="larder-works", instance="c", backups="scheduled"}', values: 0+0x600 36000+0x1200 }
+      - { series: 'redis_backup_last_time_seconds{job="larder-none", instance="d"}', values: 0+0x1800 }
+    alert_rule_test:
+      - eval_time: 25h
+        alertname: LarderBackupMissing
+      - eval_time: 27h
+        alertname: LarderBackupMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder }
+            exp_annotations:
+              summary: The scheduled backup of larder has never succeeded.
+              description: Check that the timer or the CronJob is enabled, and read its log.
+
+  - name: a certificate's last week is critical
+    interval: 1m
+    input_series:
+      - { series: 'redis_tls_cert_expires_in_seconds{job="larder", instance="a", certificate="server"}', values: 518400+0x20 }
+      - { series: 'redis_tls_cert_expires_in_seconds{job="larder", instance="b", certificate="server"}', values: 864000+0x20 }
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: LarderCertificateAboutToExpire
+        exp_alerts:
+          - exp_labels: { severity: critical, job: larder, instance: a, certificate: server }
+            exp_annotations:
+              summary: The server certificate of a expires in 6d 0h 0m 0s.
+
   - name: one node that is cut off does not count as the cluster being down
     interval: 1m
     input_series:

@@ -4,6 +4,7 @@
 mod arguments;
 mod certificates;
 mod changes;
+mod haproxy;
 mod render;
 
 use std::collections::BTreeMap;
@@ -16,7 +17,7 @@ pub use self::arguments::Arguments;
 use self::arguments::CaStep;
 use self::changes::Changes;
 use self::render::Secrets;
-use crate::profile::{self, DECLARATION_FILE, Profile, State};
+use crate::profile::{self, DECLARATION_FILE, Machine, Profile, State};
 
 /// Creates or updates a profile, and prints the next commands.
 pub fn run(arguments: &Arguments) -> Result<(), String> {
@@ -98,6 +99,13 @@ fn report(arguments: &Arguments, old: Option<&State>, changes: &Changes) -> Stri
     if !copies.is_empty() {
         parts.push(format!(
             "Copy the changed folders. Nodes reload their certificates without a restart:{copies}"
+        ));
+    }
+    let has_new_users =
+        |it: &Machine| changes.names().any(|name| name == format!("nodes/{}/users.acl", it.host));
+    if old.is_some_and(|old| old.machines.iter().any(has_new_users)) {
+        parts.push(format!(
+            "The nodes' users have changed. Once all nodes have the new file, load it:\n    larder cluster restart --profile {folder}"
         ));
     }
     if !starts.is_empty() {

@@ -45,6 +45,12 @@ pub struct State {
     pub issuing_ca: Option<u32>,
     /// The CA that is also trusted during a rotation.
     pub other_ca: Option<u32>,
+    /// The hosts that the last change has removed. One of them may be a primary until `apply` has run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leaving: Vec<String>,
+    /// The operator has said that no backups are scheduled.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_no_backups: bool,
     /// The SHA-256 of each file as `init` last generated it. A file that differs was edited.
     pub generated: BTreeMap<String, String>,
 }

@@ -117,7 +117,7 @@ users:
   {{- if .Values.monitoring.enabled }}
   metrics:
     rules: >-
-      on +info +latency|histogram +slowlog|get +slowlog|len +keystats
+      on +info +client|setname +latency|latest +latency|histogram +slowlog|get +slowlog|len +keystats
       +cluster|info +cluster|nodes +cluster|shards +cluster|getslotmigrations +cluster|roster
     passwordFile: /users/metrics/password
   {{- end }}

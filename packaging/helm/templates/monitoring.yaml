@@ -24,6 +24,9 @@ spec:
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+        {{- if .Values.backup.to }}
+        - {action: replace, targetLabel: backups, replacement: scheduled}
+        {{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -35,6 +35,9 @@ pub struct Arguments {
     /// Let each node listen only on its own IP address, so that several can share a machine
     #[arg(long)]
     bind_own_address: bool,
+    /// Whether backups run on a schedule, so that an alert reports their absence [default: yes]
+    #[arg(long, value_name = "yes|no", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    backups: Option<bool>,
     /// Use your own certificates: ca.crt, and HOST.crt with HOST.key or a shared node.crt with node.key
     #[arg(long, value_name = "FOLDER")]
     pub certificates: Option<PathBuf>,
@@ -97,6 +100,7 @@ impl Arguments {
                 state.names.push(name.clone());
             }
         }
+        state.has_no_backups = self.backups.map_or(state.has_no_backups, |it| !it);
         self.change_machines(&mut state)?;
         self.rotate_ca.map_or(Ok(()), |step| step.take(&mut state))?;
         Ok(state)
@@ -110,8 +114,13 @@ impl Arguments {
         }
         for host in &self.remove {
             let at = state.machines.iter().position(|it| it.host == *host);
-            state.machines.remove(at.ok_or_else(|| format!("The profile has no machine {host}."))?);
+            let at = at.ok_or_else(|| format!("The profile has no machine {host}."))?;
+            let removed = state.machines.remove(at);
+            state.leaving.extend((!removed.is_witness).then_some(removed.host));
         }
+        // A replacement may take several runs, and a run that changes no machine comes after its `apply`.
+        let changes_machines = !seen.is_empty() || self.shards.is_some();
+        state.leaving.retain(|host| changes_machines && added.clone().all(|it| it.host != *host));
         if state.machines.is_empty() && !self.remove.is_empty() {
             return Err(
                 "This would remove all machines of the cluster, so `apply` would form a new, empty one. Keep one of them until the new \

@@ -9,13 +9,14 @@ use larder_server::config::split::quote;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::changes::{Changes, PUBLIC, sha256};
+use super::haproxy;
 use crate::profile::{DECLARATION_FILE, Machine, State};
 
 const CONFIG: &str = include_str!("../../../../packaging/recommended/larder.conf");
 const USERS: &str = include_str!("../../../../packaging/recommended/users.acl");
 const SYSTEM_USERS: &str = include_str!("../../../../packaging/recommended/system-users.acl");
-const HAPROXY: &str = include_str!("../../../../packaging/recommended/haproxy.cfg");
 const ALERTS: &str = include_str!("../../../../packaging/monitoring/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../../packaging/monitoring/grafana-dashboard.json");
 
 /// Begins the name of each HAProxy file whose reads prefer one zone.
 const ZONE_FILES: &str = "application/haproxy-";
@@ -122,19 +123,25 @@ pub fn addresses(changes: &mut Changes) -> Result<(), String> {
         fields.insert("witnesses".to_owned(), list(state.port, |it| it.is_witness));
     }
     changes.generate(DECLARATION_FILE, format!("{declaration:#}\n"), PUBLIC)?;
-    changes.generate("application/haproxy.cfg", haproxy(&state, None), PUBLIC)?;
+    let earlier = changes.profile.read("application/haproxy.cfg")?;
+    changes.notes.extend(haproxy::notes(&state, earlier.as_deref()));
+    changes.generate("application/haproxy.cfg", haproxy::render(&state, None), PUBLIC)?;
     // A zone that has lost its last node may still have applications, so its file is kept up to date.
     let former =
         state.generated.keys().filter_map(|it| it.strip_prefix(ZONE_FILES)?.strip_suffix(".cfg"));
     for zone in former.chain(zones).collect::<BTreeSet<_>>() {
         changes.generate(
             &format!("{ZONE_FILES}{zone}.cfg"),
-            haproxy(&state, Some(zone)),
+            haproxy::render(&state, Some(zone)),
             PUBLIC,
         )?;
     }
     let job = format!(
-        "rule_files: [alerts.yml]
+        "global:
+  # The dashboard's rates need several samples a minute.
+  scrape_interval: 15s
+  evaluation_interval: 15s
+rule_files: [alerts.yml]
 scrape_configs:
   - job_name: larder
     scheme: https
@@ -142,9 +149,11 @@ scrape_configs:
     basic_auth: {{ username: monitor, password_file: password }}
     static_configs:
       - targets: {}
-",
-        list(port("http-port")?, |_| true)
+{}",
+        list(port("http-port")?, |_| true),
+        if state.has_no_backups { "" } else { "        labels: { backups: scheduled }\n" }
     );
+    changes.generate("monitoring/grafana-dashboard.json", DASHBOARD.to_owned(), PUBLIC)?;
     changes.generate("monitoring/prometheus.yml", job, PUBLIC)?;
     changes.generate("monitoring/alerts.yml", ALERTS.to_owned(), PUBLIC)
 }
@@ -187,29 +196,4 @@ fn node_config(state: &State, Machine { host, zone, is_witness }: &Machine) -> S
          # It then replaces only the member with this name. Other machines are replaced by `larder cluster apply`.\n\
          cluster-announce-human-nodename {name}\n"
     )
-}
-
-/// Each line for the template's first server is repeated for every machine. Reads prefer the machines of `own_zone`.
-fn haproxy(state: &State, own_zone: Option<&str>) -> String {
-    let mut lines = Vec::new();
-    for line in HAPROXY.lines() {
-        match line.split_whitespace().collect::<Vec<_>>().as_slice() {
-            ["server", "n1", ..] => {
-                for (Machine { host, zone, .. }, number) in state.data_machines().zip(1..) {
-                    let host = if host.contains(':') { &format!("[{host}]") } else { host };
-                    let line = if own_zone == Some(zone.as_str()) {
-                        line.trim_end_matches(" backup")
-                    } else {
-                        line
-                    };
-                    lines.push(line.replace("n1", &format!("n{number}")).replace("10.0.0.1", host));
-                }
-            }
-            ["server", ..] => {}
-            // Nodes on the same machine have the same port on their own addresses.
-            ["bind", _] if state.bind_own_address => lines.push(line.replace(" :", " 127.0.0.1:")),
-            _ => lines.push(line.to_owned()),
-        }
-    }
-    lines.join("\n") + "\n"
 }

@@ -79,7 +79,7 @@ fn a_further_run_changes_only_what_was_asked() {
         "haproxy-a.cfg haproxy-b.cfg haproxy-c.cfg haproxy.cfg prometheus.yml larder.conf larder.conf larder.conf profile.json"
     );
     let balancer = fs::read_to_string(folder.path("p/application/haproxy-a.cfg")).unwrap();
-    assert!(balancer.contains(" 10.0.0.4:6380\n") && balancer.matches(":6380 backup").count() == 2);
+    assert!(balancer.contains(" 10.0.0.4:6380\n") && balancer.matches(":6380 backup").count() == 3);
     assert_eq!(changed("init p --overwrite", ""), "cluster.json");
     expect(&folder, "check p/nodes/10.0.0.4/larder.conf", true, "sound");
     expect(&folder, "init p --rotate-ca finish", false, "next step is --rotate-ca trust");
@@ -105,6 +105,35 @@ fn a_new_machine_reaches_an_edited_declaration() {
         );
     }
     assert!(!folder.path("p/cluster.json.new").exists());
+}
+
+#[test]
+fn a_removed_machine_keeps_its_clients_until_the_next_run() {
+    let folder = Folder::new("init-leaving");
+    let read = |name: &str| fs::read_to_string(folder.path(&format!("p/{name}"))).unwrap();
+    expect(&folder, "init p 10.0.0.1=a 10.0.0.2=b 10.0.0.3=c", true, "");
+    expect(&folder, "init p 10.0.0.4=c --remove 10.0.0.3", true, "still lead to 10.0.0.3,");
+    expect(&folder, "init p 10.0.0.5=b --remove 10.0.0.2", true, "10.0.0.3, 10.0.0.2,");
+    let balancer = read("application/haproxy-a.cfg");
+    assert!(balancer.contains(" 10.0.0.3:6379\n") && !balancer.contains("10.0.0.3:6380"));
+    assert!(!read("cluster.json").contains("10.0.0.3"));
+    expect(&folder, "init p", true, "");
+    assert!(!read("application/haproxy-a.cfg").contains("10.0.0.3"));
+    assert!(!read("profile.json").contains("leaving"));
+}
+
+#[test]
+fn the_files_for_other_programs_follow_the_flags() {
+    let folder = Folder::new("init-others");
+    let read = |name: &str| fs::read_to_string(folder.path(&format!("p/{name}"))).unwrap();
+    expect(&folder, INIT, true, "");
+    assert!(read("application/haproxy.cfg").contains("bind 127.0.0.1:6379"));
+    assert!(read("monitoring/prometheus.yml").contains("backups: scheduled"));
+    assert!(serde_json::from_str::<Value>(&read("monitoring/grafana-dashboard.json")).is_ok());
+    expect(&folder, "init p --backups no", true, "");
+    expect(&folder, "init p --name balancer.example --renew", true, "");
+    assert!(read("application/haproxy.cfg").contains("bind :6379"));
+    assert!(!read("monitoring/prometheus.yml").contains("backups"));
 }
 
 #[test]

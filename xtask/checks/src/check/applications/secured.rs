@@ -143,6 +143,8 @@ impl Tool {
         )?;
         let mut command = Command::new("haproxy");
         command.args(["-db", "-q", "-n", "400", "-f"]).arg(file);
+        // The file then keeps HAProxy's user, which only root could change.
+        command.env("USER", "tester");
         let proxy = Server::launch(command, port)?;
         eventually(|| self.run(&format!("cli localhost:{port} ping")).map(drop))?;
         Ok(proxy)
