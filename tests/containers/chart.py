@@ -173,6 +173,13 @@ def refuse(cache: Release, checker: Checker, phrase: str, **values: Any) -> None
     before = state()
     assert "cache-apply" in cache.helm(cache.values | values, succeeds=False, timeout="15s")
     until(f"apply says '{phrase}'", lambda: phrase in cache.plans(), pause=1)
+
+    def has_event() -> bool:
+        own = {pod.uid for pod in cache.pods("apply")}
+        events = cache.plane.call("GET", f"{CORE}/events?fieldSelector=reason=ChangeRefused,type=Warning")["items"]
+        return any(phrase in event["message"] and event["involvedObject"]["uid"] in own for event in events)
+
+    until(f"an event says '{phrase}'", has_event, pause=1)
     checker.await_writes()
     assert state() == before and not any(pod.is_ready for pod in cache.pods("apply"))
     cache.upgrade()

@@ -82,7 +82,7 @@ class Pod(Container):
         self.mount()
         address = self.sandbox.new_address()
         fields = {f"metadata.labels['{key}']": value for key, value in self.metadata["labels"].items()}
-        fields |= {"status.podIP": address, "metadata.name": self.name, "spec.nodeName": self.spec["nodeName"]}
+        fields |= {"status.podIP": address, "metadata.name": self.name, "metadata.uid": self.uid, "spec.nodeName": self.spec["nodeName"]}
         fields.setdefault(f"metadata.labels['{ZONE_LABEL}']", "")
         environment = {"KUBERNETES_SERVICE_HOST": HOST, "KUBERNETES_SERVICE_PORT": str(PORT)}
         for variable in self.container.get("env", []):

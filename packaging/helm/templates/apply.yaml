@@ -31,6 +31,7 @@ rules:
     resources: [statefulsets/scale]
     resourceNames: [{{ include "larder.name" $ }}]
     verbs: [get, patch]
+  - {apiGroups: [""], resources: [events], verbs: [create]}
   {{- if $restarts }}
   {{- $pods := list }}
   {{- $set := include "larder.name" . }}
@@ -90,6 +91,13 @@ spec:
             - name: POD_IP
               valueFrom:
                 fieldRef: {fieldPath: status.podIP}
+            # A refused change becomes an event of this pod.
+            - name: LARDER_POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: LARDER_POD_UID
+              valueFrom:
+                fieldRef: {fieldPath: metadata.uid}
           {{- if .Values.restoreFrom }}
           {{- include "larder.storeEnv" . | nindent 10 }}
           {{- end }}

@@ -2,6 +2,7 @@
 //! nothing is left to do. It must never rely on what an earlier run has done.
 
 mod declaration;
+mod events;
 mod rollout;
 mod stateful_set;
 
@@ -12,6 +13,7 @@ use larder_cluster::bus::flags;
 use larder_cluster::layout::Address;
 
 pub use self::declaration::Declaration;
+pub use self::events::Events;
 use self::rollout::Rollout;
 use self::stateful_set::StatefulSet;
 use crate::backup::Place;

@@ -30,17 +30,7 @@ pub(super) struct StatefulSet {
 impl StatefulSet {
     /// Sends nothing yet.
     pub fn of(name: &str) -> Result<StatefulSet, Failure> {
-        let host = std::env::var("KUBERNETES_SERVICE_HOST").ok();
-        let port = std::env::var("KUBERNETES_SERVICE_PORT").ok().and_then(|it| it.parse().ok());
-        let Some((host, port)) = host.zip(port) else {
-            return Err(Failure::new(
-                "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set.",
-            )
-            .advise(POD_ADVICE));
-        };
-        let (server, namespace) = (Address::new(host, port), read("namespace")?);
-        let agent = larder_s3::direct_agent(&Path::new(ACCOUNT).join("ca.crt"), TIMEOUT)
-            .map_err(|reason| Failure::new(reason).advise(POD_ADVICE))?;
+        let (server, namespace, agent) = find_api()?;
         let url =
             format!("https://{server}/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
         let pods_url = format!("https://{server}/api/v1/namespaces/{namespace}/pods");
@@ -137,8 +127,22 @@ impl StatefulSet {
     }
 }
 
+/// The API server, this pod's namespace, and a client that trusts the server.
+pub(super) fn find_api() -> Result<(Address, String, Agent), Failure> {
+    let host = std::env::var("KUBERNETES_SERVICE_HOST").ok();
+    let port = std::env::var("KUBERNETES_SERVICE_PORT").ok().and_then(|it| it.parse().ok());
+    let Some((host, port)) = host.zip(port) else {
+        return Err(Failure::new("KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set.")
+            .advise(POD_ADVICE));
+    };
+    let (server, namespace) = (Address::new(host, port), read("namespace")?);
+    let agent = larder_s3::direct_agent(&Path::new(ACCOUNT).join("ca.crt"), TIMEOUT)
+        .map_err(|reason| Failure::new(reason).advise(POD_ADVICE))?;
+    Ok((server, namespace, agent))
+}
+
 /// Kubernetes replaces the token, so it is read for each request.
-fn bearer() -> Result<String, Failure> {
+pub(super) fn bearer() -> Result<String, Failure> {
     Ok(format!("Bearer {}", read("token")?))
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use larder_admin::apply::{Applier, Declaration, Start, locate};
+use larder_admin::apply::{Applier, Declaration, Events, Start, locate};
 use larder_admin::operation::{Failure, Outcome, Remedy, Session};
 use larder_admin::plan::Shape;
 use larder_admin::{Access, Address, Pool};
@@ -143,7 +143,7 @@ impl Arguments {
         }
         let (mut applier, mut listener) = (Applier::new(true), None);
         let (mut reported, mut pause) = (String::new(), PAUSE);
-        let mut applied = None;
+        let (mut applied, mut events) = (None, Events::of_own_pod());
         loop {
             let declaration = self.declaration();
             // A new declaration has not been reached until its round ends.
@@ -172,6 +172,11 @@ impl Arguments {
             if report != reported || matches!(result, Ok((Outcome::Done, _))) {
                 console::say(&report);
                 reported = report;
+            }
+            if let (Err(refusal), Some(events), true) = (&result, &mut events, is_refused)
+                && let Err(failure) = events.report(refusal)
+            {
+                console::say(&format!("Warning: {failure} {}", failure.advice()));
             }
             applied = declaration.ok();
             let since = Instant::now();
