@@ -1,10 +1,11 @@
-"""Runs the command lines and probes of packaging/kubernetes.yaml and compose.yaml through failures.
+"""Runs the command lines and probes of packaging/kubernetes.yaml and the compose files through failures.
 
-Usage: manifests.py PROGRAM [kubernetes | compose | loopback]...
+Usage: manifests.py PROGRAM [kubernetes | compose | recommended | loopback]...
 """
 
 import http.client
 import re
+import shutil
 import sys
 import tempfile
 import time
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import redis
 import yaml
+from name_server import NameServer
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sandbox import PACKAGING, Container, Sandbox, until
@@ -245,11 +247,14 @@ def kubernetes(sandbox):
     add_and_remove_shard(cluster, data)
 
 
-def compose(sandbox):
+def read_compose(file):
     variables = {"LARDER_PASSWORD": PASSWORD, "LARDER_CLUSTER_SECRET": SECRET}
-    text = (PACKAGING / "compose.yaml").read_text()
-    services = yaml.safe_load(re.sub(r"\$\{(\w+)[^}]*\}", lambda name: variables[name[1]], text))["services"]
-    apply, data = services.pop("apply"), Data()
+    return yaml.safe_load(re.sub(r"\$\{(\w+)[^}]*\}", lambda name: variables[name[1]], (PACKAGING / file).read_text()))
+
+
+def compose_up(sandbox, services):
+    """Starts the nodes and `apply`. Returns the nodes, and the functions that start one and run its health check."""
+    apply = services.pop("apply")
     nodes = [Container(sandbox, [name, *one["networks"]["default"]["aliases"]]) for name, one in services.items()]
 
     def start(node):
@@ -267,6 +272,45 @@ def compose(sandbox):
         start(node)
     until("the health checks pass", lambda: all(map(is_healthy, nodes)))
     until("the cluster is formed", lambda: "As declared" in watch.log.read_text())
+    return nodes, start, is_healthy
+
+
+def recommended(sandbox):
+    file = read_compose("compose-recommended.yaml")
+    service = file["services"].pop("larder")
+    assert service["ports"] == [f"127.0.0.1:{port}:{port}" for port in [6379, 6380, 8080]]
+    NameServer(sandbox).start()
+    sandbox.add_image(service["image"], shutil.which("haproxy"), "haproxy")
+    proxy, (config,) = Container(sandbox, ["larder"]), service["configs"]
+    (proxy.volume / "haproxy.cfg").write_text(file["configs"][config["source"]]["content"])
+    proxy.mounts = {str(Path(config["target"]).parent): proxy.volume, **sandbox.image_mounts[service["image"]]}
+    proxy.start(sandbox.new_address(), ["/usr/bin/haproxy", "-db", "-n", "100", "-f", config["target"]], {})
+    nodes, start, _ = compose_up(sandbox, file["services"])
+
+    def reaches_primary(client):
+        host = client.client_info()["laddr"].split(":")[0]
+        return redis.Redis(host, 7000, password=PASSWORD).role()[0] == b"master" and client.incr("writes")
+
+    until("HAProxy leads to the primary", lambda: holds_on_all([proxy], reaches_primary))
+    assert connect(proxy.address).mset({"a": 1, "b": 2})
+    until("the reader port has the keys", lambda: redis.Redis(proxy.address, 6380, password=PASSWORD).get("b") == b"2")
+    page = http.client.HTTPConnection(proxy.address, 8080, timeout=10)
+    page.request("GET", "/healthz")
+    assert page.getresponse().status == 200
+    # Each node returns at a new address, and one of them is the primary when it stops.
+    for node in nodes:
+        node.stop()
+        until("HAProxy leads to a primary", lambda: holds_on_all([proxy], reaches_primary))
+        start(node)
+        status = [LARDER, "cluster", "status", "localhost:7000"]
+        until("the cluster is healthy", lambda node=node, status=status: node.run(status).returncode == 0, pause=1)
+    assert connect(proxy.address).mget("a", "b") == ["1", "2"]
+    print("  HAProxy follows the primary while each node is lost, and returns at a new address")
+
+
+def compose(sandbox):
+    data = Data()
+    nodes, start, is_healthy = compose_up(sandbox, read_compose("compose.yaml")["services"])
     until("the cluster is whole", lambda: is_whole(nodes))
     assert redis.Redis(nodes[0].address, 6380, password=PASSWORD).mset({"a": 1, "b": 2})
     data.write(nodes)
@@ -308,7 +352,7 @@ def loopback(sandbox):
 def main(program, *names):
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(program, Path(folder))
-        for run in [loopback, compose, kubernetes]:
+        for run in [loopback, compose, recommended, kubernetes]:
             if names and run.__name__ not in names:
                 continue
             print(run.__name__)

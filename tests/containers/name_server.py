@@ -30,7 +30,7 @@ class NameServer(threading.Thread):
             at += 1 + length
         name, (kind,) = ".".join(labels), struct.unpack_from("!H", query, at + 1)
         running = [one for one in self.sandbox.containers if one.process and kind == TYPE_A]
-        addresses = [one.address for one in running if name in (f"{own}.cluster.local" for own in one.names)]
+        addresses = [one.address for one in running if name.removesuffix(".cluster.local") in one.names]
         # Each record points back at the name in the question.
         record = struct.pack("!HHHIH", 0xC000 | HEADER_BYTES, TYPE_A, 1, 5, 4)
         header = query[:2] + struct.pack("!5H", 0x8180, 1, len(addresses), 0, 0)

@@ -1,4 +1,4 @@
-"""Holds the chart and the compose file to packaging/recommended. It reads their text, because the gate has no Helm."""
+"""Holds the chart and the compose files to packaging/recommended. It reads their text, because the gate has no Helm."""
 
 import re
 from collections.abc import Iterator
@@ -7,7 +7,9 @@ from pages import ROOT
 
 # The chart opens the Sentinel port only on request, and declares its users to `apply`.
 CHART_EXCEPTIONS = {"dir", "aclfile", "sentinel-anonymous"}
-# Compose keeps its released ports, and its one password.
+# The image sets the first two, and Compose has one password.
+IMAGE_EXCEPTIONS = {"dir", "bind", "aclfile", "masteruser"}
+# compose.yaml keeps its released ports, and its one password.
 COMPOSE_EXCEPTIONS = CHART_EXCEPTIONS | {"bind", "masteruser", "port", "forward-port", "reader-port", "sentinel-port"}
 # Its clients connect to any node.
 COMPOSE_EXCEPTIONS |= {"forward-follow-primary"}
@@ -24,9 +26,11 @@ def differences() -> Iterator[str]:
     chart = set(find(option, files))
     for name, port in find(r"^(\w+): (\d+)$", "helm/templates/_helpers.tpl"):
         chart.add(("port" if name == "cluster" else f"{name}-port", port))
-    compose = {(name, value or '""') for name, value in find(r'- --(\S+)\n +- "?([^"\n]*)', "compose.yaml")}
+    places = [("The chart", chart, CHART_EXCEPTIONS)]
+    for file, exceptions in ("compose.yaml", COMPOSE_EXCEPTIONS), ("compose-recommended.yaml", IMAGE_EXCEPTIONS):
+        places.append((file, {(name, value or '""') for name, value in find(r'- --(\S+)\n +- "?([^"\n]*)', file)}, exceptions))
     for name, value in find(option, "recommended/larder.conf"):
-        for place, options, exceptions in ("The chart", chart, CHART_EXCEPTIONS), ("Compose", compose, COMPOSE_EXCEPTIONS):
+        for place, options, exceptions in places:
             if name not in exceptions and (name, value) not in options:
                 yield f"{place} lacks `{name} {value}` of packaging/recommended"
     users = {

@@ -9,7 +9,7 @@ use larder_checks::Subject;
 
 use crate::foreign;
 
-const SCENARIOS: [&str; 3] = ["loopback", "compose", "kubernetes"];
+const SCENARIOS: [&str; 4] = ["loopback", "compose", "recommended", "kubernetes"];
 
 #[derive(clap::Args)]
 pub struct Args {
