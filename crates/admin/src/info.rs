@@ -236,7 +236,7 @@ impl Info {
         node.has_never_synced = self.has_never_synced();
         node.work = self.work();
         node.has_old_program = self.has_old_program();
-        node.certificate_days = self.number("tls_days_left");
+        node.certificate_days = self.number("tls_expires_in_seconds").map(|it| it / 86_400);
     }
 
     /// Releases before 0.6 do not notice that their file was replaced, so the version counts too.

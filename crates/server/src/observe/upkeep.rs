@@ -1,6 +1,6 @@
 //! The metrics from which `larder cluster status` learns that a node needs a restart or new certificates.
 
-use crate::observe::metric::Unit::{Flag, Number};
+use crate::observe::metric::Unit::{Flag, Seconds};
 use crate::observe::metric::Value::{Absent, Count};
 use crate::observe::metric::{Metric, Value};
 use crate::observe::snapshot::Snapshot;
@@ -15,10 +15,10 @@ pub const UPKEEP: &[Metric] = &[
         |_| Value::flag(is_replaced()),
     ),
     Metric::gauge(
-        "tls_days_left",
-        Number,
-        "The whole days until the first of the certificates in use expires, if there are any.",
-        |s| days_left(s).map_or(Absent, Count),
+        "tls_expires_in_seconds",
+        Seconds,
+        "The time until the first of the certificates in use expires, if there are any.",
+        |s| seconds_left(s).map_or(Absent, Count),
     ),
 ];
 
@@ -28,10 +28,10 @@ fn is_replaced() -> bool {
     link.as_os_str().as_encoded_bytes().ends_with(b" (deleted)")
 }
 
-fn days_left(snapshot: &Snapshot<'_>) -> Option<u64> {
+fn seconds_left(snapshot: &Snapshot<'_>) -> Option<u64> {
     let tls = snapshot.server.node.certificates.current()?;
     let all = tls.expiries();
     let ends = [&all.own, &all.towards_servers, &all.authority].into_iter().flatten();
     let left = ends.map(|it| it.until).min()?.duration_since(time_of_day()).unwrap_or_default();
-    Some(left.as_secs() / 86_400)
+    Some(left.as_secs())
 }
