@@ -1,6 +1,6 @@
 """Runs the command lines and probes of packaging/kubernetes.yaml and the compose files through failures.
 
-Usage: manifests.py PROGRAM [kubernetes | compose | recommended | loopback]...
+Usage: manifests.py PROGRAM [kubernetes | compose | recommended | hostnames | loopback]...
 """
 
 import http.client
@@ -21,6 +21,7 @@ from sandbox import PACKAGING, Container, Sandbox, until
 PASSWORD, SECRET = "pass-4f1c9a", "secret-b07d2e"
 ZONES = ["zone-a", "zone-b", "zone-c"]
 LARDER = "/usr/bin/larder"
+HAPROXY = ["/usr/bin/haproxy", "-db", "-n", "100", "-f", "/data/haproxy.cfg"]
 KEYS = 300
 
 
@@ -275,16 +276,49 @@ def compose_up(sandbox, services):
     return nodes, start, is_healthy
 
 
+def start_haproxy(sandbox, name, config):
+    proxy = Container(sandbox, [name])
+    (proxy.volume / "haproxy.cfg").write_text(config)
+    proxy.mounts |= sandbox.image_mounts["haproxy"]
+    proxy.start(sandbox.new_address(), HAPROXY, {"USER": "tester"})
+    return proxy
+
+
+def hostnames(sandbox):
+    """The HAProxy file of `larder init` for host names. A single server stands in for the primary."""
+    node = Container(sandbox, ["in-dns.test"])
+
+    def start():
+        node.start(sandbox.new_address(), [*sandbox.entrypoint, "--requirepass", PASSWORD, "--http-port", "8080"], {})
+
+    def await_primary(what):
+        until(what, lambda: holds_on_all([proxy], lambda client: client.client_info()["laddr"] == f"{node.address}:6379"))
+
+    succeed(node.run([LARDER, "init", "/data/prod", "in-dns.test=a", "in-hosts=b", "unknown.test=c", "--name", "balancer"]))
+    config = (node.volume / "prod/application/haproxy.cfg").read_text()
+    proxy = start_haproxy(sandbox, "balancer", config)
+    for _ in range(2):
+        node.stop()
+        start()
+        await_primary("HAProxy finds the name's present address")
+    proxy.stop()
+    node.names = ["renamed"]
+    # Each start of a container replaces the usual file.
+    hosts = sandbox.folder / "etc"
+    shutil.copytree(sandbox.root / "etc", hosts)
+    (hosts / "hosts").write_text(f"{node.address} in-hosts\n")
+    proxy.mounts["/etc"] = hosts
+    proxy.start(sandbox.new_address(), HAPROXY, proxy.environment)
+    await_primary("HAProxy finds a name that only /etc/hosts has")
+    print("  HAProxy starts with unknown names, follows a new address, and reads /etc/hosts")
+
+
 def recommended(sandbox):
     file = read_compose("compose-recommended.yaml")
     service = file["services"].pop("larder")
     assert service["ports"] == [f"127.0.0.1:{port}:{port}" for port in [6379, 6380, 8080]]
-    NameServer(sandbox).start()
-    sandbox.add_image(service["image"], shutil.which("haproxy"), "haproxy")
-    proxy, (config,) = Container(sandbox, ["larder"]), service["configs"]
-    (proxy.volume / "haproxy.cfg").write_text(file["configs"][config["source"]]["content"])
-    proxy.mounts = {str(Path(config["target"]).parent): proxy.volume, **sandbox.image_mounts[service["image"]]}
-    proxy.start(sandbox.new_address(), ["/usr/bin/haproxy", "-db", "-n", "100", "-f", config["target"]], {})
+    (config,) = service["configs"]
+    proxy = start_haproxy(sandbox, "larder", file["configs"][config["source"]]["content"])
     nodes, start, _ = compose_up(sandbox, file["services"])
 
     def reaches_primary(client):
@@ -352,7 +386,9 @@ def loopback(sandbox):
 def main(program, *names):
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(program, Path(folder))
-        for run in [loopback, compose, recommended, kubernetes]:
+        sandbox.add_image("haproxy", shutil.which("haproxy"), "haproxy")
+        NameServer(sandbox).start()
+        for run in [loopback, compose, recommended, hostnames, kubernetes]:
             if names and run.__name__ not in names:
                 continue
             print(run.__name__)

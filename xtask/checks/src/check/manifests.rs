@@ -9,7 +9,7 @@ use larder_checks::Subject;
 
 use crate::foreign;
 
-const SCENARIOS: [&str; 4] = ["loopback", "compose", "recommended", "kubernetes"];
+const SCENARIOS: [&str; 5] = ["loopback", "compose", "recommended", "hostnames", "kubernetes"];
 
 #[derive(clap::Args)]
 pub struct Args {
