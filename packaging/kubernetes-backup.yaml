@@ -43,7 +43,7 @@ spec:
                     secretKeyRef:
                       name: larder
                       key: password
-                # The image has no CA certificates of its own.
+                # The store may have a private CA, which the image lacks.
                 - name: AWS_CA_BUNDLE
                   value: /ca/ca.crt
               resources:

@@ -120,7 +120,7 @@ backup:
   # The remaining values also serve `restoreFrom`.
   # A Secret with the store's variables, such as AWS_REGION and AWS_ACCESS_KEY_ID.
   envSecret: ""
-  # A ConfigMap with ca.crt. An HTTPS store needs it, because the image has no CA certificates.
+  # A ConfigMap with ca.crt. An HTTPS store with a private CA needs it. The image has the public CAs.
   caConfigMap: ""
   # For a cloud identity of the service accounts RELEASE-backup and RELEASE-apply, such as eks.amazonaws.com/role-arn.
   serviceAccountAnnotations: {}

@@ -59,6 +59,8 @@ class Sandbox:
         for name in ["lib", "lib64"]:
             (self.root / name).symlink_to(f"usr/{name}")
         shutil.copy(program, self.root / "usr/bin/larder")
+        for name in ["redis-server", "valkey-server", "keydb-server", "memcached", "redis-cli", "valkey-cli"]:
+            (self.root / "usr/bin" / name).symlink_to("larder")
         # The two settings that `cargo xtask package` makes in the image's configuration.
         (self.root / "etc/larder/larder.conf").write_text("dir /data\nbind * -::*\n")
         (self.root / "etc/nsswitch.conf").write_text("hosts: files\n")

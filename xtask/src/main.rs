@@ -31,7 +31,7 @@ cargo xtask fuzz [--seconds T] [TARGET ...]           runs each fuzz target brie
 cargo xtask setup                                     fetches the peers, clients and tools that the tests use
 cargo xtask tidy                                      heads, lengths, unsafe, crate edges, circles
 cargo xtask lint-scripts                              ruff, mypy and eslint
-cargo xtask package [--target TRIPLE | --program PATH]  a Debian package, an archive and the files of a container image, in target/package
+cargo xtask package [--target TRIPLE | --program PATH]  Debian packages, an archive and the files of the container images, in target/package
 cargo xtask targets [TARGET ...]                      does it compile for 64-bit Arm Linux and macOS?
 ";
 

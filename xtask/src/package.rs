@@ -1,21 +1,27 @@
-//! `cargo xtask package`: a Debian package and an archive of the program with its man page, completions and sample configuration,
-//! their checksums, and the folder from which a container image is built.
+//! `cargo xtask package`: two Debian packages and an archive of the program with its man page, completions and sample configuration,
+//! their checksums, and the folders from which the container images are built.
 //! All texts come from the program itself and from `packaging`; nothing is installed here.
 
+mod debian;
+mod images;
 mod licences;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 
 use crate::foreign::{root, run as run_program};
 use licences::third_party;
 
 const THIRD_PARTY: &str = "THIRD-PARTY-LICENSES";
-const MAINTAINER: &str = "The Larder developers";
+/// Names a program that `long` packages in place of building one.
+const PROGRAM_VARIABLE: &str = "LARDER_PACKAGED";
+/// The files of packaging/monitoring.
+const MONITORING: [&str; 2] = ["alerts.yml", "grafana-dashboard.json"];
 /// Where the texts go that the program prints: its arguments, the place in the Debian package, the place in the archive.
 const TEXTS: &[(&[&str], &str, &str)] = &[
     (
@@ -30,7 +36,7 @@ const TEXTS: &[(&[&str], &str, &str)] = &[
         "completions/larder.fish",
     ),
     (&["man"], "usr/share/man/man1/larder.1", "larder.1"),
-    (&["sample-config"], "etc/larder/larder.conf", "larder.conf"),
+    (&["sample-config"], debian::SAMPLE, "larder.conf"),
 ];
 
 /// A kind of machine.
@@ -67,7 +73,8 @@ pub fn run(args: &[String]) -> Result<()> {
         fs::remove_dir_all(&target)?;
     }
     fs::create_dir_all(&target)?;
-    let files = [debian(&program, &target)?, archive(&program, &target)?];
+    let [service, tools] = debian::build(&program, &target)?;
+    let files = [service, tools, archive(&program, &target)?];
     let sums = Command::new("sha256sum").current_dir(&target).args(&files).output()?;
     if !sums.status.success() {
         bail!("sha256sum: {}", String::from_utf8_lossy(&sums.stderr));
@@ -81,7 +88,15 @@ pub fn run(args: &[String]) -> Result<()> {
         println!("no container image: the program is not linked statically");
         return Ok(());
     }
-    image(&program, &target.join("image"))
+    images::stage(&program, &target)
+}
+
+/// Builds all for the steps of `long`, once in a run.
+pub fn for_checks() -> Result<()> {
+    static RESULT: OnceLock<Result<(), String>> = OnceLock::new();
+    let args = std::env::var(PROGRAM_VARIABLE).map(|path| vec!["--program".to_owned(), path]);
+    let build = || run(&args.unwrap_or_default()).map_err(|error| format!("{error:#}"));
+    RESULT.get_or_init(build).clone().map_err(|reason| anyhow!(reason))
 }
 
 /// Linked statically, so that it runs on any Linux: else it would want a glibc as new as the one of the machine that built it.
@@ -102,7 +117,9 @@ fn build(target: &str) -> Result<PathBuf> {
     }
     // In the place of the value in .cargo/config.toml, which has jemalloc built with less optimisation.
     cargo.env("MAKEFLAGS", "");
-    run_program(cargo.env("RUSTFLAGS", format!("{flags} -C target-feature=+crt-static")))?;
+    // By default getrandom looks its system call up with dlsym. That fails in a static program, which would then need /dev/urandom.
+    let own = r#"-C target-feature=+crt-static --cfg getrandom_backend="linux_getrandom""#;
+    run_program(cargo.env("RUSTFLAGS", format!("{flags} {own}")))?;
     Ok(folder.join(target).join("dist/larder"))
 }
 
@@ -143,14 +160,19 @@ impl Program {
 
     /// What it prints.
     fn printed(&self, args: &[&str]) -> Result<String> {
-        let mut command = Command::new(&self.path);
+        self.printed_by(&self.path, args)
+    }
+
+    /// What another program for the same machine prints.
+    fn printed_by(&self, path: &Path, args: &[&str]) -> Result<String> {
+        let mut command = Command::new(path);
         if self.is_foreign() {
             command = Command::new(format!("qemu-{}-static", self.machine.name));
-            command.arg(&self.path);
+            command.arg(path);
         }
         let output = command.args(args).output().with_context(|| format!("{command:?}"))?;
         if !output.status.success() {
-            bail!("larder {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
+            bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr));
         }
         Ok(String::from_utf8(output.stdout)?)
     }
@@ -175,82 +197,35 @@ fn put(folder: &Path, place: &str, contents: &[u8], mode: u32) -> Result<PathBuf
     Ok(path)
 }
 
-fn debian(program: &Program, target: &Path) -> Result<String> {
-    let staged = target.join("debian");
-    program.put(&staged, "usr/bin/larder")?;
-    for (args, place, _) in TEXTS {
-        put(&staged, place, program.printed(args)?.as_bytes(), 0o644)?;
-    }
-    run_program(Command::new("gzip").arg("-9n").arg(staged.join("usr/share/man/man1/larder.1")))?;
-    configure(program, &staged, &["dir /var/lib/larder"])?;
-    let own = root().join("packaging");
-    for name in ["larder.service", "larder-backup.service", "larder-backup.timer"] {
-        put(&staged, &format!("usr/lib/systemd/system/{name}"), &fs::read(own.join(name))?, 0o644)?;
-    }
-    licences(&staged)?;
-    for script in ["postinst", "prerm", "postrm"] {
-        let text = fs::read(own.join("debian").join(script))?;
-        put(&staged, &format!("DEBIAN/{script}"), &text, 0o755)?;
-    }
-    put(&staged, "DEBIAN/conffiles", b"/etc/larder/larder.conf\n", 0o644)?;
-    put(&staged, "DEBIAN/control", control(program)?.as_bytes(), 0o644)?;
-    let name = format!("larder_{}_{}.deb", program.version, program.machine.debian);
-    let mut dpkg = Command::new("dpkg-deb");
-    dpkg.args(["--root-owner-group", "--build"]).arg(&staged).arg(target.join(&name));
-    run_program(&mut dpkg)?;
-    Ok(name)
-}
-
 /// Writes the sample configuration with these lines in force.
-fn configure(program: &Program, staged: &Path, lines: &[&str]) -> Result<()> {
+fn configure(program: &Program, staged: &Path, place: &str, lines: &[&str]) -> Result<()> {
     let sample = program.printed(&["sample-config"])?;
     let mut all: Vec<&str> = sample.lines().collect();
     for line in lines {
         let head = format!("#{} ", line.split(' ').next().unwrap_or_default());
-        let place = all.iter_mut().find(|known| known.starts_with(&head));
-        *place.with_context(|| format!("the sample configuration has no line {head}"))? = line;
+        let comment = all.iter_mut().find(|known| known.starts_with(&head));
+        *comment.with_context(|| format!("the sample configuration has no line {head}"))? = line;
     }
-    put(staged, "etc/larder/larder.conf", (all.join("\n") + "\n").as_bytes(), 0o644).map(drop)
+    put(staged, place, (all.join("\n") + "\n").as_bytes(), 0o644).map(drop)
 }
 
-/// All that `packaging/Containerfile` copies.
-fn image(program: &Program, staged: &Path) -> Result<()> {
-    program.put(staged, "usr/bin/larder")?;
-    for name in ["redis-server", "valkey-server", "keydb-server", "memcached"] {
-        std::os::unix::fs::symlink("larder", staged.join("usr/bin").join(name))?;
-    }
-    // A container is reached from outside only. Protected mode still refuses clients until there is a password.
-    configure(program, staged, &["dir /data", "bind * -::*"])?;
-    licences(staged)?;
-    fs::create_dir(staged.join("data"))?;
-    let file = fs::read(root().join("packaging/Containerfile"))?;
-    println!("{}", put(staged, "Containerfile", &file, 0o644)?.display());
-    Ok(())
-}
-
-fn licences(staged: &Path) -> Result<()> {
+fn licences(staged: &Path, package: &str) -> Result<()> {
     let mut text = b"Larder is under either of these licences, as you like.\n\n".to_vec();
     for name in ["LICENSE-MIT", "LICENSE-APACHE"] {
         text.extend(fs::read(root().join(name))?);
         text.push(b'\n');
     }
-    put(staged, "usr/share/doc/larder/copyright", &text, 0o644)?;
-    put(staged, &format!("usr/share/doc/larder/{THIRD_PARTY}"), third_party()?.as_bytes(), 0o644)
+    put(staged, &format!("usr/share/doc/{package}/copyright"), &text, 0o644)?;
+    put(staged, &format!("usr/share/doc/{package}/{THIRD_PARTY}"), third_party()?.as_bytes(), 0o644)
         .map(drop)
 }
 
-fn control(program: &Program) -> Result<String> {
-    // Nothing if it is linked statically.
-    let libraries = libc_needed(&fs::read(&program.path)?)
-        .map_or(String::new(), |libc| format!("libc6 (>= 2.{libc}), libgcc-s1, "));
-    let (version, architecture) = (&program.version, program.machine.debian);
-    Ok(format!(
-        "Package: larder\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\n\
-         Section: database\nPriority: optional\n\
-         Depends: {libraries}adduser, init-system-helpers\nSuggests: redis-tools\n\
-         Description: distributed cache that speaks Redis\n \
-         A cache server for existing Redis clients, with persistence, replication and\n clusters. The service listens on port 6379 of this host only.\n"
-    ))
+fn put_monitoring(folder: &Path) -> Result<()> {
+    for name in MONITORING {
+        let place = format!("monitoring/{name}");
+        put(folder, &place, &fs::read(root().join("packaging").join(&place))?, 0o644)?;
+    }
+    Ok(())
 }
 
 /// The newest glibc, as the number behind `2.`, of which the program uses a symbol.
@@ -275,6 +250,7 @@ fn archive(program: &Program, target: &Path) -> Result<String> {
     for file in ["README.md", "LICENSE-MIT", "LICENSE-APACHE"] {
         put(&staged, file, &fs::read(root().join(file))?, 0o644)?;
     }
+    put_monitoring(&staged)?;
     put(&staged, THIRD_PARTY, third_party()?.as_bytes(), 0o644)?;
     let file = format!("{name}.tar.gz");
     let mut tar = Command::new("tar");
