@@ -52,6 +52,10 @@ pub enum Need {
     Namespaces,
     /// Helm 3 and 4, etcd, and the control plane of Kubernetes.
     Kubernetes,
+    /// The container runtime, and the shell of the image.
+    Podman,
+    /// The tools that build and boot Debian machines.
+    Nspawn,
     /// Node with the clients and eslint.
     Node,
     /// The Python clients and linters.
@@ -158,6 +162,15 @@ impl Need {
                     .and_then(|()| conda("kubernetes-helm=3.15.1", &tool_folder("helm3")))
                     .context("set LARDER_KUBERNETES to the folder of these programs")
             }
+            Need::Podman => require(&[
+                (&["podman", "--version"], "podman (Debian: podman, crun)"),
+                (&["busybox", "true"], "BusyBox (Debian: busybox-static)"),
+            ]),
+            Need::Nspawn => require(&[
+                (&["systemd-nspawn", "--version"], "systemd-nspawn (Debian: systemd-container)"),
+                (&["mmdebstrap", "--version"], "mmdebstrap (Debian: mmdebstrap)"),
+                (&["id", "haproxy"], "the user haproxy (Debian: haproxy)"),
+            ]),
             Need::Node => {
                 if !works(&["npm", "--version"]) {
                     conda("nodejs=22", &tool_folder("nodejs")).context("install Node with npm")?;
@@ -216,6 +229,8 @@ impl fmt::Display for Need {
             Need::MemcachedClients => out.write_str("memcached's clients"),
             Need::Namespaces => out.write_str("network namespaces"),
             Need::Kubernetes => out.write_str("Helm and Kubernetes"),
+            Need::Podman => out.write_str("podman"),
+            Need::Nspawn => out.write_str("systemd-nspawn"),
             Need::Strace => out.write_str("strace"),
             Need::MountNamespace => out.write_str("a mount namespace"),
             Need::OwnNetwork => out.write_str("a network namespace"),

@@ -49,6 +49,8 @@ enum Task {
     Flips(check::flips::Args),
     /// The conformance scripts through the forwarding port of three shards.
     Forwarding(check::forwarding::Args),
+    /// Both tags of the image in target/package, under podman; needs root.
+    Image(check::packages::ImageArgs),
     /// `larder import` between real servers under load.
     Import(check::import::Args),
     /// `larder import` from imitated services, with a switch of clients.
@@ -102,6 +104,8 @@ enum Task {
     Size(check::size::Args),
     /// Whole slots move between Larder and Valkey 9 under load.
     SlotMoves(check::slot_moves::Args),
+    /// The Debian packages in target/package, on machines with systemd; needs root.
+    Systemd(check::packages::SystemdArgs),
     /// All features in combination.
     Together(check::together::Args),
     /// An earlier release is upgraded node by node under load.
@@ -129,6 +133,7 @@ fn main() -> Result<()> {
         Task::FieldTtl(args) => check::field_ttl::run(&args),
         Task::Flips(args) => check::flips::run(&args),
         Task::Forwarding(args) => check::forwarding::run(&args),
+        Task::Image(args) => check::packages::run_image(&args),
         Task::Import(args) => check::import::run(&args),
         Task::ImportServices(args) => check::import_services::run(&args),
         Task::Migrating(args) => check::migrating::run(&args),
@@ -155,6 +160,7 @@ fn main() -> Result<()> {
         Task::Sentinel(args) => check::sentinel::run(&args),
         Task::Size(args) => check::size::run(&args),
         Task::SlotMoves(args) => check::slot_moves::run(&args),
+        Task::Systemd(args) => check::packages::run_systemd(&args),
         Task::Together(args) => check::together::run(&args),
         Task::Upgrade(args) => check::upgrade::run(&args),
     }

@@ -14,7 +14,7 @@ const CHECKS: &str = "xtask/checks/src/check/";
 /// Every crate is compiled according to these files.
 const BUILD_FILES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "rust-toolchain.toml", ".cargo/"];
 /// The program contains these files, because `larder init` writes them.
-const EMBEDDED: [&str; 2] = ["packaging/recommended/", "packaging/monitoring/alerts.yml"];
+const EMBEDDED: [&str; 2] = ["packaging/recommended/", "packaging/monitoring/"];
 /// All checks share these files.
 const CHECK_KIT: [&str; 4] =
     ["xtask/checks/Cargo.toml", "xtask/checks/src/", "xtask/src/foreign.rs", "crates/testing/"];
@@ -96,6 +96,7 @@ impl Coverage {
         let task = match line.split(' ').next().unwrap_or(line) {
             "outages" | "sweeps" => "applications".to_owned(),
             "helm" => "manifests".to_owned(),
+            "image" | "systemd" => "packages".to_owned(),
             task => task.replace('-', "_"),
         };
         let modules = check_modules()?;

@@ -8,7 +8,7 @@ use super::tiers::{
 };
 use super::{Action, BUILD, Tier, paths};
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
-use crate::{foreign, fuzz, sanitizer};
+use crate::{foreign, fuzz, package, sanitizer};
 
 const BUILD_CLIENT_FEATURES: Action = Cargo("test --package larder-client --all-features --no-run");
 
@@ -104,6 +104,14 @@ pub const LONG: Tier = Tier {
             &[REDIS_74, REDIS_88, VALKEY_91],
             &[Check("conformance")],
         ).covering(&[paths::CONFORMANCE])
+        .at(Patient),
+        step(
+            "packaged",
+            "the packaged, static program gets the replies of Redis",
+            &[REDIS_74, REDIS_88, VALKEY_91],
+            &[Check("conformance --subject target/package/image/usr/bin/larder")],
+        ).covering(&[paths::CONFORMANCE, paths::PACKAGES])
+        .building(&[Call(package::for_checks)])
         .at(Patient),
         step(
             "differential",
@@ -207,10 +215,17 @@ pub const LONG: Tier = Tier {
         ),
         step(
             "manifests",
-            "the compose file and the Kubernetes manifests",
-            &[Need::Namespaces],
+            "the compose files and the Kubernetes manifests",
+            &[Need::Namespaces, Need::Haproxy],
             &[Check("manifests")],
         ).covering(&[paths::CONTAINERS]),
+        step(
+            "image",
+            "both tags of the image under podman",
+            &[Need::Namespaces, Need::Podman],
+            &[Check("image")],
+        ).covering(&[paths::CONTAINERS, paths::PACKAGES])
+        .building(&[Call(package::for_checks)]),
         step(
             "helm",
             "the chart on a real control plane",
@@ -417,6 +432,14 @@ pub const LONG: Tier = Tier {
             &[Need::Namespaces],
             &[Check("partitions --faults 20|100")],
         )
+        .at(Timed),
+        step(
+            "systemd",
+            "the Debian packages on machines with systemd",
+            &[Need::Namespaces, Need::Nspawn, Need::Haproxy],
+            &[Check("systemd")],
+        ).covering(&[paths::CONTAINERS, paths::PACKAGES, &["docs/deployment.md"]])
+        .building(&[Call(package::for_checks), Check("upgrade --build-only")])
         .at(Timed),
         step(
             "storage",

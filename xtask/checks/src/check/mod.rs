@@ -31,6 +31,7 @@ pub mod modules;
 pub mod monitoring;
 pub mod object_store;
 pub mod operate;
+pub mod packages;
 pub mod partitions;
 pub mod profile;
 pub mod propagation;

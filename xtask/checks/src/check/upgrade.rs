@@ -20,7 +20,7 @@ use site::Site;
 
 /// The releases that can be upgraded node by node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-enum Release {
+pub enum Release {
     #[value(name = "0.1")]
     V0_1,
     #[value(name = "0.2")]
@@ -44,7 +44,7 @@ impl Release {
         }
     }
 
-    fn commit(self) -> &'static str {
+    pub fn commit(self) -> &'static str {
         match self {
             Release::V0_1 => "0a3d442bfdd44b55171f23c92733c19ca3e738c8",
             Release::V0_2 => "f8d9da3759609fd3bfdef37269c856c9126e97f6",
@@ -165,7 +165,7 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
 
 /// Builds a release from the repository's history, unless an earlier run has. A commit never changes, so its program is kept in the
 /// user's cache folder, where it outlasts `cargo clean` and serves all clones.
-fn build_release(commit: &str) -> Result<String> {
+pub fn build_release(commit: &str) -> Result<String> {
     let cache = std::env::var_os("XDG_CACHE_HOME").filter(|it| !it.is_empty()).map(PathBuf::from);
     let cache = cache.or_else(|| Some(std::env::home_dir()?.join(".cache")));
     let folder = cache.context("set XDG_CACHE_HOME or HOME")?.join("larder/releases").join(commit);

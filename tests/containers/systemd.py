@@ -1,0 +1,256 @@
+"""Installs, upgrades and purges the Debian packages on machines with systemd, by the commands of docs/deployment.md.
+
+Usage: systemd.py PACKAGES OLD_PROGRAM OLD_COMMIT [single | cluster]...
+"""
+
+import os
+import pwd
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import redis
+from machines import Machine, Site
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from sandbox import PACKAGING, ip, until
+
+INSTALL = "apt-get install -y"
+UNITS = ["larder.service", "larder-backup.service", "larder-backup.timer"]
+UPGRADE_PAUSE_MAX = 1.0
+
+
+def manual(part: str) -> str:
+    """The block of the manual that has these words."""
+    blocks = re.findall(r"(?s)```sh\n(.*?)```", (PACKAGING.parent / "docs/deployment.md").read_text())
+    return next(block for block in blocks if part in block)
+
+
+def build_old_package(program: str, commit: str, file: Path) -> None:
+    """The package as that commit built it, without its documents."""
+
+    def output(*words: object) -> bytes:
+        return subprocess.run(list(map(str, words)), check=True, stdout=subprocess.PIPE).stdout
+
+    def of_commit(name: str) -> bytes:
+        return output("git", "-C", PACKAGING.parent, "show", f"{commit}:packaging/{name}")
+
+    version = re.findall(r"Larder ([\d.]+)", output(program, "--version").decode())[0]
+    architecture = output("dpkg", "--print-architecture").decode().strip()
+    control = f"Package: larder\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: The Larder developers\nDescription: cache\n"
+    files = {f"usr/lib/systemd/system/{name}": of_commit(name) for name in UNITS}
+    files |= {"etc/larder/larder.conf": re.sub(rb"(?m)^#dir .*", b"dir /var/lib/larder", output(program, "sample-config"), count=1)}
+    files |= {"DEBIAN/conffiles": b"/etc/larder/larder.conf\n", "DEBIAN/control": control.encode()}
+    programs = {f"DEBIAN/{name}": of_commit(f"debian/{name}") for name in ["postinst", "prerm", "postrm"]}
+    programs |= {"usr/bin/larder": Path(program).read_bytes()}
+    for name, contents in (files | programs).items():
+        path = file.with_suffix("") / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(contents)
+        path.chmod(0o755 if name in programs else 0o644)
+    output("dpkg-deb", "-Znone", "--root-owner-group", "--build", file.with_suffix(""), file)
+
+
+def new_machine(site: Site, number: int, first_package: str) -> Machine:
+    machine = Machine(site, number)
+    for name in "old", "new", "tools":
+        shutil.copy(site.folder / f"{name}.deb", machine.root / "root")
+    machine.run(f"ln {first_package}.deb larder.deb")
+    return machine
+
+
+def use_tools(site: Site, package: str) -> None:
+    """Gives the operator's terminal the program of a package."""
+    site.shell(f"dpkg-deb --extract {package}.deb unpacked; ln -sf ../unpacked/usr/bin/larder bin/larder")
+
+
+def server_pid(machine: Machine) -> str:
+    return machine.run("systemctl show --property=MainPID --value larder")
+
+
+def single(site: Site) -> None:
+    machine = new_machine(site, 9, "old")
+    machine.run(f"{INSTALL} ./tools.deb; larder --version")
+    assert not machine.run("getent passwd larder || find /etc /usr/lib/systemd -name 'larder*'")
+    machine.run(f"{INSTALL} ./new.deb; larder cli ping; apt-get purge -y larder")
+    print("  the tools come without a service, and the whole package replaces them")
+
+    machine.run(f"{INSTALL} ./old.deb; larder cli set kept 1; echo 'maxmemory 64mb' >> /etc/larder/larder.conf")
+    before = server_pid(machine)
+    machine.run(f"{INSTALL} ./new.deb")
+    assert server_pid(machine) != before and machine.run("larder cli get kept") == "1"
+    assert machine.run("larder cli config get maxmemory").split() == ["maxmemory", str(64 << 20)]
+    warnings = machine.run("journalctl --sync; journalctl --unit=larder --priority=warning --output=cat")
+    assert "no password is set" in warnings and "Ready to accept" not in warnings and "<4>" not in warnings, warnings
+    print("  a single server is upgraded and restarted, with its data and its edited file; the journal knows its warnings")
+
+    machine.run("systemctl enable --now larder-backup.timer; systemctl start larder-backup.service; larder check /var/lib/larder-backup/*/")
+    lines = "dir /srv/larder\\nlogfile /var/log/larder/larder.log\\nbind 127.0.0.1 10.0.0.99\\n"
+    machine.run(f"install -d -o larder /srv/larder; printf '{lines}' >> /etc/larder/larder.conf")
+    machine.run("systemctl restart --no-block larder")
+    until("the start has failed six times", lambda: int(machine.run("systemctl show --property=NRestarts --value larder")) > 5, pause=1)
+    ip(f"-netns {machine.name} address add 10.0.0.99/24 dev eth0")
+    until("the server starts", lambda: machine.run("larder cli save", check=False) == "OK")
+    machine.run("test -s /srv/larder/dump.rdb; grep -q Ready /var/log/larder/larder.log")
+    assert "Warning" not in machine.run("larder check /etc/larder/larder.conf")
+    assert "hides or protects /home" in machine.run("echo 'dir /home' > /etc/larder/other.conf; larder check /etc/larder/other.conf")
+    print("  the unit waits for a late address, and writes to another folder and a log file")
+
+    machine.run("apt-get purge -y larder")
+    left = machine.run("find /etc /usr /var/lib /var/log -name '*larder*'")
+    assert not left, left
+    machine.pull_plug()
+    print("  a purge leaves nothing")
+
+
+class Writer(threading.Thread):
+    """An application behind HAProxy that appends numbers to a list, and never repeats a request."""
+
+    def __init__(self, site: Site) -> None:
+        super().__init__(daemon=True)
+        folder = site.folder / "prod/application"
+        url = f"{(folder / 'url').read_text().strip()}?ssl_ca_certs={folder / 'ca.crt'}"
+        self.client = redis.Redis.from_url(url, socket_timeout=10, retry=Retry(NoBackoff(), 0))
+        self.acknowledged: list[tuple[int, float]] = []
+        self.ends = threading.Event()
+
+    def run(self) -> None:
+        number = 0
+        while not self.ends.wait(0.02):
+            number += 1
+            try:
+                self.client.rpush("numbers", number)
+                self.acknowledged.append((number, time.monotonic()))
+            except (redis.RedisError, OSError):
+                self.client.connection_pool.disconnect()
+
+    def await_writes(self) -> None:
+        count = len(self.acknowledged)
+        until("writes succeed", lambda: len(self.acknowledged) > count + 25)
+
+    @contextmanager
+    def watching(self, step: str, pause_max: float | None = None) -> Iterator[None]:
+        self.await_writes()
+        first = len(self.acknowledged) - 1
+        yield
+        self.await_writes()
+        numbers, times = zip(*list(self.acknowledged), strict=True)
+        with redis.Redis(connection_pool=self.client.connection_pool) as client:
+            stored = [int(number) for number in client.execute_command("LRANGE", "numbers", 0, -1)]
+        lost = set(numbers) - set(stored)
+        pause = max(later - earlier for earlier, later in zip(times[first:], times[first + 1 :], strict=False))
+        print(f"  {step}: {len(lost)} of {len(numbers)} writes lost, longest pause {pause:.2f} s")
+        assert not lost and len(stored) == len(set(stored))
+        assert pause_max is None or not os.environ.get("LARDER_TIMING") or pause < pause_max
+
+
+def healthy_status(site: Site) -> str:
+    """Waits until the cluster is healthy and all replicas are in sync."""
+    status = ""
+
+    def is_healthy() -> bool:
+        nonlocal status
+        status = site.shell("larder cluster status --profile prod", check=False)
+        return "is healthy" in status and "unready" not in status
+
+    try:
+        until("the cluster is healthy", is_healthy, pause=1)
+    except AssertionError:
+        print(status)
+        raise
+    return status
+
+
+def upgrade(site: Site, machines: list[Machine], flags: str = "") -> None:
+    """Installs the new package on all machines at once, and restarts the cluster."""
+    before = list(map(server_pid, machines))
+    with ThreadPoolExecutor() as pool:
+        outputs = list(pool.map(lambda machine: machine.run(f"{INSTALL} {flags} ./new.deb"), machines))
+    assert list(map(server_pid, machines)) == before and all("larder cluster restart" in output for output in outputs), outputs
+    (finding,) = [line for line in healthy_status(site).splitlines() if "older program" in line]
+    assert all(machine.address in finding for machine in machines), finding
+    site.shell("larder cluster restart --profile prod --yes")
+    assert "older program" not in healthy_status(site)
+
+
+def cluster(site: Site) -> None:
+    machines = [new_machine(site, number, "old") for number in (1, 2, 3)]
+    use_tools(site, "old")
+    site.shell(manual("larder init prod 10.0.0.1").replace("--profile prod", "--profile prod --yes"))
+    balancer = "haproxy -D -p haproxy.pid -f prod/application/haproxy-zone-a.cfg"
+    site.shell(balancer)
+    writer = Writer(site)
+    writer.start()
+
+    use_tools(site, "tools")
+    with writer.watching("the upgrade from 0.5", UPGRADE_PAUSE_MAX):
+        upgrade(site, machines)
+    with writer.watching("another build of the same release", UPGRADE_PAUSE_MAX):
+        upgrade(site, machines, "--reinstall")
+    advice = site.shell("larder init prod")
+    site.shell(f"{balancer} -sf $(cat haproxy.pid)")
+    assert f"Uid:\t{pwd.getpwnam('haproxy').pw_uid}\t" in site.shell("cat /proc/$(cat haproxy.pid)/status")
+    # The former process listens until it has handed over.
+    until("HAProxy listens only on loopback", lambda: not accepts("10.0.0.100", 6379))
+    with writer.watching("the new files of init"):
+        commands = "\n".join(line for line in advice.splitlines() if line.startswith("    "))
+        site.shell(commands.replace("--profile prod", "--profile prod --yes"))
+        healthy_status(site)
+    for machine in machines:
+        with writer.watching(f"the reboot of {machine.address}"):
+            machine.reboot()
+            healthy_status(site)
+
+    replacement = "export LARDER_PROFILE=prod\n" + manual("--remove 10.0.0.3").replace("cluster apply", "cluster apply --yes")
+    if "10.0.0.3:7000" not in next(line for line in healthy_status(site).splitlines() if " primary" in line):
+        site.shell("larder cluster failover 10.0.0.3:7000 --profile prod --yes")
+    fourth = new_machine(site, 4, "new")
+    with writer.watching("the primary's machine is replaced"):
+        assert "Done. The cluster is healthy" in site.shell(replacement)
+    machines[2].pull_plug()
+    if "10.0.0.4:7000" in next(line for line in healthy_status(site).splitlines() if " primary" in line):
+        site.shell("larder cluster failover 10.0.0.1:7000 --profile prod --yes")
+    new_machine(site, 5, "new")
+    with writer.watching("a silent machine is replaced"):
+        fourth.pull_plug()
+        output = site.shell(replacement.replace("10.0.0.4", "10.0.0.5").replace("10.0.0.3", "10.0.0.4"))
+        assert "Done. The cluster is healthy" in output and "behind" not in output, output
+    writer.ends.set()
+    writer.join()
+
+
+def accepts(host: str, port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((host, port)) == 0
+
+
+def main(packages: str, old_program: str, old_commit: str, *names: str) -> None:
+    with tempfile.TemporaryDirectory(prefix="larder-systemd-") as folder:
+        site = Site(Path(folder))
+        build_old_package(old_program, old_commit, site.folder / "old.deb")
+        for name, pattern in ("new", "larder_*.deb"), ("tools", "larder-tools_*.deb"):
+            shutil.copy(next(Path(packages).glob(pattern)), site.folder / f"{name}.deb")
+        try:
+            for scenario in single, cluster:
+                if not names or scenario.__name__ in names:
+                    print(scenario.__name__)
+                    scenario(site)
+        except BaseException:
+            for machine in filter(lambda machine: machine.process, site.machines):
+                print(f"--- {machine.address}", machine.run("journalctl --unit=larder --lines=30 --output=cat", check=False), sep="\n")
+            raise
+        finally:
+            site.close()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
