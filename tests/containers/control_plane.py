@@ -50,7 +50,7 @@ class ControlPlane:
 
     def new_key(self, name: str, options: str) -> None:
         line = (
-            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90 "
             f"-subj /CN={name} -keyout {name}.key -out {name}.crt {options}"
         )
         subprocess.run(line.split(), cwd=self.folder, check=True, capture_output=True)
