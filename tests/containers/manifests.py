@@ -1,10 +1,11 @@
-"""Runs the command lines and probes of packaging/kubernetes.yaml and compose.yaml through failures.
+"""Runs the command lines and probes of packaging/kubernetes.yaml and the compose files through failures.
 
-Usage: manifests.py PROGRAM [kubernetes | compose | loopback]...
+Usage: manifests.py PROGRAM [kubernetes | compose | recommended | hostnames | loopback]...
 """
 
 import http.client
 import re
+import shutil
 import sys
 import tempfile
 import time
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import redis
 import yaml
+from name_server import NameServer
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 from sandbox import PACKAGING, Container, Sandbox, until
@@ -19,6 +21,7 @@ from sandbox import PACKAGING, Container, Sandbox, until
 PASSWORD, SECRET = "pass-4f1c9a", "secret-b07d2e"
 ZONES = ["zone-a", "zone-b", "zone-c"]
 LARDER = "/usr/bin/larder"
+HAPROXY = ["/usr/bin/haproxy", "-db", "-n", "100", "-f", "/data/haproxy.cfg"]
 KEYS = 300
 
 
@@ -245,11 +248,14 @@ def kubernetes(sandbox):
     add_and_remove_shard(cluster, data)
 
 
-def compose(sandbox):
+def read_compose(file):
     variables = {"LARDER_PASSWORD": PASSWORD, "LARDER_CLUSTER_SECRET": SECRET}
-    text = (PACKAGING / "compose.yaml").read_text()
-    services = yaml.safe_load(re.sub(r"\$\{(\w+)[^}]*\}", lambda name: variables[name[1]], text))["services"]
-    apply, data = services.pop("apply"), Data()
+    return yaml.safe_load(re.sub(r"\$\{(\w+)[^}]*\}", lambda name: variables[name[1]], (PACKAGING / file).read_text()))
+
+
+def compose_up(sandbox, services):
+    """Starts the nodes and `apply`. Returns the nodes, and the functions that start one and run its health check."""
+    apply = services.pop("apply")
     nodes = [Container(sandbox, [name, *one["networks"]["default"]["aliases"]]) for name, one in services.items()]
 
     def start(node):
@@ -267,6 +273,78 @@ def compose(sandbox):
         start(node)
     until("the health checks pass", lambda: all(map(is_healthy, nodes)))
     until("the cluster is formed", lambda: "As declared" in watch.log.read_text())
+    return nodes, start, is_healthy
+
+
+def start_haproxy(sandbox, name, config):
+    proxy = Container(sandbox, [name])
+    (proxy.volume / "haproxy.cfg").write_text(config)
+    proxy.mounts |= sandbox.image_mounts["haproxy"]
+    proxy.start(sandbox.new_address(), HAPROXY, {"USER": "tester"})
+    return proxy
+
+
+def hostnames(sandbox):
+    """The HAProxy file of `larder init` for host names. A single server stands in for the primary."""
+    node = Container(sandbox, ["in-dns.test"])
+
+    def start():
+        node.start(sandbox.new_address(), [*sandbox.entrypoint, "--requirepass", PASSWORD, "--http-port", "8080"], {})
+
+    def await_primary(what):
+        until(what, lambda: holds_on_all([proxy], lambda client: client.client_info()["laddr"] == f"{node.address}:6379"))
+
+    succeed(node.run([LARDER, "init", "/data/prod", "in-dns.test=a", "in-hosts=b", "unknown.test=c", "--name", "balancer"]))
+    config = (node.volume / "prod/application/haproxy.cfg").read_text()
+    proxy = start_haproxy(sandbox, "balancer", config)
+    for _ in range(2):
+        node.stop()
+        start()
+        await_primary("HAProxy finds the name's present address")
+    proxy.stop()
+    node.names = ["renamed"]
+    # Each start of a container replaces the usual file.
+    hosts = sandbox.folder / "etc"
+    shutil.copytree(sandbox.root / "etc", hosts)
+    (hosts / "hosts").write_text(f"{node.address} in-hosts\n")
+    proxy.mounts["/etc"] = hosts
+    proxy.start(sandbox.new_address(), HAPROXY, proxy.environment)
+    await_primary("HAProxy finds a name that only /etc/hosts has")
+    print("  HAProxy starts with unknown names, follows a new address, and reads /etc/hosts")
+
+
+def recommended(sandbox):
+    file = read_compose("compose-recommended.yaml")
+    service = file["services"].pop("larder")
+    assert service["ports"] == [f"127.0.0.1:{port}:{port}" for port in [6379, 6380, 8080]]
+    (config,) = service["configs"]
+    proxy = start_haproxy(sandbox, "larder", file["configs"][config["source"]]["content"])
+    nodes, start, _ = compose_up(sandbox, file["services"])
+
+    def reaches_primary(client):
+        host = client.client_info()["laddr"].split(":")[0]
+        return redis.Redis(host, 7000, password=PASSWORD).role()[0] == b"master" and client.incr("writes")
+
+    until("HAProxy leads to the primary", lambda: holds_on_all([proxy], reaches_primary))
+    assert connect(proxy.address).mset({"a": 1, "b": 2})
+    until("the reader port has the keys", lambda: redis.Redis(proxy.address, 6380, password=PASSWORD).get("b") == b"2")
+    page = http.client.HTTPConnection(proxy.address, 8080, timeout=10)
+    page.request("GET", "/healthz")
+    assert page.getresponse().status == 200
+    # Each node returns at a new address, and one of them is the primary when it stops.
+    for node in nodes:
+        node.stop()
+        until("HAProxy leads to a primary", lambda: holds_on_all([proxy], reaches_primary))
+        start(node)
+        status = [LARDER, "cluster", "status", "localhost:7000"]
+        until("the cluster is healthy", lambda node=node, status=status: node.run(status).returncode == 0, pause=1)
+    assert connect(proxy.address).mget("a", "b") == ["1", "2"]
+    print("  HAProxy follows the primary while each node is lost, and returns at a new address")
+
+
+def compose(sandbox):
+    data = Data()
+    nodes, start, is_healthy = compose_up(sandbox, read_compose("compose.yaml")["services"])
     until("the cluster is whole", lambda: is_whole(nodes))
     assert redis.Redis(nodes[0].address, 6380, password=PASSWORD).mset({"a": 1, "b": 2})
     data.write(nodes)
@@ -308,7 +386,9 @@ def loopback(sandbox):
 def main(program, *names):
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(program, Path(folder))
-        for run in [loopback, compose, kubernetes]:
+        sandbox.add_image("haproxy", shutil.which("haproxy"), "haproxy")
+        NameServer(sandbox).start()
+        for run in [loopback, compose, recommended, hostnames, kubernetes]:
             if names and run.__name__ not in names:
                 continue
             print(run.__name__)
