@@ -334,6 +334,7 @@ region-config-file: {"fileOnly":true}
 region-user: {}
 region-auth: {"fileOnly":true}
 tls-regions: {"pattern":"yes|no"}
+tls-region-ca: {}
 region-tombstone-margin: {"pattern":"-?[0-9]+","range":["1","86400"]}
 bf.bloom-fp-rate: {"example":"0.01","pattern":"0*[.]0*[1-9][0-9]*|[0-9.]+e-[0-9]+"}
 bf-error-rate: {"example":"0.01","pattern":"0*[.]0*[1-9][0-9]*|[0-9.]+e-[0-9]+"}

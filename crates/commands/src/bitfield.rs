@@ -35,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
         usage: "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset \
                 value | INCRBY encoding offset increment>> [<GET encoding offset | [OVERFLOW <WRAP | \
                 SAT | FAIL>] <SET encoding offset value | INCRBY encoding offset increment>> ...]]",
-        ..Command::data(Group::Bitmap, bitfield, Rules::REPLACE.touches(KEY))
+        ..Command::data(Group::Bitmap, bitfield, Rules::EDIT.touches(KEY))
     },
     Command {
         name: "bitfield_ro",

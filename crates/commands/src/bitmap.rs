@@ -73,7 +73,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::growth(|args| cost::magnitude(args, 2) / 8)),
         summary: "Sets or clears one bit of a string and answers what it was.",
         usage: "key offset value",
-        ..Command::data(Group::Bitmap, setbit, Rules::REPLACE)
+        ..Command::data(Group::Bitmap, setbit, Rules::EDIT)
     },
 ];
 

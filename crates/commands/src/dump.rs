@@ -111,6 +111,26 @@ pub fn with_item_restore<R>(
     take(&[b"RESTORE", key, when.as_bytes(), &payload, b"REPLACE", b"ABSTTL", a, b, c, d, e, f])
 }
 
+/// Makes the copies of the data set a key to what it holds now.
+///
+/// # Errors
+/// The value cannot be written as a payload.
+pub fn replicate_value(ctx: &mut Context<'_>, key: &[u8]) -> Result<(), CommandError> {
+    let Some(record) = ctx.keys.record(key) else {
+        ctx.effects.replicate_as(&[b"DEL", key]);
+        return Ok(());
+    };
+    let payload = dump_record(record, ctx.settings);
+    let payload = payload.map_err(|error| CommandError::new(format!("ERR {error}")))?;
+    let payload = match record.note().filter(|note| note.is_durable()) {
+        Some(note) => rdb::with_note(payload, note),
+        None => payload,
+    };
+    let when = number::decimal_i64(record.deadline().map_or(0, |when| when.get().max(1)));
+    ctx.effects.replicate_as(&[b"RESTORE", key, when.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+    Ok(())
+}
+
 /// The payload of a record without its note: in the oldest version that can say it, which most servers understand.
 ///
 /// # Errors

@@ -68,7 +68,7 @@ pub const COMMANDS: &[Command] = &[
         complexity: "O(1), the number of registers being fixed",
         summary: "Looks into the bytes of a HyperLogLog, for developers.",
         usage: "<GETREG | DECODE | ENCODING | TODENSE> key",
-        ..Command::data(Group::HyperLogLog, pfdebug, Rules::REPLACE)
+        ..Command::data(Group::HyperLogLog, pfdebug, Rules::EDIT)
     },
     Command {
         name: "pfmerge",

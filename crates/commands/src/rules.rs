@@ -18,8 +18,6 @@ pub struct Rules {
     pub shared: Shared,
     /// When a key with an `invalidate` prefix is invalidated in the other regions.
     pub invalidates: Invalidates,
-    /// Whether a request does nothing to a key that is absent, and leaves no tombstone for the other regions either.
-    pub ignores_absent: fn(Args<'_>) -> bool,
     /// Whether a request may look at the values of its keys. The storage tier fetches cold ones first.
     pub uses_values: fn(Args<'_>) -> bool,
     /// What a request uses besides its keys. Rights are checked for it, and the cluster routes by it.
@@ -68,7 +66,6 @@ impl Rules {
             forwarding: Forwarding::Plain,
             shared: Shared::NoWrite,
             invalidates: Invalidates::IfRemoved,
-            ignores_absent: |_| false,
             uses_values: |_| true,
             touches: Touches::Keys,
             commit: Commit::ByFlags,
@@ -96,7 +93,7 @@ impl Rules {
         Rules::write(Shared::Always(rule))
     }
 
-    setters!(route: Route, forwarding: Forwarding, invalidates: Invalidates, ignores_absent: fn(Args<'_>) -> bool);
+    setters!(route: Route, forwarding: Forwarding, invalidates: Invalidates);
     setters!(touches: Touches, commit: Commit, replay: Replay, secrets: Secrets, undo: Undo);
     setters!(uses_values: fn(Args<'_>) -> bool, stands_for: &'static [&'static str]);
 
@@ -104,12 +101,6 @@ impl Rules {
     #[must_use]
     pub const fn without_values(self) -> Rules {
         self.uses_values(|_| false)
-    }
-
-    /// The same rules for a command that never acts on an absent key.
-    #[must_use]
-    pub const fn if_present(self) -> Rules {
-        self.ignores_absent(|_| true)
     }
 
     /// The same rules for a command that may block.
@@ -141,8 +132,10 @@ impl Rules {
 impl Rules {
     /// Deletes its keys in all regions, even those that are absent here.
     pub const DELETE: Rules = Rules::merge(Rule::Delete).invalidates(Invalidates::Always);
+    /// Changes a string, and leaves its expiry time alone. The other regions get the whole string.
+    pub const EDIT: Rules = Rules::merge(Rule::Edit { is_unconditional: false });
     /// Changes the expiry time of a key that exists.
-    pub const DATE: Rules = Rules::merge(Rule::Date).if_present();
+    pub const DATE: Rules = Rules::merge(Rule::Date);
     /// Increments a string.
     pub const COUNT: Rules = Rules::merge(Rule::Count(Kind::String));
     /// Writes a list or a stream, which is refused on a shared key.
@@ -171,13 +164,12 @@ impl Rules {
 
     /// Removes members by rank, by range or at random.
     pub const fn pop(kind: Kind) -> Rules {
-        Rules::merge(Rule::Pop(kind)).if_present()
+        Rules::merge(Rule::Pop(kind))
     }
 
     /// Writes scores as ZADD does, with `WIDTH` arguments for each member.
     pub const fn scores<const WIDTH: usize>() -> Rules {
         Rules::write(Shared::ByOptions(|args| Ok(sharing::rule_of_scores(args, WIDTH))))
-            .ignores_absent(sharing::only_updates_scores)
     }
 }
 

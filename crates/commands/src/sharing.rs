@@ -24,7 +24,7 @@ pub enum Shared {
     Copy,
     /// [`Rule::Replace`], if regions can merge the value in the DUMP payload at position 3.
     Payload,
-    /// [`Rule::Replace`], if all regions can read JSON documents.
+    /// [`Rule::Edit`], if all regions can read JSON documents.
     Document,
     /// The command is refused. The text names what cannot be merged.
     Refused(&'static str),
@@ -46,8 +46,15 @@ pub enum Invalidates {
 pub enum Rule {
     /// The key is replaced with what it holds afterwards, if the command changed anything.
     Replace,
+    /// A string or a document is replaced with what it holds afterwards, and its expiry time is left alone.
+    Edit {
+        /// The value counts as written even if it is the same as before.
+        is_unconditional: bool,
+    },
     /// The key is deleted, even if it is absent here.
     Delete,
+    /// The same for a command that deletes only strings.
+    DeleteString,
     /// The expiry time changes.
     Date,
     /// The members that the arguments name are written or removed.
@@ -72,7 +79,7 @@ pub enum Rule {
     Create,
     /// Members are removed by rank, by range or at random. The store lists them.
     Pop(Kind),
-    /// An integer is incremented: the string, or the field at position 2.
+    /// A number is incremented: the string, or the field at position 2.
     Count(Kind),
     /// The string is incremented, and its expiry time may change too: [`Rule::Count`], then [`Rule::Date`].
     DatedCount,
@@ -94,11 +101,6 @@ pub(crate) fn rule_of_scores(args: Args<'_>, width: usize) -> Rule {
         () if has("LT") => Rule::Offer { kind, names, role: Role::AtMost },
         () => Rule::Members { kind, names, is_unconditional: !has("XX") },
     }
-}
-
-/// Whether ZADD or GEOADD has the option XX.
-pub(crate) fn only_updates_scores(args: Args<'_>) -> bool {
-    (2..first_score(args)).any(|at| args.is(at, "XX"))
 }
 
 /// The position after the options of ZADD or GEOADD.

@@ -500,6 +500,8 @@ config! {
     region_auth: Secret = "region-auth",
     /// Links to other regions use TLS.
     tls_regions: bool = "tls-regions",
+    /// The CAs of other regions.
+    tls_region_ca: String = "tls-region-ca",
     /// Seconds for which a tombstone outlasts its delivery.
     region_tombstone_margin: u32 = "region-tombstone-margin",
     /// A replica answers while it has no link to its primary.

@@ -327,7 +327,7 @@ impl<'e, 'a> Execution<'e, 'a> {
 fn run_restricted_write(
     engine: &Engine,
     context: &mut Context<'_>,
-    mut unit: Option<&mut Unit<'_>>,
+    unit: Option<&mut Unit<'_>>,
     client: Option<u64>,
     request: &Request<'_>,
 ) -> Result<Outcome, CommandError> {
@@ -336,10 +336,10 @@ fn run_restricted_write(
         engine.import_guards.admit(client, context.keys.db(), request, &engine.restrictions)?;
     }
     if engine.restrictions.has(Restriction::Region) {
-        region_writes::expire_due(engine, &mut context.keys, unit.as_deref_mut(), request);
         if client.is_some() {
-            return region_writes::run(engine, context, unit.as_deref(), request, handler);
+            return region_writes::run(engine, context, unit, request, handler);
         }
+        region_writes::expire_due(engine, &mut context.keys, unit, request);
     }
     context.run(handler, request.args)
 }

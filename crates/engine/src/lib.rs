@@ -95,6 +95,10 @@ impl Engine {
         let regions = Arc::new(Regions::default());
         let guard = Arc::clone(&regions);
         keyspace.guard_expiry(Box::new(move |db, key, deadline| guard.keeps(db, key, deadline)));
+        let filter = Arc::clone(&regions);
+        keyspace
+            .reads()
+            .set_filter(Box::new(move |db, key| filter.is_shared(larder_store::DbIndex(db), key)));
         Engine {
             keyspace,
             settings: Versions::new(settings),

@@ -5,7 +5,8 @@
 //! region's own deltas there. Each command's row has its rule (`larder_commands::sharing`).
 //!
 //! An expiry is a write that removes only what its region holds. It waits until `have` has passed the deadline
-//! (`Keyspace::guard_expiry`), because an extension may be on its way.
+//! (`Keyspace::guard_expiry`), because an extension may be on its way. Until then the key is *hidden*: commands take it for absent,
+//! and only a command that stores a value under it or deletes it ends it.
 
 mod deltas;
 mod rules;
@@ -14,9 +15,9 @@ use std::sync::atomic::Ordering;
 
 use larder_commands::rules::Special;
 use larder_commands::sharing::{Invalidates, Rule};
-use larder_commands::{Access, CommandError, Context, Handler, Outcome, regions};
+use larder_commands::{Access, CommandError, Context, Handler, Outcome, dump, regions};
 use larder_regions::{Kind, Malformed, Mode, Placeholder, State};
-use larder_store::{DbIndex, ExpiryMode, Impact, View};
+use larder_store::{DbIndex, ExpiryMode, Impact, RecordRef, View};
 use smallvec::SmallVec;
 
 use self::deltas::SharedWrite;
@@ -35,8 +36,7 @@ const NO_ROOM: CommandError = CommandError::text(
 
 type Keys<'r> = SmallVec<[&'r [u8]; 2]>;
 
-/// Deletes the shared keys of a write command that are due, and journals that before the command's own effects. A
-/// command that ignores absent keys leaves a due key hidden instead, since another region may have extended its life.
+/// Deletes the shared keys that are due among those of the server's own deletion.
 #[inline(never)]
 pub fn expire_due(
     engine: &Engine,
@@ -46,13 +46,14 @@ pub fn expire_due(
 ) {
     for key in &request.keys {
         if engine.regions.is_shared(keys.db(), key.name) {
-            match (request.entry.command.rules.ignores_absent)(request.args) {
-                // The look-up deletes the key once no extension can be on its way.
-                true => _ = keys.contains(key.name),
-                false => keys.expire_now(key.name),
-            }
+            keys.expire_now(key.name);
         }
     }
+    record_expired(engine, keys, unit);
+}
+
+/// Stores and journals the expiries so far. They come before the command's own effects, and its deltas build on them.
+fn record_expired(engine: &Engine, keys: &mut View<'_>, unit: Option<&mut Unit<'_>>) {
     match unit {
         _ if keys.events.gone.is_empty() => {}
         Some(unit) => unit.add_gone(keys),
@@ -65,7 +66,7 @@ pub fn expire_due(
 pub fn run(
     engine: &Engine,
     context: &mut Context<'_>,
-    unit: Option<&Unit<'_>>,
+    unit: Option<&mut Unit<'_>>,
     request: &Request<'_>,
     handler: Handler,
 ) -> Result<Outcome, CommandError> {
@@ -86,12 +87,12 @@ pub fn run(
         }
     }
     if shared.is_empty() && invalidated.is_empty() {
-        return context.run(handler, request.args);
+        return run_plainly(engine, context, request, handler);
     }
     if !context.effects.are_wanted() {
         return Err(ON_REPLICA);
     }
-    if unit.is_some_and(|unit| unit.copies != Copies::All) {
+    if unit.as_ref().is_some_and(|unit| unit.copies != Copies::All) {
         return Err(NOT_PROPAGATED);
     }
     if invalidates == Invalidates::Always
@@ -102,10 +103,13 @@ pub fn run(
     }
     let before = context.keys.tally.changes();
     let outcome = if shared.is_empty() {
-        context.run(handler, request.args)?
+        run_plainly(engine, context, request, handler)?
     } else {
         let rule = rules::rule_of(settings, &mut context.keys, request)?;
-        write_shared(engine, context, (request, handler), (rule, &shared), has_others)?
+        let hidden = find_hidden(&mut context.keys, rule, &shared);
+        let mut write = Write { engine, unit, request, handler, has_others, hidden };
+        record_expired(engine, &mut context.keys, write.unit.as_deref_mut());
+        write.run(context, rule, &shared)?
     };
     invalidated
         .retain(|key| invalidates == Invalidates::Always || !is_live(&mut context.keys, key));
@@ -129,57 +133,133 @@ fn is_live(keys: &mut View<'_>, key: &[u8]) -> bool {
     deadline.is_some_and(|deadline| deadline.is_none_or(|deadline| deadline > now))
 }
 
-/// Runs the handler, and records what it did to the `shared` keys. With `has_others` it writes other keys too.
-fn write_shared(
+/// Runs a handler. Replicas see the keys that are hidden here, so if it has met one, they get its results and do not repeat it.
+fn run_plainly(
     engine: &Engine,
     context: &mut Context<'_>,
-    (request, handler): (&Request<'_>, Handler),
-    (rule, shared): (Rule, &[&[u8]]),
-    has_others: bool,
+    request: &Request<'_>,
+    handler: Handler,
 ) -> Result<Outcome, CommandError> {
-    let run_handler = |context: &mut Context<'_>| {
+    context.keys.take_met_hidden();
+    let outcome = context.run(handler, request.args)?;
+    if context.keys.take_met_hidden()
+        && context.keys.impact() >= Impact::Quiet
+        && context.effects.are_wanted()
+    {
+        context.effects.clear();
+        context.effects.replace();
+        let mode = context.keys.expiry_mode();
+        context.keys.set_expiry_mode(ExpiryMode::Keep);
+        let db = context.keys.db();
+        let written = request.keys.iter().filter(|key| key.access.has(Access::WRITE));
+        let result = written
+            .filter(|key| !engine.regions.is_shared(db, key.name))
+            .try_for_each(|key| dump::replicate_value(context, key.name));
+        context.keys.set_expiry_mode(mode);
+        result?;
+    }
+    Ok(outcome)
+}
+
+/// The hidden ones among the shared keys that a command writes. A deletion ends them, since no extension would outlive it.
+fn find_hidden<'r>(keys: &mut View<'_>, rule: Rule, shared: &[&'r [u8]]) -> Keys<'r> {
+    let mut hidden = Keys::new();
+    for key in shared {
+        keys.take_met_hidden();
+        if keys.contains(key) || !keys.take_met_hidden() {
+            continue;
+        }
+        let mode = keys.expiry_mode();
+        keys.set_expiry_mode(ExpiryMode::Keep);
+        let is_string =
+            keys.stored_record(key).map(RecordRef::kind) == Some(larder_store::Kind::String);
+        keys.set_expiry_mode(mode);
+        match rule {
+            Rule::Delete => keys.expire_now(key),
+            Rule::DeleteString if is_string => keys.expire_now(key),
+            _ => hidden.push(*key),
+        }
+    }
+    hidden
+}
+
+/// A command that writes shared keys.
+struct Write<'w, 'u, 'r> {
+    engine: &'w Engine,
+    unit: Option<&'w mut Unit<'u>>,
+    request: &'w Request<'r>,
+    handler: Handler,
+    /// It writes other keys too.
+    has_others: bool,
+    /// Its shared keys that are hidden. After the handler, those that it has left so.
+    hidden: Keys<'r>,
+}
+
+impl<'r> Write<'_, '_, 'r> {
+    /// Runs the handler, and records what it did to the `shared` keys.
+    fn run(
+        &mut self,
+        context: &mut Context<'_>,
+        rule: Rule,
+        shared: &[&'r [u8]],
+    ) -> Result<Outcome, CommandError> {
+        let engine = self.engine;
+        if let Rule::Replace = rule {
+            let (outcome, has_changed) = self.run_handler(context)?;
+            let mut result = Ok(outcome);
+            // The handler has changed them all, so an error for one key does not excuse the others.
+            for key in shared.iter().filter(|key| has_changed && !self.hidden.contains(key)) {
+                if let Err(error) = deltas::record_replacement(engine, context, key) {
+                    result = Err(damaged(error));
+                }
+            }
+            result
+        } else if let (Rule::DatedCount, [key]) = (rule, shared) {
+            let before = context.keys.deadline(key).flatten();
+            let count = self.prepare(context, Rule::Count(Kind::String), shared)?;
+            let (outcome, has_changed) = self.run_handler(context)?;
+            // An expiry time in the past has deleted the key.
+            let after = context.keys.deadline(key);
+            let is_counted = has_changed && after.is_some();
+            count.finish(engine, context, is_counted, &self.hidden).map_err(damaged)?;
+            let date = self.prepare(context, Rule::Date, shared)?;
+            let is_dated = has_changed && after != Some(before);
+            date.finish(engine, context, is_dated, &self.hidden).map_err(damaged)?;
+            Ok(outcome)
+        } else {
+            let write = self.prepare(context, rule, shared)?;
+            let (outcome, has_changed) = self.run_handler(context)?;
+            write.finish(engine, context, has_changed, &self.hidden).map_err(damaged)?;
+            Ok(outcome)
+        }
+    }
+
+    fn prepare(
+        &self,
+        context: &mut Context<'_>,
+        rule: Rule,
+        shared: &[&'r [u8]],
+    ) -> Result<SharedWrite<'r>, CommandError> {
+        SharedWrite::prepare(self.engine, context, self.request.args, rule, shared, &self.hidden)
+            .map_err(damaged)
+    }
+
+    /// Also returns whether the handler has changed any key.
+    fn run_handler(&mut self, context: &mut Context<'_>) -> Result<(Outcome, bool), CommandError> {
         let before = context.keys.tally.changes();
-        let outcome = context.run(handler, request.args)?;
+        let outcome = run_plainly(self.engine, context, self.request, self.handler)?;
         let changes = context.keys.tally.changes() - before;
-        if has_others {
+        if self.has_others {
             // The command's own effects come first.
-            context.effects.close(changes, request.args.all());
+            context.effects.close(changes, self.request.args.all());
         } else {
             context.effects.clear();
         }
         context.effects.replace();
-        Ok::<_, CommandError>((outcome, context.keys.impact() >= Impact::Quiet))
-    };
-    if let Rule::Replace = rule {
-        let (outcome, has_changed) = run_handler(context)?;
-        let mut result = Ok(outcome);
-        // The handler has changed them all, so an error for one key does not excuse the others.
-        for key in shared.iter().filter(|_| has_changed) {
-            if let Err(error) = deltas::record_replacement(engine, context, key) {
-                result = Err(damaged(error));
-            }
-        }
-        result
-    } else if let (Rule::DatedCount, [key]) = (rule, shared) {
-        let prepare = |context: &mut Context<'_>, rule| {
-            SharedWrite::prepare(engine, context, request.args, rule, [*key]).map_err(damaged)
-        };
-        let before = context.keys.deadline(key).flatten();
-        let count = prepare(context, Rule::Count(Kind::String))?;
-        let (outcome, has_changed) = run_handler(context)?;
-        // An expiry time in the past has deleted the key.
-        let after = context.keys.deadline(key);
-        count.finish(engine, context, has_changed && after.is_some()).map_err(damaged)?;
-        let is_dated = has_changed && after != Some(before);
-        prepare(context, Rule::Date)?.finish(engine, context, is_dated).map_err(damaged)?;
-        Ok(outcome)
-    } else {
-        let write =
-            SharedWrite::prepare(engine, context, request.args, rule, shared.iter().copied())
-                .map_err(damaged)?;
-        let (outcome, has_changed) = run_handler(context)?;
-        write.finish(engine, context, has_changed).map_err(damaged)?;
-        Ok(outcome)
+        let has_changed = context.keys.impact() >= Impact::Quiet;
+        self.hidden.retain(|key| context.keys.events.gone.iter().all(|gone| *gone.key != **key));
+        record_expired(self.engine, &mut context.keys, self.unit.as_deref_mut());
+        Ok((outcome, has_changed))
     }
 }
 

@@ -12,9 +12,10 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use larder_base::time::Millis;
 use larder_base::{AtomicSlotSet, Slot};
 use larder_protocol::encode::encode_command;
+use larder_regions::link::CLOCK_OFFSET_MS_MAX;
 use larder_regions::{
-    Clock, Head, Mark, Marks, MarksUpdate, Mode, Reading, Settings, Slots, Stamp, State,
-    SteadyTime, Writer,
+    Clock, Head, Invalidations, Mark, Marks, MarksUpdate, Mode, Reading, Recall, Rules, Settings,
+    Slots, Stamp, State, SteadyTime, Writer,
 };
 use larder_store::{DbIndex, View};
 use parking_lot::RwLock;
@@ -38,11 +39,17 @@ pub struct Regions {
     /// The slots in which expired shared keys wait for another region, so that a full server finds them without a search. A
     /// slot is added and removed only under its lock, and may stay in the set after its keys are gone.
     pub kept_slots: AtomicSlotSet,
+    /// The invalidations by tag or pattern that have not settled. They belong to the data as the marks do.
+    pub invalidations: RwLock<Invalidations>,
     marks: RwLock<Marks>,
     resets: AtomicU64,
     /// The [`Writer::run`], and the stamp at which it began.
     run: AtomicU32,
     run_began: AtomicU64,
+    /// The runs that cuts have begun since one was last complete.
+    cuts: AtomicU32,
+    /// The [`Recall::began`].
+    writes_began: AtomicU64,
 }
 
 impl Default for Regions {
@@ -54,10 +61,13 @@ impl Default for Regions {
             uptime: OnceLock::new(),
             refuses_tombstones: AtomicBool::new(false),
             kept_slots: AtomicSlotSet::default(),
+            invalidations: RwLock::default(),
             marks: RwLock::default(),
             resets: AtomicU64::new(0),
             run: AtomicU32::new(0),
             run_began: AtomicU64::new(0),
+            cuts: AtomicU32::new(0),
+            writes_began: AtomicU64::new(0),
         }
     }
 }
@@ -113,6 +123,29 @@ impl Regions {
     /// Must be called before the first write to data that may lack some of this region's earlier writes: after a start, a
     /// promotion or the import of a slot. Increments then go into new shares until the other regions have compared.
     pub fn begin_run(&self, now: Millis) {
+        self.begin_shares(now);
+        // Data with marks may stem from another server, whose last stamps can be ahead of this clock.
+        let offset_ms = if self.marks() == Marks::default() { 0 } else { CLOCK_OFFSET_MS_MAX };
+        let began =
+            Stamp(self.run_began.load(Ordering::Acquire)).time().saturating_add(offset_ms + 1);
+        self.writes_began.store(Stamp::at(began).0, Ordering::Release);
+    }
+
+    /// Another region no longer gets the writes. Its deletions and evictions remove the shares that it knows, so later
+    /// increments go into new ones. A link that keeps failing must not add shares without end.
+    pub fn note_cut(&self, now: Millis) {
+        const CUTS_MAX: u32 = 8;
+        if self.marks().runs().any(|(_, mark)| self.writer(mark).is_complete) {
+            self.cuts.store(0, Ordering::Relaxed);
+        }
+        if self.settings.rules >= Rules::Third
+            && self.cuts.fetch_add(1, Ordering::Relaxed) < CUTS_MAX
+        {
+            self.begin_shares(now);
+        }
+    }
+
+    fn begin_shares(&self, now: Millis) {
         let [a, b, c, d, ..] = RandomState::new().hash_one(now.0).to_le_bytes();
         self.run_began.store(self.stamp(now, &Head::default()).0, Ordering::Release);
         self.run.store(u32::from_le_bytes([a, b, c, d]), Ordering::Release);
@@ -123,6 +156,24 @@ impl Regions {
     pub fn writer(&self, mark: Mark) -> Writer {
         let is_complete = mark.settled.0 > self.run_began.load(Ordering::Acquire);
         Writer { rules: self.settings.rules, run: self.run.load(Ordering::Acquire), is_complete }
+    }
+
+    /// What this server knows about the writes that a slot with these marks has held.
+    pub fn recall(&self, mark: Mark) -> Recall {
+        let own = self.settings.own().map(|own| own.id).unwrap_or_default();
+        Recall { own, began: Stamp(self.writes_began.load(Ordering::Acquire)), mark }
+    }
+
+    /// The [`Head::exposed`] of a write to a key with this head. Only a volatile policy needs it.
+    pub(crate) fn exposed(&self, store: &larder_store::Settings, key: &[u8], head: &Head) -> Stamp {
+        let is_needed = head.top != Stamp::NONE
+            && head.due_at().is_none()
+            && store.eviction.is_some_and(|eviction| eviction.volatile_only)
+            && self.settings.rules >= Rules::Third;
+        match is_needed {
+            true => self.recall(self.mark(Slot::of_key(key).get())).exposed(head),
+            false => Stamp::NONE,
+        }
     }
 
     /// The marks of all slots.
@@ -137,15 +188,26 @@ impl Regions {
 
     /// These marks for these slots, in the form in which they are stored and sent.
     pub fn update_of(&self, slots: Slots, marks: Marks) -> MarksUpdate {
-        MarksUpdate { identity: self.settings.identity(), slots, marks }
+        let invalidations = Invalidations::default();
+        MarksUpdate { identity: self.settings.identity(), slots, marks, invalidations }
     }
 
-    /// Replaces marks, unless they are those of another region.
+    /// The present marks and invalidations of these slots, for a snapshot or a slot move.
+    pub fn export(&self, slots: Slots) -> MarksUpdate {
+        let invalidations = self.invalidations.read().within(&slots);
+        MarksUpdate { invalidations, ..self.update_of(slots, self.marks()) }
+    }
+
+    /// Replaces marks and adds invalidations, unless they are those of another region.
     pub fn update_marks(&self, update: &MarksUpdate) {
         if update.identity == self.settings.identity() {
-            let newest = update.marks.values_in(&update.slots).map(|mark| mark.have).max();
+            let marks = update.marks.values_in(&update.slots);
+            let newest = marks.map(|mark| mark.have.max(mark.evicted.with_ttl)).max();
             self.clock.observe(newest.unwrap_or_default());
             update.apply(&mut self.marks.write());
+            if !update.invalidations.is_empty() {
+                self.invalidations.write().merge(&update.invalidations);
+            }
         }
     }
 
@@ -153,6 +215,7 @@ impl Regions {
     pub fn reset_marks(&self) {
         self.resets.fetch_add(1, Ordering::AcqRel);
         *self.marks.write() = Marks::default();
+        *self.invalidations.write() = Invalidations::default();
     }
 
     /// How often the marks were reset.

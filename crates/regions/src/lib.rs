@@ -2,8 +2,10 @@
 //! forgotten, and both ends of a link. Time is an argument, and data is reached through [`link::Node`].
 
 mod bytes;
+mod invalidations;
 pub mod link;
 mod marks;
+mod marks_update;
 mod rules;
 mod settings;
 #[cfg(test)]
@@ -15,12 +17,14 @@ mod steady;
 mod variant;
 
 pub use bytes::Malformed;
-pub use marks::{Mark, Marks, MarksUpdate};
+pub use invalidations::{Invalidations, Selector};
+pub use marks::{Evicted, Mark, Marks};
+pub use marks_update::MarksUpdate;
 pub use rules::{Announcement, Rules};
 pub use settings::{InvalidSettings, Member, Mode, Origin, REGIONS_MAX, Settings};
 pub use slot_map::{SlotMap, Slots};
 pub use stamp::{Clock, RegionId, Stamp};
 pub use state::{
-    Cell, Cells, Head, Kind, Placeholder, Receipt, Received, Role, Share, State, Writer,
+    Cell, Cells, Head, Kind, Placeholder, Recall, Receipt, Received, Role, Share, State, Writer,
 };
 pub use steady::{Reading, SteadyTime};

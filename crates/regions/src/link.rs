@@ -18,6 +18,7 @@ pub use self::message::Message;
 pub use self::receiver::Receiver;
 pub use self::sender::Sender;
 use crate::bytes::Malformed;
+use crate::invalidations::Invalidations;
 use crate::marks::Marks;
 use crate::slot_map::{SlotMap, Slots};
 pub use crate::stamp::CLOCK_OFFSET_MS_MAX;
@@ -93,6 +94,15 @@ pub trait Node {
 
     /// Applies [`State::prune`] to a key, and returns whether that changed it.
     fn prune(&mut self, key: &[u8], settled: Stamp, parts: &[u64]) -> Result<bool, LinkError>;
+
+    /// Counts a read in another region as a use of the key, for eviction.
+    fn count_use(&mut self, key: &[u8]);
+
+    /// Runs `work` on its log of invalidations.
+    fn invalidations<R>(&self, work: impl FnOnce(&Invalidations) -> R) -> R;
+
+    /// Deletes the `invalidate` keys that these entries select, and then adds the entries to the log.
+    fn invalidate(&mut self, entries: Invalidations) -> Result<(), LinkError>;
 
     /// Deletes the `invalidate` keys of slots that have missed deletions, and then raises both their marks to `settled`.
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError>;

@@ -14,11 +14,27 @@ pub enum Rules {
     First = 1,
     /// Adds the roles of shares, the expiry time that a write carries along, and JSON documents.
     Second = 2,
+    /// Adds float increments, edits that leave the expiry time alone, removals of what a region has seen, eviction marks,
+    /// reports of reads, and invalidations by tag or pattern.
+    Third = 3,
 }
 
 impl Rules {
     /// The first release that knows [`Rules::Second`].
     pub const SECOND_SINCE: &str = "0.2.0";
+    /// The rules that a group of this release starts.
+    pub const NEWEST: Rules = Rules::Third;
+    /// All versions, the oldest first.
+    pub const ALL: [Rules; 3] = [Rules::First, Rules::Second, Rules::Third];
+
+    /// The first release that knows these rules.
+    pub fn since(self) -> &'static str {
+        match self {
+            Rules::First => "0.1.0",
+            Rules::Second => Rules::SECOND_SINCE,
+            Rules::Third => "0.6.0",
+        }
+    }
 
     /// The number in INFO and in messages.
     pub fn number(self) -> u8 {
@@ -35,10 +51,10 @@ pub struct Announcement {
     pub region: String,
     /// The rules that it writes by.
     pub in_force: Rules,
-    /// It speaks for its replicas, and all of them know the second rules.
-    pub is_ready: bool,
-    /// The regions in which it has found every node ready.
-    pub ready_regions: Vec<String>,
+    /// The newest rules that it and its replicas know; the first ones if it cannot speak for its replicas.
+    pub ready_for: Rules,
+    /// The regions in which it has found every node ready for newer rules than the first, each with those rules.
+    pub ready_regions: Vec<(String, Rules)>,
     /// The other nodes of its cluster, which answer for themselves.
     pub nodes: Vec<String>,
 }
@@ -50,10 +66,19 @@ impl Announcement {
 
 impl fmt::Display for Announcement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Announcement { group, region, in_force, is_ready, ready_regions, nodes } = self;
+        let Announcement { group, region, in_force, ready_for, ready_regions, nodes } = self;
         write!(f, "group={group:016x} region={region} rules={}", in_force.number())?;
-        write!(f, " ready={is_ready}")?;
-        ready_regions.iter().try_for_each(|name| write!(f, " ready-region={name}"))?;
+        // The releases 0.2 to 0.5 read only `ready` and `ready-region`.
+        write!(f, " ready={}", *ready_for >= Rules::Second)?;
+        if *ready_for >= Rules::Third {
+            write!(f, " ready-3=true")?;
+        }
+        for (name, rules) in ready_regions {
+            write!(f, " ready-region={name}")?;
+            if *rules >= Rules::Third {
+                write!(f, " ready-region-3={name}")?;
+            }
+        }
         nodes.iter().try_for_each(|address| write!(f, " node={address}"))
     }
 }
@@ -69,9 +94,15 @@ impl FromStr for Announcement {
                 ("region", name) => name.clone_into(&mut read.region),
                 ("rules", "1") => read.in_force = Rules::First,
                 ("rules", "2") => read.in_force = Rules::Second,
+                ("rules", "3") => read.in_force = Rules::Third,
                 ("rules", _) => return Err(Malformed),
-                ("ready", flag) => read.is_ready = flag.parse().or(Err(Malformed))?,
-                ("ready-region", name) => read.ready_regions.push(name.to_owned()),
+                ("ready", "true") => read.ready_for = read.ready_for.max(Rules::Second),
+                ("ready-3", "true") => read.ready_for = Rules::Third,
+                ("ready-region", name) => read.ready_regions.push((name.to_owned(), Rules::Second)),
+                ("ready-region-3", name) => {
+                    let last = read.ready_regions.last_mut().filter(|last| last.0 == name);
+                    last.ok_or(Malformed)?.1 = Rules::Third;
+                }
                 ("node", address) => read.nodes.push(address.to_owned()),
                 // A later release may announce more.
                 _ => {}
@@ -94,9 +125,11 @@ mod tests {
             let written = Announcement {
                 group: rng.next_u64(),
                 region: "e".repeat(rng.below_usize(3)),
-                in_force: [Rules::First, Rules::Second][rng.below_usize(2)],
-                is_ready: rng.below(2) == 0,
-                ready_regions: vec!["us".to_owned(); rng.below_usize(3)],
+                in_force: Rules::ALL[rng.below_usize(3)],
+                ready_for: Rules::ALL[rng.below_usize(3)],
+                ready_regions: (0..rng.below(3))
+                    .map(|_| ("us".to_owned(), Rules::ALL[1 + rng.below_usize(2)]))
+                    .collect(),
                 nodes: vec!["[::1]:7".to_owned(); rng.below_usize(3)],
             };
             let mut bytes = written.to_string().into_bytes();

@@ -11,8 +11,9 @@ use crate::stamp::RegionId;
 pub const REGIONS_MAX: usize = 5;
 const PREFIXES_MAX: usize = 256;
 const HEADER: &str = "larder-regions 1";
-/// Larder 0.1 refuses settings with this line and quotes it, so the line names the cure.
+/// An older release refuses settings with such a line and quotes it, so the line names the cure.
 const SECOND_RULES: &str = "rules 2 (needs Larder 0.2.0 or later)";
+const THIRD_RULES: &str = "rules 3 (needs Larder 0.6.0 or later)";
 
 /// How the keys of a prefix travel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -160,6 +161,12 @@ impl Settings {
         self.prefixes.iter().rev().find(|(prefix, _)| key.starts_with(prefix)).map(|row| row.1)
     }
 
+    /// Whether a key that begins with these bytes can have this mode.
+    pub fn may_have(&self, mode: Mode, start: &[u8]) -> bool {
+        self.mode_of(start) == Some(mode)
+            || self.prefixes.iter().any(|row| row.1 == mode && row.0.starts_with(start))
+    }
+
     /// Checks the rules that the types do not express.
     pub fn check(&self) -> Result<(), InvalidSettings> {
         let refuse = |text: String| Err(InvalidSettings(text));
@@ -201,6 +208,7 @@ impl Settings {
     fn read_line(&mut self, line: &str) -> Option<()> {
         match *line.split(' ').collect::<Vec<_>>() {
             _ if line == SECOND_RULES => self.rules = Rules::Second,
+            _ if line == THIRD_RULES => self.rules = Rules::Third,
             ["group", number] => self.group = u64::from_str_radix(number, 16).ok()?,
             ["epoch", number] => self.epoch = number.parse().ok()?,
             ["self", name] => name.clone_into(&mut self.own_name),
@@ -224,8 +232,10 @@ impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Settings { group, epoch, own_name, .. } = self;
         writeln!(f, "{HEADER}\ngroup {group:016x}\nepoch {epoch}\nself {own_name}")?;
-        if self.rules == Rules::Second {
-            writeln!(f, "{SECOND_RULES}")?;
+        match self.rules {
+            Rules::First => {}
+            Rules::Second => writeln!(f, "{SECOND_RULES}")?,
+            Rules::Third => writeln!(f, "{THIRD_RULES}")?,
         }
         for Member { name, id, joined, addresses } in &self.members {
             writeln!(f, "region {name} {} {joined} {}", id.get(), addresses.join(","))?;

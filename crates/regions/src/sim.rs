@@ -1,6 +1,7 @@
 //! A simulator of whole groups of regions. It runs the production merge, marks and links under cuts, failovers, restores, slot
-//! moves, clock skew, expiry and changes of the members. A seed reproduces its run.
+//! moves, clock skew, expiry, full caches and changes of the members. A seed reproduces its run.
 
+mod caches;
 mod checks;
 mod faults;
 mod network;
@@ -13,7 +14,7 @@ use self::world::World;
 use crate::Rules;
 use crate::variant::{BROKEN, Variant};
 
-/// Under the second rules, the servers switch to them one by one.
+/// The servers switch to newer rules one by one.
 fn play(seed: u64, rules: Rules) -> Result<(), String> {
     let mut world = World::new(seed);
     for step in 0..120 {
@@ -22,10 +23,13 @@ fn play(seed: u64, rules: Rules) -> Result<(), String> {
         }
         world.inject_fault();
         world.write_some()?;
-        if rules == Rules::Second {
+        if rules >= Rules::Second {
             let at = world.rng.below_usize(world.servers.len());
             world.servers[at].rules = rules;
             world.follow_recipes()?;
+        }
+        if rules >= Rules::Third {
+            world.use_caches();
         }
         world.step()?;
     }
@@ -44,7 +48,7 @@ fn regions_converge_under_random_faults() {
         Some(seed) => seed..seed + 1,
         None => 0..number_from("LARDER_SIM_SEEDS").unwrap_or(60),
     };
-    let runs = seeds.flat_map(|seed| [(seed, Rules::First), (seed, Rules::Second)]);
+    let runs = seeds.flat_map(|seed| Rules::ALL.map(|rules| (seed, rules)));
     let failed: Vec<_> =
         runs.filter_map(|run| Some((run, play(run.0, run.1).err()?))).take(5).collect();
     assert!(failed.is_empty(), "{failed:#?}");
@@ -59,12 +63,17 @@ fn every_broken_rule_is_caught() {
         (Variant::SharesByLastStamp, Rules::First, 65),
         (Variant::CollectByAge, Rules::First, 0),
         (Variant::CollectByOwnHave, Rules::First, 0),
-        (Variant::NoStaleCheck, Rules::First, 223),
-        (Variant::NoCheckOfOldWrites, Rules::First, 14),
-        (Variant::ContinueLostShare, Rules::Second, 103),
+        (Variant::NoStaleCheck, Rules::First, 274),
+        (Variant::NoCheckOfOldWrites, Rules::First, 28),
+        (Variant::ContinueLostShare, Rules::Second, 128),
         (Variant::NoCarriedDeadline, Rules::Second, 0),
         (Variant::InitialReplaces, Rules::Second, 0),
         (Variant::LaterBoundWins, Rules::Second, 0),
+        (Variant::NoAnswerToEvicted, Rules::Third, 5),
+        (Variant::NoCompareBack, Rules::Third, 103),
+        (Variant::NoExposedStamp, Rules::Third, 2),
+        (Variant::EvictWithoutTtl, Rules::Third, 0),
+        (Variant::RepeatInvalidations, Rules::Third, 0),
     ] {
         BROKEN.set(Some(variant));
         let caught = (first..first + 1000).find_map(|seed| Some((seed, play(seed, rules).err()?)));

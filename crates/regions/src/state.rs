@@ -2,6 +2,8 @@
 //! commutative, associative and idempotent, so deltas may be repeated or reordered.
 
 mod encoding;
+mod evictions;
+mod fractions;
 mod history;
 mod reactions;
 mod shares;
@@ -14,6 +16,7 @@ use std::collections::BTreeMap;
 
 use larder_base::time::Millis;
 
+pub use self::evictions::Recall;
 pub use self::history::Received;
 pub(crate) use self::history::fingerprint;
 pub use self::reactions::Receipt;
@@ -70,6 +73,8 @@ pub struct Head {
     pub carried: Option<(Stamp, Millis)>,
     /// The newest change of any kind. A tombstone is kept until this has settled.
     pub made: Stamp,
+    /// The newest replaced write without an expiry time that an eviction mark would not cover. See [`Recall::exposed`].
+    pub exposed: Stamp,
 }
 
 /// A string, a field or a member.
@@ -142,6 +147,7 @@ impl Head {
         let oldest = self.floor.max(self.dated.successor());
         self.carried = self.carried.max(other.carried).filter(|(stamp, _)| *stamp >= oldest);
         self.made = self.made.max(other.made);
+        self.exposed = self.exposed.max(other.exposed);
     }
 
     /// The expiry time that clients see.
@@ -180,4 +186,9 @@ impl Cell {
             (self.stamp, self.value) = (Stamp::NONE, None);
         }
     }
+}
+
+/// The amount of an integer share.
+fn integer(amount: &[u8]) -> i64 {
+    amount.first_chunk().copied().map_or(0, i64::from_le_bytes)
 }

@@ -14,6 +14,11 @@ pub enum Variant {
     NoCarriedDeadline,
     InitialReplaces,
     LaterBoundWins,
+    NoAnswerToEvicted,
+    NoCompareBack,
+    NoExposedStamp,
+    EvictWithoutTtl,
+    RepeatInvalidations,
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use self::tags::Tags;
 use crate::eviction::adaptive::Adaptive;
 use crate::eviction::bits::Moment;
 use crate::eviction::giants::Giants;
+use crate::eviction::reads::Reads;
 use crate::eviction::sampling::Sampler;
 use crate::expiry::{Calendar, Tick};
 use crate::lock::{Brief, BriefGuard};
@@ -173,6 +174,7 @@ pub struct Keyspace {
     snapshots: Snapshots,
     adaptive: Adaptive,
     sampler: Sampler,
+    reads: Reads,
     /// The heat of an encoded record has risen.
     heated: AtomicBool,
 }
@@ -204,6 +206,7 @@ impl Keyspace {
             snapshots: Snapshots::default(),
             adaptive: Adaptive::default(),
             sampler: Sampler::default(),
+            reads: Reads::default(),
             heated: AtomicBool::new(false),
         }
     }
@@ -291,8 +294,8 @@ impl Keyspace {
         self.passive.store(on, Ordering::Release);
     }
 
-    /// Lets a guard delay the deletion of keys that are due. Such a key is hidden, and only eviction and
-    /// [`View::expire_now`](crate::View::expire_now) delete it. The latter must precede every write to it.
+    /// Lets a guard delay the deletion of keys that are due. Such a key is hidden, and only eviction, a write to it and
+    /// [`View::expire_now`](crate::View::expire_now) delete it.
     pub fn guard_expiry(&self, guard: ExpiryGuard) {
         assert!(self.expiry_guard.set(guard).is_ok(), "a keyspace has one expiry guard");
     }
@@ -439,6 +442,12 @@ impl Keyspace {
     #[inline]
     pub fn sampler(&self) -> &Sampler {
         &self.sampler
+    }
+
+    /// The keys that clients have read, for other regions.
+    #[inline]
+    pub fn reads(&self) -> &Reads {
+        &self.reads
     }
 
     #[inline]

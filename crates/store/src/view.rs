@@ -119,6 +119,8 @@ pub struct View<'k> {
     strayed: bool,
     /// A record was not stored for that reason, and no caller has turned that into an error yet.
     has_refused_write: bool,
+    /// See [`View::take_met_hidden`].
+    has_met_hidden: bool,
     /// See [`View::take_unreadable`].
     unreadable: Option<Unreadable>,
     /// The greatest impact of the command's writes.
@@ -226,6 +228,7 @@ impl<'k> View<'k> {
             has_waited: false,
             strayed: false,
             has_refused_write: false,
+            has_met_hidden: false,
             unreadable: None,
             impact: Impact::Unchanged,
             patience: None,
@@ -491,6 +494,9 @@ impl<'k> View<'k> {
             Some(spot) => {
                 self.tally.hits += 1;
                 self.touch(spot);
+                if !self.no_touch {
+                    self.keyspace.reads().note(self.db.0, spot.hash, key);
+                }
                 self.sample(spot.hash, || self.at(spot).map(Access::Hit));
                 Some(spot)
             }
@@ -592,6 +598,9 @@ impl<'k> View<'k> {
     /// `key` is the caller's copy of the key, whose place is usually known without hashing it again.
     fn add(&mut self, key: &[u8], mut record: Record, impact: Impact) -> Option<Spot> {
         debug_assert!(key == record.key(), "a record is stored under its own key");
+        if self.has_met_hidden {
+            self.expire_now(key);
+        }
         let at = self.locate(key);
         let Some(guard) = self.guard(at.slot) else {
             (self.strayed, self.has_refused_write) = (true, true);

@@ -45,6 +45,7 @@ const EXCEPTIONS: &[(&str, &[&str], &str)] = &[
     ),
     ("server/src/durability/apply.rs", &["REPLCONF", "args.is(0)"], STREAM),
     ("server/src/node/functions.rs", &["RESTORE"], OWN_WORDS),
+    ("server/src/regions/outgoing.rs", &["args.is(0)"], STREAM),
     ("server/src/replication/feeding.rs", &["REPLCONF"], STREAM),
     ("server/src/server/client_limits.rs", &["pubsub"], "it is a class of clients in an option"),
 ];

@@ -479,7 +479,7 @@ impl Link {
             self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
         }
         let own = ["REPLCONF", "larder", "1", "capa", "region-rules-2", "capa", "module-types"];
-        self.ask(Asked::OwnKind, &own);
+        self.ask(Asked::OwnKind, &[&own[..], &["capa", "region-rules-3"]].concat());
     }
 
     fn identified(&mut self, source: Source) {

@@ -16,6 +16,8 @@ pub struct Capabilities {
     pub psync2: bool,
     /// It knows the second merge rules of regions.
     pub second_region_rules: bool,
+    /// It knows the third ones too.
+    pub third_region_rules: bool,
     /// It is a Larder that reads JSON documents and Bloom filters.
     pub module_types: bool,
 }
@@ -198,6 +200,7 @@ impl ReplicaState {
             b"capa" if value.eq_ignore_ascii_case(b"eof") => self.capabilities.eof = true,
             b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.capabilities.psync2 = true,
             b"capa" if value == b"region-rules-2" => self.capabilities.second_region_rules = true,
+            b"capa" if value == b"region-rules-3" => self.capabilities.third_region_rules = true,
             b"capa" if value == b"module-types" => self.capabilities.module_types = true,
             b"capa" => {}
             b"version" => {

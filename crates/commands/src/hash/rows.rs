@@ -137,7 +137,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Adds a floating point number to the value of a field.",
         usage: "key field increment",
-        ..Command::data(Group::Hash, super::hincrbyfloat, Rules::changed_members(Kind::Hash, 2, 2))
+        ..Command::data(Group::Hash, super::hincrbyfloat, Rules::merge(Rule::Count(Kind::Hash)))
     },
     Command {
         name: "hkeys",

@@ -14,8 +14,6 @@ const GROW: Flags = WRITE.or(Flags::DENYOOM);
 const CHANGE: &[KeySpec] = &[KeySpec::one(1, "RW access update")];
 /// Other regions get the whole document.
 const STORE: Rules = Rules::write(Shared::Document);
-/// Changes a document that exists.
-const EDIT: Rules = STORE.if_present();
 const BY_PATH: Cost = Cost::unknown(|args| args.span(2, 1)).parsing();
 const SIZE: &str = "O(N) with N = size of the document, or of the visited parts of a large one";
 
@@ -30,7 +28,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Appends values to the arrays that match.",
         usage: "key path value [value ...]",
-        ..Command::data(Group::Json, updating::arrappend, EDIT)
+        ..Command::data(Group::Json, updating::arrappend, STORE)
     },
     Command {
         name: "json.arrindex",
@@ -52,7 +50,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Inserts values into the arrays that match.",
         usage: "key path index value [value ...]",
-        ..Command::data(Group::Json, updating::arrinsert, EDIT)
+        ..Command::data(Group::Json, updating::arrinsert, STORE)
     },
     Command {
         name: "json.arrlen",
@@ -74,7 +72,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Removes and returns one element of each array that matches.",
         usage: "key [path [index]]",
-        ..Command::data(Group::Json, updating::arrpop, EDIT)
+        ..Command::data(Group::Json, updating::arrpop, STORE)
     },
     Command {
         name: "json.arrtrim",
@@ -85,7 +83,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Keeps only a range of each array that matches.",
         usage: "key path start stop",
-        ..Command::data(Group::Json, updating::arrtrim, EDIT)
+        ..Command::data(Group::Json, updating::arrtrim, STORE)
     },
     Command {
         name: "json.clear",
@@ -97,7 +95,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Empties the arrays and objects that match, and sets the numbers to 0.",
         usage: "key [path]",
-        ..Command::data(Group::Json, writing::clear, EDIT)
+        ..Command::data(Group::Json, writing::clear, STORE)
     },
     Command {
         name: "json.debug",
@@ -119,7 +117,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Deletes the values that match. Deleting the root deletes the key.",
         usage: "key [path]",
-        ..Command::data(Group::Json, writing::del, EDIT)
+        ..Command::data(Group::Json, writing::del, STORE)
     },
     Command {
         name: "json.forget",
@@ -130,7 +128,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Is another name of JSON.DEL.",
         usage: "key [path]",
-        ..Command::data(Group::Json, writing::del, EDIT)
+        ..Command::data(Group::Json, writing::del, STORE)
     },
     Command {
         name: "json.get",
@@ -191,7 +189,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Adds to the numbers that match.",
         usage: "key path value",
-        ..Command::data(Group::Json, updating::numincrby, EDIT)
+        ..Command::data(Group::Json, updating::numincrby, STORE)
     },
     Command {
         name: "json.nummultby",
@@ -202,7 +200,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Multiplies the numbers that match.",
         usage: "key path value",
-        ..Command::data(Group::Json, updating::nummultby, EDIT)
+        ..Command::data(Group::Json, updating::nummultby, STORE)
     },
     Command {
         name: "json.numpowby",
@@ -213,7 +211,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Raises the numbers that match to a power.",
         usage: "key path value",
-        ..Command::data(Group::Json, updating::numpowby, EDIT)
+        ..Command::data(Group::Json, updating::numpowby, STORE)
     },
     Command {
         name: "json.objkeys",
@@ -272,7 +270,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Appends to the strings that match.",
         usage: "key [path] value",
-        ..Command::data(Group::Json, updating::strappend, EDIT)
+        ..Command::data(Group::Json, updating::strappend, STORE)
     },
     Command {
         name: "json.strlen",
@@ -295,7 +293,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(BY_PATH),
         summary: "Inverts the booleans that match.",
         usage: "key path",
-        ..Command::data(Group::Json, updating::toggle, EDIT)
+        ..Command::data(Group::Json, updating::toggle, STORE)
     },
     Command {
         name: "json.type",

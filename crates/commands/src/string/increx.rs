@@ -175,11 +175,6 @@ impl Number for LongDouble {
     }
 }
 
-/// Whether a request of INCREX adds a fractional number.
-pub(super) fn increments_by_float(args: Args<'_>) -> bool {
-    matches!(Options::parse(args), Ok(Options { step: Some(Step::Float(_)), .. }))
-}
-
 pub(super) fn increx(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let options = Options::parse(args)?;
     match options.step.unwrap_or(Step::Integer(1)) {

@@ -1,12 +1,11 @@
 //! The rows of the strings' commands.
 
 use super::comparison::compares;
-use super::increx::increments_by_float;
 use crate::access::Access;
 use crate::args::Args;
 use crate::cost::{self, Cost};
 use crate::rules::{Merge, Route, Rules, Special, Touches};
-use crate::sharing::{Rule, Shared};
+use crate::sharing::{Invalidates, Rule, Shared};
 use crate::table::{Begin, Command, Find, Flags, Group, KeySpec};
 
 const READ: Flags = Flags::READONLY;
@@ -20,9 +19,12 @@ const ACCESS: &[KeySpec] = &[KeySpec::one(1, "RO access")];
 
 /// SET reads its key only with the option GET.
 const SET: Rules = Rules::write(Shared::ByOptions(|args| {
-    Ok(if has_set_option(args, "NX") { Rule::Create } else { Rule::Replace })
+    Ok(match () {
+        () if has_set_option(args, "NX") => Rule::Create,
+        () if has_set_option(args, "KEEPTTL") => Rule::Edit { is_unconditional: true },
+        () => Rule::Replace,
+    })
 }))
-.ignores_absent(|args| has_set_option(args, "XX") || has_set_option(args, "IFEQ"))
 .uses_values(|args| args.len() > 3 && (args.has(3, "GET") || compares(args, 3)))
 .touches(Touches::KeysByOptions {
     access: |args| if args.has(3, "GET") { Access::READ.or(Access::WRITE) } else { Access::WRITE },
@@ -33,9 +35,16 @@ const SET: Rules = Rules::write(Shared::ByOptions(|args| {
     },
 });
 
-/// Only increments by integers add up across regions.
-const INCREX: Rules = Rules::write(Shared::ByOptions(|args| {
-    Ok(if increments_by_float(args) { Rule::Replace } else { Rule::DatedCount })
+const INCREX: Rules = Rules::merge(Rule::DatedCount);
+
+const GETDEL: Rules = Rules::merge(Rule::DeleteString).invalidates(Invalidates::Always);
+
+/// The options of MSETEX follow its pairs.
+const MSETEX: Rules = Rules::write(Shared::ByOptions(|args| {
+    let pairs = args.i64(1).ok().and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
+    let keeps_ttl =
+        (pairs.saturating_mul(2).saturating_add(2)..args.len()).any(|at| args.is(at, "KEEPTTL"));
+    Ok(if keeps_ttl { Rule::Edit { is_unconditional: true } } else { Rule::Replace })
 }));
 
 /// DELEX looks at the value only for a condition.
@@ -60,7 +69,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Adds text to the end of a string, which is created if need be.",
         usage: "key value",
-        ..Command::data(Group::String, super::append, Rules::REPLACE)
+        ..Command::data(Group::String, super::append, Rules::EDIT)
     },
     Command {
         name: "decr",
@@ -90,11 +99,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::WHOLE),
         summary: "Deletes a key, if wanted only when its string or that string's digest meets a condition.",
         usage: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
-        ..Command::data(
-            Group::String,
-            super::comparison::delex,
-            Rules::REPLACE.if_present().touches(DELEX_KEY),
-        )
+        ..Command::data(Group::String, super::comparison::delex, Rules::REPLACE.touches(DELEX_KEY))
     },
     Command {
         name: "delifeq",
@@ -104,7 +109,7 @@ pub const COMMANDS: &[Command] = &[
         since: "9.0.0",
         summary: "Deletes a key whose string equals the given one.",
         usage: "key value",
-        ..Command::data(Group::String, super::delifeq, Rules::REPLACE.if_present())
+        ..Command::data(Group::String, super::delifeq, Rules::REPLACE)
     },
     Command {
         name: "digest",
@@ -137,7 +142,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::WHOLE),
         summary: "Answers the string at a key and deletes the key.",
         usage: "key",
-        ..Command::data(Group::String, super::getdel, Rules::DELETE)
+        ..Command::data(Group::String, super::getdel, GETDEL)
     },
     Command {
         name: "getex",
@@ -199,7 +204,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         summary: "Adds a fractional number to the number at a key; an absent key counts as 0.",
         usage: "key increment",
-        ..Command::data(Group::String, super::incrbyfloat, Rules::REPLACE)
+        ..Command::data(Group::String, super::incrbyfloat, Rules::COUNT)
     },
     Command {
         name: "increx",
@@ -259,7 +264,7 @@ pub const COMMANDS: &[Command] = &[
         summary: "Sets several keys at once, on a condition and with one time to expire.",
         usage: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
-        ..Command::data(Group::String, super::msetex, Rules::REPLACE.without_values())
+        ..Command::data(Group::String, super::msetex, MSETEX.without_values())
     },
     Command {
         name: "msetnx",
@@ -326,7 +331,7 @@ pub const COMMANDS: &[Command] = &[
         cost: Some(Cost::growth(|args| cost::magnitude(args, 2))),
         summary: "Overwrites a part of the string at a key, filling gaps with zero bytes.",
         usage: "key offset value",
-        ..Command::data(Group::String, super::setrange, Rules::REPLACE)
+        ..Command::data(Group::String, super::setrange, Rules::EDIT)
     },
     Command {
         name: "strlen",

@@ -8,7 +8,7 @@ const LAZY: &str =
     "large values are freed in the background anyway, unless thousands already wait for that";
 
 pub(super) static ROWS: &[Row] = &[
-    Row::new("cache-tags", Kind::Bool, "no", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS. Regions do not support it."),
+    Row::new("cache-tags", Kind::Bool, "no", "Indexes the tags of cache entries for CACHE.INVALIDATE TAGS."),
     Row::new(
         "maxmemory",
         Kind::MemoryOrShare,

@@ -24,6 +24,12 @@ pub(super) static ROWS: &[Row] = &[
         "Links to other regions use TLS, and verify the name in the peer's certificate.",
     ),
     Row::new(
+        "tls-region-ca",
+        Kind::Text,
+        "",
+        "The CAs of the other regions in Base64, separated by spaces. Only outgoing links to regions trust them. If it is empty, those links trust `tls-ca-cert-file`.",
+    ),
+    Row::new(
         "region-tombstone-margin",
         Kind::Integer(1, 86_400),
         "10",

@@ -3,10 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use larder_base::Slot;
-use larder_base::number::{parse_f64, parse_i64};
+use larder_base::number::parse_f64;
 use larder_commands::{Args, Context, hyperloglog};
-use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Role, Stamp, State, Writer};
-use larder_store::view::GoneMembers;
+use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Role, Rules, Stamp, State, Writer};
 use larder_store::{Deadline, Text, View};
 use smallvec::SmallVec;
 
@@ -27,9 +26,9 @@ struct Before {
     existed: bool,
     /// The cell that is counted in.
     cell: Cell,
-    /// The values of the named members, or the string of a HyperLogLog.
+    /// The values of the named members, the string of a HyperLogLog, or the string or document that is edited.
     values: Vec<Option<Vec<u8>>>,
-    /// The cells of the members that are written under a condition.
+    /// The cells of the members that are written under a condition, or that were popped.
     cells: Cells,
 }
 
@@ -48,7 +47,8 @@ impl<'r> SharedWrite<'r> {
         context: &mut Context<'_>,
         args: Args<'r>,
         mut rule: Rule,
-        shared: impl IntoIterator<Item = &'r [u8]>,
+        shared: &[&'r [u8]],
+        hidden: &[&[u8]],
     ) -> Result<SharedWrite<'r>, Malformed> {
         if let Rule::Members { is_unconditional, .. } = &mut rule {
             // Removals of absent members are not refused when memory is full, so they must add nothing then.
@@ -56,8 +56,10 @@ impl<'r> SharedWrite<'r> {
         }
         let mut write = SharedWrite { rule, args, keys: SmallVec::new() };
         for key in shared {
-            let before = write.note(context, key)?;
-            write.keys.push((key, before));
+            // A write to a hidden key starts from nothing.
+            let before =
+                if hidden.contains(key) { Before::default() } else { write.note(context, key)? };
+            write.keys.push((*key, before));
         }
         if let Rule::Pop(_) = rule {
             context.keys.events.removed_members = Some(Vec::new());
@@ -65,12 +67,13 @@ impl<'r> SharedWrite<'r> {
         Ok(write)
     }
 
-    /// Stores and journals the deltas. `has_changed` says whether the handler changed any key.
+    /// Stores and journals the deltas. `has_changed` says whether the handler changed any key. It has left the `hidden` keys alone.
     pub fn finish(
         mut self,
         engine: &Engine,
         context: &mut Context<'_>,
         has_changed: bool,
+        hidden: &[&[u8]],
     ) -> Result<(), Malformed> {
         let removed = match self.rule {
             Rule::Pop(_) => {
@@ -80,8 +83,10 @@ impl<'r> SharedWrite<'r> {
             }
             _ => Vec::new(),
         };
-        let is_unconditional =
-            matches!(self.rule, Rule::Delete | Rule::Members { is_unconditional: true, .. });
+        let is_unconditional = matches!(
+            self.rule,
+            Rule::Delete | Rule::DeleteString | Rule::Members { is_unconditional: true, .. }
+        );
         if !has_changed && !is_unconditional {
             return Ok(());
         }
@@ -89,6 +94,10 @@ impl<'r> SharedWrite<'r> {
         context.keys.tally.dirty += u64::from(!has_changed);
         let now = context.keys.now();
         for (key, mut before) in std::mem::take(&mut self.keys) {
+            if hidden.contains(&key) {
+                self.remove_from_hidden(engine, context, key)?;
+                continue;
+            }
             let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
             // A key that the handler has just created is not older than the group, although it has no shadow yet.
             let head = if before.existed {
@@ -113,10 +122,13 @@ impl<'r> SharedWrite<'r> {
                 known.cells.insert(name.to_vec(), before.cell.clone());
             }
             known.cells.extend(before.cells.clone());
+            for name in removed.iter().filter(|it| *it.key == *key).flat_map(|it| &it.members) {
+                before.cells.insert(name.to_vec(), state.cell(&known.head, name)?);
+            }
             let (existed, mark) = (before.existed, engine.regions.mark(Slot::of_key(key).get()));
             let occasion =
                 Occasion { stamp, head: &known.head, writer: engine.regions.writer(mark) };
-            let Some(mut delta) = self.delta(state.keys(), key, occasion, before, &removed) else {
+            let Some(mut delta) = self.delta(state.keys(), key, occasion, before) else {
                 continue;
             };
             if existed {
@@ -124,10 +136,33 @@ impl<'r> SharedWrite<'r> {
             } else if delta.has_value() {
                 delta = delta.creating(&known.head, mark.settled);
             }
+            delta.head.exposed = engine.regions.exposed(context.settings, key, &known.head);
             Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
             state.record_own(known, delta);
         }
         Ok(())
+    }
+
+    /// A removal of named members travels even if they are absent. So it also applies to a hidden key, which may return.
+    fn remove_from_hidden(
+        &self,
+        engine: &Engine,
+        context: &mut Context<'_>,
+        key: &[u8],
+    ) -> Result<(), Malformed> {
+        let Rule::Members { kind, names, is_unconditional: true } = self.rule else {
+            return Ok(());
+        };
+        let now = context.keys.now();
+        let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
+        let head = state.head()?;
+        if head.kind != kind {
+            return Ok(());
+        }
+        let removals = self.names(names).map(|name| (name.to_vec(), None));
+        let delta = State::writing(engine.regions.stamp(now, &head), kind, removals);
+        Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
+        state.replay_own(delta)
     }
 
     /// The type and the name of the cell whose share the command changes.
@@ -148,7 +183,7 @@ impl<'r> SharedWrite<'r> {
 
     fn note(&self, context: &mut Context<'_>, key: &[u8]) -> Result<Before, Malformed> {
         let keys = &mut context.keys;
-        let existed = matches!(self.rule, Rule::Delete) || keys.contains(key);
+        let existed = matches!(self.rule, Rule::Delete | Rule::DeleteString) || keys.contains(key);
         let mut before = Before { existed, ..Before::default() };
         match (self.rule, self.counted()) {
             (Rule::Members { kind, names, is_unconditional: false }, _) => {
@@ -164,6 +199,9 @@ impl<'r> SharedWrite<'r> {
             }
             // The handler leaves an existing key alone, so its value need not be read.
             (Rule::Create, _) if existed => {}
+            (Rule::Edit { is_unconditional: false }, _) => {
+                before.values.push(keys.record(key).and_then(values::whole).map(|it| it.1));
+            }
             (Rule::Raise, _) => before.values.push(values::one(keys, key, Kind::String, b"")),
             (_, Some((kind, name))) => {
                 let mut state = KeyState::lock(keys, key, Mode::Shared);
@@ -184,15 +222,13 @@ impl<'r> SharedWrite<'r> {
         key: &[u8],
         Occasion { stamp, head, writer }: Occasion<'_>,
         before: Before,
-        removed: &[GoneMembers],
     ) -> Option<State> {
         let now = keys.now();
         let record = keys.record(key);
         let written = |kind: Kind, name: &[u8]| {
             (name.to_vec(), record.and_then(|record| values::of(record, kind, name, now)))
         };
-        let removed = removed.iter().filter(|it| *it.key == *key).flat_map(|it| &it.members);
-        let removals = removed.map(|name| (name.to_vec(), None));
+        let is_third = writer.rules >= Rules::Third;
         let delta = match (self.rule, self.counted()) {
             (Rule::Members { kind, names, is_unconditional }, _) => {
                 let mut old = before.values.into_iter();
@@ -228,12 +264,19 @@ impl<'r> SharedWrite<'r> {
                     None => replacement(keys, key, stamp),
                 }
             }
-            (Rule::Pop(kind), _) => State::writing(stamp, kind, removals),
+            (Rule::Edit { .. }, _) => return edit(keys, key, stamp, head, &before),
+            (Rule::Pop(_), _) if is_third => State::removing_seen(stamp, head, before.cells),
+            (Rule::Pop(kind), _) => {
+                State::writing(stamp, kind, before.cells.into_keys().map(|name| (name, None)))
+            }
             (Rule::Count(_), Some((kind, name))) => {
-                let number = |text: Option<&[u8]>| text.and_then(parse_i64).unwrap_or(0);
-                let old = number(before.cell.visible(kind).as_deref());
-                let step = number(written(kind, name).1.as_deref()).wrapping_sub(old);
-                State::counting(stamp, writer, kind, name, before.cell, step)
+                let cell = written(kind, name);
+                let new = cell.1.as_deref().unwrap_or_default();
+                match State::incrementing(stamp, writer, kind, name, before.cell, new) {
+                    Some(delta) => delta,
+                    None if is_third || kind == Kind::Hash => State::writing(stamp, kind, [cell]),
+                    None => replacement(keys, key, stamp),
+                }
             }
             (Rule::Score(at), Some((kind, name))) => {
                 let step = parse_f64(self.args.at(at));
@@ -247,8 +290,10 @@ impl<'r> SharedWrite<'r> {
                 let new = written(Kind::String, b"").1;
                 let raised = raised_registers(old.as_deref(), new.as_deref());
                 match raised.map(|it| State::raising(stamp, writer, before.cell, it.into_iter())) {
-                    // The change of the type kills the string's expiry time.
-                    Some(delta) if is_new && before.existed => delta.dated(head.due_at()),
+                    // The change of the type kills the string's expiry time, unless the delta carries it.
+                    Some(delta) if is_new && before.existed && !is_third => {
+                        delta.dated(head.due_at())
+                    }
                     Some(delta) => delta,
                     None => replacement(keys, key, stamp),
                 }
@@ -273,17 +318,44 @@ pub fn record_replacement(
 ) -> Result<(), Malformed> {
     let now = context.keys.now();
     let mut state = KeyState::lock(&mut context.keys, key, Mode::Shared);
-    if let Some(delta) = state.record_own_string(|head| engine.regions.stamp(now, head))? {
+    let exposed = |head: &Head| engine.regions.exposed(context.settings, key, head);
+    let stamp = |head: &Head| {
+        let is_plain = head.exposed == Stamp::NONE && exposed(head) == Stamp::NONE;
+        is_plain.then(|| engine.regions.stamp(now, head))
+    };
+    if let Some(delta) = state.record_own_string(stamp)? {
         context.effects.replicate_as(&Effect::own_request(key, &delta));
         return Ok(());
     }
     let head = state.head()?;
     let is_mergeable = state.keys().record(key).is_none_or(|it| values::kind_of(it).is_some());
-    let delta = replacement(state.keys(), key, engine.regions.stamp(now, &head));
+    let mut delta = replacement(state.keys(), key, engine.regions.stamp(now, &head));
+    delta.head.exposed = exposed(&head);
     Effect::Own(&delta).requests(key, |words| context.effects.replicate_as(words));
     state.record_own(State { head, ..State::default() }, delta);
     // The rules refuse such a command. If they miss one, its key is deleted everywhere, and the client must not get OK.
     if is_mergeable { Ok(()) } else { Err(Malformed) }
+}
+
+/// The delta of a command that has edited a string or a document; `None` if that is as it was. It raises no floor, which would
+/// kill a concurrent change of the expiry time.
+fn edit(
+    keys: &mut View<'_>,
+    key: &[u8],
+    stamp: Stamp,
+    head: &Head,
+    before: &Before,
+) -> Option<State> {
+    let (record, deadline) = (keys.record(key), head.due_at().filter(|_| before.existed));
+    if record.is_none() && !before.existed {
+        return None;
+    }
+    let plain = record.filter(|it| it.deadline() == deadline && it.note().is_none());
+    let Some((kind, value)) = plain.and_then(values::whole) else {
+        return Some(replacement(keys, key, stamp));
+    };
+    let is_same = before.values.first().is_some_and(|old| old.as_ref() == Some(&value));
+    (!is_same).then(|| State::writing(stamp, kind, [(Vec::new(), Some(value))]))
 }
 
 /// The delta that replaces a key with what it holds now.

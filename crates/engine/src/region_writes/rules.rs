@@ -30,14 +30,17 @@ pub fn rule_of(
     }
     let rule = match shared {
         Shared::Always(rule) => Ok(rule),
-        Shared::Document => Ok(Rule::Replace),
+        Shared::Document => Ok(Rule::Edit { is_unconditional: false }),
         Shared::ByOptions(rule_of) => rule_of(args),
         Shared::Copy => unmergeable_key(keys, args.at(1)).map_or(Ok(Rule::Replace), Err),
         Shared::Payload => unmergeable_payload(args.at(3)).map_or(Ok(Rule::Replace), Err),
         Shared::Refused(what) => Err(what),
         Shared::NoWrite => Err("the writes of this command"),
     };
-    rule.map_err(refusal)
+    match rule.map_err(refusal)? {
+        Rule::Edit { .. } if settings.rules < Rules::Third => Ok(Rule::Replace),
+        rule => Ok(rule),
+    }
 }
 
 fn writes_document(shared: Shared, keys: &mut View<'_>, args: Args<'_>) -> bool {

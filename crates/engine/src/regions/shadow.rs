@@ -12,7 +12,9 @@ use std::collections::BTreeMap;
 use larder_base::time::Millis;
 use larder_commands::hyperloglog;
 use larder_regions::link::Arrival;
-use larder_regions::{Cell, Cells, Head, Kind, Malformed, Mode, Receipt, Received, Stamp, State};
+use larder_regions::{
+    Cell, Cells, Head, Kind, Malformed, Mode, Recall, Receipt, Received, Stamp, State,
+};
 use larder_store::{
     DbIndex, Deadline, EventClass, ExpiryMode, Hash, HashBuilder, Text, Value, View,
 };
@@ -70,6 +72,7 @@ impl<'v, 'k> KeyState<'v, 'k> {
                 deadline,
                 carried: None,
                 made: Stamp::OLDEST,
+                exposed: Stamp::NONE,
             }
         }))
     }
@@ -127,10 +130,11 @@ impl<'v, 'k> KeyState<'v, 'k> {
     pub fn record_own(&mut self, mut known: State, delta: State) {
         let old = known.head;
         known.merge(delta);
-        if known.head.kind == Kind::SortedSet {
+        let kind = known.head.kind;
+        for (name, cell) in &known.cells {
             // The shares of several regions can round otherwise than the handler did.
-            for (name, cell) in known.cells.iter().filter(|(_, cell)| !cell.shares.is_empty()) {
-                values::put_member(self.keys, self.key, Kind::SortedSet, name, cell);
+            if (kind == Kind::SortedSet && !cell.shares.is_empty()) || cell.has_fractions(kind) {
+                values::put_member(self.keys, self.key, kind, name, cell);
             }
         }
         let replaces = known.head.floor > old.top;
@@ -139,9 +143,10 @@ impl<'v, 'k> KeyState<'v, 'k> {
 
     /// If a handler has replaced the key with a string without a note, stores that write and returns its encoded delta. The
     /// result equals that of [`KeyState::record_own`]: the new stamp exceeds all in the key, so nothing is left to merge.
+    /// `stamp` declines if the old head holds anything that must stay.
     pub fn record_own_string(
         &mut self,
-        stamp: impl FnOnce(&Head) -> Stamp,
+        stamp: impl FnOnce(&Head) -> Option<Stamp>,
     ) -> Result<Option<Vec<u8>>, Malformed> {
         const HEAD_BYTES_MAX: usize = 48;
         let record = self.keys.record(self.key).filter(|record| record.note().is_none());
@@ -149,7 +154,9 @@ impl<'v, 'k> KeyState<'v, 'k> {
         else {
             return Ok(None);
         };
-        let stamp = stamp(&head_in(&mut self.shadow, self.key)?.unwrap_or_default());
+        let Some(stamp) = stamp(&head_in(&mut self.shadow, self.key)?.unwrap_or_default()) else {
+            return Ok(None);
+        };
         let mut bytes = Vec::with_capacity(HEAD_BYTES_MAX + text.len());
         State::encode_string(&mut bytes, stamp, deadline, b"");
         self.shadow.set_text(self.key, &bytes, Deadline::None, false);
@@ -185,6 +192,21 @@ impl<'v, 'k> KeyState<'v, 'k> {
         let (now, mark) = (self.keys.now(), regions.mark(self.keys.locate(self.key).slot));
         let mut before = self.read_for(&other)?;
         let mut received = before.screen(&mut other, own, mark.settled);
+        if self.mode == Mode::Shared && mark.evicted.is_set() && !self.is_kept() {
+            let recall = regions.recall(mark);
+            // A tombstone that returns would be dropped again, and must start no comparison.
+            if before.head == Head::default() && recall.covers(&other.head) {
+                return Ok(Received::default());
+            }
+            if let Some(floor) = self.answer(recall, &before, &other)? {
+                let mut newest = before.head;
+                newest.merge(&other.head);
+                let delta = State::eviction(regions.stamp(now, &newest), floor);
+                record(Effect::Own(&delta));
+                self.replay_own(delta)?;
+                before = self.read_for(&other)?;
+            }
+        }
         let (writer, registers_of) = (regions.writer(mark), hyperloglog::registers_of);
         let receipt = Receipt { now, settled: mark.settled, writer, registers_of };
         if self.mode == Mode::Shared && before.head.may_react(&other, &receipt) {
@@ -209,6 +231,32 @@ impl<'v, 'k> KeyState<'v, 'k> {
             self.merge(before, other);
         }
         Ok(received)
+    }
+
+    /// Applies [`Recall::answer`]. The whole state can show that the key has been here all along, if it is small enough to read.
+    fn answer(
+        &mut self,
+        recall: Recall,
+        before: &State,
+        other: &State,
+    ) -> Result<Option<Stamp>, Malformed> {
+        const CELLS_MAX: usize = 1024;
+        let floor = recall.answer(before, other);
+        if floor.is_none()
+            || matches!(self.shadow.peek::<Hash>(self.key), Ok(Some(it)) if it.len() > CELLS_MAX)
+        {
+            return Ok(floor);
+        }
+        Ok(recall.answer(&self.read()?, other))
+    }
+
+    /// The head of the state, if that is the tombstone of an eviction and the key is not kept by its name.
+    pub fn eviction(&mut self) -> Result<Option<Head>, Malformed> {
+        Ok(self.stored_head()?.filter(|head| head.is_eviction() && !self.is_kept()))
+    }
+
+    fn is_kept(&self) -> bool {
+        self.keys.settings().kept.as_ref().is_some_and(|kept| kept.has(0, self.key))
     }
 
     /// Applies [`State::prune`], and returns whether that changed the key.

@@ -57,6 +57,12 @@ pub(crate) fn of(record: Readable<'_>, kind: Kind, name: &[u8], now: Millis) -> 
     }
 }
 
+/// The type and the value of a string or a document.
+pub(crate) fn whole(record: Readable<'_>) -> Option<(Kind, Vec<u8>)> {
+    let kind = kind_of(record).filter(|kind| !kind.has_members())?;
+    Some((kind, of(record, kind, b"", Millis(0))?))
+}
+
 /// The names and the values of all cells of a record.
 pub(crate) fn all(record: Readable<'_>) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> {
     let text = record.text_value().map(|text| (Vec::new(), text.to_vec()));
@@ -165,10 +171,14 @@ fn show_members(keys: &mut View<'_>, key: &[u8], before: &State, after: &State) 
     }
 }
 
-/// Gives a member the value that its cell shows, without an event.
+/// Gives a member or a string the value that its cell shows, without an event.
 pub(crate) fn put_member(keys: &mut View<'_>, key: &[u8], kind: Kind, name: &[u8], cell: &Cell) {
     let (limits, now) = (&keys.settings().thresholds, keys.now());
     let written = match kind {
+        Kind::String => {
+            keys.set_text(key, &cell.visible(kind).unwrap_or_default(), Deadline::Keep, false);
+            Ok(())
+        }
         Kind::Hash => keys.write_or_create_hash(key).map(|mut hash| {
             hash.set(name, &cell.visible(kind).unwrap_or_default(), now, limits);
         }),

@@ -62,6 +62,8 @@ pub struct TlsFiles {
     pub authorities: Option<PathBuf>,
     /// A folder with files of such.
     pub authorities_dir: Option<PathBuf>,
+    /// The CAs of other regions in Base64, separated by spaces. They count only for connections to those regions.
+    pub region_authorities: String,
     /// Whether clients show certificates.
     pub clients: ClientCertificates,
     /// There are encrypted links to other servers, too.
@@ -88,6 +90,7 @@ impl TlsFiles {
             towards_servers: None,
             authorities: None,
             authorities_dir: None,
+            region_authorities: String::new(),
             clients: ClientCertificates::Ignored,
             links: false,
             verifies_host_names: false,
@@ -111,6 +114,8 @@ pub struct TlsConfig {
 /// What stands for each side of a connection, where there are such.
 #[derive(Default)]
 struct Sides {
+    /// The rules for connections to other regions, if those have their own CAs.
+    regions: Option<Arc<Sides>>,
     clients: Option<Arc<ServerConfig>>,
     servers: Option<Arc<ServerConfig>>,
     connect: Option<Arc<Outgoing>>,
@@ -162,8 +167,15 @@ impl TlsConfig {
             let required = ClientCertificates::Required;
             sides.servers = Some(crypto.accept(files, Some(&verifier), required, &own)?);
             let check = if files.verifies_host_names { Check::ChainAndName } else { Check::Chain };
-            sides.connect =
-                Some(crypto.connect(verifier, Some(other.unwrap_or(own)), check, Alias::None)?);
+            let shown = other.unwrap_or(own);
+            if !files.region_authorities.is_empty() {
+                let verifier = crypto.verifier(authorities_of_regions(&files.region_authorities)?);
+                let connect =
+                    crypto.connect(verifier, Some(Arc::clone(&shown)), check, Alias::None)?;
+                sides.regions =
+                    Some(Arc::new(Sides { connect: Some(connect), ..Sides::default() }));
+            }
+            sides.connect = Some(crypto.connect(verifier, Some(shown), check, Alias::None)?);
         }
         Ok(TlsConfig { sides: Arc::new(sides), hosts: Vec::new() })
     }
@@ -212,6 +224,13 @@ impl TlsConfig {
     pub fn for_host(&self, host: &str) -> TlsConfig {
         let hosts = std::iter::once(host.to_owned()).chain(self.hosts.iter().cloned()).collect();
         TlsConfig { sides: Arc::clone(&self.sides), hosts }
+    }
+
+    /// The rules for connections to other regions, which may have CAs of their own.
+    #[must_use]
+    pub fn for_regions(&self) -> TlsConfig {
+        let sides = self.sides.regions.as_ref().unwrap_or(&self.sides);
+        TlsConfig { sides: Arc::clone(sides), hosts: Vec::new() }
     }
 
     /// The names of which this host's certificate should list one, if these rules check its CA but not its name.
@@ -404,6 +423,18 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     formats::certificates(&read(path)?, path).map_err(|error| about(path, error))
+}
+
+fn authorities_of_regions(text: &str) -> Result<Authorities, String> {
+    use base64ct::{Base64, Encoding};
+    let mut authorities = Authorities::default();
+    for word in text.split_ascii_whitespace() {
+        let bytes =
+            Base64::decode_vec(word).map_err(|_| "a certificate is not valid Base64".to_owned());
+        let added = bytes.and_then(|bytes| authorities.add(bytes.into()));
+        added.map_err(|reason| format!("tls-region-ca: {reason}. Give the lines between BEGIN and END of each CA as one word"))?;
+    }
+    Ok(authorities)
 }
 
 fn authorities_of_servers(files: &TlsFiles) -> Result<Authorities, String> {

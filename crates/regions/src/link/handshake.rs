@@ -4,7 +4,6 @@ use larder_base::time::Millis;
 
 use super::{CLOCK_OFFSET_MS_MAX, LinkError};
 use crate::bytes::{Malformed, Reader, put_bytes, put_list, put_word, require};
-use crate::rules::Rules;
 use crate::settings::{Member, Settings, is_address};
 use crate::slot_map::Slots;
 
@@ -87,7 +86,7 @@ impl Hello {
             return refuse(format!(
                 "region '{to}' uses merge rules {}, which this server of '{name}' lacks: upgrade it to Larder {} or later",
                 own.rules.number(),
-                Rules::SECOND_SINCE
+                own.rules.since()
             ));
         }
         let offset = self.time.since(now);

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use larder_base::time::Millis;
 
 use super::LinkError;
-use crate::marks::{Mark, Marks};
+use crate::marks::{Evicted, Mark, Marks};
 use crate::settings::Member;
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::{RegionId, Stamp};
@@ -41,6 +41,10 @@ struct Peer {
     /// The slots whose outgoing link is up and has nothing left to compare.
     delivered: Slots,
     recheck: Slots,
+    /// The slots that the region has asked to have compared. That comparison asks for no further one.
+    compare_back: Slots,
+    /// Third regions may still deliver writes below these eviction marks of the region. Once they have, it compares back again.
+    awaited: SlotMap<Stamp>,
     repaired_keys: u64,
 }
 
@@ -152,8 +156,8 @@ impl Ledger {
     /// The marks after what the links have heard. `clock` is that of the present [`Beat`], and tombstones outlast
     /// their delivery by `margin_ms`.
     pub fn advance(&self, marks: &Marks, clock: Stamp, margin_ms: u32, now: Millis) -> Marks {
-        let owned =
-            |owned| if owned { Mark { have: clock, settled: clock } } else { Mark::default() };
+        let reachable = Mark { have: clock, settled: clock, ..Mark::default() };
+        let owned = |owned| if owned { reachable } else { Mark::default() };
         let mut reached = self.owned.map(owned);
         for peer in self.peers.values() {
             // A tombstone must not be forgotten between two rounds of a comparison.
@@ -163,20 +167,24 @@ impl Ledger {
             reached = reached.zip(&heard, |mark, (heard, have)| Mark {
                 have: mark.have.min(heard),
                 settled: mark.settled.min(have),
+                ..mark
             });
         }
         marks.zip(&reached, |old, new| {
             let have = old.have.max(new.have);
             if Variant::CollectByAge.is_on() {
                 let settled = old.settled.max(clock.earlier_by(margin_ms));
-                return Mark { have: have.max(settled), settled };
+                return Mark { have: have.max(settled), settled, ..old };
             }
             let everywhere = if Variant::CollectByOwnHave.is_on() { have } else { new.settled };
             let settled = match now < self.contested_until {
                 true => old.settled,
                 false => old.settled.max(everywhere.min(have).earlier_by(margin_ms)),
             };
-            Mark { have, settled }
+            // A settled write that is not held is dead in any case.
+            let evicted =
+                if old.evicted.with_ttl > settled { old.evicted } else { Evicted::default() };
+            Mark { have, settled, evicted }
         })
     }
 
@@ -277,6 +285,37 @@ impl Ledger {
         let taken = peer.recheck.and(slots);
         peer.recheck.set(slots, false);
         taken
+    }
+
+    pub(super) fn ask_to_compare_back(&mut self, region: RegionId, floors: &SlotMap<Stamp>) {
+        let heard = self.heard_from_others(region);
+        if let Some(peer) = self.peers.get_mut(&region) {
+            peer.compare_back.set(&floors.map(|floor| floor != Stamp::NONE), true);
+            let open =
+                floors.zip(&heard, |floor, heard| if heard < floor { floor } else { Stamp::NONE });
+            peer.awaited = peer.awaited.zip(&open, Stamp::max);
+        }
+    }
+
+    /// Takes the slots that a region has asked an outgoing link to compare.
+    pub(super) fn take_compare_back(&mut self, region: RegionId, slots: &Slots) -> Slots {
+        let heard = self.heard_from_others(region);
+        let Some(peer) = self.peers.get_mut(&region) else { return Slots::default() };
+        let arrived =
+            peer.awaited.zip(&heard, |floor, heard| floor != Stamp::NONE && heard >= floor);
+        peer.awaited.set(&arrived, Stamp::NONE);
+        peer.compare_back.set(&arrived, true);
+        let taken = peer.compare_back.and(slots);
+        peer.compare_back.set(slots, false);
+        taken
+    }
+
+    /// The stamps up to which all regions but one have sent their writes.
+    fn heard_from_others(&self, except: RegionId) -> SlotMap<Stamp> {
+        let others = self.peers.iter().filter(|(id, _)| **id != except);
+        others.fold(SlotMap::filled(Stamp(u64::MAX)), |least, (_, peer)| {
+            least.zip(&peer.heard, |least, heard| least.min(heard.clock))
+        })
     }
 
     pub(super) fn set_delivered(&mut self, region: RegionId, slots: &Slots, delivered: bool) {

@@ -4,6 +4,7 @@ use super::handshake::{Hello, Welcome};
 use crate::bytes::{
     Malformed, Reader, put_bytes, put_list, put_varint, put_word, read_slot, require,
 };
+use crate::invalidations::Invalidations;
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
 
@@ -58,6 +59,12 @@ pub enum Message<'a> {
     Ack(u64),
     /// All writes of the sender's region up to this stamp have been sent, and these are its `have` marks.
     Mark(Stamp, SlotMap<Stamp>),
+    /// Shared keys that clients have read in the sender's region. This message and the next two need the third rules.
+    Reads(Vec<&'a [u8]>),
+    /// The sender has dropped tombstones up to these floors, so the receiver is to compare such slots in the other direction.
+    CompareBack(SlotMap<Stamp>),
+    /// Invalidations by tag or pattern.
+    Invalidate(Invalidations),
 }
 
 impl<'a> Message<'a> {
@@ -108,6 +115,9 @@ impl<'a> Message<'a> {
                 put_word(out, clock.0);
                 have.encode(out, put_stamp);
             }
+            Message::Reads(keys) => put_list(out, keys, |out, key| put_bytes(out, key)),
+            Message::CompareBack(floors) => floors.encode(out, put_stamp),
+            Message::Invalidate(entries) => entries.encode(out),
         }
     }
 
@@ -148,6 +158,9 @@ impl<'a> Message<'a> {
             12 => Message::Ping(input.varint()?),
             13 => Message::Ack(input.varint()?),
             14 => Message::Mark(stamp(input)?, SlotMap::decode(input, stamp)?),
+            15 => Message::Reads(input.list(Reader::bytes)?),
+            16 => Message::CompareBack(SlotMap::decode(input, stamp)?),
+            17 => Message::Invalidate(Invalidations::read(input)?),
             _ => return Err(Malformed),
         };
         *bytes = input.0;
@@ -179,6 +192,9 @@ impl<'a> Message<'a> {
             Message::Ping(_) => 12,
             Message::Ack(_) => 13,
             Message::Mark(..) => 14,
+            Message::Reads(_) => 15,
+            Message::CompareBack(_) => 16,
+            Message::Invalidate(_) => 17,
         }
     }
 }

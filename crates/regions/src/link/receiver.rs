@@ -20,7 +20,8 @@ use super::{
     AHEAD_MS_MAX, Arrival, CLOCK_OFFSET_MS_MAX, Ledger, LinkError, Message, Node, ROUNDS_MAX,
     Survey,
 };
-use crate::settings::{Member, Settings};
+use crate::invalidations::Invalidations;
+use crate::settings::{Member, Mode, Settings};
 use crate::slot_map::{SlotMap, Slots};
 use crate::stamp::Stamp;
 use crate::state::{State, fingerprint};
@@ -112,9 +113,33 @@ impl Receiver {
                         ledger.note_mark(id, clock, &have, now);
                     });
                 }
+                (Message::Reads(keys), Some(_)) => {
+                    let is_shared = |key: &&[u8]| self.settings.mode_of(key) == Some(Mode::Shared);
+                    keys.into_iter().filter(is_shared).for_each(|key| node.count_use(key));
+                }
+                (Message::CompareBack(mut floors), Some(_)) => {
+                    floors.set(&self.slots.map(|is_linked| !is_linked), Stamp::NONE);
+                    node.ledger(|ledger| ledger.ask_to_compare_back(self.from.id, &floors));
+                }
+                (Message::Invalidate(entries), Some(_)) => self.invalidate(&entries, node)?,
                 _ => return Err(LinkError::out_of_turn()),
             }
         }
+        Ok(())
+    }
+
+    fn invalidate(&self, entries: &Invalidations, node: &mut impl Node) -> Result<(), LinkError> {
+        self.check_ahead(entries.newest(), node.now(), AHEAD_MS_MAX)?;
+        let marks = node.marks();
+        let news = node.invalidations(|log| log.news(entries.within(&self.slots), &marks));
+        if news.is_empty() {
+            return Ok(());
+        }
+        // Third regions may lack what this region has lost in a failover.
+        let own = self.settings.own().map(|own| own.id).unwrap_or_default();
+        let regained = news.of_region(own).slots();
+        node.invalidate(news)?;
+        node.ledger(|ledger| ledger.recheck(&regained, Some(self.from.id)));
         Ok(())
     }
 

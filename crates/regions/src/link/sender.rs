@@ -7,8 +7,10 @@ use larder_base::Slot;
 
 use super::message::KeyList;
 use super::{Beat, Ledger, LinkError, Message, Node, ROUNDS_MAX, Survey, Welcome};
-use crate::slot_map::Slots;
-use crate::stamp::RegionId;
+use crate::invalidations::Invalidations;
+use crate::slot_map::{SlotMap, Slots};
+use crate::stamp::{RegionId, Stamp};
+use crate::variant::Variant;
 
 /// One call of [`Sender::poll`] stops adding repairs at this much output.
 const OUTPUT_BYTES: usize = 512 << 10;
@@ -21,6 +23,10 @@ pub struct Sender {
     generation: u64,
     /// The slots that are still to be compared, apart from those in `rounds`.
     pending: Slots,
+    /// The pending slots whose invalidations have not been sent.
+    unsent: Slots,
+    /// The slots whose comparison the receiver did not ask for. If they have an eviction mark, it is asked to compare back.
+    unasked: Slots,
     rounds: VecDeque<Round>,
     acknowledged: u64,
     is_accepted: bool,
@@ -31,6 +37,8 @@ struct Round {
     /// The slots that differ; `None` until the receiver has answered.
     repairs: Option<VecDeque<SlotRepair>>,
     is_done: bool,
+    /// Its part of [`Sender::unasked`].
+    unasked: Slots,
 }
 
 struct SlotRepair {
@@ -48,6 +56,8 @@ impl Sender {
             slots: Slots::default(),
             generation: 0,
             pending: Slots::default(),
+            unsent: Slots::default(),
+            unasked: Slots::default(),
             rounds: VecDeque::new(),
             acknowledged: offset,
             is_accepted: false,
@@ -59,6 +69,7 @@ impl Sender {
         let slots = ledger.owned().and(&welcome.owned);
         let resumed = self.slots.without(&self.pending).and(&welcome.known).and(&slots);
         self.pending = slots.without(&resumed);
+        (self.unsent, self.unasked) = (self.pending.clone(), self.pending.clone());
         (self.slots, self.generation) = (slots.clone(), ledger.generation());
         ledger.set_delivered(self.region, &slots, false);
         Message::Start { slots, resumed }.encode(out);
@@ -110,6 +121,19 @@ impl Sender {
         }
     }
 
+    /// Sends invalidations of this region, as far as they concern the link's slots.
+    pub fn invalidate(&self, entries: &Invalidations, out: &mut Vec<u8>) {
+        send_invalidations(entries.within(&self.slots), out);
+    }
+
+    /// Reports those of the keys that are in the link's slots as read.
+    pub fn report_reads<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, out: &mut Vec<u8>) {
+        let keys: Vec<_> = keys.filter(|key| self.slots.get(Slot::of_key(key).get())).collect();
+        if !keys.is_empty() {
+            Message::Reads(keys).encode(out);
+        }
+    }
+
     /// Sends a beat. All deltas up to its offset must have been sent.
     pub fn beat(&mut self, beat: &Beat, ledger: &mut Ledger, out: &mut Vec<u8>) {
         self.take_recheck(ledger);
@@ -132,6 +156,15 @@ impl Sender {
             && let Some(repairs) = &mut round.repairs
         {
             round.is_done = send_repairs(repairs, node, out);
+            if round.is_done {
+                // A tombstone that is gone by now was not sent. Its key is evicted there when the receiver offers it.
+                let mut floors = node.marks().map(|mark| mark.evicted.with_ttl);
+                floors.set(&round.unasked.map(|is_unasked| !is_unasked), Stamp::NONE);
+                if floors != SlotMap::default() && !Variant::NoCompareBack.is_on() {
+                    Message::CompareBack(floors).encode(out);
+                }
+                Message::Done.encode(out);
+            }
             return Ok(true);
         }
         if self.rounds.len() == ROUNDS_MAX || self.pending.is_empty() || !self.is_accepted {
@@ -143,12 +176,18 @@ impl Sender {
         if due.is_empty() {
             return Ok(false);
         }
+        let unsent = std::mem::take(&mut self.unsent);
+        if !unsent.is_empty() {
+            send_invalidations(node.invalidations(|log| log.within(&unsent)), out);
+        }
         let settled = node.marks().map(|mark| mark.settled);
         let survey = Survey::take(node, &due, &settled);
         self.pending.set(&survey.slots, false);
         Message::Compare { slots: survey.slots.clone(), settled, digests: survey.digests() }
             .encode(out);
-        self.rounds.push_back(Round { survey, repairs: None, is_done: false });
+        let unasked = self.unasked.and(&survey.slots);
+        self.unasked.set(&survey.slots, false);
+        self.rounds.push_back(Round { survey, repairs: None, is_done: false, unasked });
         Ok(true)
     }
 
@@ -176,14 +215,20 @@ impl Sender {
 
     fn take_recheck(&mut self, ledger: &mut Ledger) {
         let recheck = ledger.take_recheck(self.region, &self.slots);
-        ledger.set_delivered(self.region, &recheck, false);
-        self.pending.set(&recheck, true);
+        self.unsent.set(&recheck, true);
+        self.unasked.set(&recheck, true);
+        for slots in [recheck, ledger.take_compare_back(self.region, &self.slots)] {
+            ledger.set_delivered(self.region, &slots, false);
+            self.pending.set(&slots, true);
+        }
     }
 
     fn plan_repairs(&mut self, slots: &Slots, lists: Vec<(u16, KeyList)>) -> Result<(), LinkError> {
         let round = self.rounds.iter_mut().find(|round| round.repairs.is_none());
         let round = round.ok_or_else(LinkError::out_of_turn)?;
         self.pending.set(&round.survey.slots.without(slots), true);
+        self.unasked.set(&round.unasked.without(slots), true);
+        round.unasked = round.unasked.and(slots);
         round.survey.slots = round.survey.slots.and(slots);
         let mut repairs = VecDeque::new();
         for (slot, list) in lists.into_iter().filter(|(slot, _)| slots.get(*slot)) {
@@ -224,6 +269,12 @@ fn send_repairs(
         }
         repairs.pop_front();
     }
-    Message::Done.encode(out);
     true
+}
+
+/// A receiver without the third rules never gets the message, because there are no entries before those have started.
+fn send_invalidations(entries: Invalidations, out: &mut Vec<u8>) {
+    if !entries.is_empty() {
+        Message::Invalidate(entries).encode(out);
+    }
 }

@@ -1,5 +1,6 @@
 //! What must hold once all faults have ended.
 
+use super::server::PAGE;
 use super::workload::{CACHED, SHARED, visible};
 use super::world::World;
 use crate::State;
@@ -31,7 +32,8 @@ impl World {
     }
 
     pub fn check(&self) -> Result<(), String> {
-        SHARED.into_iter().try_for_each(|key| self.check_shared(key))?;
+        // A page without a TTL outlives a concurrent one that was evicted, unlike in a copy that keeps all tombstones.
+        SHARED.into_iter().filter(|key| *key != PAGE).try_for_each(|key| self.check_shared(key))?;
         for key in CACHED {
             let owners = || self.owners(key).into_iter().map(|at| &self.servers[at].data);
             let deleted = owners().filter_map(|data| data.invalidated.get(key)).max();

@@ -6,7 +6,7 @@ use larder_base::rng::Rng;
 use larder_base::time::Millis;
 
 use super::server::Server;
-use crate::link::{Frames, Hello, LinkError, Receiver, Sender, Welcome, put_frame};
+use crate::link::{Frames, Hello, LinkError, Message, Receiver, Sender, Welcome, put_frame};
 use crate::{RegionId, Slots, Stamp};
 
 pub const STEP_MS: i64 = 250;
@@ -168,7 +168,10 @@ impl Connection {
             sender.handle(&frame, server)?;
         }
         for (key, delta) in &server.journal[self.offset..] {
-            sender.change(key, delta, &mut out);
+            match key.is_empty().then(|| Message::decode(&mut &delta[..])) {
+                Some(Ok(Message::Invalidate(entries))) => sender.invalidate(&entries, &mut out),
+                _ => sender.change(key, delta, &mut out),
+            }
         }
         self.offset = server.journal.len();
         if server.beat.generation == self.generation && server.beat.clock != self.last_beat {

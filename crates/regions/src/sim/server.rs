@@ -1,6 +1,6 @@
 //! One simulated primary, with its data in memory.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use larder_base::Slot;
 use larder_base::number::parse_i64;
@@ -8,8 +8,8 @@ use larder_base::time::Millis;
 
 use crate::link::{Arrival, Beat, Ledger, LinkError, Node};
 use crate::{
-    Clock, Kind, Mark, Marks, Receipt, Received, Rules, Settings, SlotMap, Slots, Stamp, State,
-    Writer,
+    Clock, Invalidations, Kind, Mark, Marks, Receipt, Received, Rules, Settings, SlotMap, Slots,
+    Stamp, State, Writer,
 };
 
 pub type Key = Vec<u8>;
@@ -21,6 +21,7 @@ pub struct Data {
     /// The `invalidate` keys that are cached, with the true time of their fill.
     pub cached: BTreeMap<Key, Millis>,
     pub marks: Marks,
+    pub log: Invalidations,
     /// For the checks: the merge of this region's writes, which is never collected.
     pub written: BTreeMap<Key, State>,
     /// For the checks: the true time of this region's last invalidation.
@@ -47,9 +48,16 @@ pub struct Server {
     /// The rules that it writes by.
     pub rules: Rules,
     /// Its [`Writer::run`], and the stamp at which that began.
-    run: (u32, Stamp),
+    pub run: (u32, Stamp),
     /// The deltas that it has written on receiving a state, for the history.
     pub reactions: Vec<(Key, State)>,
+    /// Its eviction policy spares the keys without a TTL.
+    pub is_volatile: bool,
+    pub may_lose_data: bool,
+    /// For the checks: the stamps of the pages that it has overwritten in this run.
+    pub overwritten: BTreeSet<Stamp>,
+    /// For the checks: the invalidations that it has run, by slot.
+    pub swept: BTreeSet<(u16, Stamp)>,
 }
 
 /// `SET NX` and `INCR`: no write of another region lowers the count.
@@ -58,6 +66,8 @@ pub const COUNTER: &[u8] = b"s6";
 pub const BOARD: &[u8] = b"s7";
 /// Created with a TTL, changed and deleted: it never lacks a TTL.
 pub const SESSION: &[u8] = b"s8";
+/// Written with and without a TTL, and evicted by a volatile policy: a region never sees again what it has overwritten.
+pub const PAGE: &[u8] = b"s9";
 
 /// The number that must never fall, if the key has one.
 pub fn rising_number(key: &[u8], state: &State) -> Option<f64> {
@@ -85,7 +95,10 @@ impl Data {
         copy(&mut self.cached, &from.cached, slots);
         copy(&mut self.written, &from.written, slots);
         copy(&mut self.invalidated, &from.invalidated, slots);
-        crate::MarksUpdate { identity: 0, slots: slots.clone(), marks: from.marks.clone() }
+        let (marks, invalidations) = (from.marks.clone(), from.log.within(slots));
+        self.log = self.log.within(&slots.map(|chosen| !chosen));
+        self.log.merge(&invalidations);
+        crate::MarksUpdate { identity: 0, slots: slots.clone(), marks, invalidations }
             .apply(&mut self.marks);
     }
 }
@@ -109,6 +122,10 @@ impl Server {
             rules: Rules::First,
             run: (0, Stamp::NONE),
             reactions: Vec::new(),
+            is_volatile: false,
+            may_lose_data: false,
+            overwritten: BTreeSet::new(),
+            swept: BTreeSet::new(),
         }
     }
 
@@ -122,6 +139,7 @@ impl Server {
         let newest = self.data.marks.runs().map(|(_, mark)| mark.have).max().unwrap_or_default();
         let run = u32::try_from(now.0).unwrap().max(self.run.0 + 1);
         self.run = (run, Stamp::at(self.now).max(newest));
+        self.overwritten.clear();
     }
 
     pub fn writer(&self, key: &[u8]) -> Writer {
@@ -133,7 +151,7 @@ impl Server {
         let (state, settled) = (self.state(key), self.mark(key).settled);
         let receipt =
             Receipt { now: self.now, settled, writer: self.writer(key), registers_of: |_| None };
-        if self.rules == Rules::Second && state.head.may_react(incoming, &receipt) {
+        if self.rules >= Rules::Second && state.head.may_react(incoming, &receipt) {
             let stamp = self.stamp(state.head.made.max(incoming.head.made));
             if let Some(delta) = state.reaction(incoming, stamp, &receipt) {
                 self.record(key, &delta);
@@ -143,7 +161,10 @@ impl Server {
     }
 
     pub fn observe_marks(&self) {
-        self.data.marks.runs().for_each(|(_, mark)| self.clock.observe(mark.have));
+        self.data
+            .marks
+            .runs()
+            .for_each(|(_, mark)| self.clock.observe(mark.have.max(mark.evicted.with_ttl)));
     }
 
     pub fn stamp(&self, above: Stamp) -> Stamp {
@@ -160,7 +181,8 @@ impl Server {
         self.data.marks = self.ledger.advance(&self.data.marks, clock, margin_ms, self.now);
         let (have, generation) = (self.data.marks.map(|mark| mark.have), self.ledger.generation());
         self.beat = Beat { clock, offset: self.journal.len() as u64, have, generation };
-        let Data { states, marks, .. } = &mut self.data;
+        let Data { states, marks, log, .. } = &mut self.data;
+        log.forget(marks);
         states.retain(|key, state| {
             state.forget(marks.get(slot_of(key)).settled);
             *state != State::default()
@@ -207,6 +229,10 @@ impl Node for Server {
         assert!(self.owned.get(slot_of(key)), "a link writes to a foreign slot");
         let (own, settled) = (self.settings.own().unwrap().id, self.mark(key).settled);
         let received = self.state(key).screen(&mut new, own, settled);
+        if self.ignores(key, &new) {
+            return Ok(Received::default());
+        }
+        self.answer(key, &new)?;
         self.react(key, &new);
         let state = self.data.states.entry(key.to_vec()).or_default();
         let before = state.clone();
@@ -219,9 +245,11 @@ impl Node for Server {
         }
         // A comparison may remove it again, but clients must never see it.
         let deleted = self.data.written.get(key).map(|own| own.head.floor).unwrap_or_default();
+        let is_dead =
+            |stamp| if key == PAGE { self.overwritten.contains(&stamp) } else { stamp < deleted };
         let is_back = |state: &State| {
             state.has_value()
-                && state.cells.values().any(|it| it.value.is_some() && it.stamp < deleted)
+                && state.cells.values().any(|it| it.value.is_some() && is_dead(it.stamp))
         };
         if is_back(state) && !is_back(&before) {
             return Err(LinkError::new(
@@ -239,6 +267,16 @@ impl Node for Server {
         let before = state.clone();
         state.prune(settled, parts);
         Ok(*state != before)
+    }
+
+    fn count_use(&mut self, _: &[u8]) {}
+
+    fn invalidations<R>(&self, work: impl FnOnce(&Invalidations) -> R) -> R {
+        work(&self.data.log)
+    }
+
+    fn invalidate(&mut self, entries: Invalidations) -> Result<(), LinkError> {
+        self.run_invalidations(&entries)
     }
 
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError> {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use larder_base::number::parse_i64;
+use larder_base::number::{parse_f64, parse_i64};
 use larder_base::time::Millis;
 
-use super::server::{BOARD, COUNTER, Key, SESSION};
+use super::server::{BOARD, COUNTER, Key, PAGE, SESSION};
 use super::world::World;
 use crate::{Head, Kind, Role, Rules, Stamp, State, Writer};
 
 /// A key that is written once and deleted once, so that only old backups hold it.
 const DOOMED: &[u8] = b"s5";
-pub const SHARED: [&[u8]; 9] =
-    [b"s0", b"s1", b"s2", b"s{a}3", b"s{a}4", DOOMED, COUNTER, BOARD, SESSION];
+pub const SHARED: [&[u8]; 10] =
+    [b"s0", b"s1", b"s2", b"s{a}3", b"s{a}4", DOOMED, COUNTER, BOARD, SESSION, PAGE];
 /// So many of the shared keys get random writes.
 const RANDOM_KEYS: usize = 5;
 pub const CACHED: [&[u8]; 3] = [b"i0", b"i1", b"i{a}2"];
@@ -166,6 +166,18 @@ impl World {
                     Some(list.collect()),
                 )
             }
+            (Kind::String, _) | (Kind::Hash, 0) if writer.rules == Rules::Third => {
+                let step = if self.chance(2) { 0.5 } else { 2.0 };
+                let sum = (old.map_or(0.0, |old| parse_f64(&old).unwrap()) + step).to_string();
+                let delta = State::incrementing(stamp, writer, kind, &name, cell, sum.as_bytes());
+                (delta.unwrap_or_else(|| set(Some(sum.clone().into())).0), Some(sum.into()))
+            }
+            (Kind::String, _) | (Kind::Hash, 0)
+                if cell.has_fractions(kind)
+                    || old.as_ref().is_some_and(|it| parse_i64(it).is_none()) =>
+            {
+                set(Some(number))
+            }
             (Kind::String, _) | (Kind::Hash, 0) => {
                 let sum = old.map_or(0, |old| parse_i64(&old).unwrap()) + 2;
                 (
@@ -179,6 +191,9 @@ impl World {
                     State::scoring(stamp, writer, &name, cell, 0.5).unwrap(),
                     Some(sum.to_le_bytes().to_vec()),
                 )
+            }
+            (_, 1) if writer.rules == Rules::Third && old.is_some() => {
+                (State::removing_seen(stamp, &before.head, [(name.clone(), cell)].into()), None)
             }
             (_, 1) => set(None),
             (Kind::SortedSet, _) => set(Some(f64::from(number[0]).to_le_bytes().to_vec())),

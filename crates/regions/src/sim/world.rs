@@ -23,6 +23,8 @@ pub struct World {
     pub network: Network,
     /// Whether faults may lose data in this run.
     pub is_lossy: bool,
+    /// Whether the eviction policy spares the keys without a TTL.
+    pub is_volatile: bool,
     /// The regions that joined later, and so needed a repair.
     pub latecomers: BTreeSet<String>,
     /// Every delta that was ever written, without the floor that a creation adds.
@@ -40,6 +42,7 @@ impl World {
             servers: Vec::new(),
             network: Network::default(),
             is_lossy: !seed.is_multiple_of(3),
+            is_volatile: (seed / 4).is_multiple_of(2),
             latecomers: BTreeSet::new(),
             history: BTreeMap::new(),
             logs: std::env::var_os("LARDER_SIM_SEED").is_some(),
@@ -80,6 +83,9 @@ impl World {
             let owned = Slots::of_ranges([end(shard)..=end(shard + 1) - 1]);
             let mut server = Server::new(settings, owned, self.random_skew());
             server.now = self.now.saturating_add(server.skew_ms);
+            (server.is_volatile, server.may_lose_data) = (self.is_volatile, self.is_lossy);
+            // A region that has left may have used this id.
+            server.begin_run(self.now);
             self.servers.push(server);
         }
         self.spread_settings();

@@ -10,6 +10,8 @@ use crate::stamp::Stamp;
 const VERSION: u8 = 0x10;
 /// The version of a head that ends with [`Head::carried`].
 const VERSION_CARRYING: u8 = 0x20;
+/// Beside either version: the head ends with [`Head::exposed`].
+const HAS_EXPOSED: u8 = 0x80;
 const HAS_DEADLINE: u8 = 0x08;
 const KINDS: [Kind; 8] = [
     Kind::None,
@@ -99,7 +101,8 @@ impl Head {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let has_deadline = if self.deadline.is_some() { HAS_DEADLINE } else { 0 };
         let version = if self.carried.is_some() { VERSION_CARRYING } else { VERSION };
-        out.push(version | has_deadline | self.kind as u8);
+        let has_exposed = if self.exposed == Stamp::NONE { 0 } else { HAS_EXPOSED };
+        out.push(version | has_exposed | has_deadline | self.kind as u8);
         put_word(out, self.made.0);
         for stamp in [self.floor, self.top, self.dated] {
             // Most stamps equal `made`, and the floor can exceed it by one.
@@ -113,6 +116,9 @@ impl Head {
             put_varint(out, self.top.0.wrapping_sub(stamp.0));
             put_varint(out, deadline.0.cast_unsigned());
         }
+        if self.exposed != Stamp::NONE {
+            put_word(out, self.exposed.0);
+        }
     }
 
     /// Reads the head at the start of a state's binary form.
@@ -122,7 +128,7 @@ impl Head {
 
     fn read(input: &mut Reader<'_>) -> Result<Head, Malformed> {
         let (first, made) = (input.byte()?, Stamp(input.u64_le()?));
-        require(matches!(first & 0xf0, VERSION | VERSION_CARRYING))?;
+        require(matches!(first & 0x70, VERSION | VERSION_CARRYING))?;
         let kind = *KINDS.get(usize::from(first & 7)).ok_or(Malformed)?;
         let mut stamp = || match input.varint()? {
             0 => Ok(Stamp::NONE),
@@ -137,11 +143,12 @@ impl Head {
         require(top <= made && dated <= made && (kind == Kind::None) == (top == Stamp::NONE))?;
         require(deadline.is_none() || dated != Stamp::NONE)?;
         let mut carried = None;
-        if first & 0xf0 == VERSION_CARRYING {
+        if first & 0x70 == VERSION_CARRYING {
             let stamp = Stamp(top.0.checked_sub(input.varint()?).ok_or(Malformed)?);
             carried = Some((stamp, Millis(input.varint()?.cast_signed())));
         }
-        Ok(Head { floor, top, kind, dated, deadline, carried, made })
+        let exposed = if first & HAS_EXPOSED == 0 { Stamp::NONE } else { Stamp(input.u64_le()?) };
+        Ok(Head { floor, top, kind, dated, deadline, carried, made, exposed })
     }
 }
 

@@ -57,7 +57,10 @@ impl Share {
             return;
         }
         let is_newer = match self.role {
-            Role::AtLeast | Role::AtMost => other.tightness().total_cmp(&self.tightness()).is_gt(),
+            Role::AtLeast | Role::AtMost => {
+                let tighter = other.tightness().total_cmp(&self.tightness());
+                tighter.then_with(|| other.amount.cmp(&self.amount)).is_gt()
+            }
             _ if Variant::SharesByLastStamp.is_on() => (other.last, &other) > (self.last, self),
             _ => other > *self,
         };

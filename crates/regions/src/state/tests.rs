@@ -5,7 +5,7 @@ use larder_base::time::Millis;
 
 use super::*;
 use crate::link::{Frames, Message, put_frame};
-use crate::{Marks, MarksUpdate, Rules, Slots};
+use crate::{Evicted, Invalidations, Mark, Marks, MarksUpdate, RegionId, Rules, Selector, Slots};
 
 /// A few writes of three regions that sometimes hear of each other. Stamps are few, so they repeat as after a failover.
 fn history(rng: &mut Rng) -> Vec<State> {
@@ -20,7 +20,7 @@ fn history(rng: &mut Rng) -> Vec<State> {
             before.cells.get(name).filter(|_| before.head.kind == kind).cloned().unwrap_or_default()
         };
         let deadline = (rng.below(2) == 0).then(|| Millis(rng.below(3).cast_signed()));
-        let rules = if rng.below(4) == 0 { Rules::First } else { Rules::Second };
+        let rules = Rules::ALL[rng.below_usize(3)];
         let writer =
             Writer { rules, run: u32::from(rng.below(2) == 0), is_complete: rng.below(2) == 0 };
         let offer = |kind, role, name: &[u8], value: &[u8]| {
@@ -31,10 +31,22 @@ fn history(rng: &mut Rng) -> Vec<State> {
         let score = f64::from(u8::try_from(rng.below(4)).unwrap()).to_le_bytes();
         // Half of the histories keep to scores, so that their shares meet.
         let delta = match if is_of_scores {
-            [0, 8, 11, 12, 12, 13][rng.below_usize(6)]
+            [0, 8, 11, 12, 12, 13, 14][rng.below_usize(7)]
         } else {
-            rng.below(14)
+            rng.below(16)
         } {
+            14 if before.head.kind.has_members() => {
+                State::removing_seen(stamp, &before.head, before.cells.clone())
+            }
+            15 => State::incrementing(
+                stamp,
+                writer,
+                Kind::Hash,
+                &name,
+                cell(Kind::Hash, &name),
+                b"0.1",
+            )
+            .unwrap_or_else(|| State::deletion(stamp)),
             10 => offer(Kind::String, Role::Initial, b"", &value),
             11 => offer(Kind::SortedSet, Role::Initial, &name, &score),
             12 => offer(Kind::SortedSet, Role::AtLeast, &name, &score),
@@ -53,7 +65,8 @@ fn history(rng: &mut Rng) -> Vec<State> {
                 State::raising(stamp, writer, cell(Kind::HyperLogLog, b""), [raised].into_iter())
             }
         };
-        let delta = delta.carrying(&before.head, writer);
+        let mut delta = delta.carrying(&before.head, writer);
+        delta.head.exposed = if rng.below(8) == 0 { before.head.top } else { Stamp::NONE };
         regions[region] = merged(&before, &delta);
         let listener = rng.below_usize(3);
         regions[listener] = merged(&regions[listener], &regions[region]);
@@ -96,6 +109,23 @@ fn the_shares_of_many_runs_add_up_and_are_folded() {
     let cell = &state.cells[&b""[..]];
     assert_eq!(cell.visible(Kind::String).unwrap(), &b"200"[..]);
     assert!(cell.shares.len() <= 8, "{cell:?}");
+}
+
+#[test]
+fn the_highest_score_stays_exactly_after_increments() {
+    let (mut rng, kind) = (Rng::new(3), Kind::SortedSet);
+    let writer = Writer { rules: Rules::Third, ..Writer::default() };
+    for _ in 0..2000 {
+        let [step, high, low] =
+            [1.0, 600.0, 60.0].map(|from| ((from + rng.unit_f64() * 50.0) * 100.0).round() / 100.0);
+        let start = State::scoring(Stamp(8), writer, b"", Cell::default(), step).unwrap();
+        let offer = |stamp, score: f64| {
+            let (cell, value) = (start.cells[&b""[..]].clone(), score.to_le_bytes());
+            State::offering(Stamp(stamp), writer, (kind, Role::AtLeast), b"", cell, &value).unwrap()
+        };
+        let end = merged(&merged(&start, &offer(16, high)), &offer(25, low));
+        assert_eq!(end.cells[&b""[..]].score().to_bits(), high.to_bits(), "{step} {high} {low}");
+    }
 }
 
 #[test]
@@ -158,22 +188,33 @@ fn the_first_version_of_a_state_is_still_read() {
 fn decoders_read_what_was_written_and_survive_damage() {
     let mut rng = Rng::new(2);
     let slots = Slots::of_ranges([3..=9]);
-    let update = MarksUpdate { identity: 7, slots: slots.clone(), marks: Marks::default() };
+    let name = (RegionId::default(), Selector::Tag(b"menu".to_vec()));
+    let invalidations = Invalidations::default().entry(name, &slots, |_| Stamp(8));
+    let evicted = Evicted::default().raised_to(Stamp(16), false);
+    let marks = Marks::filled(Mark { evicted, ..Mark::default() });
+    let update = MarksUpdate { identity: 7, slots: slots.clone(), marks, invalidations };
     assert_eq!(MarksUpdate::decode(&update.encode()), Ok(update.clone()));
     for state in (0..100).flat_map(|_| history(&mut rng)).collect::<Vec<_>>() {
         let (mut bytes, mut messages, mut frame) = (Vec::new(), Vec::new(), Vec::new());
         state.encode(&mut bytes);
         assert_eq!(State::decode(&bytes).as_ref(), Ok(&state));
         let lists = Message::Lists { slots: slots.clone(), lists: vec![(4, vec![(1, 2); 20])] };
-        let sent =
-            [Message::Change(b"key", &bytes), Message::Prune(4, vec![(5, state.parts())]), lists];
+        let mut sent = [
+            Message::Change(b"key", &bytes),
+            Message::Prune(4, vec![(5, state.parts())]),
+            lists,
+            Message::Reads(vec![b"key", b""]),
+            Message::CompareBack(crate::SlotMap::filled(Stamp(16))),
+            Message::Invalidate(update.invalidations.clone()),
+        ];
+        sent.rotate_left(rng.below_usize(6));
         sent.iter().for_each(|message| message.encode(&mut messages));
         put_frame(&mut frame, &messages);
         let mut frames = Frames::default();
         frames.push(&frame);
         let taken = frames.take().unwrap().unwrap();
         let mut rest = &taken[..];
-        assert_eq!([(); 3].map(|()| Message::decode(&mut rest).unwrap()), sent);
+        assert_eq!([(); 6].map(|()| Message::decode(&mut rest).unwrap()), sent);
         for mut damaged in [bytes.clone(), messages, frame, update.encode()] {
             let at = rng.below_usize(damaged.len());
             damaged[at] ^= 1 << rng.below(8);
@@ -203,7 +244,9 @@ fn a_string_is_encoded_as_its_delta_and_leaves_nothing_to_merge() {
             State::encode_string(&mut direct, stamp, deadline, &value);
             delta.encode(&mut built);
             assert_eq!(direct, built, "seed {seed}");
-            assert_eq!(merged(&before, &delta), delta, "seed {seed}");
+            let mut after = merged(&before, &delta);
+            after.head.exposed = Stamp::NONE;
+            assert_eq!(after, delta, "seed {seed}");
         }
     }
 }

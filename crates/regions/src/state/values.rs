@@ -5,11 +5,13 @@ use std::borrow::Cow;
 use larder_base::number;
 use larder_base::time::Millis;
 
-use super::{Cell, Kind, Role, Share, State};
+use super::{Cell, Kind, Role, Share, State, fractions, integer};
 
 /// The registers of a HyperLogLog.
 const REGISTERS: usize = 1 << 14;
 const REGISTER_MAX: u8 = 63;
+/// A bound with three scores: itself, its sum with the increments when it was written, and the score that was meant.
+const EXACT_BOUND_BYTES: usize = 24;
 
 /// A short-lived value that an invalidation leaves in the place of the deleted one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +41,9 @@ impl Cell {
         }
         let amounts = self.increments().map(|share| &share.amount[..]);
         Some(Cow::Owned(match kind {
+            Kind::String | Kind::Hash if self.has_fractions(kind) => {
+                return self.fractional_sum().map(Cow::Owned).or(value.map(Cow::Borrowed));
+            }
             Kind::String | Kind::Hash => {
                 let Some(base) =
                     value.map_or(Some(self.initial().map_or(0, integer)), number::parse_i64)
@@ -73,7 +78,14 @@ impl Cell {
                 (at == 0 || share.role != Role::Total) && from.to_bits() == score.to_bits();
             score = if continues { total } else { score + (total - from) };
         }
-        if score.is_nan() { base } else { score }
+        if score.is_nan() {
+            return base;
+        }
+        // A bound names the score that it stands for, if adding the increments to it rounds to another.
+        let rounded = [base.to_le_bytes(), score.to_le_bytes()];
+        let bounds = self.shares.iter().filter(|share| share.amount.len() == EXACT_BOUND_BYTES);
+        let mut exact = bounds.filter_map(|it| it.amount.strip_prefix(rounded.as_flattened()));
+        exact.next().map_or(score, float)
     }
 
     /// The score before increments: the value, or else the initial one, within the bounds.
@@ -89,7 +101,7 @@ impl Cell {
         self.shares.iter().filter(|share| share.is_increment())
     }
 
-    fn initial(&self) -> Option<&[u8]> {
+    pub(super) fn initial(&self) -> Option<&[u8]> {
         self.with_role(Role::Initial).next().map(|share| &share.amount[..])
     }
 
@@ -99,10 +111,16 @@ impl Cell {
         let is_score = |bytes: &[u8]| bytes.len() == 8 && !float(bytes).is_nan();
         let fits = |Share { first, last, amount, role }: &Share| match (kind, role) {
             (Kind::Invalidation, Role::Total) => !(1..8).contains(&amount.len()),
-            (Kind::String | Kind::Hash, Role::Total | Role::Part(_) | Role::Initial) => {
-                amount.len() == 8
+            (Kind::String | Kind::Hash, Role::Initial) => amount.len() == 8,
+            (Kind::String | Kind::Hash, Role::Total | Role::Part(_)) => {
+                amount.len() == 8 || fractions::is_valid(amount)
             }
             (Kind::SortedSet, Role::Total | Role::Part(_)) => amount.len() == 16,
+            (Kind::SortedSet, Role::AtLeast | Role::AtMost)
+                if amount.len() == EXACT_BOUND_BYTES =>
+            {
+                amount.chunks(8).all(is_score) && first == last
+            }
             (Kind::SortedSet, _) => is_score(amount) && first == last,
             (Kind::HyperLogLog, Role::Total | Role::Part(_)) => is_register_list(amount),
             _ => false,
@@ -116,10 +134,6 @@ impl Cell {
                 Kind::SortedSet => value.is_none_or(is_score),
             }
     }
-}
-
-pub(super) fn integer(amount: &[u8]) -> i64 {
-    amount.first_chunk().copied().map_or(0, i64::from_le_bytes)
 }
 
 pub(super) fn float(bytes: &[u8]) -> f64 {

@@ -3,8 +3,8 @@
 use larder_base::number::parse_i64;
 use larder_base::time::Millis;
 
-use super::values::{Placeholder, float, floats, greatest_registers, integer};
-use super::{Cell, Cells, Head, Kind, Role, Share, State};
+use super::values::{Placeholder, float, floats, greatest_registers};
+use super::{Cell, Cells, Head, Kind, Role, Share, State, fractions, integer};
 use crate::rules::Rules;
 use crate::stamp::Stamp;
 use crate::variant::Variant;
@@ -100,6 +100,20 @@ impl State {
         State { head: Head { top: stamp, kind, made: stamp, ..Head::default() }, cells }
     }
 
+    /// The removal of these cells as this region has seen them, from a key with this head. A command that has chosen its
+    /// members by score or rank must leave alone what another region has written to them since.
+    pub fn removing_seen(stamp: Stamp, head: &Head, seen: Cells) -> State {
+        let mut delta = State::writing(stamp, head.kind, []);
+        delta.head.top = head.top;
+        for (name, cell) in seen {
+            let shares = cell.shares.iter().map(|share| share.first);
+            let above = shares.fold(cell.stamp.max(Stamp::OLDEST), Stamp::max).successor();
+            delta.head.top = delta.head.top.max(above);
+            delta.cells.insert(name, Cell { stamp: above, ..Cell::default() });
+        }
+        delta
+    }
+
     /// Makes a delta from [`State::writing`] replace the whole key.
     #[must_use]
     pub fn replacing(mut self, deadline: Option<Millis>) -> State {
@@ -152,6 +166,29 @@ impl State {
             target.replaced.iter().map(|it| integer(&it.amount)).fold(step, i64::wrapping_add);
         let share = target.share(stamp, sum.to_le_bytes().to_vec());
         State::adding(kind, name, before, share)
+    }
+
+    /// An increment by an integer or a float, which has made `new` of a string or a field. `None` if it must be a plain write.
+    pub fn incrementing(
+        stamp: Stamp,
+        writer: Writer,
+        kind: Kind,
+        name: &[u8],
+        before: Cell,
+        new: &[u8],
+    ) -> Option<State> {
+        let old = before.visible(kind).map_or_else(|| b"0".to_vec(), Vec::from);
+        let target = writer.target(&before, stamp);
+        let continues_fraction = target.replaced.iter().copied().any(fractions::is_fraction);
+        if let (Some(old), Some(new), false) = (parse_i64(&old), parse_i64(new), continues_fraction)
+        {
+            return Some(State::counting(stamp, writer, kind, name, before, new.wrapping_sub(old)));
+        }
+        if writer.rules < Rules::Third || before.hides_increments() {
+            return None;
+        }
+        let share = target.share(stamp, fractions::amount(&target.replaced, &old, new)?);
+        Some(State::adding(kind, name, before, share))
     }
 
     /// An increment of a score; `None` if an infinite number is involved, which cannot be shared out.
@@ -216,12 +253,19 @@ impl State {
             }
             _ => parse_i64(value)?.to_le_bytes(),
         };
-        let share = Share { first: stamp, last: stamp, amount: amount.to_vec(), role };
-        let mut after = before.clone();
-        after.merge_share(share.clone(), kind);
-        after.drop_superseded();
-        // Rounding, or a bound in the other direction, can keep the share from showing the value.
-        (after.visible(kind).as_deref() == Some(value))
+        let mut share = Share { first: stamp, last: stamp, amount: amount.to_vec(), role };
+        let shown = |share: &Share| {
+            let mut after = before.clone();
+            after.merge_share(share.clone(), kind);
+            after.drop_superseded();
+            after.visible(kind).map(Vec::from).unwrap_or_default()
+        };
+        let rounded = shown(&share);
+        if rounded != value && role != Role::Initial && writer.rules >= Rules::Third {
+            share.amount = [&amount[..], &rounded, value].concat();
+        }
+        // A bound in the other direction can keep the share from showing the value.
+        (rounded == value || shown(&share) == value)
             .then(|| State::adding(kind, name, before, share))
     }
 

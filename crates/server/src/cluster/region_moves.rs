@@ -22,7 +22,7 @@ pub fn marks_record(server: &Node, slots: &SlotSet) -> Vec<u8> {
     if !regions.is_on() {
         return Vec::new();
     }
-    let update = regions.update_of(Slots::of_ranges(slots.ranges()), regions.marks());
+    let update = regions.export(Slots::of_ranges(slots.ranges()));
     region_state::record([b"", &update.encode()])
 }
 

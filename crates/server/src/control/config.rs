@@ -263,8 +263,8 @@ fn check_tags(server: &Server, fresh: &Config) -> Result<(), SetError> {
     }
     let keyspace = &server.node.engine.keyspace;
     let has_keys = keyspace.stored_databases().any(|db| !keyspace.is_empty(db));
-    let reason = if server.node.engine.regions.is_on() {
-        "Regions do not support tags"
+    let reason = if server.node.tags_wait_for_group() {
+        "Every node of every region must run Larder 0.6 or later first"
     } else if has_keys && server.tier.get().is_some() {
         "With the storage tier, restart the node with the new value"
     } else {

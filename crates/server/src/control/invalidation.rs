@@ -21,6 +21,7 @@ use crate::client::flow::Wait;
 use crate::client::view::ClientView;
 use crate::dispatch::outcome::Retry;
 use crate::dispatch::runner::{Call, ControlCommand};
+use crate::regions::invalidations;
 use crate::server::Server;
 
 /// The command for a part.
@@ -80,10 +81,7 @@ pub fn admit<'b>(
     rights::check(server, client, words, selection, now)?;
     match selection {
         Selection::Tags(_) if !server.node.engine.keyspace.tags().is_on() => Err(TAGS_OFF),
-        _ if server.node.engine.regions.is_on() => Err(CommandError::text(
-            "ERR CACHE.INVALIDATE is not allowed in a region, because another region may hold keys that this one lacks. Delete the keys by name",
-        )),
-        _ => Ok(selection),
+        _ => invalidations::check(&server.node, client.session.db, selection).map(|()| selection),
     }
 }
 
@@ -107,7 +105,14 @@ fn invalidate(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), Command
         return Ok(());
     }
     let sweep = earlier.unwrap_or_else(|| Sweep::begin(call, selection, SlotSet::all()));
-    if let Some((_, deleted)) = sweep.resume(call, Duration::MAX)? {
+    if let Some((slots, deleted)) = sweep.resume(call, Duration::MAX)? {
+        invalidations::record(
+            &call.runner.server.node,
+            call.session.db,
+            selection,
+            &slots,
+            call.runner.now,
+        );
         call.reply().integer(deleted);
     }
     Ok(())
@@ -132,6 +137,7 @@ fn part(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError>
         // The two ends of a migration must each cover all that they are asked for.
         let limit = if step == Step::Owned { PART_TIME } else { Duration::MAX };
         let Some((slots, deleted)) = sweep.resume(call, limit)? else { return Ok(()) };
+        invalidations::record(&server.node, call.session.db, selection, &slots, call.runner.now);
         all_slots::reply(call, &Answer::Covers(slots, &deleted.to_be_bytes()))
     })
 }

@@ -14,6 +14,7 @@ use crate::dispatch::runner::{Call, ControlCommand};
 use crate::durability::save_state::SaveError;
 use crate::durability::{databases, record, save};
 use crate::observe::{self, info};
+use crate::regions::invalidations;
 use crate::regions::setup::refuse_in_region;
 use crate::server::shutdown;
 use crate::server::shutdown_state::ShutdownOptions;
@@ -184,26 +185,33 @@ pub(super) fn flush(
         return Err(CommandError::SYNTAX);
     }
     let server = call.runner.server;
-    if all || call.session.db == DbIndex(0) {
-        refuse_in_region(
-            &server.node,
-            "A flush of database 0",
-            "delete the keys with SCAN and UNLINK",
-        )?;
+    let has_first = all || call.session.db == DbIndex(0);
+    if has_first {
+        invalidations::check_flush(&server.node, call.in_exec)?;
     }
+    // A replayed FLUSHALL would also drop the stamps of a region.
+    let records_each = all && server.node.engine.regions.is_on();
     // As Redis with lazyfree-lazy-user-flush yes, the default of Valkey 8.
     let at_once = args.is(1, "SYNC");
     let count = if all { server.node.engine.keyspace.databases() } else { 1 };
     for number in 0..count {
         let db = if all { DbIndex(u8::try_from(number).unwrap_or(0)) } else { call.session.db };
-        call.runner.stats.dirty += databases::flush(server, db, call.runner.now, at_once);
+        call.runner.stats.dirty += databases::flush_unshared(server, db, call.runner.now, at_once);
+        if records_each {
+            record::record_request(server.node.engine.effect_log(), db, Args::new(&[b"FLUSHDB"]));
+        }
         server.node.engine.import_guards.note_write(db, None);
         // Consumers of a stream that went hear of it.
         call.runner.ready.extend(server.node.engine.blocked.waited_for(db));
     }
     databases::tell_flushed(&server.node.engine);
     // First of all: the file names the place in the history that its data is.
-    record::record_request(server.node.engine.effect_log(), call.session.db, args);
+    if !records_each {
+        record::record_request(server.node.engine.effect_log(), call.session.db, args);
+    }
+    if has_first {
+        invalidations::record_flush(server, call.runner.now);
+    }
     if all {
         // The old file must not bring back what was thrown away, nor one that is being written.
         if call.in_exec {
@@ -216,7 +224,10 @@ pub(super) fn flush(
             save_flushed(call);
         }
     }
-    call.reply().ok();
+    match has_first && databases::has_shared_keys(&server.node.engine, DbIndex(0)) {
+        true => call.reply().simple("OK, but shared keys were left alone. Delete them with UNLINK"),
+        false => call.reply().ok(),
+    }
     Ok(())
 }
 

@@ -562,7 +562,7 @@ impl<'s> Applier<'s> {
         let stats = &mut state.stats;
         match entry.command.rules.replay {
             Replay::FlushDatabase => {
-                stats.dirty += databases::flush(server, db, now(), false);
+                stats.dirty += databases::flush_unshared(server, db, now(), false);
                 databases::tell_flushed(server.engine());
             }
             Replay::FlushAll => {

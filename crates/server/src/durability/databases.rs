@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use larder_base::time::Millis;
 use larder_engine::Engine;
 use larder_engine::reporting::{self, Ready};
+use larder_regions::Mode;
 use larder_store::view::{Change, View, What};
 use larder_store::{DbIndex, Keyspace};
 
@@ -27,6 +28,31 @@ pub fn flush(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: boo
     server.node().background.free_tables(trash, bytes, at_once);
     server.node().budget.reclaiming.note_freed(bytes);
     keys
+}
+
+/// Runs a client's flush of a database. In a region, it leaves the shared keys alone, and the indexes that cover them.
+pub fn flush_unshared(server: &dyn DurabilityHost, db: DbIndex, now: Millis, at_once: bool) -> u64 {
+    let engine = server.engine();
+    if !has_shared_keys(engine, db) {
+        return flush(server, db, now, at_once);
+    }
+    touch_watchers(engine, db, db, now);
+    server.note_flush();
+    let mut keys = 0;
+    for slot in engine.keyspace.occupied_slots(db) {
+        let mut view = engine.keyspace.view_slots(&engine.settings, db, &[slot], now);
+        keys += view.remove_where(slot, |key| !engine.regions.is_shared(db, key)) as u64;
+        view.release();
+        server.node().background.free(std::mem::take(&mut view.events.trash));
+    }
+    keys
+}
+
+/// Whether a database can hold shared keys.
+pub fn has_shared_keys(engine: &Engine, db: DbIndex) -> bool {
+    db == DbIndex(0)
+        && engine.regions.is_on()
+        && engine.regions.settings.may_have(Mode::Shared, b"")
 }
 
 /// About how much memory a database takes, as if all keys were alike: nobody keeps sums. What is new must not be refused,

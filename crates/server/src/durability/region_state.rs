@@ -21,7 +21,7 @@ pub const NOTES: [&str; 2] = [Settings::NOTE, Settings::MARKS_NOTE];
 /// The present settings and marks, if the server is a region.
 pub fn of(server: &Node) -> Option<[Vec<u8>; 2]> {
     let regions = &server.engine.regions;
-    let marks = || regions.update_of(Slots::filled(true), regions.marks()).encode();
+    let marks = || regions.export(Slots::filled(true)).encode();
     regions.is_on().then(|| [regions.settings.to_string().into_bytes(), marks()])
 }
 
@@ -75,6 +75,8 @@ fn adopt(server: &Node, settings: &Settings) {
     let regions = &server.engine.regions;
     if regions.settings.identity() != settings.identity() {
         regions.reset_marks();
+        // A region that has left may have used the same id. Its writes are not this server's.
+        regions.begin_run(now());
     }
     regions.settings.set(&settings.with_rules_of(&regions.settings));
     server.engine.restrictions.set(Restriction::Region, regions.is_on());

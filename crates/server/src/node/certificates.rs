@@ -199,6 +199,7 @@ pub fn files(config: &Config, dir: &Path) -> Result<Option<TlsFiles>, String> {
         towards_servers,
         authorities: config.tls_ca_cert_file.as_ref().map(|path| dir.join(path)),
         authorities_dir: config.tls_ca_cert_dir.as_ref().map(|path| dir.join(path)),
+        region_authorities: config.tls_region_ca.clone(),
         clients: match config.tls_auth_clients {
             TlsAuthClients::No => ClientCertificates::Ignored,
             TlsAuthClients::Optional => ClientCertificates::Optional,

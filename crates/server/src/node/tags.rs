@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use larder_base::Slot;
 use larder_cluster::layout::WorkKind;
+use larder_regions::Rules;
 
 use super::{Node, NodeHost, disk_wait};
 use crate::system::log::warning;
@@ -16,21 +17,33 @@ use crate::system::threads;
 const AT_ONCE_KEYS_MAX: usize = 20_000;
 
 impl Node {
-    /// Follows `cache-tags`, unless the node belongs to a region. Only in the exclusive section, or while data is loading.
+    /// Follows `cache-tags`, unless [`Node::tags_wait_for_group`]. Only in the exclusive section, or while data is loading.
     pub fn switch_tags(&self) {
-        let (keyspace, is_region) = (&self.engine.keyspace, self.engine.regions.is_on());
-        if is_region && keyspace.tags().is_on() {
-            warning("Regions do not support 'cache-tags', so commands with tags are refused");
+        let (keyspace, waits) = (&self.engine.keyspace, self.tags_wait_for_group());
+        if waits && keyspace.tags().is_on() {
+            warning(
+                "'cache-tags' takes effect once every node of every region runs Larder 0.6 or later",
+            );
         }
         // A node that leaves its region may have cold values.
         let _excused = disk_wait::allow();
         let random = RandomState::new().hash_one(0_u8);
-        let on = self.config().cache_tags && !is_region;
+        let on = self.config().cache_tags && !waits;
         if on != keyspace.tags().is_on() {
             let keys: usize = keyspace.stored_databases().map(|db| keyspace.len(db)).sum();
             let defers = keys > AT_ONCE_KEYS_MAX && self.budget.spilling.get().is_none();
             keyspace.switch_tags(on, random, defers);
         }
+    }
+
+    /// Whether the node's group of regions has older servers, which could not run an invalidation by tag. A new group passes
+    /// through the first rules within moments, so those keep the tags. So do entries that have some: the libraries take
+    /// "tags are off" to mean that no entry has a tag.
+    pub fn tags_wait_for_group(&self) -> bool {
+        let regions = &self.engine.regions;
+        regions.is_on()
+            && regions.settings.rules == Rules::Second
+            && self.engine.keyspace.tags().index_bytes() == 0
     }
 }
 

@@ -33,7 +33,7 @@ pub const REGION: &[Metric] = &[
         of_region(s, || Count(s.server.node.engine.regions.settings.rules.number().into()))
     }),
     Metric::text("region_rules_wait_for", "Why the newest merge rules have not started.", |s| {
-        let is_waiting = s.server.node.engine.regions.settings.rules < Rules::Second
+        let is_waiting = s.server.node.engine.regions.settings.rules < Rules::NEWEST
             && !s.server.replication.is_replica();
         let obstacle = is_waiting.then(|| rules::obstacle(s.server)).flatten();
         of_region(s, || obstacle.map_or(Absent, |it| Text(it.replace(char::is_control, " "))))
@@ -144,6 +144,12 @@ pub const PEERS: Table<PeerStatus> = Table {
                 "Bytes received from a region, before decompression.",
                 |p| Count(p.received_bytes),
             ),
+        ),
+        (
+            "nodes",
+            Column::text("region_peer_nodes", "Further servers that a region has named.", |p| {
+                if p.nodes.is_empty() { Absent } else { Text(p.nodes.join(";")) }
+            }),
         ),
         (
             "error",

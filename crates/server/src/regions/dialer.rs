@@ -66,7 +66,7 @@ pub fn run(server: &Arc<dyn RegionHost>, peer: &Arc<Peer>) {
         dialer.parked.retain(|_, session| session.can_resume(&**server));
         let is_complete = dialer.unlinked().is_empty();
         let is_waiting =
-            server.engine().regions.settings.rules < Rules::Second && !server.is_replica();
+            server.engine().regions.settings.rules < Rules::NEWEST && !server.is_replica();
         let may_dial = is_complete && server.links().is_confirmed();
         if is_waiting && may_dial && Instant::now() >= next_survey {
             rules::survey(&**server, peer, |address| dialer.inquire(address));
@@ -152,7 +152,9 @@ impl Dialer<'_> {
         for connection in Connection::connect_each(&parse(address)?, HANDSHAKE).map_err(failed)? {
             match connection.map_err(failed).and_then(|it| self.log_in(&mut self.secure(it)?)) {
                 Ok(None) => return Ok(None),
-                Ok(Some(answer)) if answer.is_ready || best.is_err() => best = Ok(Some(answer)),
+                Ok(Some(answer)) if answer.ready_for > Rules::First || best.is_err() => {
+                    best = Ok(Some(answer))
+                }
                 Ok(Some(_)) => {}
                 Err(error) => best = best.or(Err(error)),
             }
@@ -198,7 +200,8 @@ impl Dialer<'_> {
             return Ok(connection);
         }
         let tls = self.server.node().certificates.current();
-        let tls = tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?;
+        let tls =
+            tls.ok_or_else(|| LinkError::new("'tls-regions' needs certificates"))?.for_regions();
         // The nodes of a cluster often share a certificate for the region's name, and announce IP addresses.
         let configured = self.peer.member.addresses.iter().filter_map(|text| parse(text).ok());
         let tls = configured.clone().fold(tls, |tls, address| tls.for_host(&address.host));
@@ -240,10 +243,13 @@ impl Dialer<'_> {
             rules::start(server, answer.in_force)?;
         }
         let Some(text) = ask(&mut connection, &["REGION", "LINK", PROTOCOL])? else {
-            let is_old =
-                answer.is_none() && server.engine().regions.settings.rules == Rules::Second;
+            let in_force = server.engine().regions.settings.rules;
+            // A server that is ready for nothing may be a replica, which does not say what it knows.
+            let is_old = answer.map_or(in_force > Rules::First, |it| {
+                it.ready_for > Rules::First && it.ready_for.max(it.in_force) < in_force
+            });
             return if is_old {
-                Err(LinkError(format!("it {}", rules::lacking())))
+                Err(LinkError(format!("it {}", rules::lacking(in_force))))
             } else {
                 Ok(connection.into_stream())
             };

@@ -1,12 +1,12 @@
 //! The state of the regions runtime, and what the runtime needs from the rest of the server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use larder_regions::link::{Beat, Ledger, NodeAddress};
-use larder_regions::{Member, Slots};
+use larder_regions::{Member, Rules, Slots};
 use parking_lot::Mutex;
 
 use crate::cluster::host::ClusterHost;
@@ -42,8 +42,9 @@ pub struct RegionLinks {
     /// Why regions.conf could not be written the last time.
     pub(super) file_error: Mutex<Option<String>>,
     pub(super) claim: Mutex<Claim>,
-    /// When a replica of an older release may last have been attached, or on its way.
-    pub(super) replicas_in_doubt: Mutex<Option<Instant>>,
+    /// For each version of the rules, when a replica that lacks it may last have been attached, or on its way.
+    pub(super) replicas_in_doubt: Mutex<BTreeMap<Rules, Instant>>,
+    pub(super) reads: Mutex<Reports>,
     /// Whether the timekeeper's thread exists.
     pub(super) is_running: AtomicBool,
     /// The slots that were repaired because their data was too old.
@@ -95,14 +96,22 @@ pub(super) struct PeerState {
     logged: Option<Instant>,
 }
 
+/// The latest reports of reads, for all outgoing links.
+#[derive(Default)]
+pub(super) struct Reports {
+    pub batches: VecDeque<Arc<[Box<[u8]>]>>,
+    /// The number of batches so far.
+    pub count: usize,
+}
+
 /// What the last survey of another region has found.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Findings {
-    /// Every node there knows the second rules.
-    pub is_ready: bool,
-    /// A node there has found the same for this region.
-    pub vouches: bool,
-    /// Why that region is not ready.
+    /// The newest rules that every node there knows.
+    pub ready_for: Rules,
+    /// The same of this region, as a node there has found it.
+    pub vouches_for: Rules,
+    /// Why that region is not ready for newer rules.
     pub obstacle: Option<String>,
 }
 

@@ -4,6 +4,8 @@
 //! - [`host`]: the runtime's state;
 //! - `primary`: the data as links see it;
 //! - `timekeeper`: the thread that advances the marks and collects tombstones;
+//! - `evictions`: reports of reads, and dropping the tombstones of evictions;
+//! - [`invalidations`]: invalidations by tag or pattern, and flushes;
 //! - `time`: steps of the wall clock;
 //! - `dialer`, `outgoing`, [`incoming`], `wire`: finding the servers of other regions, and both ends of a link;
 //! - `file`: regions.conf;
@@ -14,9 +16,11 @@
 
 pub mod claim;
 mod dialer;
+mod evictions;
 mod file;
 pub mod host;
 pub mod incoming;
+pub mod invalidations;
 mod outgoing;
 mod primary;
 pub mod rules;

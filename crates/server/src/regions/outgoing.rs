@@ -11,15 +11,16 @@ use larder_engine::journal::Reader;
 use larder_engine::regions::Effect;
 use larder_net::Stream;
 use larder_regions::link::{Beat, LinkError, Message, Sender, Welcome};
-use larder_regions::{RegionId, Rules};
+use larder_regions::{MarksUpdate, RegionId, Rules};
 
 use super::host::{Peer, RegionHost};
 use super::primary::{self, Primary};
-use super::time;
 use super::wire::Wire;
+use super::{evictions, time};
 use crate::cluster::slot_stream::{Garbled, Requests};
+use crate::durability::region_state;
 use crate::replication::lag::Lag;
-use crate::system::clock::{Instant, uptime_ms};
+use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::log::notice;
 
 /// The bytes that are taken from the journal or from a comparison at a time, so that a large key travels in many frames.
@@ -197,6 +198,9 @@ impl Link {
         }
         self.peer.sent_bytes.fetch_add(wire.sent, Ordering::Relaxed);
         session.sender.stop(&mut self.server.links().ledger.lock());
+        if self.peer.state.lock().links.get(&self.receiver).is_some_and(|(_, left)| *left == 0) {
+            self.server.engine().regions.note_cut(now());
+        }
         self.peer.state.lock().links.remove(&self.receiver);
         session
     }
@@ -211,6 +215,7 @@ impl Link {
         let mut progress =
             Progress { offset, parsed: offset, pinged: offset, ..Progress::default() };
         let (mut step, mut out, mut shown) = (None, Vec::new(), None);
+        let mut reported = 0;
         while !self.must_stop() {
             time::check(server.engine())?;
             if step.is_none() {
@@ -222,6 +227,7 @@ impl Link {
             }
             let confirmed = session.confirmed(server)?;
             let has_read = self.read_journal(session, &mut progress, confirmed, &mut out)?;
+            evictions::send_reads(server, &session.sender, &mut reported, &mut out);
             let ready = step.as_mut().filter(|step| step.seen <= confirmed);
             let is_busy = ready.is_some();
             if let Some(ready) = ready {
@@ -317,6 +323,11 @@ impl Link {
                 progress.parsed = progress.parsed.plus(raw.len() as u64);
                 if let Some((key, delta)) = Effect::own_delta(args) {
                     session.sender.change(key, delta, out);
+                } else if args.is(0, region_state::RECORD)
+                    && let Ok(update) = MarksUpdate::decode(args.at(2))
+                    && let Some(own) = self.server.engine().regions.settings.own()
+                {
+                    session.sender.invalidate(&update.invalidations.of_region(own.id), out);
                 }
                 Ok::<(), Garbled>(())
             });

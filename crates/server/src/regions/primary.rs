@@ -1,6 +1,8 @@
 //! The data of this server as links see it. Every change checks that the server is still the primary of the slot, and is
 //! journaled under the slot's lock, as a client's write is.
 
+mod selecting;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -14,11 +16,14 @@ use larder_engine::reporting;
 use larder_engine::restrictions::Restriction;
 use larder_protocol::encode::encode_command;
 use larder_regions::link::{Arrival, Ledger, LinkError, Node};
-use larder_regions::{Kind, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State};
+use larder_regions::{
+    Head, Invalidations, Kind, Malformed, Mark, Marks, Mode, Received, SlotMap, Slots, Stamp, State,
+};
 use larder_store::{DbIndex, ExpiryMode, View};
 use parking_lot::MutexGuard;
 
 use super::host::{RegionHost, Situation};
+use super::invalidations;
 use crate::durability::region_state;
 use crate::node::client_slots::WorkerState;
 use crate::system::clock::now;
@@ -112,9 +117,50 @@ impl<'s> Primary<'s> {
     }
 
     /// The keys of a slot whose tombstones can be collected once this time has settled.
-    fn tombstones(&self, slot: u16, until: Millis) -> Vec<Vec<u8>> {
+    pub fn tombstones(&self, slot: u16, until: Millis) -> Vec<Vec<u8>> {
         let (keyspace, settings) = (&self.server.engine().keyspace, &self.server.engine().settings);
         keyspace.view_slots(settings, DbIndex::SHADOW, &[slot], now()).keys_due_by(slot, until)
+    }
+
+    /// The head of a key's tombstone, if it is that of an eviction and may be dropped early.
+    pub fn eviction(&self, key: &[u8]) -> Option<Head> {
+        let engine = self.server.engine();
+        let mut keys = engine.keyspace.view_none(&engine.settings, DB, Millis(0));
+        keys.lock_key(key, engine.keyspace.locate(key));
+        KeyState::lock(&mut keys, key, Mode::Shared).eviction().ok().flatten()
+    }
+
+    /// Raises the eviction marks of all owned slots. One floor for all keeps the marks small.
+    pub fn raise_evicted(&self, floor: Stamp, evicts_without_ttl: bool) -> Result<(), LinkError> {
+        let (server, regions) = (self.server, &self.server.engine().regions);
+        let Some(first) = owned_slots(server).ranges().flatten().next() else { return Ok(()) };
+        let _applier_state = self.enter(first)?;
+        let raised =
+            |it: Mark| Mark { evicted: it.evicted.raised_to(floor, evicts_without_ttl), ..it };
+        let update = regions.update_of(owned_slots(server), regions.marks().map(raised));
+        region_state::change_marks(server.node(), &update);
+        Ok(())
+    }
+
+    /// Forgets the tombstones of a slot that its eviction mark covers.
+    pub fn drop_evictions(&mut self, slot: u16) -> Result<(), LinkError> {
+        let regions = &self.server.engine().regions;
+        let is_covered = |head: &Head| regions.recall(regions.mark(slot)).covers(head);
+        for key in self.tombstones(slot, Millis::MAX) {
+            if !self.eviction(&key).as_ref().is_some_and(is_covered) {
+                continue;
+            }
+            self.change(&key, |keys, record| {
+                let mut state = KeyState::lock(keys, &key, Mode::Shared);
+                if let Some(head) = state.eviction()?.filter(is_covered)
+                    && state.forget(head.made)?
+                {
+                    record(Effect::Forget(head.made));
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
     }
 
     fn has_shared_keys(&self) -> bool {
@@ -195,21 +241,31 @@ impl<'s> Primary<'s> {
             .map_err(unreadable)
     }
 
-    /// Deletes the `invalidate` keys of a slot here only.
-    fn drop_cached(&mut self, slot: Slot) -> Result<(), LinkError> {
-        let server = self.server;
-        for key in server.engine().keyspace.keys_in_slot(DB, slot, usize::MAX) {
-            if server.engine().regions.settings.mode_of(&key) != Some(Mode::Invalidate) {
-                continue;
-            }
-            encode_command(&mut self.effects, &[&b"UNLINK"[..], &key]);
-            self.change(&key, |keys, _| {
-                keys.set_expiry_mode(ExpiryMode::Keep);
-                keys.delete(&key);
-                Ok(())
-            })?;
+    /// Deletes the chosen ones among the `invalidate` keys of a slot, here only.
+    fn drop_cached(
+        &mut self,
+        slot: Slot,
+        is_chosen: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), LinkError> {
+        let keys = self.server.engine().keyspace.keys_in_slot(DB, slot, usize::MAX);
+        keys.iter().filter(|key| is_chosen(key)).try_for_each(|key| self.delete_cached(key))
+    }
+
+    /// Deletes a key here only, if it has an `invalidate` prefix.
+    fn delete_cached(&mut self, key: &[u8]) -> Result<(), LinkError> {
+        let engine = self.server.engine();
+        if engine.regions.settings.mode_of(key) != Some(Mode::Invalidate) {
+            return Ok(());
         }
-        Ok(())
+        encode_command(&mut self.effects, &[&b"UNLINK"[..], key]);
+        self.change(key, |keys, _| {
+            keys.set_expiry_mode(ExpiryMode::Keep);
+            keys.delete(key);
+            if engine.restrictions.has(Restriction::ImportGuard) {
+                engine.import_guards.note_write(DB, Some(key));
+            }
+            Ok(())
+        })
     }
 }
 
@@ -315,10 +371,36 @@ impl Node for Primary<'_> {
         })
     }
 
+    fn count_use(&mut self, key: &[u8]) {
+        let engine = self.server.engine();
+        let mut keys = engine.keyspace.view_none(&engine.settings, DB, now());
+        // A report may be lost, so it does not wait behind a long command.
+        keys.limit_wait(|| Duration::from_micros(200));
+        keys.set_expiry_mode(ExpiryMode::Hide);
+        keys.lock_key(key, engine.keyspace.locate(key));
+        if !keys.has_given_up() {
+            keys.count_use(key);
+        }
+    }
+
+    fn invalidations<R>(&self, work: impl FnOnce(&Invalidations) -> R) -> R {
+        work(&self.server.engine().regions.invalidations.read())
+    }
+
+    fn invalidate(&mut self, entries: Invalidations) -> Result<(), LinkError> {
+        let server = self.server;
+        selecting::run(server, self, &entries)?;
+        let slots = entries.slots();
+        let Some(first) = slots.ranges().flatten().next() else { return Ok(()) };
+        let _applier_state = self.enter(first)?;
+        invalidations::add_to_log(server.node(), entries.within(&owned_slots(server)));
+        Ok(())
+    }
+
     fn recover(&mut self, slots: &Slots, settled: &SlotMap<Stamp>) -> Result<(), LinkError> {
         let server = self.server;
         for slot in slots.ranges().flatten().filter_map(Slot::new) {
-            self.drop_cached(slot)?;
+            self.drop_cached(slot, |_| true)?;
         }
         let Some(first) = slots.ranges().flatten().next() else { return Ok(()) };
         let _applier_state = self.enter(first)?;

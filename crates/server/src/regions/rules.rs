@@ -1,4 +1,4 @@
-//! The switch to the second merge rules. A primary asks every node of the other regions whether it knows them, and learns from
+//! The switch to newer merge rules. A primary asks every node of the other regions whether it knows them, and learns from
 //! the answers whether its own cluster does. The rules then become a part of the settings, which are saved and replicated.
 
 use std::time::Duration;
@@ -22,19 +22,26 @@ const RECONNECT: Duration = Duration::from_secs(5);
 /// This server's answer to `REGION LINK rules`. `others` are the other servers of its region.
 pub fn announcement(server: &dyn RegionHost, others: Vec<NodeAddress>) -> Announcement {
     let (settings, is_cluster) = (&*server.engine().regions.settings, server.cluster().is_on());
-    let is_ready = |name: &String| {
-        server.links().peer(name).is_some_and(|peer| peer.state.lock().rules.is_ready)
+    let readiness = |name: &String| {
+        let rules = server.links().peer(name)?.state.lock().rules.ready_for;
+        (rules > Rules::First).then(|| (name.clone(), rules))
     };
+    // Outside a cluster, only the primary knows the other servers.
+    let can_speak = is_cluster || !server.is_replica();
     let nodes = if is_cluster { others } else { Vec::new() };
     Announcement {
         group: settings.group,
         region: settings.own().map(|own| own.name.clone()).unwrap_or_default(),
         in_force: settings.rules,
-        // Outside a cluster, only the primary knows the other servers.
-        is_ready: (is_cluster || !server.is_replica()) && own_obstacle(server).is_none(),
-        ready_regions: settings.peers().map(|it| it.name.clone()).filter(is_ready).collect(),
+        ready_for: newest(|rules| can_speak && own_obstacle(server, rules).is_none()),
+        ready_regions: settings.peers().filter_map(|it| readiness(&it.name)).collect(),
         nodes: nodes.into_iter().map(|node| node.address).collect(),
     }
+}
+
+/// The newest rules that pass a test, or else the first.
+fn newest(passes: impl Fn(Rules) -> bool) -> Rules {
+    Rules::ALL.into_iter().rfind(|rules| passes(*rules)).unwrap_or_default()
 }
 
 /// Whether an answer comes from a server of this region in this group.
@@ -42,29 +49,37 @@ pub(super) fn is_from(engine: &Engine, peer: &Peer, answer: &Announcement) -> bo
     answer.group == engine.regions.settings.group && answer.region == peer.member.name
 }
 
-/// Asks all nodes of another region, and starts the second rules if nothing is left to wait for. `ask` returns `None` for a
+/// Asks all nodes of another region, and starts the newest rules for which nothing is left to wait for. `ask` returns `None` for a
 /// server that does not understand the question.
 pub(super) fn survey(
     server: &dyn RegionHost,
     peer: &Peer,
     ask: impl Fn(&str) -> Result<Option<Announcement>, LinkError>,
 ) {
-    let mut findings = Findings::default();
+    let mut findings = Findings { ready_for: Rules::NEWEST, ..Findings::default() };
     let mut inquire = |address: &str, must_be_member: bool| {
         let answer = ask(address).map_err(|error| format!("{address}: {error}"))?;
-        let answer = answer.ok_or_else(|| format!("{address} {}", lacking()))?;
+        let answer = answer.ok_or_else(|| format!("{address} {}", lacking(Rules::Second)))?;
         if is_from(server.engine(), peer, &answer) {
-            findings.vouches |=
-                answer.ready_regions.contains(&server.engine().regions.settings.own_name);
+            let name = &server.engine().regions.settings.own_name;
+            let own = answer.ready_regions.iter().filter(|it| it.0 == *name).map(|it| it.1);
+            findings.vouches_for = own.fold(findings.vouches_for, Rules::max);
             // The next survey or link tries again.
             let _ = start(server, answer.in_force);
         } else if must_be_member {
             return Err(format!("{address} is not that region"));
         }
-        match answer.is_ready {
-            true => Ok(answer.nodes),
-            false => Err(format!("{address} is a replica, or may have one that {}", lacking())),
+        if answer.ready_for == Rules::First {
+            let in_force = server.engine().regions.settings.rules;
+            let next = Rules::ALL.into_iter().find(|it| *it > in_force).unwrap_or(in_force);
+            return Err(format!("{address} is a replica, or may have one that {}", lacking(next)));
         }
+        if answer.ready_for < findings.ready_for {
+            findings.ready_for = answer.ready_for;
+            findings.obstacle =
+                Some(format!("{address} or a replica of it {}", lacking(Rules::NEWEST)));
+        }
+        Ok(answer.nodes)
     };
     let seen: Vec<String> = peer.state.lock().nodes.iter().map(|it| it.address.clone()).collect();
     let mut nodes = Err(None);
@@ -75,27 +90,34 @@ pub(super) fn survey(
     let all = nodes.and_then(|nodes| {
         nodes.iter().try_for_each(|address| inquire(address, false).map(drop).map_err(Some))
     });
-    (findings.is_ready, findings.obstacle) = (all.is_ok(), all.err().flatten());
-    peer.state.lock().rules = findings;
-    if obstacle(server).is_none() {
-        let _ = start(server, Rules::Second);
+    if let Err(obstacle) = all {
+        (findings.ready_for, findings.obstacle) = (Rules::First, obstacle);
     }
+    peer.state.lock().rules = findings;
+    // The newest rules are tested last, so that a group in which all nodes know them does not pass through older ones.
+    let possible = Rules::ALL.into_iter().filter(|rules| obstacle_to(server, *rules).is_none());
+    let _ = start(server, possible.max().unwrap_or_default());
 }
 
-/// What this primary waits for before it starts the second rules.
+/// What this primary waits for before it starts newer rules.
 pub fn obstacle(server: &dyn RegionHost) -> Option<String> {
-    if let Some(reason) = own_obstacle(server) {
+    let in_force = server.engine().regions.settings.rules;
+    Rules::ALL.into_iter().filter(|it| *it > in_force).find_map(|it| obstacle_to(server, it))
+}
+
+fn obstacle_to(server: &dyn RegionHost, rules: Rules) -> Option<String> {
+    if let Some(reason) = own_obstacle(server, rules) {
         return Some(reason);
     }
     let mut is_vouched_for = !server.cluster().is_on();
     for member in server.engine().regions.settings.peers() {
         let peer = server.links().peer(&member.name);
         let findings = peer.map(|peer| peer.state.lock().rules.clone()).unwrap_or_default();
-        if !findings.is_ready {
+        if findings.ready_for < rules {
             let reason = findings.obstacle.unwrap_or_else(|| "not asked yet".to_owned());
             return Some(format!("region '{}': {reason}", member.name));
         }
-        is_vouched_for |= findings.vouches;
+        is_vouched_for |= findings.vouches_for >= rules;
     }
     (!is_vouched_for).then(|| "another region to find all nodes of this cluster ready".to_owned())
 }
@@ -118,7 +140,7 @@ pub(super) fn start(server: &dyn RegionHost, rules: Rules) -> Result<(), LinkErr
         }
         let settings = Settings { rules, ..old.clone() };
         file::write(server, Some(&settings)).map_err(LinkError)?;
-        close_old_replicas(server);
+        close_old_replicas(server, rules);
         region_state::change_settings(server.node(), &settings);
         notice(&format!("This region uses merge rules {}", rules.number()));
         Ok(())
@@ -128,22 +150,24 @@ pub(super) fn start(server: &dyn RegionHost, rules: Rules) -> Result<(), LinkErr
 
 /// Keeps the rules from starting until the replicas have had time to connect.
 pub(super) fn wait_for_replicas(server: &dyn RegionHost) {
-    *server.links().replicas_in_doubt.lock() = Some(Instant::now());
+    server.links().replicas_in_doubt.lock().extend(Rules::ALL.map(|it| (it, Instant::now())));
 }
 
 /// The timekeeper's regular check. The rules can also arrive from a primary or with a slot, while an old replica is attached.
 pub(super) fn watch_replicas(server: &dyn RegionHost) {
-    if server.engine().regions.settings.rules == Rules::Second {
-        close_old_replicas(server);
-    } else if server.is_replica() || old_replica(server).is_some() {
-        wait_for_replicas(server);
+    let in_force = server.engine().regions.settings.rules;
+    close_old_replicas(server, in_force);
+    for rules in Rules::ALL.into_iter().filter(|rules| *rules > in_force) {
+        if server.is_replica() || old_replica(server, rules).is_some() {
+            server.links().replicas_in_doubt.lock().insert(rules, Instant::now());
+        }
     }
 }
 
-/// Ends the links of replicas that lack the second rules. They are refused when they connect again.
-fn close_old_replicas(server: &dyn RegionHost) {
+/// Ends the links of replicas that lack these rules. They are refused when they connect again.
+fn close_old_replicas(server: &dyn RegionHost, rules: Rules) {
     for replica in server.replication().replicas.all() {
-        if is_old(&replica.replica_state.lock()) {
+        if lacks(&replica.replica_state.lock(), rules) {
             replica.close();
         }
     }
@@ -154,33 +178,41 @@ fn close_old_replicas(server: &dyn RegionHost) {
 /// # Errors
 /// The replica lacks the rules in force.
 pub fn check_replica(server: &Node, state: &ReplicaState) -> Result<(), CommandError> {
-    match server.engine.regions.settings.rules == Rules::Second && is_old(state) {
-        true => Err(CommandError::new(format!("ERR this replica {}", lacking()))),
+    let rules = server.engine.regions.settings.rules;
+    match lacks(state, rules) {
+        true => Err(CommandError::new(format!("ERR this replica {}", lacking(rules)))),
         false => Ok(()),
     }
 }
 
 /// The end of a sentence about a server of an older release.
-pub(super) fn lacking() -> String {
-    format!("lacks merge rules 2 of regions: upgrade it to Larder {} or later", Rules::SECOND_SINCE)
+pub(super) fn lacking(rules: Rules) -> String {
+    let (number, release) = (rules.number(), rules.since());
+    format!("lacks merge rules {number} of regions: upgrade it to Larder {release} or later")
 }
 
-fn is_old(state: &ReplicaState) -> bool {
-    !state.capabilities.second_region_rules && !state.snapshot_only
+fn lacks(state: &ReplicaState, rules: Rules) -> bool {
+    let knows = match rules {
+        Rules::First => true,
+        Rules::Second => state.capabilities.second_region_rules,
+        Rules::Third => state.capabilities.third_region_rules,
+    };
+    !knows && !state.snapshot_only
 }
 
-fn own_obstacle(server: &dyn RegionHost) -> Option<String> {
-    if let Some(address) = old_replica(server) {
-        return Some(format!("the replica {address}, which {}", lacking()));
+fn own_obstacle(server: &dyn RegionHost, rules: Rules) -> Option<String> {
+    if let Some(address) = old_replica(server, rules) {
+        return Some(format!("the replica {address}, which {}", lacking(rules)));
     }
     // A cluster lists its replicas even while they are away.
-    let doubt = server.links().replicas_in_doubt.lock().filter(|_| !server.cluster().is_on());
-    doubt.filter(|then| then.elapsed() < RECONNECT).map(|_| "replicas to connect".to_owned())
+    let doubt = server.links().replicas_in_doubt.lock().get(&rules).copied();
+    let doubt = doubt.filter(|then| !server.cluster().is_on() && then.elapsed() < RECONNECT);
+    doubt.map(|_| "replicas to connect".to_owned())
 }
 
-fn old_replica(server: &dyn RegionHost) -> Option<String> {
+fn old_replica(server: &dyn RegionHost, rules: Rules) -> Option<String> {
     server.replication().replicas.all().into_iter().find_map(|replica| {
         let state = replica.replica_state.lock();
-        is_old(&state).then(|| format!("{}:{}", replica.host(&state), state.port))
+        lacks(&state, rules).then(|| format!("{}:{}", replica.host(&state), state.port))
     })
 }

@@ -81,11 +81,6 @@ fn confirm(server: &dyn RegionHost) {
 }
 
 fn check_fitness(server: &dyn RegionHost, settings: &Settings) -> Result<(), String> {
-    if server.engine().keyspace.tags().index_bytes() > 0 {
-        return Err(
-            "regions do not support tags, even outside their prefixes: delete all cache entries with tags first".to_owned()
-        );
-    }
     for replica in server.replication().replicas.all() {
         let state = replica.replica_state.lock();
         if !state.is_larder && !state.snapshot_only {

@@ -7,6 +7,9 @@ use larder_regions::Member;
 
 use super::host::{BEAT, RegionHost};
 
+/// A tool needs only one server of a region that answers.
+const NODES_SHOWN: usize = 16;
+
 /// The state of the exchange with another region, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkState {
@@ -53,6 +56,8 @@ pub struct PeerStatus {
     pub sent_bytes: u64,
     /// The bytes received from it.
     pub received_bytes: u64,
+    /// Some servers that the region has named, beside the addresses in the settings.
+    pub nodes: Vec<String>,
     /// Why a link is down.
     pub error: Option<String>,
 }
@@ -97,6 +102,7 @@ fn peer(server: &dyn RegionHost, number: usize, member: &Member, now: Millis) ->
         repaired_keys: progress.repaired_keys,
         sent_bytes: 0,
         received_bytes: 0,
+        nodes: Vec::new(),
         error: None,
     };
     // The links to a former address last for a moment after a change of the settings.
@@ -105,6 +111,7 @@ fn peer(server: &dyn RegionHost, number: usize, member: &Member, now: Millis) ->
     status.sent_bytes = peer.sent_bytes.load(Ordering::Relaxed);
     status.received_bytes = peer.received_bytes.load(Ordering::Relaxed);
     let state = peer.state.lock();
+    status.nodes = state.nodes.iter().take(NODES_SHOWN).map(|node| node.address.clone()).collect();
     status.clock_offset_ms = state.clock_offset_ms;
     status.slots_to_compare = state.links.values().map(|(_, left)| left).sum();
     let unlinked = state.links.values().fold(owned.clone(), |left, (slots, _)| left.without(slots));

@@ -10,6 +10,7 @@ use larder_regions::link::Beat;
 use larder_regions::{Slots, Stamp};
 use larder_store::DbIndex;
 
+use super::evictions::{self, TombstoneLimit};
 use super::host::{BEAT, Peer, RegionHost};
 use super::primary::{self, Primary};
 use super::{claim, dialer, file, rules, time};
@@ -43,6 +44,7 @@ pub fn run(server: &Arc<dyn RegionHost>) {
     let begun = Instant::now();
     let (pass, audit) = ((None, begun), (0, begun));
     let mut keeper = Timekeeper { server, beaten: begun, pass, audit };
+    let mut tombstone_limit = TombstoneLimit::new();
     while !server.node().is_stopping() {
         primary::refresh(&**server);
         time::watch(&**server);
@@ -52,11 +54,16 @@ pub fn run(server: &Arc<dyn RegionHost>) {
             keeper.beaten = Instant::now();
             keeper.beat();
             file::save(&**server);
+            // Replicas forget by the same marks, so this needs no record in the journal.
+            let (regions, marks) = (&server.engine().regions, server.engine().regions.marks());
+            regions.invalidations.write().forget(&marks);
         }
+        evictions::collect_reads(&**server);
         if server.engine().regions.is_on() {
             rules::watch_replicas(&**server);
             keeper.watch_memory();
             keeper.collect();
+            tombstone_limit.tick(&**server);
             keeper.audit();
         }
         std::thread::sleep(if server.engine().regions.is_on() { TICK } else { BEAT });

@@ -5,6 +5,7 @@ use larder_store::DbIndex;
 
 use super::Server;
 use crate::durability::{databases, record};
+use crate::regions::invalidations;
 use crate::system::clock::now;
 
 /// The flush comes so much early, which is more than a round of the timer: no client may read an item after its time.
@@ -23,17 +24,18 @@ pub fn tick(server: &Server) {
         // A replica's data is its primary's to change.
         if server.node.memcached.flush_at.lock().take_if(is_due).is_none()
             || server.replication.is_replica()
-            || server.node.engine.regions.is_on()
+            || invalidations::require_rules(&server.node, "flush_all").is_err()
         {
             return;
         }
-        let keys = databases::flush(server, DbIndex(0), now(), false);
+        let keys = databases::flush_unshared(server, DbIndex(0), now(), false);
         databases::tell_flushed(&server.node.engine);
         record::record_request(
             server.node.engine.effect_log(),
             DbIndex(0),
             Args::new(&[b"FLUSHDB"]),
         );
+        invalidations::record_flush(server, now());
         if let Some(state) = states.last_mut() {
             state.stats.dirty += keys;
         }

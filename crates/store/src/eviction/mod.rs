@@ -12,6 +12,7 @@ pub mod estimate;
 pub(crate) mod giants;
 mod miniature;
 mod patience;
+pub mod reads;
 pub mod sampling;
 mod sifting;
 mod walk;

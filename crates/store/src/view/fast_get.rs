@@ -79,6 +79,7 @@ impl FastReads<'_> {
             keyspace.sampler().note(settings, db, at.hash, now, Access::Hit(record));
         }
         touch(found, draws, now, keyspace, settings);
+        keyspace.reads().note(db.0, at.hash, key);
         Some(seen)
     }
 

@@ -56,6 +56,7 @@ impl Keyspace {
         add_marks(data.table.at_mut(place), Note::FETCHED);
         let SlotData { table, draws, .. } = &mut *data;
         touch(table.at_mut(place), draws, now, self, settings);
+        self.reads().note(db.0, at.hash, key);
         FastRead::Hit
     }
 }

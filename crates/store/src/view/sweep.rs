@@ -178,9 +178,16 @@ impl View<'_> {
     }
 
     pub(super) fn expire_unless_kept(&mut self, spot: Spot, key: &[u8]) {
-        if !self.at(spot).is_some_and(|record| self.keyspace.keeps_due(self.db, record)) {
-            self.expire(spot, key);
+        match self.at(spot).is_some_and(|record| self.keyspace.keeps_due(self.db, record)) {
+            true => self.has_met_hidden = true,
+            false => self.expire(spot, key),
         }
+    }
+
+    /// Whether a look-up since the last call has met a key that is due, and that the expiry guard keeps. Storing a record
+    /// under such a key deletes the old one first, so this must not be called between a look-up and the write after it.
+    pub fn take_met_hidden(&mut self) -> bool {
+        std::mem::take(&mut self.has_met_hidden)
     }
 
     /// As `expire`, of a record that is not looked up; the keyspace's counts follow for all of the slot.

@@ -8,6 +8,13 @@ use crate::record::RecordRef;
 use crate::settings::EvictionBits;
 
 impl View<'_> {
+    /// Counts a use of a key that a client has read on another server. The hit ratio does not count it.
+    pub fn count_use(&mut self, key: &[u8]) {
+        if let Some(spot) = self.live(key) {
+            self.touch(spot);
+        }
+    }
+
     /// The eviction bits of a new key.
     #[inline]
     pub(super) fn fresh_bits(&self, at: Located, record: RecordRef<'_>) -> u32 {

@@ -133,7 +133,9 @@ fn upgrade(sites: &mut [Site], release: Release, old: &str, new: &str) -> Result
     let mut load = Load::new(sites)?;
     let create = |site| (release != Release::V0_1).then(|| Features::create(site, old)).transpose();
     let mut features = sites.iter().map(create).collect::<Result<Vec<_>>>()?;
-    let programs: &[&str] = if release >= Release::V0_4 { &[new, old] } else { &[new] };
+    // A group of regions starts newer merge rules once all its nodes know them, and then has no way back.
+    let goes_back = release >= Release::V0_4 && sites.len() == 1;
+    let programs: &[&str] = if goes_back { &[new, old] } else { &[new] };
     load.run_during(|progress| {
         progress.wait()?;
         for program in programs {

@@ -151,9 +151,11 @@ fn a_full_memory_refuses_tombstones_until_the_cut_ends() {
 #[ignore = "needs several servers"]
 fn a_region_refuses_what_would_not_reach_the_others() {
     let (a, _b) = pair(PREFIX);
-    for line in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "PSYNC ? -1"] {
+    for line in ["SWAPDB 0 1", "PSYNC ? -1"] {
         assert!(a.ask_error(line).contains("is not allowed in a region"), "{line}");
     }
+    let replies = a.server.connect().pipeline_any(["MULTI", "FLUSHDB", "EXEC"]);
+    assert!(replies[2].contains("Send it by itself"), "{replies:?}");
     let script = "redis.set_repl(redis.REPL_NONE) return redis.call('DEL', KEYS[1])";
     assert!(a.ask_error(format!("EVAL {script:?} 1 c:k")).contains("set_repl"));
     assert!(a.ask_error("SELECT 255").contains("out of range"));

@@ -57,10 +57,15 @@ fn a_memcached_delete_travels_and_ends_a_lease() {
     assert_eq!(client.ask("delete c:k"), "NOT_FOUND");
     a.ask("SET s:k kept");
     assert!(client.ask("md s:k I").contains("cannot be merged"), "a stale mark cannot travel");
-    assert!(client.ask("flush_all 100").contains("_ERROR"));
     b.until("EXISTS c:k", "0");
     b.ask(format!("CACHE.SET c:k old TTL 100000 TOKEN {token}"));
     assert_eq!(b.ask("EXISTS c:k"), 0);
+    for line in ["flush_all", "flush_all 1"] {
+        b.ask("SET c:flushed b");
+        assert_eq!(client.ask(line), "OK");
+        b.until("KEYS *", "s:k");
+    }
+    assert_eq!(a.ask("GET s:k"), "kept");
 }
 
 #[test]

@@ -12,7 +12,7 @@ const PREFIX: &str = "--shared s:";
 
 fn join(sites: &[&Site]) {
     create(PREFIX, sites);
-    sites.iter().for_each(|site| until_rules(site, "2"));
+    sites.iter().for_each(|site| until_rules(site, "3"));
 }
 
 #[track_caller]
@@ -121,7 +121,7 @@ fn early_writes_after_a_restart_add_to_what_the_region_has_lost() {
         settle(&[&a, &b]);
         set_cut(&[&a, &b], true);
         a.restart();
-        assert_eq!(a.field("region_rules"), "2");
+        assert_eq!(a.field("region_rules"), "3");
         count(&a, step);
         a.ask("PFADD s:older-than-the-group new");
         set_cut(&[&a, &b], false);
@@ -140,7 +140,7 @@ fn early_writes_after_a_failover_add_to_what_the_replica_has_missed() {
     let replica = Site::replica_of(&a, &[]);
     let addresses = format!("r0={},{} r1={}", a.address(), replica.address(), b.address());
     assert_eq!(geo(&format!("create --yes {PREFIX} {addresses}")).0, 0);
-    until_rules(&replica, "2");
+    until_rules(&replica, "3");
     count(&a, 1000);
     expect(&[&replica], &counts(1000, 1));
     // The replica follows a closed port, and so falls behind.
@@ -304,22 +304,44 @@ fn new_rules_wait_for_an_old_replica_and_then_refuse_it() {
         assert!(b.ask_error(line).contains("JSON documents cannot be shared until"), "{line}");
     }
     drop(link);
-    [&a[0], &a[1], &b].into_iter().for_each(|site| until_rules(site, "2"));
+    [&a[0], &a[1], &b].into_iter().for_each(|site| until_rules(site, "3"));
     assert_eq!(b.ask("RENAME local s:k"), "OK");
-    assert!(old_replica(&b).1.contains("lacks merge rules 2"));
-    assert!(geo(&format!("status {}", b.address())).1.contains("Merge rules: 2 in r0, 2 in r1"));
+    assert!(old_replica(&b).1.contains("lacks merge rules 3"));
+    assert!(geo(&format!("status {}", b.address())).1.contains("Merge rules: 3 in r0, 3 in r1"));
 }
 
 #[test]
 #[ignore = "needs several servers"]
 fn a_region_that_joins_later_adopts_the_rules() {
     let ((a, _b), c) = (pair(PREFIX), Site::start(&[]));
-    until_rules(&a, "2");
+    until_rules(&a, "3");
     play(&a, "SET s:n 0 NX; INCR s:n");
     let (status, output) = geo(&format!("add-region --yes {} c={}", a.address(), c.address()));
     assert_eq!(status, 0, "{output}");
     assert_eq!(
         [a.field("region_rules"), c.field("region_rules"), c.ask("GET s:n").text()],
-        ["2", "2", "1"]
+        ["3", "3", "1"]
     );
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_replica_of_version_0_5_holds_the_group_at_the_second_rules() {
+    let (a, b) = (Site::start(&["--cache-tags", "yes"]), Site::start(&[]));
+    let mut link = b.server.connect();
+    link.ask("REPLCONF listening-port 1 capa eof capa psync2 larder 1 capa region-rules-2");
+    let _ = link.ask_any("PSYNC ? -1");
+    create("--shared s: --invalidate c:", &[&a, &b]);
+    until_rules(&a, "2");
+    until("the status names the release", || {
+        geo(&format!("status {}", a.address())).1.contains("upgrade it to Larder 0.6.0")
+    });
+    for line in ["FLUSHDB", "CACHE.INVALIDATE MATCH c:*"] {
+        assert!(a.ask_error(line).contains("until every node of every region"), "{line}");
+    }
+    assert!(a.ask_error("CACHE.INVALIDATE TAGS menu").contains("tags are off"));
+    assert_eq!(a.ask("CACHE.INVALIDATE MATCH local:*"), 0);
+    drop(link);
+    until_rules(&a, "3");
+    assert_eq!(a.ask("CACHE.INVALIDATE TAGS menu"), 0);
 }

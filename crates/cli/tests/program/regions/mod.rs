@@ -3,6 +3,7 @@
 mod backups;
 mod bad_input;
 mod faults;
+mod full_cache;
 mod identity;
 mod invalidate;
 mod json;
@@ -11,8 +12,10 @@ mod members;
 mod merges;
 #[cfg(debug_assertions)]
 mod module_types;
+mod pairs;
 mod search;
 mod shared;
+mod tags;
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -113,13 +116,27 @@ fn create(prefixes: &str, sites: &[&Site]) {
 }
 
 fn pair(prefixes: &str) -> (Site, Site) {
-    let (a, b) = (Site::start(&[]), Site::start(&[]));
+    pair_with(prefixes, &[])
+}
+
+fn pair_with(prefixes: &str, options: &[&str]) -> (Site, Site) {
+    let (a, b) = (Site::start(options), Site::start(options));
     create(prefixes, &[&a, &b]);
+    until("the newest rules are in force", || {
+        [&a, &b].map(|it| it.field("region_rules")) == ["3"; 2]
+    });
     (a, b)
 }
 
 fn set_cut(sites: &[&Site], is_cut: bool) {
     sites.iter().for_each(|site| site.relay.set_cut(is_cut));
+}
+
+/// Cuts the links, and waits until every site has noticed.
+#[track_caller]
+fn cut(sites: &[&Site]) {
+    set_cut(sites, true);
+    sites.iter().for_each(|site| site.until_link("state=down"));
 }
 
 /// Waits until every region has received all that was written so far, and has collected its tombstones.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use larder_base::{Rng, Slot, SlotSet, glob, number};
 use larder_commands::cache::selection::Selection;
 use larder_commands::{Args, CommandError};
+use larder_engine::restrictions::Restriction;
 use larder_protocol::{Reply, Version};
 use larder_store::keyspace::Located;
 use larder_store::keyspace::tags::{GROUP_SLOTS, Invalidated, Position};
@@ -195,7 +196,12 @@ fn unlink(
         std::iter::once(&b"UNLINK"[..]).chain(keys.iter().map(Vec::as_slice)).collect();
     let request = Request::resolve(&engine.keyspace, entry, Args::new(&words), None);
     let (caller, reply) = (caller(server, call.session), Reply::new(&mut out, Version::Resp2));
-    let mut execution = Execution::begin(engine, Origin::Client, caller, reply, &mut rng, || view);
+    // Other regions get the invalidation itself, so only shared keys need a client's tombstones.
+    let is_local = engine.restrictions.has(Restriction::Region)
+        && !engine.restrictions.has(Restriction::ImportGuard)
+        && !keys.iter().any(|key| engine.regions.is_shared(db, key));
+    let origin = if is_local { Origin::Server } else { Origin::Client };
+    let mut execution = Execution::begin(engine, origin, caller, reply, &mut rng, || view);
     execution.keys().begin_command(request.keys.iter().map(|key| (key.name, key.at)));
     let outcome = execution.call(&request, &mut ready);
     execution.commit(runner.stats, &mut ready);

@@ -238,7 +238,7 @@ impl Launcher {
         ))?;
         for node in &layout.nodes {
             node.wait_for("INFO regions", "state=up")?;
-            node.wait_for("INFO regions", "region_rules:2")?;
+            node.wait_for("INFO regions", "region_rules:3")?;
         }
         Ok(layout)
     }

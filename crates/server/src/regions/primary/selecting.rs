@@ -1,0 +1,69 @@
+//! Runs the invalidations by tag or pattern that arrive from other regions.
+
+use std::time::Duration;
+
+use larder_base::{Slot, glob};
+use larder_regions::link::LinkError;
+use larder_regions::{Invalidations, Selector, Slots};
+use larder_store::keyspace::tags::{GROUP_SLOTS, Position};
+
+use super::{DB, Primary, is_serving};
+use crate::regions::host::RegionHost;
+use crate::system::clock::now;
+
+/// The keys that are taken from the index of tags at a time.
+const FOUND_MAX: usize = 256;
+
+/// Deletes the `invalidate` keys that another region's invalidations select.
+pub(super) fn run(
+    server: &dyn RegionHost,
+    data: &mut Primary<'_>,
+    entries: &Invalidations,
+) -> Result<(), LinkError> {
+    let mut patterns = Vec::new();
+    for (selector, slots) in entries.iter() {
+        match selector {
+            Selector::Tag(name) => delete_tagged(server, data, name, &slots)?,
+            Selector::Pattern(pattern) => patterns.push((pattern, slots)),
+        }
+    }
+    if patterns.is_empty() {
+        return Ok(());
+    }
+    // After a cut there may be many patterns, and one pass over the keys serves them all.
+    for slot in server.engine().keyspace.occupied_slots(DB).into_iter().filter_map(Slot::new) {
+        let here: Vec<_> = patterns.iter().filter(|(_, slots)| slots.get(slot.get())).collect();
+        let matches = |pattern: &[u8], key: &[u8]| pattern == b"*" || glob::matches(pattern, key);
+        if !here.is_empty() {
+            data.drop_cached(slot, |key| here.iter().any(|(pattern, _)| matches(pattern, key)))?;
+        }
+    }
+    Ok(())
+}
+
+fn delete_tagged(
+    server: &dyn RegionHost,
+    data: &mut Primary<'_>,
+    name: &[u8],
+    slots: &Slots,
+) -> Result<(), LinkError> {
+    let (engine, index) = (server.engine(), server.engine().keyspace.tags());
+    while index.unindexed_slots() > 0 && is_serving(server) {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let tags = index.invalidate(DB, &[name]);
+    for group in (0..).step_by(GROUP_SLOTS.into()).map_while(Slot::new) {
+        let mut position = Some(Position::default());
+        while let Some(from) = position {
+            let found;
+            (found, position) = index.find(&tags, group.get(), from, FOUND_MAX);
+            for at in found.into_iter().filter(|at| slots.get(at.slot)) {
+                let view = engine.keyspace.view_slots(&engine.settings, DB, &[at.slot], now());
+                let key = view.key_at(at).filter(|_| index.has_any(&tags, at)).map(<[u8]>::to_vec);
+                drop(view);
+                key.map_or(Ok(()), |key| data.delete_cached(&key))?;
+            }
+        }
+    }
+    Ok(())
+}
