@@ -9,7 +9,7 @@ const { outerLoads } = require("./loading.js");
 const { Local } = require("./local.js");
 const { Miss } = require("./miss.js");
 const { settingsFor } = require("./settings.js");
-const { Store, empty, ownsLease } = require("./store.js");
+const { SharedKey, Store, empty, ownsLease } = require("./store.js");
 const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
 /**
@@ -155,7 +155,7 @@ class Cache {
       const data = this.#store.encode(value);
       if (!this.#store.acceptsTags(tags)) return false;
       return this.#store.put(name, data, call, tags).then(() => true, (error) => {
-        if (error instanceof TagsUnsupported) throw error;
+        if (error instanceof TagsUnsupported || error instanceof SharedKey) throw error;
         return this.#store.warn("A value was not stored", error);
       });
     };

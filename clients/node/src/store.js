@@ -40,6 +40,15 @@ const empty = (state, validAt = -Infinity, token = null) => ({ state, validAt, d
 /** @param {Entry} entry */
 const ownsLease = (entry) => Boolean(entry.token && !entry.lease);
 
+/** @param {unknown} cause */
+function refuseShared(cause) {
+  if (!/cannot be merged between regions/.test(`${cause}`)) return;
+  throw new SharedKey(`the key has a shared prefix, and a cache in several regions needs an invalidate prefix: ${cause}`, { cause });
+}
+
+/** A mistake in the configuration, which repeating cannot fix. */
+class SharedKey extends CacheError {}
+
 class Store {
   #driver;
   #settings;
@@ -225,6 +234,7 @@ class Store {
 
   /** @param {unknown} cause @returns {Entry} */
   #failed(cause) {
+    refuseShared(cause);
     if (/WRONGTYPE|NOPERM|NOAUTH|WRONGPASS/.test(`${cause}`)) throw new CacheError(`the server refuses the read: ${cause}`, { cause });
     if (/\bOOM /.test(`${cause}`)) {
       this.warn("The cache is full, so loaded values are not stored", cause);
@@ -273,6 +283,7 @@ class Store {
         await this.#send("DEL", name);
         await this.#set(name, data, times, tags, []);
       } else {
+        refuseShared(error);
         throw error;
       }
     }
@@ -357,4 +368,4 @@ class Store {
   }
 }
 
-module.exports = { Store, TAGS_MAX, empty, ownsLease };
+module.exports = { SharedKey, Store, TAGS_MAX, empty, ownsLease };

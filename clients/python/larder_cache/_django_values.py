@@ -95,9 +95,17 @@ def delete_matching(client: Any, pattern: str, count: int) -> int:
     try:
         return int(client.execute_command("CACHE.INVALIDATE", "MATCH", pattern))
     except ResponseError as error:
-        if not is_unknown(error) and not says(error, "MIXED", "region") and not isinstance(error, NoPermissionError):
+        is_refused = says(error, "MIXED") or isinstance(error, NoPermissionError)
+        if not is_unknown(error) and (not is_refused or is_region(client)):
             raise
     return sum(client.delete(key) for key in client.scan_iter(match=pattern, count=count))
+
+
+def is_region(client: Any) -> bool:
+    """In a region, SCAN misses the keys that only other regions hold."""
+    with suppress(ResponseError):
+        return bool(client.info("regions").get("regions_enabled"))
+    return False
 
 
 def clear(client: Any, own_keys: str | None) -> bool:

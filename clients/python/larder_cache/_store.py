@@ -67,6 +67,11 @@ def is_unknown(reply: object) -> bool:
     return says(reply, "unknown command", "unsupported command", "command doesn't exist", "command called from script")
 
 
+def refuse_shared(error: Exception) -> None:
+    if says(error, "cannot be merged between regions"):
+        raise CacheError(f"the key has a shared prefix, and a cache in several regions needs an invalidate prefix: {error}") from error
+
+
 class Store:
     def __init__(self, runtime: Threads | Tasks, settings: Settings) -> None:
         self.runtime = runtime
@@ -232,6 +237,7 @@ class Store:
         return self.failed(reply) if isinstance(reply, Exception) else Entry("busy")
 
     def failed(self, error: Exception) -> Entry:
+        refuse_shared(error)
         if isinstance(error, (self.exceptions.NoPermissionError, self.exceptions.AuthenticationError)) or says(error, "WRONGTYPE"):
             raise CacheError(f"the server refuses the read: {error}") from error
         if isinstance(error, self.exceptions.OutOfMemoryError):
@@ -284,6 +290,7 @@ class Store:
             await self.delete([name])
             [reply] = await self.send([command])
         if isinstance(reply, Exception):
+            refuse_shared(reply)
             self.warn("A value was not stored", reply)
         return not isinstance(reply, Exception)
 

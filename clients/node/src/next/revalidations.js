@@ -19,6 +19,7 @@ const EVERYTHING = "_larder_all";
 const BACKLOG_MAX = 10_000;
 const RETRY_MS = 500;
 // The hash is bounded, so it may grow in a full cache. A revalidation must not be lost there.
+// Other regions get it by sharing the hash. If the hash has an `invalidate` prefix instead, they lose theirs, which is coarse but safe.
 const RECORD = `#!lua flags=allow-oom
 local time = redis.call('TIME')
 redis.call('HSETNX', KEYS[1], 'epoch', table.concat(time, '.'))
@@ -26,6 +27,7 @@ local number = string.format('%.0f', math.max(time[1] * 1e6 + time[2], 1 + (redi
 redis.call('HSET', KEYS[1], 'number', number)
 for at = 2, #ARGV, 2 do redis.call('HSET', KEYS[1], ARGV[at], number .. ARGV[at + 1]) end
 redis.call('PEXPIRE', KEYS[1], ARGV[1])
+if ARGV[2] and string.sub(ARGV[2], 1, 1) ~= 'p' then redis.pcall('REGION.INVALIDATE', KEYS[1]) end
 return {redis.call('HGET', KEYS[1], 'epoch'), number}`;
 
 // Next.js treats `Date.now()` during a render as a sign of dynamic content.

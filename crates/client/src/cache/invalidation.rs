@@ -21,6 +21,8 @@ use super::store::Store;
 const RETRY: Duration = Duration::from_millis(250);
 /// Keys that are sent together.
 const PAGE: usize = 256;
+/// The time that a server gets for a pass over all its keys.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An invalidation that is under way. Unless it is marked as done, it goes to the backlog: after an error, and also if
 /// the caller drops the future.
@@ -126,10 +128,18 @@ impl Store {
         self.invalidate_elsewhere(key, Some((&marker(tombstone), tombstone.ttl))).await
     }
 
-    /// Deletes the keys that begin with `prefix`, in the slots that `chosen` accepts.
+    /// Deletes the keys that begin with `prefix`, in the slots that `chosen` accepts. In a region it deletes them in all slots,
+    /// because SCAN misses the keys that only other regions hold.
     pub(super) async fn sweep(&self, prefix: &[u8], chosen: impl Fn(Slot) -> bool) -> Result<()> {
         let pattern: String =
             String::from_utf8_lossy(prefix).chars().flat_map(escaped).chain(['*']).collect();
+        match self.client.query::<String>(crate::cmd("INFO").arg("regions").repeatable()).await {
+            Ok(info) if info.contains("regions_enabled:1") => {
+                return self.client.invalidate_matching(pattern, SWEEP_TIMEOUT).await.map(drop);
+            }
+            Ok(_) | Err(Error::Server(_)) => {}
+            Err(error) => return Err(error),
+        }
         let mut keys = Vec::new();
         let visit = |page: Vec<bytes::Bytes>| {
             keys.extend(page.into_iter().filter(|key| chosen(Slot::of_key(key))));

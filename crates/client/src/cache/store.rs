@@ -279,6 +279,12 @@ impl Store {
             {
                 tracing::warn!(%error, server, "the user lacks a right that the cache needs");
             }
+            Some(error @ Error::Server(refusal))
+                if refusal.text().contains("cannot be merged between regions")
+                    && !self.warned.swap(true, Ordering::Relaxed) =>
+            {
+                tracing::warn!(%error, server, "nothing is cached under a shared prefix: give the cache an invalidate prefix");
+            }
             _ => self.breakers.answered(address),
         }
     }
