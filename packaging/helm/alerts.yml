@@ -213,6 +213,24 @@ groups:
           summary: "More than 1 % of the commands on {{ $labels.instance }} run longer than 10 ms."
           description: "SLOWLOG GET and the status page show which."
 
+      - alert: LarderRegionLinkDown
+        expr: redis_region_link_down{job=~"larder.*"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The link of {{ $labels.instance }} with region {{ $labels.region }} is down."
+          description: "Writes and invalidations do not travel. `larder geo status` names the cause."
+
+      - alert: LarderRegionLagging
+        expr: redis_region_lag_seconds{job=~"larder.*"} > 10 unless redis_region_link_down{job=~"larder.*"} == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The writes of region {{ $labels.region }} take more than 10 seconds to reach {{ $labels.instance }}."
+          description: "Check the network between the regions, and `larder geo status`."
+
       - alert: LarderBackupOld
         # For daily backups. A node that has missed a backup reports an older one, or 0, so the newest time counts.
         expr: time() - max by (job) (redis_backup_last_time_seconds{job=~"larder.*"} > 0) > 26 * 3600

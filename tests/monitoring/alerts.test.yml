@@ -64,6 +64,29 @@ tests:
               summary: Keys that cannot be evicted take 85% of the room on a.
               description: Writes fail once these keys fill it. `larder cluster status` names their prefixes and the cure.
 
+  - name: a link to another region is either down or lagging
+    interval: 1m
+    input_series:
+      - { series: 'redis_region_link_down{job="larder", instance="a", region="us"}', values: 0+0x4 1+0x5 }
+      - { series: 'redis_region_lag_seconds{job="larder", instance="a", region="us"}', values: 20+0x10 }
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: LarderRegionLagging
+        exp_alerts:
+          - exp_labels: { severity: warning, job: larder, instance: a, region: us }
+            exp_annotations:
+              summary: The writes of region us take more than 10 seconds to reach a.
+              description: Check the network between the regions, and `larder geo status`.
+      - eval_time: 8m
+        alertname: LarderRegionLagging
+      - eval_time: 8m
+        alertname: LarderRegionLinkDown
+        exp_alerts:
+          - exp_labels: { severity: critical, job: larder, instance: a, region: us }
+            exp_annotations:
+              summary: The link of a with region us is down.
+              description: Writes and invalidations do not travel. `larder geo status` names the cause.
+
   - name: the newest backup that any node knows of counts, and a cluster without backups raises no alert
     interval: 1m
     input_series:

@@ -228,6 +228,7 @@ impl Info {
         node.write_refusal = self.write_refusal();
         node.storage_fault = self.storage_fault();
         node.slow_fsync_ms = self.number("aof_slow_fsync_ms").filter(|ms| *ms > 0);
+        node.region_faults = crate::regions::faults_in(self);
         node.diverged_aof = unless_none("aof_diverged_copy");
         node.slow_replicas = unless_none("replicas_too_slow");
         node.lagging_replicas = unless_none("replicas_lagging_addresses");

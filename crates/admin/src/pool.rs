@@ -32,15 +32,33 @@ struct Dialer {
     name: Option<String>,
     /// Tried where the address that a node announces cannot be reached.
     alternatives: BTreeMap<Address, Address>,
+    /// If it is set, it replaces `access`.
+    logins_for: Option<LoginsFor>,
 }
+
+/// Names the logins that may be tried on a node, in their order.
+pub type LoginsFor = Box<dyn Fn(&Address) -> Vec<Access> + Send + Sync>;
 
 impl Pool {
     /// A pool without connections. `timeout` bounds each silence of a node.
     #[must_use]
     pub fn new(access: Access, timeout: Duration) -> Pool {
         let (other_logins, silent, alternatives) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let dialer = Dialer { access, timeout, other_logins, silent, name: None, alternatives };
+        let dialer = Dialer {
+            access,
+            timeout,
+            other_logins,
+            silent,
+            name: None,
+            alternatives,
+            logins_for: None,
+        };
         Pool { dialer, connections: BTreeMap::new(), members: Vec::new() }
+    }
+
+    /// Makes the pool one for several clusters, each with a login of its own.
+    pub fn set_logins_for(&mut self, logins_for: LoginsFor) {
+        self.dialer.logins_for = Some(logins_for);
     }
 
     /// How it logs in.
@@ -176,7 +194,7 @@ impl Dialer {
 
     fn log_in(&self, address: &Address) -> Result<Connection, Error> {
         let is_silent = self.silent.contains(address);
-        let open = |access| {
+        let open = |access: &Access| {
             let timeout = if is_silent { SILENT_TIMEOUT } else { self.timeout };
             let mut connection = Connection::open(address, access, timeout)?;
             // Without a password, only a command shows whether the node wants one, or answers at all.
@@ -188,6 +206,17 @@ impl Dialer {
         };
         let is_refused =
             |result: &Result<Connection, Error>| result.as_ref().is_err_and(Error::is_login);
+        if let Some(logins) = self.logins_for.as_ref().map(|logins_for| logins_for(address)) {
+            let cause = Cause::Io(std::io::Error::other("no profile lists this machine"));
+            let mut result = Err(Error { address: address.clone(), cause });
+            for login in &logins {
+                // Only a failure of TLS suggests another cluster's CA.
+                if matches!(result, Err(Error { cause: Cause::Io(_), .. })) {
+                    result = open(login);
+                }
+            }
+            return result;
+        }
         let first = open(&self.access);
         if !is_refused(&first) {
             return first;

@@ -261,7 +261,7 @@ impl<'c> Line<'c> {
         for word in &self.words {
             match word {
                 Word::Value { option, text, .. } if option.get_id() == "profile" => {
-                    flag = Some(text.as_ref())
+                    flag = flag.or(Some(text.as_ref()))
                 }
                 Word::Positional(text) => first = first.or(text.to_str()),
                 Word::Other(text) if text == "--help" => return Ok(()),

@@ -1,14 +1,18 @@
 //! `larder geo`: the arguments and the output of the commands for active-active regions. The crate `admin` does the work.
 
+mod profiles;
+pub mod record;
+
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use larder_admin::operation::{Failure, Outcome};
-use larder_admin::regions::{NamedRegion, Operation, Status};
+use larder_admin::regions::{NamedRegion, Operation, Preparation, Status};
 use larder_admin::{Access, Address, Pool};
 use larder_regions::Mode;
 
+use self::profiles::Profiles;
 use crate::cluster::console::{self, Conduct, say};
 use crate::finish;
 use crate::login::Login;
@@ -31,8 +35,8 @@ pub struct Arguments {
 enum Action {
     /// Join two to five servers or clusters into a group of regions
     Create {
-        /// The regions, with the addresses that other regions dial
-        #[arg(required = true, num_args = 2.., value_name = "NAME=HOST:PORT")]
+        /// The regions, with the addresses that other regions dial [default: one for each --profile]
+        #[arg(value_name = "NAME=HOST:PORT")]
         regions: Vec<NamedRegion>,
         #[command(flatten)]
         prefixes: Prefixes,
@@ -54,6 +58,14 @@ enum Action {
         /// The new region, with the address that other regions dial
         #[arg(value_name = "NAME=HOST:PORT")]
         region: NamedRegion,
+        #[command(flatten)]
+        conduct: Conduct,
+    },
+    /// Give linked profiles each other's present CAs and machines
+    Refresh {
+        /// Also replace the password of the links
+        #[arg(long)]
+        new_password: bool,
         #[command(flatten)]
         conduct: Conduct,
     },
@@ -91,32 +103,112 @@ impl Prefixes {
 
 /// Runs one of the commands.
 pub fn run(arguments: &Arguments) -> ExitCode {
-    let access = arguments.login.access();
+    let login = &arguments.login;
     finish(match &arguments.action {
-        Action::Status { address, json } => return show_status(access, address, *json),
+        Action::Status { address, json } => return show_status(login, address, *json),
         Action::Create { prefixes, .. } if prefixes.list().is_empty() => {
             Err("Name the keys that travel, with --shared PREFIX or --invalidate PREFIX."
                 .to_owned())
         }
-        Action::Create { regions, prefixes, conduct } => {
-            change(access, conduct, |operation| operation.create(regions, prefixes.list()))
-        }
+        Action::Create { regions, prefixes, conduct } => create(login, regions, prefixes, conduct),
         Action::AddRegion { address, region, conduct } => {
-            change(access, conduct, |operation| operation.add_region(address, region))
+            add_region(login, address, region, conduct)
         }
+        Action::Refresh { new_password, conduct } => refresh(login, *new_password, conduct),
         Action::RemoveRegion { address, names, conduct } => {
-            change(access, conduct, |operation| operation.remove_regions(address, names))
+            remove_regions(login, address, names, conduct)
         }
     })
 }
 
-fn change(
-    access: Result<Access, String>,
+fn create(
+    login: &Login,
+    given: &[NamedRegion],
+    prefixes: &Prefixes,
     conduct: &Conduct,
+) -> Result<(), String> {
+    let mut profiles = Profiles::open(login)?;
+    profiles.iter_mut().try_for_each(|profiles| profiles.name(given))?;
+    let regions = profiles.as_ref().map_or_else(|| given.to_vec(), Profiles::named);
+    if regions.len() < 2 {
+        return Err(
+            "Name at least two regions, each as NAME=HOST:PORT or with --profile.".to_owned()
+        );
+    }
+    let steps =
+        profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
+    change(pool(login, profiles.as_ref())?, conduct, steps, |it| {
+        it.create(&regions, prefixes.list())
+    })
+}
+
+fn add_region(
+    login: &Login,
+    seed: &Address,
+    given: &NamedRegion,
+    conduct: &Conduct,
+) -> Result<(), String> {
+    let mut profiles = Profiles::open(login)?;
+    profiles.iter_mut().try_for_each(|profiles| profiles.name(std::slice::from_ref(given)))?;
+    let named = profiles.iter().flat_map(Profiles::named).find(|it| it.name == given.name);
+    let steps =
+        profiles.as_ref().map(|it| it.preparations(conduct.operator().0, false)).transpose()?;
+    let region = named.as_ref().unwrap_or(given);
+    change(pool(login, profiles.as_ref())?, conduct, steps, |it| it.add_region(seed, region))
+}
+
+fn refresh(login: &Login, renews: bool, conduct: &Conduct) -> Result<(), String> {
+    let profiles = Profiles::open(login)?
+        .ok_or("This command is for linked profiles. Name them with --profile, and give no other login option.")?;
+    let (steps, seed) = (profiles.preparations(conduct.operator().0, renews)?, profiles.seed()?);
+    change(pool(login, Some(&profiles))?, conduct, Some(steps), |it| {
+        it.refresh(&seed, &profiles.named())
+    })
+}
+
+fn remove_regions(
+    login: &Login,
+    seed: &Address,
+    names: &[String],
+    conduct: &Conduct,
+) -> Result<(), String> {
+    let profiles = Profiles::open(login)?;
+    change(pool(login, profiles.as_ref())?, conduct, None, |it| it.remove_regions(seed, names))?;
+    let Some(profiles) = profiles.filter(|_| !conduct.operator().0.dry_run) else { return Ok(()) };
+    profiles.forget(names)?;
+    if profiles.named().iter().filter(|it| !names.contains(&it.name)).count() > 1 {
+        say(
+            "To end the trust in that CA and password, run `larder geo refresh --new-password` with the profiles that stay.",
+        );
+    }
+    Ok(())
+}
+
+/// The connections of a command that changes the group.
+fn pool(login: &Login, profiles: Option<&Profiles>) -> Result<Pool, String> {
+    with_logins(login, profiles, console::pool)
+}
+
+fn with_logins(
+    login: &Login,
+    profiles: Option<&Profiles>,
+    new_pool: impl FnOnce(Access) -> Pool,
+) -> Result<Pool, String> {
+    let Some(profiles) = profiles else { return login.access().map(new_pool) };
+    let mut pool = new_pool(Access { user: None, password: None, tls: None });
+    profiles.lend_logins(&mut pool).map(|()| pool)
+}
+
+fn change(
+    pool: Pool,
+    conduct: &Conduct,
+    preparations: Option<Vec<Preparation<'_>>>,
     command: impl FnOnce(&mut Operation<'_>) -> Result<Outcome, Failure>,
 ) -> Result<(), String> {
-    let (pool, (options, mut operator)) = (console::pool(access?), conduct.operator());
-    let mut operation = Operation { pool, options, operator: &mut *operator, has_begun: false };
+    let ((options, mut operator), preparations) =
+        (conduct.operator(), preparations.unwrap_or_default());
+    let mut operation =
+        Operation { pool, options, operator: &mut *operator, has_begun: false, preparations };
     let ending = match command(&mut operation) {
         Ok(Outcome::Done) => "Done.",
         Ok(Outcome::NothingToDo) => "Nothing to do.",
@@ -126,13 +218,15 @@ fn change(
         }
         Err(failure) => return Err(console::explain(&failure, "Nothing was changed.")),
     };
-    operator.note(ending);
+    operation.operator.note(ending);
     Ok(())
 }
 
-fn show_status(access: Result<Access, String>, address: &Address, json: bool) -> ExitCode {
-    let status = access.and_then(|access| {
-        Status::of(&mut Pool::new(access, STATUS_TIMEOUT), address)
+fn show_status(login: &Login, address: &Address, json: bool) -> ExitCode {
+    let status = Profiles::open(login).and_then(|profiles| {
+        let mut pool = with_logins(login, profiles.as_ref(), |it| Pool::new(it, STATUS_TIMEOUT))?;
+        let missing = profiles.map(|it| it.missing).unwrap_or_default();
+        Status::of_some(&mut pool, address, |name| missing.iter().all(|it| it != name))
             .map_err(|it| format!("{it}\n{}", it.advice()))
     });
     let status = match status {
@@ -157,7 +251,7 @@ fn table(status: &Status) -> String {
             let lag = link.lag_ms.map(|ms| format!(" (lag {ms} ms)")).unwrap_or_default();
             format!("{} {}{lag}", link.peer, link.state)
         });
-        let is_unknown = region.error.is_some() && region.links.is_empty();
+        let is_unknown = region.is_unasked || (region.error.is_some() && region.links.is_empty());
         let figure = |count: u64| if is_unknown { "?".to_owned() } else { count.to_string() };
         rows.push([
             region.name.clone(),
@@ -181,6 +275,9 @@ fn table(status: &Status) -> String {
         status.regions.iter().filter_map(|it| Some(format!("{} in {}", it.rules?, it.name)));
     lines.push(format!("Merge rules: {}", rules.collect::<Vec<_>>().join(", ")));
     for region in &status.regions {
+        let unasked =
+            || format!("Region {} was not asked. Add its profile with --profile.", region.name);
+        lines.extend(region.is_unasked.then(unasked));
         let waiting = |reason| format!("For newer rules, {} waits for {reason}.", region.name);
         lines.extend(region.rules_wait_for.as_ref().map(waiting));
         lines.extend(region.full.iter().map(|address| {

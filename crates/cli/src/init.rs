@@ -4,6 +4,7 @@
 mod arguments;
 mod certificates;
 mod changes;
+mod regions;
 mod render;
 
 use std::collections::BTreeMap;
@@ -52,6 +53,7 @@ fn plan(arguments: &Arguments, old: Option<&State>) -> Result<Changes, String> {
     certificates::plan(&mut changes, arguments, old)?;
     render::logins(&mut changes, &secrets)?;
     render::addresses(&mut changes)?;
+    regions::advise(&mut changes, arguments)?;
     Ok(changes)
 }
 

@@ -20,7 +20,7 @@ const PASSWORD_VARIABLES: [&str; 2] = ["LARDER_PASSWORD", "REDISCLI_AUTH"];
 pub struct Login {
     /// The folder of `larder init`, for the address, the login and TLS [default: the environment variable LARDER_PROFILE]
     #[arg(long, global = true, value_name = "FOLDER")]
-    profile: Option<PathBuf>,
+    profile: Vec<PathBuf>,
     /// The user to log in as [default: the environment variable LARDER_USER]
     #[arg(long, global = true, value_name = "NAME", allow_hyphen_values = true)]
     user: Option<String>,
@@ -65,12 +65,38 @@ impl Login {
     /// # Errors
     /// The profile cannot be read, or was named beside such a URL.
     pub fn profile(&self) -> Result<Option<Profile>, String> {
-        match (!self.tls && self.login_url.as_ref().is_some_and(|url| !url.is_tls), &self.profile) {
+        if self.profile.len() > 1 {
+            return Err("Only `larder geo` takes several profiles, and then no other login option"
+                .to_owned());
+        }
+        match (
+            !self.tls && self.login_url.as_ref().is_some_and(|url| !url.is_tls),
+            self.profile.first(),
+        ) {
             (true, Some(_)) => {
                 Err("--profile connects with TLS, so the URL must begin with rediss://".to_owned())
             }
             (true, None) => Ok(None),
-            (false, flag) => Profile::find(flag.as_deref()),
+            (false, flag) => Profile::find(flag.map(PathBuf::as_path)),
+        }
+    }
+
+    /// All profiles in use; none if other options have a part in the login.
+    ///
+    /// # Errors
+    /// A profile cannot be read.
+    pub fn only_profiles(&self) -> Result<Vec<Profile>, String> {
+        let texts = [&self.user, &self.pass, &self.sni, &self.key_pass];
+        let has_others = texts.into_iter().any(Option::is_some)
+            || [&self.cacert, &self.cert, &self.key].into_iter().any(Option::is_some)
+            || [self.askpass, self.verify_hostname, self.insecure, self.login_url.is_some()]
+                .contains(&true);
+        match () {
+            () if has_others => Ok(Vec::new()),
+            () if self.profile.is_empty() => Ok(Vec::from_iter(Profile::find(None)?)),
+            () => {
+                self.profile.iter().filter_map(|it| Profile::find(Some(it)).transpose()).collect()
+            }
         }
     }
 

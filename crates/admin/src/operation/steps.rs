@@ -95,7 +95,7 @@ pub(super) fn plan_open_slots(survey: &Survey, draft: &mut Draft) {
 pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let findings = draft.layout.findings().into_iter();
     let risks = findings.filter(|finding| match finding {
-        Finding::Disagreement(_) => false,
+        Finding::Disagreement(_) | Finding::RegionLink(..) => false,
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
         Finding::RefusesWrites(_, code) => code == "MISCONF" || code == "DISKHANG",
         _ => finding.verdict() != Verdict::Healthy,

@@ -31,6 +31,16 @@ pub struct Operation<'a> {
     pub operator: &'a mut dyn Operator,
     /// Whether any server has been changed.
     pub has_begun: bool,
+    /// Steps that join the plan, and run before the settings are sent.
+    pub preparations: Vec<Preparation<'a>>,
+}
+
+/// A step of the caller's, such as giving the regions their logins. It can be repeated.
+pub struct Preparation<'a> {
+    /// Its line in the plan.
+    pub text: String,
+    /// The step.
+    pub run: Box<dyn FnOnce() -> Result<(), Failure> + 'a>,
 }
 
 /// A region with the primaries that were found.
@@ -186,6 +196,41 @@ impl Operation<'_> {
         self.finish(outcome, Some(seed))
     }
 
+    /// Gives all members of the group at `seed` these addresses.
+    ///
+    /// # Errors
+    /// A region is unreachable, or the members are others.
+    pub fn refresh(&mut self, seed: &Address, regions: &[NamedRegion]) -> Result<Outcome, Failure> {
+        let mut found = Vec::new();
+        for NamedRegion { name, addresses } in regions {
+            let region = Found::staying(name, servers(&mut self.pool, addresses)?)?;
+            region.require_confirmed()?;
+            found.push(region);
+        }
+        let mut group = group_at(&mut self.pool, seed)?;
+        let newest =
+            all_settings(&found).filter(|it| it.group == group.group).max_by_key(|it| it.epoch);
+        group = Settings { own_name: group.own_name.clone(), ..newest.unwrap_or(&group).clone() };
+        let mut members = group.members.clone();
+        for member in &mut members {
+            let region = regions.iter().find(|region| region.name == member.name);
+            let region = region.ok_or_else(|| {
+                Failure::new(format!("The profile of region {} is missing.", member.name))
+                    .advise("Name the profiles of all regions with --profile.")
+            })?;
+            member.addresses = region.addresses.iter().map(Address::to_string).collect();
+        }
+        if let Some(Found { name, .. }) = found.iter().find(|it| group.member(&it.name).is_none()) {
+            let failure = Failure::new(format!("The group has no region {name}."));
+            return Err(failure.advise("Leave out its profile, or run `larder geo add-region`."));
+        }
+        if members != group.members {
+            (group.members, group.epoch) = (members, next_epoch(newest_epoch(&found)));
+        }
+        let outcome = self.apply(&checked(group)?, &found, Vec::new())?;
+        self.finish(outcome, Some(seed))
+    }
+
     /// Removes regions from the group of the server at `seed`. They may be unreachable.
     ///
     /// # Errors
@@ -199,7 +244,8 @@ impl Operation<'_> {
             found.first().and_then(|it| it.primaries.first()).map(|it| it.address.clone());
         // The seed may belong to a region that was removed while it was unreachable.
         for name in names.iter().filter(|it| group.member(it).is_some() || **it == group.own_name) {
-            let servers = servers(&mut self.pool, &addresses_of(&group, name, seed));
+            let addresses = addresses_of(&mut self.pool, &group, name, seed);
+            let servers = servers(&mut self.pool, &addresses);
             // A repeated run finds a region only through the seed's settings, so the others must leave before those change.
             let place = if *name == group.own_name { found.len() } else { 0 };
             found.insert(place, Found::leaving(name, &group, servers)?);
@@ -324,12 +370,15 @@ impl Operation<'_> {
                 steps.push((describe(&settings, &lacking), settings.to_string(), lacking));
             }
         }
-        if steps.is_empty() {
+        let preparations = std::mem::take(&mut self.preparations);
+        if steps.is_empty() && preparations.is_empty() {
             let passed_over = found.iter().flat_map(|region| &region.passed_over);
             passed_over.for_each(|text| self.operator.note(&format!("Warning: {text}")));
             return Ok(Outcome::NothingToDo);
         }
-        let texts: Vec<&str> = steps.iter().map(|step| step.0.as_str()).collect();
+        let texts = preparations.iter().map(|it| &it.text).chain(steps.iter().map(|step| &step.0));
+        let texts: Vec<&str> = texts.map(String::as_str).collect();
+        let (first, count) = (preparations.len() + 1, texts.len());
         self.operator.show_plan(&texts, &warnings);
         if self.options.dry_run {
             return Ok(Outcome::DryRun);
@@ -338,8 +387,13 @@ impl Operation<'_> {
             let failure = Failure::new("The plan was not confirmed.");
             return Err(failure.advise("Run the command again and answer yes, or add --yes."));
         }
-        for (number, (text, settings, primaries)) in (1..).zip(&steps) {
-            self.operator.begin_step(number, steps.len(), text);
+        for (number, Preparation { text, run }) in (1..).zip(preparations) {
+            self.operator.begin_step(number, count, &text);
+            self.has_begun = true;
+            run()?;
+        }
+        for (number, (text, settings, primaries)) in (first..).zip(&steps) {
+            self.operator.begin_step(number, count, text);
             for primary in primaries {
                 self.pool.call(&primary.address, &["REGION", "CONFIGURE", settings])?;
                 self.has_begun = true;

@@ -10,10 +10,14 @@ use larder_cluster::layout::Health;
 use larder_regions::Settings;
 use larder_remote::{Cause, Connection, Error};
 
-pub use self::changes::{Operation, found_group};
+pub use self::changes::{Operation, Preparation, found_group};
+pub(crate) use self::status::faults_in;
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
 use crate::operation::{Failure, Remedy};
 use crate::{Address, Info, Pool, Value, replies};
+
+/// The user as which the links between profiles log in.
+pub const LINK_USER: &str = "region-link";
 
 /// A region as the operator names it: `NAME=HOST:PORT[,HOST:PORT...]`.
 #[derive(Clone, Debug)]
@@ -90,7 +94,7 @@ fn member_servers(
 ) -> Result<Servers, Failure> {
     let joined = group.member(name).map_or(0, |member| member.joined);
     let has_left = |it: &Settings| it.group == group.group && it.epoch >= joined;
-    first_found(&addresses_of(group, name, seed), |address| {
+    first_found(&addresses_of(pool, group, name, seed), |address| {
         let servers = servers_at(pool, address)?;
         let settings = || servers.primaries.iter().map(|primary| &primary.settings);
         if settings().any(|it| it.own().is_some())
@@ -202,9 +206,16 @@ fn group_at(pool: &mut Pool, seed: &Address) -> Result<Settings, Failure> {
     })
 }
 
-/// The addresses at which this program reaches a member. `seed` is known to work for the region that `group` came from.
-fn addresses_of(group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
+/// The addresses at which this program reaches a member. `seed` is known to work for the region that `group` came from. The
+/// listed nodes may be gone, so the nodes that `seed` has learned of follow them.
+fn addresses_of(pool: &mut Pool, group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
     let listed = group.member(name).into_iter().flat_map(|member| &member.addresses);
     let listed = listed.filter_map(|address| address.parse().ok());
-    (group.own_name == name).then(|| seed.clone()).into_iter().chain(listed).collect()
+    let mut all: Vec<Address> =
+        (group.own_name == name).then(|| seed.clone()).into_iter().chain(listed).collect();
+    let info = Info::parse(&pool.text(seed, &["INFO", "regions"]).unwrap_or_default());
+    let learned: Vec<_> =
+        status::nodes_in(&info, name).into_iter().filter(|it| !all.contains(it)).collect();
+    all.extend(learned);
+    all
 }

@@ -1,5 +1,6 @@
 //! The state of all regions of a group, from the INFO of their primaries.
 
+use larder_cluster::layout::RegionFault;
 use larder_regions::Mode;
 use serde::Serialize;
 
@@ -30,6 +31,8 @@ pub struct RegionStatus {
     pub addresses: Vec<String>,
     /// Why its state is unknown, or what is wrong with its settings.
     pub error: Option<String>,
+    /// The caller has no login for it, so only the links of the other regions tell of it.
+    pub is_unasked: bool,
     /// The keys of all its primaries.
     pub keys: u64,
     /// The primaries that refuse writes for lack of memory.
@@ -65,11 +68,27 @@ impl Status {
     /// # Errors
     /// That server is unreachable, or is not a region.
     pub fn of(pool: &mut Pool, seed: &Address) -> Result<Status, Failure> {
+        Status::of_some(pool, seed, |_| true)
+    }
+
+    /// The same for a caller that can ask only some regions.
+    ///
+    /// # Errors
+    /// Those of [`Status::of`].
+    pub fn of_some(
+        pool: &mut Pool,
+        seed: &Address,
+        can_ask: impl Fn(&str) -> bool,
+    ) -> Result<Status, Failure> {
         let group = group_at(pool, seed)?;
         let mut regions = Vec::new();
         for member in &group.members {
             let (name, addresses) = (member.name.clone(), member.addresses.clone());
             let mut region = RegionStatus { name, addresses, ..RegionStatus::default() };
+            if !can_ask(&member.name) {
+                regions.push(RegionStatus { is_unasked: true, ..region });
+                continue;
+            }
             let servers = member_servers(pool, &group, &member.name, seed);
             match servers.and_then(|servers| servers.require(|missing| missing.owns_slots)) {
                 Ok(primaries) => region.read(&primaries),
@@ -145,6 +164,28 @@ pub fn links_of<'i>(infos: impl Iterator<Item = &'i Info>) -> Vec<LinkStatus> {
         }
     }
     links
+}
+
+/// The links of a server that are down or lag.
+pub(crate) fn faults_in(info: &Info) -> Vec<RegionFault> {
+    let fault = |link: LinkStatus| {
+        let error = (link.state == "down").then(|| link.error.unwrap_or_default());
+        let lags = link.lag_ms.is_some_and(|ms| ms > RegionFault::LAG_MS_MAX);
+        (error.is_some() || lags).then_some(RegionFault {
+            region: link.peer,
+            error,
+            lag_ms: link.lag_ms,
+        })
+    };
+    links_in(info).filter_map(fault).collect()
+}
+
+/// The servers of another region that this server has learned of.
+pub(super) fn nodes_in(info: &Info, region: &str) -> Vec<Address> {
+    let mut lines = (0..larder_regions::REGIONS_MAX).map(|number| format!("region_peer{number}"));
+    let line = lines.find(|line| info.part(line, "name") == Some(region)).unwrap_or_default();
+    let nodes = info.part(&line, "nodes").unwrap_or_default().split(';');
+    nodes.filter(|it| !it.is_empty()).filter_map(|address| address.parse().ok()).collect()
 }
 
 fn links_in(info: &Info) -> impl Iterator<Item = LinkStatus> {

@@ -325,6 +325,9 @@ impl RotatePassword {
     pub fn run(&self, access: Access, profile: Option<Profile>) -> Result<(), String> {
         let own = own_user(&access).to_owned();
         let user = self.for_user.as_deref().unwrap_or(&own);
+        if user == larder_admin::regions::LINK_USER {
+            return Err("The links of all regions share this password. Change it with `larder geo refresh --new-password`.".to_owned());
+        }
         if profile.is_some() && self.saving.no_save {
             return Err(
                 "With --no-save, the profile would be wrong after a restart. Leave it out."

@@ -54,6 +54,8 @@ pub enum Finding {
     BadDisk(NodeId),
     /// This node's storage tier needs attention.
     Storage(NodeId, StorageFault),
+    /// This primary's link to another region is down or lags.
+    RegionLink(NodeId, super::RegionFault),
     /// This node cannot reach those nodes, although they are running.
     BrokenPath(NodeId, Vec<NodeId>),
     /// These nodes name other owners for some slots.
@@ -235,7 +237,8 @@ impl Finding {
             node.storage_fault.map(|it| Finding::Storage(node.id, it)),
             node.diverged_aof.clone().map(|it| Finding::DivergedAof(node.id, it)),
         ];
-        findings.into_iter().flatten()
+        let links = node.region_faults.iter().map(|it| Finding::RegionLink(node.id, it.clone()));
+        findings.into_iter().flatten().chain(links)
     }
 
     /// What the finding means for the cluster. `Healthy` marks a mere notice.
@@ -264,6 +267,7 @@ impl Finding {
             | Finding::SlowDisk(..)
             | Finding::BadDisk(_)
             | Finding::Storage(..)
+            | Finding::RegionLink(..)
             | Finding::BrokenPath(..)
             | Finding::Disagreement(_)
             | Finding::Differs(_)
@@ -296,6 +300,7 @@ impl Finding {
             Finding::Storage(_, StorageFault::Failing) => "storage_failing",
             Finding::Storage(_, StorageFault::Full) => "storage_full",
             Finding::Storage(_, StorageFault::Damaged(_)) => "storage_damaged",
+            Finding::RegionLink(_, fault) => fault.kind(),
             Finding::BrokenPath(..) => "broken_path",
             Finding::Disagreement(_) => "disagreement",
             Finding::OpenMove(_) => "open_move",
@@ -324,6 +329,7 @@ impl Finding {
             }
             Finding::ShardDown(id) => shard_down(layout, *id),
             Finding::Loss(loss) => loss.sentence(layout),
+            Finding::RegionLink(id, fault) => fault.sentence(&name(id)),
             Finding::OneCopy(id) => format!("The shard of {} rests on one copy.", name(id)),
             Finding::NodeDown(id) => format!("Node {} does not answer.", name(id)),
             Finding::NodeUnknown(id) => format!("Node {} could not be inspected.", name(id)),

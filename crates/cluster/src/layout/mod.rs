@@ -5,6 +5,7 @@
 mod differences;
 mod findings;
 mod losses;
+mod region_links;
 #[cfg(test)]
 mod tests;
 mod work;
@@ -15,6 +16,7 @@ pub use differences::{Definitions, Difference, Topic, differences};
 pub use findings::{Finding, Verdict};
 pub use larder_base::address::{Address, BadAddress};
 pub use losses::{Domain, Loss, Share};
+pub use region_links::RegionFault;
 pub use work::{Work, WorkKind};
 
 use crate::replication::SyncState;
@@ -73,6 +75,8 @@ pub struct Node {
     pub sync_state: Option<SyncState>,
     /// How long an fsync of its AOF takes, if that is unusually long.
     pub slow_fsync_ms: Option<u64>,
+    /// Its links to other regions that are down or lag.
+    pub region_faults: Vec<RegionFault>,
     /// The folder in which it has kept an AOF with writes that a failover has lost.
     pub diverged_aof: Option<String>,
     /// What is wrong with its storage tier.
@@ -268,6 +272,7 @@ impl Node {
             lagging_replicas: None,
             sync_state: None,
             slow_fsync_ms: None,
+            region_faults: Vec::new(),
             diverged_aof: None,
             storage_fault: None,
             disagrees: false,

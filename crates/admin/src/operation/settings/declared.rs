@@ -39,8 +39,15 @@ pub fn option_changes(
             changes.push(Change::SetOption { name: name.clone(), value: value.clone() });
         }
     }
-    let is_kept =
-        |name: &str| wanted.contains_key(name) || is_secret_option(name) || name == "masteruser";
+    // `larder geo` sets these when it links profiles.
+    let of_links = ["tls-region-ca", "tls-regions", "region-user"];
+    let is_linked = held.contains_key("tls-region-ca");
+    let is_kept = |name: &str| {
+        wanted.contains_key(name)
+            || is_secret_option(name)
+            || name == "masteruser"
+            || (is_linked && of_links.contains(&name))
+    };
     changes.extend(
         held.into_keys().filter(|it| !is_kept(it)).map(|name| Change::UnsetOption { name }),
     );
@@ -101,7 +108,8 @@ pub fn user_changes(
         let kept = users_of_files(session)?;
         surplus.retain(|name| !kept.contains(name));
     }
-    changes.extend(surplus.into_iter().map(|name| Change::DeleteUser { name }));
+    let surplus = surplus.into_iter().filter(|name| name != crate::regions::LINK_USER);
+    changes.extend(surplus.map(|name| Change::DeleteUser { name }));
     Ok(changes)
 }
 

@@ -89,3 +89,16 @@ fn a_link_finds_a_replica_that_was_away_at_the_last_discovery() {
     assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
     arrives(&replica, "3");
 }
+
+#[test]
+#[ignore = "needs several servers"]
+fn status_finds_a_region_whose_listed_node_is_gone() {
+    let (mut a, b) = (Site::start(&[]), Site::start(&[]));
+    let replica = Site::replica_of(&a, &[]);
+    super::create("--shared s:", &[&a, &b]);
+    b.until_link(&replica.address());
+    larder_testing::until("the replica is a region", || replica.field("region_name") == "r0");
+    a.server.kill().unwrap();
+    replica.ask("REPLICAOF NO ONE");
+    larder_testing::until("all links are up", || geo(&format!("status {}", b.address())).0 == 0);
+}

@@ -13,6 +13,7 @@ mod merges;
 #[cfg(debug_assertions)]
 mod module_types;
 mod pairs;
+mod profiles;
 mod search;
 mod shared;
 mod tags;
