@@ -31,7 +31,6 @@ pub const KEEPERS: &str = "keepers";
 pub const NO_LOSS: &str = "no-loss";
 /// A second region, with the prefixes `s:` (shared) and `p:` (invalidate). Keys with `l:` stay local.
 pub const REGIONS: &str = "regions";
-/// Regions refuse it, so it is in their group.
 pub const CACHE_TAGS: &str = "cache-tags";
 pub const AOF_EVERYSEC: &str = "aof-everysec";
 pub const AOF_ON_REPLICAS: &str = "aof-rely-on-replicas";
@@ -65,7 +64,7 @@ pub const FEATURES: &[Feature] = &[
     feature(KEEPERS, "failover", ""),
     feature(NO_LOSS, "failover", ""),
     feature(REGIONS, "regions", "region-tombstone-margin 2"),
-    feature(CACHE_TAGS, "regions", "cache-tags yes"),
+    feature(CACHE_TAGS, "tags", "cache-tags yes"),
     feature("zstd", "compression", "value-compression zstd"),
     feature("lz4", "compression", "value-compression lz4"),
     feature("snapshots", "persistence", "save 2 1"),

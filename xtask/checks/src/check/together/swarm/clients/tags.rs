@@ -47,7 +47,8 @@ impl Workload for Writer {
         let version = row.version.fetch_add(1, SeqCst) + 1;
         let selection = self.selection.replace("ROW", &format!("row-{number}"));
         let command = format!("CACHE.INVALIDATE {selection}");
-        if app.run_anywhere(&[&command], &[]).reply().is_some() {
+        // A new group refuses it until its regions have surveyed each other.
+        if app.run_anywhere(&[&command], &["not allowed in a region until"]).reply().is_some() {
             row.promised.fetch_max(version, SeqCst);
         }
     }
