@@ -8,7 +8,8 @@ use larder_base::modules::VALUE_TYPES;
 use larder_regions::{Member, Mode, RegionId, Settings};
 
 use super::{
-    NamedRegion, Primary, Servers, Status, addresses_of, group_at, member_servers, scan, servers,
+    NamedRegion, Primary, Servers, Status, addresses_of, group_at, known_addresses, member_servers,
+    scan, servers,
 };
 use crate::operation::{Failure, Operator, Options, Outcome, Remedy};
 use crate::restore::values::shown;
@@ -244,7 +245,7 @@ impl Operation<'_> {
             found.first().and_then(|it| it.primaries.first()).map(|it| it.address.clone());
         // The seed may belong to a region that was removed while it was unreachable.
         for name in names.iter().filter(|it| group.member(it).is_some() || **it == group.own_name) {
-            let addresses = addresses_of(&mut self.pool, &group, name, seed);
+            let addresses = known_addresses(&mut self.pool, &group, name, seed);
             let servers = servers(&mut self.pool, &addresses);
             // A repeated run finds a region only through the seed's settings, so the others must leave before those change.
             let place = if *name == group.own_name { found.len() } else { 0 };
@@ -298,7 +299,8 @@ impl Operation<'_> {
         loop {
             let mut found = Vec::new();
             for name in group.members.iter().map(|it| &it.name).filter(|it| !except.contains(it)) {
-                let servers = member_servers(&mut self.pool, &group, name, seed);
+                let listed = addresses_of(&group, name, seed);
+                let servers = member_servers(&mut self.pool, &group, name, seed, &listed);
                 let region =
                     servers.and_then(|it| Found::staying(name, it)).map_err(|failure| {
                         let advice = failure.advice();

@@ -91,10 +91,11 @@ fn member_servers(
     group: &Settings,
     name: &str,
     seed: &Address,
+    addresses: &[Address],
 ) -> Result<Servers, Failure> {
     let joined = group.member(name).map_or(0, |member| member.joined);
     let has_left = |it: &Settings| it.group == group.group && it.epoch >= joined;
-    first_found(&addresses_of(pool, group, name, seed), |address| {
+    first_found(addresses, |address| {
         let servers = servers_at(pool, address)?;
         let settings = || servers.primaries.iter().map(|primary| &primary.settings);
         if settings().any(|it| it.own().is_some())
@@ -206,13 +207,17 @@ fn group_at(pool: &mut Pool, seed: &Address) -> Result<Settings, Failure> {
     })
 }
 
-/// The addresses at which this program reaches a member. `seed` is known to work for the region that `group` came from. The
-/// listed nodes may be gone, so the nodes that `seed` has learned of follow them.
-fn addresses_of(pool: &mut Pool, group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
+/// The addresses at which this program reaches a member. `seed` is known to work for the region that `group` came from.
+fn addresses_of(group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
     let listed = group.member(name).into_iter().flat_map(|member| &member.addresses);
     let listed = listed.filter_map(|address| address.parse().ok());
-    let mut all: Vec<Address> =
-        (group.own_name == name).then(|| seed.clone()).into_iter().chain(listed).collect();
+    (group.own_name == name).then(|| seed.clone()).into_iter().chain(listed).collect()
+}
+
+/// The same, followed by the nodes that `seed` has learned of, in case the listed ones are gone. A region that stays in a changed
+/// group must not be found that way, because a new member can dial only the listed addresses.
+fn known_addresses(pool: &mut Pool, group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
+    let mut all = addresses_of(group, name, seed);
     let info = Info::parse(&pool.text(seed, &["INFO", "regions"]).unwrap_or_default());
     let learned: Vec<_> =
         status::nodes_in(&info, name).into_iter().filter(|it| !all.contains(it)).collect();

@@ -4,7 +4,7 @@ use larder_cluster::layout::RegionFault;
 use larder_regions::Mode;
 use serde::Serialize;
 
-use super::{Primary, group_at, member_servers};
+use super::{Primary, group_at, known_addresses, member_servers};
 use crate::operation::Failure;
 use crate::{Address, Info, Pool};
 
@@ -89,7 +89,8 @@ impl Status {
                 regions.push(RegionStatus { is_unasked: true, ..region });
                 continue;
             }
-            let servers = member_servers(pool, &group, &member.name, seed);
+            let known = known_addresses(pool, &group, &member.name, seed);
+            let servers = member_servers(pool, &group, &member.name, seed, &known);
             match servers.and_then(|servers| servers.require(|missing| missing.owns_slots)) {
                 Ok(primaries) => region.read(&primaries),
                 Err(failure) => region.error = Some(failure.problem),
