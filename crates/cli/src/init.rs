@@ -5,6 +5,7 @@ mod arguments;
 mod certificates;
 mod changes;
 mod haproxy;
+mod regions;
 mod render;
 
 use std::collections::BTreeMap;
@@ -53,6 +54,7 @@ fn plan(arguments: &Arguments, old: Option<&State>) -> Result<Changes, String> {
     certificates::plan(&mut changes, arguments, old)?;
     render::logins(&mut changes, &secrets)?;
     render::addresses(&mut changes)?;
+    regions::advise(&mut changes, arguments)?;
     Ok(changes)
 }
 

@@ -92,7 +92,10 @@ pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
     let findings = draft.layout.findings().into_iter();
     let risks = findings.filter(|finding| match finding {
         // A plan ends only when the replicas that stay are in sync.
-        Finding::Disagreement(_) | Finding::CrossSlot(_) | Finding::LaggingReplicas(..) => false,
+        Finding::Disagreement(_)
+        | Finding::CrossSlot(_)
+        | Finding::LaggingReplicas(..)
+        | Finding::RegionLink(..) => false,
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
         Finding::RefusesWrites(_, code) => code == "MISCONF" || code == "DISKHANG",
         _ => finding.verdict() != Verdict::Healthy,

@@ -10,10 +10,14 @@ use larder_cluster::layout::Health;
 use larder_regions::Settings;
 use larder_remote::{Cause, Connection, Error};
 
-pub use self::changes::{Operation, found_group};
+pub use self::changes::{Operation, Preparation, found_group};
+pub(crate) use self::status::faults_in;
 pub use self::status::{LinkStatus, RegionStatus, Status, links_of};
 use crate::operation::{Failure, Remedy};
 use crate::{Address, Info, Pool, Value, replies};
+
+/// The user as which the links between profiles log in.
+pub const LINK_USER: &str = "region-link";
 
 /// A region as the operator names it: `NAME=HOST:PORT[,HOST:PORT...]`.
 #[derive(Clone, Debug)]
@@ -87,10 +91,11 @@ fn member_servers(
     group: &Settings,
     name: &str,
     seed: &Address,
+    addresses: &[Address],
 ) -> Result<Servers, Failure> {
     let joined = group.member(name).map_or(0, |member| member.joined);
     let has_left = |it: &Settings| it.group == group.group && it.epoch >= joined;
-    first_found(&addresses_of(group, name, seed), |address| {
+    first_found(addresses, |address| {
         let servers = servers_at(pool, address)?;
         let settings = || servers.primaries.iter().map(|primary| &primary.settings);
         if settings().any(|it| it.own().is_some())
@@ -207,4 +212,15 @@ fn addresses_of(group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
     let listed = group.member(name).into_iter().flat_map(|member| &member.addresses);
     let listed = listed.filter_map(|address| address.parse().ok());
     (group.own_name == name).then(|| seed.clone()).into_iter().chain(listed).collect()
+}
+
+/// The same, followed by the nodes that `seed` has learned of, in case the listed ones are gone. A region that stays in a changed
+/// group must not be found that way, because a new member can dial only the listed addresses.
+fn known_addresses(pool: &mut Pool, group: &Settings, name: &str, seed: &Address) -> Vec<Address> {
+    let mut all = addresses_of(group, name, seed);
+    let info = Info::parse(&pool.text(seed, &["INFO", "regions"]).unwrap_or_default());
+    let learned: Vec<_> =
+        status::nodes_in(&info, name).into_iter().filter(|it| !all.contains(it)).collect();
+    all.extend(learned);
+    all
 }

@@ -6,6 +6,7 @@ mod differences;
 mod findings;
 mod load;
 mod losses;
+mod region_links;
 #[cfg(test)]
 mod tests;
 mod upkeep;
@@ -18,6 +19,7 @@ pub use findings::{Finding, Verdict};
 pub use larder_base::address::{Address, BadAddress};
 pub use load::{Crowd, HotSlot, Reads, Traffic};
 pub use losses::{Domain, Loss, Share};
+pub use region_links::RegionFault;
 pub use work::{Work, WorkKind};
 
 use crate::replication::SyncState;
@@ -76,6 +78,8 @@ pub struct Node {
     pub sync_state: Option<SyncState>,
     /// How long an fsync of its AOF takes, if that is unusually long.
     pub slow_fsync_ms: Option<u64>,
+    /// Its links to other regions that are down or lag.
+    pub region_faults: Vec<RegionFault>,
     /// The folder in which it has kept an AOF with writes that a failover has lost.
     pub diverged_aof: Option<String>,
     /// What is wrong with its storage tier.
@@ -279,6 +283,7 @@ impl Node {
             lagging_replicas: None,
             sync_state: None,
             slow_fsync_ms: None,
+            region_faults: Vec::new(),
             diverged_aof: None,
             storage_fault: None,
             disagrees: false,
