@@ -38,6 +38,7 @@ fn messages() -> Vec<Vec<u8>> {
         paused: false,
         force_vote: false,
         reads_extensions: true,
+        reads_short: true,
         status: 0,
     };
     let about = |node: &str| Gossip {
@@ -76,7 +77,9 @@ fn messages() -> Vec<Vec<u8>> {
     ];
     let frame = |body| bus::encode(&Message { header: header.clone(), body }, ExtensionSet::Larder);
     let mut frames: Vec<Vec<u8>> = bodies.into_iter().map(frame).collect();
-    // The first choice also holds a handshake with a seed.
+    // The first choice also holds a short heartbeat, and a handshake with a seed.
+    let short = bus::shorten(&frames[0]).expect("it is a heartbeat");
+    frames[0].extend(short);
     let proof = bus::Introduction::Proof { nonce: [1; 32], tag: [2; 32] };
     frames[0].extend([bus::Introduction::Hello.encode(), proof.encode()].concat());
     frames

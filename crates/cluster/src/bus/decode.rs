@@ -8,7 +8,7 @@ use super::extensions::Extensions;
 use super::introduction::{INTRODUCTION_VERSION, Introduction};
 use super::{
     Address, Body, Decoded, GOSSIP_BYTES, Gossip, Header, Kind, LIGHT, LIGHT_HEADER_BYTES, Message,
-    ROSTER, SETTINGS, SIGNATURE, VERSION,
+    ROSTER, SETTINGS, SHORT, SIGNATURE, VERSION, short,
 };
 use crate::SlotSet;
 use crate::node_id::NodeId;
@@ -39,6 +39,9 @@ fn read(frame: &[u8]) -> Option<Decoded> {
     let port = bytes.u16_be().ok()?;
     let kind = bytes.u16_be().ok()?;
     let count = bytes.u16_be().ok()?;
+    if kind == SHORT | LIGHT {
+        return read(&short::expand(frame)?).filter(|full| matches!(full, Decoded::Full(_)));
+    }
     if kind & LIGHT != 0 {
         let body = Reader(frame.get(LIGHT_HEADER_BYTES..)?);
         return Some(Decoded::Light(read_light_body(kind & !LIGHT, body)?));
@@ -70,7 +73,7 @@ fn read_header(port: u16, bytes: &mut Reader<'_>) -> Option<(Header, u16)> {
     let other_port = bytes.u16_be().ok()?;
     let bus_port = bytes.u16_be().ok()?;
     let flags = bytes.u16_be().ok()?;
-    let &[state, marks, _, status] = bytes.take(4).ok()? else { return None };
+    let &[state, marks, forms, status] = bytes.take(4).ok()? else { return None };
     let header = Header {
         current_epoch,
         config_epoch,
@@ -87,6 +90,7 @@ fn read_header(port: u16, bytes: &mut Reader<'_>) -> Option<(Header, u16)> {
         paused: marks & 1 != 0,
         force_vote: marks & 2 != 0,
         reads_extensions: marks & 4 != 0,
+        reads_short: forms & 128 != 0,
         status,
         roster,
         settings,

@@ -14,6 +14,7 @@ mod failover;
 mod introduction;
 mod reader;
 mod services;
+mod short;
 mod upkeep;
 
 pub use decode::{Malformed, decode};
@@ -23,6 +24,7 @@ pub use failover::FailoverNotice;
 pub use introduction::{ClusterSecret, Identity, Introduction, Nonces, Token};
 pub use reader::{BadStream, FrameReader, SenderState};
 pub use services::ServiceNotice;
+pub use short::{full_len, shorten};
 pub use upkeep::UpkeepNotice;
 
 use std::fmt;
@@ -56,6 +58,8 @@ const VERSION: u16 = 1;
 const ROSTER: u16 = 0x4C10;
 /// The type of [`Body::Settings`].
 const SETTINGS: u16 = 0x4C11;
+/// The type of a heartbeat in its short form.
+const SHORT: u16 = 0x4C12;
 /// Bit of the type field that announces a light header.
 const LIGHT: u16 = 0x8000;
 
@@ -226,6 +230,8 @@ pub struct Header {
     pub force_vote: bool,
     /// The sender reads extensions.
     pub reads_extensions: bool,
+    /// The sender reads [short](shorten) heartbeats. It says so in a byte that other servers leave empty and ignore.
+    pub reads_short: bool,
     /// See [`status`].
     pub status: u8,
     /// The sender's roster, in bytes that other servers leave empty and ignore.

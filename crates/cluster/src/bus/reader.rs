@@ -5,7 +5,7 @@ use thiserror::Error;
 use super::introduction::INTRODUCTION_VERSION;
 use super::{
     CONTROL_FRAME_BYTES_MAX, GOSSIP_BYTES, HEADER_BYTES, Kind, LIGHT, LIGHT_HEADER_BYTES,
-    PUBLISH_FRAME_BYTES_MAX, SIGNATURE, UNKNOWN_SENDER_BYTES_MAX, VERSION,
+    PUBLISH_FRAME_BYTES_MAX, SHORT, SIGNATURE, UNKNOWN_SENDER_BYTES_MAX, VERSION,
 };
 
 /// Whether the node at the other end of a link is a member of this cluster.
@@ -106,7 +106,10 @@ fn framing(start: &[u8; LIGHT_HEADER_BYTES], sender: SenderState) -> Result<Fram
     let version_known = u16::from_be_bytes([v0, v1]) == VERSION;
     let light = version_known && number & LIGHT != 0;
     let kind = Kind::from_number(number & !LIGHT).filter(|_| version_known);
-    let heartbeat = !light && matches!(kind, Some(Kind::Ping | Kind::Pong | Kind::Meet));
+    let heartbeat = match light {
+        true => number == SHORT | LIGHT,
+        false => matches!(kind, Some(Kind::Ping | Kind::Pong | Kind::Meet)),
+    };
     let votes = matches!(kind, Some(Kind::VoteRequest | Kind::Vote | Kind::ManualFailover));
     let short = (!light && votes) || u16::from_be_bytes([v0, v1]) == INTRODUCTION_VERSION;
     let gossip = usize::from(u16::from_be_bytes([c0, c1])) * GOSSIP_BYTES;

@@ -24,6 +24,7 @@ fn header() -> Header {
         paused: true,
         force_vote: false,
         reads_extensions: true,
+        reads_short: true,
         status: status::PRESENT | status::ENDING,
     }
 }
@@ -157,7 +158,42 @@ fn absurd_lengths_and_other_protocols_are_refused() {
     }
 }
 
+#[test]
+fn only_heartbeats_have_a_short_form_and_strangers_may_send_it() {
+    for body in bodies() {
+        let is_heartbeat = matches!(body, Body::Heartbeat { .. });
+        let message = Message { header: header(), body };
+        let frame = encode(&message, ExtensionSet::Larder);
+        assert_eq!(shorten(&frame).is_some(), is_heartbeat);
+        let Some(short) = shorten(&frame) else { continue };
+        assert!(short.len() < frame.len() / 3, "{} bytes", short.len());
+        assert_eq!(full_len(&short), frame.len());
+        assert_eq!(shorten(&short), None);
+        let mut reader = FrameReader::default();
+        reader.push(short);
+        let read = reader.next(SenderState::Unknown).unwrap().unwrap();
+        assert_eq!(decode(read), Ok(Decoded::Full(message)));
+    }
+}
+
 proptest! {
+    #[test]
+    fn a_short_heartbeat_keeps_any_slots_and_survives_damage(
+        slots in proptest::collection::vec(0u16..16_384, 0..3000),
+        damage in any::<(proptest::sample::Index, u8)>(),
+    ) {
+        let slots = slots.into_iter().filter_map(Slot::new).collect();
+        let message = Message { header: Header { slots, ..header() }, body: heartbeat() };
+        let frame = encode(&message, ExtensionSet::Larder);
+        let mut short = shorten(&frame).unwrap_or(frame);
+        prop_assert_eq!(decode(&short), Ok(Decoded::Full(message)));
+        *damage.0.get_mut(&mut short) = damage.1;
+        if let Ok(Decoded::Full(read)) = decode(&short) {
+            let again = encode(&read, ExtensionSet::Larder);
+            prop_assert_eq!(decode(&again), Ok(Decoded::Full(read)));
+        }
+    }
+
     #[test]
     fn any_split_gives_the_same_frames(cuts in proptest::collection::vec(1usize..5000, 1..20)) {
         let frames: Vec<Vec<u8>> = bodies()

@@ -43,6 +43,7 @@ impl Core {
                 || me.is_replica() && self.manual.relies_on_pause(),
             force_vote: self.election.as_ref().is_some_and(|election| election.forced),
             reads_extensions: true,
+            reads_short: true,
             status: self.status(),
             roster: self.keeping.agent.stamp(),
             settings: me.settings_summary.unwrap_or_default(),

@@ -38,6 +38,8 @@ pub(super) struct Link {
     /// Both addresses of an inbound link: the peer's and the own one.
     pub addresses: Option<(IpAddr, IpAddr)>,
     reader: FrameReader,
+    /// The peer has said on this link that it reads short heartbeats. After a restart it may be an older program.
+    reads_short: bool,
     /// Pings sent and answers received, on an outbound link.
     pub pings: u64,
     pub answers: u64,
@@ -94,6 +96,7 @@ impl Links {
             created: now,
             addresses: None,
             reader: FrameReader::default(),
+            reads_short: false,
             pings: 0,
             answers: 0,
             old_answers: 0,
@@ -253,7 +256,7 @@ impl Core {
         node.or_else(|| Some(link?.addresses?.0.to_string())).unwrap_or_default()
     }
 
-    /// Passes each message that these bytes complete to `take`, with the length of its frame.
+    /// Passes each message that these bytes complete to `take`, with the length of its full frame.
     pub(super) fn read_link(
         &mut self,
         id: LinkId,
@@ -273,7 +276,12 @@ impl Core {
                         {
                             self.stats.bytes_received.count(kind_of(body), frame);
                         }
-                        take(self, message, frame.len());
+                        if let Decoded::Full(Message { header, .. }) = &message
+                            && let Some(link) = self.links.get_mut(id)
+                        {
+                            link.reads_short = header.reads_short;
+                        }
+                        take(self, message, bus::full_len(frame));
                     }
                     Err(malformed) => {
                         self.log(LogLevel::Warning, format!("{}: {malformed}", self.peer_of(id)));
@@ -315,6 +323,8 @@ impl Core {
 
     /// Sends an encoded frame on a link.
     pub(super) fn send_frame(&mut self, link: LinkId, kind: Kind, bytes: Arc<[u8]>) {
+        let peer = self.links.get(link).filter(|link| link.reads_short);
+        let bytes = peer.and_then(|_| bus::shorten(&bytes)).map_or(bytes, Arc::from);
         self.stats.count_sent(kind);
         self.stats.bytes_sent.count(kind, &bytes);
         let lane = match kind {

@@ -558,5 +558,6 @@ fn without_services(frame: &Arc<[u8]>) -> Arc<[u8]> {
     if let Body::Heartbeat { extensions, .. } = &mut message.body {
         extensions.services = None;
     }
+    message.header.reads_short = false;
     bus::encode(&message, ExtensionSet::Larder).into()
 }
