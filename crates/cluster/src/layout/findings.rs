@@ -406,18 +406,7 @@ impl Finding {
             Finding::Disagreement(ids) => {
                 format!("Some slots have other owners in the view of {}.", layout.names(ids))
             }
-            Finding::OpenMove(OpenMove { slots, from, to, is_atomic }) => {
-                let what = format!(
-                    "The move of {} from {} to {}",
-                    slots_text(slots),
-                    name(from),
-                    name(to)
-                );
-                match is_atomic {
-                    true => format!("{what} is running."),
-                    false => format!("{what} is open; `larder cluster fix` completes it."),
-                }
-            }
+            Finding::OpenMove(open) => open.sentence(layout),
             Finding::Differs(difference) => difference.sentence(layout),
             Finding::NeverSynced(id) => format!(
                 "Replica {} has not synced with its primary since it started. If no load or sync is running, its log tells why.",
@@ -498,6 +487,17 @@ impl StorageFault {
                 "Node {node} has found {count} damaged {} on its storage disk. Check the disk; CONFIG RESETSTAT clears this finding.",
                 if count == 1 { "value" } else { "values" }
             ),
+        }
+    }
+}
+
+impl OpenMove {
+    fn sentence(&self, layout: &Layout) -> String {
+        let (from, to) = (layout.name(self.from), layout.name(self.to));
+        let what = format!("The move of {} from {from} to {to}", slots_text(&self.slots));
+        match self.is_atomic {
+            true => format!("{what} is running."),
+            false => format!("{what} is open; `larder cluster fix` completes it."),
         }
     }
 }
