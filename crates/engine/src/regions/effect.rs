@@ -58,6 +58,11 @@ impl Effect<'_> {
         [NAME.as_bytes(), key, OWN.as_bytes(), delta]
     }
 
+    /// Whether a request from the journal is such a change.
+    pub fn is_request(args: Args<'_>) -> bool {
+        args.is(0, NAME)
+    }
+
     /// The key and the encoded delta, if a request from the journal is a write of this region.
     pub fn own_delta(args: Args<'_>) -> Option<(&[u8], &[u8])> {
         (args.is(0, NAME) && args.is(2, OWN)).then(|| (args.at(1), args.at(3)))

@@ -215,7 +215,7 @@ impl<'m> Migration<'m> {
         let mut view = self.view_of(moving.iter());
         view.set_expiry_mode(ExpiryMode::Hide);
         let request_of = |one: &Moving<'_>| {
-            let request = request(self.server, &mut view, one.key, self.wanted)?;
+            let request = request(self.server, &mut view, one.key, self.wanted.replace)?;
             self.claim.hold(one.key);
             Some(request)
         };
@@ -243,7 +243,7 @@ impl<'m> Migration<'m> {
         self.write(moving, |execution| {
             // All are read before any is deleted: MIGRATE may name a key twice. One that a client has deleted must not live on there.
             let requests = moving.iter().map(|one| {
-                let request = request(server, execution.keys(), one.key, &again);
+                let request = request(server, execution.keys(), one.key, again.replace);
                 request.or_else(|| Some(deletion(server, one.key)))
             });
             let requests = requests.collect();
@@ -315,11 +315,12 @@ fn arrived<T>(moving: impl Iterator<Item = T>, accepted: &[bool]) -> Vec<T> {
     moving.zip(accepted).filter(|(_, accepted)| **accepted).map(|(one, _)| one).collect()
 }
 
-fn request(
+/// The RESTORE that creates a key on another server; `None` if the key is absent or unreadable.
+pub(super) fn request(
     server: &dyn ClusterHost,
     view: &mut View<'_>,
     key: &[u8],
-    wanted: &Wanted,
+    replaces: bool,
 ) -> Option<Vec<u8>> {
     let (moment, history) = (view.now(), view.history(key).filter(|_| server.cluster().is_on()));
     let record = view.record(key)?;
@@ -329,7 +330,7 @@ fn request(
     let verb: &[u8] = if server.cluster().is_on() { b"RESTORE-ASKING" } else { b"RESTORE" };
     let note = record.note().filter(|note| note.is_durable()).map(NoteOptions::new);
     let mut words: Vec<&[u8]> = vec![verb, key, ttl.as_bytes(), &payload];
-    if wanted.replace {
+    if replaces {
         words.push(b"REPLACE");
     }
     words.extend(note.iter().flat_map(NoteOptions::words));

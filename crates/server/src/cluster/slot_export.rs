@@ -328,7 +328,7 @@ impl<'s> Export<'s> {
     fn follow(&mut self, reader: &Reader) -> Result<(), End> {
         let (server, job) = (self.server, self.job);
         let journal = &server.engine().journal;
-        let mut selection = Selection::new(server.node(), &job.about.slots);
+        let mut selection = Selection::new(&**server, &job.about.slots);
         let mut out = Vec::new();
         // Where the journal stood when writes were held back.
         let mut paused_at: Option<Offset> = None;
@@ -361,6 +361,7 @@ impl<'s> Export<'s> {
                 }
                 Stage::Paused => {
                     if paused_at.take_if(|end| reader.position() >= *end).is_some() {
+                        self.send_late(&mut selection)?;
                         self.send(&super::region_moves::marks_record(
                             server.node(),
                             &job.about.slots,
@@ -386,6 +387,18 @@ impl<'s> Export<'s> {
                 _ => {}
             }
         }
+    }
+
+    fn send_late(&mut self, selection: &mut Selection<'_>) -> Result<(), End> {
+        let mut out = Vec::new();
+        while selection.write_late(&mut out)? {
+            if out.len() >= PORTION {
+                self.send(&std::mem::take(&mut out))?;
+                self.beat()?;
+                self.check_pause()?;
+            }
+        }
+        self.send(&out)
     }
 
     /// Whether so little is left to be sent that writes may be held back for it.
