@@ -12,6 +12,7 @@ use super::session::{Outcome, Plan, Session, Task};
 use super::settings::joining::{self, NodeLogin};
 use super::settings::secret;
 use super::{conditions, first_split, keepers, steps, weighing};
+use crate::Cause;
 use crate::info::Info;
 use crate::plan::{self, Draft, Step};
 use crate::regions::region_at;
@@ -392,7 +393,13 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
     let addresses: Vec<Address> = nodes.iter().map(|node| node.address.clone()).collect();
     steps::await_quiet(session, &addresses);
     for old in nodes {
-        let (node, state) = session.pool.inspect_alone(&old.address)?;
+        // A node that learns of its removal closes its clients, and so does one that is reset.
+        let (node, state) = match session.pool.inspect_alone(&old.address) {
+            Err(error) if matches!(error.cause, Cause::Closed) => {
+                session.pool.inspect_alone(&old.address)?
+            }
+            result => result?,
+        };
         // An empty node with seeds may have reset itself.
         if node.id != old.id && node.slots.is_empty() && state.view.len() == 1 {
             continue;
@@ -404,9 +411,18 @@ fn reset(session: &mut Session, nodes: &[Node]) -> Result<(), Failure> {
             )));
         }
         // A former owner may still be deleting the keys of its slots.
-        session.insist(&old.address, &["CLUSTER", "RESET", "HARD"], |it| {
-            it.contains("containing keys")
-        })?;
+        let mut send_reset = || {
+            let words = ["CLUSTER", "RESET", "HARD"];
+            session.insist(&old.address, &words, |it| it.contains("containing keys")).map(drop)
+        };
+        match send_reset() {
+            Err(error) if matches!(error.cause, Cause::Closed) => match send_reset() {
+                // The first one has discarded the user that logs in.
+                Err(error) if error.has_code("WRONGPASS") => {}
+                result => result?,
+            },
+            result => result?,
+        }
         // A node of version 0.1 stays its region when it is reset. A later one may be discarding its users now, which closes
         // this connection.
         let is_old = state.info.is_some_and(|it| it.text("larder_version").starts_with("0.1."));

@@ -47,7 +47,7 @@ pub(super) fn check(
         "About {at_stake} keys are at stake: the present {POLICY} or {GROUPS} protects them, but as declared they would be on full nodes that may evict them."
     );
     Err(Failure::new(problem)
-        .advise(format!("Declare the present options, or more room. {CONSENT}")))
+        .advise(format!("Declare more room, or the present options, which `larder cluster config get` shows. {CONSENT}")))
 }
 
 fn at_stake_on(

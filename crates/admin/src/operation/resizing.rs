@@ -24,10 +24,9 @@ fn markable(survey: &Survey) -> Vec<(Address, bool)> {
 /// Sets or clears the mark on all nodes that answer.
 pub(super) fn mark(session: &mut Session, is_on: bool) -> Result<(), Failure> {
     for (address, _) in markable(session.survey()).into_iter().filter(|(_, has)| *has != is_on) {
-        match session
-            .pool
-            .call(&address, &["CLUSTER", "RESIZING", if is_on { "ON" } else { "OFF" }])
-        {
+        // A new replica may still be loading.
+        let words = ["CLUSTER", "RESIZING", if is_on { "ON" } else { "OFF" }];
+        match session.insist(&address, &words, |_| false) {
             // Users of earlier releases may lack the right, and must still be able to resize.
             Err(error) if error.has_code("NOPERM") => {}
             result => drop(result?),

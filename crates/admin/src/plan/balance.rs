@@ -37,6 +37,10 @@ fn highest(shards: &[Shard], weigh: Weigh) -> f64 {
     shards.iter().map(|shard| shard.level(weigh)).fold(0.0, f64::max)
 }
 
+fn without_slots(shards: &[Shard]) -> Vec<NodeId> {
+    shards.iter().filter(|shard| shard.pieces.is_empty()).map(|shard| shard.id).collect()
+}
+
 fn has(weights: &Weights, fullness: Fullness) -> bool {
     weights.sources.iter().any(|source| source.fullness == fullness)
 }
@@ -55,7 +59,8 @@ pub fn rebalance(draft: &mut Draft) -> Basis {
 
     let weights = std::rc::Rc::clone(&draft.weights);
     let mut shards = Shard::all(draft, &ids, &[]);
-    let is_opening = shards.iter().any(|shard| shard.pieces.is_empty());
+    let mut opened = without_slots(&shards);
+    let is_opening = !opened.is_empty();
     let is_warming = weights.sources.iter().any(|it| matches!(it.estimate, Estimate::Warming));
     let basis = if let Some(predictor) = predictor(&weights) {
         let before = predictor.hit_ratio(&shards);
@@ -75,6 +80,8 @@ pub fn rebalance(draft: &mut Draft) -> Basis {
         by_bytes::relieve_busy(&mut shards);
         Basis::Bytes
     };
+    opened.retain(|id| !without_slots(&shards).contains(id));
+    by_bytes::share_empty(&mut shards, &opened);
     push_moves(draft, &shards);
     spread_primaries(draft);
     basis
@@ -118,6 +125,7 @@ pub(super) fn resize(
     if is_equal_good || even.iter().any(|shard| shard.pieces.is_empty()) {
         *draft = by_number;
     } else {
+        by_bytes::share_empty(&mut even, &without_slots(&present));
         push_moves(draft, &even);
     }
 }

@@ -30,6 +30,13 @@ pub(super) struct Piece {
     pub source: Option<(usize, f64)>,
 }
 
+impl Piece {
+    /// Whether the slot has neither keys nor requests.
+    pub fn is_empty(&self) -> bool {
+        self.bytes <= EMPTY_SLOT_BYTES && self.load <= 0.0
+    }
+}
+
 /// One of a piece's measurements.
 pub(super) type Weigh = fn(&Piece) -> f64;
 

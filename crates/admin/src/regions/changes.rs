@@ -200,7 +200,7 @@ impl Operation<'_> {
     /// Gives all members of the group at `seed` these addresses.
     ///
     /// # Errors
-    /// A region is unreachable, or the members are others.
+    /// A region is unreachable, the members are others, or a rebuilt region holds keys that travel.
     pub fn refresh(&mut self, seed: &Address, regions: &[NamedRegion]) -> Result<Outcome, Failure> {
         let mut found = Vec::new();
         for NamedRegion { name, addresses } in regions {
@@ -224,6 +224,12 @@ impl Operation<'_> {
         if let Some(Found { name, .. }) = found.iter().find(|it| group.member(&it.name).is_none()) {
             let failure = Failure::new(format!("The group has no region {name}."));
             return Err(failure.advise("Leave out its profile, or run `larder geo add-region`."));
+        }
+        // A region that was rebuilt joins again, and the others would take its keys for deleted ones.
+        for Found { primaries, .. } in &found {
+            if primaries.iter().all(|primary| primary.settings.own().is_none()) {
+                primaries.iter().try_for_each(|primary| self.check_empty(primary, &group))?;
+            }
         }
         if members != group.members {
             (group.members, group.epoch) = (members, next_epoch(newest_epoch(&found)));

@@ -84,6 +84,17 @@ fn machines_of_unequal_size_fill_alike_in_a_rebalance_and_when_shards_come_and_g
 }
 
 #[test]
+fn a_new_shard_gets_half_of_the_empty_slots_beside_a_few_large_tags() {
+    let (two, _) = with_nodes(created(&[0], 0), &[1]);
+    let measured = weights(&two, &[100 * MB; 2], |it| if it < 40 { 2 * MB } else { 0 });
+    let shape = Shape { shards: 2, replicas: 0 };
+    let grown = weighed(&two, &measured, |it| reshape(it, shape, &[]).unwrap()).layout;
+    assert_eq!(megabytes(&grown, &measured), [40, 40]);
+    assert_eq!(grown.owners().map(|it| it.slots.len()).collect::<Vec<_>>(), [8192, 8192]);
+    assert_eq!(rebalanced(&grown, &measured).steps, []);
+}
+
+#[test]
 fn load_counts_only_on_a_busy_node_and_one_hot_slot_moves_nothing() {
     let layout = created(&[0, 1, 2], 0);
     let mut weights = weights(&layout, &[100 * MB; 3], |_| 8192);

@@ -85,8 +85,29 @@ fn linked_profiles_keep_their_own_ca_and_outlast_rotations() {
         "geo refresh",
     );
     drop(eu);
-    let _eu = start(&folder, REGIONS[0]);
+    let eu = start(&folder, REGIONS[0]);
     check_links(&folder, "second");
+
+    drop(eu);
+    for file in fs::read_dir(folder.path("eu/nodes/127.0.73.1")).unwrap() {
+        let (path, lost) =
+            (file.unwrap().path(), ["appendonly", "nodes.", "settings.", "regions."]);
+        if lost.iter().any(|it| path.file_name().unwrap().to_str().unwrap().starts_with(it)) {
+            fs::remove_dir_all(&path).or_else(|_| fs::remove_file(&path)).unwrap();
+        }
+    }
+    let _eu = start(&folder, REGIONS[0]);
+    expect(&folder, "cluster apply --profile eu --yes --allow-risk", true, "");
+    expect(&folder, "cli --profile eu SET s:new 1", true, "OK");
+    expect(
+        &folder,
+        "geo refresh --profile us --yes",
+        false,
+        "holds keys with the group's prefixes",
+    );
+    expect(&folder, "cli --profile eu GETDEL s:new", true, "1");
+    expect(&folder, "geo refresh --profile us --yes", true, "Done");
+    check_links(&folder, "third");
 
     fs::rename(folder.path("us"), folder.path("elsewhere")).unwrap();
     expect(&folder, "geo status --profile eu", true, "Region us was not asked");
