@@ -31,7 +31,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.0",
         complexity: "O(1) an operation",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Reads, writes and counts up integers of any width within a string.",
+        summary: "Reads, writes and increments bit fields of a string as integers.",
         usage: "key [<GET encoding offset | [OVERFLOW <WRAP | SAT | FAIL>] <SET encoding offset \
                 value | INCRBY encoding offset increment>> [<GET encoding offset | [OVERFLOW <WRAP | \
                 SAT | FAIL>] <SET encoding offset value | INCRBY encoding offset increment>> ...]]",
@@ -44,7 +44,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO access")],
         since: "6.0.0",
         complexity: "O(1) an operation",
-        summary: "Reads integers of any width within a string.",
+        summary: "Reads bit fields of a string as integers. It is the read-only form of BITFIELD.",
         usage: "key [GET encoding offset [GET encoding offset ...]]",
         ..Command::data(Group::Bitmap, bitfield_ro, Rules::READ)
     },

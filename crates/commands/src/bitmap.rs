@@ -27,7 +27,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         complexity: "O(N) where N is the number of bytes looked at",
         cost: Some(Cost::RANGE),
-        summary: "Counts the bits that are set in a string or a part of it.",
+        summary: "Counts the 1 bits in a string, or in a range of it.",
         usage: "key [start [end [BYTE | BIT]]]",
         ..Command::data(Group::Bitmap, bitcount, Rules::READ)
     },
@@ -50,7 +50,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.7",
         complexity: "O(N) where N is the number of bytes looked at",
         cost: Some(Cost::unknown(|args| args.from(2))),
-        summary: "Finds the first bit that is set or not set.",
+        summary: "Finds the position of the first 0 or 1 bit in a string.",
         usage: "key bit [start [end [BYTE | BIT]]]",
         ..Command::data(Group::Bitmap, bitpos, Rules::READ)
     },
@@ -60,7 +60,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::READONLY.or(Flags::FAST),
         keys: ACCESS,
         since: "2.2.0",
-        summary: "Answers one bit of a string.",
+        summary: "Returns the bit at an offset of a string.",
         usage: "key offset",
         ..Command::data(Group::Bitmap, getbit, Rules::READ)
     },
@@ -71,7 +71,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access update")],
         since: "2.2.0",
         cost: Some(Cost::growth(|args| cost::magnitude(args, 2) / 8)),
-        summary: "Sets or clears one bit of a string and answers what it was.",
+        summary: "Sets one bit of a string to 0 or 1, and returns the old bit.",
         usage: "key offset value",
         ..Command::data(Group::Bitmap, setbit, Rules::EDIT)
     },

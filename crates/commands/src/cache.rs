@@ -33,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::WRITE.or(Flags::FAST),
         keys: ENTRY,
         since: "0.4.0",
-        summary: "Prolongs a lease that has not ended.",
+        summary: "Extends a lease that has not expired yet.",
         usage: "key token milliseconds",
         ..Command::data(
             Group::String,
@@ -65,7 +65,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::WRITE.or(Flags::FAST),
         keys: ENTRY,
         since: "0.1.0",
-        summary: "Gives up a lease after a failed load.",
+        summary: "Releases a lease after a failed load.",
         usage: "key token",
         ..Command::data(
             Group::String,

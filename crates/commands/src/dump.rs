@@ -29,7 +29,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO access")],
         since: "2.6.0",
         complexity: "O(1) to access the key and additional O(N*M) to serialize it, where N is the number of objects composing the value and M their average size",
-        summary: "Answers the value of a key as bytes that RESTORE takes.",
+        summary: "Serializes the value of a key, in the format that RESTORE reads.",
         usage: "key",
         tips: &["nondeterministic_output"],
         ..Command::data(Group::Generic, dump, Rules::READ)
@@ -47,7 +47,7 @@ const RESTORE: Command = Command {
     since: "2.6.0",
     complexity: "O(1) to create the new key and additional O(N*M) to reconstruct the value",
     cost: Some(Cost::ARGUMENTS.parsing()),
-    summary: "Creates a key from bytes that DUMP gave.",
+    summary: "Creates a key from the output of DUMP.",
     usage: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
     ..Command::data(
         Group::Generic,
@@ -64,7 +64,7 @@ const RESTORE_ASKING: Command = Command {
     categories: &["@keyspace", "@dangerous"],
     since: "3.0.0",
     cost: Some(Cost::ARGUMENTS.parsing()),
-    summary: "The same for a slot that is being taken over.",
+    summary: "Works like RESTORE, in a slot that this node is importing.",
     rules: Rules::write(Shared::Payload),
     ..RESTORE
 };

@@ -23,7 +23,7 @@ pub const COMMANDS: &[Command] = &[
         arity: -3,
         flags: WRITE_FAST,
         keys: UPDATE,
-        summary: "Lets a key expire after some seconds.",
+        summary: "Sets the TTL of a key, in seconds.",
         usage: "key seconds [NX | XX | GT | LT]",
         ..Command::data(Group::Generic, expire, Rules::DATE.without_values())
     },
@@ -33,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST,
         keys: UPDATE,
         since: "1.2.0",
-        summary: "Lets a key expire at a moment given in Unix seconds.",
+        summary: "Makes a key expire at a Unix time, in seconds.",
         usage: "key unix-time-seconds [NX | XX | GT | LT]",
         ..Command::data(Group::Generic, expireat, Rules::DATE.without_values())
     },
@@ -43,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: ACCESS,
         since: "7.0.0",
-        summary: "Answers when a key expires, in Unix seconds.",
+        summary: "Returns the Unix time at which a key expires, in seconds.",
         usage: "key",
         ..Command::data(Group::Generic, expiretime, Rules::READ.without_values())
     },
@@ -53,7 +53,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST,
         keys: UPDATE,
         since: "2.2.0",
-        summary: "Takes a key's time to expire away.",
+        summary: "Removes the TTL of a key, so that it no longer expires.",
         usage: "key",
         ..Command::data(Group::Generic, persist, Rules::DATE.without_values())
     },
@@ -63,7 +63,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST,
         keys: UPDATE,
         since: "2.6.0",
-        summary: "Lets a key expire after some milliseconds.",
+        summary: "Sets the TTL of a key, in milliseconds.",
         usage: "key milliseconds [NX | XX | GT | LT]",
         ..Command::data(Group::Generic, pexpire, Rules::DATE.without_values())
     },
@@ -73,7 +73,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST,
         keys: UPDATE,
         since: "2.6.0",
-        summary: "Lets a key expire at a moment given in Unix milliseconds.",
+        summary: "Makes a key expire at a Unix time, in milliseconds.",
         usage: "key unix-time-milliseconds [NX | XX | GT | LT]",
         ..Command::data(Group::Generic, pexpireat, Rules::DATE.without_values())
     },
@@ -83,7 +83,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: ACCESS,
         since: "7.0.0",
-        summary: "Answers when a key expires, in Unix milliseconds.",
+        summary: "Returns the Unix time at which a key expires, in milliseconds.",
         usage: "key",
         ..Command::data(Group::Generic, pexpiretime, Rules::READ.without_values())
     },
@@ -93,7 +93,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: ACCESS,
         since: "2.6.0",
-        summary: "Answers how many milliseconds a key has to live.",
+        summary: "Returns the remaining TTL of a key, in milliseconds.",
         usage: "key",
         tips: &["nondeterministic_output"],
         ..Command::data(Group::Generic, pttl, Rules::READ.without_values())
@@ -103,7 +103,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: READ_FAST,
         keys: ACCESS,
-        summary: "Answers how many seconds a key has to live.",
+        summary: "Returns the remaining TTL of a key, in seconds.",
         usage: "key",
         tips: &["nondeterministic_output"],
         ..Command::data(Group::Generic, ttl, Rules::READ.without_values())

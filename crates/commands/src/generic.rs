@@ -36,7 +36,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: "O(N) where N is the number of elements of the value",
         cost: Some(Cost::WHOLE.rebuilding()),
-        summary: "Copies a key with its value and its time to expire.",
+        summary: "Copies a key with its value and its TTL.",
         usage: "source destination [DB destination-db] [REPLACE]",
         ..Command::data(
             Group::Generic,
@@ -51,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
         keys: REMOVE_ALL,
         complexity: "O(N) where N is the number of keys; big values are freed in the background",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Deletes keys and answers how many there were.",
+        summary: "Deletes keys, and returns how many of them existed.",
         usage: "key [key ...]",
         tips: SUM,
         ..Command::data(
@@ -66,7 +66,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: PEEK_ALL,
         complexity: "O(N) where N is the number of keys",
-        summary: "Counts which of the named keys exist, repeated names repeatedly.",
+        summary: "Counts how many of the given keys exist. A key that is given twice counts twice.",
         usage: "key [key ...]",
         tips: SUM,
         ..Command::data(
@@ -92,7 +92,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: WRITE_FAST.or(Flags::WHOLE_KEYSPACE),
         keys: &[KeySpec::one(1, "RW access update")],
-        summary: "Moves a key to another database, unless that has a key of its name.",
+        summary: "Moves a key to another database, unless the key already exists there.",
         usage: "key db",
         ..Command::data(Group::Generic, move_key, Rules::REPLACE.touches(Touches::TargetDatabase))
     },
@@ -102,7 +102,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.3",
         complexity: "depends on the subcommand",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Container of commands that look into how keys are held.",
+        summary: "Groups the subcommands that inspect how a key is stored.",
         usage: "",
         subcommands: OBJECT,
         ..Command::data(Group::Generic, object, Rules::PRIMARY)
@@ -112,7 +112,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 1,
         flags: READ.or(Flags::WHOLE_KEYSPACE).or(Flags::LOCKS_INCREMENTALLY),
         cost: Some(Cost::ARGUMENTS),
-        summary: "Answers the name of a key picked at random.",
+        summary: "Returns the name of one key, chosen at random.",
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         ..Command::data(Group::Generic, randomkey, Rules::on_shards(Merge::AnyValue))
     },
@@ -122,7 +122,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::WRITE,
         keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "OW update")],
         cost: Some(Cost::ARGUMENTS),
-        summary: "Gives a key another name; a key that has that name goes.",
+        summary: "Renames a key, and replaces any key that has the new name.",
         usage: "key newkey",
         ..Command::data(
             Group::Generic,
@@ -135,7 +135,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: WRITE_FAST,
         keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "OW insert")],
-        summary: "Gives a key another name if no key has that name.",
+        summary: "Renames a key, unless the new name is in use.",
         usage: "key newkey",
         ..Command::data(
             Group::Generic,
@@ -150,7 +150,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for all N keys",
         cost: Some(Cost::steps(cost::scanned_keys)),
-        summary: "Lists the keys of the database in steps, led by a cursor.",
+        summary: "Lists the keys of the database in batches, with a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         ..Command::data(Group::Generic, scan, Rules::at(Route::Scan))
@@ -162,7 +162,7 @@ pub const COMMANDS: &[Command] = &[
         keys: PEEK_ALL,
         since: "3.2.1",
         complexity: "O(N) where N is the number of keys",
-        summary: "Marks keys as used just now and answers how many of them exist.",
+        summary: "Marks keys as recently used, and returns how many of them exist.",
         usage: "key [key ...]",
         tips: SUM,
         ..Command::data(
@@ -176,7 +176,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: READ_FAST,
         keys: &[KeySpec::one(1, "RO")],
-        summary: "Answers the type of the value at a key.",
+        summary: "Returns the data type of a key.",
         usage: "key",
         ..Command::data(Group::Generic, kind, Rules::READ.without_values())
     },
@@ -187,7 +187,7 @@ pub const COMMANDS: &[Command] = &[
         keys: REMOVE_ALL,
         since: "4.0.0",
         complexity: "O(N) where N is the number of keys; values are freed in the background",
-        summary: "Deletes keys without waiting until their memory is free.",
+        summary: "Deletes keys without waiting until their memory is freed.",
         usage: "key [key ...]",
         tips: SUM,
         ..Command::data(
@@ -205,7 +205,7 @@ const OBJECT: &[Command] = &[
         flags: READ,
         keys: PEEK_SECOND,
         since: "2.2.3",
-        summary: "Answers the form in which the value at a key is held.",
+        summary: "Returns the name of the encoding in which a value is stored.",
         usage: "key",
         tips: UNSTEADY,
         ..Command::data(Group::Generic, object_encoding, Rules::READ)
@@ -216,7 +216,7 @@ const OBJECT: &[Command] = &[
         flags: READ,
         keys: PEEK_SECOND,
         since: "4.0.0",
-        summary: "Answers the logarithmic counter of a key's uses.",
+        summary: "Returns the LFU counter of a key, which grows with the logarithm of its accesses.",
         usage: "key",
         tips: UNSTEADY,
         ..Command::data(Group::Generic, object_freq, Rules::READ.without_values())
@@ -235,7 +235,7 @@ const OBJECT: &[Command] = &[
         flags: READ,
         keys: PEEK_SECOND,
         since: "2.2.3",
-        summary: "Answers the seconds since a key was used last.",
+        summary: "Returns the seconds since a key was last accessed.",
         usage: "key",
         tips: UNSTEADY,
         ..Command::data(Group::Generic, object_idletime, Rules::READ.without_values())
@@ -246,7 +246,7 @@ const OBJECT: &[Command] = &[
         flags: READ,
         keys: PEEK_SECOND,
         since: "2.2.3",
-        summary: "Answers how often the value at a key is referred to.",
+        summary: "Returns the number of references to the value of a key.",
         usage: "key",
         tips: UNSTEADY,
         ..Command::data(Group::Generic, object_refcount, Rules::READ)

@@ -43,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW insert")],
         since: "2.8.9",
         complexity: "O(1) an element",
-        summary: "Adds elements to a HyperLogLog and tells whether its registers changed.",
+        summary: "Adds elements to a HyperLogLog, and returns whether it has changed.",
         usage: "key [element [element ...]]",
         ..Command::data(Group::HyperLogLog, pfadd, Rules::merge(Rule::Raise))
     },
@@ -55,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: "O(1) for one key, O(N) for the union of N keys",
         cost: Some(Cost::steps(|args| args.len() * 100).with_words(3)),
-        summary: "Estimates how many different elements one or several HyperLogLogs have seen.",
+        summary: "Estimates the number of distinct elements in one or more HyperLogLogs.",
         usage: "key [key ...]",
         ..Command::data(Group::HyperLogLog, pfcount, Rules::READ)
     },
@@ -66,7 +66,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(2, "RW access")],
         since: "2.8.9",
         complexity: "O(1), the number of registers being fixed",
-        summary: "Looks into the bytes of a HyperLogLog, for developers.",
+        summary: "Inspects the registers and the encoding of a HyperLogLog, for debugging.",
         usage: "<GETREG | DECODE | ENCODING | TODENSE> key",
         ..Command::data(Group::HyperLogLog, pfdebug, Rules::EDIT)
     },
@@ -78,7 +78,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::steps(|args| args.len() * 100).with_words(3)),
-        summary: "Merges HyperLogLogs into one that has seen what each of them has.",
+        summary: "Stores the union of several HyperLogLogs in a key.",
         usage: "destkey [sourcekey [sourcekey ...]]",
         ..Command::data(Group::HyperLogLog, pfmerge, Rules::merge(Rule::Raise))
     },
@@ -89,7 +89,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: "O(1), though a large one",
         cost: Some(Cost::steps(|_| usize::MAX)),
-        summary: "Checks registers, encodings and estimates against each other.",
+        summary: "Runs a self-test of the HyperLogLog code.",
         ..Command::data(Group::HyperLogLog, pfselftest, Rules::LOCAL)
     },
 ];

@@ -18,7 +18,7 @@ pub const COMMANDS: &[Command] = &[Command {
     since: "7.0.0",
     complexity: "O(N*M) where N and M are the lengths of the strings",
     cost: Some(Cost::PRODUCT),
-    summary: "Finds the longest text that can be had from both strings by leaving bytes out.",
+    summary: "Computes the longest common subsequence of the strings in two keys.",
     usage: "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
     ..Command::data(Group::String, lcs, Rules::READ)
 }];

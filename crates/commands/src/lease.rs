@@ -27,7 +27,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::WRITE.or(Flags::FAST),
         keys: ENTRY,
         since: "0.1.0",
-        summary: "Writes another lease over that of this token, or gives it back.",
+        summary: "Renews or releases the lease that a token holds.",
         usage: "key token lease milliseconds",
         ..Command::data(
             Group::String,
@@ -41,7 +41,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW_FAST,
         keys: ENTRY,
         since: "0.1.0",
-        summary: "Stores an entry, unless a newer version is there or the lease is lost.",
+        summary: "Stores an entry, unless a newer version exists or the lease was lost.",
         usage: "key entry milliseconds [TOKEN token | NEWER]",
         ..Command::data(Group::String, set, Rules::LEASE.stands_for(&["set"]))
     },
@@ -51,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW_FAST,
         keys: ENTRY,
         since: "0.1.0",
-        summary: "Takes the lease of an entry, which is created if need be, unless somebody has it.",
+        summary: "Takes the lease of an entry, unless another client holds it. A missing entry is created.",
         usage: "key entry milliseconds unix-time-milliseconds fresh-until",
         ..Command::data(Group::String, take, Rules::LEASE.stands_for(&["get", "set"]))
     },

@@ -40,7 +40,7 @@ pub const COMMANDS: &[Command] = &[
         ],
         complexity: COMPLEXITY,
         cost: Some(Cost::WHOLE.rebuilding()),
-        summary: "Answers or stores the elements of a list, set or sorted set in order.",
+        summary: "Returns or stores the elements of a list, set or sorted set in sorted order.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA] [STORE destination]",
         ..Command::data(
@@ -58,7 +58,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         complexity: COMPLEXITY,
         cost: Some(Cost::WHOLE.rebuilding()),
-        summary: "Answers the elements of a list, set or sorted set in order.",
+        summary: "Returns the elements of a list, set or sorted set in sorted order. It is the read-only form of SORT.",
         usage: "key [BY pattern] [LIMIT offset count] [GET pattern [GET pattern ...]] [ASC | DESC] \
                 [ALPHA]",
         ..Command::data(

@@ -37,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         since: "2.4.4",
-        summary: "The number of items that were added to a Bloom filter.",
+        summary: "Returns how many items were added to a Bloom filter.",
         usage: "key",
         ..Command::data(Group::Bloom, card, Rules::READ)
     },
@@ -57,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: ONE,
-        summary: "Whether an item was probably added to a Bloom filter.",
+        summary: "Checks whether an item was probably added to a Bloom filter.",
         usage: "key item",
         ..Command::data(Group::Bloom, exists, Rules::READ)
     },
@@ -66,7 +66,7 @@ pub const COMMANDS: &[Command] = &[
         arity: -2,
         flags: READ,
         keys: READ_ONE,
-        summary: "The capacity, size and other figures of a Bloom filter.",
+        summary: "Reports the capacity, size and other figures of a Bloom filter.",
         usage: "key [CAPACITY | SIZE | FILTERS | ITEMS | EXPANSION | ERROR | TIGHTENING | MAXSCALEDCAPACITY]",
         ..Command::data(Group::Bloom, info, Rules::READ)
     },
@@ -121,7 +121,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: MANY,
-        summary: "Whether each item was probably added to a Bloom filter.",
+        summary: "Checks for each item whether it was probably added to a Bloom filter.",
         usage: "key item [item ...]",
         ..Command::data(Group::Bloom, mexists, Rules::READ)
     },
@@ -143,7 +143,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: BYTES,
         cost: Some(Cost::WHOLE),
-        summary: "The next part of a Bloom filter, for BF.LOADCHUNK.",
+        summary: "Returns the next chunk of a Bloom filter, for BF.LOADCHUNK.",
         usage: "key iterator",
         ..Command::data(Group::Bloom, scandump, Rules::READ)
     },

@@ -20,7 +20,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.0",
         complexity: "O(log(N)) for each member",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Adds places or moves them.",
+        summary: "Adds members with their coordinates to a geo set, or updates their positions.",
         usage: "key [NX | XX] [CH] longitude latitude member [longitude latitude member ...]",
         ..Command::data(Group::Geo, super::geoadd, Rules::scores::<3>())
     },
@@ -31,7 +31,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "3.2.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Returns the distance of two places.",
+        summary: "Measures the distance between two members of a geo set.",
         usage: "key member1 member2 [M | KM | FT | MI]",
         ..Command::data(Group::Geo, super::geodist, Rules::READ)
     },
@@ -43,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.0",
         complexity: "O(1) for each member",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Returns places as geohash texts.",
+        summary: "Returns the positions of members as geohash strings.",
         usage: "key [member [member ...]]",
         ..Command::data(Group::Geo, super::geohash, Rules::READ)
     },
@@ -55,7 +55,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.0",
         complexity: "O(1) for each member",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Returns the coordinates of places.",
+        summary: "Returns the coordinates of members of a geo set.",
         usage: "key [member [member ...]]",
         ..Command::data(Group::Geo, super::geopos, Rules::READ)
     },
@@ -71,7 +71,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.0",
         complexity: AROUND,
         cost: Some(Cost::unknown(area).rebuilding()),
-        summary: "Finds the places within a distance of a point.",
+        summary: "Finds the members within a radius of a point, and can store them.",
         usage: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         ..Command::data(Group::Geo, super::georadius, Rules::REPLACE)
     },
@@ -83,7 +83,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.10",
         complexity: AROUND,
         cost: Some(Cost::unknown(area).rebuilding()),
-        summary: "Finds the places within a distance of a point.",
+        summary: "Finds the members within a radius of a point. It is the read-only form of GEORADIUS.",
         usage: "key longitude latitude radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         ..Command::data(Group::Geo, super::georadius_ro, Rules::READ)
     },
@@ -99,7 +99,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.0",
         complexity: AROUND,
         cost: Some(Cost::unknown(area).rebuilding()),
-        summary: "Finds the places within a distance of another.",
+        summary: "Finds the members within a radius of another member, and can store them.",
         usage: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE key | STOREDIST key]",
         ..Command::data(Group::Geo, super::georadiusbymember, Rules::REPLACE)
     },
@@ -111,7 +111,7 @@ pub const COMMANDS: &[Command] = &[
         since: "3.2.10",
         complexity: AROUND,
         cost: Some(Cost::unknown(area).rebuilding()),
-        summary: "Finds the places within a distance of another.",
+        summary: "Finds the members within a radius of another member. It is the read-only form of GEORADIUSBYMEMBER.",
         usage: "key member radius <M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         ..Command::data(Group::Geo, super::georadiusbymember_ro, Rules::READ)
     },
@@ -123,7 +123,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: AROUND,
         cost: Some(Cost::unknown(area).rebuilding()),
-        summary: "Finds the places within a circle or box.",
+        summary: "Finds the members of a geo set within a circle or a box.",
         usage: "key [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
         ..Command::data(Group::Geo, super::geosearch, Rules::READ)
     },
@@ -135,7 +135,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: AROUND,
         cost: Some(Cost::unknown(area).rebuilding()),
-        summary: "Stores what GEOSEARCH finds.",
+        summary: "Stores the result of GEOSEARCH in a key.",
         usage: "destination source [FROMMEMBER member | FROMLONLAT longitude latitude] <BYRADIUS radius <M | KM | FT | MI> | BYBOX width height <M | KM | FT | MI> | BYPOLYGON num-vertices longitude latitude [longitude latitude ...]> [ASC | DESC] [COUNT count [ANY]] [STOREDIST]",
         ..Command::data(Group::Geo, super::geosearchstore, Rules::REPLACE)
     },

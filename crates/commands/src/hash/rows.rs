@@ -24,7 +24,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW delete")],
         since: "2.0.0",
         complexity: PER_FIELD,
-        summary: "Removes fields, and the hash if none is left.",
+        summary: "Deletes fields from a hash. A hash without fields is deleted too.",
         usage: "key field [field ...]",
         ..Command::data(Group::Hash, super::hdel, Rules::members(Kind::Hash, 2, 1))
     },
@@ -34,7 +34,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_READ,
         keys: &[KeySpec::one(1, "RO")],
         since: "2.0.0",
-        summary: "Tells whether a field exists.",
+        summary: "Checks whether a hash has a field.",
         usage: "key field",
         ..Command::data(Group::Hash, super::hexists, Rules::READ)
     },
@@ -45,7 +45,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Lets fields expire after so many seconds.",
+        summary: "Sets the TTL of hash fields, in seconds.",
         usage: "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hexpire, Rules::FIELD_TTL)
     },
@@ -56,7 +56,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Lets fields expire at a time in seconds.",
+        summary: "Makes hash fields expire at a Unix time, in seconds.",
         usage: "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hexpireat, Rules::FIELD_TTL)
     },
@@ -67,7 +67,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Returns the times in seconds at which fields expire.",
+        summary: "Returns the Unix times at which hash fields expire, in seconds.",
         usage: "key FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hexpiretime, Rules::READ)
     },
@@ -77,7 +77,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_READ,
         keys: READ_ONE,
         since: "2.0.0",
-        summary: "Returns the value of a field.",
+        summary: "Reads one field of a hash.",
         usage: "key field",
         ..Command::data(Group::Hash, super::hget, Rules::READ)
     },
@@ -88,7 +88,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: WHOLE,
-        summary: "Returns all fields and values.",
+        summary: "Reads a whole hash, as fields and values.",
         usage: "key",
         tips: UNORDERED,
         ..Command::data(Group::Hash, super::hgetall, Rules::READ)
@@ -100,7 +100,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access delete")],
         since: "9.1.0",
         complexity: PER_FIELD,
-        summary: "Returns the values of fields and removes them.",
+        summary: "Reads fields of a hash, and deletes them.",
         usage: "key FIELDS numfields field [field ...]",
         ..Command::data(
             Group::Hash,
@@ -115,7 +115,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access update")],
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Returns the values of fields and changes when they expire.",
+        summary: "Reads fields of a hash, and can set or remove their TTL.",
         usage: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hgetex, Rules::FIELD_TTL)
     },
@@ -125,7 +125,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_GROW,
         keys: &[KeySpec::one(1, "RW access update")],
         since: "2.0.0",
-        summary: "Adds an integer to the value of a field.",
+        summary: "Adds an integer to the number in a hash field.",
         usage: "key field increment",
         ..Command::data(Group::Hash, super::hincrby, Rules::merge(Rule::Count(Kind::Hash)))
     },
@@ -135,7 +135,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_GROW,
         keys: &[KeySpec::one(1, "RW access update")],
         since: "2.6.0",
-        summary: "Adds a floating point number to the value of a field.",
+        summary: "Adds a floating-point number to the number in a hash field.",
         usage: "key field increment",
         ..Command::data(Group::Hash, super::hincrbyfloat, Rules::merge(Rule::Count(Kind::Hash)))
     },
@@ -146,7 +146,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: WHOLE,
-        summary: "Returns all fields.",
+        summary: "Lists the field names of a hash.",
         usage: "key",
         tips: UNORDERED,
         ..Command::data(Group::Hash, super::hkeys, Rules::READ)
@@ -157,7 +157,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_READ,
         keys: &[KeySpec::one(1, "RO")],
         since: "2.0.0",
-        summary: "Returns the number of fields.",
+        summary: "Counts the fields of a hash.",
         usage: "key",
         ..Command::data(Group::Hash, super::hlen, Rules::READ)
     },
@@ -168,7 +168,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: PER_FIELD,
-        summary: "Returns the values of fields.",
+        summary: "Reads several fields of a hash.",
         usage: "key field [field ...]",
         ..Command::data(Group::Hash, super::hmget, Rules::READ)
     },
@@ -179,7 +179,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "2.0.0",
         complexity: PER_FIELD,
-        summary: "Sets the values of fields, as HSET does.",
+        summary: "Writes fields of a hash. It is the older form of HSET.",
         usage: "key field value [field value ...]",
         ..Command::data(Group::Hash, super::hmset, Rules::members(Kind::Hash, 2, 2))
     },
@@ -190,7 +190,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Lets fields never expire.",
+        summary: "Removes the TTL of hash fields, so that they no longer expire.",
         usage: "key FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hpersist, Rules::FIELD_TTL)
     },
@@ -201,7 +201,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Lets fields expire after so many milliseconds.",
+        summary: "Sets the TTL of hash fields, in milliseconds.",
         usage: "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hpexpire, Rules::FIELD_TTL)
     },
@@ -212,7 +212,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Lets fields expire at a time in milliseconds.",
+        summary: "Makes hash fields expire at a Unix time, in milliseconds.",
         usage: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hpexpireat, Rules::FIELD_TTL)
     },
@@ -223,7 +223,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Returns the times in milliseconds at which fields expire.",
+        summary: "Returns the Unix times at which hash fields expire, in milliseconds.",
         usage: "key FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hpexpiretime, Rules::READ)
     },
@@ -234,7 +234,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Returns how many milliseconds fields have left.",
+        summary: "Returns the remaining TTL of hash fields, in milliseconds.",
         usage: "key FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::hpttl, Rules::READ)
     },
@@ -246,7 +246,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: "O(N) with N = number of fields returned",
         cost: Some(Cost::COUNT.rebuilding()),
-        summary: "Returns fields drawn at random.",
+        summary: "Picks fields of a hash at random.",
         usage: "key [count [WITHVALUES]]",
         tips: UNSTEADY,
         ..Command::data(Group::Hash, super::hrandfield, Rules::READ)
@@ -259,7 +259,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for the whole iteration",
         cost: Some(Cost::COUNT_OPTION),
-        summary: "Walks over fields and values step by step.",
+        summary: "Lists the fields and values of a hash in batches, with a cursor.",
         usage: "key cursor [MATCH pattern] [COUNT count] [NOVALUES]",
         tips: UNSTEADY,
         ..Command::data(Group::Hash, super::hscan, Rules::READ)
@@ -271,7 +271,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "2.0.0",
         complexity: PER_FIELD,
-        summary: "Sets the values of fields.",
+        summary: "Writes fields of a hash, and creates the hash if it is missing.",
         usage: "key field value [field value ...]",
         ..Command::data(Group::Hash, super::hset, Rules::members(Kind::Hash, 2, 2))
     },
@@ -282,7 +282,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ADD,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Sets the values of fields and when they expire.",
+        summary: "Writes fields of a hash, and can set their TTL.",
         usage: "key [NX | XX] [FNX | FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL] FIELDS numfields field value [field value ...]",
         ..Command::data(Group::Hash, super::field_expiry::hsetex, Rules::FIELD_TTL)
     },
@@ -292,7 +292,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_GROW,
         keys: &[KeySpec::one(1, "RW insert")],
         since: "2.0.0",
-        summary: "Sets the value of a field that does not exist yet.",
+        summary: "Writes a field of a hash, unless the field exists.",
         usage: "key field value",
         ..Command::data(
             Group::Hash,
@@ -306,7 +306,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_READ,
         keys: &[KeySpec::one(1, "RO")],
         since: "3.2.0",
-        summary: "Returns the length of the value of a field.",
+        summary: "Returns the size of a hash field's value, in bytes.",
         usage: "key field",
         ..Command::data(Group::Hash, super::hstrlen, Rules::READ)
     },
@@ -317,7 +317,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "9.0.0",
         complexity: PER_FIELD,
-        summary: "Returns how many seconds fields have left.",
+        summary: "Returns the remaining TTL of hash fields, in seconds.",
         usage: "key FIELDS numfields field [field ...]",
         ..Command::data(Group::Hash, super::field_expiry::httl, Rules::READ)
     },
@@ -328,7 +328,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: WHOLE,
-        summary: "Returns all values.",
+        summary: "Lists the values of a hash, without their field names.",
         usage: "key",
         tips: UNORDERED,
         ..Command::data(Group::Hash, super::hvals, Rules::READ)

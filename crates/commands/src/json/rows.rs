@@ -26,7 +26,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Appends values to the arrays that match.",
+        summary: "Appends values to the arrays at a path.",
         usage: "key path value [value ...]",
         ..Command::data(Group::Json, updating::arrappend, STORE)
     },
@@ -37,7 +37,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the first position of a value in each array that matches.",
+        summary: "Finds the first index of a value in each array at a path.",
         usage: "key path value [start [stop]]",
         ..Command::data(Group::Json, reading::arrindex, Rules::READ)
     },
@@ -48,7 +48,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Inserts values into the arrays that match.",
+        summary: "Inserts values at an index of the arrays at a path.",
         usage: "key path index value [value ...]",
         ..Command::data(Group::Json, updating::arrinsert, STORE)
     },
@@ -59,7 +59,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the length of each array that matches.",
+        summary: "Counts the elements of each array at a path.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::arrlen, Rules::READ)
     },
@@ -70,7 +70,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Removes and returns one element of each array that matches.",
+        summary: "Removes and returns one element of each array at a path.",
         usage: "key [path [index]]",
         ..Command::data(Group::Json, updating::arrpop, STORE)
     },
@@ -81,7 +81,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Keeps only a range of each array that matches.",
+        summary: "Keeps only a range of each array at a path.",
         usage: "key path start stop",
         ..Command::data(Group::Json, updating::arrtrim, STORE)
     },
@@ -93,7 +93,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Empties the arrays and objects that match, and sets the numbers to 0.",
+        summary: "Empties the arrays and objects at a path, and sets the numbers there to 0.",
         usage: "key [path]",
         ..Command::data(Group::Json, writing::clear, STORE)
     },
@@ -104,7 +104,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(2, "RO access")],
         complexity: SIZE,
         cost: Some(Cost::unknown(|args| args.from(args.len() - 1))),
-        summary: "Returns the size of each value that matches.",
+        summary: "Returns the memory size of each value at a path.",
         usage: "MEMORY key [path]",
         ..Command::data(Group::Json, reading::debug, Rules::READ)
     },
@@ -115,7 +115,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Deletes the values that match. Deleting the root deletes the key.",
+        summary: "Deletes the values at a path. Deleting the root deletes the key.",
         usage: "key [path]",
         ..Command::data(Group::Json, writing::del, STORE)
     },
@@ -126,7 +126,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Is another name of JSON.DEL.",
+        summary: "Works like JSON.DEL.",
         usage: "key [path]",
         ..Command::data(Group::Json, writing::del, STORE)
     },
@@ -137,7 +137,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(Cost::unknown(|args| args.from(2))),
-        summary: "Returns the values that match, as JSON text.",
+        summary: "Returns the values at one or more paths, as JSON.",
         usage: "key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]",
         ..Command::data(Group::Json, reading::get, Rules::READ)
     },
@@ -149,7 +149,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.6.0",
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Applies a merge patch to the values that match.",
+        summary: "Applies a merge patch to the values at a path.",
         usage: "key path value",
         ..Command::data(Group::Json, writing::merge, STORE)
     },
@@ -160,7 +160,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -2, 1, "RO access")],
         complexity: SIZE,
         cost: Some(Cost::unknown(|args| args.from(args.len() - 1))),
-        summary: "Returns the values that match in several documents.",
+        summary: "Reads the same path from several documents.",
         usage: "key [key ...] path",
         ..Command::data(
             Group::Json,
@@ -187,7 +187,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Adds to the numbers that match.",
+        summary: "Adds a number to the numbers at a path.",
         usage: "key path value",
         ..Command::data(Group::Json, updating::numincrby, STORE)
     },
@@ -198,7 +198,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Multiplies the numbers that match.",
+        summary: "Multiplies the numbers at a path by a factor.",
         usage: "key path value",
         ..Command::data(Group::Json, updating::nummultby, STORE)
     },
@@ -209,7 +209,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Raises the numbers that match to a power.",
+        summary: "Raises the numbers at a path to a power.",
         usage: "key path value",
         ..Command::data(Group::Json, updating::numpowby, STORE)
     },
@@ -220,7 +220,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the member names of each object that matches.",
+        summary: "Lists the member names of each object at a path.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::objkeys, Rules::READ)
     },
@@ -231,7 +231,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the number of members of each object that matches.",
+        summary: "Counts the members of each object at a path.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::objlen, Rules::READ)
     },
@@ -242,7 +242,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the values that match, as nested replies.",
+        summary: "Returns the values at a path, as nested RESP replies.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::resp, Rules::READ)
     },
@@ -253,7 +253,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Sets a document, replaces the values that match, or adds a member.",
+        summary: "Stores a document, replaces the values at a path, or adds a member.",
         usage: "key path value [NX | XX]",
         ..Command::data(
             Group::Json,
@@ -268,7 +268,7 @@ pub const COMMANDS: &[Command] = &[
         keys: CHANGE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Appends to the strings that match.",
+        summary: "Appends a string to the strings at a path.",
         usage: "key [path] value",
         ..Command::data(Group::Json, updating::strappend, STORE)
     },
@@ -279,7 +279,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the length in bytes of each string that matches.",
+        summary: "Returns the size of each string at a path, in bytes.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::strlen, Rules::READ)
     },
@@ -291,7 +291,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Inverts the booleans that match.",
+        summary: "Inverts the booleans at a path.",
         usage: "key path",
         ..Command::data(Group::Json, updating::toggle, STORE)
     },
@@ -302,7 +302,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: SIZE,
         cost: Some(BY_PATH),
-        summary: "Returns the type of each value that matches.",
+        summary: "Returns the JSON type of each value at a path.",
         usage: "key [path]",
         ..Command::data(Group::Json, reading::kind, Rules::READ)
     },

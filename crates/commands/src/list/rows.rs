@@ -26,7 +26,7 @@ pub const COMMANDS: &[Command] = &[
         keys: MOVE,
         since: "6.2.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Moves an element between the ends of two lists and returns it; waits if there is none.",
+        summary: "Works like LMOVE, but blocks while the source list is empty.",
         usage: "source destination <LEFT | RIGHT> <LEFT | RIGHT> timeout",
         ..Command::data(Group::List, super::blmove, Rules::SEQUENCE.waits(TimeoutForm::Last))
     },
@@ -38,7 +38,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         complexity: "O(N+M) with N = number of keys and M = number of elements returned",
         cost: Some(Cost::COUNT_OPTION),
-        summary: "Takes elements from the first list that has any; waits if none has.",
+        summary: "Works like LMPOP, but blocks while all the lists are empty.",
         usage: "timeout numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         ..Command::data(
             Group::List,
@@ -54,7 +54,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: "O(N) with N = number of keys",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Takes the first element of the first list that has any; waits if none has.",
+        summary: "Pops the head of the first non-empty list, and blocks while all are empty.",
         usage: "key [key ...] timeout",
         ..Command::data(
             Group::List,
@@ -70,7 +70,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: "O(N) with N = number of keys",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Takes the last element of the first list that has any; waits if none has.",
+        summary: "Pops the tail of the first non-empty list, and blocks while all are empty.",
         usage: "key [key ...] timeout",
         ..Command::data(
             Group::List,
@@ -85,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
         keys: MOVE,
         since: "2.2.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Moves the last element of a list to the front of another; waits if there is none.",
+        summary: "Works like RPOPLPUSH, but blocks while the source list is empty.",
         usage: "source destination timeout",
         ..Command::data(Group::List, super::brpoplpush, Rules::SEQUENCE.waits(TimeoutForm::Last))
     },
@@ -96,7 +96,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: "O(N) with N = distance from the nearer end",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Returns the element at an index.",
+        summary: "Reads the element at an index of a list.",
         usage: "key index",
         ..Command::data(Group::List, super::lindex, Rules::READ)
     },
@@ -108,7 +108,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         complexity: "O(N) with N = elements before the pivot",
         cost: Some(Cost::part(searched::by_linsert)),
-        summary: "Inserts an element beside another.",
+        summary: "Inserts an element into a list, next to a given element.",
         usage: "key <BEFORE | AFTER> pivot element",
         ..Command::data(Group::List, super::linsert, Rules::SEQUENCE)
     },
@@ -117,7 +117,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: READ.or(Flags::FAST),
         keys: &[KeySpec::one(1, "RO")],
-        summary: "Returns the length of a list.",
+        summary: "Counts the elements of a list.",
         usage: "key",
         ..Command::data(Group::List, super::llen, Rules::READ)
     },
@@ -128,7 +128,7 @@ pub const COMMANDS: &[Command] = &[
         keys: MOVE,
         since: "6.2.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Moves an element between the ends of two lists and returns it.",
+        summary: "Moves an element from an end of one list to an end of another, and returns it.",
         usage: "source destination <LEFT | RIGHT> <LEFT | RIGHT>",
         ..Command::data(Group::List, super::lmove, Rules::SEQUENCE)
     },
@@ -140,7 +140,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         complexity: "O(N+M) with N = number of keys and M = number of elements returned",
         cost: Some(Cost::COUNT_OPTION),
-        summary: "Takes elements from the first list that has any.",
+        summary: "Pops elements from the first non-empty list.",
         usage: "numkeys key [key ...] <LEFT | RIGHT> [COUNT count]",
         ..Command::data(Group::List, pops::pop_many::<List>, Rules::SEQUENCE)
     },
@@ -151,7 +151,7 @@ pub const COMMANDS: &[Command] = &[
         keys: POP,
         complexity: "O(N) with N = elements returned",
         cost: Some(Cost::COUNT),
-        summary: "Takes elements from the front of a list.",
+        summary: "Removes and returns elements from the head of a list.",
         usage: "key [count]",
         ..Command::data(Group::List, super::lpop, Rules::SEQUENCE)
     },
@@ -163,7 +163,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.0.6",
         complexity: "O(N) with N = length of the list",
         cost: Some(Cost::part(searched::by_lpos)),
-        summary: "Finds the indexes of elements equal to one.",
+        summary: "Finds the indexes at which a list has a given element.",
         usage: "key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
         ..Command::data(Group::List, super::lpos, Rules::READ)
     },
@@ -173,7 +173,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW.or(Flags::FAST),
         keys: INSERT,
         complexity: "O(1) for each element",
-        summary: "Puts elements before the first one; creates the list if need be.",
+        summary: "Adds elements at the head of a list, and creates the list if it is missing.",
         usage: "key element [element ...]",
         ..Command::data(Group::List, super::lpush, Rules::SEQUENCE)
     },
@@ -184,7 +184,7 @@ pub const COMMANDS: &[Command] = &[
         keys: INSERT,
         since: "2.2.0",
         complexity: "O(1) for each element",
-        summary: "Puts elements before the first one if the list exists.",
+        summary: "Adds elements at the head of a list, if the list exists.",
         usage: "key element [element ...]",
         ..Command::data(Group::List, super::lpushx, Rules::SEQUENCE)
     },
@@ -195,7 +195,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: "O(S+N) with S = distance from the nearer end and N = elements returned",
         cost: Some(Cost::RANGE),
-        summary: "Returns the elements between two indexes.",
+        summary: "Reads the elements of a list between two indexes.",
         usage: "key start stop",
         ..Command::data(Group::List, super::lrange, Rules::READ)
     },
@@ -206,7 +206,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW delete")],
         complexity: "O(N+M) with N = length of the list and M = elements removed",
         cost: Some(Cost::part(searched::by_lrem)),
-        summary: "Removes elements equal to one.",
+        summary: "Removes occurrences of an element from a list.",
         usage: "key count element",
         ..Command::data(Group::List, super::lrem, Rules::SEQUENCE)
     },
@@ -217,7 +217,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW update")],
         complexity: "O(N) with N = distance from the nearer end",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Replaces the element at an index.",
+        summary: "Replaces the element at an index of a list.",
         usage: "key index element",
         ..Command::data(Group::List, super::lset, Rules::SEQUENCE)
     },
@@ -228,7 +228,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW delete")],
         complexity: "O(N) with N = elements removed",
         cost: Some(Cost::part(|args, list| (list.size() - cost::range(args, list)) / 64)),
-        summary: "Removes the elements outside of two indexes.",
+        summary: "Keeps only the elements of a list between two indexes.",
         usage: "key start stop",
         ..Command::data(Group::List, super::ltrim, Rules::SEQUENCE)
     },
@@ -239,7 +239,7 @@ pub const COMMANDS: &[Command] = &[
         keys: POP,
         complexity: "O(N) with N = elements returned",
         cost: Some(Cost::COUNT),
-        summary: "Takes elements from the end of a list.",
+        summary: "Removes and returns elements from the tail of a list.",
         usage: "key [count]",
         ..Command::data(Group::List, super::rpop, Rules::SEQUENCE)
     },
@@ -250,7 +250,7 @@ pub const COMMANDS: &[Command] = &[
         keys: MOVE,
         since: "1.2.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Moves the last element of a list to the front of another.",
+        summary: "Moves the tail of one list to the head of another, and returns it.",
         usage: "source destination",
         ..Command::data(Group::List, super::rpoplpush, Rules::SEQUENCE)
     },
@@ -260,7 +260,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW.or(Flags::FAST),
         keys: INSERT,
         complexity: "O(1) for each element",
-        summary: "Puts elements behind the last one; creates the list if need be.",
+        summary: "Adds elements at the tail of a list, and creates the list if it is missing.",
         usage: "key element [element ...]",
         ..Command::data(Group::List, super::rpush, Rules::SEQUENCE)
     },
@@ -271,7 +271,7 @@ pub const COMMANDS: &[Command] = &[
         keys: INSERT,
         since: "2.2.0",
         complexity: "O(1) for each element",
-        summary: "Puts elements behind the last one if the list exists.",
+        summary: "Adds elements at the tail of a list, if the list exists.",
         usage: "key element [element ...]",
         ..Command::data(Group::List, super::rpushx, Rules::SEQUENCE)
     },

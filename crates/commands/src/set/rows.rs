@@ -24,7 +24,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW.or(Flags::FAST),
         keys: &[KeySpec::one(1, "RW insert")],
         complexity: "O(1) for each member",
-        summary: "Adds members; creates the set if need be.",
+        summary: "Adds members to a set, and creates the set if it is missing.",
         usage: "key member [member ...]",
         ..Command::data(Group::Set, super::sadd, Rules::members(Kind::Set, 2, 1))
     },
@@ -33,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: FAST_READ,
         keys: &[KeySpec::one(1, "RO")],
-        summary: "Returns the number of members.",
+        summary: "Counts the members of a set.",
         usage: "key",
         ..Command::data(Group::Set, super::scard, Rules::READ)
     },
@@ -60,7 +60,7 @@ pub const COMMANDS: &[Command] = &[
         keys: STORE,
         complexity: ALL,
         cost: Some(Cost::DIFFERENCE.storing()),
-        summary: "Stores what SDIFF returns.",
+        summary: "Stores the result of SDIFF in a key.",
         usage: "destination key [key ...]",
         ..Command::data(Group::Set, combine::sdiffstore, Rules::REPLACE)
     },
@@ -103,7 +103,7 @@ pub const COMMANDS: &[Command] = &[
         keys: STORE,
         complexity: MEET,
         cost: Some(Cost::INTERSECTION.storing()),
-        summary: "Stores what SINTER returns.",
+        summary: "Stores the result of SINTER in a key.",
         usage: "destination key [key ...]",
         ..Command::data(Group::Set, combine::sinterstore, Rules::REPLACE)
     },
@@ -112,7 +112,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: FAST_READ,
         keys: &[KeySpec::one(1, "RO")],
-        summary: "Tells whether a member is in the set.",
+        summary: "Checks whether a set contains a member.",
         usage: "key member",
         ..Command::data(Group::Set, super::sismember, Rules::READ)
     },
@@ -122,7 +122,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ,
         keys: READ_ONE,
         complexity: "O(N) with N = size of the set",
-        summary: "Returns all members.",
+        summary: "Lists the members of a set.",
         usage: "key",
         tips: UNORDERED,
         ..Command::data(Group::Set, super::smembers, Rules::READ)
@@ -134,7 +134,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RO access")],
         since: "6.2.0",
         complexity: "O(N) with N = members asked for",
-        summary: "Tells for each member whether it is in the set.",
+        summary: "Checks for each of several members whether a set contains it.",
         usage: "key member [member ...]",
         ..Command::data(Group::Set, super::smismember, Rules::READ)
     },
@@ -143,7 +143,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 4,
         flags: FAST_WRITE,
         keys: &[KeySpec::one(1, "RW access delete"), KeySpec::one(2, "RW insert")],
-        summary: "Moves a member from one set to another.",
+        summary: "Takes a member out of one set, and adds it to another.",
         usage: "source destination member",
         ..Command::data(Group::Set, super::smove, Rules::changed_members(Kind::Set, 3, 1))
     },
@@ -154,7 +154,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access delete")],
         complexity: "O(N) with N = members returned",
         cost: Some(Cost::COUNT.rebuilding()),
-        summary: "Takes random members out and returns them.",
+        summary: "Removes random members from a set, and returns them.",
         usage: "key [count]",
         tips: UNSTEADY,
         ..Command::data(Group::Set, super::spop, Rules::pop(Kind::Set))
@@ -166,7 +166,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         complexity: "O(N) with N = members returned",
         cost: Some(Cost::COUNT.rebuilding()),
-        summary: "Returns members drawn at random.",
+        summary: "Picks members of a set at random, without removing them.",
         usage: "key [count]",
         tips: UNSTEADY,
         ..Command::data(Group::Set, super::srandmember, Rules::READ)
@@ -177,7 +177,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_WRITE,
         keys: &[KeySpec::one(1, "RW delete")],
         complexity: "O(N) with N = members named",
-        summary: "Removes members, and the set if none is left.",
+        summary: "Removes members from a set. A set without members is deleted too.",
         usage: "key member [member ...]",
         ..Command::data(Group::Set, super::srem, Rules::members(Kind::Set, 2, 1))
     },
@@ -189,7 +189,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for the whole iteration",
         cost: Some(Cost::COUNT_OPTION),
-        summary: "Walks over members step by step.",
+        summary: "Lists the members of a set in batches, with a cursor.",
         usage: "key cursor [MATCH pattern] [COUNT count]",
         tips: UNSTEADY,
         ..Command::data(Group::Set, super::sscan, Rules::READ)
@@ -217,7 +217,7 @@ pub const COMMANDS: &[Command] = &[
         keys: STORE,
         complexity: ALL,
         cost: Some(Cost::WHOLE.rebuilding()),
-        summary: "Stores what SUNION returns.",
+        summary: "Stores the result of SUNION in a key.",
         usage: "destination key [key ...]",
         ..Command::data(Group::Set, combine::sunionstore, Rules::REPLACE)
     },

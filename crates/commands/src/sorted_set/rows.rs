@@ -42,7 +42,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         complexity: MPOP,
         cost: Some(Cost::COUNT_OPTION.rebuilding()),
-        summary: "Takes members from an end of the first sorted set that has any; waits if none has.",
+        summary: "Works like ZMPOP, but blocks while all the sorted sets are empty.",
         usage: "timeout numkeys key [key ...] <MIN | MAX> [COUNT count]",
         ..Command::data(
             Group::SortedSet,
@@ -57,7 +57,7 @@ pub const COMMANDS: &[Command] = &[
         keys: POP_MANY,
         since: "5.0.0",
         complexity: LOG,
-        summary: "Takes the member with the highest score from the first sorted set that has any; waits if none has.",
+        summary: "Pops the highest-scored member of the first non-empty sorted set, and blocks while all are empty.",
         usage: "key [key ...] timeout",
         ..Command::data(
             Group::SortedSet,
@@ -72,7 +72,7 @@ pub const COMMANDS: &[Command] = &[
         keys: POP_MANY,
         since: "5.0.0",
         complexity: LOG,
-        summary: "Takes the member with the lowest score from the first sorted set that has any; waits if none has.",
+        summary: "Pops the lowest-scored member of the first non-empty sorted set, and blocks while all are empty.",
         usage: "key [key ...] timeout",
         ..Command::data(
             Group::SortedSet,
@@ -87,7 +87,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW update")],
         since: "1.2.0",
         complexity: "O(log(N)) for each member",
-        summary: "Adds members or changes their scores.",
+        summary: "Adds members to a sorted set, or changes their scores.",
         usage: "key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]",
         ..Command::data(Group::SortedSet, super::zadd, Rules::scores::<2>())
     },
@@ -97,7 +97,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_READ,
         keys: COUNTED,
         since: "1.2.0",
-        summary: "Returns the number of members.",
+        summary: "Counts the members of a sorted set.",
         usage: "key",
         ..Command::data(Group::SortedSet, super::zcard, Rules::READ)
     },
@@ -108,7 +108,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: LOG,
-        summary: "Counts the members with scores between two.",
+        summary: "Counts the members whose scores are in a range.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zcount, Rules::READ)
     },
@@ -136,7 +136,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: DIFF,
         cost: Some(Cost::DIFFERENCE.storing()),
-        summary: "Stores what ZDIFF returns.",
+        summary: "Stores the result of ZDIFF in a key.",
         usage: "destination numkeys key [key ...]",
         ..Command::data(Group::SortedSet, combine::zdiffstore, Rules::REPLACE)
     },
@@ -147,7 +147,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access update")],
         since: "1.2.0",
         complexity: LOG,
-        summary: "Adds to the score of a member.",
+        summary: "Adds a number to the score of a member.",
         usage: "key increment member",
         ..Command::data(Group::SortedSet, super::zincrby, Rules::merge(Rule::Score(2)))
     },
@@ -191,7 +191,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: MEET,
         cost: Some(Cost::INTERSECTION.storing()),
-        summary: "Stores what ZINTER returns.",
+        summary: "Stores the result of ZINTER in a key.",
         usage: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         ..Command::data(Group::SortedSet, combine::zinterstore, Rules::REPLACE)
     },
@@ -202,7 +202,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.9",
         complexity: LOG,
-        summary: "Counts the members between two texts.",
+        summary: "Counts the members in a lexicographic range.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zlexcount, Rules::READ)
     },
@@ -214,7 +214,7 @@ pub const COMMANDS: &[Command] = &[
         since: "7.0.0",
         complexity: MPOP,
         cost: Some(Cost::COUNT_OPTION.rebuilding()),
-        summary: "Takes members from an end of the first sorted set that has any.",
+        summary: "Pops the lowest or highest members of the first non-empty sorted set.",
         usage: "numkeys key [key ...] <MIN | MAX> [COUNT count]",
         ..Command::data(Group::SortedSet, pops::pop_many::<SortedSet>, Rules::pop(Kind::SortedSet))
     },
@@ -225,7 +225,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "6.2.0",
         complexity: "O(N) with N = members asked for",
-        summary: "Returns the scores of members.",
+        summary: "Reads the scores of several members.",
         usage: "key member [member ...]",
         ..Command::data(Group::SortedSet, super::zmscore, Rules::READ)
     },
@@ -237,7 +237,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(log(N)*M) with M = members returned",
         cost: Some(Cost::COUNT.rebuilding()),
-        summary: "Takes the members with the highest scores.",
+        summary: "Removes and returns the members with the highest scores.",
         usage: "key [count]",
         ..Command::data(Group::SortedSet, super::zpopmax, Rules::pop(Kind::SortedSet))
     },
@@ -249,7 +249,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(log(N)*M) with M = members returned",
         cost: Some(Cost::COUNT.rebuilding()),
-        summary: "Takes the members with the lowest scores.",
+        summary: "Removes and returns the members with the lowest scores.",
         usage: "key [count]",
         ..Command::data(Group::SortedSet, super::zpopmin, Rules::pop(Kind::SortedSet))
     },
@@ -261,7 +261,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: "O(N) with N = members returned",
         cost: Some(Cost::COUNT.rebuilding()),
-        summary: "Returns members drawn at random.",
+        summary: "Picks members of a sorted set at random, without removing them.",
         usage: "key [count [WITHSCORES]]",
         tips: UNSTEADY,
         ..Command::data(Group::SortedSet, super::zrandmember, Rules::READ)
@@ -274,7 +274,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.2.0",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected::<2>)),
-        summary: "Returns the members of a range of ranks, scores or texts.",
+        summary: "Lists the members in a range of ranks or scores, or in a lexicographic range.",
         usage: "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         ..Command::data(Group::SortedSet, ranges::zrange, Rules::READ)
     },
@@ -286,7 +286,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_lex::<false>)),
-        summary: "Returns the members between two texts.",
+        summary: "Lists the members in a lexicographic range.",
         usage: "key min max [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangebylex, Rules::READ)
     },
@@ -298,7 +298,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.0.5",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_score::<false>)),
-        summary: "Returns the members with scores between two.",
+        summary: "Lists the members whose scores are in a range.",
         usage: "key min max [WITHSCORES] [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangebyscore, Rules::READ)
     },
@@ -310,7 +310,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected::<3>).rebuilding().storing()),
-        summary: "Stores what ZRANGE returns.",
+        summary: "Stores the result of ZRANGE in a key.",
         usage: "dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangestore, Rules::REPLACE)
     },
@@ -321,7 +321,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: LOG,
-        summary: "Returns how many members come before one.",
+        summary: "Returns the rank of a member, where the lowest score has rank 0.",
         usage: "key member [WITHSCORE]",
         ..Command::data(Group::SortedSet, super::zrank, Rules::READ)
     },
@@ -332,7 +332,7 @@ pub const COMMANDS: &[Command] = &[
         keys: REMOVE,
         since: "1.2.0",
         complexity: "O(M*log(N)) with M = members named",
-        summary: "Removes members, and the sorted set if none is left.",
+        summary: "Removes members from a sorted set. A sorted set without members is deleted too.",
         usage: "key member [member ...]",
         ..Command::data(Group::SortedSet, super::zrem, Rules::members(Kind::SortedSet, 2, 1))
     },
@@ -344,7 +344,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_lex::<false>).rebuilding()),
-        summary: "Removes the members between two texts.",
+        summary: "Deletes the members in a lexicographic range.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zremrangebylex, Rules::pop(Kind::SortedSet))
     },
@@ -356,7 +356,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: RANGE,
         cost: Some(Cost::RANGE.rebuilding()),
-        summary: "Removes the members of a range of ranks.",
+        summary: "Deletes the members whose ranks are in a range.",
         usage: "key start stop",
         ..Command::data(Group::SortedSet, ranges::zremrangebyrank, Rules::pop(Kind::SortedSet))
     },
@@ -368,7 +368,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.2.0",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_score::<false>).rebuilding()),
-        summary: "Removes the members with scores between two.",
+        summary: "Deletes the members whose scores are in a range.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zremrangebyscore, Rules::pop(Kind::SortedSet))
     },
@@ -380,7 +380,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.2.0",
         complexity: RANGE,
         cost: Some(Cost::RANGE),
-        summary: "Returns the members of a range of ranks, counted from the highest score.",
+        summary: "Lists the members in a range of ranks, counted from the highest score.",
         usage: "key start stop [WITHSCORES]",
         ..Command::data(Group::SortedSet, ranges::zrevrange, Rules::READ)
     },
@@ -392,7 +392,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_lex::<true>)),
-        summary: "Returns the members between two texts, the greatest first.",
+        summary: "Lists the members in a lexicographic range, in descending order.",
         usage: "key max min [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrevrangebylex, Rules::READ)
     },
@@ -404,7 +404,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_score::<true>)),
-        summary: "Returns the members with scores between two, the highest first.",
+        summary: "Lists the members whose scores are in a range, the highest first.",
         usage: "key max min [WITHSCORES] [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrevrangebyscore, Rules::READ)
     },
@@ -415,7 +415,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.0.0",
         complexity: LOG,
-        summary: "Returns how many members come after one.",
+        summary: "Returns the rank of a member, where the highest score has rank 0.",
         usage: "key member [WITHSCORE]",
         ..Command::data(Group::SortedSet, super::zrevrank, Rules::READ)
     },
@@ -427,7 +427,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.0",
         complexity: "O(1) a call, O(N) for the whole iteration",
         cost: Some(Cost::COUNT_OPTION),
-        summary: "Walks over members and scores step by step.",
+        summary: "Lists the members and scores of a sorted set in batches, with a cursor.",
         usage: "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
         tips: UNSTEADY,
         ..Command::data(Group::SortedSet, super::zscan, Rules::READ)
@@ -438,7 +438,7 @@ pub const COMMANDS: &[Command] = &[
         flags: FAST_READ,
         keys: READ_ONE,
         since: "1.2.0",
-        summary: "Returns the score of a member.",
+        summary: "Reads the score of one member.",
         usage: "key member",
         ..Command::data(Group::SortedSet, super::zscore, Rules::READ)
     },
@@ -466,7 +466,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.0.0",
         complexity: ALL,
         cost: Some(Cost::WHOLE.rebuilding()),
-        summary: "Stores what ZUNION returns.",
+        summary: "Stores the result of ZUNION in a key.",
         usage: "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE <SUM | MIN | MAX | COUNT>]",
         ..Command::data(Group::SortedSet, combine::zunionstore, Rules::REPLACE)
     },

@@ -32,7 +32,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "5.0.0",
         complexity: "O(1) for each id",
-        summary: "Acknowledges entries: they are pending no longer.",
+        summary: "Acknowledges entries for a consumer group, so that they are no longer pending.",
         usage: "key group id [id ...]",
         ..Command::data(STREAM, groups::xack, Rules::SEQUENCE)
     },
@@ -43,7 +43,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW update delete")],
         since: "8.2.0",
         complexity: "O(1) for each id",
-        summary: "Acknowledges entries for a group and deletes them.",
+        summary: "Acknowledges entries for a consumer group, and deletes them from the stream.",
         usage: "key group [KEEPREF | DELREF | ACKED] IDS numids id [id ...]",
         ..Command::data(STREAM, xackdel, Rules::SEQUENCE)
     },
@@ -54,7 +54,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "5.0.0",
         complexity: "O(1), O(N) to trim N entries",
-        summary: "Adds an entry and answers its id.",
+        summary: "Adds an entry at the end of a stream, and returns its ID.",
         usage: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO pid | IDMP pid iid] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
         tips: UNSTEADY,
         ..Command::data(STREAM, xadd, Rules::SEQUENCE)
@@ -67,7 +67,7 @@ pub const COMMANDS: &[Command] = &[
         since: "6.2.0",
         complexity: "O(N) where N is the count",
         cost: Some(Cost::COUNT_OPTION.rebuilding()),
-        summary: "Takes over entries that have been pending for long, a part at a time.",
+        summary: "Transfers entries that have been pending for too long to a consumer, in batches.",
         usage: "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         tips: UNSTEADY,
         ..Command::data(STREAM, claims::xautoclaim, Rules::SEQUENCE)
@@ -90,7 +90,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "5.0.0",
         complexity: "O(log N) for each id, N entries pending",
-        summary: "Takes over pending entries.",
+        summary: "Transfers the given pending entries to a consumer.",
         usage: "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]",
         tips: UNSTEADY,
         ..Command::data(STREAM, claims::xclaim, Rules::SEQUENCE)
@@ -102,7 +102,7 @@ pub const COMMANDS: &[Command] = &[
         keys: DELETE,
         since: "5.0.0",
         complexity: "O(1) for each id",
-        summary: "Deletes entries and answers how many there were.",
+        summary: "Deletes entries from a stream, and returns how many of them existed.",
         usage: "key id [id ...]",
         ..Command::data(STREAM, xdel, Rules::SEQUENCE)
     },
@@ -113,7 +113,7 @@ pub const COMMANDS: &[Command] = &[
         keys: DELETE,
         since: "8.2.0",
         complexity: "O(1) for each id",
-        summary: "Deletes entries, with a choice of what happens to groups that refer to them.",
+        summary: "Deletes entries from a stream, with a choice of how to treat their references in consumer groups.",
         usage: "key [KEEPREF | DELREF | ACKED] IDS numids id [id ...]",
         ..Command::data(STREAM, xdelex, Rules::SEQUENCE)
     },
@@ -124,7 +124,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "depends on the subcommand",
         cost: Some(Cost::unknown(|args| args.span(1, 1))),
-        summary: "Container of commands that change groups of consumers.",
+        summary: "Groups the subcommands that manage consumer groups.",
         subcommands: XGROUP,
         ..Command::data(STREAM, groups::xgroup, Rules::SEQUENCE)
     },
@@ -135,7 +135,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "8.6.2",
         complexity: "O(log N) where N is the number of remembered messages",
-        summary: "Remembers an existing entry as the message of an idempotent producer.",
+        summary: "Records an existing entry as the message of an idempotent producer.",
         usage: "key pid iid id",
         ..Command::data(STREAM, xidmprecord, Rules::SEQUENCE)
     },
@@ -145,7 +145,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "depends on the subcommand",
         cost: Some(Cost::unknown(|args| args.span(1, 1))),
-        summary: "Container of commands that look into streams.",
+        summary: "Groups the subcommands that inspect streams.",
         subcommands: XINFO,
         ..Command::data(STREAM, info::xinfo, Rules::LOCAL)
     },
@@ -178,7 +178,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
         cost: Some(Cost::unknown(|args| args.from(3))),
-        summary: "Shows what was delivered to a group and not acknowledged.",
+        summary: "Shows the entries that a consumer group has received but not acknowledged.",
         usage: "key group [[IDLE min-idle-time] start end count [consumer]]",
         tips: UNSTEADY,
         ..Command::data(STREAM, claims::xpending, Rules::READ)
@@ -191,7 +191,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
         cost: Some(Cost::part(super::selected::<2, 3>).rebuilding()),
-        summary: "Answers the entries between two ids.",
+        summary: "Reads the entries of a stream between two IDs.",
         usage: "key start end [COUNT count]",
         ..Command::data(STREAM, xrange, Rules::READ)
     },
@@ -203,7 +203,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
         cost: Some(Cost::part(super::read::selected::<false>).rebuilding()),
-        summary: "Answers the entries behind an id of each stream, and may wait for them.",
+        summary: "Reads the entries after an ID from each stream, and can block until some arrive.",
         usage: "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
         ..Command::data(STREAM, read::xread, Rules::READ.waits(TimeoutForm::Block))
     },
@@ -215,7 +215,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
         cost: Some(Cost::part(super::read::selected::<true>).rebuilding()),
-        summary: "Delivers entries to a consumer of a group, new ones or again those pending for it.",
+        summary: "Reads new entries for a consumer of a group, or rereads its pending entries.",
         usage: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]",
         ..Command::data(STREAM, read::xreadgroup, Rules::SEQUENCE.waits(TimeoutForm::Block))
     },
@@ -227,7 +227,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries shown",
         cost: Some(Cost::part(super::selected::<3, 2>).rebuilding()),
-        summary: "Answers the entries between two ids, the latest first.",
+        summary: "Reads the entries of a stream between two IDs, the newest first.",
         usage: "key end start [COUNT count]",
         ..Command::data(STREAM, xrevrange, Rules::READ)
     },
@@ -237,7 +237,7 @@ pub const COMMANDS: &[Command] = &[
         flags: WRITE_FAST.or(Flags::DENYOOM),
         keys: UPDATE,
         since: "5.0.0",
-        summary: "Sets the id that the next entry must exceed.",
+        summary: "Sets the last ID of a stream, which the next entry must exceed.",
         usage: "key last-id [ENTRIESADDED entries-added] [MAXDELETEDID max-deleted-id]",
         ..Command::data(STREAM, xsetid, Rules::SEQUENCE)
     },
@@ -249,7 +249,7 @@ pub const COMMANDS: &[Command] = &[
         since: "5.0.0",
         complexity: "O(N) where N is the number of entries that go",
         cost: Some(Cost::unknown(|args| args.from(2))),
-        summary: "Deletes the oldest entries.",
+        summary: "Shortens a stream by deleting its oldest entries.",
         usage: "key <MAXLEN | MINID> [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         tips: UNSTEADY,
         ..Command::data(STREAM, xtrim, Rules::SEQUENCE)
@@ -263,7 +263,7 @@ pub(super) const XGROUP: &[Command] = &[
         flags: WRITE.or(Flags::DENYOOM),
         keys: &[KeySpec::one(2, "RW insert")],
         since: "5.0.0",
-        summary: "Adds a group.",
+        summary: "Adds a consumer group to a stream.",
         usage: "key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read]",
         ..Command::data(STREAM, groups::create, Rules::SEQUENCE)
     },
@@ -284,7 +284,7 @@ pub(super) const XGROUP: &[Command] = &[
         keys: &[KeySpec::one(2, "RW delete")],
         since: "5.0.0",
         complexity: "O(N) where N is the number of its pending entries",
-        summary: "Removes a consumer and answers how many entries were pending for it.",
+        summary: "Removes a consumer from a group, and returns how many entries were pending for it.",
         usage: "key group consumer",
         ..Command::data(STREAM, groups::delete_consumer, Rules::SEQUENCE)
     },
@@ -295,7 +295,7 @@ pub(super) const XGROUP: &[Command] = &[
         keys: &[KeySpec::one(2, "RW delete")],
         since: "5.0.0",
         complexity: "O(1); what was pending is freed in the background",
-        summary: "Removes a group.",
+        summary: "Removes a consumer group from a stream.",
         usage: "key group",
         ..Command::data(STREAM, groups::destroy, Rules::SEQUENCE)
     },
@@ -313,7 +313,7 @@ pub(super) const XGROUP: &[Command] = &[
         flags: WRITE,
         keys: &[KeySpec::one(2, "RW update")],
         since: "5.0.0",
-        summary: "Sets the id behind which a group reads on.",
+        summary: "Sets the ID after which a consumer group continues to read.",
         usage: "key group <id | $> [ENTRIESREAD entries-read]",
         ..Command::data(STREAM, groups::set_id, Rules::SEQUENCE)
     },
@@ -327,7 +327,7 @@ pub(super) const XINFO: &[Command] = &[
         keys: READ_SECOND,
         since: "5.0.0",
         complexity: "O(N) where N is the number of consumers",
-        summary: "Shows the consumers of a group.",
+        summary: "Describes the consumers of a group.",
         usage: "key group",
         tips: UNSTEADY,
         ..Command::data(STREAM, info::consumers, Rules::READ)
@@ -339,7 +339,7 @@ pub(super) const XINFO: &[Command] = &[
         keys: READ_SECOND,
         since: "5.0.0",
         complexity: "O(N) where N is the number of groups",
-        summary: "Shows the groups of a stream.",
+        summary: "Describes the consumer groups of a stream.",
         usage: "key",
         ..Command::data(STREAM, info::groups, Rules::READ)
     },
@@ -358,7 +358,7 @@ pub(super) const XINFO: &[Command] = &[
         keys: READ_SECOND,
         since: "5.0.0",
         complexity: "O(N) where N is the number of blocks and of what is shown",
-        summary: "Shows what a stream is like.",
+        summary: "Describes a stream: its length, its IDs and its first and last entries.",
         usage: "key [FULL [COUNT count]]",
         ..Command::data(STREAM, info::stream, Rules::READ)
     },

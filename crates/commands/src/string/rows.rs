@@ -67,7 +67,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW_FAST,
         keys: &[KeySpec::one(1, "RW insert")],
         since: "2.0.0",
-        summary: "Adds text to the end of a string, which is created if need be.",
+        summary: "Adds bytes to the end of a string, and creates the key if it is missing.",
         usage: "key value",
         ..Command::data(Group::String, super::append, Rules::EDIT)
     },
@@ -76,7 +76,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: GROW_FAST,
         keys: UPDATE,
-        summary: "Takes one from the integer at a key; an absent key counts as 0.",
+        summary: "Subtracts 1 from the integer in a key. A missing key counts as 0.",
         usage: "key",
         ..Command::data(Group::String, super::decr, Rules::COUNT)
     },
@@ -85,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: GROW_FAST,
         keys: UPDATE,
-        summary: "Subtracts a number from the integer at a key; an absent key counts as 0.",
+        summary: "Subtracts a number from the integer in a key. A missing key counts as 0.",
         usage: "key decrement",
         ..Command::data(Group::String, super::decrby, Rules::COUNT)
     },
@@ -97,7 +97,7 @@ pub const COMMANDS: &[Command] = &[
         since: "8.4.0",
         complexity: "O(N) where N is the length of the value",
         cost: Some(Cost::WHOLE),
-        summary: "Deletes a key, if wanted only when its string or that string's digest meets a condition.",
+        summary: "Deletes a key, optionally only if its value or the value's digest meets a condition.",
         usage: "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]",
         ..Command::data(Group::String, super::comparison::delex, Rules::REPLACE.touches(DELEX_KEY))
     },
@@ -107,7 +107,7 @@ pub const COMMANDS: &[Command] = &[
         flags: Flags::WRITE,
         keys: &[KeySpec::one(1, "RM delete")],
         since: "9.0.0",
-        summary: "Deletes a key whose string equals the given one.",
+        summary: "Deletes a key if its value equals the given string.",
         usage: "key value",
         ..Command::data(Group::String, super::delifeq, Rules::REPLACE)
     },
@@ -129,7 +129,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: ACCESS,
         cost: Some(Cost::WHOLE),
-        summary: "Answers the string at a key.",
+        summary: "Reads the string in a key.",
         usage: "key",
         ..Command::data(Group::String, super::get, Rules::READ.and(Special::FastPath))
     },
@@ -140,7 +140,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::one(1, "RW access delete")],
         since: "6.2.0",
         cost: Some(Cost::WHOLE),
-        summary: "Answers the string at a key and deletes the key.",
+        summary: "Reads the string in a key, and deletes the key.",
         usage: "key",
         ..Command::data(Group::String, super::getdel, GETDEL)
     },
@@ -151,7 +151,7 @@ pub const COMMANDS: &[Command] = &[
         keys: UPDATE,
         since: "6.2.0",
         cost: Some(Cost::WHOLE),
-        summary: "Answers the string at a key and changes when the key expires.",
+        summary: "Reads the string in a key, and can set or remove its TTL.",
         usage: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
                 PXAT unix-time-milliseconds | PERSIST]",
         ..Command::data(Group::String, super::getex, Rules::DATE)
@@ -164,7 +164,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.4.0",
         complexity: "O(N) where N is the length of the answer",
         cost: Some(Cost::RANGE),
-        summary: "Answers a part of the string at a key.",
+        summary: "Reads the bytes of a string between two offsets.",
         usage: "key start end",
         ..Command::data(Group::String, super::getrange, Rules::READ)
     },
@@ -174,7 +174,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW_FAST,
         keys: UPDATE,
         cost: Some(Cost::WHOLE),
-        summary: "Sets a key to a string and answers the one it held before.",
+        summary: "Writes a string to a key, and returns the old string.",
         usage: "key value",
         ..Command::data(Group::String, super::getset, Rules::REPLACE)
     },
@@ -183,7 +183,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 2,
         flags: GROW_FAST,
         keys: UPDATE,
-        summary: "Adds one to the integer at a key; an absent key counts as 0.",
+        summary: "Adds 1 to the integer in a key. A missing key counts as 0.",
         usage: "key",
         ..Command::data(Group::String, super::incr, Rules::COUNT)
     },
@@ -192,7 +192,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: GROW_FAST,
         keys: UPDATE,
-        summary: "Adds a number to the integer at a key; an absent key counts as 0.",
+        summary: "Adds a number to the integer in a key. A missing key counts as 0.",
         usage: "key increment",
         ..Command::data(Group::String, super::incrby, Rules::COUNT)
     },
@@ -202,7 +202,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW_FAST,
         keys: UPDATE,
         since: "2.6.0",
-        summary: "Adds a fractional number to the number at a key; an absent key counts as 0.",
+        summary: "Adds a floating-point number to the number in a key. A missing key counts as 0.",
         usage: "key increment",
         ..Command::data(Group::String, super::incrbyfloat, Rules::COUNT)
     },
@@ -212,7 +212,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW_FAST,
         keys: UPDATE,
         since: "8.8.0",
-        summary: "Adds to the number at a key within bounds, and sets or removes its TTL.",
+        summary: "Adds to the number in a key within bounds, and can set or remove its TTL.",
         usage: "key [BYFLOAT float | BYINT integer] [SATURATE] [LBOUND lowerbound] [UBOUND upperbound] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
         ..Command::data(Group::String, super::increx::increx, INCREX)
     },
@@ -223,7 +223,7 @@ pub const COMMANDS: &[Command] = &[
         keys: &[KeySpec::range(1, -1, 1, "RO access")],
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::WHOLE),
-        summary: "Answers the strings at several keys, null where there is none.",
+        summary: "Reads the strings in several keys. A key without a string gives null.",
         usage: "key [key ...]",
         tips: &["request_policy:multi_shard"],
         ..Command::data(
@@ -240,7 +240,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.0.1",
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Sets several keys to strings, all at once.",
+        summary: "Writes strings to several keys at once.",
         usage: "key value [key value ...]",
         tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
         ..Command::data(
@@ -261,7 +261,7 @@ pub const COMMANDS: &[Command] = &[
         since: "9.1.0",
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Sets several keys at once, on a condition and with one time to expire.",
+        summary: "Writes strings to several keys at once, with an optional condition and a common TTL.",
         usage: "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
         ..Command::data(Group::String, super::msetex, MSETEX.without_values())
@@ -274,7 +274,7 @@ pub const COMMANDS: &[Command] = &[
         since: "1.0.1",
         complexity: "O(N) where N is the number of keys",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Sets several keys to strings if none of them exists.",
+        summary: "Writes strings to several keys, if none of the keys exists.",
         usage: "key value [key value ...]",
         ..Command::data(Group::String, super::msetnx, Rules::REPLACE.without_values())
     },
@@ -285,7 +285,7 @@ pub const COMMANDS: &[Command] = &[
         keys: OVERWRITE,
         since: "2.6.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Sets a key to a string that expires after some milliseconds.",
+        summary: "Writes a string to a key, with a TTL in milliseconds.",
         usage: "key milliseconds value",
         ..Command::data(Group::String, super::psetex, Rules::REPLACE.without_values())
     },
@@ -295,7 +295,7 @@ pub const COMMANDS: &[Command] = &[
         flags: GROW,
         keys: &[KeySpec::one(1, "RW access update variable_flags")],
         cost: Some(Cost::WHOLE.with_words(4)),
-        summary: "Sets a key to a string, whatever it held, on conditions if wanted.",
+        summary: "Writes a string to a key, and replaces a value of any type. Options add a TTL or a condition.",
         usage: "key value [NX | XX | IFEQ comparison-value | IFNE comparison-value | \
                 IFDEQ digest | IFDNE digest] [GET] [EX seconds | \
                 PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
@@ -308,7 +308,7 @@ pub const COMMANDS: &[Command] = &[
         keys: OVERWRITE,
         since: "2.0.0",
         cost: Some(Cost::ARGUMENTS),
-        summary: "Sets a key to a string that expires after some seconds.",
+        summary: "Writes a string to a key, with a TTL in seconds.",
         usage: "key seconds value",
         ..Command::data(Group::String, super::setex, Rules::REPLACE.without_values())
     },
@@ -317,7 +317,7 @@ pub const COMMANDS: &[Command] = &[
         arity: 3,
         flags: GROW_FAST,
         keys: &[KeySpec::one(1, "OW insert")],
-        summary: "Sets a key to a string if the key does not exist.",
+        summary: "Writes a string to a key, unless the key exists.",
         usage: "key value",
         ..Command::data(Group::String, super::setnx, Rules::merge(Rule::Create).without_values())
     },
@@ -329,7 +329,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.2.0",
         complexity: "O(N) where N is the length of the value",
         cost: Some(Cost::growth(|args| cost::magnitude(args, 2))),
-        summary: "Overwrites a part of the string at a key, filling gaps with zero bytes.",
+        summary: "Overwrites bytes of a string from an offset on. A gap is filled with zero bytes.",
         usage: "key offset value",
         ..Command::data(Group::String, super::setrange, Rules::EDIT)
     },
@@ -339,7 +339,7 @@ pub const COMMANDS: &[Command] = &[
         flags: READ_FAST,
         keys: &[KeySpec::one(1, "RO")],
         since: "2.2.0",
-        summary: "Answers the length of the string at a key in bytes.",
+        summary: "Returns the size of a string, in bytes.",
         usage: "key",
         ..Command::data(Group::String, super::strlen, Rules::READ)
     },
@@ -350,7 +350,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ACCESS,
         complexity: "O(N) where N is the length of the answer",
         cost: Some(Cost::RANGE),
-        summary: "The old name of GETRANGE.",
+        summary: "Works like GETRANGE, which replaces it.",
         usage: "key start end",
         ..Command::data(Group::String, super::getrange, Rules::READ)
     },

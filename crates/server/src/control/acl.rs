@@ -25,7 +25,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
         arity: -2,
         since: "6.0.0",
         complexity: "Depends on subcommand.",
-        summary: "Users and what they may do.",
+        summary: "Groups the subcommands that manage users and their permissions.",
         subcommands: SUBCOMMANDS,
         ..Command::control(Group::Server).with(Rules::LOCAL)
     },
@@ -40,7 +40,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: -2,
         since: "6.0.0",
         complexity: "O(1) since the categories and commands are a fixed set.",
-        summary: "The categories of commands, or the commands of one.",
+        summary: "Lists the command categories, or the commands in one category.",
         usage: "[category]",
         ..SUB.with(Rules::LOCAL)
     },
@@ -58,7 +58,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "dryrun",
         arity: -4,
         since: "7.0.0",
-        summary: "Whether a user may run a command, without running it.",
+        summary: "Checks whether a user may run a command, without running it.",
         usage: "username command [arg [arg ...]]",
         ..ADMIN.with(Rules::LOCAL)
     },
@@ -66,7 +66,7 @@ const SUBCOMMANDS: &[Command] = &[
         name: "genpass",
         arity: -2,
         since: "6.0.0",
-        summary: "A random password that cannot be guessed.",
+        summary: "Generates a secure random password.",
         usage: "[bits]",
         ..SUB.with(Rules::LOCAL)
     },
@@ -75,7 +75,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 3,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of password, command and pattern rules that the user has.",
-        summary: "What a user may do.",
+        summary: "Shows the permissions of a user.",
         usage: "username",
         ..ADMIN.with(Rules::LOCAL)
     },
@@ -85,7 +85,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "All users, as lines of an ACL file.",
+        summary: "Lists all users, as lines of an ACL file.",
         ..ADMIN.with(Rules::LOCAL)
     },
     Command {
@@ -93,7 +93,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "Reads the users from the ACL file anew.",
+        summary: "Reloads the users from the ACL file.",
         ..ADMIN.with(Rules::LOCAL.and(Special::Logged))
     },
     Command {
@@ -101,7 +101,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: -2,
         since: "6.0.0",
         complexity: "O(N) with N being the number of entries shown.",
-        summary: "The latest refusals.",
+        summary: "Shows or clears the log of refused commands and logins.",
         usage: "[count | RESET]",
         ..ADMIN.with(Rules::LOCAL)
     },
@@ -111,7 +111,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "Writes the users into the ACL file.",
+        summary: "Writes the users to the ACL file.",
         ..ADMIN.with(Rules::LOCAL)
     },
     Command {
@@ -120,7 +120,7 @@ const SUBCOMMANDS: &[Command] = &[
         arity: -3,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of rules provided.",
-        summary: "Makes or changes a user.",
+        summary: "Creates a user, or changes its passwords and permissions.",
         usage: "username [rule [rule ...]]",
         ..ADMIN.with(Rules::LOCAL.secrets(Secrets::UserRules).and(Special::Logged))
     },
@@ -129,14 +129,14 @@ const SUBCOMMANDS: &[Command] = &[
         arity: 2,
         since: "6.0.0",
         complexity: "O(N). Where N is the number of configured users.",
-        summary: "The names of all users.",
+        summary: "Lists the names of all users.",
         ..ADMIN.with(Rules::LOCAL)
     },
     Command {
         name: "whoami",
         arity: 2,
         since: "6.0.0",
-        summary: "The user of this connection.",
+        summary: "Returns the user that this connection is logged in as.",
         ..SUB.with(Rules::LOCAL)
     },
 ];

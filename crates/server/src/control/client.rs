@@ -30,7 +30,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
         arity: -2,
         since: "2.4.0",
         complexity: "Depends on subcommand.",
-        summary: "Asks about connections and changes them.",
+        summary: "Groups the subcommands that inspect and control connections.",
         subcommands: CLIENT,
         ..Command::control(Group::Connection)
             .with(Rules::LOCAL.and(Special::Probe).and(Special::KeepsCaching))
@@ -84,7 +84,7 @@ const CLIENT: &[Command] = &[
         name: "capa",
         arity: -3,
         since: "8.0.0",
-        summary: "Tells the server what the client is able to do.",
+        summary: "Announces capabilities of the client to the server.",
         usage: "capability [capability ...]",
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
@@ -93,21 +93,21 @@ const CLIENT: &[Command] = &[
         name: "getname",
         arity: 2,
         since: "2.6.9",
-        summary: "Name of this connection.",
+        summary: "Returns the name that this connection was given.",
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     Command {
         name: "getredir",
         arity: 2,
         since: "6.0.0",
-        summary: "Where invalidations of this connection go.",
+        summary: "Returns the ID of the connection that gets this connection's invalidation messages.",
         ..SUB.with(Rules::LOCAL)
     },
     Command {
         name: "id",
         arity: 2,
         since: "5.0.0",
-        summary: "Number of this connection.",
+        summary: "Returns the ID of this connection.",
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
     import_guard::ROW,
@@ -132,7 +132,7 @@ const CLIENT: &[Command] = &[
         arity: -3,
         since: "2.4.0",
         complexity: "O(N) where N is the number of client connections",
-        summary: "Closes connections.",
+        summary: "Closes the connections that match a filter.",
         usage: KILL_USAGE,
         ..ADMIN.with(across_nodes(ClientsForm::Kill))
     },
@@ -142,7 +142,7 @@ const CLIENT: &[Command] = &[
         arity: -2,
         since: "2.4.0",
         complexity: "O(N) where N is the number of client connections",
-        summary: "Lists the connections.",
+        summary: "Describes the open connections, one on each line.",
         usage: LIST_USAGE,
         ..ADMIN.with(across_nodes(ClientsForm::List))
     },
@@ -150,7 +150,7 @@ const CLIENT: &[Command] = &[
         name: "no-evict",
         arity: 3,
         since: "7.0.0",
-        summary: "Chooses whether this connection is spared when memory for connections runs out.",
+        summary: "Chooses whether this connection is exempt from client eviction.",
         usage: "<ON | OFF>",
         ..ADMIN.with(Rules::LOCAL)
     },
@@ -158,7 +158,7 @@ const CLIENT: &[Command] = &[
         name: "no-touch",
         arity: 3,
         since: "7.2.0",
-        summary: "Chooses whether reads count as uses for eviction.",
+        summary: "Chooses whether this connection's reads count as accesses for eviction.",
         usage: "<ON | OFF>",
         ..SUB.with(Rules::LOCAL)
     },
@@ -166,7 +166,7 @@ const CLIENT: &[Command] = &[
         name: "pause",
         arity: -3,
         since: "2.9.50",
-        summary: "Holds commands back for a time.",
+        summary: "Pauses all commands of clients, or only their writes, for a time.",
         usage: "timeout [WRITE | ALL]",
         ..ADMIN.with(Rules::LOCAL)
     },
@@ -174,7 +174,7 @@ const CLIENT: &[Command] = &[
         name: "reply",
         arity: 3,
         since: "3.2.0",
-        summary: "Chooses which replies the connection gets.",
+        summary: "Turns the replies to this connection on or off, or skips the next one.",
         usage: "<ON | OFF | SKIP>",
         ..SUB.with(Rules::LOCAL.and(Special::SetsReplyMode))
     },
@@ -183,7 +183,7 @@ const CLIENT: &[Command] = &[
         tips: ON_ALL_NODES,
         arity: 4,
         since: "7.2.0",
-        summary: "Tells the server which library talks to it.",
+        summary: "Records the name or version of the client library.",
         usage: "<LIB-NAME libname | LIB-VER libver>",
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
@@ -201,7 +201,7 @@ const CLIENT: &[Command] = &[
         arity: -3,
         since: "6.0.0",
         complexity: "O(1). Some options may introduce additional complexity.",
-        summary: "Chooses whether the server tells when keys change that this connection caches.",
+        summary: "Turns invalidation messages for client-side caching on or off.",
         usage: "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         ..SUB.with(Rules::LOCAL.and(Special::OnSentinelPort))
     },
@@ -209,7 +209,7 @@ const CLIENT: &[Command] = &[
         name: "trackinginfo",
         arity: 2,
         since: "6.2.0",
-        summary: "How this connection tracks keys.",
+        summary: "Shows this connection's settings for client-side caching.",
         ..SUB.with(Rules::LOCAL)
     },
     Command {
@@ -226,7 +226,7 @@ const CLIENT: &[Command] = &[
         arity: 2,
         since: "6.2.0",
         complexity: "O(N) Where N is the number of paused clients",
-        summary: "Lets commands go on.",
+        summary: "Ends a pause that CLIENT PAUSE began.",
         ..ADMIN.with(Rules::LOCAL.and(Special::EndsPause))
     },
 ];

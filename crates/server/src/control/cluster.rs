@@ -36,7 +36,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "cluster",
             arity: -2,
             complexity: "Depends on subcommand.",
-            summary: "Asks about the cluster, and changes it.",
+            summary: "Groups the subcommands that inspect and change the cluster.",
             subcommands: rows::SUBCOMMANDS,
             ..BASE.with(Rules::LOCAL.replay(Replay::Cluster).and(Special::NeedsCluster))
         },
@@ -45,7 +45,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "asking",
-            summary: "Lets the next command use a slot that this node is taking over.",
+            summary: "Lets the next command use a slot that this node is importing.",
             ..OWN.with(Rules::LOCAL.and(Special::Asks).and(Special::Auxiliary))
         },
         |call, _| {
@@ -60,13 +60,17 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "readonly",
-            summary: "Lets a client that follows redirections read from a replica.",
+            summary: "Lets this connection read from a replica of a cluster, instead of being redirected.",
             ..ALWAYS.with(Rules::LOCAL.and(Special::Auxiliary))
         },
         |call, _| reads_here(call, true),
     ),
     ControlCommand::new(
-        Command { name: "readwrite", summary: "Takes READONLY back.", ..ALWAYS.with(Rules::LOCAL) },
+        Command {
+            name: "readwrite",
+            summary: "Undoes READONLY, so that reads are redirected to the primary again.",
+            ..ALWAYS.with(Rules::LOCAL)
+        },
         |call, _| reads_here(call, false),
     ),
 ];

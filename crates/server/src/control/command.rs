@@ -22,7 +22,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         flags: OPEN,
         categories: &["@connection"],
         complexity: "O(N) where N is the total number of commands",
-        summary: "Describes the commands.",
+        summary: "Describes all commands, with their arity, flags and key positions.",
         subcommands: COMMAND,
         ..BASE.with(Rules::LOCAL)
     },
@@ -37,7 +37,7 @@ const COMMAND: &[Command] = &[
         name: "count",
         arity: 2,
         since: "2.8.13",
-        summary: "Number of commands.",
+        summary: "Counts the commands that the server has.",
         ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
@@ -45,7 +45,7 @@ const COMMAND: &[Command] = &[
         tips: &["nondeterministic_output_order"],
         arity: -2,
         since: "2.8.13",
-        summary: "Describes some commands.",
+        summary: "Describes the given commands, with their arity, flags and key positions.",
         usage: "[command-name [command-name ...]]",
         ..COMMAND_SUB.with(Rules::LOCAL)
     },
@@ -54,7 +54,7 @@ const COMMAND: &[Command] = &[
         tips: &["nondeterministic_output_order"],
         arity: -2,
         since: "7.0.0",
-        summary: "Names of the commands.",
+        summary: "Lists the names of the commands.",
         ..COMMAND_SUB.with(Rules::LOCAL)
     },
     Command {
@@ -62,7 +62,7 @@ const COMMAND: &[Command] = &[
         tips: &["nondeterministic_output_order"],
         arity: -2,
         since: "7.0.0",
-        summary: "Documentation of commands.",
+        summary: "Returns the summaries and the arguments of commands.",
         usage: "[command-name [command-name ...]]",
         ..COMMAND_SUB.with(Rules::LOCAL)
     },
@@ -70,7 +70,7 @@ const COMMAND: &[Command] = &[
         name: "getkeysandflags",
         arity: -3,
         since: "7.0.0",
-        summary: "The keys in a request, and what happens to them.",
+        summary: "Finds the keys in a request, and how the request accesses each.",
         usage: "command [arg [arg ...]]",
         ..COMMAND_SUB.with(Rules::LOCAL)
     },
@@ -78,7 +78,7 @@ const COMMAND: &[Command] = &[
         name: "getkeys",
         arity: -3,
         since: "2.8.13",
-        summary: "The keys in a request.",
+        summary: "Finds the keys in a request.",
         usage: "command [arg [arg ...]]",
         ..COMMAND_SUB.with(Rules::LOCAL)
     },

@@ -36,7 +36,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         arity: -3,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",
-        summary: "Values of options.",
+        summary: "Returns the options that match a pattern, with their values.",
         usage: "parameter [parameter ...]",
         ..SUB.with(Rules::LOCAL)
     },
@@ -46,7 +46,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         tips: ON_ALL_NODES,
         arity: 2,
         since: "2.0.0",
-        summary: "Counters of INFO begin anew.",
+        summary: "Resets the counters of INFO.",
         ..SUB.with(Rules::LOCAL)
     },
     Command {
@@ -54,7 +54,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         tips: ON_ALL_NODES,
         arity: 2,
         since: "2.8.0",
-        summary: "Writes the options in force into the configuration file.",
+        summary: "Writes the current options to the configuration file.",
         ..SUB.with(Rules::LOCAL)
     },
     Command {
@@ -63,7 +63,7 @@ pub const SUBCOMMANDS: &[Command] = &[
         arity: -4,
         since: "2.0.0",
         complexity: "O(N) when N is the number of configuration parameters provided",
-        summary: "Changes options.",
+        summary: "Changes options while the server runs.",
         usage: "parameter value [parameter value ...]",
         ..SUB.with(Rules::LOCAL.secrets(Secrets::OptionValues).and(Special::Logged))
     },

@@ -31,7 +31,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             arity: -1,
             flags: Flags::FAST,
-            summary: "Answers, to show that the server is there.",
+            summary: "Replies with PONG or the given message, to test the connection.",
             usage: "[message]",
             ..BASE.with(
                 Rules::LOCAL
@@ -49,7 +49,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "echo",
             arity: 2,
             flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
-            summary: "Answers the given text.",
+            summary: "Replies with the message that it was given.",
             usage: "message",
             ..BASE.with(Rules::LOCAL.and(Special::SelfContained))
         },
@@ -60,7 +60,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "auth",
             arity: -2,
             complexity: "O(N) where N is the number of passwords of the user",
-            summary: "Authenticates the connection.",
+            summary: "Logs the connection in, as the default user or as a named user.",
             usage: "[username] password",
             ..BASE.with(
                 Rules::LOCAL
@@ -76,7 +76,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "hello",
             arity: -1,
             since: "6.0.0",
-            summary: "Chooses the protocol version, and may authenticate and name the connection.",
+            summary: "Chooses the protocol version, and can log in and name the connection.",
             usage: "[protover [AUTH username password] [SETNAME clientname]]",
             ..BASE.with(
                 Rules::LOCAL
@@ -102,7 +102,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "quit",
             arity: -1,
-            summary: "Closes the connection.",
+            summary: "Asks the server to close this connection.",
             ..BASE.with(
                 Rules::LOCAL
                     .and(Special::OnSentinelPort)
@@ -117,7 +117,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "reset",
             since: "6.2.0",
-            summary: "Brings the connection back to its first state.",
+            summary: "Returns the connection to the state of a new one.",
             ..BASE.with(
                 Rules::LOCAL
                     .and(Special::NotQueued)

@@ -14,7 +14,7 @@ pub const ROW: Command = Command {
     arity: -3,
     since: "0.1.0",
     flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-    summary: "For cluster nodes: the connection carries forwarded requests of this user.",
+    summary: "Internal: marks the connection as carrying a user's forwarded requests.",
     usage: "username [STREAMS]",
     ..Command::control(Group::Connection).with(Rules::LOCAL)
 };

@@ -19,7 +19,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "fcall",
             since: "7.0.0",
             complexity: CALL_COST,
-            summary: "Calls a function.",
+            summary: "Runs a function from a loaded library.",
             usage: CALL,
             ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Function))
         },
@@ -29,7 +29,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "fcall_ro",
             complexity: CALL_COST,
-            summary: "Calls a function that does not write.",
+            summary: "Runs a function that only reads.",
             usage: CALL,
             ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Function))
         },
@@ -42,7 +42,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "7.0.0",
             flags: Flags::MAY_REPLICATE,
             complexity: "Depends on subcommand.",
-            summary: "The libraries of functions.",
+            summary: "Groups the subcommands that manage function libraries.",
             subcommands: FUNCTION,
             ..Command::control(Group::Scripting).with(Rules::PRIMARY.replay(Replay::Functions))
         },
@@ -65,7 +65,7 @@ const FUNCTION: &[Command] = &[
     Command {
         name: "delete",
         arity: 3,
-        summary: "Removes a library.",
+        summary: "Removes a function library.",
         usage: "library-name",
         ..CHANGE.with(Rules::on_shards(Merge::AllSucceeded))
     },
@@ -73,14 +73,14 @@ const FUNCTION: &[Command] = &[
         name: "dump",
         arity: 2,
         complexity: "O(N) where N is the number of functions",
-        summary: "Gives all libraries as a payload for FUNCTION RESTORE.",
+        summary: "Serializes all libraries, in the format that FUNCTION RESTORE reads.",
         ..SUB.with(Rules::PRIMARY)
     },
     Command {
         name: "flush",
         arity: -2,
         complexity: "O(N) where N is the number of functions deleted",
-        summary: "Removes all libraries.",
+        summary: "Removes all function libraries.",
         usage: "[ASYNC | SYNC]",
         ..CHANGE.with(Rules::on_shards(Merge::AllSucceeded))
     },
@@ -92,7 +92,7 @@ const FUNCTION: &[Command] = &[
         name: "kill",
         arity: 2,
         flags: Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        summary: "Ends the function that runs.",
+        summary: "Stops the running function, unless it has written.",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         ..SUB.with(Rules::on_shards(Merge::OneSucceeded).and(Special::BesideScript))
     },
@@ -100,7 +100,7 @@ const FUNCTION: &[Command] = &[
         name: "list",
         arity: -2,
         complexity: "O(N) where N is the number of functions",
-        summary: "Tells of the libraries and their functions.",
+        summary: "Describes the libraries and their functions.",
         usage: "[LIBRARYNAME library-name-pattern] [WITHCODE]",
         tips: &["nondeterministic_output_order"],
         ..SUB.with(Rules::PRIMARY)
@@ -108,14 +108,14 @@ const FUNCTION: &[Command] = &[
     Command {
         name: "load",
         complexity: "O(1) (considering compilation time is redundant)",
-        summary: "Adds a library.",
+        summary: "Loads a function library from its source code.",
         usage: "[REPLACE] function-code",
         ..ADDITION.with(Rules::on_shards(Merge::AllSucceeded))
     },
     Command {
         name: "restore",
         complexity: "O(N) where N is the number of functions on the payload",
-        summary: "Adds the libraries of a payload.",
+        summary: "Loads the libraries from the output of FUNCTION DUMP.",
         usage: "serialized-value [FLUSH | APPEND | REPLACE]",
         ..ADDITION.with(Rules::on_shards(Merge::AllSucceeded))
     },
@@ -123,7 +123,7 @@ const FUNCTION: &[Command] = &[
         name: "stats",
         arity: 2,
         flags: Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        summary: "Tells which function runs and how many there are.",
+        summary: "Reports the running function, and the numbers of libraries and functions.",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         ..SUB.with(Rules::PRIMARY.and(Special::BesideScript))
     },

@@ -24,7 +24,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         since: "0.1.0",
         flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        summary: "Estimates of the hottest keys, the largest keys, and the load of the slots.",
+        summary: "Estimates the hottest keys, the largest keys, and the load of the slots.",
         usage: "[SAMPLE keys events]",
         ..Command::control(Group::Server)
             .with(Rules::LOCAL.and(Special::Reveals).stands_for(&["scan"]))

@@ -21,7 +21,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::reading_metrics(
         name: "latency",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "Delays that the server noticed.",
+        summary: "Groups the subcommands that report latency spikes.",
         subcommands: LATENCY,
         ..BASE.with(Rules::LOCAL)
     },
@@ -33,14 +33,14 @@ const LATENCY: &[Command] = &[
     Command {
         name: "doctor",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        summary: "Says in words what was slow.",
+        summary: "Explains the recorded latency spikes in plain words.",
         ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "graph",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         arity: 3,
-        summary: "Draws the delays of one event over time.",
+        summary: "Draws the latency spikes of one event as a text chart.",
         usage: "event",
         ..DELAYS.with(Rules::LOCAL)
     },
@@ -51,7 +51,7 @@ const LATENCY: &[Command] = &[
         arity: -2,
         since: "7.0.0",
         complexity: "O(N) where N is the number of commands with latency information being retrieved.",
-        summary: "How many calls of commands took how long.",
+        summary: "Returns a histogram of the run times of each command.",
         usage: "[command [command ...]]",
         ..DELAYS.with(Rules::LOCAL)
     },
@@ -59,21 +59,21 @@ const LATENCY: &[Command] = &[
         name: "history",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
         arity: 3,
-        summary: "Times and delays of one event.",
+        summary: "Lists the latency spikes of one event, with their times.",
         usage: "event",
         ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "latest",
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        summary: "The latest delay of every event.",
+        summary: "Shows the most recent latency spike of each event.",
         ..DELAYS.with(Rules::LOCAL)
     },
     Command {
         name: "reset",
         tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
         arity: -2,
-        summary: "Forgets events.",
+        summary: "Clears the latency spikes of the given events, or of all.",
         usage: "[event [event ...]]",
         ..DELAYS.with(Rules::LOCAL)
     },

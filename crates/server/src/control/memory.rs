@@ -11,8 +11,11 @@ use crate::observe::persistence::unwritten;
 use crate::observe::sampled::{self, ProcessMemory};
 use crate::observe::snapshot::{Memory, Snapshot, TABLE_BYTES_PER_KEY, percent, ratio};
 
-const BASE: Draft =
-    Command { since: "4.0.0", summary: "Asks about memory.", ..Command::control(Group::Server) };
+const BASE: Draft = Command {
+    since: "4.0.0",
+    summary: "Groups the subcommands that report on memory.",
+    ..Command::control(Group::Server)
+};
 
 /// The row.
 pub const COMMANDS: &[ControlCommand] = &[ControlCommand::reading_metrics(
@@ -32,7 +35,7 @@ const MEMORY: &[Command] = &[
         name: "doctor",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         arity: 2,
-        summary: "Says in words what is remarkable about the use of memory.",
+        summary: "Explains problems with memory usage in plain words.",
         ..BASE.with(Rules::LOCAL)
     },
     Command::help(Group::Server, "4.0.0"),
@@ -42,7 +45,7 @@ const MEMORY: &[Command] = &[
         arity: 2,
         flags: Flags::LOADING,
         complexity: "Depends on how much memory is allocated, could be slow",
-        summary: "The allocator's own report.",
+        summary: "Returns the allocator's own report.",
         ..BASE.with(Rules::LOCAL)
     },
     Command {
@@ -51,14 +54,14 @@ const MEMORY: &[Command] = &[
         arity: 2,
         flags: Flags::LOADING,
         complexity: "Depends on how much memory is allocated, could be slow",
-        summary: "Gives free memory back to the system.",
+        summary: "Returns free memory to the operating system.",
         ..BASE.with(Rules::LOCAL)
     },
     Command {
         name: "stats",
         tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
         arity: 2,
-        summary: "Figures on memory.",
+        summary: "Reports what the server's memory is used for.",
         ..BASE.with(Rules::LOCAL)
     },
     Command {
@@ -67,7 +70,7 @@ const MEMORY: &[Command] = &[
         flags: Flags::READONLY,
         keys: &[KeySpec::one(2, "RO")],
         complexity: "O(N) where N is the number of samples.",
-        summary: "Bytes that a key and its value hold.",
+        summary: "Returns the bytes of memory that a key and its value take.",
         usage: "key [SAMPLES count]",
         ..BASE.with(Rules::READ.without_values())
     },

@@ -15,7 +15,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         name: "module",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "The built-in modules.",
+        summary: "Groups the subcommands about the built-in modules.",
         subcommands: MODULE,
         ..MODULES.with(Rules::LOCAL)
     },
@@ -32,7 +32,7 @@ const MODULE: &[Command] = &[
         arity: 2,
         flags: Flags::ADMIN.or(Flags::NOSCRIPT),
         complexity: "O(N) where N is the number of loaded modules.",
-        summary: "The modules that are loaded.",
+        summary: "Lists the built-in modules.",
         tips: &["nondeterministic_output_order"],
         ..MODULES.with(Rules::LOCAL)
     },

@@ -19,7 +19,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "slowlog",
             since: "2.2.12",
-            summary: "The log of slow commands.",
+            summary: "Groups the subcommands that read and clear the log of slow commands.",
             subcommands: SLOWLOG,
             ..BASE.with(Rules::LOCAL)
         },
@@ -29,7 +29,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "commandlog",
             since: "8.1.0",
-            summary: "The logs of slow commands, large requests and large replies.",
+            summary: "Groups the subcommands for the logs of slow commands, large requests and large replies.",
             subcommands: COMMANDLOG,
             ..BASE.with(Rules::LOCAL)
         },
@@ -39,7 +39,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "monitor",
             flags: ADMIN.or(Flags::NOSCRIPT),
-            summary: "Shows every command that the server runs.",
+            summary: "Streams every command that the server runs to this connection.",
             ..SUB.with(Rules::LOCAL.and(Special::Reveals))
         },
         monitor,
@@ -54,7 +54,7 @@ const SLOWLOG: &[Command] = &[
         arity: -2,
         since: "2.2.12",
         complexity: "O(N) where N is the number of entries returned",
-        summary: "The newest entries.",
+        summary: "Returns the newest entries of the slow log.",
         usage: "[count]",
         ..LOG.with(Rules::LOCAL.and(Special::Reveals))
     },
@@ -63,7 +63,7 @@ const SLOWLOG: &[Command] = &[
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
         arity: 2,
         since: "2.2.12",
-        summary: "Number of entries.",
+        summary: "Counts the entries of the slow log.",
         ..LOG.with(Rules::LOCAL)
     },
     Command {
@@ -72,7 +72,7 @@ const SLOWLOG: &[Command] = &[
         arity: 2,
         since: "2.2.12",
         complexity: "O(N) where N is the number of entries in the slowlog",
-        summary: "Forgets all entries.",
+        summary: "Empties the slow log.",
         ..LOG.with(Rules::LOCAL)
     },
 ];
@@ -84,7 +84,7 @@ const COMMANDLOG: &[Command] = &[
         arity: 4,
         since: "8.1.0",
         complexity: "O(N) where N is the number of entries returned",
-        summary: "The newest entries of one log.",
+        summary: "Returns the newest entries of one log.",
         usage: "count <SLOW | LARGE-REQUEST | LARGE-REPLY>",
         ..LOG.with(Rules::LOCAL.and(Special::Reveals))
     },
@@ -92,7 +92,7 @@ const COMMANDLOG: &[Command] = &[
         name: "len",
         arity: 3,
         since: "8.1.0",
-        summary: "Number of entries of one log.",
+        summary: "Counts the entries of one log.",
         usage: "<SLOW | LARGE-REQUEST | LARGE-REPLY>",
         ..LOG.with(Rules::LOCAL)
     },
@@ -101,7 +101,7 @@ const COMMANDLOG: &[Command] = &[
         arity: 3,
         since: "8.1.0",
         complexity: "O(N) where N is the number of entries in the commandlog",
-        summary: "Forgets all entries of one log.",
+        summary: "Empties one log.",
         usage: "<SLOW | LARGE-REQUEST | LARGE-REPLY>",
         ..LOG.with(Rules::LOCAL)
     },

@@ -20,7 +20,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: 2,
             since: "0.2.0",
             flags: Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
-            summary: "Records that a complete backup began so many seconds ago, for INFO and the metrics.",
+            summary: "Records the age of the last complete backup, for INFO and the metrics.",
             usage: "seconds",
             ..BASE.with(Rules::LOCAL)
         },
@@ -30,7 +30,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "bgrewriteaof",
             flags: RARE,
-            summary: "Writes the append-only file anew, as short as it can be, while everybody goes on.",
+            summary: "Compacts the append-only file in the background.",
             ..BASE.with(Rules::LOCAL)
         },
         bgrewriteaof,
@@ -40,7 +40,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "bgsave",
             arity: -1,
             flags: RARE,
-            summary: "Saves the data to disk, while everybody goes on.",
+            summary: "Saves an RDB snapshot in the background.",
             usage: "[SCHEDULE | CANCEL]",
             ..BASE.with(Rules::LOCAL)
         },
@@ -51,7 +51,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "lastsave",
             flags: Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             categories: &["@admin", "@dangerous"],
-            summary: "When the data was last saved to disk, in Unix seconds.",
+            summary: "Returns when the last snapshot was saved, in Unix seconds.",
             tips: &["nondeterministic_output"],
             ..BASE.with(Rules::LOCAL)
         },
@@ -62,7 +62,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             name: "save",
             flags: RARE.or(Flags::NO_MULTI),
             complexity: "O(N) where N is the total number of keys in all databases",
-            summary: "Saves the data to disk; everybody waits.",
+            summary: "Saves an RDB snapshot, and blocks all clients until it is done.",
             ..BASE.with(Rules::LOCAL)
         },
         save_command,

@@ -47,7 +47,14 @@ const SHARD_KEYS: &[KeySpec] = &[KeySpec::range(1, -1, 1, "not_key")];
 /// The rows.
 pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
-        listen("subscribe", -2, "2.0.0", "Listens to channels.", "channel [channel ...]").with(
+        listen(
+            "subscribe",
+            -2,
+            "2.0.0",
+            "Subscribes this connection to channels.",
+            "channel [channel ...]",
+        )
+        .with(
             Rules::LOCAL
                 .and(Special::OnSentinelPort)
                 .touches(Touches::Channels)
@@ -60,7 +67,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "psubscribe",
             -2,
             "2.0.0",
-            "Listens to patterns of channels.",
+            "Subscribes this connection to the channels that match patterns.",
             "pattern [pattern ...]",
         )
         .with(
@@ -78,7 +85,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 "ssubscribe",
                 -2,
                 "7.0.0",
-                "Listens to shard channels.",
+                "Subscribes this connection to shard channels.",
                 "shardchannel [shardchannel ...]",
             )
             .with(Rules::LOCAL.touches(Touches::ShardChannels).and(Special::WhileSubscribed))
@@ -90,7 +97,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "unsubscribe",
             -1,
             "2.0.0",
-            "Stops listening to channels.",
+            "Ends subscriptions to channels.",
             "[channel [channel ...]]",
         )
         .with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::WhileSubscribed)),
@@ -101,7 +108,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             "punsubscribe",
             -1,
             "2.0.0",
-            "Stops listening to patterns.",
+            "Ends subscriptions to patterns.",
             "[pattern [pattern ...]]",
         )
         .with(Rules::LOCAL.and(Special::OnSentinelPort).and(Special::WhileSubscribed)),
@@ -114,7 +121,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 "sunsubscribe",
                 -1,
                 "7.0.0",
-                "Stops listening to shard channels.",
+                "Ends subscriptions to shard channels.",
                 "[shardchannel [shardchannel ...]]",
             )
             .with(Rules::LOCAL.touches(Touches::FormerShardChannels).and(Special::WhileSubscribed))
@@ -132,7 +139,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 .or(Flags::FAST)
                 .or(Flags::MAY_REPLICATE),
             complexity: "O(N+M) where N is the number of clients on the channel and M of all patterns",
-            summary: "Sends a message to a channel.",
+            summary: "Sends a message to the subscribers of a channel.",
             usage: "channel message",
             ..BASE.with(
                 Rules::LOCAL
@@ -156,7 +163,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 .or(Flags::FAST)
                 .or(Flags::MAY_REPLICATE),
             complexity: "O(N) where N is the number of clients on the shard channel",
-            summary: "Sends a message to a shard channel.",
+            summary: "Sends a message to the subscribers of a shard channel.",
             usage: "shardchannel message",
             ..BASE.with(
                 Rules::at(Route::Owner)
@@ -174,7 +181,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "2.8.0",
             flags: Flags(0),
             complexity: "Depends on subcommand.",
-            summary: "Asks about channels and listeners.",
+            summary: "Groups the subcommands that inspect channels and subscribers.",
             subcommands: PUBSUB,
             ..BASE.with(Rules::LOCAL)
         },
@@ -196,7 +203,7 @@ const PUBSUB: &[Command] = &[
         name: "channels",
         arity: -2,
         since: "2.8.0",
-        summary: "Channels with listeners.",
+        summary: "Lists the channels that have subscribers.",
         usage: "[pattern]",
         ..SUB.with(Rules::at(Route::Nodes(Merge::Distinct)))
     },
@@ -204,7 +211,7 @@ const PUBSUB: &[Command] = &[
         name: "numsub",
         arity: -2,
         since: "2.8.0",
-        summary: "Listeners per channel.",
+        summary: "Counts the subscribers of each given channel.",
         usage: "[channel [channel ...]]",
         ..SUB.with(Rules::at(Route::Nodes(Merge::SumByName)))
     },
@@ -212,14 +219,14 @@ const PUBSUB: &[Command] = &[
         name: "numpat",
         arity: 2,
         since: "2.8.0",
-        summary: "Number of patterns listened to.",
+        summary: "Counts the patterns that have subscribers.",
         ..SUB.with(Rules::at(Route::Nodes(Merge::CountDistinct)))
     },
     Command {
         name: "shardchannels",
         arity: -2,
         since: "7.0.0",
-        summary: "Shard channels with listeners.",
+        summary: "Lists the shard channels that have subscribers.",
         usage: "[pattern]",
         ..SUB.with(Rules::at(Route::Nodes(Merge::Distinct)))
     },
@@ -227,7 +234,7 @@ const PUBSUB: &[Command] = &[
         name: "shardnumsub",
         arity: -2,
         since: "7.0.0",
-        summary: "Listeners per shard channel.",
+        summary: "Counts the subscribers of each given shard channel.",
         usage: "[shardchannel [shardchannel ...]]",
         ..SUB.with(Rules::at(Route::Nodes(Merge::SumByName)))
     },

@@ -18,7 +18,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::sometimes_exclusive(
         name: "region",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "Active-active regions.",
+        summary: "Groups the subcommands that configure and link active-active regions.",
         subcommands: REGION,
         ..BASE.with(Rules::LOCAL)
     },

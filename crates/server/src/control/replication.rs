@@ -24,7 +24,7 @@ const WAITS: Flags = Flags::BLOCKING.or(Flags::APART);
 const FOLLOW: Draft = Command {
     arity: 3,
     flags: ADMIN.or(Flags::NO_ASYNC_LOADING).or(Flags::STALE),
-    summary: "Follows a primary, or ends that.",
+    summary: "Makes this server a replica of another, or a primary again with NO ONE.",
     usage: "<host port | NO ONE>",
     ..BASE
 };
@@ -49,7 +49,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "2.8.12",
             flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             categories: &["@admin", "@dangerous"],
-            summary: "The part that this server plays in replication.",
+            summary: "Reports whether this server is a primary or a replica, with its replication state.",
             ..BASE.with(Rules::LOCAL.and(Special::OnSentinelPort))
         },
         |call, _| {
@@ -71,7 +71,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -1,
             since: "6.2.0",
             flags: ADMIN.or(Flags::STALE),
-            summary: "Hands the primary's part over to a replica that has everything.",
+            summary: "Hands the role of primary over to a replica, once that replica has caught up.",
             usage: "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
             ..BASE.with(Rules::LOCAL.and(Special::Logged))
         },
@@ -83,7 +83,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -3,
             since: "2.8.0",
             flags: SYNC,
-            summary: "For replicas: goes on from a point of a history, or sends all data.",
+            summary: "Internal: starts a replica's partial resync or full sync.",
             usage: "replicationid offset [FAILOVER]",
             ..BASE.with(Rules::LOCAL)
         },
@@ -93,7 +93,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "sync",
             flags: SYNC,
-            summary: "For old replicas: sends all data.",
+            summary: "Internal: starts a full sync for a replica that lacks PSYNC.",
             ..BASE.with(Rules::LOCAL)
         },
         psync,
@@ -104,7 +104,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -1,
             since: "3.0.0",
             flags: ADMIN.or(Flags::LOADING).or(Flags::STALE).or(Flags::ALLOW_BUSY),
-            summary: "For replicas: what they are, and how far.",
+            summary: "Internal: reports a replica's settings and offset to its primary.",
             usage: "option value [option value ...]",
             ..BASE.with(Rules::LOCAL.and(Special::FromReplica))
         },
@@ -119,7 +119,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             group: Group::Generic,
             flags: WAITS,
             categories: &["@connection"],
-            summary: "Waits until so many replicas have applied what this connection wrote.",
+            summary: "Waits until a number of replicas have applied this connection's writes.",
             usage: "numreplicas timeout",
             ..BASE.with(Rules::on_shards(Merge::Min))
         },
@@ -134,7 +134,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             group: Group::Generic,
             flags: WAITS,
             categories: &["@connection"],
-            summary: "Waits until what this connection wrote is on disk, here and on so many replicas.",
+            summary: "Waits until this connection's writes are in the fsynced AOF, locally and on a number of replicas.",
             usage: "numlocal numreplicas timeout",
             ..BASE.with(Rules::on_shards(Merge::Min))
         },

@@ -86,7 +86,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "eval",
-            summary: "Runs a script in Lua.",
+            summary: "Runs a Lua script.",
             ..EVAL.with(BY_SOURCE.forwarding(Forwarding::SuppliesSourceFor("evalsha")))
         },
         eval,
@@ -94,7 +94,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "eval_ro",
-            summary: "Runs a script that may not write.",
+            summary: "Runs a Lua script that only reads.",
             ..EVAL_RO.with(BY_SOURCE.forwarding(Forwarding::SuppliesSourceFor("evalsha_ro")))
         },
         eval,
@@ -102,7 +102,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "evalsha",
-            summary: "Runs a script that the server knows.",
+            summary: "Runs a cached Lua script, given its SHA-1 digest.",
             usage: BY_DIGEST,
             ..EVAL.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
         },
@@ -111,7 +111,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::new(
         Command {
             name: "evalsha_ro",
-            summary: "Runs a script that the server knows and that may not write.",
+            summary: "Runs a cached Lua script that only reads, given its SHA-1 digest.",
             usage: BY_DIGEST,
             ..EVAL_RO.with(Rules::at(Route::Owner).script(ScriptForm::Digest))
         },
@@ -123,7 +123,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -2,
             since: "2.6.0",
             complexity: "Depends on subcommand.",
-            summary: "The scripts that the server knows.",
+            summary: "Groups the subcommands that manage the cache of Lua scripts.",
             subcommands: SCRIPT,
             ..Command::control(Group::Scripting).with(Rules::PRIMARY)
         },
@@ -139,7 +139,7 @@ const SCRIPT: &[Command] = &[
         name: "debug",
         arity: 3,
         since: "3.2.0",
-        summary: "Chooses how scripts are debugged. There is no debugger.",
+        summary: "Chooses the debug mode of scripts. Larder has no script debugger.",
         usage: "<YES | SYNC | NO>",
         ..SUB.with(Rules::PRIMARY)
     },
@@ -147,7 +147,7 @@ const SCRIPT: &[Command] = &[
         name: "exists",
         arity: -3,
         complexity: "O(N) with N being the number of scripts to check (so checking a single script is an O(1) operation).",
-        summary: "Tells which scripts the server knows.",
+        summary: "Checks which of the given scripts are cached.",
         usage: "sha1 [sha1 ...]",
         tips: &["request_policy:all_shards", "response_policy:agg_logical_and"],
         ..SUB.with(Rules::on_shards(Merge::Min).forwarding(Forwarding::KnownScripts))
@@ -156,7 +156,7 @@ const SCRIPT: &[Command] = &[
         name: "flush",
         arity: -2,
         complexity: "O(N) with N being the number of scripts in cache",
-        summary: "Forgets all scripts.",
+        summary: "Empties the script cache.",
         usage: "[ASYNC | SYNC]",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUB.with(Rules::at(Route::All { merge: Merge::AllSucceeded, replicas: true }))
@@ -169,7 +169,7 @@ const SCRIPT: &[Command] = &[
         name: "kill",
         arity: 2,
         flags: Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
-        summary: "Ends the script that runs.",
+        summary: "Stops the running script, unless it has written.",
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
         ..SUB.with(Rules::on_shards(Merge::OneSucceeded).and(Special::BesideScript))
     },
@@ -178,7 +178,7 @@ const SCRIPT: &[Command] = &[
         arity: 3,
         since: "8.0.0",
         complexity: "O(1).",
-        summary: "The text of a script that the server knows.",
+        summary: "Returns the source code of a cached script.",
         usage: "sha1",
         ..SUB.with(Rules::PRIMARY)
     },
@@ -187,7 +187,7 @@ const SCRIPT: &[Command] = &[
         arity: 3,
         flags: Flags::NOSCRIPT.or(Flags::STALE),
         complexity: "O(N) with N being the length in bytes of the script body.",
-        summary: "Keeps a script for EVALSHA.",
+        summary: "Caches a script for EVALSHA, and returns its SHA-1 digest.",
         usage: "script",
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         ..SUB.with(Rules::at(Route::All { merge: Merge::AllSucceeded, replicas: true }))

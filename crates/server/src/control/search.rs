@@ -75,7 +75,7 @@ const DROP: Command = Command {
 const ADD_ALIAS: Command = Command {
     name: "ft.aliasadd",
     arity: 3,
-    summary: "Gives a search index another name.",
+    summary: "Gives a search index an alias.",
     usage: "alias index",
     ..ADDITION.with(changes(IndexChange::AddAlias))
 };
@@ -136,7 +136,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "0.3.0",
             arity: 3,
             complexity: "O(N) where N is the number of tags.",
-            summary: "Lists the different tags of a field.",
+            summary: "Lists the distinct tags of a field.",
             usage: "index field",
             ..READ.with(on_all_slots(SearchForm::TagValues))
         },
@@ -185,7 +185,7 @@ pub const COMMANDS: &[ControlCommand] = &[
     ControlCommand::exclusive(
         Command {
             name: "ft.aliasupdate",
-            summary: "Gives a search index another name, which another index may have had.",
+            summary: "Points an alias at a search index, even if another index has that alias.",
             rules: changes(IndexChange::UpdateAlias),
             ..ADD_ALIAS
         },

@@ -22,7 +22,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         arity: -2,
         since: "0.3.0",
         complexity: "Depends on subcommand.",
-        summary: "On the Sentinel port: finds the primary and its replicas.",
+        summary: "Groups the subcommands with which clients of the Sentinel port find the primary and its replicas.",
         subcommands: SUBCOMMANDS,
         ..Command::control(Group::Server).with(Rules::LOCAL)
     },
@@ -52,16 +52,16 @@ const SUBCOMMANDS: &[Command] = &[
         rules: RULES.and(Special::Logged),
         ..row("failover", "name", "Begins a planned failover.")
     },
-    row("get-master-addr-by-name", "name", "The address of the primary."),
-    row("get-primary-addr-by-name", "name", "The address of the primary."),
-    row("master", "name", "The state of the primary."),
-    row("masters", "", "The state of the primary, under each name."),
-    row("myid", "", "The ID of this node."),
-    row("primaries", "", "The state of the primary, under each name."),
-    row("primary", "name", "The state of the primary."),
-    row("replicas", "name", "The replicas of the primary."),
-    row("sentinels", "name", "Other nodes with a Sentinel port."),
-    row("slaves", "name", "The replicas of the primary."),
+    row("get-master-addr-by-name", "name", "Returns the address of the primary."),
+    row("get-primary-addr-by-name", "name", "Returns the address of the primary."),
+    row("master", "name", "Describes the primary."),
+    row("masters", "", "Describes the primary, once for each of sentinel-names."),
+    row("myid", "", "Returns the ID of this node."),
+    row("primaries", "", "Describes the primary, once for each of sentinel-names."),
+    row("primary", "name", "Describes the primary."),
+    row("replicas", "name", "Describes the replicas of the primary."),
+    row("sentinels", "name", "Describes the other nodes that have a Sentinel port."),
+    row("slaves", "name", "Describes the replicas of the primary."),
 ];
 
 fn sentinel(call: &mut Call<'_, '_, '_>, args: Args<'_>) -> Result<(), CommandError> {

@@ -38,7 +38,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             tips: &["request_policy:all_shards", "response_policy:agg_sum"],
             flags: Flags::READONLY.or(Flags::FAST),
             categories: &["@keyspace"],
-            summary: "Number of keys in the selected database.",
+            summary: "Counts the keys in the selected database.",
             ..BASE.with(Rules::on_shards(Merge::Sum))
         },
         dbsize,
@@ -47,7 +47,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "flushdb",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-            summary: "Removes all keys of the selected database.",
+            summary: "Deletes every key in the selected database.",
             ..FLUSH.with(
                 Rules::on_shards(Merge::AllSucceeded)
                     .replay(Replay::FlushDatabase)
@@ -60,7 +60,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "flushall",
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-            summary: "Removes all keys of all databases.",
+            summary: "Deletes every key in every database.",
             ..FLUSH.with(
                 Rules::on_shards(Merge::AllSucceeded)
                     .touches(Touches::AllDatabases)
@@ -78,7 +78,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             flags: Flags::WRITE.or(Flags::FAST),
             categories: &["@keyspace", "@dangerous"],
             complexity: "O(N) where N is the count of clients watching or blocking on keys from both databases.",
-            summary: "Exchanges two databases.",
+            summary: "Exchanges the contents of two databases.",
             usage: "index1 index2",
             ..BASE.with(
                 Rules::PRIMARY
@@ -95,7 +95,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             tips: &["nondeterministic_output"],
             since: "2.6.0",
             flags: OPEN.or(Flags::FAST),
-            summary: "The server's time: seconds and microseconds.",
+            summary: "Returns the server's clock, as Unix seconds and microseconds.",
             ..BASE.with(Rules::LOCAL.and(Special::SelfContained))
         },
         time,
@@ -106,7 +106,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -1,
             since: "5.0.0",
             flags: Flags::READONLY.or(Flags::FAST),
-            summary: "A picture and the version.",
+            summary: "Prints a picture and the server's version.",
             usage: "[VERSION version]",
             ..BASE.with(Rules::PRIMARY)
         },
@@ -131,7 +131,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -1,
             flags: OPEN,
             categories: &["@dangerous"],
-            summary: "Facts and figures of the server, in sections.",
+            summary: "Reports the server's state and statistics, in sections.",
             usage: "[section [section ...]]",
             ..BASE
                 .with(Rules::LOCAL.and(Special::OnSentinelPort).forwarding(Forwarding::SumKeyspace))
@@ -145,7 +145,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             arity: -2,
             since: "2.0.0",
             complexity: "Depends on subcommand.",
-            summary: "Reads and changes the configuration.",
+            summary: "Groups the subcommands that read and change options.",
             subcommands: super::config::SUBCOMMANDS,
             ..BASE.with(Rules::LOCAL.forwarding(Forwarding::SpreadEvents))
         },
@@ -162,7 +162,7 @@ pub const COMMANDS: &[ControlCommand] = &[
                 .or(OPEN)
                 .or(Flags::NO_MULTI)
                 .or(Flags::ALLOW_BUSY),
-            summary: "Ends the server.",
+            summary: "Shuts the server down, and can save a snapshot first.",
             usage: "[NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]",
             ..BASE.with(Rules::LOCAL.and(Special::ShutsDown))
         },

@@ -34,7 +34,7 @@ pub const COMMANDS: &[ControlCommand] = &[ControlCommand::new(
         name: "settings",
         arity: -2,
         complexity: "Depends on subcommand.",
-        summary: "The users and options that the cluster holds.",
+        summary: "Groups the subcommands for the users and options that the cluster stores.",
         subcommands: SETTINGS,
         ..BASE.with(WITH_SECRETS)
     },

@@ -50,7 +50,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "multi",
             since: "1.2.0",
-            summary: "Begins a transaction: what follows is queued.",
+            summary: "Begins a transaction. Further commands are queued until EXEC.",
             ..BASE.with(
                 Rules::LOCAL
                     .replay(Replay::Begin)
@@ -66,7 +66,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "1.2.0",
             flags: Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::SKIP_SLOWLOG),
             complexity: "Depends on commands in the transaction",
-            summary: "Runs all that was queued, as one.",
+            summary: "Runs the queued commands of a transaction as one atomic step.",
             ..BASE.with(
                 Rules::LOCAL
                     .commit(Commit::Transaction)
@@ -80,7 +80,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "discard",
             since: "2.0.0",
-            summary: "Forgets what was queued.",
+            summary: "Cancels a transaction, and drops its queued commands.",
             ..BASE.with(Rules::LOCAL.and(Special::NotQueued).and(Special::BesideScript))
         },
         discard,
@@ -92,7 +92,7 @@ pub const COMMANDS: &[ControlCommand] = &[
             since: "2.2.0",
             keys: &[KeySpec::range(1, -1, 1, "RO")],
             complexity: "O(1) for every key.",
-            summary: "Lets the next EXEC fail if one of these keys changes before.",
+            summary: "Makes the next EXEC fail if one of these keys changes before it.",
             usage: "key [key ...]",
             ..BASE.with(
                 Rules::at(Route::Owner)
@@ -107,7 +107,7 @@ pub const COMMANDS: &[ControlCommand] = &[
         Command {
             name: "unwatch",
             since: "2.2.0",
-            summary: "Forgets all watched keys.",
+            summary: "Stops watching all keys of this connection.",
             ..BASE.with(Rules::LOCAL.and(Special::BesideScript))
         },
         unwatch,

@@ -19,7 +19,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(N) where N is the number of slots",
-        summary: "Gives slots that nobody has to this node.",
+        summary: "Assigns unowned slots to this node.",
         usage: "slot [slot ...]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -29,7 +29,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: CHANGES,
         complexity: "O(N) where N is the number of slots",
-        summary: "Gives ranges of slots that nobody has to this node.",
+        summary: "Assigns ranges of unowned slots to this node.",
         usage: "start-slot end-slot [start-slot end-slot ...]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -39,7 +39,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Moves the epoch of this node's slots forward.",
+        summary: "Gives this node a new config epoch, unless it already has the highest.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -49,7 +49,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "9.0.0",
         flags: CHANGES,
         complexity: "O(N) where N is the number of moves under way",
-        summary: "Ends all moves of whole slots to other nodes.",
+        summary: "Cancels all atomic slot migrations from this node.",
         ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases).and(Special::Logged))
     },
     Command {
@@ -58,7 +58,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: ASKS,
         complexity: "O(N) where N is the number of reports",
-        summary: "How many nodes report a node as failing.",
+        summary: "Counts the nodes that report a node as failing.",
         usage: "node-id",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
@@ -69,7 +69,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: STALE,
         complexity: "O(1)",
-        summary: "Keys of a slot on this node.",
+        summary: "Counts this node's keys in a slot.",
         usage: "slot",
         ..BASE.with(Rules::LOCAL.touches(Touches::Database))
     },
@@ -79,7 +79,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(N) where N is the number of slots",
-        summary: "Forgets who has these slots.",
+        summary: "Marks slots as unassigned, in this node's view.",
         usage: "slot [slot ...]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -89,7 +89,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: CHANGES,
         complexity: "O(N) where N is the number of slots",
-        summary: "Forgets who has the slots of these ranges.",
+        summary: "Marks ranges of slots as unassigned, in this node's view.",
         usage: "start-slot end-slot [start-slot end-slot ...]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -99,7 +99,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Lets this replica take its primary's place.",
+        summary: "Starts a manual failover, in which this replica replaces its primary.",
         usage: "[FORCE | TAKEOVER [ACCEPT-LOSS]]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -129,7 +129,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Removes a node from what this one knows.",
+        summary: "Removes another node from this node's view of the cluster.",
         usage: "node-id",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -139,7 +139,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: STALE,
         complexity: "O(N) where N is the number of keys asked for",
-        summary: "Names of keys in a slot of this node.",
+        summary: "Lists this node's keys in a slot.",
         usage: "slot count",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL.touches(Touches::Database).and(Special::Reveals))
@@ -150,7 +150,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "9.0.0",
         flags: CHANGES,
         complexity: "O(N) where N is the number of moves",
-        summary: "Moves of whole slots that are under way or have ended.",
+        summary: "Lists the running and the finished atomic slot migrations.",
         ..BASE.with(Rules::LOCAL)
     },
     Command::help(Group::Cluster, "5.0.0"),
@@ -160,7 +160,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: ALWAYS_ASKS,
         complexity: "O(1)",
-        summary: "State of the cluster as this node sees it.",
+        summary: "Reports the state of the cluster, as this node sees it.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
     },
@@ -170,7 +170,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "0.1.0",
         flags: RESETS,
         complexity: "O(N) where N is the number of nodes",
-        summary: "Lets keepers decide failovers and slot moves, or the primaries again.",
+        summary: "Chooses whether keepers or the primaries decide failovers and slot moves.",
         usage: "<ON | OFF | ACCEPT-LOSS>",
         ..BASE.with(Rules::LOCAL.and(Special::Logged).stands_for(&["cluster|failover"]))
     },
@@ -180,7 +180,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: STALE,
         complexity: "O(N) where N is the length of the key",
-        summary: "The slot of a key.",
+        summary: "Computes which hash slot a key belongs to.",
         usage: "key",
         ..BASE.with(Rules::LOCAL)
     },
@@ -190,7 +190,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: STALE,
         complexity: "O(N) where N is the number of nodes",
-        summary: "Connections with the other nodes.",
+        summary: "Describes this node's connections on the cluster bus.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
     },
@@ -200,7 +200,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Joins another node, and so its cluster.",
+        summary: "Connects this node to another, so that both are in one cluster.",
         usage: "ip port [cluster-bus-port]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -220,7 +220,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: ALWAYS_ASKS,
         complexity: "O(1)",
-        summary: "Id of this node.",
+        summary: "Returns the ID of this node.",
         ..BASE.with(Rules::LOCAL)
     },
     Command {
@@ -230,7 +230,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "7.2.0",
         flags: ALWAYS_ASKS,
         complexity: "O(1)",
-        summary: "Id of this node's shard.",
+        summary: "Returns the ID of this node's shard.",
         ..BASE.with(Rules::LOCAL)
     },
     Command {
@@ -249,7 +249,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: ALWAYS_ASKS,
         complexity: "O(N) where N is the number of nodes",
-        summary: "All nodes, with what this one knows of them.",
+        summary: "Lists all nodes with their addresses, roles and slots, as this node sees them.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
     },
@@ -259,7 +259,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "5.0.0",
         flags: ASKS,
         complexity: "O(N) where N is the number of replicas",
-        summary: "Replicas of a primary.",
+        summary: "Lists the replicas of a primary.",
         usage: "node-id",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
@@ -290,7 +290,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "0.6.0",
         flags: RESETS,
         complexity: "O(1)",
-        summary: "Notes on this node that a change of the number of shards has begun or ended.",
+        summary: "Records on this node that a change of the number of shards has begun or ended.",
         usage: "<ON | OFF>",
         ..BASE.with(Rules::LOCAL.stands_for(&["cluster|setslot"]))
     },
@@ -300,7 +300,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "0.1.0",
         flags: STALE,
         complexity: "O(N) where N is the number of nodes",
-        summary: "The keepers, and the primary and in-sync members of each shard.",
+        summary: "Shows the keepers, and the primary and in-sync members of each shard.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
     },
@@ -310,7 +310,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Writes the file of the nodes to disk.",
+        summary: "Writes this node's cluster-config-file to disk.",
         ..BASE.with(Rules::LOCAL)
     },
     Command {
@@ -319,7 +319,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: CHANGES,
         complexity: "O(1)",
-        summary: "Sets the epoch of a node that knows no other.",
+        summary: "Sets the config epoch of a node that knows no other node yet.",
         usage: "config-epoch",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -329,7 +329,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: SETS,
         complexity: "O(1)",
-        summary: "Begins, gives up or ends the move of a slot.",
+        summary: "Begins, cancels or completes the key-by-key migration of a slot.",
         usage: "slot <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE> [TIMEOUT milliseconds]",
         ..BASE.with(Rules::LOCAL.and(Special::Logged))
     },
@@ -339,7 +339,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "7.0.0",
         flags: ALWAYS_ASKS,
         complexity: "O(N) where N is the number of nodes",
-        summary: "All shards with their slots and nodes.",
+        summary: "Lists all shards with their slots and nodes.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
     },
@@ -349,7 +349,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: ASKS,
         complexity: "O(N) where N is the number of replicas",
-        summary: "The old name of REPLICAS.",
+        summary: "Works like CLUSTER REPLICAS, which replaces it.",
         usage: "node-id",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
@@ -360,7 +360,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "8.0.0",
         flags: ALWAYS_ASKS,
         complexity: "O(N) where N is the number of slots, O(N*log(N)) with ORDERBY",
-        summary: "Keys of this node's slots, and what their commands take.",
+        summary: "Reports the key count and the resource usage of this node's slots.",
         usage: "<SLOTSRANGE start-slot end-slot | ORDERBY metric [LIMIT limit] [ASC | DESC]>",
         tips: &["nondeterministic_output", "request_policy:all_shards"],
         ..BASE.with(Rules::LOCAL)
@@ -371,7 +371,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "3.0.0",
         flags: ALWAYS_ASKS,
         complexity: "O(N) where N is the number of nodes",
-        summary: "Ranges of slots with the nodes that serve them.",
+        summary: "Lists the slot ranges with the nodes that serve them.",
         tips: &["nondeterministic_output"],
         ..BASE.with(Rules::LOCAL)
     },
@@ -381,7 +381,7 @@ pub(super) const SUBCOMMANDS: &[Command] = &[
         since: "9.0.0",
         flags: CHANGES,
         complexity: "Depends on the word.",
-        summary: "What nodes say to each other while slots move.",
+        summary: "Internal: carries the messages between two nodes during an atomic slot migration.",
         usage: "word [argument [argument ...]]",
         ..BASE.with(Rules::LOCAL.touches(Touches::AllDatabases))
     },

@@ -32,7 +32,7 @@ pub(super) const ROW: ControlCommand = ControlCommand::new(
         keys: &[KeySpec::one(1, "not_key")],
         categories: &["@keyspace"],
         complexity: "O(1) a call, O(N) for all N keys",
-        summary: "Lists the keys of the cluster in steps, led by a cursor.",
+        summary: "Lists the keys of the whole cluster in batches, with a cursor.",
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]",
         tips: &["nondeterministic_output", "request_policy:special", "response_policy:special"],
         ..Command::control(Group::Cluster).with(Rules::LOCAL.touches(Touches::SlotOfCursor))
