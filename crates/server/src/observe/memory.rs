@@ -44,7 +44,9 @@ pub const MEMORY: &[Metric] = &[
     Metric::text("used_memory_rss_human", "used_memory_rss, formatted for people.", |s| {
         Value::size(s.process().resident)
     }),
-    Metric::gauge("used_memory_peak", Bytes, "The most that was allocated.", |s| of(s.memory.peak)),
+    Metric::gauge("used_memory_peak", Bytes, "The highest value of used_memory.", |s| {
+        of(s.memory.peak)
+    }),
     Metric::text("used_memory_peak_human", "used_memory_peak, formatted for people.", |s| {
         Value::size(s.memory.peak)
     }),
@@ -57,7 +59,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "used_memory_overhead",
         Bytes,
-        "Bytes that are not data: the start, tables, connections.",
+        "Bytes that are not data, such as those of start-up, tables and connections.",
         |s| of(s.memory.overhead),
     ),
     Metric::gauge(
@@ -79,15 +81,21 @@ pub const MEMORY: &[Metric] = &[
         "Bytes handed out, as the allocator counts.",
         |s| of(s.process().allocator.allocated),
     ),
-    Metric::gauge("allocator_active", Bytes, "Bytes in pages that hold something.", |s| {
-        of(s.process().allocator.active)
-    }),
+    Metric::gauge(
+        "allocator_active",
+        Bytes,
+        "Bytes in the allocator's pages that are in use.",
+        |s| of(s.process().allocator.active),
+    ),
     Metric::gauge("allocator_resident", Bytes, "Bytes of the allocator in physical memory.", |s| {
         of(s.process().allocator.resident)
     }),
-    Metric::gauge("allocator_muzzy", Bytes, "Bytes in pages that the system may take.", |s| {
-        of(s.process().allocator.muzzy)
-    }),
+    Metric::gauge(
+        "allocator_muzzy",
+        Bytes,
+        "Bytes in unused pages that the system may reclaim.",
+        |s| of(s.process().allocator.muzzy),
+    ),
     Metric::gauge("total_system_memory", Bytes, "Memory of the machine.", |s| {
         of(s.process().machine)
     }),
@@ -160,7 +168,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "allocator_frag_ratio",
         Ratio,
-        "Pages that hold something, by what was handed out.",
+        "allocator_active divided by allocator_allocated.",
         |s| Decimal(ratio(s.process().allocator.active, s.process().allocator.allocated), 2),
     ),
     Metric::gauge(
@@ -184,7 +192,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "rss_overhead_ratio",
         Ratio,
-        "Physical memory of the process, by that of the allocator.",
+        "used_memory_rss divided by allocator_resident.",
         |s| Decimal(ratio(s.process().resident, s.process().allocator.resident), 2),
     ),
     Metric::gauge("rss_overhead_bytes", Bytes, "used_memory_rss minus allocator_resident.", |s| {
@@ -193,7 +201,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "mem_fragmentation_ratio",
         Ratio,
-        "Physical memory, by what is allocated.",
+        "used_memory_rss divided by used_memory.",
         |s| Decimal(ratio(s.process().resident, s.memory.used), 2),
     ),
     Metric::gauge("mem_fragmentation_bytes", Bytes, "used_memory_rss minus used_memory.", |s| {
@@ -247,7 +255,7 @@ pub const MEMORY: &[Metric] = &[
     Metric::gauge(
         "mem_clients_slaves",
         Bytes,
-        "What is kept for replicas that lag behind alone.",
+        "Bytes that are kept only for lagging replicas.",
         |s| match s.server.replication.replicas.is_empty() {
             true => Count(0),
             false => {
@@ -256,13 +264,13 @@ pub const MEMORY: &[Metric] = &[
             }
         },
     ),
-    Metric::gauge("mem_clients_normal", Bytes, "Bytes of connections of clients.", |s| {
+    Metric::gauge("mem_clients_normal", Bytes, "Bytes of client connections.", |s| {
         of(s.clients.bytes)
     }),
-    Metric::gauge("mem_cluster_links", Bytes, "Bytes of connections of a cluster.", |s| {
+    Metric::gauge("mem_cluster_links", Bytes, "Bytes of the links of the cluster bus.", |s| {
         of(s.server.cluster.link_bytes())
     }),
-    Metric::gauge("mem_aof_buffer", Bytes, "Bytes that wait to be written to a log.", |s| {
+    Metric::gauge("mem_aof_buffer", Bytes, "Bytes that wait to be written to the AOF.", |s| {
         Count(super::persistence::unwritten(s))
     }),
     Metric::text("mem_allocator", "The allocator.", |s| Word(s.server.node.memory.allocator)),

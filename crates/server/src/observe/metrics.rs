@@ -54,13 +54,15 @@ pub const SERVER: &[Metric] = &[
         "Whether workers use io_uring: on, off, or refused by the system.",
         |s| Word(crate::system::io_uring::state(s.server.node.config().io_uring)),
     ),
-    Metric::gauge("process_id", Number, "Number of the process.", |_| {
+    Metric::gauge("process_id", Number, "The ID of the process.", |_| {
         of(std::process::id() as usize)
     }),
-    Metric::text("process_supervised", "Who supervises the process.", |s| {
+    Metric::text("process_supervised", "The supervisor of the process.", |s| {
         Word(crate::system::supervisor::Supervisor::find(s.options.supervised).name())
     }),
-    Metric::text("run_id", "A random name of this run.", |s| Text(s.server.run_id.clone())),
+    Metric::text("run_id", "A random ID, which changes at each start.", |s| {
+        Text(s.server.run_id.clone())
+    }),
     Metric::gauge("tcp_port", Number, "The TCP port for clients.", |s| of(s.options.port.into())),
     Metric::gauge(
         "http_port",
@@ -120,14 +122,16 @@ pub const SERVER: &[Metric] = &[
 
 /// Connections.
 pub const CLIENTS: &[Metric] = &[
-    Metric::gauge("connected_clients", Number, "Connections now.", |s| of(s.clients.connected)),
+    Metric::gauge("connected_clients", Number, "Open client connections.", |s| {
+        of(s.clients.connected)
+    }),
     Metric::gauge(
         "cluster_connections",
         Number,
         "Open connections of the cluster bus, inbound and outbound.",
         |s| of(s.server.cluster.link_count()),
     ),
-    Metric::gauge("maxclients", Number, "Connections allowed.", |s| {
+    Metric::gauge("maxclients", Number, "The limit on client connections.", |s| {
         of(usize::try_from(s.options.maxclients).unwrap_or(usize::MAX))
     }),
     Metric::gauge(
@@ -160,7 +164,7 @@ pub const CLIENTS: &[Metric] = &[
     Metric::gauge(
         "clients_in_timeout_table",
         Number,
-        "Connections that wait for keys, but not for ever.",
+        "Blocked connections that have a timeout.",
         |s| of(s.clients.with_timeout),
     ),
     Metric::gauge("total_watched_keys", Number, "Keys that are watched.", |s| {
@@ -221,7 +225,7 @@ pub const STATS: &[Metric] = &[
     Metric::counter("total_commands_processed", Number, "Commands run.", |s| {
         Count(s.stats.commands)
     }),
-    Metric::gauge("instantaneous_ops_per_sec", PerSecond, "Commands per second, lately.", |s| {
+    Metric::gauge("instantaneous_ops_per_sec", PerSecond, "The recent rate of commands.", |s| {
         Count(s.rates.commands)
     }),
     Metric::counter("total_net_input_bytes", Bytes, "Bytes read.", |s| {
@@ -239,13 +243,13 @@ pub const STATS: &[Metric] = &[
     Metric::gauge(
         "instantaneous_input_kbps",
         KibPerSecond,
-        "Kilobytes read per second, lately.",
+        "The recent rate of network input.",
         |s| Decimal(s.rates.received as f64 / 1024.0, 2),
     ),
     Metric::gauge(
         "instantaneous_output_kbps",
         KibPerSecond,
-        "Kilobytes written per second, lately.",
+        "The recent rate of network output.",
         |s| Decimal(s.rates.sent as f64 / 1024.0, 2),
     ),
     Metric::gauge(
@@ -294,35 +298,38 @@ pub const STATS: &[Metric] = &[
     Metric::gauge(
         "expired_stale_perc",
         Percentage,
-        "Share of keys that are due but still there; each round takes all that are due.",
+        "The share of expired keys that are not yet deleted; always 0.",
         |_| Decimal(0.0, 2),
     ),
     Metric::counter(
         "expired_time_cap_reached_count",
         Number,
-        "Rounds that left due keys for the next one.",
+        "Rounds of active expiry that ran out of time; always 0.",
         |_| Count(0),
     ),
     Metric::counter(
         "expire_cycle_cpu_milliseconds",
         Milliseconds,
-        "Time spent on looking for keys that are due.",
+        "The time spent on active expiry.",
         |s| Count(s.stats.sweep_usec / 1000),
     ),
     Metric::counter("evicted_keys", Number, "Keys evicted.", |s| Count(s.stats.evicted)),
     Metric::counter(
         "evicted_clients",
         Number,
-        "Connections closed because all of them held too much memory.",
+        "Connections that were closed because all clients together held too much memory.",
         |s| Count(s.stats.evicted_clients),
     ),
-    Metric::counter("evicted_scripts", Number, "Scripts that made room for later ones.", |s| {
-        Count(s.server.node.scripts.known.statistics().evicted)
-    }),
+    Metric::counter(
+        "evicted_scripts",
+        Number,
+        "Scripts that were evicted from the script cache.",
+        |s| Count(s.server.node.scripts.known.statistics().evicted),
+    ),
     Metric::counter(
         "total_eviction_exceeded_time",
         Milliseconds,
-        "Milliseconds above the memory limit.",
+        "The total time above the memory limit.",
         |s| {
             let [all, _] = s.server.node.evictions.exceeded_ms(Instant::now());
             Count(all)
@@ -343,13 +350,13 @@ pub const STATS: &[Metric] = &[
     Metric::counter("keyspace_misses", Number, "Reads that did not find their key.", |s| {
         Count(s.stats.misses)
     }),
-    Metric::gauge("pubsub_channels", Number, "Channels with listeners.", |s| {
+    Metric::gauge("pubsub_channels", Number, "Channels with subscribers.", |s| {
         of(s.server.node.engine.pubsub.read().names(Space::Channel).count())
     }),
-    Metric::gauge("pubsub_patterns", Number, "Patterns with listeners.", |s| {
+    Metric::gauge("pubsub_patterns", Number, "Patterns with subscribers.", |s| {
         of(s.server.node.engine.pubsub.read().names(Space::Pattern).count())
     }),
-    Metric::gauge("pubsubshard_channels", Number, "Shard channels with listeners.", |s| {
+    Metric::gauge("pubsubshard_channels", Number, "Shard channels with subscribers.", |s| {
         of(s.server.node.engine.pubsub.read().names(Space::Shard).count())
     }),
     Metric::gauge(
@@ -365,7 +372,7 @@ pub const STATS: &[Metric] = &[
     Metric::gauge(
         "slave_expires_tracked_keys",
         Number,
-        "Deadlines that clients gave keys of a writable replica.",
+        "TTLs that clients have set on a writable replica.",
         |s| of(s.server.node.engine.own_deadlines.count()),
     ),
     Metric::counter("active_defrag_hits", Number, "Allocations moved by defragmentation.", |s| {
@@ -420,7 +427,9 @@ pub const STATS: &[Metric] = &[
         "Requests of the primary that failed here.",
         |s| replicated(&s.server.replication.counts.failed),
     ),
-    Metric::counter("total_error_replies", Number, "Errors answered.", |s| Count(s.stats.errors)),
+    Metric::counter("total_error_replies", Number, "Error replies that were sent.", |s| {
+        Count(s.stats.errors)
+    }),
     Metric::counter("dump_payload_sanitizations", Number, "Dumps that were checked.", |_| Count(0)),
     Metric::counter("total_reads_processed", Number, "Times that a connection was read.", |s| {
         Count(s.stats.reads)
@@ -452,7 +461,7 @@ pub const STATS: &[Metric] = &[
     Metric::counter(
         "client_output_buffer_limit_disconnections",
         Number,
-        "Connections closed for what they did not read.",
+        "Connections closed for exceeding their output buffer limit.",
         |s| Count(s.stats.dropped),
     ),
     Metric::counter(
@@ -496,30 +505,36 @@ pub const STATS: &[Metric] = &[
 
 /// Processor time.
 pub const CPU: &[Metric] = &[
-    Metric::counter("used_cpu_sys", Seconds, "Seconds in the system.", |s| {
+    Metric::counter("used_cpu_sys", Seconds, "CPU time in the kernel.", |s| {
         Decimal(s.cpu().all.0, 6)
     }),
-    Metric::counter("used_cpu_user", Seconds, "Seconds of the program itself.", |s| {
+    Metric::counter("used_cpu_user", Seconds, "CPU time in user space.", |s| {
         Decimal(s.cpu().all.1, 6)
     }),
     Metric::counter(
         "used_cpu_sys_children",
         Seconds,
-        "Seconds in the system, of processes that ended.",
+        "CPU time in the kernel, of child processes that have ended.",
         |s| Decimal(s.cpu().children.0, 6),
     ),
-    Metric::counter("used_cpu_user_children", Seconds, "Seconds of processes that ended.", |s| {
-        Decimal(s.cpu().children.1, 6)
-    }),
+    Metric::counter(
+        "used_cpu_user_children",
+        Seconds,
+        "CPU time in user space, of child processes that have ended.",
+        |s| Decimal(s.cpu().children.1, 6),
+    ),
     Metric::counter(
         "used_cpu_sys_main_thread",
         Seconds,
-        "Seconds in the system, of the busiest worker.",
+        "CPU time in the kernel, of the busiest worker.",
         |s| Decimal(s.cpu().busiest.0, 6),
     ),
-    Metric::counter("used_cpu_user_main_thread", Seconds, "Seconds of the busiest worker.", |s| {
-        Decimal(s.cpu().busiest.1, 6)
-    }),
+    Metric::counter(
+        "used_cpu_user_main_thread",
+        Seconds,
+        "CPU time in user space, of the busiest worker.",
+        |s| Decimal(s.cpu().busiest.1, 6),
+    ),
 ];
 
 /// The cluster.

@@ -64,22 +64,27 @@ pub const PERSISTENCE: &[Metric] = &[
             ))
         },
     ),
-    Metric::gauge("current_cow_peak", Bytes, "Most bytes copied by a save that runs.", |s| {
-        let SnapshotMemory { of_save, of_rewrite } = *s.server.memory_marks.of_snapshots.lock();
-        Value::of(of_save.current.max(of_rewrite.current))
-    }),
-    Metric::gauge("current_cow_size", Bytes, "Bytes copied by a save that runs.", |s| {
+    Metric::gauge(
+        "current_cow_peak",
+        Bytes,
+        "The most bytes that the running save has copied at one time.",
+        |s| {
+            let SnapshotMemory { of_save, of_rewrite } = *s.server.memory_marks.of_snapshots.lock();
+            Value::of(of_save.current.max(of_rewrite.current))
+        },
+    ),
+    Metric::gauge("current_cow_size", Bytes, "Bytes that the running save has copied.", |s| {
         Value::of(s.server.node.engine.keyspace.snapshot_bytes())
     }),
     Metric::gauge("current_cow_size_age", Seconds, "The age of current_cow_size.", |_| Count(0)),
-    Metric::gauge("current_fork_perc", Percentage, "Progress of a save that runs.", |s| {
+    Metric::gauge("current_fork_perc", Percentage, "The progress of the running save.", |s| {
         let [seen, all] = running_save(s);
         Decimal(100.0 * seen as f64 / all.max(1) as f64, 2)
     }),
     Metric::gauge(
         "current_save_keys_processed",
         Number,
-        "Keys written by a save that runs.",
+        "Keys that the running save has written.",
         |s| {
             let [seen, _] = running_save(s);
             Value::of(seen)
@@ -103,7 +108,7 @@ pub const PERSISTENCE: &[Metric] = &[
     Metric::gauge(
         "rdb_bgsave_in_progress",
         Flag,
-        "Whether a save or a copy to a replica runs.",
+        "Whether a save or a full sync is running.",
         |s| {
             Value::flag(
                 s.server.durability.saves.is_running()
@@ -114,7 +119,7 @@ pub const PERSISTENCE: &[Metric] = &[
     Metric::gauge(
         "rdb_last_save_time",
         Seconds,
-        "When the data was saved last; the start, if never.",
+        "The Unix time of the last save, or else of the server's start.",
         |s| Signed(s.server.durability.saves.last().at_s),
     ),
     Metric::gauge(
@@ -168,7 +173,7 @@ pub const PERSISTENCE: &[Metric] = &[
     Metric::gauge(
         "rdb_last_load_keys_expired",
         Number,
-        "Keys that were due when the data was loaded.",
+        "Keys that had expired when the data was loaded.",
         |s| {
             let [_, expired] = s.server.durability.saves.loaded();
             Value::of(expired)

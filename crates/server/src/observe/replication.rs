@@ -213,12 +213,14 @@ pub const HISTORY: &[Metric] = &[
         "Connected replicas that are more than a second behind.",
         |s| Value::of(s.server.replication.in_sync.lock().lagging.len()),
     ),
-    Metric::text("replicas_lagging_addresses", "The addresses of those replicas, or none.", |s| {
-        match s.server.replication.in_sync.lock().lagging.as_slice() {
+    Metric::text(
+        "replicas_lagging_addresses",
+        "The addresses of the replicas that are more than a second behind, or none.",
+        |s| match s.server.replication.in_sync.lock().lagging.as_slice() {
             [] => Word("none"),
             all => Text(all.join(",")),
-        }
-    }),
+        },
+    ),
     Metric::text(
         "replica_sync_state",
         "On a replica in a cluster: in-sync, disconnected, lagging, bad-disk or incomplete-aof.",

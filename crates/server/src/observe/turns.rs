@@ -35,7 +35,7 @@ pub const CYCLES_PER_SECOND: Metric = Metric::gauge(
 pub const DURATION_OF_ONE: Metric = Metric::gauge(
     "instantaneous_eventloop_duration_usec",
     Microseconds,
-    "Microseconds of a turn, lately.",
+    "The recent duration of a turn of the event loop.",
     |s| {
         let rates = s.rates;
         Count(rates.turn_nanos / rates.turns.max(1) / 1000)
@@ -53,7 +53,7 @@ pub const DEBUG: &[Metric] = &[
     Metric::counter(
         "eventloop_duration_cron_sum",
         Microseconds,
-        "Microseconds of turns spent on what is due by the clock.",
+        "The time that event loops spent on periodic work.",
         |s| Count(s.stats.tick_nanos / 1000),
     ),
     Metric::gauge(
