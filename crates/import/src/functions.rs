@@ -94,7 +94,7 @@ fn change(connection: &mut Connection, words: &[&[u8]], name: &str, fence: &Fenc
                 format!("The function library {name} cannot be copied. {}", failure.problem);
             Err(Failure { problem, ..failure }
                 .or_advise(
-                    "Change the library on the source; docs/scripting.md lists what Larder lacks.",
+                    "Change the library on the source; docs/apps/differences.md lists what Larder lacks.",
                 )
                 .into())
         }

@@ -305,7 +305,7 @@ impl Lacks {
             (
                 &self.options,
                 "The source uses options that the target lacks",
-                "See docs/configuration.md.",
+                "See docs/reference/options.md.",
             ),
             (
                 &self.without_tags,

@@ -112,7 +112,7 @@ impl Census {
     pub fn refusal(&self, problem: &str, advice: &str) -> Stop {
         match self.suspicion() {
             Some(counts) => Failure::new(format!("{problem} {counts}")).advise(format!(
-                "{SWAP_ADVICE} If they are right, see the options in docs/import.md."
+                "{SWAP_ADVICE} If they are right, see the options in `larder help import`."
             )),
             None => Failure::new(problem).advise(advice),
         }

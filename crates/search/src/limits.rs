@@ -1,4 +1,4 @@
-//! The bounds on definitions, queries and results. docs/search.md lists them.
+//! The bounds on definitions, queries and results. docs/features/search.md names those that users meet.
 
 use larder_base::limits::{KIB, MIB};
 

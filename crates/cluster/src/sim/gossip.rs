@@ -1,4 +1,4 @@
-//! How much nodes tell each other when nothing happens, for docs/figures.md:
+//! How much nodes tell each other when nothing happens:
 //! `cargo test --release -p larder-cluster gossip -- --ignored --nocapture`.
 
 use super::large::{Size, form};

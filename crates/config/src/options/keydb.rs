@@ -2,8 +2,7 @@
 
 use super::{INT, Kind, LONG, Row};
 
-const ONE_PRIMARY: &str =
-    "for writes in several places, join the servers with `larder geo create`; see docs/regions.md";
+const ONE_PRIMARY: &str = "for writes in several places, join the servers with `larder geo create`; see docs/features/regions.md";
 const IN_MEMORY: &str = "the backlog is kept in memory only";
 const PLACEMENT: &str = "'spread-connections' says how connections are dealt out to the workers";
 const INTERNALS: &str = "it tunes a mechanism that only KeyDB has";
