@@ -144,11 +144,11 @@ fn run_lines(console: &mut Console) -> u8 {
     worst
 }
 
-/// Answers `help COMMAND` without a server, as the prompt does.
+/// Answers `help TOPIC` without a server, as the prompt does.
 fn explain_command(words: &[Vec<u8>]) -> Result<u8, u8> {
     let Some(text) = prompt::help(words) else {
         complain(
-            &"Name a command after help, as in: help getex. larder cli --help lists the options.",
+            &"Name a command or an option after help, as in: help getex. larder cli --help lists the flags.",
         );
         return Ok(WRONG_ARGUMENTS);
     };

@@ -127,6 +127,16 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     })
 }
 
+/// The words after a leading `help`, unless they name a subcommand. Those are in lower case, so `help KEYS` means the Redis command.
+pub fn other_topic(args: &[OsString]) -> Option<String> {
+    let (_, rest) = args.split_first().filter(|(first, _)| *first == "help")?;
+    let mut words: Vec<_> = rest.iter().map(|word| word.to_string_lossy()).collect();
+    words.retain(|word| !matches!(&**word, "help" | "--help" | "-h"));
+    let tree = tree();
+    let subcommand = words.iter().try_fold(&tree, |outer, word| outer.find_subcommand(&**word));
+    subcommand.is_none().then(|| words.join(" "))
+}
+
 /// Turns `help cluster apply` and `cluster help apply` into `cluster apply --help`.
 pub fn with_help_as_flag(args: Vec<OsString>) -> Vec<OsString> {
     if args.iter().all(|word| word != "help") {

@@ -1,11 +1,12 @@
-//! What a new user probably meant by a first word that is neither a command of the program nor a file.
+//! What a new user probably meant by a first word that is neither a command of the program nor a file, or by an unknown
+//! topic of `help`.
 
 use std::path::Path;
 
 use larder_server::config::meant;
 
-use crate::commands;
 use crate::endpoint::Endpoint;
+use crate::{commands, topics};
 
 /// What other programs call our commands.
 const SYNONYMS: &[(&str, &str)] = &[
@@ -41,6 +42,34 @@ pub fn unknown_command(word: &str) -> Option<String> {
     }
     let hint = of(word).unwrap_or_else(|| "'larder --help' lists the commands.".to_owned());
     Some(format!("'{word}' is neither a command of larder nor a file.\n{hint}"))
+}
+
+/// The error for a topic of `larder help` that does not exist.
+pub fn unknown_topic(topic: &str) -> String {
+    let (mut subcommands, tree) = (Vec::new(), commands::tree());
+    list_subcommands(&tree, "", &mut subcommands);
+    let others = topics::names();
+    let names = subcommands.iter().chain(&others).map(String::as_str);
+    let nearest = meant::nearest(topic.trim_start_matches("--"), names);
+    // `status` alone is the exact name of a nested subcommand, which beats a topic that is only similar.
+    let nested = subcommands.iter().find(|name| name.ends_with(&format!(" {topic}")));
+    let hint = match nested.map(String::as_str).or(nearest) {
+        Some(name) if subcommands.iter().any(|it| it == name) => {
+            format!("Did you mean 'larder {name} --help'?")
+        }
+        Some(name) => format!("Did you mean 'larder help {name}'?"),
+        None => "'larder --help' lists the subcommands, and says where the manual is.".to_owned(),
+    };
+    format!("'{topic}' is no subcommand, Redis command or option.\n{hint}")
+}
+
+/// Adds the full names of the subcommands at all levels.
+fn list_subcommands(outer: &clap::Command, prefix: &str, names: &mut Vec<String>) {
+    for inner in outer.get_subcommands() {
+        let name = format!("{prefix}{}", inner.get_name());
+        list_subcommands(inner, &format!("{name} "), names);
+        names.push(name);
+    }
 }
 
 /// The command that a word is nearest to. The commands of `cluster` and `geo` count too, after the others.

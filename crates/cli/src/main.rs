@@ -28,6 +28,7 @@ mod pieces;
 mod profile;
 mod tls_init;
 mod top;
+mod topics;
 mod up;
 
 use std::ffi::OsString;
@@ -59,6 +60,12 @@ fn main() -> ExitCode {
             &"Larder is no Sentinel for other servers. A cluster serves Sentinel clients itself: set sentinel-port",
         );
         return ExitCode::from(1);
+    }
+    if let Some(topic) = commands::other_topic(&args) {
+        return match topics::explain(&topic) {
+            Some(text) => manual::print(format!("{text}\n").as_bytes()),
+            None => finish(Err(hints::unknown_topic(&topic))),
+        };
     }
     args = commands::with_help_as_flag(args);
     if let Some(code) = commands::run(&args) {

@@ -9,11 +9,34 @@ use clap::{Arg, ArgAction, Command, ValueHint};
 use clap_mangen::Man;
 use larder_server::config::{Kind, Row, Support, options, reference};
 
+use crate::topics;
+
 const USAGE: &str = "\
 larder server [CONFIG-FILE | -] [--OPTION VALUE ...]
        larder CONFIG-FILE [--OPTION VALUE ...]
        larder COMMAND [ARGUMENT ...]
-       larder --version | --help";
+       larder help [TOPIC]
+       larder --version";
+
+/// The end of `larder --help`.
+const GUIDE: &str = "\
+The server reads the file, then the standard input if '-' is given, then the options. Later ones win.
+Options have the names of redis.conf. Without any, the server listens on port 6379 of this host only.
+
+Examples:
+  larder up                                  A cluster on this machine, for trying things out
+  larder server --port 7000 --maxmemory 1gb  A single server
+  larder larder.conf --loglevel verbose      A server with a file, and an option that overrides it
+
+Topics of help:
+  larder help cluster apply  A subcommand, like larder cluster apply --help
+  larder help GETEX          A Redis command
+  larder help @string        The Redis commands of an ACL category
+  larder help maxmemory      An option
+
+The manual is in the folder docs, and with search at site/index.html. Both are in the archive, and in
+/usr/share/doc/larder if you have installed a Debian package.
+";
 
 /// The shells that have completions.
 #[derive(Clone, Copy, clap::ValueEnum)]
@@ -32,10 +55,7 @@ pub fn print(text: &[u8]) -> ExitCode {
 pub fn help(tree: Command) -> String {
     let template = "{usage-heading} {usage}\n\nCommands:\n{subcommands}";
     let commands = tree.override_usage(USAGE).help_template(template).render_help();
-    format!(
-        "{commands}\nEach command has a help of its own, such as larder check --help.\n\n{}",
-        reference::help()
-    )
+    format!("{commands}\n{GUIDE}")
 }
 
 /// The script that completes the program's arguments in a shell.
@@ -67,15 +87,13 @@ fn server_options() -> impl Iterator<Item = Arg> {
     let rows =
         options::THEMES.iter().flat_map(|(theme, rows)| rows.iter().map(move |row| (*theme, row)));
     rows.filter(|(_, row)| !row.hidden).map(|(theme, row)| {
-        let default = if row.default.is_empty() { "empty" } else { row.default };
-        let (about, takes) = (row.about, reference::takes(row.kind));
         let option = Arg::new(row.name)
             .long(row.name)
             .value_name("VALUE")
             .action(ArgAction::Set)
             .help_heading(theme)
-            .help(about)
-            .long_help(format!("{about}{} Takes: {takes}. Default: {default}.", limits(row)))
+            .help(row.about)
+            .long_help(topics::about_option(row))
             .hide_possible_values(true);
         match choices(row.kind) {
             [] if is_path(row) => option.value_hint(ValueHint::AnyPath),
@@ -145,15 +163,6 @@ fn write_subcommand(command: &Command, page: &mut Vec<u8>) -> io::Result<()> {
     }
     let mut below = command.get_subcommands().filter(|it| it.get_name() != "help");
     below.try_for_each(|command| write_subcommand(command, page))
-}
-
-/// What an option does not do here, as a sentence after a blank.
-fn limits(row: &Row) -> String {
-    match row.support {
-        Support::Supported => String::new(),
-        Support::Harmless(reason) => format!(" Has no effect: {reason}."),
-        Support::Later(reason) => format!(" Only the default is accepted: {reason}."),
-    }
 }
 
 /// A configuration file in which each option is explained and commented out.

@@ -1,4 +1,4 @@
-//! Texts made from the table: the reference page, and what `--help` and `--version` print. It must never know a value
+//! Texts made from the table: the reference page, and what `help` and `--version` print. It must never know a value
 //! in use.
 
 use std::fmt::Write;
@@ -13,23 +13,13 @@ pub fn version() -> String {
     format!("Redis server v={REDIS_VERSION} bits={} (Larder {own})", usize::BITS)
 }
 
-/// What `larder --help` prints.
-pub fn help() -> String {
-    "Usage: larder [file] [-] [--option value ...]\n       \
-     larder --version\n       larder --help\n\n\
-     Reads the file, then the standard input if '-' is given, then the options; later ones win.\n\
-     Options have the names of redis.conf.\n\nExamples:\n  \
-     larder                            all defaults: port 6379 of this host only\n  \
-     larder /etc/larder.conf --loglevel verbose\n  \
-     larder --port 7000 --maxmemory 1gb --maxmemory-policy allkeys-lru\n  \
-     echo 'port 7000' | larder -\n"
-        .to_owned()
-}
-
 const INTRODUCTION: &str = "\
-# Configuration
+# Options
 
 <!-- Made from the option table by a test; change the table, not this page. -->
+
+`larder help OPTION` prints one of these options. On a cluster, change them with [`larder cluster config set`](command-line.md#larder-cluster-config-set),
+because `CONFIG SET` changes only one node.
 
 Larder [reads](command-line.md#larder-server) the format of `redis.conf`, and a later line overrides an earlier one, but `save` lines add up. It knows every
 option of Redis 7.0 to 8.8, Valkey 9.1 and KeyDB 6.3. Some of them have [no effect](#appendix-options-without-effect) or are
@@ -46,8 +36,11 @@ UTF-8 with LF. Only passwords may contain control characters. Besides options, t
 
 - `include PATH` reads other files, up to 16 levels deep. The path may contain wildcards.
 - `rename-command NAME NEW` renames a command, or disables it if the new name is empty.
-- `user NAME RULES` declares a [user](security.md#users-and-acls).
-- `loadmodule PATH` is accepted for a [built-in module](compatibility.md#modules).
+- `user NAME RULES` declares a [user](../operate/users-and-options.md).
+- `loadmodule PATH` is accepted for a [built-in module](../apps/differences.md#modules).
+
+A path may begin with `${CONFIG_DIR}`, which is the folder of the file. `${DATA_DIR}` is the same folder, except that it is
+`/var/lib/larder` for a file in `/etc/larder`.
 
 Other modules, their options, `sentinel`, and KeyDB's `scratch-file-path`, `tls-allowlist`, `tls-auditlog-blocklist` and
 `version-override` are refused.
@@ -62,7 +55,7 @@ const REFUSED: &str = "\n## Appendix: refused options\n\n\
     `CONFIG SET`.\n\n\
     | Option | Accepted | Reason |\n|---|---|---|\n";
 
-/// The page `docs/configuration.md`: the working options by theme, and the others in two appendices.
+/// The page `docs/reference/options.md`: the working options by theme, and the others in two appendices.
 pub fn page() -> String {
     let mut page = INTRODUCTION.to_owned();
     let (mut without_effect, mut refused) = (WITHOUT_EFFECT.to_owned(), REFUSED.to_owned());
@@ -119,6 +112,15 @@ fn marked_name(row: &Row) -> String {
 
 fn shown(value: &str) -> String {
     if value.is_empty() { "empty".to_owned() } else { format!("`{value}`") }
+}
+
+/// Whether an option can change while the server runs, as a sentence.
+pub fn change(change: Change) -> &'static str {
+    match change {
+        Change::Mutable => "It can be changed while the server runs.",
+        Change::Immutable => "A change needs a restart.",
+        Change::Protected => "A change needs a restart, unless enable-protected-configs allows it.",
+    }
 }
 
 /// What an option takes, in a few words.

@@ -222,17 +222,6 @@ fn a_rewrite_keeps_the_file() {
     assert_eq!(rewrite("# a\r\n\r\n# b\r", &other), "# a\n\n# b\n");
 }
 
-#[test]
-fn the_reference_page_is_current() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
-    let page = reference::page();
-    if std::fs::read_to_string(path).ok().as_deref() != Some(page.as_str()) {
-        std::fs::create_dir_all(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs")).unwrap();
-        std::fs::write(path, page).unwrap();
-        panic!("docs/configuration.md was out of date; it is written anew");
-    }
-}
-
 mod properties {
     use super::*;
     use proptest::prelude::*;

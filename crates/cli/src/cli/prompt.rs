@@ -21,9 +21,10 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 use super::history::{self, History};
 use super::session::{Session, word};
 use super::{Console, REFUSED};
-use crate::complain;
+use crate::{complain, topics};
 
-const HELP: &str = "Type a command, such as: set greeting hello. Tab completes, and 'help COMMAND' explains one.\n\
+const HELP: &str = "Type a command, such as: set greeting hello. Tab completes.\n\
+    'help getex' explains a command, 'help @string' a category of commands, and 'help maxmemory' an option.\n\
     Ctrl-C stops waiting for a reply or for messages. Ctrl-D or 'quit' leaves.";
 
 /// Reads and runs commands until the user leaves. Returns the exit status.
@@ -95,17 +96,10 @@ fn converse(console: &mut Console) -> Result<(), ReadlineError> {
     }
 }
 
-/// The usage of the command that is named after `help`, with its subcommands; `None` if there is no such command.
+/// Explains the topic that is named after `help`; `None` if there is no such topic.
 pub fn help(words: &[Vec<u8>]) -> Option<String> {
     let topic: Vec<_> = words.iter().skip(1).map(|word| String::from_utf8_lossy(word)).collect();
-    let wanted = name_of(topic.iter().map(|word| &**word));
-    let below = format!("{wanted}|");
-    let rows = Commands::new().0.into_iter();
-    let rows = rows.filter(|(name, _)| *name == wanted || name.starts_with(&below));
-    let rows = rows.map(|(name, (usage, summary))| {
-        format!("{} {usage}\n    {summary}", name.replace('|', " ").to_ascii_uppercase())
-    });
-    Some(rows.collect::<Vec<_>>().join("\n")).filter(|text| !text.is_empty())
+    topics::explain(&topic.join(" "))
 }
 
 fn prompt(session: &Session) -> String {
@@ -113,12 +107,12 @@ fn prompt(session: &Session) -> String {
     format!("{}{db}{}> ", session.address, if session.is_in_transaction() { "(TX)" } else { "" })
 }
 
-/// The usage and the summary of each command and subcommand, by a name such as `config|get`.
-struct Commands(BTreeMap<String, (&'static str, &'static str)>);
+/// The usage of each command and subcommand, by a name such as `config|get`.
+struct Commands(BTreeMap<String, &'static str>);
 
 impl Commands {
     fn new() -> Commands {
-        Commands(table().map(|(name, command)| (name, (command.usage, command.summary))).collect())
+        Commands(table().map(|(name, command)| (name, command.usage)).collect())
     }
 
     fn knows(&self, name: &str) -> bool {
@@ -140,7 +134,7 @@ impl Commands {
             }
             _ => Vec::new(),
         };
-        if let Some((usage, _)) = self.0.get(&both).or(self.0.get(&first)) {
+        if let Some(usage) = self.0.get(&both).or(self.0.get(&first)) {
             let parts =
                 usage.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-');
             words.extend(parts.filter(|part| part.starts_with(|it: char| it.is_ascii_uppercase())));
@@ -193,8 +187,7 @@ impl Hinter for Commands {
     type Hint = Usage;
 
     fn hint(&self, line: &str, at: usize, _: &Context<'_>) -> Option<Usage> {
-        let (usage, _) =
-            self.0.get(&name_of(line.split_whitespace())).filter(|_| at == line.len())?;
+        let usage = self.0.get(&name_of(line.split_whitespace())).filter(|_| at == line.len())?;
         Some(Usage(format!("{}{usage}", if line.ends_with(' ') { "" } else { " " })))
     }
 }

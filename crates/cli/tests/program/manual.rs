@@ -5,7 +5,7 @@ use std::process::Command;
 
 use larder_testing::Folder;
 
-use crate::harness::{PROGRAM, run};
+use crate::harness::{PROGRAM, larder, refusal, run};
 
 fn printed(args: &[&str]) -> String {
     let output = run(args);
@@ -15,7 +15,7 @@ fn printed(args: &[&str]) -> String {
 
 /// All options that CONFIG GET shows, from the page that lists them.
 fn options() -> Vec<&'static str> {
-    let rows = include_str!("../../../../docs/configuration.md").lines();
+    let rows = include_str!("../../../../docs/reference/options.md").lines();
     let cells = rows.filter(|row| row.starts_with("| `")).filter_map(|row| row.split(" |").next());
     let shown = cells.flat_map(|cell| cell.split("; ")).filter(|it| !it.ends_with(", hidden"));
     let names: Vec<&str> = shown.map(|it| it.split('`').nth(1).unwrap()).collect();
@@ -120,4 +120,75 @@ fn help_and_wrong_arguments_have_their_exit_statuses() {
         let said = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(status) && said.contains(part), "{line}: {said}");
     }
+}
+
+fn printed_for(line: &str) -> String {
+    printed(&line.split(' ').collect::<Vec<_>>())
+}
+
+#[test]
+fn help_explains_commands_categories_and_options() {
+    for (topic, start, part) in [
+        ("getex", "GETEX key ", "@string"),
+        ("GETEX", "GETEX key ", "TTL"),
+        ("config get", "CONFIG GET ", "@admin"),
+        ("config", "CONFIG\n", "\nCONFIG REWRITE\n"),
+        ("@string", "APPEND key value\n", "\nSTRLEN key\n"),
+        ("maxmemory", "maxmemory (option)\n", "Default: 0."),
+        ("lua-time-limit", "busy-reply-threshold (option, also called lua-time-limit)", "BUSY"),
+        ("databases", "databases (option)\n", "A change needs a restart."),
+        ("save", "SAVE\n", "\nsave (option)\n"),
+    ] {
+        let text = printed_for(&format!("help {topic}"));
+        assert!(text.starts_with(start) && text.contains(part), "{topic}: {text}");
+        assert_eq!(printed_for(&format!("cli help {topic}")), text);
+    }
+    assert_eq!(printed_for("help --maxmemory"), printed_for("help maxmemory"));
+}
+
+#[test]
+fn a_subcommand_goes_before_a_command_of_the_same_name() {
+    for (topic, start) in [
+        ("keys", "Usage: larder keys"),
+        ("KEYS", "KEYS pattern\n"),
+        ("cluster failover", "Usage: larder cluster failover"),
+        ("CLUSTER FAILOVER", "CLUSTER FAILOVER "),
+        ("cluster nodes", "CLUSTER NODES\n"),
+    ] {
+        let text = printed_for(&format!("help {topic}"));
+        assert!(text.contains(start), "{topic}: {text}");
+    }
+}
+
+#[test]
+fn an_unknown_topic_is_answered_with_the_nearest() {
+    for (topic, hint) in [
+        ("hgetal", "'larder help hgetall'"),
+        ("maxmemory-polcy", "'larder help maxmemory-policy'"),
+        ("@strings", "'larder help @string'"),
+        ("cluster aply", "'larder cluster apply --help'"),
+        ("rebalance", "'larder cluster rebalance --help'"),
+        ("xyzzy", "'larder --help' lists"),
+        ("", "'larder --help' lists"),
+    ] {
+        let text = refusal(&[vec!["help"], topic.split(' ').collect()].concat());
+        assert!(text.contains(hint), "{topic}: {text}");
+    }
+}
+
+#[test]
+fn help_sends_no_command() {
+    let server = larder().start();
+    server.ask("SET kept 1");
+    let text = refusal(&["help", "cli", "-p", &server.port.to_string(), "del", "kept"]);
+    assert!(text.contains("is no subcommand"), "{text}");
+    assert_eq!(server.ask("EXISTS kept"), 1);
+}
+
+#[test]
+fn the_general_help_has_one_usage_and_names_the_manual() {
+    let text = printed(&["--help"]);
+    assert_eq!(text.matches("Usage:").count(), 1, "{text}");
+    assert!(text.contains("larder help [TOPIC]") && text.contains("site/index.html"), "{text}");
+    assert_eq!(printed_for("help --help"), text);
 }
