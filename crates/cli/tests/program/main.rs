@@ -73,6 +73,7 @@ mod primary_crash;
 mod promises;
 mod redis_8_writes;
 mod redis_cli;
+mod reference;
 mod regions;
 mod released;
 mod removals;
