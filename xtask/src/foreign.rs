@@ -69,7 +69,7 @@ pub fn root() -> PathBuf {
 
 /// The `PATH` with the fetched tools in front.
 pub fn path() -> OsString {
-    let tools = ["nodejs", "cargo-deny"].map(|name| tool_folder(name).join("bin"));
+    let tools = ["nodejs", "cargo-deny", "mdbook"].map(|name| tool_folder(name).join("bin"));
     let inherited = std::env::var_os("PATH").unwrap_or_default();
     let all = tools.into_iter().chain(std::env::split_paths(&inherited));
     std::env::join_paths(all).unwrap_or(inherited)

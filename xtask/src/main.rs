@@ -10,6 +10,7 @@ mod package;
 mod races;
 mod sanitizer;
 mod setup;
+mod site;
 mod targets;
 mod tidy;
 
@@ -31,6 +32,7 @@ cargo xtask fuzz [--seconds T] [TARGET ...]           runs each fuzz target brie
 cargo xtask setup                                     fetches the peers, clients and tools that the tests use
 cargo xtask tidy                                      heads, lengths, unsafe, crate edges, circles
 cargo xtask lint-scripts                              ruff, mypy and eslint
+cargo xtask site                                      the manual as a site with search, in target/site; checks its links
 cargo xtask package [--target TRIPLE | --program PATH]  Debian packages, an archive and the files of the container images, in target/package
 cargo xtask targets [TARGET ...]                      does it compile for 64-bit Arm Linux and macOS?
 ";
@@ -52,10 +54,13 @@ fn main() -> Result<()> {
         "measure" => measure(args),
         "races" => races::run(args),
         "fuzz" => fuzz::run(args),
-        "setup" | "tidy" | "lint-scripts" if !args.is_empty() => bail!("{task} takes no arguments"),
+        "setup" | "site" | "tidy" | "lint-scripts" if !args.is_empty() => {
+            bail!("{task} takes no arguments")
+        }
         "ci" => gate::run(&gate::CI, args),
         "long" => gate::run(&gate::LONG, args),
         "setup" => setup::run(),
+        "site" => site::run(),
         "tidy" => tidy::run(),
         "lint-scripts" => lint_scripts::run(),
         "package" => package::run(args),

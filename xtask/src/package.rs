@@ -1,6 +1,6 @@
-//! `cargo xtask package`: two Debian packages and an archive of the program with its man page, completions and sample configuration,
+//! `cargo xtask package`: two Debian packages and an archive of the program with its manual, man page, completions and sample configuration,
 //! their checksums, and the folders from which the container images are built.
-//! All texts come from the program itself and from `packaging`; nothing is installed here.
+//! All texts come from the program itself, `docs` and `packaging`; nothing is installed here.
 
 mod debian;
 mod images;
@@ -15,6 +15,7 @@ use std::sync::OnceLock;
 use anyhow::{Context, Result, anyhow, bail};
 
 use crate::foreign::{root, run as run_program};
+use crate::site;
 use licences::third_party;
 
 const THIRD_PARTY: &str = "THIRD-PARTY-LICENSES";
@@ -61,6 +62,8 @@ struct Program {
 
 /// Builds all: for this machine, for `--target TRIPLE`, or with `--program PATH`, which is there.
 pub fn run(args: &[String]) -> Result<()> {
+    // First, because a fault in the manual shows within a second and the program takes minutes to build.
+    site::run()?;
     let path = match args {
         [] => build(&format!("{}-unknown-linux-gnu", std::env::consts::ARCH))?,
         [flag, target] if flag == "--target" => build(target)?,
@@ -228,6 +231,16 @@ fn put_monitoring(folder: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Adds the site, and its sources too, because the README and the program's messages name those.
+fn put_manual(folder: &Path) -> Result<()> {
+    for (from, to) in [(site::SOURCES, "docs"), (site::BUILT, "site")] {
+        for (name, contents) in site::files(&root().join(from))? {
+            put(&folder.join(to), &name, &contents, 0o644)?;
+        }
+    }
+    Ok(())
+}
+
 /// The newest glibc, as the number behind `2.`, of which the program uses a symbol.
 fn libc_needed(program: &[u8]) -> Option<u32> {
     const MARK: &[u8] = b"GLIBC_2.";
@@ -251,6 +264,7 @@ fn archive(program: &Program, target: &Path) -> Result<String> {
         put(&staged, file, &fs::read(root().join(file))?, 0o644)?;
     }
     put_monitoring(&staged)?;
+    put_manual(&staged)?;
     put(&staged, THIRD_PARTY, third_party()?.as_bytes(), 0o644)?;
     let file = format!("{name}.tar.gz");
     let mut tar = Command::new("tar");

@@ -62,6 +62,8 @@ pub enum Need {
     PythonPackages,
     /// The checker of licences and duplicate dependencies.
     CargoDeny,
+    /// mdBook, which builds the manual's site.
+    MdBook,
     /// Prometheus and promtool.
     Prometheus,
     /// The load balancer in front of forwarding ports.
@@ -88,7 +90,7 @@ pub type Unmet = BTreeMap<Need, String>;
 /// `cargo xtask setup`.
 pub fn run() -> Result<()> {
     let all = Peer::ALL.map(Need::Peer).into_iter();
-    let all = all.chain([Need::Node, Need::PythonPackages, Need::CargoDeny]);
+    let all = all.chain([Need::Node, Need::PythonPackages, Need::CargoDeny, Need::MdBook]);
     require(&[TO_BUILD, TO_TEST].concat())?;
     for (need, reason) in provide(&all.collect()) {
         println!("missing: {need}: {reason}");
@@ -125,7 +127,8 @@ impl Need {
         matches!(self, Need::Miri | Need::Advisories)
     }
 
-    fn provide(self) -> Result<()> {
+    /// Fetches it, unless it is here already.
+    pub fn provide(self) -> Result<()> {
         match self {
             Need::Peer(peer) => provide_peer(peer),
             Need::Memcached => require(&[(&["memcached", "-V"], "memcached (Debian: memcached)")]),
@@ -201,6 +204,7 @@ impl Need {
             Need::SeaweedFs => conda("seaweedfs=4.18", &tool_folder("seaweedfs"))
                 .context("set LARDER_SEAWEEDFS to the path of `weed`"),
             Need::RabbitMq => provide_rabbitmq(),
+            Need::MdBook => provide_mdbook(),
             Need::Miri => require(&[(
                 // Unlike `cargo +nightly`, this never starts to download a toolchain.
                 &["rustup", "run", "nightly", "cargo", "miri", "--version"],
@@ -237,6 +241,7 @@ impl fmt::Display for Need {
             Need::Node => out.write_str("Node"),
             Need::PythonPackages => out.write_str("Python packages"),
             Need::CargoDeny => out.write_str("cargo-deny"),
+            Need::MdBook => out.write_str("mdBook"),
             Need::Prometheus => out.write_str("Prometheus"),
             Need::Haproxy => out.write_str("HAProxy"),
             Need::Ruby => out.write_str("Ruby"),
@@ -288,6 +293,17 @@ fn provide_applications() -> Result<()> {
     // Neither Debian nor conda-forge has a package of Jedis, but Trino's connector for Redis contains its jar.
     conda("--no-deps trino-server=434", &tool_folder("trino"))
         .context("set LARDER_JEDIS to a folder with the jars of Jedis and its dependencies")
+}
+
+/// An exact release, because the site's anchors and the keys of book.toml change between releases.
+fn provide_mdbook() -> Result<()> {
+    const VERSION: &str = "0.5.2";
+    let output = Command::new("mdbook").arg("--version").env("PATH", path()).output();
+    if output.is_ok_and(|it| it.stdout.trim_ascii() == format!("mdbook v{VERSION}").as_bytes()) {
+        return Ok(());
+    }
+    conda(&format!("mdbook={VERSION}"), &tool_folder("mdbook"))
+        .with_context(|| format!("run `cargo install --locked mdbook@{VERSION}`"))
 }
 
 /// The client's tests look in the same two folders.

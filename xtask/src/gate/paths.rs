@@ -23,5 +23,6 @@ pub const TOGETHER: Paths = &["tests/together-expected-failures.txt"];
 /// The sweep compares the forwarding port with the table in this page.
 pub const SWEEP: Paths = &["docs/forwarding.md"];
 pub const CONTAINERS: Paths = &["tests/containers/", "packaging/"];
-pub const PACKAGES: Paths = &["packaging/", "xtask/src/package.rs", "xtask/src/package/"];
+pub const PACKAGES: Paths =
+    &["packaging/", "xtask/src/package.rs", "xtask/src/package/", "xtask/src/site.rs", "book.toml"];
 pub const MONITORING: Paths = &["tests/monitoring/", "packaging/monitoring/"];

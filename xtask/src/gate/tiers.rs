@@ -10,7 +10,7 @@ use super::Turn::{Compiling, First, Patient};
 use super::{Action, BUILD, Step, Tier, Turn, paths};
 use crate::foreign;
 use crate::setup::Need::{self, CargoDeny, Node, PythonPackages};
-use crate::{lint_scripts, targets, tidy};
+use crate::{lint_scripts, site, targets, tidy};
 
 pub(super) const REDIS_70: Need = Need::Peer(Peer::Redis70);
 pub(super) const REDIS_74: Need = Need::Peer(Peer::Redis74);
@@ -126,6 +126,13 @@ pub const CI: Tier = Tier {
                 "xtask/src/lint_scripts.rs",
             ],
         ])
+        .at(First),
+        step(
+            "site",
+            "the manual builds as a site, with all pages and no broken link",
+            &[Need::MdBook],
+            &[Call(site::run)],
+        )
         .at(First),
         CLIPPY,
         step("fuzz-targets", "the fuzz targets compile", &[], &[Built(check_fuzz_targets)])

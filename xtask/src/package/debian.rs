@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::{Program, TEXTS, configure, libc_needed, licences, put, put_monitoring};
+use super::{Program, TEXTS, configure, libc_needed, licences, put, put_manual, put_monitoring};
 use crate::foreign::{root, run as run_program};
 
 /// The sample configuration, which the first installation of the service copies to /etc/larder.
@@ -65,6 +65,8 @@ impl Package {
         )?;
         configure(program, &staged, SAMPLE, &["dir /var/lib/larder"])?;
         put_monitoring(&staged.join("usr/share/larder"))?;
+        // The packages replace each other, so both can use the one folder that `larder --help` names.
+        put_manual(&staged.join("usr/share/doc/larder"))?;
         licences(&staged, self.name)?;
         put(&staged, "DEBIAN/control", self.control(program)?.as_bytes(), 0o644)?;
         let file = format!("{}_{}_{}.deb", self.name, program.version, program.machine.debian);
