@@ -1,4 +1,4 @@
-# The recommended shape on one machine: one shard on three nodes, behind HAProxy. docs/containers.md explains how to use it.
+# The recommended shape on one machine: one shard on three nodes, behind HAProxy. docs/start/ci-and-compose.md explains how to use it.
 # It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
 name: larder-recommended
 

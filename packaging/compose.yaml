@@ -1,4 +1,4 @@
-# A Larder cluster of three shards with one replica each, on one machine. docs/containers.md explains how to use it.
+# A Larder cluster of three shards with one replica each, on one machine. architecture/behaviour/containers.md explains how to use it.
 # It needs the image, and the variables LARDER_PASSWORD and LARDER_CLUSTER_SECRET.
 name: larder
 

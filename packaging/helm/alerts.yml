@@ -1,6 +1,6 @@
 # Made from packaging/monitoring/alerts.yml by `cargo test --test program chart::`.
 # Alert rules for Prometheus. They expect the nodes in a scrape job whose name starts with "larder", with one job for each
-# cluster. docs/monitoring.md has the configuration, and docs/troubleshooting.md says what to do about each alert.
+# cluster. docs/operate/monitoring.md has the configuration, and docs/operate/troubleshooting.md says what to do about each alert.
 groups:
   - name: larder
     rules:

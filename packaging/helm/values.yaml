@@ -1,4 +1,4 @@
-# docs/containers.md explains the chart.
+# docs/operate/kubernetes.md explains the chart.
 
 # Changing the values from here to `options` restarts no node.
 
@@ -156,7 +156,7 @@ tools:
   labels: {}
 
 # The Service is called RELEASE, or RELEASE-ALIAS in a dependency. These make it RELEASE-NAME, or any name. A later change
-# replaces the cluster with an empty one. Under Argo CD, give a dependency one of them: see docs/containers.md.
+# replaces the cluster with an empty one. Under Argo CD, give a dependency one of them: see docs/operate/kubernetes.md.
 nameOverride: ""
 fullnameOverride: ""
 # For the names in cert-manager's certificate, and for HAProxy's DNS queries.

@@ -1,4 +1,4 @@
-"""Installs, upgrades and purges the Debian packages on machines with systemd, by the commands of docs/deployment.md.
+"""Installs, upgrades and purges the Debian packages on machines with systemd, by the commands of docs/operate.
 
 Usage: systemd.py PACKAGES OLD_PROGRAM OLD_COMMIT [single | cluster]...
 """
@@ -31,7 +31,8 @@ UPGRADE_PAUSE_MAX = 1.0
 
 def manual(part: str) -> str:
     """The block of the manual that has these words."""
-    blocks = re.findall(r"(?s)```sh\n(.*?)```", (PACKAGING.parent / "docs/deployment.md").read_text())
+    pages = [PACKAGING.parent / "docs/operate" / name for name in ("deploy.md", "resize-and-replace.md")]
+    blocks = re.findall(r"(?s)```sh\n(.*?)```", "".join(page.read_text() for page in pages))
     return next(block for block in blocks if part in block)
 
 

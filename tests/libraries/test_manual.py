@@ -9,7 +9,9 @@ from pathlib import Path
 
 from stage import PATIENCE, ROOT, Server, folder
 
-PAGES = ["docs/caching.md", "clients/python/README.md", "clients/node/README.md"]
+PAGES = ["docs/apps/caching.md", "clients/python/README.md", "clients/node/README.md"]
+# `check manual` plays the other blocks of these pages.
+FRAMEWORK_PAGES = ["docs/apps/django.md", "docs/apps/node.md"]
 USE_DJANGO = """
 from django.conf import settings
 from django.core.cache import cache
@@ -18,15 +20,15 @@ assert cache.get_or_set("k", 1) == cache.get("k") == 1
 """
 
 
-def blocks(language):
-    found = [block for page in PAGES for block in re.findall(f"(?s)```{language}\n(.*?)```", (ROOT / page).read_text())]
+def blocks(language, pages=PAGES):
+    found = [block for page in pages for block in re.findall(f"(?s)```{language}\n(.*?)```", (ROOT / page).read_text())]
     assert found
     return found
 
 
 def file_of(language: str, first_line: str) -> str:
     """A block that is a file of an application. The tests of the frameworks run it."""
-    return next(block for block in blocks(language) if block.startswith(first_line))
+    return next(block for block in blocks(language, FRAMEWORK_PAGES) if block.startswith(first_line))
 
 
 def run_examples(python, project, env=None):

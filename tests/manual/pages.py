@@ -6,11 +6,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = {path.stem: path for path in [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]}
-PLAYED_BY_CHECK_MIGRATING = {"migrating", "import"}
+DOCS = ROOT / "docs"
+# The program writes these, and their blocks are no examples.
+GENERATED = {DOCS / f"reference/{name}.md" for name in ("commands", "options", "command-line", "metrics", "findings")}
+PAGES = {"README": ROOT / "README.md"}
+PAGES |= {str(path.relative_to(DOCS).with_suffix("")): path for path in sorted(DOCS.glob("*/*.md")) if path not in GENERATED}
+PLAYED_BY_CHECK_MIGRATING = {"migrate/from-redis", "migrate/in-place", "reference/import"}
 FENCE = re.compile(r"^(?: *<!-- ([^\n]*) -->\n)?( *)```([^\n]*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
-LANGUAGES = {"sh", "console", "conf", "python", "redis"}
-FLAGS = {"soon", "varies"}
+LANGUAGES = {"sh", "console", "conf", "redis", "python", "js", "ruby", "php", "java"}
+FLAGS = {"soon", "varies", "long"}
 EXCUSES = {"quotes", "run by", "not run"}
 MARKS = {"given", "then", "on", "file"} | FLAGS | EXCUSES
 
@@ -25,8 +29,8 @@ class Block:
     def words(self, mark: str) -> list[str]:
         return self.marks.get(mark, "").split()
 
-    def is_played(self) -> bool:
-        return self.language != "mermaid" and not EXCUSES & self.marks.keys()
+    def is_played(self, long: bool = True) -> bool:
+        return not EXCUSES & self.marks.keys() and (long or "long" not in self.marks)
 
 
 def blocks(page: str) -> Iterator[Block]:
@@ -58,9 +62,19 @@ def anchors(path: Path) -> set[str]:
 
 
 def broken_links() -> Iterator[str]:
-    patterns = ["*.md", "docs/*.md", "architecture/*.md", "examples/*/README.md"]
+    patterns = ["*.md", "docs/**/*.md", "architecture/**/*.md", "tests/*.md"]
+    patterns += [f"{folder}/*/README.md" for folder in ("examples", "clients", "tests", "xtask")]
     for path in (path for pattern in patterns for path in ROOT.glob(pattern)):
         for file, anchor in re.findall(r"\]\(([\w./-]*)(?:#([\w-]+))?\)", FENCE.sub("", path.read_text())):
             target = path.parent / file if file else path
             if not target.exists() or (anchor and anchor not in anchors(target)):
                 yield f"{path.relative_to(ROOT)}: the link to {file}#{anchor} leads nowhere"
+            elif path.is_relative_to(DOCS) and not target.resolve().is_relative_to(DOCS):
+                yield f"{path.relative_to(ROOT)}: the link to {file} leaves docs/, so the site cannot follow it"
+
+
+def unlisted_pages() -> Iterator[str]:
+    summary = (DOCS / "SUMMARY.md").read_text()
+    for path in DOCS.glob("**/*.md"):
+        if path.name != "SUMMARY.md" and f"]({path.relative_to(DOCS)})" not in summary:
+            yield f"docs/SUMMARY.md does not list {path.relative_to(DOCS)}"

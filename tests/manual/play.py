@@ -1,16 +1,18 @@
-"""Plays the blocks of one page. main.py starts it, with the page's name and a folder."""
+"""Plays the blocks of one page. main.py starts it, with the page's name, a folder, and perhaps `--long`."""
 
 import sys
 from pathlib import Path
 
 import proofs
 import scenes
-from pages import Block, blocks
+from pages import blocks
 from stage import Stage
 
-page, folder = sys.argv[1:]
+page, folder, *flags = sys.argv[1:]
 stage = Stage(Path(folder))
-for block in filter(Block.is_played, blocks(page)):
+for block in blocks(page):
+    if not block.is_played("--long" in flags):
+        continue
     try:
         if "given" in block.marks:
             stage.reset()

@@ -6,9 +6,11 @@ import http.client
 import os
 import re
 import runpy
+import shlex
 import signal
 import socket
 import ssl
+import sys
 import time
 import urllib.request
 from functools import partial
@@ -29,10 +31,10 @@ def _refuses(client, *command):
     raise AssertionError(f"the user may run {command}")
 
 
-def _application(user, password):
-    login = {"username": user, "password": password, "socket_timeout": PATIENCE}
+def _application(user, password, **tls):
+    login = {"username": user, "password": password, "socket_timeout": PATIENCE, **tls}
     plain = redis.Redis("10.0.0.2", db=1, client_name="shop", **login)
-    sentinel = redis.Sentinel([("10.0.0.3", 26379)], **login)
+    sentinel = redis.Sentinel([("10.0.0.3", 26379)], sentinel_kwargs={"socket_timeout": PATIENCE, **tls}, **login)
     for client in plain, sentinel.master_for("mymaster"):
         assert client.ping() and client.info() and client.role()[0] == b"master"
         with client.lock("shop:lock"), client.pipeline() as pipeline:
@@ -57,7 +59,8 @@ def default_user(stage: Stage, _block: Block) -> None:
 
 
 def shop_user(stage: Stage, _block: Block) -> None:
-    client = _application("shop", (stage.home / "shop.txt").read_text().strip())
+    tls = {"ssl": True, "ssl_ca_certs": str(stage.home / "prod/application/ca.crt")}
+    client = _application("shop", (stage.home / "shop.txt").read_text().strip(), **tls)
     _refuses(client, "GET", "other")
     _refuses(client, "FLUSHALL")
     _refuses(client, "FUNCTION", "FLUSH")
@@ -191,11 +194,11 @@ def zone_reads(stage: Stage, _block: Block) -> None:
 
 def stopped_sentinel(stage: Stage, _block: Block) -> None:
     """The block's client does not wait for the first node in its list."""
-    node = dict(stage.servers)[1]
-    node.terminate()
-    node.wait(PATIENCE)
+    # host.sh holds the lock until the node has exited.
+    stage.run("kill $(cat 10.0.0.1.pid); rm 10.0.0.1.pid; flock 10.0.0.1.log.lock true")
     eventually(partial(_primary, stage, [2, 3]))
-    with mock.patch.dict(os.environ, APP_PASSWORD=stage.variable("APP_PASSWORD")), mock.patch("redis.retry.sleep") as backoff:
+    environment = {name: stage.variable(name) for name in ("LARDER_URL", "LARDER_CA")}
+    with mock.patch.dict(os.environ, environment), mock.patch("redis.retry.sleep") as backoff:
         runpy.run_path(str(stage.home / "sentinel_client.py"))
     assert not backoff.called, "the client waits for a stopped node"
 
@@ -262,3 +265,103 @@ def balancer(stage: Stage, _block: Block) -> None:
     eventually(lambda: _reaches(client, _primary(stage, replicas)))
     assert client.set("after", "failover")
     dict(stage.servers)[primary].send_signal(signal.SIGCONT)
+
+
+def greeting_survives(stage: Stage, _block: Block) -> None:
+    eventually(lambda: stage.run("larder cli -p 6380 get greeting | grep -x hello"))
+
+
+def two_shards(stage: Stage, _block: Block) -> None:
+    eventually(lambda: stage.run("larder cluster status | grep 'healthy: 6 nodes, 2 shards, 3 zones'"))
+    stage.run("larder cli 10.0.0.4:6379 mset $(seq -f 'page:%g text' 100)")
+
+
+def compressed_values(stage: Stage, _block: Block) -> None:
+    stage.run(f"larder cli set page {'text' * 500}")
+    for number in 1, 2, 3:
+        assert stage.run(f"larder cli 10.0.0.{number}:7000 config get value-compression").split()[1] == "zstd"
+    assert stage.run("larder cli get page").strip() == "text" * 500
+
+
+def _script(stage: Stage, interpreter: str, text: str) -> str:
+    (stage.home / "proof").write_text(text)
+    return stage.run(shlex.join([interpreter, "proof"]))
+
+
+DJANGO = """
+import os
+os.environ["DJANGO_SETTINGS_MODULE"] = "settings"
+from django.conf import settings
+from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import cache
+settings.SECRET_KEY = "secret"
+assert cache.get_or_set("a", 1) == 1 and cache.set_many({"b": 2, "c": 3}) == [] and cache.get("c") == 3
+SessionStore().create()
+"""
+
+
+def django_cache(stage: Stage, _block: Block) -> None:
+    _script(stage, sys.executable, DJANGO)
+    stage.run("larder cli keys ':1:django.contrib.sessions*' | grep sessions")
+
+
+CELERY = """
+from celery.contrib.testing.worker import start_worker
+from tasks import add, app
+with start_worker(app, perform_ping_check=False, shutdown_timeout=90):
+    assert add.delay(1, 2).get(timeout=90) == 3
+"""
+
+
+def celery_job(stage: Stage, _block: Block) -> None:
+    _script(stage, sys.executable, CELERY)
+    stage.run("larder cli keys 'celery-task-meta-*' | grep celery")
+
+
+RAILS = """
+require "active_support/all"
+require "ostruct"
+config = OpenStruct.new
+eval(File.read("cache.rb"))
+ActiveSupport::Cache.lookup_store(*config.cache_store).write("page", "text")
+"""
+
+
+def rails_cache(stage: Stage, _block: Block) -> None:
+    _script(stage, "ruby", RAILS)
+    assert int(stage.run("larder cli -n 2 ttl page")) > 80_000
+
+
+SIDEKIQ = """
+require "sidekiq"
+require "./jobs"
+class Mail
+  include Sidekiq::Worker
+  def perform = File.write("sent", "")
+end
+Mail.perform_async unless Sidekiq.server?
+"""
+
+
+def sidekiq_job(stage: Stage, _block: Block) -> None:
+    (stage.home / "mail.rb").write_text(SIDEKIQ)
+    stage.run("ruby mail.rb")
+    assert stage.run("larder cli -n 1 llen queue:default").strip() == "1"
+    stage.run("sidekiq --require ./mail.rb > sidekiq.log 2>&1 & echo $! > sidekiq.pid")
+    eventually((stage.home / "sent").stat)
+
+
+LARAVEL = r"""<?php
+require 'Illuminate/Redis/autoload.php';
+$config = eval('return ' . file_get_contents('redis.php') . ';');
+$redis = new Illuminate\Redis\RedisManager(null, $config['client'], $config);
+foreach (['default', 'cache', 'sessions'] as $name) {
+    $redis->connection($name)->set('name', $name);
+}
+"""
+
+
+def laravel_connections(stage: Stage, _block: Block) -> None:
+    _script(stage, "php", LARAVEL)
+    for database, name in enumerate(["default", "cache", "sessions"]):
+        assert stage.run(f"larder cli -n {database} get name").strip() == name

@@ -7,8 +7,12 @@ from pages import Block, blocks
 from stage import Stage, eventually
 
 
-def _deployment(part: str) -> Block:
-    return next(block for block in blocks("deployment") if part in block.text)
+def _block(page: str, part: str) -> Block:
+    return next(block for block in blocks(page) if part in block.text)
+
+
+def _by_hand(part: str) -> Block:
+    return _block("reference/by-hand", part)
 
 
 def nothing(_stage: Stage) -> None:
@@ -25,37 +29,51 @@ def up(stage: Stage) -> None:
 
 
 def hosts(stage: Stage) -> None:
-    """Four machines that `ssh` reaches. host.sh stands in for their package manager and for systemd."""
+    """Six machines that `ssh` reaches. host.sh stands in for their package manager and for systemd."""
     script = shlex.quote(str(Path(__file__).with_name("host.sh")))
-    cases = "".join(f'10.0.0.{it}) exec {shlex.join(stage.enter(it))} sh {script} "$@";;\n' for it in range(1, 5))
+    cases = "".join(f'10.0.0.{it}) exec {shlex.join(stage.enter(it))} sh {script} "$@";;\n' for it in range(1, 7))
     ssh = stage.folder / "bin/ssh"
     ssh.write_text(f"#!/bin/sh\ncase $1 in\n{cases}esac\nexit 255\n")
     ssh.chmod(0o755)
 
 
+def deployed(stage: Stage) -> None:
+    """The cluster of `larder init`, with its profile in the environment, behind HAProxy."""
+    hosts(stage)
+    stage.play(_block("operate/deploy", "larder init"))
+    stage.play(_block("operate/deploy", "haproxy -D"))
+
+
+def application(stage: Stage) -> None:
+    stage.play(_block("apps/connect", "export LARDER_URL"))
+
+
+def rotated(stage: Stage) -> None:
+    """The cluster holds a key, and its nodes' files have outdated passwords."""
+    stage.run("larder cli set kept value")
+    for user in "default", "node":
+        stage.play(_block("operate/users-and-options", f"--for-user {user}"))
+
+
 def nodes(stage: Stage) -> None:
-    stage.play(_deployment("> secrets.env"))
-    stage.play(_deployment("larder server"))
+    stage.play(_by_hand("> secrets.env"))
+    stage.play(_by_hand("larder server"))
     stage.run("export LARDER_USER=larder")
 
 
 def recommended(stage: Stage) -> None:
+    """The set-up by hand, which has no TLS."""
     nodes(stage)
-    stage.play(_deployment("larder cluster apply 10."))
+    stage.play(_by_hand("larder cluster apply 10."))
     eventually(lambda: stage.run("larder cluster status 10.0.0.1:7000"))
 
 
 def spares(stage: Stage) -> None:
-    stage.play(_deployment("larder server"), [4, 5, 6])
+    stage.play(_by_hand("larder server"), [4, 5, 6])
 
 
 def keys(stage: Stage) -> None:
     stage.run("larder cli 10.0.0.1:6379 mset $(seq -f 'page:%g text' 1000)")
-
-
-def empty_target(stage: Stage) -> None:
-    stage.play(_deployment("larder server"), [9])
-    stage.run("larder cluster create 10.0.0.9:7000 --allow-risk")
 
 
 def data_files(stage: Stage) -> None:

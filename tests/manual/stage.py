@@ -19,6 +19,15 @@ TERMINAL = 100
 SERVER = re.compile(r"larder (server|up|memcached|--)|redis-sentinel")
 READY = re.compile(r"Ready|\+monitor")
 VARYING = re.compile(r"\b[0-9a-f]{8,}\b|\d[\d.,]*(?: ?[KMGT]i?B?\b| B\b)?")
+# For each language: the program that runs a block, and the name of the block's file.
+INTERPRETERS = {
+    "python": (sys.executable, "block.py"),
+    "js": ("node", "block.mjs"),
+    "ruby": ("ruby", "block.rb"),
+    "php": ("php", "block.php"),
+    "java": ("java", "Block.java"),
+}
+PRINTED = re.compile(r"(?m)^ *(?:print|console\.log|puts|echo|System\.out\.println)\b.*  (?:#|//) (.*)")
 
 
 def eventually(attempt: Callable[[], object]) -> None:
@@ -104,6 +113,8 @@ class Stage:
         shutil.rmtree(self.home, ignore_errors=True)
         shutil.copytree(ROOT / "packaging", self.home / "packaging")
         (self.home / ".state").touch()
+        # Node's `import` ignores the variable.
+        (self.home / "node_modules").symlink_to(os.environ["NODE_PATH"])
 
     def enter(self, number: int) -> list[str]:
         """The words that run a program on the machine 10.0.0.number, which is made on first use."""
@@ -157,7 +168,8 @@ class Stage:
             attempt()
 
     def play(self, block: Block, machines: list[int] | None = None) -> None:
-        name = block.marks.get("file", f"block.{block.language}")
+        interpreter, name = INTERPRETERS.get(block.language, ("", f"block.{block.language}"))
+        name = block.marks.get("file", name)
         (self.home / name).write_text(block.text)
         if block.language in ("sh", "console"):
             typed = list(commands(block))
@@ -166,8 +178,8 @@ class Stage:
                     self.type_in(block, command, shown, on)
         elif block.language == "conf":
             self.run(f"larder check --elsewhere {name}")
-        elif block.language == "python":
-            shown = "\n".join(re.findall(r"(?m)^print\(.*  # (.*)", block.text))
-            compare(shown, self.run(shlex.join([sys.executable, name])), "varies" in block.marks)
+        elif interpreter and (block.language == "python" or "file" not in block.marks):
+            shown = "\n".join(PRINTED.findall(block.text))
+            compare(shown, self.run(shlex.join([interpreter, name])), "varies" in block.marks)
         elif block.language == "redis":
             self.run(f"for node in 10.0.0.{{1,2,3}}:7000; do larder cli $node < {name}; done")

@@ -1,4 +1,4 @@
-//! Fifty callers that share one key, and its loads, with services in other languages (see docs/caching.md).
+//! Fifty callers that share one key, and its loads, with services in other languages (see docs/apps/caching.md).
 //!
 //! `cargo xtask check caching` runs it beside two Python processes and a Node process. Its arguments are a port, the TTL and
 //! the stale period in milliseconds, and the number of loads after which it ends.

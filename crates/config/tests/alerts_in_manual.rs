@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 const RULES: &str = include_str!("../../../packaging/monitoring/alerts.yml");
-const PAGE: &str = include_str!("../../../docs/troubleshooting.md");
+const PAGE: &str = include_str!("../../../docs/operate/troubleshooting.md");
 
 #[test]
 fn every_alert_has_a_row_on_the_troubleshooting_page() {

@@ -46,7 +46,7 @@
 {{- $name := index . 2 }}
 {{- $text := index . 3 }}
 {{- if not (hasKey $known (lower $name)) }}
-{{- fail (printf "%s: there is no option %s. See docs/configuration.md." $place (regexFind "^[^=]*" $name)) }}
+{{- fail (printf "%s: there is no option %s. See docs/reference/options.md." $place (regexFind "^[^=]*" $name)) }}
 {{- end }}
 {{- $rule := get $known (lower $name) }}
 {{- if and $rule.fileOnly (eq $place "options") }}
@@ -54,7 +54,7 @@
 {{- end }}
 {{- if and $rule.pattern (not (regexMatch (printf "(?i)^(%v)$" $rule.pattern) $text)) }}
 {{- with $rule.example }}
-{{- fail (printf "%s: %s needs a value such as %s. See docs/configuration.md." $place $name .) }}
+{{- fail (printf "%s: %s needs a value such as %s. See docs/reference/options.md." $place $name .) }}
 {{- end }}
 {{- fail (printf "%s: %s must match %s." $place $name $rule.pattern) }}
 {{- end }}

@@ -145,7 +145,7 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
          user default on nopass ~* &* +@all -keys",
         "user own on nopass +ping",
     ]);
-    let manual = include_str!("../../../../docs/backups.md");
+    let manual = include_str!("../../../../docs/reference/security.md");
     let rules = manual.lines().find(|line| line.starts_with("+info ")).unwrap();
     assert_eq!(it[0].ask(format!("ACL SETUSER backup on >hunter4 {rules}")), "OK");
     it[0].ask("SET app:key 1");

@@ -234,7 +234,7 @@ fn start_larder(args: &Args, options: &[&str]) -> Result<(Server, Vec<Server>)> 
 }
 
 /// Whether an event has one right outcome across nodes. Waits and messages would race with the next connection's turn, so
-/// `check forwarding --one-shard` plays those. docs/forwarding.md lists how these commands differ.
+/// `check forwarding --one-shard` plays those. docs/reference/forwarding.md lists how these commands differ.
 fn is_comparable_across_nodes(event: &Event) -> bool {
     const DIFFERENT: &str = "AUTH CLIENT CONFIG DEBUG EVALSHA EVALSHA_RO HELLO PUBSUB RESET SCRIPT SELECT SWAPDB WAIT WAITAOF";
     let is_different =

@@ -18,7 +18,7 @@ use load::Load;
 use site::{Form, Site};
 use tool::Tool;
 
-/// The rights that docs/import.md asks for.
+/// The rights that docs/reference/import.md asks for.
 const SOURCE_RIGHTS: &str = "~* &* +@read +@connection +@transaction +info +role +time +cluster +function|list +psubscribe +psync +replconf";
 const TARGET_RIGHTS: &str =
     "~* +@read +@write +@connection +@transaction +info +time +cluster +function";

@@ -1,4 +1,4 @@
-//! `cargo xtask check import-services`: follows docs/migrating.md for each imitated source, under an application that switches
+//! `cargo xtask check import-services`: follows docs/migrate/from-redis.md for each imitated source, under an application that switches
 //! over and goes on writing. Status 0 must mean that the application has lost nothing, whenever the import ends.
 
 pub mod application;

@@ -1,4 +1,4 @@
-//! `cargo xtask check migrating`: for each way of docs/migrating.md, a live application with a full cache moves to Larder and back by
+//! `cargo xtask check migrating`: for each way of docs/migrate, a live application with a full cache moves to Larder and back by
 //! the manual's own commands. They must succeed, and the application must have lost nothing by its own records.
 
 mod manual;

@@ -120,7 +120,7 @@ fn a_forwarded_request_counts_once_against_its_user() {
 #[test]
 #[ignore = "needs several servers"]
 fn the_documented_replication_user_can_do_all_that_nodes_need() {
-    let mut lines = include_str!("../../../../../docs/security.md").lines();
+    let mut lines = include_str!("../../../../../docs/reference/security.md").lines();
     let rule = lines.find_map(|line| line.strip_prefix("user replication ")).unwrap();
     let login = ["--masteruser", "replication", "--masterauth", "a-long-password"];
     let options: Vec<&str> =

@@ -1,4 +1,4 @@
-//! Concurrent commands end as they would on one server, in one of their orders. The exceptions are those of docs/regions.md.
+//! Concurrent commands end as they would on one server, in one of their orders. The exceptions are those of docs/features/regions.md.
 
 use std::time::{Duration, SystemTime};
 
@@ -183,7 +183,7 @@ fn every_pair_ends_as_one_of_its_orders_or_as_the_manual_says() {
     for ((name, _), count) in EXCEPTIONS.iter().zip(counts) {
         println!("{count} of {} pairs: {name}", cases.len());
         assert!(
-            count > 0 && include_str!("../../../../../docs/regions.md").contains(name),
+            count > 0 && include_str!("../../../../../docs/features/regions.md").contains(name),
             "{name}"
         );
     }

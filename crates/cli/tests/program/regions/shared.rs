@@ -11,7 +11,7 @@ use crate::up::Up;
 
 const PREFIX: &str = "--shared s:";
 
-/// The examples in docs/regions.md, and more: the write of A and of B before the cut, those during it, the question and its answer.
+/// The examples in docs/features/regions.md, and more: the write of A and of B before the cut, those during it, the question and its answer.
 const CONFLICTS: &[[&str; 6]] = &[
     ["", "", "SET K a", "SET K b", "GET K", "b"],
     ["SET K 1", "", "INCRBY K 2", "INCRBY K 1", "GET K", "4"],

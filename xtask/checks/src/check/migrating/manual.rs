@@ -11,7 +11,8 @@ use larder_testing::Folder;
 use crate::check::import::tool::Tool;
 use crate::foreign::root;
 
-const PAGES: [&str; 2] = ["docs/migrating.md", "docs/import.md"];
+const PAGES: [&str; 3] =
+    ["docs/migrate/from-redis.md", "docs/migrate/in-place.md", "docs/reference/import.md"];
 
 pub struct Manual {
     blocks: BTreeMap<String, Vec<String>>,

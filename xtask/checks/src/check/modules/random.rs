@@ -1,4 +1,4 @@
-//! Random BF commands on Larder and on the reference. It draws nothing that docs/bloom.md lists as a difference.
+//! Random BF commands on Larder and on the reference. It draws nothing that architecture/behaviour/json-and-bloom.md lists as a difference.
 
 use anyhow::{Result, ensure};
 use larder_base::Rng;

@@ -1,7 +1,7 @@
 //! The sweep: every command and every memcached request goes to every port of a node in every role, as the default user
 //! and as a limited one. The reply and the effect must be those of a lone server, or the request must get one of the
 //! role's refusals and have no effect. No server may exit. On the forwarding port, the differences from a lone server must be
-//! exactly those in the table of docs/forwarding.md.
+//! exactly those in the table of docs/reference/forwarding.md.
 //!
 //! `--role TEXT` plays only the roles whose names contain the text. `--rebuild` builds a role again after each accepted
 //! command that can end it, such as CLUSTER RESET. Otherwise those commands follow each other at the end.

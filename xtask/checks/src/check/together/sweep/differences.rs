@@ -1,4 +1,4 @@
-//! Compares the table of differences in docs/forwarding.md with what the forwarding port does. Every difference that the sweep
+//! Compares the table of differences in docs/reference/forwarding.md with what the forwarding port does. Every difference that the sweep
 //! sees must be in the table, and every command in the table must show its difference.
 //!
 //! The roles show which requests are refused or split. [`probe`] adds the situations that no role plays: every command without
@@ -16,8 +16,8 @@ use super::roles::Role;
 use crate::check::conformance::{render, split};
 use crate::foreign;
 
-const PATH: &str = "docs/forwarding.md";
-const HEADING: &str = "### Differences from a single server";
+const PATH: &str = "docs/reference/forwarding.md";
+const HEADING: &str = "## Differences from a single server";
 
 /// The first column of the table.
 const REFUSED: &str = "Always";
