@@ -318,6 +318,11 @@ def celery_job(stage: Stage, _block: Block) -> None:
     stage.run("larder cli keys 'celery-task-meta-*' | grep celery")
 
 
+def bullmq_job(stage: Stage, _block: Block) -> None:
+    """BullMQ's warnings about the eviction policy come first."""
+    assert stage.run("node mail.mjs").endswith("\nSent to Ada\n")
+
+
 RAILS = """
 require "active_support/all"
 require "ostruct"
@@ -352,8 +357,9 @@ def sidekiq_job(stage: Stage, _block: Block) -> None:
 
 
 LARAVEL = r"""<?php
+function env($name) { return getenv($name); }
 require 'Illuminate/Redis/autoload.php';
-$config = eval('return ' . file_get_contents('redis.php') . ';');
+$config = (require 'database.php')['redis'];
 $redis = new Illuminate\Redis\RedisManager(null, $config['client'], $config);
 foreach (['default', 'cache', 'sessions'] as $name) {
     $redis->connection($name)->set('name', $name);

@@ -17,7 +17,7 @@ use crate::check::conformance::{render, split};
 use crate::foreign;
 
 const PATH: &str = "docs/reference/forwarding.md";
-const HEADING: &str = "## Differences from a single server";
+const HEADING: &str = "### Differences from a single server";
 
 /// The first column of the table.
 const REFUSED: &str = "Always";
