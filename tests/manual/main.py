@@ -2,7 +2,7 @@
 
 With `--long` among the pages, it also plays the blocks with that mark, and by default only the pages that have some.
 
-Each page is played by play.py in namespaces of its own, which reach no other network, and whose processes end with it.
+Each page, or series of pages, is played by play.py in namespaces of its own, which reach no other network, and whose processes end with it.
 """
 
 import os
@@ -26,13 +26,27 @@ from pages import (
 )
 
 UNSHARE = ["unshare", "--map-root-user", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+# To save time, the pages of a series share one cluster of the scene `deployed`. Only the last of them may stop a node.
+# The slowest runs come first.
+SERIES = [
+    ["operate/resize-and-replace"],
+    ["reference/by-hand"],
+    ["operate/deploy", "operate/users-and-options", "operate/tls"],
+    ["operate/monitoring", "concepts/memory", "operate/backups", "features/no-loss", "features/ssd-and-compression"],
+    ["apps/django", "apps/celery", "apps/node", "apps/rails-and-sidekiq", "apps/spring-and-laravel", "apps/connect"],
+]
 
 
 def locate(program: str) -> Path:
     return Path(shutil.which(program) or program).absolute()
 
 
-def play(page: str, larder: Path, redis_server: Path, long: bool) -> bool:
+def in_series(pages: list[str]) -> list[list[str]]:
+    shared = [[page for page in series if page in pages] for series in SERIES]
+    return [series for series in shared if series] + [[page] for page in pages if not any(page in series for series in SERIES)]
+
+
+def play(pages: list[str], larder: Path, redis_server: Path, long: bool) -> bool:
     with tempfile.TemporaryDirectory(prefix="larder-manual-") as folder:
         tools = Path(folder, "bin")
         tools.mkdir()
@@ -44,8 +58,8 @@ def play(page: str, larder: Path, redis_server: Path, long: bool) -> bool:
         (tools / "redis-cli").chmod(0o755)
         environment = {"PATH": f"{tools}:{os.environ['PATH']}", "HOME": f"{folder}/home", "USER": "reader"}
         environment |= {name: os.environ[name] for name in ("NODE_PATH", "CLASSPATH") if name in os.environ}
-        environment |= {"PYTHONPATH": str(ROOT / "clients/python"), "PYTHONDONTWRITEBYTECODE": "1"}
-        command = [*UNSHARE, sys.executable, "-B", str(Path(__file__).with_name("play.py")), page, folder, *["--long"] * long]
+        environment["PYTHONPATH"] = str(ROOT / "clients/python")
+        command = [*UNSHARE, sys.executable, "-B", str(Path(__file__).with_name("play.py")), folder, "long" if long else "gate", *pages]
         return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, check=False).returncode == 0
 
 
@@ -63,8 +77,9 @@ def main() -> None:
         wanted = [page for page in found if any("long" in block.marks for block in found[page])]
     pages = [page for page in wanted or found if any(block.is_played(long) for block in found[page])]
     with ThreadPoolExecutor(3) as pool:
-        results = pool.map(lambda page: play(page, locate(larder), locate(redis_server), long), pages)
-        faults += [f"{page}.md does not work as printed" for page, works in zip(pages, results, strict=True) if not works]
+        runs = in_series(pages)
+        results = pool.map(lambda run: play(run, locate(larder), locate(redis_server), long), runs)
+        faults += [f"{' or '.join(run)} does not work as printed" for run, works in zip(runs, results, strict=True) if not works]
     if faults:
         sys.exit("\n".join(f"FAILED {fault}" for fault in faults))
     played = sum(block.is_played(long) for page in pages for block in found[page])
