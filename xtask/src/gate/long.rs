@@ -206,7 +206,7 @@ pub const LONG: Tier = Tier {
             "the migration guide, in and back out",
             &[REDIS_88, VALKEY_91],
             &[Check("migrating")],
-        ).covering(&[&["docs/migrating.md", "docs/import.md"]]),
+        ).covering(&[&["docs/migrate/", "docs/reference/import.md"]]),
         step(
             "import",
             "data moves between real servers under load",
@@ -438,7 +438,7 @@ pub const LONG: Tier = Tier {
             "the Debian packages on machines with systemd",
             &[Need::Namespaces, Need::Nspawn, Need::Haproxy],
             &[Check("systemd")],
-        ).covering(&[paths::CONTAINERS, paths::PACKAGES, &["docs/deployment.md"]])
+        ).covering(&[paths::CONTAINERS, paths::PACKAGES, &["docs/operate/deploy.md", "docs/operate/resize-and-replace.md"]])
         .building(&[Call(package::for_checks), Check("upgrade --build-only")])
         .at(Timed),
         step(

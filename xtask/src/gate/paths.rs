@@ -17,11 +17,12 @@ pub const DIFFERENTIAL: Paths =
 /// The scripts that use other projects' clients.
 pub const CLIENTS: Paths = &["tests/clients/"];
 pub const LIBRARIES: Paths = &["clients/", "package.json"];
-pub const LIBRARY_TESTS: Paths = &["tests/libraries/", "docs/caching.md", "docs/cache-commands.md"];
+pub const LIBRARY_TESTS: Paths =
+    &["tests/libraries/", "docs/apps/", "docs/reference/cache-commands.md"];
 pub const APPLICATIONS: Paths = &["tests/applications/"];
 pub const TOGETHER: Paths = &["tests/together-expected-failures.txt"];
 /// The sweep compares the forwarding port with the table in this page.
-pub const SWEEP: Paths = &["docs/forwarding.md"];
+pub const SWEEP: Paths = &["docs/reference/forwarding.md"];
 pub const CONTAINERS: Paths = &["tests/containers/", "packaging/"];
 pub const PACKAGES: Paths =
     &["packaging/", "xtask/src/package.rs", "xtask/src/package/", "xtask/src/site.rs", "book.toml"];
