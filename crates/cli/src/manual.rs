@@ -27,6 +27,7 @@ Examples:
   larder up                                  A cluster on this machine, for trying things out
   larder server --port 7000 --maxmemory 1gb  A single server
   larder larder.conf --loglevel verbose      A server with a file, and an option that overrides it
+  larder check larder.conf                   A check of that file, without starting a server
 
 Topics of help:
   larder help cluster apply  A subcommand, like larder cluster apply --help
