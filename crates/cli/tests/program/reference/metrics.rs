@@ -7,6 +7,7 @@ use std::net::TcpListener;
 use larder_http::metrics::{self as exported, Sample, Value, name_of};
 use larder_server::observe::metric::{Description, Kind, Unit};
 use larder_server::observe::sections::SECTIONS;
+use larder_testing::free_port;
 
 use super::{escaped, head, keep_current};
 use crate::harness::web::Web;
@@ -76,7 +77,9 @@ fn line(row: &Description) -> String {
 
 /// The type and the help of each metric of a cluster node that has had a latency spike, and of a replica.
 fn scraped() -> BTreeMap<String, (String, String)> {
-    let node = Web::start(&["--cluster-enabled", "yes", "--enable-debug-command", "yes"]);
+    let bus = free_port().to_string();
+    let cluster = ["--cluster-enabled", "yes", "--cluster-port", &bus];
+    let node = Web::start(&[&cluster[..], &["--enable-debug-command", "yes"]].concat());
     node.server.ask("CONFIG SET latency-monitor-threshold 1");
     node.server.ask("DEBUG SLEEP 0.01");
     let silent_primary = TcpListener::bind("127.0.0.1:0").unwrap();
