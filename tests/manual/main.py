@@ -33,7 +33,7 @@ SERIES = [
     ["reference/by-hand"],
     ["operate/deploy", "operate/users-and-options", "operate/tls"],
     ["operate/monitoring", "concepts/memory", "operate/backups", "features/no-loss", "features/ssd-and-compression"],
-    ["apps/django", "apps/celery", "apps/node", "apps/rails-and-sidekiq", "apps/spring-and-laravel", "apps/connect"],
+    ["apps/django", "apps/celery", "apps/node", "apps/rails-and-sidekiq", "apps/connect"],
 ]
 
 
