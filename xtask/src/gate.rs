@@ -490,8 +490,8 @@ mod tests {
             assert_eq!(left_out.len() + steps.len(), CI.steps.len());
             steps.iter().map(|step| step.name).collect::<Vec<_>>()
         };
-        assert_eq!(remaining("LICENSE-MIT"), ["format", "tidy", "build"]);
-        assert_eq!(remaining("tests/propagation-waivers.txt")[3..], ["propagation"]);
+        assert_eq!(remaining("LICENSE-MIT"), ["format", "tidy", "site", "build"]);
+        assert_eq!(remaining("tests/propagation-waivers.txt")[4..], ["propagation"]);
         assert_eq!(remaining(CI.table).len(), CI.steps.len());
         assert_eq!(chosen(&["--since", "main", "sentinel"]).unwrap(), ["build", "sentinel"]);
         assert!(revision_in(&[SINCE.to_owned(), LIST.to_owned()]).is_err());
