@@ -16,11 +16,11 @@ const INTRODUCTION: &str = "\
 `INFO` and the path `/metrics` of `http-port` report these values. [Monitoring](../operate/monitoring.md) shows how to collect them.
 A metric is absent while it does not apply, such as those of the storage tier on a node without one.
 
-- **Name** is the field in `INFO`. Some values exist once for each database, command, replica, user or other item. Those have labels
-  in Prometheus, and `INFO` prints them under shorter names in a line for each item.
-- **Prometheus** is the name in `/metrics`, which follows redis_exporter. A name with `_seconds` has seconds, even if `INFO` has
-  the unit that stands behind the type.
-- A *string* with a name for Prometheus is 1 there for `ok` or `up`, and otherwise 0. Other strings with a few fixed values appear as
+- The first name in a row is the field in `INFO`. Some values exist once for each database, command, replica, user or other item.
+  Those have labels in Prometheus, and `INFO` prints them under shorter names, in a line for each item.
+- The second name is that in Prometheus, and follows redis_exporter.
+- The unit in parentheses is that of `INFO`. In Prometheus, a name with `_seconds` always has seconds.
+- A *string* with two names is 1 in Prometheus for `ok` or `up`, and otherwise 0. Other strings with a few fixed values appear as
   the label `value` of `redis_NAME_info`, or as labels of `redis_instance_info`. Free text, such as a path, is only in `INFO`.
 ";
 
@@ -30,8 +30,8 @@ const FURTHER: &str = "
 A scraper gets the metrics of the cluster, the slow log and latency spikes only if its user may run the commands that show them.
 Each further number of `CLUSTER INFO` is exported like those below.
 
-| Prometheus | Type | Meaning |
-|---|---|---|
+| Name | Meaning |
+|---|---|
 ";
 
 /// The name that /metrics gives to a row. For a string, that is the name which it gets if it is exported.
@@ -71,8 +71,9 @@ fn line(row: &Description) -> String {
         Some(Unit::Number | Unit::Days | Unit::Ratio | Unit::PerSecond) | None => "",
     };
     let name = exported_name(row).filter(|name| row.kind != Kind::Text || !name.ends_with("_info"));
-    let name = name.map(|name| format!("`{name}`")).unwrap_or_default();
-    format!("| `{}` | {name} | {kind}{unit} | {} |\n", row.name, escaped(row.help))
+    // The names share a cell, because two columns of them would push the meaning off the page.
+    let name = name.map(|name| format!("<br>`{name}`")).unwrap_or_default();
+    format!("| `{}`{name} | {} ({kind}{unit}) |\n", row.name, escaped(row.help))
 }
 
 /// The type and the help of each metric of a cluster node that has had a latency spike, and of a replica.
@@ -104,7 +105,7 @@ fn the_page_of_metrics_is_current() {
     let (mut page, mut further) = (head("Metrics", "the metrics' rows", INTRODUCTION), scraped());
     for section in SECTIONS {
         page += &format!("\n## {}\n\n", section.name);
-        page += "| Name | Prometheus | Type | Meaning |\n|---|---|---|---|\n";
+        page += "| Names | Meaning |\n|---|---|\n";
         for row in section.descriptions() {
             page += &line(row);
             if let Some(name) = exported_name(row) {
@@ -114,7 +115,7 @@ fn the_page_of_metrics_is_current() {
     }
     page += FURTHER;
     for (name, (kind, help)) in further {
-        page += &format!("| `{name}` | {kind} | {} |\n", escaped(&help));
+        page += &format!("| `{name}` | {} ({kind}) |\n", escaped(&help));
     }
     keep_current("metrics.md", &page);
 }
