@@ -1,4 +1,4 @@
-//! The bounds on definitions, queries and results. docs/features/search.md names those that users meet.
+//! The bounds on definitions, queries and results. architecture/behaviour/search.md lists them.
 
 use larder_base::limits::{KIB, MIB};
 
