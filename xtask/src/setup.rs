@@ -280,6 +280,11 @@ fn provide_applications() -> Result<()> {
             &["php", "-r", "require 'Predis/Autoloader.php';"],
             "Predis (Debian: php-cli, php-predis)",
         ),
+        (&["ruby", "-e", "gem 'activesupport'"], "Rails's cache (Debian: ruby-activesupport)"),
+        (
+            &["php", "-r", "require 'Illuminate/Redis/autoload.php'; new Redis();"],
+            "Laravel's Redis component (Debian: php-redis, php-illuminate-redis)",
+        ),
         (&["go", "version"], "Go (Debian: golang-go)"),
         (
             &["test", "-d", "/usr/share/gocode/src/gopkg.in/redis.v5"],

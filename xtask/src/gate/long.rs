@@ -202,6 +202,12 @@ pub const LONG: Tier = Tier {
             &[Check("import-services --rounds 8")],
         ),
         step(
+            "manual",
+            "the manual's examples in Ruby, PHP and Java",
+            &[REDIS_70, PythonPackages, Node, Need::Haproxy, Need::OwnNetwork, Need::Applications],
+            &[Check("manual --long")],
+        ).covering(&[&["tests/manual/", "docs/apps/"]]),
+        step(
             "migrating",
             "the migration guide, in and back out",
             &[REDIS_88, VALKEY_91],

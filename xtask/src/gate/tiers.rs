@@ -264,7 +264,7 @@ pub const CI: Tier = Tier {
             &[REDIS_70, PythonPackages, Node, Need::Haproxy, Need::OwnNetwork],
             &[Check("manual")],
         )
-        .covering(&[&["tests/manual/", "*.md", "docs/", "packaging/"]]),
+        .covering(&[&["tests/manual/", "*.md", "docs/", "packaging/", "clients/python/"]]),
         step(
             "caching",
             "the Python and Node libraries",
