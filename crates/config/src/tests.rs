@@ -1,7 +1,7 @@
 //! Tests of the configuration as a whole; they read no file but the committed reference page.
 
 use super::super::file::RawConfig;
-use super::super::{reference, rewrite::rewrite};
+use super::super::rewrite::rewrite;
 use super::*;
 
 fn load(text: &str) -> Config {
