@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn the_python_library_is_covered_only_by_the_steps_that_use_it() {
         let path = "clients/python/larder_cache/django.py";
-        assert_eq!(covering(&CI, path), ["script-lints", "caching", "cities"]);
+        assert_eq!(covering(&CI, path), ["script-lints", "manual", "caching", "cities"]);
         assert_eq!(covering(&LONG, path), ["caching", "applications", "failovers"]);
     }
 

@@ -92,9 +92,9 @@ pub const RATES: Table<(usize, Rates)> = Table {
         (
             "evicted_bytes_per_sec",
             Column::gauge(
-                "recent_estimate_evicted_bytes",
+                "recent_estimate_eviction_rate",
                 PerSecond,
-                "The bytes that would be evicted with this much memory.",
+                "The bytes a second that would be evicted with this much memory.",
                 |(_, it)| Decimal(it.evicted, 0),
             ),
         ),

@@ -136,6 +136,7 @@ fn with_keepers_the_primaries_spread_evenly_over_the_zones() {
         layout.place_keepers();
         assert_eq!(layout.crowds().len(), usize::from(shards > 1));
         assert_eq!(steps(&mut layout).len(), shards - most);
-        assert_eq!(layout.findings(), []);
+        assert_eq!(layout.crowds(), []);
+        assert_eq!(layout.losses(), []);
     }
 }
