@@ -153,8 +153,12 @@ fn plans_refuse_targets_that_cannot_keep_the_keys() {
     let add = format!("cluster add {from} {to} --yes");
     refuses(&add, "key-groups");
     target.ask(["CONFIG", "SET", "key-groups", GROUPS, "maxmemory", "12mb"]);
-    refuses(&add, "key-groups leaves too little to evict");
-    assert_eq!(source.ask("DBSIZE"), 2400);
+    // A small shard gets no more than it can keep, and cannot take over the rest.
+    succeeds(add);
+    refuses(&format!("cluster remove {to} {from} --yes"), "key-groups leaves too little to evict");
+    let keys = || [&source, &target].map(|it| it.ask("DBSIZE").number::<usize>());
+    until("the source has deleted the moved keys", || keys().iter().sum::<usize>() == 2400);
+    assert!(keys()[1] > 0 && target.figure("evicted_keys") == 0);
 }
 
 #[test]

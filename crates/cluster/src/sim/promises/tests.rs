@@ -2,9 +2,10 @@
 
 use super::rounds::run;
 use crate::roster::flaws::{CURRENT, Flaw};
-use crate::sim::scenarios::for_each_seed;
+use crate::sim::scenarios::{for_each_seed, variable};
 
-/// Each broken variant, with a seed that catches it. If a change moves that seed, later ones are tried.
+/// Each broken variant, with a seed that catches it. If a change moves that seed, later ones are tried. To search further,
+/// name the variant in `LARDER_SIM_FLAWS`, and set `LARDER_SIM_FIRST`.
 const FLAWS: [(Flaw, u64); 10] = [
     (Flaw::SuccessorIgnoresLease, 94),
     (Flaw::ReplacedNodeIsNotTold, 2),
@@ -27,7 +28,10 @@ fn failover_keeps_its_promises_under_random_faults() {
 #[ignore = "the step `simulator` of the gate runs it"]
 fn random_runs_catch_every_broken_variant_of_failover() {
     let mut missed = Vec::new();
-    for (flaw, first) in FLAWS {
+    let only = std::env::var("LARDER_SIM_FLAWS").ok();
+    let is_wanted = |flaw: &Flaw| only.as_ref().is_none_or(|it| it.contains(&format!("{flaw:?}")));
+    for (flaw, first) in FLAWS.into_iter().filter(|(flaw, _)| is_wanted(flaw)) {
+        let first = variable("LARDER_SIM_FIRST").unwrap_or(first);
         CURRENT.set(Some(flaw));
         match (first..first + 400).find_map(|seed| Some((seed, run(seed, false).err()?))) {
             Some((seed, why)) => println!("{flaw:?} fails seed {seed}: {why}"),
