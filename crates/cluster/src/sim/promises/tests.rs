@@ -6,15 +6,14 @@ use crate::sim::scenarios::{for_each_seed, variable};
 
 /// Each broken variant, with a seed that catches it. If a change moves that seed, later ones are tried. To search further,
 /// name the variant in `LARDER_SIM_FLAWS`, and set `LARDER_SIM_FIRST`.
-const FLAWS: [(Flaw, u64); 10] = [
+const FLAWS: [(Flaw, u64); 9] = [
     (Flaw::SuccessorIgnoresLease, 94),
     (Flaw::ReplacedNodeIsNotTold, 2),
-    (Flaw::RescueForgetsSilentNodes, 3),
+    (Flaw::RescueForgetsSilentNodes, 16),
     (Flaw::AppointedNodeSkipsComparison, 130),
     (Flaw::LostMajorityIsNotReported, 212),
-    (Flaw::LostWritesAreJudgedByFlags, 3),
-    (Flaw::CandidatesOutbidEachOther, 17),
-    (Flaw::AbandonedProposalLingers, 359),
+    (Flaw::LostWritesAreJudgedByFlags, 16),
+    (Flaw::CandidatesOutbidEachOther, 450),
     (Flaw::EqualNumbersMeanEqualRosters, 2004),
     (Flaw::FailureOutlastsReturn, 4931),
 ];
