@@ -125,6 +125,17 @@ class Cancellation(unittest.IsolatedAsyncioTestCase):
             task.cancel()
         await asyncio.to_thread(until, lambda: self.loads[0].cancelled() and not server().client.exists(f"{self.name}:k"))
 
+    async def test_a_call_obeys_a_cancellation_at_any_step(self) -> None:
+        """On Python 3.11, redis-py can swallow one while it sends."""
+        for steps in range(20):
+            self.open()
+            task = asyncio.create_task(self.cache.get_or_load("k", self.load, ttl=600))
+            for _ in range(steps):
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.wait([task], timeout=PATIENCE)
+            assert task.cancelled(), steps
+
     async def test_later_callers_do_not_keep_a_hung_load(self) -> None:
         self.open(max_wait=0.01, timeout=PATIENCE)
         first = await self.call("loads")

@@ -126,6 +126,9 @@ class Deadline:
             self.task.uncancel()
         if self.own and kind is asyncio.CancelledError and self.task.cancelling() <= self.others:
             raise TimeoutError
+        # The caller's own cancellation may have been swallowed too, and the call would then go on waiting.
+        if kind is not asyncio.CancelledError and self.task.cancelling() > self.others:
+            raise asyncio.CancelledError
 
 
 class Tasks:
