@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
+use larder_base::Rng;
 
 use super::super::app::App;
 use super::super::ledger::{Entries, Promise};
@@ -17,9 +18,13 @@ const LOG: &str = "l:{b}kept-json-log";
 #[derive(Default)]
 pub struct Filter(Entries);
 
-/// Small layers give a rare false positive at any error rate, so each write leaves two items.
+/// Small layers give about three false positives in a thousand at any error rate, so each write leaves several items.
+const ITEMS_PER_WRITE: usize = 3;
+
+/// The items are unrelated, because Redis's hash often makes false positives of short items that differ in one letter together.
 fn items(write: usize) -> String {
-    format!("{write}a {write}b")
+    let mut rng = Rng::new(write as u64);
+    [(); ITEMS_PER_WRITE].map(|()| format!("{:x}", rng.next_u64())).join(" ")
 }
 
 impl Workload for Filter {
@@ -34,9 +39,11 @@ impl Workload for Filter {
         let reply =
             app.insist(HOME, FILTER, &format!("BF.MEXISTS {FILTER} {}", items.join(" ")))?;
         let found = elements(&reply);
-        let has_both =
-            |write: usize| found[2 * write..][..2].iter().all(|it| number(it) == Some(1));
-        app.note(self.0.audit("filter", promise.local, has_both));
+        let has_all = |write: usize| {
+            let answers = &found[ITEMS_PER_WRITE * write..][..ITEMS_PER_WRITE];
+            answers.iter().all(|it| number(it) == Some(1))
+        };
+        app.note(self.0.audit("filter", promise.local, has_all));
         if app.stage.state().sites.len() > 1 {
             let node = app.entry(HOME);
             audit_refusal(app, node)?;
