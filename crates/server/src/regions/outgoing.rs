@@ -198,9 +198,8 @@ impl Link {
         }
         self.peer.sent_bytes.fetch_add(wire.sent, Ordering::Relaxed);
         session.sender.stop(&mut self.server.links().ledger.lock());
-        if self.peer.state.lock().links.get(&self.receiver).is_some_and(|(_, left)| *left == 0) {
-            self.server.engine().regions.note_cut(now());
-        }
+        // Writes are streamed during a comparison too, so the receiver may know the present shares after any link.
+        self.server.engine().regions.note_cut(now());
         self.peer.state.lock().links.remove(&self.receiver);
         session
     }
