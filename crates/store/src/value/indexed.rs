@@ -22,7 +22,7 @@ use larder_base::time::Millis;
 use smallvec::SmallVec;
 
 pub(super) use self::tree::Entries;
-use self::tree::{Entry, Ordered};
+use self::tree::{Entry, Member, Ordered};
 use super::members::{Members, Saver};
 use super::{Progress, Updated, score_of};
 use crate::record::{Record, RecordRef};
@@ -34,8 +34,8 @@ pub(super) struct Indexed<O> {
     order: O,
 }
 
-/// Entries with the hashes of their keys.
-type Batch = SmallVec<[(Entry, u64); 32]>;
+/// Members with the hashes of their keys.
+type Batch = SmallVec<[(Member, u64); 32]>;
 
 /// Orders all members by the score in their payload.
 #[derive(Default)]
@@ -118,9 +118,9 @@ impl<O: Order> Indexed<O> {
         let mut order = std::mem::take(&mut self.order);
         let Some(tree) = order.tree() else { return };
         let mut batch = Batch::new();
-        tree.remove_range(ranks, |entry| {
-            entry.prefetch();
-            batch.push((entry, 0));
+        tree.remove_range(ranks, |member| {
+            member.prefetch();
+            batch.push((member, 0));
             if batch.len() == batch.inline_size() {
                 self.remove_batch(&mut batch, &mut removed);
             }
@@ -132,12 +132,12 @@ impl<O: Order> Indexed<O> {
 
     /// Removes the records of entries that have left the tree. Their buckets are fetched together, so the cache misses overlap.
     fn remove_batch(&mut self, batch: &mut Batch, removed: &mut impl FnMut(Record)) {
-        for (entry, hash) in batch.iter_mut() {
-            *hash = self.members.hasher.hash(entry.key());
+        for (member, hash) in batch.iter_mut() {
+            *hash = self.members.hasher.hash(member.key());
             self.members.table.prefetch_bucket(*hash);
         }
-        for (entry, hash) in batch.drain(..) {
-            let Some(place) = self.members.table.find(hash, entry.key()) else {
+        for (member, hash) in batch.drain(..) {
+            let Some(place) = self.members.table.find(hash, member.key()) else {
                 unreachable!("every entry of the tree has a record in the table")
             };
             removed(self.members.remove(place));
@@ -176,7 +176,7 @@ impl<O: Order> Indexed<O> {
     fn unlink(&mut self, place: Place) {
         let record = self.members.table.at(place);
         if let Some(score) = O::score(record) {
-            let was_found = self.order.tree_or_new().remove(score, record.key());
+            let was_found = self.order.tree_or_new().remove(score, record);
             assert!(was_found, "the tree has an entry for every ordered record");
         }
     }
@@ -223,8 +223,9 @@ impl Indexed<ByScore> {
 
     /// The rank and score of a member.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
-        let score = score_of(self.members.get(member)?);
-        Some((self.order.0.rank(score, member)?, score))
+        let record = self.members.get(member)?;
+        let score = score_of(record);
+        Some((self.order.0.rank(score, record)?, score))
     }
 
     /// The number of members for which `before` holds. It must hold for a prefix of the order.
@@ -364,7 +365,7 @@ impl BulkLoad {
     pub fn finish(self) -> Indexed<ByScore> {
         let BulkLoad { mut set, deferred: mut entries } = self;
         entries.reserve(set.len());
-        set.order.0.remove_range(0..set.order.0.len(), |entry| entries.push(entry));
+        set.order.0.remove_range(0..set.order.0.len(), |member| entries.push(member.entry()));
         sorting::sort(&mut entries);
         set.order.0 = Ordered::from_sorted(entries);
         set

@@ -9,7 +9,7 @@ use super::*;
 use crate::Thresholds;
 
 /// More than fit one leaf.
-const MEMBERS: u8 = 70;
+const MEMBERS: u8 = 140;
 
 fn sorted_set(score: impl Fn(u8) -> f64) -> Indexed<ByScore> {
     let mut set = Indexed::<ByScore>::new(Thresholds::default().hasher);

@@ -2,6 +2,8 @@
 //! lie in records that [`super::Indexed`] keeps alive; see [`Entry::new`].
 //! It knows no table and no command.
 //!
+//! A leaf holds only the addresses of its records, which halves its size. The scores are read from the records.
+//!
 //! Invariants: no node but the root leaf is empty; every inner node knows each child's first entry
 //! and number of entries exactly.
 #![allow(unsafe_code)]
@@ -13,34 +15,24 @@ use std::ops::Range;
 use larder_heap::Heap;
 use smallvec::SmallVec;
 
+use super::{deadline_score, score_of};
 use crate::record::{Raw, RecordRef};
 
 /// Entries in a leaf, and children of an inner node.
-const LEAF: usize = 32;
+const LEAF: usize = 64;
 const INNER: usize = 32;
 /// A node has room for its items and fewer than twice as many as this beside.
 const GROWTH: usize = 4;
 
-/// A score and the record of its member.
-#[derive(Clone, Copy)]
-pub(super) struct Entry {
-    pub score: f64,
-    member: Raw,
-}
+/// The record of a member.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Member(Raw);
 
-impl Entry {
-    /// # Safety
-    /// The record must stay alive, at its address, for as long as this entry or a copy of it is read. A tree may read its
-    /// entries in any method but `fell`. The record must not be changed while a reference from an entry exists.
-    #[inline]
-    pub unsafe fn new(score: f64, record: RecordRef<'_>) -> Entry {
-        Entry { score, member: record.raw() }
-    }
-
+impl Member {
     #[inline]
     fn record(&self) -> RecordRef<'_> {
-        // SAFETY: the caller of `new` keeps the record alive.
-        unsafe { self.member.borrow() }
+        // SAFETY: the caller of `Entry::new` keeps the record alive.
+        unsafe { self.0.borrow() }
     }
 
     #[inline]
@@ -48,10 +40,42 @@ impl Entry {
         self.record().key()
     }
 
+    /// Only the fields of a hash have deadlines, and those in a tree always have one.
+    #[inline]
+    pub fn entry(self) -> Entry {
+        let record = self.record();
+        let score = record.deadline().map_or_else(|| score_of(record), deadline_score);
+        Entry { score, member: self }
+    }
+
     /// Asks the processor to fetch the record.
     #[inline]
     pub fn prefetch(&self) {
-        crate::table::prefetch_word(self.member.address());
+        crate::table::prefetch_word(self.0.address());
+    }
+}
+
+/// A member with a copy of its score.
+#[derive(Clone, Copy)]
+pub(super) struct Entry {
+    pub score: f64,
+    member: Member,
+}
+
+impl Entry {
+    /// The score must be the record's deadline, or else its payload.
+    ///
+    /// # Safety
+    /// The record must stay alive, at its address, for as long as this entry or a copy of it is read. A tree may read its
+    /// entries in any method but `fell`. The record must not be changed while a reference from an entry exists.
+    #[inline]
+    pub unsafe fn new(score: f64, record: RecordRef<'_>) -> Entry {
+        Entry { score, member: Member(record.raw()) }
+    }
+
+    #[inline]
+    pub fn key(&self) -> &[u8] {
+        self.member.key()
     }
 
     #[inline]
@@ -66,7 +90,7 @@ impl Entry {
     }
 }
 
-type Leaf = larder_heap::Vec<Entry>;
+type Leaf = larder_heap::Vec<Member>;
 type Inner = larder_heap::Vec<Child>;
 
 enum Node {
@@ -86,10 +110,19 @@ pub(super) struct Ordered {
     len: usize,
 }
 
+impl Child {
+    /// Reads a record only if a leaf begins with another member now.
+    fn update_first(&mut self) {
+        if !matches!(&self.node, Node::Leaf(leaf) if leaf.first() == Some(&self.first.member)) {
+            self.first = self.node.first().unwrap_or(self.first);
+        }
+    }
+}
+
 impl Node {
     fn first(&self) -> Option<Entry> {
         match self {
-            Node::Leaf(leaf) => leaf.first().copied(),
+            Node::Leaf(leaf) => leaf.first().map(|member| member.entry()),
             Node::Inner(children) => children.first().map(|child| child.first),
         }
     }
@@ -101,9 +134,16 @@ impl Node {
         }
     }
 
-    fn visit(&self, seen: &mut dyn FnMut(Entry)) {
+    fn width_max(&self) -> usize {
         match self {
-            Node::Leaf(leaf) => leaf.iter().for_each(|entry| seen(*entry)),
+            Node::Leaf(_) => LEAF,
+            Node::Inner(_) => INNER,
+        }
+    }
+
+    fn visit(&self, seen: &mut dyn FnMut(Member)) {
+        match self {
+            Node::Leaf(leaf) => leaf.iter().for_each(|member| seen(*member)),
             Node::Inner(children) => children.iter().for_each(|child| child.node.visit(seen)),
         }
     }
@@ -112,21 +152,22 @@ impl Node {
     /// level is split at its end, so that ascending scores leave full nodes behind.
     fn insert(&mut self, entry: Entry, is_last: bool) -> Option<Child> {
         let (score, key) = (entry.score, entry.key());
-        let before = |other: &Entry| other.compare(score, key) == Ordering::Less;
+        let before = |other: Entry| other.compare(score, key) == Ordering::Less;
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.partition_point(before);
-                let right = insert_or_split(leaf, at, entry, LEAF, is_last)?;
-                let (first, count) = (right[0], right.len());
+                let is_appended = is_last && leaf.last().is_some_and(|last| before(last.entry()));
+                let at = if is_appended { leaf.len() } else { partition(leaf, before) };
+                let right = insert_or_split(leaf, at, entry.member, LEAF, is_last)?;
+                let (first, count) = (right[0].entry(), right.len());
                 Some(Child { first, count, node: Node::Leaf(right) })
             }
             Node::Inner(children) => {
-                let at = children.partition_point(|child| before(&child.first)).saturating_sub(1);
+                let at = children.partition_point(|child| before(child.first)).saturating_sub(1);
                 let is_last = is_last && at + 1 == children.len();
                 let child = &mut children[at];
                 let split = child.node.insert(entry, is_last);
                 child.count += 1;
-                child.first = child.node.first().unwrap_or(child.first);
+                child.update_first();
                 let sibling = split?;
                 child.count -= sibling.count;
                 let right = insert_or_split(children, at + 1, sibling, INNER, is_last)?;
@@ -137,7 +178,7 @@ impl Node {
     }
 
     /// Takes the entries with these ranks out, in order.
-    fn remove_range(&mut self, range: Range<usize>, seen: &mut dyn FnMut(Entry)) {
+    fn remove_range(&mut self, range: Range<usize>, seen: &mut dyn FnMut(Member)) {
         let children = match self {
             Node::Leaf(leaf) => {
                 leaf.drain(range).for_each(seen);
@@ -168,7 +209,7 @@ impl Node {
             if from < to {
                 child.node.remove_range(from..to, seen);
                 child.count -= to - from;
-                child.first = child.node.first().unwrap_or(child.first);
+                child.update_first();
                 touched.push(kept);
             }
             kept += 1;
@@ -184,18 +225,18 @@ impl Node {
 
     /// Lets the entry with the same score and key, and its copies above the leaf, name this record.
     fn repoint(&mut self, entry: Entry) {
-        let order = |other: &Entry| other.compare(entry.score, entry.key());
+        let order = |other: Entry| other.compare(entry.score, entry.key());
         match self {
             Node::Leaf(leaf) => {
-                let at = leaf.partition_point(|other| order(other).is_lt());
-                assert!(order(&leaf[at]).is_eq(), "a record that moves has an entry");
-                leaf[at].member = entry.member;
+                let at = partition(leaf, |other| order(other).is_lt());
+                assert!(order(leaf[at].entry()).is_eq(), "a record that moves has an entry");
+                leaf[at] = entry.member;
             }
             Node::Inner(children) => {
-                let at = children.partition_point(|child| order(&child.first).is_le());
+                let at = children.partition_point(|child| order(child.first).is_le());
                 let child = &mut children[at - 1];
                 child.node.repoint(entry);
-                child.first = child.node.first().unwrap_or(child.first);
+                child.update_first();
             }
         }
     }
@@ -233,7 +274,7 @@ impl Node {
         /// Of each node so many children are looked at.
         const SAMPLE: usize = 2;
         let children = match self {
-            Node::Leaf(leaf) => return leaf.capacity() * size_of::<Entry>(),
+            Node::Leaf(leaf) => return leaf.capacity() * size_of::<Member>(),
             Node::Inner(children) => children,
         };
         let stride = children.len().div_ceil(SAMPLE).max(1);
@@ -246,6 +287,21 @@ impl Node {
         children.capacity() * size_of::<Child>()
             + (below * children.len()).checked_div(sampled).unwrap_or(0)
     }
+}
+
+/// The number of a leaf's entries for which `before` holds. It fetches their records in two batches, so that the search
+/// waits for two cache misses and not for six.
+#[inline]
+fn partition(leaf: &[Member], before: impl Fn(Entry) -> bool) -> usize {
+    const GROUP: usize = 8;
+    let (groups, _) = leaf.as_chunks::<GROUP>();
+    for [.., last] in groups {
+        last.prefetch();
+    }
+    let start = GROUP * groups.partition_point(|[.., last]| before(last.entry()));
+    let group = &leaf[start..leaf.len().min(start + GROUP - 1)];
+    group.iter().for_each(Member::prefetch);
+    start + group.partition_point(|member| before(member.entry()))
 }
 
 /// A node of these items, without room for more.
@@ -298,12 +354,13 @@ fn insert_or_split<T>(
 
 /// Joins the child with a neighbour if it is nearly empty and both fit well.
 fn merge_if_sparse(children: &mut Inner, at: usize) {
-    let Some(width) = children.get(at).map(|child| child.node.width()) else { return };
-    if width > LEAF / 4 {
+    let Some(Child { node, .. }) = children.get(at) else { return };
+    let (width, max) = (node.width(), node.width_max());
+    if width > max / 4 {
         return;
     }
     let fits = |other: usize| {
-        children.get(other).is_some_and(|child| child.node.width() + width <= LEAF * 3 / 4)
+        children.get(other).is_some_and(|child| child.node.width() + width <= max * 3 / 4)
     };
     let left = if at > 0 && fits(at - 1) {
         at - 1
@@ -341,14 +398,14 @@ impl Ordered {
     /// A tree of these entries, which are in order.
     pub fn from_sorted(entries: Vec<Entry>) -> Ordered {
         /// Room is left in the nodes, so that the first changes do not split them all.
-        const FILL: usize = LEAF - 3;
+        const ROOM: usize = 3;
         let len = entries.len();
         let mut level: Vec<Child> = entries
-            .chunks(FILL)
+            .chunks(LEAF - ROOM)
             .map(|part| Child {
                 first: part[0],
                 count: part.len(),
-                node: Node::Leaf(node_of(part.iter().copied())),
+                node: Node::Leaf(node_of(part.iter().map(|entry| entry.member))),
             })
             .collect();
         drop(entries);
@@ -356,7 +413,7 @@ impl Ordered {
             let mut below = level.into_iter().peekable();
             level = Vec::new();
             while below.peek().is_some() {
-                let children = node_of(below.by_ref().take(FILL));
+                let children = node_of(below.by_ref().take(INNER - ROOM));
                 let count = children.iter().map(|child| child.count).sum();
                 let first = children[0].first;
                 level.push(Child { first, count, node: Node::Inner(children) });
@@ -394,25 +451,30 @@ impl Ordered {
     }
 
     /// Takes an entry out; false if it is not there.
-    pub fn remove(&mut self, score: f64, key: &[u8]) -> bool {
-        let Some(rank) = self.rank(score, key) else { return false };
+    pub fn remove(&mut self, score: f64, record: RecordRef<'_>) -> bool {
+        let Some(rank) = self.rank(score, record) else { return false };
         self.remove_range(rank..rank + 1, |_| {});
         true
     }
 
     /// How many entries come before this one; `None` if it is not there.
-    pub fn rank(&self, score: f64, key: &[u8]) -> Option<usize> {
-        let rank = self.rank_where(|entry| entry.compare(score, key) == Ordering::Less);
-        let (leaf, at) = self.leaf_at(rank)?;
-        leaf.get(at).is_some_and(|entry| entry.compare(score, key).is_eq()).then_some(rank)
+    pub fn rank(&self, score: f64, record: RecordRef<'_>) -> Option<usize> {
+        let (leaf, first) = self.leaf_where(|entry| entry.compare(score, record.key()).is_le());
+        leaf.iter().position(|member| member.0 == record.raw()).map(|at| first + at)
     }
 
     /// The number of entries for which `before` holds; it must hold for a prefix of the order.
     pub fn rank_where(&self, before: impl Fn(Entry) -> bool) -> usize {
+        let (leaf, first) = self.leaf_where(&before);
+        first + partition(leaf, before)
+    }
+
+    /// The last leaf for whose first entry `before` holds, or else the first leaf, with the rank of that entry.
+    fn leaf_where(&self, before: impl Fn(Entry) -> bool) -> (&[Member], usize) {
         let (mut node, mut rank) = (&self.root, 0);
         loop {
             match node {
-                Node::Leaf(leaf) => return rank + leaf.partition_point(|entry| before(*entry)),
+                Node::Leaf(leaf) => return (leaf, rank),
                 Node::Inner(children) => {
                     let after = children.partition_point(|child| before(child.first));
                     let at = after.saturating_sub(1);
@@ -428,7 +490,7 @@ impl Ordered {
     }
 
     /// The leaf that holds a rank, and where in it.
-    fn leaf_at(&self, mut rank: usize) -> Option<(&[Entry], usize)> {
+    fn leaf_at(&self, mut rank: usize) -> Option<(&[Member], usize)> {
         let mut node = &self.root;
         if rank >= self.len {
             return None;
@@ -455,8 +517,8 @@ impl Ordered {
         Entries { tree: self, start: range.start.min(end), end, front: &[], back: &[] }
     }
 
-    /// Takes the entries with these ranks out, and passes each to `seen`. It reads no record, so `seen` may free them.
-    pub fn remove_range(&mut self, range: Range<usize>, mut seen: impl FnMut(Entry)) {
+    /// Takes the entries with these ranks out, and passes each to `seen`. It reads none of their records, so `seen` may free them.
+    pub fn remove_range(&mut self, range: Range<usize>, mut seen: impl FnMut(Member)) {
         let range = range.start.min(self.len)..range.end.min(self.len);
         if range.is_empty() {
             return;
@@ -498,7 +560,12 @@ impl Ordered {
             match node {
                 Node::Leaf(leaf) => {
                     assert!((is_root || !leaf.is_empty()) && leaf.len() <= LEAF);
-                    assert!(leaf.windows(2).all(|w| w[0].compare(w[1].score, w[1].key()).is_lt()));
+                    assert!(
+                        leaf.is_sorted_by(|a, b| a
+                            .entry()
+                            .compare(b.entry().score, b.key())
+                            .is_lt())
+                    );
                     (leaf.len(), 1)
                 }
                 Node::Inner(children) => {
@@ -507,7 +574,9 @@ impl Ordered {
                     let mut count = 0;
                     for child in children.iter() {
                         let first = child.node.first().unwrap();
-                        assert!(first.member == child.first.member);
+                        assert!(
+                            first.member == child.first.member && first.score == child.first.score
+                        );
                         let (len, height) = walk(&child.node, false);
                         assert_eq!(len, child.count);
                         count += len;
@@ -527,8 +596,8 @@ pub(in crate::value) struct Entries<'a> {
     tree: &'a Ordered,
     start: usize,
     end: usize,
-    front: &'a [Entry],
-    back: &'a [Entry],
+    front: &'a [Member],
+    back: &'a [Member],
 }
 
 impl<'a> Iterator for Entries<'a> {
@@ -541,12 +610,12 @@ impl<'a> Iterator for Entries<'a> {
         if self.front.is_empty() {
             let (leaf, at) = self.tree.leaf_at(self.start)?;
             self.front = &leaf[at..];
-            self.front.iter().take(self.end - self.start).for_each(Entry::prefetch);
+            self.front.iter().take(self.end - self.start).for_each(Member::prefetch);
         }
-        let (entry, rest) = self.front.split_first()?;
+        let (member, rest) = self.front.split_first()?;
         self.front = rest;
         self.start += 1;
-        Some((entry.key(), entry.score))
+        Some((member.key(), member.entry().score))
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -562,12 +631,12 @@ impl DoubleEndedIterator for Entries<'_> {
         if self.back.is_empty() {
             let (leaf, at) = self.tree.leaf_at(self.end - 1)?;
             self.back = &leaf[..=at];
-            self.back.iter().rev().take(self.end - self.start).for_each(Entry::prefetch);
+            self.back.iter().rev().take(self.end - self.start).for_each(Member::prefetch);
         }
-        let (entry, rest) = self.back.split_last()?;
+        let (member, rest) = self.back.split_last()?;
         self.back = rest;
         self.end -= 1;
-        Some((entry.key(), entry.score))
+        Some((member.key(), member.entry().score))
     }
 }
 
@@ -579,32 +648,53 @@ mod tests {
 
     use super::*;
     use crate::record::Record;
+    use crate::value::indexed::scored_record;
+
+    #[test]
+    fn a_tree_of_three_levels_grows_and_shrinks_in_any_order() {
+        let mut rng = larder_base::Rng::new(1);
+        let count = if cfg!(miri) { 200 } else { 10_000_u32 };
+        let mut records: Vec<Record> =
+            (0..count).map(|n| scored_record(&n.to_le_bytes(), rng.below(500) as f64)).collect();
+        let mut tree = Ordered::default();
+        for record in records.iter().map(Record::as_ref) {
+            // SAFETY: each record is dropped after its entry is removed.
+            tree.insert(unsafe { Entry::new(score_of(record), record) });
+        }
+        while let Some(record) = records.pop() {
+            assert!(tree.remove(score_of(record.as_ref()), record.as_ref()));
+            if records.len().is_multiple_of(100) {
+                tree.check();
+            }
+        }
+        assert_eq!(tree.len(), 0);
+    }
 
     proptest! {
         #[test]
         fn behaves_as_a_sorted_map(steps in prop::collection::vec((0u8..8, 0i32..40, 0u16..600), 1..1500), ascending in any::<bool>()) {
-            let records: Vec<Record> = (0..600)
-                .map(|n| Record::text(format!("m{n:03}").as_bytes(), b"", None, false))
-                .collect();
+            let mut model: BTreeMap<(i32, u16), Record> = BTreeMap::new();
             let mut tree = Ordered::default();
-            let mut model: BTreeMap<(i32, u16), ()> = BTreeMap::new();
             for (step, (what, score, n)) in steps.into_iter().enumerate() {
                 let score = if ascending { i32::try_from(step).unwrap() } else { score };
-                let record = records[usize::from(n)].as_ref();
+                let record = scored_record(format!("m{n:03}").as_bytes(), f64::from(score));
                 match what {
-                    0..=4 => {
-                        if model.insert((score, n), ()).is_none() {
-                            // SAFETY: the records outlive the tree.
-                            tree.insert(unsafe { Entry::new(f64::from(score), record) });
-                        }
+                    0..=5 if model.contains_key(&(score, n)) => {}
+                    0..=5 => {
+                        // SAFETY: the model keeps the record until its entry is removed.
+                        tree.insert(unsafe { Entry::new(f64::from(score), record.as_ref()) });
+                        model.insert((score, n), record);
                     }
-                    5 | 6 => {
-                        let there = model.remove(&(score, n)).is_some();
-                        prop_assert_eq!(tree.remove(f64::from(score), record.key()), there);
+                    6 => {
+                        prop_assert!(!tree.remove(f64::from(score), record.as_ref()));
+                        if let Some(key) = model.keys().nth(usize::from(n)).copied() {
+                            prop_assert!(tree.remove(f64::from(key.0), model[&key].as_ref()));
+                            model.remove(&key);
+                        }
                     }
                     _ => {
                         let from = usize::from(n) % (model.len() + 1);
-                        let to = (from + usize::from(n) / 7).min(model.len());
+                        let to = (from + usize::from(n) / if step % 40 == 0 { 4 } else { 200 }).min(model.len());
                         let gone: Vec<_> = model.keys().skip(from).take(to - from).copied().collect();
                         let mut seen = Vec::new();
                         tree.remove_range(from..to, |entry| seen.push(entry.key().to_vec()));
@@ -622,9 +712,8 @@ mod tests {
             let mut back: Vec<f64> = tree.range(0..usize::MAX).rev().map(|(_, score)| score).collect();
             back.reverse();
             prop_assert_eq!(&all, &back);
-            for (rank, (score, n)) in model.keys().enumerate() {
-                let key = records[usize::from(*n)].key();
-                prop_assert_eq!(tree.rank(f64::from(*score), key), Some(rank));
+            for (rank, ((score, _), record)) in model.iter().enumerate() {
+                prop_assert_eq!(tree.rank(f64::from(*score), record.as_ref()), Some(rank));
             }
             for score in -1..42 {
                 let below = model.keys().filter(|(other, _)| *other < score).count();
