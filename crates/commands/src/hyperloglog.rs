@@ -10,7 +10,7 @@ use crate::args::Args;
 use crate::context::{Context, Outcome};
 use crate::cost::Cost;
 use crate::error::CommandError;
-use crate::kernels::{run_length, vectorized};
+use crate::kernels::{count_equal, run_length, vectorized};
 use crate::rules::Rules;
 use crate::sharing::Rule;
 use crate::table::{Command, Flags, Group, KeySpec};
@@ -154,17 +154,31 @@ impl Registers {
     }
 
     fn estimate(&self) -> u64 {
+        estimate(&self.histogram())
+    }
+
+    /// One vectorized pass for each of the few common values is faster than one increment for each register.
+    fn histogram(&self) -> [u32; 64] {
+        /// So many registers with higher values are counted singly.
+        const RARE: usize = 64;
         let mut histogram = [0u32; 64];
-        // One vectorized pass for each of the few values that occur is faster than one increment for each register.
-        let mut left = REGISTERS;
+        let (mut left, mut counted) = (REGISTERS, 0);
         for (value, bar) in (0u8..).zip(&mut histogram) {
-            let count = memchr::memchr_iter(value, self.0.as_slice()).count();
-            (*bar, left) = (u32::try_from(count).unwrap_or(u32::MAX), left - count);
-            if left == 0 {
+            let count = count_equal(self.0.as_slice(), value);
+            (*bar, left, counted) = (u32::try_from(count).unwrap_or(u32::MAX), left - count, value);
+            if left <= RARE {
                 break;
             }
         }
-        estimate(&histogram)
+        let has_higher =
+            |block: &&[u8; 16]| block.iter().fold(0, |max: u8, it| max.max(*it)) > counted;
+        let blocks = self.0.as_chunks::<16>().0.iter().filter(has_higher);
+        for value in blocks.flatten().filter(|value| **value > counted) {
+            if let Some(bar) = histogram.get_mut(usize::from(*value)) {
+                *bar += 1;
+            }
+        }
+        histogram
     }
 
     fn dense(&self) -> Vec<u8> {
@@ -650,6 +664,20 @@ fn pfselftest(ctx: &mut Context<'_>, _: Args<'_>) -> Result<Outcome, CommandErro
 mod tests {
     use super::*;
     use crate::testing::CommandHarness;
+
+    #[test]
+    fn the_histogram_counts_every_register_at_any_size() {
+        let mut registers = Registers::new();
+        for number in 1..=300_000u32 {
+            let (index, value) = place(&number.to_le_bytes());
+            registers.raise(index, if number == 64 { 63 } else { value });
+            if number.is_power_of_two() {
+                let mut expected = [0; 64];
+                registers.0.iter().for_each(|value| expected[usize::from(*value)] += 1);
+                assert_eq!(registers.histogram(), expected, "after {number} elements");
+            }
+        }
+    }
 
     #[test]
     fn adding_counting_merging() {

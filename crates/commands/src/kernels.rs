@@ -34,6 +34,30 @@ pub(crate) fn count_ones(bytes: &[u8]) -> u64 {
     )
 }
 
+/// The number of bytes that equal `byte`.
+pub(crate) fn count_equal(bytes: &[u8], byte: u8) -> usize {
+    const LANES: usize = 64;
+    let (blocks, rest) = bytes.as_chunks::<LANES>();
+    vectorized(
+        #[inline(always)]
+        || {
+            let mut count = rest.iter().map(|other| usize::from(*other == byte)).sum();
+            // A lane counts in one byte.
+            for part in blocks.chunks(u8::MAX.into()) {
+                let mut lanes = [0u8; LANES];
+                for block in part {
+                    for (lane, other) in lanes.iter_mut().zip(block) {
+                        *lane = lane.wrapping_add(u8::from(*other == byte));
+                    }
+                }
+                let sum = lanes.iter().fold(0u16, |sum, lane| sum.wrapping_add((*lane).into()));
+                count += usize::from(sum);
+            }
+            count
+        },
+    )
+}
+
 /// The number of leading bytes that equal `byte`.
 pub(crate) fn run_length(bytes: &[u8], byte: u8) -> usize {
     const BLOCK: usize = 32;
@@ -56,6 +80,8 @@ mod tests {
             let bytes = [vec![byte; run], rest].concat();
             let ones: u32 = bytes.iter().map(|byte| byte.count_ones()).sum();
             prop_assert_eq!(count_ones(&bytes), u64::from(ones));
+            prop_assert_eq!(count_equal(&bytes, byte), memchr::memchr_iter(byte, &bytes).count());
+            prop_assert_eq!(count_equal(&vec![byte; 100 * run], byte), 100 * run);
             prop_assert_eq!(run_length(&bytes, byte), bytes.iter().take_while(|it| **it == byte).count());
         }
     }

@@ -460,7 +460,11 @@ impl List {
 
     /// The indexes of elements equal to `element`, from one end, looking at `max` elements at most.
     pub fn positions(&self, element: &[u8], from: End, max: usize) -> impl Iterator<Item = usize> {
-        let wanted = element.to_vec();
+        let (bytes, number) = (element.to_vec(), larder_base::number::parse_i64(element));
+        let is_wanted = move |text: Text<'_>| match text {
+            Text::Int(value) => number == Some(value),
+            Text::Bytes(other) => other == bytes,
+        };
         let forward = (from == End::Front).then(|| self.iter().take(max).enumerate());
         let last = self.len().saturating_sub(1);
         let backward = (from == End::Back).then(|| {
@@ -468,7 +472,7 @@ impl List {
             back.map(move |(n, text)| (last - n, text))
         });
         let all = forward.into_iter().flatten().chain(backward.into_iter().flatten());
-        all.filter(move |(_, text)| text.is(&wanted)).map(|(index, _)| index)
+        all.filter(move |(_, text)| is_wanted(*text)).map(|(index, _)| index)
     }
 
     /// Takes the chunks of the big form out, to be freed one by one.
