@@ -71,6 +71,11 @@ pub trait DiskWriter: Write {
     fn truncate(&mut self, len: u64) -> io::Result<()>;
 }
 
+/// Whether an error says that the disk, or the user's quota on it, has no room.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// Puts a whole file in place of another such that at every moment, power cuts included, either the old or the new one
 /// is there: written beside, synced, renamed, and the folder synced.
 ///

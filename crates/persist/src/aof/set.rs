@@ -15,7 +15,7 @@ use super::log::{checksum_line, place_line};
 use super::manifest::{LogFile, Manifest, ManifestError, SEQ_MAX};
 use super::scan::{SECTOR, Scan};
 use crate::crc64::Crc64;
-use crate::disk::{Disk, DiskWriter, replace};
+use crate::disk::{Disk, DiskWriter, is_disk_full, replace};
 use crate::limits::MANIFEST_BYTES_MAX;
 
 /// Bytes gathered before they are written.
@@ -201,7 +201,7 @@ impl<D: Disk> LogSet<D> {
     /// its commands, it holds from here on. `first` is what a file begins with, as for [`LogSet::roll`], if another one must.
     ///
     /// # Errors
-    /// As the disk has them.
+    /// As the disk has them. A full disk is no error if the last file can be continued.
     pub fn resume(
         &mut self,
         scan: Option<&Scan>,
@@ -238,10 +238,14 @@ impl<D: Disk> LogSet<D> {
             self.current = Some(current);
             return self.next_file(mark, true, first);
         }
-        current.flush()?;
-        current.sync()?;
+        let noted = current.flush();
         self.current = Some(current);
-        Ok(())
+        match noted {
+            // The server can serve reads and vote without the note, and writes another before its first command.
+            Err(error) if is_disk_full(&error) => _ = self.mend()?,
+            other => other?,
+        }
+        self.current()?.sync()
     }
 
     /// Hands bytes over that end at `mark`: whole commands, a transaction not necessarily.

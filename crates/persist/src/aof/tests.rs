@@ -325,7 +325,21 @@ fn a_log_says_where_in_which_history_it_ends_if_sums_vouch_for_it() {
     set.resume(loaded.last.as_ref(), None, 5000, &one, &[]).unwrap();
     set.append(&command, 5000 + len).unwrap();
     set.sync().unwrap();
-    assert_eq!(place().2, Some((one, 5000 + len)));
+    assert_eq!(place().2, Some((one.clone(), 5000 + len)));
+
+    // A start on a full disk leaves the place as it was, also if a part of its note fits.
+    let (mut set, loaded, before) = place();
+    let files = set.files().unwrap();
+    let size = |name: &String| std::io::Read::bytes(disk.read(name).unwrap()).count();
+    let names = disk.list().unwrap();
+    disk.set_space(Some(names.iter().map(size).sum::<usize>() + 10));
+    set.resume(loaded.last.as_ref(), None, 9000, &two, &[]).unwrap();
+    assert_eq!((place().2, set.files().unwrap()), (before, files));
+    disk.set_space(None);
+    set.place(&two, 9000).unwrap();
+    set.append(&command, 9000 + len).unwrap();
+    set.sync().unwrap();
+    assert_eq!(place().2, Some((two, 9000 + len)));
 }
 
 /// A log as it is written, closed in an orderly way: its bytes and how many commands it has.

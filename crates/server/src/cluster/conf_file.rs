@@ -19,10 +19,10 @@ use std::time::Duration;
 
 use larder_cluster::membership::Lasting;
 use larder_persist::crc64::Crc64;
+use larder_persist::disk::is_disk_full;
 
 use crate::config::folder::{Draft, SHARED, sync_parent};
 use crate::system::clock::Instant;
-use crate::system::writeback::is_disk_full;
 
 /// The extension that the second file adds to the name.
 const NEWEST: &str = "newest";

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use larder_cluster::replication::Offset;
 use larder_engine::restrictions::Restriction;
+use larder_persist::disk::is_disk_full;
 
 use super::aof_files::{Started, reason_of, select};
 use super::aof_lending::Lending;
@@ -34,7 +35,6 @@ use crate::config::{AppendFsync, Config};
 use crate::system::clock::{Instant, now};
 use crate::system::log::{notice, warning};
 use crate::system::threads;
-use crate::system::writeback::is_disk_full;
 
 /// How long the thread sleeps at most before it looks whether anything was asked.
 const LOOK: Duration = Duration::from_millis(100);
@@ -46,8 +46,9 @@ const SYNC_AFTER: Duration = Duration::from_millis(500);
 /// As many bytes are forced to disk sooner: until then the journal keeps them, and what it keeps pushes the data out
 /// of the caches.
 const SYNC_BYTES: u64 = 4 << 20;
-/// While a replica has the latest writes, they are written after [`LOOK`], or as soon as there are so many bytes.
-const BATCH_BYTES: u64 = 256 << 10;
+/// While a replica has the latest writes, they are written after [`LOOK`], or as soon as there are so many bytes. Larger
+/// batches keep a core for most of a millisecond, on all nodes at once, and so delay replies.
+const BATCH_BYTES: u64 = 64 << 10;
 /// The sleep beside such a replica when everything is synced. The gate must hear from the thread within a second.
 const IDLE: Duration = Duration::from_millis(400);
 /// How long it waits before it tries again to begin a log.

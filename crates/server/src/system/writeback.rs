@@ -5,11 +5,6 @@
 use std::fs::File;
 use std::io::{self, Write};
 
-/// Whether an error says that the disk, or the user's quota on it, has no room.
-pub fn is_disk_full(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-}
-
 /// At most twice this much is on its way to the disk, which is what an fsync of the AOF may have to wait for.
 const STEP_BYTES: usize = 1 << 20;
 

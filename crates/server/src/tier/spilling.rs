@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use larder_base::time::Millis;
+use larder_persist::disk::is_disk_full;
 use larder_store::Keyspace;
 use larder_store::cold::{Admission, Sweep};
 use larder_tier::{Batch, WriteError};
@@ -14,7 +15,6 @@ use crate::node::Node;
 use crate::node::budget::Spilling;
 use crate::system::clock::{Instant, now, thread_cpu_nanos};
 use crate::system::log::{notice, verbose, warning};
-use crate::system::writeback::is_disk_full;
 
 /// The least that one write should hold, because it is padded to a whole block.
 const BATCH_BYTES_MIN: usize = 64 << 10;
