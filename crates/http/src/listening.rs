@@ -28,7 +28,7 @@ const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// The time for the TLS handshake, and for the head of each request.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The time between two checks of the server's state.
-const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(500);
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 

@@ -123,13 +123,26 @@ struct Database {
     expiring_hashes: AtomicI64,
     /// A tick per slot: nothing in it is to be looked at before. Written under the slot's lock.
     due: OnceLock<Box<[AtomicI64]>>,
-    /// Something in it has had a deadline. Until then the timer need not read `due`.
-    has_had_deadlines: AtomicBool,
+    /// `due` has changed since `earliest` was taken.
+    has_new_due: AtomicBool,
+    /// The minimum of `due`, which spares the timer reading all of it ten times a second.
+    earliest: Mutex<Option<Tick>>,
     /// The giants by all keys, and by the keys with a deadline.
     giants: Padded<[Brief<Option<Arc<Giants>>>; 2]>,
 }
 
 impl Database {
+    /// `None` if nothing in it has had a deadline.
+    fn next_due(&self) -> Option<Tick> {
+        let due = self.due.get()?;
+        let mut earliest = self.earliest.lock();
+        if self.has_new_due.load(Ordering::SeqCst) {
+            self.has_new_due.store(false, Ordering::SeqCst);
+            *earliest = due.iter().map(|due| Tick(due.load(Ordering::SeqCst))).min();
+        }
+        *earliest
+    }
+
     /// The first slot at or after `from` that has keys.
     fn occupied_from(&self, from: u16) -> Option<u16> {
         self.occupied.get()?.first_from(from)
@@ -554,11 +567,12 @@ impl Keyspace {
     pub(crate) fn set_due(&self, db: DbIndex, slot: u16, tick: Tick) {
         let database = self.locked_database(db);
         if let Some(due) = database.due.get().and_then(|due| due.get(usize::from(slot))) {
-            due.store(tick.0, Ordering::Relaxed);
+            due.store(tick.0, Ordering::SeqCst);
         }
-        // A store for every deadline would move the cache line between the workers.
-        if tick != Tick::NEVER && !database.has_had_deadlines.load(Ordering::Relaxed) {
-            database.has_had_deadlines.store(true, Ordering::Relaxed);
+        // A store for every deadline would move the cache line between the workers. If the flag is still set, the reader has
+        // yet to clear it, and then sees the tick.
+        if !database.has_new_due.load(Ordering::SeqCst) {
+            database.has_new_due.store(true, Ordering::SeqCst);
         }
     }
 
@@ -581,10 +595,7 @@ impl Keyspace {
     /// The tick at which something is to be looked at next, in any database.
     pub fn next_due(&self) -> Tick {
         let databases = self.databases.iter().take(self.visible);
-        let dated = databases.filter(|db| db.has_had_deadlines.load(Ordering::Relaxed));
-        let ticks =
-            dated.filter_map(|db| db.due.get()).flatten().map(|due| due.load(Ordering::Relaxed));
-        Tick(ticks.min().unwrap_or(i64::MAX))
+        databases.filter_map(Database::next_due).min().unwrap_or(Tick::NEVER)
     }
 
     /// The first slot at or after `from` that has keys.

@@ -21,7 +21,7 @@ const TLS_PORTION_BYTES: usize = 8 * KIB;
 /// One system call is not offered more either: it would go on for as long as the peer keeps reading.
 const TURN_BYTES_MAX: usize = 256 * KIB;
 /// Output up to this size is offered whole, which saves waiting for the socket.
-const WHOLE_BYTES_MAX: usize = MIB + 64 * KIB;
+const WHOLE_BYTES_MAX: usize = 2 * MIB + 64 * KIB;
 
 /// How many of so many unsent bytes are offered to a socket in one turn.
 pub fn turn_bytes(unsent: usize) -> usize {

@@ -43,11 +43,13 @@ pub(crate) struct Evictor {
     pub pool: Pool,
     /// A moving average of the bytes that a victim frees.
     pub usual_bytes: usize,
+    /// When its last eviction began, and the bytes that it freed.
+    pub last: Option<(Instant, usize)>,
 }
 
 impl Default for Evictor {
     fn default() -> Evictor {
-        Evictor { pool: Pool::default(), usual_bytes: 1024 }
+        Evictor { pool: Pool::default(), usual_bytes: 1024, last: None }
     }
 }
 

@@ -31,6 +31,10 @@ use crate::working_memory::Unreturned;
 /// Between two looks while memory changes or much of it is free, and between two readings after small changes.
 const LOOK_SOON: Duration = Duration::from_millis(5);
 const LOOK_LATER: Duration = Duration::from_millis(90);
+/// Free memory alone keeps the thread alert for this long. An idle node could otherwise wake 200 times a second for ever.
+const ALERT_FOR: Duration = Duration::from_secs(1);
+/// An excess is measured again after this time, even if the resident memory has stayed the same.
+const READ_AGAIN: Duration = Duration::from_secs(5);
 /// Defragmenting a large heap takes long. So after this time writes go on until memory has grown by another half allowance.
 const HOLD_MAX: Duration = Duration::from_secs(1);
 /// That time doubles with each such growth, up to so many times. On a busy machine, memory would otherwise outgrow its container during one pass.
@@ -249,6 +253,8 @@ fn is_freeing(node: &Node) -> bool {
 struct Watch {
     last: Reading,
     read_at: Option<Instant>,
+    /// When the used or the resident memory was last seen to change.
+    moved_at: Option<Instant>,
     /// The resident memory from which growth is counted.
     settled: usize,
     /// The excess that nothing could return, for which writes do not wait again.
@@ -273,21 +279,31 @@ impl Watch {
             (node.memory.pause_huge)(false);
             return false;
         }
-        let change = (node.memory.used)().abs_diff(self.last.used) + freed.load(Relaxed);
+        let net_change = (node.memory.used)().abs_diff(self.last.used);
+        let change = net_change + freed.load(Relaxed);
         // One kind of working memory can replace another without a change in the sum.
         let is_tight = change > 0 && node.ledger.total() > node.ledger.part(2);
         let drift =
             || resident::bytes().zip(self.last.process).map(|(now, then)| now.abs_diff(then));
+        let has_drifted = || drift().map_or(change > 0, |bytes| bytes >= DRIFT_MIN);
+        let is_older_than = |age: Duration| self.read_at.is_none_or(|at| at.elapsed() >= age);
         let may_differ = || {
-            drift().map_or(change > 0, |bytes| bytes >= DRIFT_MIN)
+            has_drifted()
                 || self.last.excess > allowance(maxmemory)
+                    && (is_freeing(node) || is_older_than(READ_AGAIN))
         };
+        // In a full cache, new values take the place of the evicted ones, and the allocator's figures stay as they are.
+        let has_changed =
+            change >= CHANGE_MIN && (net_change >= CHANGE_MIN || is_freeing(node) || has_drifted());
         let has_other_limit = alarm.lock().is_none_or(|it| it.maxmemory != maxmemory);
-        let is_due = is_tight
-            || has_other_limit
-            || self.read_at.is_none_or(|at| at.elapsed() >= LOOK_LATER) && may_differ();
+        let is_due = is_tight || has_other_limit || is_older_than(LOOK_LATER) && may_differ();
         if change >= CHANGE_MIN || is_due || is_alarmed {
             freed.store(0, Relaxed);
+        }
+        if change >= CHANGE_MIN || is_alarmed || is_due && has_drifted() {
+            self.moved_at = Some(Instant::now());
+        }
+        if has_changed || is_due || is_alarmed {
             (self.last, self.read_at) = (Reading::take(node, maxmemory), Some(Instant::now()));
             self.review(node, maxmemory);
             let excess_max = self.excess_max(node, maxmemory);
@@ -296,6 +312,7 @@ impl Watch {
         is_tight
             || change >= CHANGE_MIN
             || self.last.idle > self.tolerated + 2 * allowance(maxmemory)
+                && self.moved_at.is_some_and(|at| at.elapsed() < ALERT_FOR)
     }
 
     /// The excess from which writes wait: one allowance above what cannot return, or half of one if that is much already.

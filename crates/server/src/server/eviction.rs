@@ -50,6 +50,13 @@ fn headroom(maxmemory: usize, empty_server: usize) -> usize {
     (maxmemory.saturating_sub(empty_server) / 2048).min(32 << 10)
 }
 
+/// The part of that headroom that the writes of about a millisecond need, if they have used `freed` bytes in the time `since`.
+/// Under a light load, CPU time matters less than the wait of the one write that evicts for all.
+fn paced(headroom: usize, freed: usize, since: Duration) -> usize {
+    let micros = usize::try_from(since.as_micros()).unwrap_or(usize::MAX);
+    freed.saturating_mul(1000).checked_div(micros).unwrap_or(headroom).clamp(headroom / 8, headroom)
+}
+
 impl Server {
     /// Evicts until as much has gone as memory was above the limit, and the `headroom`, or patience ends: then a later call goes on with
     /// it. What telling of that takes (invalidations, the journal) is nobody's reason to go. False if nothing more can
@@ -207,12 +214,15 @@ impl Server {
         let patience = patience(config.maxmemory_eviction_tenacity);
         // A thread that shares its shard may have the pool; fresh samples alone do nearly as well.
         let (mut kept, mut fresh) = (self.node.evictions.evictors.own().try_lock(), None);
-        let Evictor { pool, usual_bytes } =
+        let Evictor { pool, usual_bytes, last } =
             &mut **kept.as_deref_mut().unwrap_or(&mut fresh).get_or_insert_default();
         let (mut looked, mut vain, mut found) = (0u32, 0u32, true);
         let resting = BACKLOG.get().and_then(|backlog| backlog.limit(begun));
         let limit = self.node.maxmemory.load(Ordering::Relaxed).max(resting.unwrap_or(0));
         let headroom = headroom(limit, self.memory_marks.at_start.load(Ordering::Relaxed));
+        let headroom = last.map_or(headroom, |(at, freed)| {
+            paced(headroom, freed, begun.saturating_duration_since(at))
+        });
         let goal = limit - headroom;
         let wanted = match self.node.memory_above(limit) {
             0 => return true,
@@ -272,6 +282,7 @@ impl Server {
             }
         }
         if gone > 0 {
+            *last = Some((begun, gone));
             held.end_if_free(choice.keyspace);
         }
         self.node.evictions.note(config.maxmemory_policy, &ages);
@@ -296,6 +307,12 @@ mod tests {
     use crate::durability::apply::tests::{play, server_with};
     use crate::node::evictions::{NAMED, eviction_of};
     use crate::node::worker_messages::WorkerHandle;
+
+    #[test]
+    fn slow_writes_evict_in_smaller_batches() {
+        let after = |micros| paced(32_000, 32_000, Duration::from_micros(micros));
+        assert_eq!([0, 100, 2000, 60_000_000].map(after), [32_000, 32_000, 16_000, 4000]);
+    }
 
     #[test]
     fn nothing_is_evicted_while_data_is_loading() {

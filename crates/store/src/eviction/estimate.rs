@@ -29,7 +29,7 @@ pub struct Conditions<'s> {
     pub room: [usize; SIZES.len()],
     /// How many keys of the sample the real size should hold.
     pub keys_wanted: usize,
-    /// How many sampled accesses a turn may cost.
+    /// How many sampled accesses a turn may cost. Each eviction from a miniature counts as one too.
     pub accesses_max: usize,
     /// The time since the last turn.
     pub seconds: f64,
@@ -123,7 +123,9 @@ impl Estimator {
         if self.tally.sampled_reads > READS_MAX {
             self.tally.halve();
         }
-        self.adapt(accesses, conditions);
+        let victims = self.caches.iter_mut().map(|it| std::mem::take(&mut it.victims));
+        let cost = accesses + victims.sum::<usize>();
+        self.adapt(cost, conditions);
         sampler.threshold.store(self.threshold, Relaxed);
     }
 
@@ -140,17 +142,17 @@ impl Estimator {
     }
 
     /// Shrinks the sample while it costs too much, and lets it grow again when it has become too small to tell much.
-    fn adapt(&mut self, accesses: usize, conditions: Conditions<'_>) {
+    fn adapt(&mut self, cost: usize, conditions: Conditions<'_>) {
         let [.., largest] = &self.caches;
         let keys = self.caches[REAL].len().max(largest.len() / 4);
-        let excess = (accesses / conditions.accesses_max).max(keys / (2 * conditions.keys_wanted));
+        let excess = (cost / conditions.accesses_max).max(keys / (2 * conditions.keys_wanted));
         if excess > 0 {
             let threshold = (self.threshold >> (excess.ilog2() + 1).min(20)).max(1);
             self.caches.iter_mut().for_each(|cache| cache.retain(|hash| lot_of(hash) < threshold));
             self.threshold = threshold;
         } else if self.caches[REAL].is_full()
             && keys < conditions.keys_wanted / 8
-            && (1..conditions.accesses_max / 8).contains(&accesses)
+            && (1..conditions.accesses_max / 8).contains(&cost)
         {
             self.threshold = (2 * self.threshold).min(ALL);
         }

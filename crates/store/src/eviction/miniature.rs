@@ -40,6 +40,8 @@ pub(super) struct Miniature {
     pub bytes: usize,
     /// The bytes that it has evicted before their deadlines. The reader resets this.
     pub evicted: usize,
+    /// The number of keys that it has evicted. The reader resets this too.
+    pub victims: usize,
     entries: Vec<Entry>,
     /// Its keys are keyed hashes already, so clients cannot make them collide.
     index: HashMap<u64, usize, FxBuildHasher>,
@@ -56,6 +58,7 @@ impl Miniature {
             capacity: 0,
             bytes: 0,
             evicted: 0,
+            victims: 0,
             entries: Vec::new(),
             index: HashMap::default(),
             pool: Vec::new(),
@@ -108,6 +111,7 @@ impl Miniature {
                 settings.eviction.and_then(|eviction| self.victim(eviction, now, settings));
             let Some(victim) = self.get(victim.unwrap_or(hash)) else { break };
             self.evicted += if victim.held.deadline > now { victim.held.bytes as usize } else { 0 };
+            self.victims += 1;
             self.depart(victim.hash, true, settings);
         }
     }
