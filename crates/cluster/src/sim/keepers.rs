@@ -5,7 +5,6 @@ use super::faults::{Plan, Trouble};
 use super::scenarios::{eventually, for_each_seed, form};
 use super::world::World;
 use crate::membership::{Command, Core, FailoverKind};
-use crate::roster::flaws::{CURRENT, Flaw};
 
 fn all_have_keepers(world: &World, on: bool) -> Result<(), String> {
     let mut cores = world.nodes.iter().filter_map(|node| node.core.as_ref());
@@ -55,16 +54,6 @@ fn the_planned_failover_of_a_replica_that_dies_is_decided_while_the_primary_is_p
         formed.run_until(formed.now + 1);
     }
     assert!(late_decisions > 0, "the replica never died with its proposal accepted");
-}
-
-/// The replica must die within milliseconds of its proposal, which random runs hit too rarely.
-#[test]
-fn that_scene_catches_keepers_that_complete_an_abandoned_proposal_late() {
-    CURRENT.set(Some(Flaw::AbandonedProposalLingers));
-    let scene = the_planned_failover_of_a_replica_that_dies_is_decided_while_the_primary_is_paused;
-    let failure = std::panic::catch_unwind(scene).unwrap_err();
-    let text = failure.downcast_ref::<String>().unwrap();
-    assert!(text.contains("on an `Err` value"), "{text}");
 }
 
 #[test]

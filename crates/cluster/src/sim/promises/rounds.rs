@@ -5,14 +5,27 @@ use super::machine::{DiskFault, Files, host, slot_of};
 use super::world::{World, pick};
 use crate::membership::{Command, FailoverKind};
 use crate::roster::flaws::{self, Flaw};
-use crate::routing::{ClusterState, DownReason};
+use crate::routing::{ClusterState, DownReason, Role};
 
 const ROUNDS: usize = 3;
+/// The number of the lossless scene in which a replica is killed during its planned failover.
+const DYING_CANDIDATE: u64 = 5;
 const PLANNED: Kind = Kind::Failover(FailoverKind::Coordinated);
 
 pub fn run(seed: u64, print: bool) -> Result<(), String> {
     let mut world = World::new(seed, print)?;
     play_rounds(&mut world).inspect_err(|_| world.log_nodes())
+}
+
+/// Plays only that scene. A late decision needs a primary that is no keeper, and a kill just after the proposal, which the mixed
+/// rounds draw too rarely.
+pub fn run_dying_candidates(seed: u64, print: bool) -> Result<(), String> {
+    let mut world = World::new(seed, print)?;
+    let played = (0..ROUNDS).try_for_each(|_| {
+        world.play_without_loss(&world.images(), Some(DYING_CANDIDATE))?;
+        world.await_healing()
+    });
+    played.inspect_err(|_| world.log_nodes())
 }
 
 fn play_rounds(world: &mut World) -> Result<(), String> {
@@ -22,7 +35,7 @@ fn play_rounds(world: &mut World) -> Result<(), String> {
         match world.rng.below(12) {
             0 => world.replace_a_machine()?,
             1 if world.members().count() == 3 => world.rescue_a_survivor()?,
-            2..=4 => world.play_without_loss(&images)?,
+            2..=4 => world.play_without_loss(&images, None)?,
             _ => {
                 let plan = world.draw_plan();
                 world.play(&plan, if older.len() == images.len() { &older } else { &images })?;
@@ -101,7 +114,7 @@ impl World {
     }
 
     /// Promise 3: faults that must lose no acknowledged write.
-    fn play_without_loss(&mut self, images: &[Files]) -> Result<(), String> {
+    fn play_without_loss(&mut self, images: &[Files], scene: Option<u64>) -> Result<(), String> {
         let (primary, replicas) = self.first_shard();
         let (replica, ms) = (pick(&mut self.rng, &replicas), self.span(&[1, 10, 25, 120, 500]));
         let fault = |at, kind, machine, ms| Fault { at, kind, machine: Some(machine), ms };
@@ -111,7 +124,7 @@ impl World {
         let slow = |it| fault(0, Kind::SlowDisk(fsync_ms), it, 40 * fsync_ms);
         let slow: Vec<Fault> = self.members().map(slow).collect();
         let during_decision = self.rng.below(3 * fsync_ms.unsigned_abs() + 150).cast_signed();
-        let plan = match self.rng.below(7) {
+        let plan = match scene.unwrap_or_else(|| self.rng.below(7)) {
             0 => vec![fault(0, Kind::Kill, self.any_member(), ms)],
             1 => [slow, vec![fault(0, Kind::Kill, primary, ms)]].concat(),
             2 => vec![fault(0, Kind::Shutdown, primary, ms + 5000)],
@@ -122,7 +135,7 @@ impl World {
                 ms,
             )],
             4 => [slow, vec![fault(0, PLANNED, replica, 0)]].concat(),
-            5 => [
+            DYING_CANDIDATE => [
                 slow,
                 vec![
                     fault(0, PLANNED, replica, 0),
@@ -157,7 +170,9 @@ impl World {
                 self.run(100)?;
             }
             let copy = |it: &usize| {
-                self.machines[*it].running().filter(|it| it.follows.is_some()).map(|it| it.last.at)
+                let process = self.machines[*it].running();
+                // A replica follows nobody once another node has taken the address of its primary.
+                process.filter(|it| it.table.role != Role::Primary).map(|it| it.last.at)
             };
             if let Some(best) = members
                 .into_iter()
