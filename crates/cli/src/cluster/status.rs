@@ -87,7 +87,9 @@ fn table(survey: &Survey) -> String {
 /// In no-loss mode a primary also shows how long its replies have waited for the members, on average.
 fn roles(node: &Node, info: Option<&Info>) -> String {
     let number = |name| info.and_then(|info| info.number(name));
-    let mut roles = vec![if node.is_primary() { "primary" } else { "replica" }.to_owned()];
+    let role = if node.is_primary() { "primary" } else { "replica" };
+    let is_witness = info.is_some_and(Info::is_witness);
+    let mut roles = vec![if is_witness { "witness" } else { role }.to_owned()];
     roles.extend(node.is_keeper.then(|| "keeper".to_owned()));
     roles.extend((number("no_loss_in_sync") == Some(1)).then(|| "member".to_owned()));
     let wait = number("no_loss_wait_usec").zip(number("no_loss_waits"));

@@ -70,6 +70,7 @@ fn a_witness_gets_no_data_and_lets_two_nodes_fail_over() {
     cluster.expect(apply, 0, &["3 keepers"]);
     cluster.expect(apply, 0, &["Nothing to do"]);
     cluster.expect("rebalance @0 --yes", 0, &["Nothing to do"]);
+    cluster.expect("status @0", 0, &["witness, keeper"]);
     fill(&cluster[0]);
     assert_eq!(cluster[2].ask("DBSIZE"), 0);
     let primary = cluster.owner("key:0");
