@@ -32,6 +32,9 @@ pub struct Args {
     /// Uses TLS for the clients and for replication.
     #[arg(long)]
     tls: bool,
+    /// Runs Larder without io_uring, which the default profile of containers refuses.
+    #[arg(long)]
+    without_io_uring: bool,
 }
 
 struct Shard {
@@ -56,7 +59,8 @@ pub fn run(args: &Args) -> Result<()> {
         "maxmemory 64mb\nappendonly yes\nsave \"\"\n{}",
         certificates.as_ref().map_or(String::new(), Certificates::config)
     );
-    let mut shards = [larder(&program, &common, tls)?, valkey(&common, tls)?];
+    let own = format!("{common}\n{}", if args.without_io_uring { "io-uring no" } else { "" });
+    let mut shards = [larder(&program, &own, tls)?, valkey(&common, tls)?];
     // The rewrites of the AOFs that the filling has caused must be over.
     sleep(Duration::from_secs(12));
     println!(

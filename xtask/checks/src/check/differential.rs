@@ -196,6 +196,11 @@ pub fn run(args: &Args) -> Result<()> {
     if args.storage {
         check_storage(&servers.ours)?;
     }
+    let lists: u64 =
+        servers.ours.try_connect()?.try_info("memory")?.parse("shared_field_name_lists")?;
+    println!("{lists} lists of field names were shared");
+    let expects_lists = args.fields && compared >= subjects.replies;
+    ensure!(lists > 0 || !expects_lists, "no hash has shared its field names");
     let mut failures = search.found.len();
     if !missing.is_empty() {
         println!("never compared with success: {}", missing.join(", "));

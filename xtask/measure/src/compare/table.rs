@@ -28,6 +28,7 @@ struct Options {
     /// Multiplies the keys and `maxmemory`.
     scale: u64,
     certificates: Certificates,
+    without_io_uring: bool,
 }
 
 #[derive(clap::Args)]
@@ -43,6 +44,9 @@ pub struct Args {
     /// A factor for the number of keys.
     #[arg(long, default_value_t = 1, value_parser = positive::<u64>())]
     scale: u64,
+    /// Runs Larder without io_uring, which the default profile of containers refuses.
+    #[arg(long)]
+    without_io_uring: bool,
 }
 
 /// Runs all rows, or those whose names contain one of the comma-separated texts of `--rows`.
@@ -54,6 +58,7 @@ pub fn run(args: &Args) -> Result<()> {
         programs: [larder, valkey, redis],
         runs: args.runs,
         scale: args.scale,
+        without_io_uring: args.without_io_uring,
     };
     let further = if args.rows.is_empty() { &[] } else { FURTHER_ROWS };
     let is_asked =
@@ -136,11 +141,13 @@ fn start(row: &Row, program: &str, options: &Options) -> Result<(Server, Option<
         };
         format!("--maxmemory {}mb --maxmemory-policy {policy}", rows::MAXMEMORY_MB * options.scale)
     };
+    let is_restricted = options.without_io_uring && *program == options.programs[0];
+    let io = if is_restricted { &["--io-uring", "no"][..] } else { &[] };
     let words = match row.setting {
         Setting::Plain => String::new(),
         Setting::Tls => {
             let port = free_ports(2);
-            let setup = servers::setup(program).config(&options.certificates.config());
+            let setup = servers::setup(program).args(io).config(&options.certificates.config());
             let server = setup.port(port).option("tls-port", port + 1).try_start()?;
             pin(server.child.id(), "0")?;
             return Ok((server, None));
@@ -152,8 +159,9 @@ fn start(row: &Row, program: &str, options: &Options) -> Result<(Server, Option<
         }
     };
     // A server inherits the generator's single core, so Larder has one worker by default.
-    let started =
-        |words: &str| servers::start(program, &words.split_whitespace().collect::<Vec<_>>());
+    let started = |words: &str| {
+        servers::start(program, &[io, &words.split_whitespace().collect::<Vec<_>>()].concat())
+    };
     let primary = started(&words)?;
     pin(primary.child.id(), "0")?;
     if row.setting != Setting::Deployed {

@@ -23,6 +23,9 @@ const fn shape(
 }
 
 const NONE: (usize, &str) = (0, "");
+/// A record with short values, whose field names have 100 bytes in all.
+const ORDER: &str = "HSET KEY customer_id 6 status 4 total_cents 5 currency 3 created_at 10 \
+                     item_count 1 shipping_method 7 country 2 payment_method 4 discount 2";
 
 /// The last five were chosen after the layout was settled, to show how it does on data that it was not tuned for.
 pub const SHAPES: &[Shape] = &[
@@ -33,6 +36,7 @@ pub const SHAPES: &[Shape] = &[
     shape("string of 4,200 B", "SET KEY 4200", NONE, 12_000),
     shape("hash of 20", "HSET KEY", (20, "NAME 8"), 140_000),
     shape("hash of 1,000", "HSET KEY", (1000, "NAME 10"), 1500),
+    shape("order of 10 fields", ORDER, NONE, 300_000),
     shape("set of 200 UUIDs", "SADD KEY", (200, "36"), 5500),
     shape("sorted set of 200", "ZADD KEY", (200, "SCORE 10"), 4200),
     shape("list of 50 x 200 B", "RPUSH KEY", (50, "200"), 5600),
