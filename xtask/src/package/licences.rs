@@ -10,6 +10,18 @@ use anyhow::{Context, Result, ensure};
 
 use crate::foreign::root;
 
+/// What mdBook adds to the manual's site.
+const SITE: &str = "
+The manual's site contains these files of others. The scripts name their authors, and the fonts' licences lie beside them.
+
+mdBook's theme (https://github.com/rust-lang/mdBook): MPL-2.0
+clipboard.js, elasticlunr.js and mark.js: MIT
+highlight.js: BSD-3-Clause
+Font Awesome's icons: CC-BY-4.0
+Open Sans: Apache-2.0
+Source Code Pro: OFL-1.1
+";
+
 /// A list of the crates with their licences, then each distinct text once, with the files that hold it.
 pub fn third_party() -> Result<String> {
     let mut out = String::from(
@@ -26,6 +38,7 @@ pub fn third_party() -> Result<String> {
             texts.entry(text).or_default().push(place);
         }
     }
+    out.push_str(SITE);
     let lua = fs::read_to_string(root().join("crates/script/LICENSE-LUA"))?;
     texts.entry(lua).or_default().push("Lua 5.1".to_owned());
     for (text, places) in texts {
