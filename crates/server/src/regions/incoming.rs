@@ -92,10 +92,12 @@ fn receive(
     let mut receiver = Receiver::new(settings.clone(), from.clone(), hello.incarnation);
     // The dialer discards what it reads behind the `Welcome`, so keep-alives begin when the sender has spoken again.
     wire.wait(SILENCE);
+    let mut was_linked = false;
     let result = wire.keeping_alive(&[], |wire| {
         let mut out = Vec::new();
         // A lost connection is the sender's to report.
         while let Ok(frame) = wire.expect(SILENCE) {
+            was_linked = true;
             // A link can be older than the entry of its region, which the timekeeper adds.
             if let Some(peer) = links.peer(&from.name) {
                 let received = std::mem::take(&mut wire.received);
@@ -119,6 +121,10 @@ fn receive(
         }
         Ok(())
     });
+    // An idle outgoing link notices a cut later, when INFO already shows it.
+    if was_linked {
+        server.engine().regions.note_cut(now());
+    }
     receiver.stop(&mut links.ledger.lock());
     result
 }
