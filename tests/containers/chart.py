@@ -142,7 +142,7 @@ def resize(cache: Release, checker: Checker, shards: int, replicas: int, kills: 
     processes = {pod.name: pod.process for pod in cache.pods()}
     if kills:
         threading.Thread(target=kill_apply_in_move, args=[cache], daemon=True).start()
-    cache.upgrade(shards=shards, replicas=replicas, noLoss=False)
+    cache.upgrade(shards=shards, replicas=replicas, noLoss=False, allowCrossslot=old_shards == 1 < shards)
     assert cache.pods("apply")[0].starts == 1 + kills
     nodes = cache.connect(7000).execute_command("CLUSTER NODES").values()
     assert (len(nodes), sum(bool(one["slots"]) for one in nodes)) == (shards * (replicas + 1), shards), "Helm was early"
@@ -180,7 +180,8 @@ def refuse(cache: Release, checker: Checker, phrase: str, **values: Any) -> None
         return any(phrase in event["message"] and event["involvedObject"]["uid"] in own for event in events)
 
     until(f"an event says '{phrase}'", has_event, pause=1)
-    checker.await_writes()
+    # Further pods whose names an earlier change has removed stay out, and are not ready.
+    checker.await_writes(lambda pod: pod in pods or pod.is_ready)
     assert state() == before and not any(pod.is_ready for pod in cache.pods("apply"))
     cache.upgrade()
     cache.await_whole()
@@ -344,6 +345,8 @@ def operate(kubelet: Kubelet) -> None:
     cache.assert_apart()
     checker.passed("installed as 1x3")
     refuse_uneven_zones(cache, checker)
+    # `check_ports` has sent MSETNX with keys of two slots.
+    refuse(cache, checker, "would answer CROSSSLOT", shards=3, replicas=1)
     resize(cache, checker, 3, 1, kills=True)
     resize(cache, checker, 3, 2)
     resize(cache, checker, 3, 1)

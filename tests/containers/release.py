@@ -6,6 +6,7 @@ import random
 import signal
 import threading
 import time
+from collections.abc import Callable
 from subprocess import Popen
 from typing import Any
 
@@ -137,8 +138,8 @@ class Checker(threading.Thread):
         except redis.RedisError as error:
             self.errors.append((process, error))
 
-    def await_writes(self) -> None:
-        begun, pods = time.monotonic(), [pod for pod in self.release.pods() if pod.process]
+    def await_writes(self, is_expected: Callable[[Pod], bool] = lambda _: True) -> None:
+        begun, pods = time.monotonic(), [pod for pod in self.release.pods() if pod.process and is_expected(pod)]
         until("each pod takes writes", lambda: all(self.last_success.get(pod, 0) > begun + 1 for pod in pods))
 
     def audit(self, release: Release) -> None:
