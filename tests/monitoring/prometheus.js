@@ -12,8 +12,8 @@ import { FIRST_PORT, PASSWORD, REPOSITORY, WORK_FOLDER, start, startCluster, unt
 const RULES = join(REPOSITORY, "packaging/monitoring/alerts.yml");
 const DASHBOARD = join(REPOSITORY, "packaging/monitoring/grafana-dashboard.json");
 const ADDRESS = `127.0.0.1:${FIRST_PORT + 12}`;
-/** Metrics that exist only with TLS or while something is wrong. */
-const OCCASIONAL = ["redis_tls_cert_expires_in_seconds", "redis_cluster_findings"];
+/** Metrics that exist only with TLS, in a region, or while something is wrong. */
+const OCCASIONAL = ["redis_tls_cert_expires_in_seconds", "redis_region_link_down", "redis_region_lag_seconds", "redis_cluster_findings"];
 /** These break promtool's rules of style, but dashboards for redis_exporter need their names and labels. */
 const AS_IN_REDIS_EXPORTER = ["redis_arch_bits", "redis_latency_percentiles_usec", "redis_uptime_in_days"];
 /** promtool's exit status for valid metrics that break such rules. */
