@@ -4,7 +4,6 @@
 //! by one, because it reports each failure in its own words, and its time limits bound a whole request or reply.
 
 use std::io;
-use std::net::ToSocketAddrs;
 use std::time::{Duration, Instant};
 
 use larder_base::address::Address;
@@ -167,20 +166,9 @@ impl Connection {
         Ok(Connection::over(stream, address, timeout))
     }
 
-    /// Connects to each of the host's addresses as the iterator advances, for a name that stands for several servers.
-    ///
-    /// # Errors
-    /// The name does not resolve.
-    pub fn connect_each(
-        address: &Address,
-        timeout: Duration,
-    ) -> io::Result<impl Iterator<Item = io::Result<Connection>>> {
-        Ok((address.host.as_str(), address.port).to_socket_addrs()?.map(move |socket| {
-            Ok(Connection::over(Stream::connect_to_any([socket], None, timeout)?, address, timeout))
-        }))
-    }
-
-    fn over(stream: Stream, address: &Address, timeout: Duration) -> Connection {
+    /// Uses a socket that the caller has connected to `address`.
+    #[must_use]
+    pub fn over(stream: Stream, address: &Address, timeout: Duration) -> Connection {
         let (address, received) = (address.clone(), Vec::new());
         Connection { address, stream, timeout, received, consumed: 0, is_broken: false }
     }

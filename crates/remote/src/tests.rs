@@ -12,7 +12,7 @@ const SHORT: Duration = Duration::from_millis(100);
 fn pair(timeout: Duration) -> (Connection, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = Address::from(listener.local_addr().unwrap());
-    let mut connection = Connection::connect_each(&address, LONG).unwrap().next().unwrap().unwrap();
+    let mut connection = Connection::connect(&address, LONG).unwrap();
     connection.set_timeout(timeout);
     (connection, listener.accept().unwrap().0)
 }

@@ -69,7 +69,7 @@ impl Connections {
         // Servers of a cluster move keys as they speak on its bus.
         let tls =
             server.node().certificates.current().filter(|_| server.node().config().tls_cluster);
-        Peer::connect(&address, auth.cloned(), tls.as_ref(), wanted.timeout)
+        Peer::connect(server.node(), &address, auth.cloned(), tls.as_ref(), wanted.timeout)
     }
 }
 

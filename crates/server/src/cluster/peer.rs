@@ -12,6 +12,7 @@ use larder_protocol::response::Value;
 use larder_remote::Connection;
 
 use crate::node::Node;
+use crate::system::dialing;
 use crate::system::log::warning;
 
 /// The arguments of AUTH.
@@ -52,12 +53,14 @@ impl Peer {
     /// # Errors
     /// `Connect`.
     pub fn connect(
+        server: &Node,
         address: &Address,
         auth: Option<Auth>,
         tls: Option<&TlsConfig>,
         timeout: Duration,
     ) -> Result<Peer, PeerError> {
-        let connection = Connection::connect(address, timeout).map_err(|error| {
+        let source = server.config().bind_source_addr.clone();
+        let connection = dialing::open(address, source.as_deref(), timeout).map_err(|error| {
             // Redis notices a refusal when it writes.
             match error.kind() {
                 io::ErrorKind::ConnectionRefused => PeerError::Exchange("writing"),
@@ -89,7 +92,8 @@ impl Peer {
         });
         let tls = server.certificates.current().filter(|_| config.tls_replication);
         let port = node.ports.choose(config.tls_replication);
-        let peer = Peer::connect(&Address::new(&node.host, port), auth, tls.as_ref(), timeout)?;
+        let address = Address::new(&node.host, port);
+        let peer = Peer::connect(server, &address, auth, tls.as_ref(), timeout)?;
         // A new connection is in database 0, so the replication user needs no right to SELECT.
         Ok(Peer { selected: Some("0".to_owned()), ..peer })
     }

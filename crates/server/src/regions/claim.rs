@@ -9,7 +9,6 @@ use std::time::Duration;
 use larder_base::Slot;
 use larder_cluster::layout::Address;
 use larder_engine::journal::Mode;
-use larder_net::Stream;
 use larder_protocol::encode::encode_command;
 use larder_regions::Settings;
 use larder_store::DbIndex;
@@ -20,6 +19,7 @@ use crate::durability::region_state;
 use crate::node::Node;
 use crate::replication::primary::{LinkState, Primary};
 use crate::system::clock::now;
+use crate::system::dialing;
 use crate::system::log::{notice, warning};
 
 /// A former primary that accepts no connection within this time is taken for dead.
@@ -149,9 +149,12 @@ pub(super) fn review(server: &dyn RegionHost) {
             is_linked.then_some("it replicates a server of that region")
         }
         _ if has_incoming_link(server) => Some("another region has linked to it"),
-        Claim::Promoted(former) => Stream::connect(&former.host, former.port, None, PROBE)
-            .is_err()
-            .then_some("its former primary is gone"),
+        Claim::Promoted(former) => {
+            let source = server.node().config().bind_source_addr.clone();
+            dialing::connect((former.host.as_str(), former.port), source.as_deref(), PROBE)
+                .is_err()
+                .then_some("its former primary is gone")
+        }
         Claim::Unconfirmed(former) => former
             .as_ref()
             .is_some_and(|former| has_replica(server, former))

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::ToSocketAddrs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -22,7 +23,7 @@ use super::outgoing::{self, Session};
 use super::wire::{HANDSHAKE, Wire, lost};
 use super::{rules, time};
 use crate::system::clock::{Instant, uptime_ms};
-use crate::system::threads;
+use crate::system::{dialing, threads};
 
 const TICK: Duration = Duration::from_millis(50);
 /// The longest pause between two attempts.
@@ -130,7 +131,7 @@ impl Dialer<'_> {
     /// its replicas.
     fn dial(&mut self, address: &str) -> Result<(), LinkError> {
         let (mut has_answered, mut refusal, mut unreachable) = (false, None, None);
-        for connection in Connection::connect_each(&parse(address)?, HANDSHAKE).map_err(failed)? {
+        for connection in self.connect_each(address)? {
             match connection {
                 Err(error) => unreachable = Some(failed(error)),
                 Ok(connection) => {
@@ -149,7 +150,7 @@ impl Dialer<'_> {
     /// The announcement of the servers behind an address: none if one of them makes none, and else a ready one's if possible.
     fn inquire(&self, address: &str) -> Result<Option<Announcement>, LinkError> {
         let mut best = Err(LinkError::new("the host has no address"));
-        for connection in Connection::connect_each(&parse(address)?, HANDSHAKE).map_err(failed)? {
+        for connection in self.connect_each(address)? {
             match connection.map_err(failed).and_then(|it| self.log_in(&mut self.secure(it)?)) {
                 Ok(None) => return Ok(None),
                 Ok(Some(answer)) if answer.ready_for > Rules::First || best.is_err() => {
@@ -160,6 +161,20 @@ impl Dialer<'_> {
             }
         }
         best
+    }
+
+    /// Connects to each of a host's addresses as the iterator advances.
+    fn connect_each(
+        &self,
+        address: &str,
+    ) -> Result<impl Iterator<Item = io::Result<Connection>> + use<>, LinkError> {
+        let address = parse(address)?;
+        let source = self.server.node().config().bind_source_addr.clone();
+        let sockets = (address.host.as_str(), address.port).to_socket_addrs().map_err(failed)?;
+        Ok(sockets.map(move |socket| {
+            let stream = dialing::connect(socket, source.as_deref(), HANDSHAKE)?;
+            Ok(Connection::over(stream, &address, HANDSHAKE))
+        }))
     }
 
     /// Greets one server, and starts a link if it owns slots that have none.

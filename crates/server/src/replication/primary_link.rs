@@ -32,7 +32,7 @@ use crate::durability::received::SnapshotFile;
 use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::delays::{Passing, stretch};
 use crate::system::log::{notice, warning};
-use crate::system::threads;
+use crate::system::{dialing, threads};
 use copying::Copying;
 use deferred_ack::DeferredAck;
 
@@ -327,28 +327,8 @@ impl<'s, 'a> Call<'s, 'a> {
         let mut addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
         let first = self.refusals % addresses.len().max(1);
         addresses.rotate_left(first);
-        if let Some(source) = &self.server.node().config().bind_source_addr {
-            let address = (source.as_str(), 0).to_socket_addrs().map(|mut found| found.next());
-            let stream = address.and_then(|address| {
-                Stream::connect_to_any(addresses.clone(), address.map(|found| found.ip()), timeout)
-            });
-            match stream {
-                Ok(stream) => return Ok(stream),
-                // It is the primary that cannot be reached: from another address neither.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut
-                    ) =>
-                {
-                    return Err(error);
-                }
-                Err(error) => {
-                    warning(&format!("Cannot connect from bind-source-addr {source}: {error}"));
-                }
-            }
-        }
-        Stream::connect_to_any(addresses, None, timeout)
+        let config = self.server.node().config();
+        dialing::connect(addresses.as_slice(), config.bind_source_addr.as_deref(), timeout)
     }
 
     fn connect(&self) -> Result<Wire, End> {

@@ -1,6 +1,7 @@
 //! Links beside the commit gate, steps of the clock, large keys, host names with several addresses, and changes of users.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread::sleep;
@@ -345,4 +346,26 @@ fn a_slot_import_is_a_client_and_ends_with_the_rights_of_its_user() {
         assert_eq!(wait_for_end(target.server.port).0, "failed", "{end}");
         wait_for_cleanup(target.server.port, 5);
     }
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn links_and_migrate_connect_from_the_source_address_if_it_can_be_used() {
+    // An IPv6 address cannot be the source of a connection to an IPv4 address.
+    let [bound, unusable] =
+        ["127.0.0.2", "::1"].map(|source| larder().option("bind-source-addr", source).start());
+    let regions = format!("r0=127.0.0.1:{} r1=127.0.0.1:{}", bound.port, unusable.port);
+    let (status, text) = geo(&format!("create --yes {SHARED} {regions}"));
+    assert_eq!(status, 0, "{text}");
+    for (receiver, source) in [(&unusable, " addr=127.0.0.2:"), (&bound, " addr=127.0.0.1:")] {
+        until(&format!("a link has{source}"), || {
+            let list = receiver.ask("CLIENT LIST").text();
+            list.lines().any(|line| line.contains(source) && line.contains("cmd=region|link"))
+        });
+    }
+
+    let (target, mut client) = (TcpListener::bind("127.0.0.1:0").unwrap(), bound.connect());
+    client.ask("SET local v");
+    client.send(format!("MIGRATE 127.0.0.1 {} local 0 60000", target.local_addr().unwrap().port()));
+    assert_eq!(target.accept().unwrap().1.ip().to_string(), "127.0.0.2");
 }

@@ -20,7 +20,7 @@ use crate::cluster::conf_file::ConfFile;
 use crate::server::Server;
 use crate::server::held_settings::Input;
 use crate::system::log::{notice, warning};
-use crate::system::threads;
+use crate::system::{dialing, threads};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// The most threads that make a single call.
@@ -58,7 +58,8 @@ impl Endpoint {
 
     fn connect(&self, server: &Server) -> Option<Connection> {
         let tls = if self.is_tls { Some(server.node.certificates.current()?) } else { None };
-        Connection::connect(&self.address, TIMEOUT).ok()?.encrypt(tls.as_ref()).ok()
+        let source = server.node.config().bind_source_addr.clone();
+        dialing::open(&self.address, source.as_deref(), TIMEOUT).ok()?.encrypt(tls.as_ref()).ok()
     }
 }
 
