@@ -433,6 +433,19 @@ mod tests {
     }
 
     #[test]
+    fn a_deletion_by_member_spares_those_above_its_bound_although_the_scores_differ() {
+        let pairs: Vec<_> = (0..1000).map(|it| format!("{} w{it:03}", it * 7919 % 1009)).collect();
+        for tens in 0..100 {
+            let mut harness = CommandHarness::new();
+            harness.run(&format!("ZADD z {}", pairs.join(" ")));
+            harness.run(&format!("ZREMRANGEBYLEX z [w{tens:02}0 [w{tens:02}9"));
+            for above in (tens + 1) * 10..1000 {
+                assert_ne!(harness.run(&format!("ZSCORE z w{above:03}")), "$-1", "{tens} {above}");
+            }
+        }
+    }
+
+    #[test]
     fn scores_are_written_under_conditions() {
         let mut harness = CommandHarness::new();
         harness.script(&[

@@ -3,7 +3,7 @@
 use std::ops::{Bound, Range};
 
 use larder_base::number;
-use larder_store::value::SortedSet;
+use larder_store::value::{SortedSet, Text};
 use larder_store::view::Stored;
 use larder_store::{Deadline, EventClass, Value, ValueRef};
 
@@ -88,6 +88,20 @@ impl<'a> Span<'a> {
             Span::Empty => 0..0,
         };
         if found.start < found.end { found } else { 0..0 }
+    }
+
+    /// A search by member needs equal scores. With other scores its result is unspecified, and can span most of the set. A deletion
+    /// therefore stops at the first member above the upper bound.
+    fn ranks_to_remove(&self, sorted: &SortedSet) -> Range<usize> {
+        let found = self.ranks(sorted, false);
+        let Span::Lex(_, max) = *self else { return found };
+        let is_within = |member: Text<'_>| match max {
+            Bound::Included(max) => member.cmp_bytes(max).is_le(),
+            Bound::Excluded(max) => member.cmp_bytes(max).is_lt(),
+            Bound::Unbounded => true,
+        };
+        let members = sorted.range(found.clone());
+        found.start..found.start + members.take_while(|(member, _)| is_within(*member)).count()
     }
 }
 
@@ -309,7 +323,7 @@ fn remove(
     let key = args.at(1);
     let removed = match ctx.keys.write::<SortedSet>(key)? {
         Some(mut sorted) => {
-            let ranks = span.ranks(&sorted, false);
+            let ranks = span.ranks_to_remove(&sorted);
             sorted.remove_range(ranks)
         }
         None => 0,

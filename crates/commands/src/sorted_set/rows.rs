@@ -202,7 +202,7 @@ pub const COMMANDS: &[Command] = &[
         keys: READ_ONE,
         since: "2.8.9",
         complexity: LOG,
-        summary: "Counts the members in a lexicographic range.",
+        summary: "Counts the members in a lexicographic range. All members must have the same score.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zlexcount, Rules::READ)
     },
@@ -286,7 +286,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_lex::<false>)),
-        summary: "Lists the members in a lexicographic range.",
+        summary: "Lists the members in a lexicographic range. All members must have the same score.",
         usage: "key min max [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrangebylex, Rules::READ)
     },
@@ -344,7 +344,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_lex::<false>).rebuilding()),
-        summary: "Deletes the members in a lexicographic range.",
+        summary: "Deletes the members in a lexicographic range. All members must have the same score.",
         usage: "key min max",
         ..Command::data(Group::SortedSet, ranges::zremrangebylex, Rules::pop(Kind::SortedSet))
     },
@@ -392,7 +392,7 @@ pub const COMMANDS: &[Command] = &[
         since: "2.8.9",
         complexity: RANGE,
         cost: Some(Cost::part(ranges::selected_by_lex::<true>)),
-        summary: "Lists the members in a lexicographic range, in descending order.",
+        summary: "Lists the members in a lexicographic range, in descending order. All members must have the same score.",
         usage: "key max min [LIMIT offset count]",
         ..Command::data(Group::SortedSet, ranges::zrevrangebylex, Rules::READ)
     },
