@@ -120,11 +120,15 @@ fn clients_spread_once_over_new_shards_and_leave_a_removed_node() {
     let (cluster, port) = one_shard("ab", "forward-follow-primary yes");
     let mut earlier = Client::to(port);
     assert_eq!(earlier.ask("SET a 1"), "OK");
+    let mut listener = Client::to(port);
+    listener.ask("SUBSCRIBE news");
     cluster.expect(GROW, 0, &[]);
     assert!(earlier.is_closed());
     let mut later = Client::to(port);
     assert!(later.is_silent_for(Duration::from_millis(3500)));
     assert_eq!(later.ask("GET a"), "1");
+    later.ask("PUBLISH news grown");
+    assert_eq!(listener.read(), ["message", "news", "grown"], "a subscriber is not moved");
 
     let [mut subscriber, mut reader] = [(); 2].map(|()| cluster[1].connect());
     subscriber.ask("SUBSCRIBE news");

@@ -69,6 +69,11 @@ impl Drain {
         }
     }
 
+    /// Takes a connection out of the clients that are being spread.
+    pub fn spare(&self, connection: &mut Connection) {
+        connection.forwarding.presence = Some(self.presence_on(Service::Forwarding));
+    }
+
     /// Whether a connection belongs to these clients.
     pub fn covers(&self, scope: Scope, connection: &Connection) -> bool {
         connection.forwarding.presence.as_ref().is_some_and(|presence| match scope {

@@ -26,6 +26,9 @@ impl Worker {
         if orders.pauses_pops && orders.closed_clients == Scope::Nothing {
             return self.cancel_blocked_requests(state);
         }
+        if orders.closed_clients == Scope::Earlier {
+            self.spare_subscribers(state);
+        }
         let (drain, is_leaving) =
             (&self.server.shutdown.drain, orders.closed_clients == Scope::All);
         // If a drain is called off, the clients that are half closed must still end.
@@ -42,6 +45,21 @@ impl Worker {
         for token in tokens {
             if state.client(token).is_some_and(|client| self.part_from(client, token, since)) {
                 self.close(state, token);
+            }
+        }
+    }
+
+    /// A subscriber would miss messages while it reconnects, and an even spread of the clients is not worth that.
+    fn spare_subscribers(&self, state: &mut WorkerState) {
+        let drain = &self.server.shutdown.drain;
+        let subscribers = state.with_tokens().filter(|(_, Client { connection, session })| {
+            session.subscription_count() > 0
+                && connection.forwarding.parting.is_none()
+                && drain.covers(Scope::Earlier, connection)
+        });
+        for token in subscribers.map(|(token, _)| token).collect::<Vec<_>>() {
+            if let Some(client) = state.client(token) {
+                drain.spare(&mut client.connection);
             }
         }
     }

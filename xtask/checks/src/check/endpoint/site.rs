@@ -92,11 +92,20 @@ impl Site {
         Ok(self.nodes[at].start_again()?)
     }
 
+    /// Returns when the former primaries have closed their clients, so that HAProxy spreads them over all shards.
     pub fn grow(&mut self) -> Result<()> {
+        let mut primaries: Vec<usize> =
+            self.ranges()?.iter().filter_map(|(_, shard)| shard.first().copied()).collect();
+        primaries.sort_unstable();
+        primaries.dedup();
+        let connect = |at: &usize| Client::try_to(self.nodes[*at].port + FORWARD);
+        let mut idle = primaries.iter().map(connect).collect::<Result<Vec<_>, _>>()?;
         for setup in self.spares.drain(..) {
             self.nodes.push(setup.try_start()?);
         }
-        self.operate(&["add"], [0].into_iter().chain(FIRST_NODES..self.nodes.len()))
+        self.operate(&["add"], [0].into_iter().chain(FIRST_NODES..self.nodes.len()))?;
+        ensure!(idle.iter_mut().all(Client::is_closed), "a primary has kept its clients");
+        Ok(())
     }
 
     /// The removed nodes keep running until they have closed their clients.
