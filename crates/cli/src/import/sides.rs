@@ -132,24 +132,32 @@ impl Logins {
                     .to_owned(),
             );
         }
-        self.log_in_by_profile(&mut endpoints)?;
+        self.log_in_by_profile(&mut endpoints, [first, second])?;
         Ok(endpoints)
     }
 
     /// The profile's password must not reach the other side.
-    fn log_in_by_profile(&self, endpoints: &mut [Endpoint; 2]) -> Result<(), String> {
+    fn log_in_by_profile(
+        &self,
+        endpoints: &mut [Endpoint; 2],
+        texts: [&str; 2],
+    ) -> Result<(), String> {
         let Some(profile) = Profile::find(self.profile.as_deref())? else { return Ok(()) };
-        let is_own = |side: &Endpoint| {
-            side.access.password.is_none() && profile.addresses().any(|it| it == side.address)
-        };
+        let is_node = |side: &Endpoint| profile.addresses().any(|it| it == side.address);
+        let is_own = |side: &Endpoint| side.access.password.is_none() && is_node(side);
         if self.profile.is_some() && !endpoints.iter().any(is_own) {
             return Err(format!(
                 "--profile is for one of its nodes, as HOST:{} without a password, and neither side is one.",
                 profile.state.port
             ));
         }
-        for side in endpoints.iter_mut().filter(|side| is_own(side)) {
-            side.access = profile.access()?;
+        for (side, text) in endpoints.iter_mut().zip(texts) {
+            if is_own(side) {
+                side.access = profile.access()?;
+            } else if is_node(side) && !text.contains("://") {
+                // A password from the environment replaces the login, but must not travel unencrypted.
+                side.access.tls = profile.access()?.tls;
+            }
         }
         Ok(())
     }
