@@ -99,14 +99,10 @@ impl Profile {
         self.state.machines.iter().map(|machine| Address::new(&machine.host, self.state.port))
     }
 
-    /// A node that belongs to the cluster, or else the first one. A machine may be down, or may have come back empty.
+    /// A node that belongs to the cluster, or else the first one.
     pub fn member(&self) -> Result<Address, String> {
-        let mut pool = Pool::new(self.access()?, PROBE_TIMEOUT);
-        let is_member = |address: &Address| match pool.text(address, &["CLUSTER", "INFO"]) {
-            Ok(info) => !info.contains("cluster_slots_assigned:0"),
-            Err(_) => false,
-        };
-        let found = self.addresses().find(is_member).or_else(|| self.addresses().next());
+        let found = find_member(self.access()?, self.addresses());
+        let found = found.or_else(|| self.addresses().next());
         found.ok_or_else(|| "The profile has no machines. Add them with `larder init`.".to_owned())
     }
 
@@ -180,6 +176,15 @@ impl Profile {
             .and_then(|()| Draft::write(&draft, mode, text.as_bytes())?.commit(&path))
             .map_err(|error| format!("Can't write {}: {error}", path.display()))
     }
+}
+
+/// The first of these nodes that belongs to a cluster. A machine may be down, or may have come back empty.
+pub fn find_member(access: Access, mut nodes: impl Iterator<Item = Address>) -> Option<Address> {
+    let mut pool = Pool::new(access, PROBE_TIMEOUT);
+    nodes.find(|address| {
+        let info = pool.text(address, &["CLUSTER", "INFO"]);
+        info.is_ok_and(|info| !info.contains("cluster_slots_assigned:0"))
+    })
 }
 
 /// The name of the file with a user's password. A user's name may contain dots and slashes.

@@ -3,11 +3,12 @@
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use larder_admin::Access;
 use larder_admin::backup::{Place, backup};
 use larder_admin::restore::{Existing, Wanted, restore};
+use larder_admin::{Access, Address};
 
 use super::Target;
+use crate::profile::find_member;
 
 const STORE_HELP: &str = "For s3://, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.";
 
@@ -21,6 +22,9 @@ pub struct Backup {
     /// Put the backup into a subfolder, verify it, and then delete all but the newest N backups
     #[arg(long, value_name = "N", value_parser = at_least_one)]
     keep: Option<NonZeroUsize>,
+    /// Other nodes of the cluster, separated by commas, to ask if the first one is down
+    #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
+    fallback: Vec<Address>,
 }
 
 #[derive(clap::Args)]
@@ -56,7 +60,10 @@ impl Backup {
     pub fn run(&self, access: Access) -> Result<(), String> {
         let Target { address, conduct } = &self.target;
         let folder = Place::parse(&self.folder, conduct.timeout())?;
-        conduct.run(access, address, |session| backup(session, &folder, self.keep))
+        let nodes = std::iter::once(address).chain(&self.fallback).cloned();
+        let found = (!self.fallback.is_empty()).then(|| find_member(access.clone(), nodes));
+        let address = found.flatten().unwrap_or_else(|| address.clone());
+        conduct.run(access, &address, |session| backup(session, &folder, self.keep))
     }
 }
 

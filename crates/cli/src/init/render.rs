@@ -90,9 +90,12 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
         .next()
         .filter(|_| state.bind_own_address)
         .map_or("127.0.0.1", |it| &it.host);
+    let fallback: Vec<String> =
+        state.data_machines().map(|it| Address::new(&it.host, state.port).to_string()).collect();
     let backup = format!(
-        "BACKUP_ADDRESS={}\nBACKUP_OPTIONS=\"--user backup --tls --cacert /etc/larder/ca.crt\"\nLARDER_PASSWORD=\"{}\"\n",
+        "BACKUP_ADDRESS={}\nBACKUP_OPTIONS=\"--user backup --tls --cacert /etc/larder/ca.crt --fallback {}\"\nLARDER_PASSWORD=\"{}\"\n",
         Address::new(own_host, state.port),
+        fallback.join(","),
         password("backup")?.replace('\\', r"\\").replace('"', "\\\"")
     );
     changes.generate("backup.env", backup, PRIVATE)
