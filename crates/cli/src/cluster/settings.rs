@@ -345,12 +345,15 @@ impl RotatePassword {
             ));
         }
         let password = self.new_password(profile.as_ref(), user)?;
+        let present = profile.as_ref().map(|it| it.password(user)).transpose()?.flatten();
+        let is_second_run = present.is_some_and(|present| present == password);
         let profile = profile.filter(|_| !self.target.conduct.operator().0.dry_run);
         let mut pool = console::pool(access);
         if user == own {
             pool.set_second_password(password.clone());
         }
-        let rotation = Rotation { user, password: &password, keeps_old: self.keep_old };
+        let rotation =
+            Rotation { user, password: &password, keeps_old: self.keep_old, is_second_run };
         let Target { address, conduct } = &self.target;
         conduct.run_with(pool, address, |session| {
             session.options.saves_files = !self.saving.no_save;
@@ -365,10 +368,10 @@ impl RotatePassword {
         })?;
         let Some(profile) = profile else { return Ok(()) };
         profile.record_rotation(user, &password, self.keep_old)?;
-        say(&format!(
-            "The new password is in {}.",
-            profile.folder.join(profile::password_file(user)).display()
-        ));
+        if !is_second_run {
+            let file = profile.folder.join(profile::password_file(user));
+            say(&format!("The new password is in {}.", file.display()));
+        }
         crate::init::refresh(profile)
     }
 

@@ -23,6 +23,8 @@ pub struct Rotation<'a> {
     pub password: &'a str,
     /// Leaves the old passwords valid, so that clients can switch at their own pace.
     pub keeps_old: bool,
+    /// An earlier run has set this password, so the clients may have it already.
+    pub is_second_run: bool,
 }
 
 /// The nodes that each round concerns.
@@ -93,9 +95,14 @@ pub fn rotate_password(session: &mut Session, rotation: Rotation<'_>) -> Result<
     }
     if !keeps_old {
         plan.warnings.extend(sentinels::warning(session, &[rotation.retire()]));
-        plan.warnings.push(format!(
-            "Open connections of user {user} stay logged in, but new ones need the new password. --keep-old gives clients time to switch."
-        ));
+        plan.warnings.push(match rotation.is_second_run {
+            true => format!(
+                "This only removes the old password of user {user}. New connections need the one that the earlier run has set."
+            ),
+            false => format!(
+                "This replaces the password of user {user}. Open connections stay logged in, but new ones need the new password. --keep-old gives clients time to switch."
+            ),
+        });
     }
     match way {
         Way::Stored => extend_stored(session, &mut plan, rotation, &nodes)?,
