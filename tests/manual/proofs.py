@@ -69,12 +69,38 @@ def shop_user(stage: Stage, _block: Block) -> None:
     assert {key[:5] for key in client.scan_iter()} == {b"shop:"}
 
 
+def viewer_user(stage: Stage, _block: Block) -> None:
+    url = f"rediss://viewer:{(stage.home / 'viewer.txt').read_text().strip()}@10.0.0.2:6379/1"
+    client = redis.Redis.from_url(url, ssl_ca_certs=str(stage.home / "prod/application/ca.crt"), socket_timeout=PATIENCE)
+    assert client.get("session:other") == b"1" and b"session:other" in list(client.scan_iter())
+    _refuses(client, "SET", "session:other", "2")
+    _refuses(client, "DEL", "session:other")
+    _refuses(client, "FLUSHALL")
+
+
+def rotation_plans(stage: Stage, _block: Block) -> None:
+    """The plan says whether the command ends a rotation or makes another password."""
+    rotate = "larder cluster rotate-password --for-user monitor --yes"
+    stage.run(f"{rotate} --keep-old")
+    assert "only removes the old password" in stage.run(f"{rotate} 2>&1")
+    assert "replaces the password" in stage.run(f"{rotate} --dry-run 2>&1")
+
+
+def administrator_logs_in(stage: Stage, _block: Block) -> None:
+    """The status needs a login on every node."""
+    eventually(lambda: stage.run("larder cluster status"))
+
+
 def generated_logins(stage: Stage, _block: Block) -> None:
     """Prometheus, the backup service, and plain, Sentinel and cluster clients get in with the files of `init`."""
     profile = stage.home / "prod"
     _scrape((profile / "monitoring/password").read_text().strip(), ssl.create_default_context(cafile=profile / "monitoring/ca.crt"))
     backup = "larder cluster backup $BACKUP_ADDRESS saved --yes $BACKUP_OPTIONS"
     stage.run(f"(unset LARDER_PROFILE; set -a; . prod/backup.env; {backup})", 1)
+    # Nothing listens on that port, as when the machine's own node is down.
+    stage.run(f"(unset LARDER_PROFILE; set -a; . prod/backup.env; BACKUP_ADDRESS=127.0.0.1:7999; {backup})", 1)
+    # Without the profile's TLS, the node would close the connection instead.
+    assert "WRONGPASS" in stage.run("LARDER_SOURCE_PASSWORD=wrong larder compare 10.0.0.1:7000 10.0.0.2:7000 2>&1 || true")
     assert not stage.run("larder cli --user backup config get masterauth").strip()
     tls = {"ssl": True, "ssl_ca_certs": str(profile / "application/ca.crt"), "ssl_check_hostname": True, "socket_timeout": PATIENCE}
     login = {"password": (profile / "passwords/default").read_text().strip(), **tls}
