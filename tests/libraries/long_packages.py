@@ -13,7 +13,7 @@ DJANGO = f"django=={version('django')}"
 JEST = """
 const { Cache } = require("larder-cache");
 test("a load", async () => {
-  const [client, onWarning] = [new (require("ioredis"))(Number(process.env.PORT)), jest.fn()];
+  const [client, onWarning] = [new (require("ioredis"))(Number(process.env.PORT), { socketTimeout: 120000 }), jest.fn()];
   const value = await new Cache(client, "c", { onWarning, requestTimeout: 120 }).getOrLoad(1, () => structuredClone({ a: [1] }), { ttl: 60 });
   await client.quit();
   expect([value, onWarning.mock.calls]).toEqual([{ a: [1] }, []]);
