@@ -79,7 +79,10 @@ fn a_witness_gets_no_data_and_lets_two_nodes_fail_over() {
             .ask_error(format!("CLUSTER REPLICATE {}", cluster[primary].id()))
             .contains("witness")
     );
-    assert_eq!(cluster[primary].ask("WAIT 1 0"), 1);
+    // WAIT covers only the stream up to its own connection's last write.
+    let mut writer = cluster[primary].connect();
+    writer.ask("SET key:0 0");
+    assert_eq!(writer.ask("WAIT 1 0"), 1);
     cluster.nodes[primary].kill().unwrap();
     let heir = &cluster[1 - primary];
     until("the replica has taken over", || heir.ask_any("SET key:0 0") == "OK");

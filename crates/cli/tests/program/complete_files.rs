@@ -51,8 +51,9 @@ fn the_snapshot_of_a_full_sync_becomes_the_base() {
         follow(&replica, &primary);
         until("the snapshot is adopted", || in_log(&folder, ADOPTED));
         assert_eq!(replica.figure("aof_rewrites"), 0, "{load}");
-        assert_eq!(primary.ask(format!("SET later {load}")), "OK");
-        assert_eq!(primary.ask("WAITAOF 0 1 0").texts().last().unwrap(), "1");
+        let mut writer = primary.connect();
+        assert_eq!(writer.ask(format!("SET later {load}")), "OK");
+        assert_eq!(writer.ask("WAITAOF 0 1 0").texts().last().unwrap(), "1");
         crash(&mut replica);
         assert_eq!(replica.ask("MGET old a later"), ["nil", "1", load]);
     }
