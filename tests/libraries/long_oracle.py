@@ -23,7 +23,7 @@ from sites import (
     start,
     stop,
 )
-from stage import Server
+from stage import Server, until
 
 LIFETIME = 3
 # A wait for a render that does not run takes MAX_WAIT, so the comparison can allow for a busy machine.
@@ -241,6 +241,17 @@ def shells(site: Site) -> None:
         site.get(path)
 
 
+def upgrade(site: Site) -> None:
+    """A miss is answered from the shell, and the page is stored later. A request that has waited on another instance gets that page."""
+    for row in ["first", "second", "third"]:
+        with ThreadPoolExecutor() as pool:
+            pool.submit(site.get, f"/page/{row}", port=site.ports[0])
+            until(lambda row=row: site.source.reads[row])
+            waiter = site.get(f"/page/{row}", port=site.ports[-1])
+        settle()
+        assert waiter == site.get(f"/page/{row}") or site.side == "own", row
+
+
 SHARED = [failing, missing_and_moved, crowd, ages, cached_while_down]
 DJANGO_SCENES = [*SHARED, django_private, visitors_with_cookies, purge, async_view]
 NEXT_SCENES = [pages_of_the_build, *SHARED, next_private, expired_while_down, profile, read_after_revalidation, repeated_misses]
@@ -266,7 +277,7 @@ class Oracle(unittest.TestCase):
             self.doCleanups()
 
     def test_next(self) -> None:
-        for build, further in [("classic", []), ("components", [server_actions, shells])]:
+        for build, further in [("classic", []), ("components", [server_actions, shells, upgrade])]:
             ours, own = next_site(build, "larder"), next_site(build, "own")
             self.compare(build, Site("larder", NEXT, ours, 2), Site("own", NEXT, own, 1), [*NEXT_SCENES, *further])
             self.doCleanups()

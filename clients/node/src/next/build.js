@@ -40,6 +40,8 @@ class Build {
   #pages = new Map();
   /** @type {Set<string>} */
   #emptyShells = new Set();
+  /** The dynamic routes in the order in which Next.js matches them. @type {{pattern: RegExp, isUpgraded: boolean}[]} */
+  #routes;
   /** @type {WeakMap<object, object>} */
   #trimmed = new WeakMap();
 
@@ -54,6 +56,10 @@ class Build {
     this.#builtAt = statSync(path("prerender-manifest.json")).mtimeMs;
     this.#shells = new Set(Object.keys(dynamicRoutes));
     this.#notFound = new Set(notFoundRoutes);
+    this.#routes = Object.values(config.partialPrefetching ? dynamicRoutes : {}).map((it) => ({
+      pattern: new RegExp(it.routeRegex),
+      isUpgraded: it.remainingPrerenderableParams?.length > 0,
+    }));
     for (const [name, it] of Object.entries(routes)) this.#pages.set(name, { revalidate: it.initialRevalidateSeconds ?? false, expire: it.initialExpireSeconds });
     for (const [name, it] of Object.entries(dynamicRoutes)) {
       if (it.fallback || it.response) this.#pages.set(name, { revalidate: it.fallbackRevalidate ?? false, expire: it.fallbackExpire });
@@ -80,6 +86,11 @@ class Build {
     const keeps = (/** @type {string[]} */ tags) => !isEmpty && tags.every((tag) => tagsOfPage(value).includes(tag));
     if (!this.#trimmed.has(value)) this.#trimmed.set(value, { ...value, postponed: trimShell(value.postponed, keeps) });
     return this.#trimmed.get(value);
+  }
+
+  /** Whether Next.js answers a miss from the route's shell, and renders the page in the background. @param {string} key */
+  isUpgraded(key) {
+    return this.#routes.find(({ pattern }) => pattern.test(pathOf(key)))?.isUpgraded ?? false;
   }
 
   /** @param {string} key @param {{kind: string}} context */

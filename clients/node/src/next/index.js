@@ -136,6 +136,8 @@ function createHandler(connect, name, options = {}) {
       });
       // `res.revalidate()` always renders. Its later position makes it win over the renders that are already running.
       if (isOnDemand && render) render.position = await functions().renders.revalidations.record().catch(() => render.position);
+      // A waiter that missed too would make all of its instance's waiting requests resume the shell. A navigation starts no upgrade.
+      if (!entry && render?.lock) render.lock.awaitsUpgrade = !("rsc" in headers) && this.#build.isUpgraded(key);
       // After a plain miss, Next.js would bring back the "not found" of the build.
       if (!entry) return this.#build.isNotFound(key, context) ? { value: null, lastModified: -1 } : null;
       if (verdict !== "stale") return entry;

@@ -1,7 +1,7 @@
 // Tells other requests that a render is running. A lock only saves work: no stored value depends on it.
 //
 // Next.js does not report a render that fails, and it looks some entries up without rendering them. A lock therefore also ends with
-// the request that has taken it, and at the latest after `maxWait`.
+// the request that has taken it, or shortly afterwards if that request upgrades a shell, and at the latest after `maxWait`.
 "use strict";
 const { randomUUID } = require("node:crypto");
 const { setTimeout: sleep } = require("node:timers/promises");

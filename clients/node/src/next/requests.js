@@ -5,17 +5,36 @@
 const { AsyncLocalStorage } = require("node:async_hooks");
 const { subscribe } = require("node:diagnostics_channel");
 
-/** @typedef {{release: (isUnused?: boolean) => Promise<void>, outlivesResponse: boolean, isStoring?: boolean}} Lock */
+/**
+ * @typedef {object} Lock
+ * @property {(isUnused?: boolean) => Promise<void>} release
+ * @property {boolean} outlivesResponse
+ * @property {boolean} [awaitsUpgrade] The response is resumed from a shell, while the page is rendered beside it.
+ * @property {boolean} [isStoring]
+ */
+
+const UPGRADE_MS_MIN = 1000;
 
 class Request {
   /** Its locks by the names of their entries. @type {Map<string, Lock>} */
   locks = new Map();
   /** Its first read, which is old enough for all that it renders. @type {import("./renders.js").Render | undefined} */
   firstRead;
+  #began = performance.now();
 
   /** A lock whose value is on its way to the server is released after that. @param {(lock: Lock) => boolean} selects */
   async release(selects = () => true) {
     await Promise.all([...this.locks.values()].filter((lock) => !lock.isStoring && selects(lock)).map((lock) => lock.release(true)));
+  }
+
+  /** Releases the locks for which no render remains. @param {boolean} hasFailed */
+  finish(hasFailed) {
+    const isAwaited = (/** @type {Lock} */ lock) => Boolean(lock.awaitsUpgrade) && !hasFailed;
+    // The last data of a response is stored just after its end.
+    setImmediate(() => this.release((lock) => !lock.outlivesResponse && !isAwaited(lock)));
+    if (![...this.locks.values()].some(isAwaited)) return;
+    // An upgrade has waited for the same data as the response, so it is about to be stored. If it fails, Next.js does not say so.
+    setTimeout(() => this.release(isAwaited), Math.max(UPGRADE_MS_MIN, performance.now() - this.#began)).unref();
   }
 }
 
@@ -33,10 +52,9 @@ subscribe("http.server.request.start", (/** @type {any} */ { request: message })
   current.enterWith(request);
 });
 
-subscribe("http.server.response.finish", (/** @type {any} */ { request: message }) => {
+subscribe("http.server.response.finish", (/** @type {any} */ { request: message, response }) => {
   const known = byMessage.get(message);
-  // The last data of a response is stored just after its end.
-  for (const request of known ? [known] : early) if (request.locks.size) setImmediate(() => request.release((lock) => !lock.outlivesResponse));
+  for (const request of known ? [known] : early) if (request.locks.size) request.finish(response.statusCode >= 500);
 });
 
 /** Returns a stand-in if the request is unknown. The end of any unknown request counts as its end. @param {Request} [standIn] */
