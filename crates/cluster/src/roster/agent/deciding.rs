@@ -40,8 +40,8 @@ pub(super) struct Deciding {
     begun: Millis,
     /// A value that this keeper accepts when the lease that it has given has ended: its proposer, and when that last asked.
     held: Option<(NodeId, Proposal, i64)>,
-    /// When this keeper last accepted a value.
-    accepted_at: i64,
+    /// When this keeper last saw a proposer at work: it accepted a value, or gave another node a new promise.
+    voted_at: i64,
     /// This node has sent a value of its own, which may still be chosen. It goes on until it knows the next roster.
     pub must_finish: bool,
     /// An attempt is about to begin.
@@ -153,7 +153,7 @@ impl Agent {
         self.review_held(patience);
         // A value that its proposer has abandoned would otherwise take effect much later, with the next change.
         let lingers = self.saved.acceptor.accepted.is_some()
-            && self.awake - self.deciding.accepted_at > patience;
+            && self.awake - self.deciding.voted_at > patience;
         let is_accepting = self.deciding.attempt.as_ref().is_some_and(|one| one.value.is_some());
         let is_wanted = self.roster().is_some()
             && (lingers || is_accepting || self.deciding.must_finish || self.wish().is_some());
@@ -249,12 +249,17 @@ impl Agent {
                 accepted: acceptor.accepted.clone(),
             }),
             Some(proposal) => {
-                self.deciding.accepted_at = self.awake;
+                self.deciding.voted_at = self.awake;
                 acceptor.accept(proposal).then_some(Message::Accepted { number, ballot })
             }
         };
         let answer = answer.unwrap_or(Message::Outbid { number, ballot: acceptor.promised });
-        self.has_unsaved_vote |= *acceptor != before;
+        let has_voted = *acceptor != before;
+        self.has_unsaved_vote |= has_voted;
+        // All keepers find a value abandoned at the same time. They leave it to the highest ballot, or they would outbid each other.
+        if has_voted && to != self.me {
+            self.deciding.voted_at = self.awake;
+        }
         self.send_or_hear(to, answer);
     }
 
