@@ -468,12 +468,22 @@ impl Core {
         let Some(node) = self.members.get(key) else { return };
         // Redis 7.0 knows no shards. A shard has one id, so whatever was made up for it here stays.
         about.shard_id = about.shard_id.or(node.about.shard_id);
+        let joins = about.shard_id != node.about.shard_id && self.is_of_led_shard(about.shard_id);
         if node.about != about
             && let Some(node) = self.members.get_mut(key)
         {
             node.about = about;
             self.nodes_changed();
         }
+        if joins {
+            self.save_now();
+        }
+    }
+
+    /// Whether this node has keepers, and is the primary of that shard. It then knows the members by their shard after a restart.
+    fn is_of_led_shard(&self, shard: Option<NodeId>) -> bool {
+        let me = &self.members.me;
+        self.has_keepers() && me.is_primary() && shard.is_some() && shard == me.about.shard_id
     }
 
     /// Whether the sender is a primary, or whose replica.
@@ -501,6 +511,8 @@ impl Core {
         if role == node.role {
             return;
         }
+        // After a failover on slow disks, a sync for each member would silence the new primary until it is replaced in turn.
+        let is_saved = self.is_of_led_shard(node.about.shard_id);
         let Some(node) = self.members.get_mut(key) else { return };
         let (was_primary, had_slots) = (node.is_primary(), !node.slots.is_empty());
         node.role = role;
@@ -516,7 +528,7 @@ impl Core {
         if let Some(primary) = known.and_then(|key| self.members.get_mut(key)) {
             primary.had_replicas = true;
         }
-        if known == Some(self.members.me.key) {
+        if known == Some(self.members.me.key) && !is_saved {
             // After a restart this node must ask that replica for newer data, or replace it if it has lost its files.
             if self.has_keepers() { self.save_now() } else { self.save_unsynced() }
         }
