@@ -70,6 +70,8 @@ pub(super) struct Following {
     behind_since: Option<Millis>,
     /// The server that the replication link has reached last.
     source: Option<Source>,
+    /// The same for an earlier primary. Its link ends only when the change is saved, and may load a snapshot until then.
+    former_source: Option<Source>,
     /// Answers on this link count only from this number on: older ones are to pings from before the link broke.
     doubt: Option<(LinkId, u64)>,
     /// Since when the primary has to show that it has its data.
@@ -98,6 +100,7 @@ impl Core {
             last_in_sync: self.following.last_in_sync,
             offset_max: Some(common.unwrap_or(SOME_DATA)),
             reassigned: true,
+            former_source: self.following.source.or(self.following.former_source),
             ..Following::default()
         };
     }
@@ -202,7 +205,8 @@ impl Core {
     /// Whether this copy is no part of the primary's history, as far as the primary remembers that. `None` if eras do not decide.
     /// In no-loss mode, a copy that is ahead has only writes that were never acknowledged.
     fn is_beyond_fork(&self) -> Option<bool> {
-        let Some(Source::Described(primary)) = self.following.source else { return None };
+        let source = self.following.source.or(self.following.former_source);
+        let Some(Source::Described(primary)) = source else { return None };
         let applies = self.keeping.agent.last_roster().is_some()
             && !self.is_guarded()
             && !flaws::has(Flaw::LostWritesAreJudgedByFlags);
