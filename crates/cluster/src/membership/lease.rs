@@ -84,7 +84,9 @@ impl Core {
         node.links_lost = unanswered.map(|(first, last)| (first.max(asked), last));
         node.lost_as_replica &= unanswered.is_some();
         // A late answer gives a lease that would run out before the next regular ping.
-        if self.pings_everybody() && self.since(answered) > self.timeout() / 2 {
+        let is_late = self.pings_everybody() && self.since(answered) > self.timeout() / 2;
+        // The others close their links to a paused primary, which learns that only after it has sent its first pings.
+        if is_late || unanswered.is_some() && self.is_on_short_lease() {
             self.send_ping(key, Kind::Ping);
         }
     }
