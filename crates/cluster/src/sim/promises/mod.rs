@@ -13,6 +13,7 @@ mod faults;
 mod machine;
 mod network;
 mod rounds;
+mod slow_disks;
 mod streams;
 mod tests;
 mod world;

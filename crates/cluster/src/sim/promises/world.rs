@@ -102,8 +102,17 @@ pub struct World {
 impl World {
     /// Forms a cluster as `larder cluster apply` does.
     pub fn new(seed: u64, print: bool) -> Result<World, String> {
+        World::adjusted(seed, print, |setup| setup)
+    }
+
+    /// The same, with changes to the set-up that the seed has drawn.
+    pub fn adjusted(
+        seed: u64,
+        print: bool,
+        adjust: impl FnOnce(Setup) -> Setup,
+    ) -> Result<World, String> {
         let mut rng = Rng::new(seed);
-        let setup = Setup::draw(&mut rng);
+        let setup = adjust(Setup::draw(&mut rng));
         let (shards, members) = (setup.shards, setup.shards * setup.copies);
         let mut world = World {
             now: 0,
