@@ -131,10 +131,12 @@ fn clients_spread_once_over_new_shards_and_leave_a_removed_node() {
     assert_eq!(listener.read(), ["message", "news", "grown"], "a subscriber is not moved");
 
     let [mut subscriber, mut reader] = [(); 2].map(|()| cluster[1].connect());
-    subscriber.ask("SUBSCRIBE news");
+    // The message above may still be on its way to this node.
+    subscriber.ask("SUBSCRIBE other");
     assert_eq!(reader.ask("GET a"), "1");
     cluster.expect("apply @0 --shards 1 --replicas 0 --yes", 0, &[]);
-    assert!(subscriber.is_closed() && reader.is_closed());
+    assert!(subscriber.is_closed());
+    assert!(reader.is_closed());
     assert!(cluster[1].ask_error("GET a").ends_with(&cluster[0].address()));
     assert!(cluster[1].ask_error("SUBSCRIBE news").starts_with("CLUSTERDOWN"));
 }
