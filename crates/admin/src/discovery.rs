@@ -227,7 +227,6 @@ fn describe(node: &mut Node, line: &NodeLine, state: &NodeState) {
         *node = node.clone().on_machine(info.text("machine"));
         node.health = if is_ready { Health::Up } else { Health::Unready };
         info.describe(node);
-        (node.has_open_bus, node.unencrypted) = (info.has_open_bus(), info.unencrypted());
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use larder_cluster::layout::{Address, Node, Work};
+use larder_cluster::layout::{Address, Kind, Node, Work};
 use larder_cluster::replication::SyncState;
 
 /// The field that a node has only while a key group with `evict` widens its volatile policy.
@@ -136,18 +136,6 @@ impl Info {
         self.text("cluster_enabled") == "0" && self.number("forwarded_requests").is_some()
     }
 
-    /// Whether any host that reaches the bus port can join.
-    #[must_use]
-    pub fn has_open_bus(&self) -> bool {
-        self.text("open_cluster_bus") == "1"
-    }
-
-    /// The ports and links without TLS, if others have TLS.
-    #[must_use]
-    pub fn unencrypted(&self) -> Option<String> {
-        Some(self.text("unencrypted_ports").to_owned()).filter(|it| !it.is_empty())
-    }
-
     /// Whether the server is a region.
     #[must_use]
     pub fn is_region(&self) -> bool {
@@ -230,8 +218,8 @@ impl Info {
         node.storage_fault = self.storage_fault();
         node.slow_fsync_ms = self.number("aof_slow_fsync_ms").filter(|ms| *ms > 0);
         node.region_faults = crate::regions::faults_in(self);
-        node.diverged_aof = unless_none("aof_diverged_copy");
-        node.slow_replicas = unless_none("replicas_too_slow");
+        let report = |field| Some((field, unless_none(field).filter(|value| value != "0")?));
+        node.reports = Kind::fields().filter_map(report).collect();
         node.lagging_replicas = unless_none("replicas_lagging_addresses");
         node.sync_state = SyncState::named(self.text("replica_sync_state"));
         node.is_witness = self.is_witness();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use larder_cluster::layout::{Finding, Layout, Node};
+use larder_cluster::layout::{Finding, Node};
 use larder_cluster::{NodeId, SlotSet};
 use serde::{Serialize, Serializer};
 
@@ -78,7 +78,7 @@ impl Serialize for Survey {
             mode: if layout.is_standalone { "standalone" } else { "cluster" },
             no_loss: layout.is_no_loss,
             backup_age_seconds: age::seconds(self),
-            findings: layout.findings().iter().map(|found| finding(layout, found)).collect(),
+            findings: layout.findings().into_iter().map(finding).collect(),
             nodes: layout.nodes.iter().map(|member| node(self, member)).collect(),
             moves: moves.collect(),
         }
@@ -86,9 +86,8 @@ impl Serialize for Survey {
     }
 }
 
-fn finding(layout: &Layout, finding: &Finding) -> FindingReport {
-    let (kind, verdict) = (finding.kind(), finding.verdict().name());
-    FindingReport { kind, verdict, text: finding.sentence(layout) }
+fn finding(Finding { kind, verdict, sentence }: Finding) -> FindingReport {
+    FindingReport { kind, verdict: verdict.name(), text: sentence }
 }
 
 fn node<'a>(survey: &'a Survey, node: &'a Node) -> NodeReport<'a> {

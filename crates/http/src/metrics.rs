@@ -80,7 +80,7 @@ pub(crate) fn of_layout(layout: &Layout) -> Vec<Sample> {
     };
     let mut counts: BTreeMap<_, f64> = BTreeMap::new();
     for finding in layout.findings() {
-        *counts.entry((finding.kind(), finding.verdict().name())).or_default() += 1.0;
+        *counts.entry((finding.kind, finding.verdict.name())).or_default() += 1.0;
     }
     let findings = counts.into_iter().map(|((kind, verdict), count)| {
         let labels = vec![("kind", kind.to_owned()), ("verdict", verdict.to_owned())];

@@ -19,9 +19,8 @@ fn answering<'a>(
 
 /// All slots are served.
 pub(super) fn serving(survey: &Survey) -> Option<String> {
-    let findings = survey.layout.findings();
-    let worst = findings.first().filter(|finding| finding.verdict() == Verdict::Down)?;
-    Some(worst.sentence(&survey.layout))
+    let worst = survey.layout.findings().into_iter().next()?;
+    (worst.verdict == Verdict::Down).then_some(worst.sentence)
 }
 
 /// Every node answers.

@@ -2,7 +2,7 @@
 //! switch themselves. It must never give up data unless the operator has said so.
 
 use larder_cluster::NodeId;
-use larder_cluster::layout::{Finding, Layout, Node};
+use larder_cluster::layout::{Layout, Node};
 use larder_cluster::roster::KEEPERS_MIN;
 
 use super::failure::Failure;
@@ -161,9 +161,8 @@ pub(super) fn require_enough_nodes(count: usize, advice: &str) -> Result<(), Fai
 
 /// Only [`replace_lost`] overrides the keepers.
 pub(super) fn require_majority(layout: &Layout) -> Result<(), Failure> {
-    let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
-    no_majority.filter(|_| layout.has_keepers()).map_or(Ok(()), |finding| {
-        Err(Failure::new(finding.sentence(layout))
+    layout.lost_majority().filter(|_| layout.has_keepers()).map_or(Ok(()), |finding| {
+        Err(Failure::new(finding)
             .advise("Start the keepers that are down, with their nodes.conf. Only if the other machines are off, run `larder cluster fix --accept-loss`."))
     })
 }
@@ -192,7 +191,7 @@ pub(super) fn revive_shards(session: &mut Session, accepts_loss: bool) -> Result
         }
         if layout.lacks_members(owner.id) {
             if !accepts_loss {
-                return Err(Failure::new(Finding::ShardDown(owner.id).sentence(layout)));
+                return Err(Failure::new(layout.shard_down(owner.id)));
             }
             joining::require_settings(session, best.id)?;
             plan.warnings.push(format!(

@@ -3,7 +3,7 @@
 
 use larder_base::sort::CompactSort;
 use larder_cluster::bus::flags;
-use larder_cluster::layout::{Address, Domain, Finding, Health, Node};
+use larder_cluster::layout::{Address, Domain, Health, Node};
 use larder_cluster::{NodeId, SlotSet};
 use larder_regions::Settings;
 
@@ -131,10 +131,7 @@ pub(super) fn require_enough_zones(draft: &Draft) -> Result<(), Failure> {
     let Some(loss) = losses.into_iter().find(|loss| matches!(loss.domain, Domain::Zone(_))) else {
         return Ok(());
     };
-    let problem = format!(
-        "There are too few zones for these shards. {}",
-        Finding::Loss(loss).sentence(&layout)
-    );
+    let problem = format!("There are too few zones for these shards. {}", loss.sentence(&layout));
     Err(Failure::new(problem).advise(
         "Spread the nodes evenly over three or more zones (availability-zone), and avoid four shards in three zones. \
          To create the cluster as it is, add --allow-risk.",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use larder_base::Slot;
-use larder_cluster::layout::{Finding, Health, Layout, Node};
+use larder_cluster::layout::{Health, Layout, Node};
 use larder_cluster::{NodeId, SlotSet};
 
 use super::failure::Failure;
@@ -132,9 +132,8 @@ fn heir_of(session: &Session, primary: NodeId) -> Result<NodeId, Failure> {
 fn require_possible(session: &Session, primary: NodeId, mode: FailoverMode) -> Result<(), Failure> {
     let layout = session.layout();
     keepers::require_majority(layout)?;
-    let no_majority = layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
-    if let Some(finding) = no_majority.filter(|_| mode != FailoverMode::Takeover) {
-        return Err(Failure::new(finding.sentence(layout)).advise(
+    if let Some(finding) = layout.lost_majority().filter(|_| mode != FailoverMode::Takeover) {
+        return Err(Failure::new(finding).advise(
             "Start the primaries that are down. If they are gone for good, add --takeover, which needs no election.",
         ));
     }
@@ -235,7 +234,7 @@ fn fix_slots(session: &mut Session, accepts_loss: bool) -> Result<Outcome, Failu
 }
 
 fn has_majority(layout: &Layout) -> bool {
-    !layout.findings().iter().any(|it| matches!(it, Finding::NoMajority(_)))
+    layout.lost_majority().is_none()
 }
 
 /// The primaries of the shards in which no node answers.

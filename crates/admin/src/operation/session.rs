@@ -314,7 +314,7 @@ impl Session {
                 return Some(obstacle);
             }
             // A terminal shows only one line, so the progress comes first.
-            let work = self.layout().long_work().map(|it| it.sentence(self.layout()) + " ");
+            let work = self.layout().long_work().into_iter().map(|it| it + " ");
             let text = format!("Waiting. {}{obstacle}", work.take(2).collect::<String>());
             self.operator.progress(&text);
             std::thread::sleep(pause);

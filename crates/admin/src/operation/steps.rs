@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use larder_base::sort::CompactSort;
-use larder_cluster::layout::{Address, Finding, Layout, Verdict};
+use larder_cluster::layout::{Address, Layout, Verdict};
 use larder_cluster::{NodeId, SlotSet};
 use larder_remote::Cause;
 
@@ -89,22 +89,19 @@ pub(super) fn plan_open_slots(survey: &Survey, draft: &mut Draft) {
 
 /// Turns a draft into a plan, with a warning for each risk that will remain.
 pub(super) fn plan_of<'a>(before: &Layout, draft: &Draft) -> Plan<'a> {
-    let findings = draft.layout.findings().into_iter();
-    let risks = findings.filter(|finding| match finding {
+    let mut after = draft.layout.clone();
+    for node in &mut after.nodes {
         // A plan ends only when the replicas that stay are in sync.
-        Finding::Disagreement(_)
-        | Finding::CrossSlot(_)
-        | Finding::LaggingReplicas(..)
-        | Finding::RegionLink(..) => false,
+        (node.disagrees, node.lagging_replicas) = (false, None);
+        node.traffic.refuses_cross_slot = false;
+        node.region_faults.clear();
         // The code describes the node as it is now. A failing disk outlasts the plan, but READONLY and NOREPLICAS depend on roles.
-        Finding::RefusesWrites(_, code) => code == "MISCONF" || code == "DISKHANG",
-        _ => finding.verdict() != Verdict::Healthy,
-    });
+        node.write_refusal.take_if(|code| code != "MISCONF" && code != "DISKHANG");
+    }
+    let risks = after.findings().into_iter().filter(|it| it.verdict != Verdict::Healthy);
     Plan {
         tasks: draft.steps.iter().map(|step| task(before, step.clone())).collect(),
-        warnings: risks
-            .map(|risk| format!("Afterwards: {}", risk.sentence(&draft.layout)))
-            .collect(),
+        warnings: risks.map(|risk| format!("Afterwards: {}", risk.sentence)).collect(),
     }
 }
 

@@ -163,7 +163,7 @@ pub fn summary(layout: &Layout) -> String {
     sizes.extend(layout.is_no_loss.then(|| "no-loss mode".to_owned()));
     let subject = if layout.is_standalone { "standalone server" } else { "cluster" };
     let head = format!("The {subject} is {}: {}.", layout.verdict().name(), sizes.join(", "));
-    let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence(layout)));
+    let findings = layout.findings().into_iter().map(|it| format!("\n  - {}", it.sentence));
     head + &findings.collect::<String>()
 }
 

@@ -1,7 +1,7 @@
 //! What `larder top` shows, as lines: a summary, a table of the servers, big and hot keys, and what is wrong. It asks nobody.
 
 use larder_admin::{Info, Survey};
-use larder_cluster::layout::{Finding, StorageFault, Verdict};
+use larder_cluster::layout::{StorageFault, Verdict};
 
 use super::fleet::{Fleet, Node};
 use super::keys::{Ranked, rank};
@@ -214,18 +214,15 @@ fn wrong(fleet: &Fleet) -> Vec<Line> {
     let mut lines = Vec::new();
     if let Some(Survey { layout, .. }) = fleet.survey.as_ref().filter(|it| !it.layout.is_standalone)
     {
-        let problems =
-            layout.findings().into_iter().filter(|it| !matches!(it, Finding::Working(..)));
+        let work = layout.long_work();
+        let problems = layout.findings().into_iter().filter(|it| !work.contains(&it.sentence));
         lines.extend(problems.take(PROBLEMS).map(|finding| {
-            let style =
-                if finding.verdict() == Verdict::Healthy { Style::Dim } else { Style::Alarm };
-            line(style, finding.sentence(layout))
+            let style = if finding.verdict == Verdict::Healthy { Style::Dim } else { Style::Alarm };
+            line(style, finding.sentence)
         }));
     }
     if let Some(Survey { layout, .. }) = &fleet.survey {
-        lines.extend(
-            layout.long_work().take(PROBLEMS).map(|it| line(Style::Dim, it.sentence(layout))),
-        );
+        lines.extend(layout.long_work().into_iter().take(PROBLEMS).map(|it| line(Style::Dim, it)));
     }
     let errors = fleet.nodes.iter().filter_map(|(address, node)| {
         Some(line(Style::Alarm, format!("{address}: {}", node.error.as_ref()?)))

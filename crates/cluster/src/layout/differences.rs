@@ -4,7 +4,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Layout;
 use crate::NodeId;
 
 /// A sentence lists at most so many users, options or libraries.
@@ -51,72 +50,7 @@ pub struct Difference {
     pub names: Vec<String>,
 }
 
-impl Topic {
-    /// A stable name for JSON and for the labels of metrics.
-    #[must_use]
-    pub fn kind(self) -> &'static str {
-        match self {
-            Topic::Users => "users_differ",
-            Topic::Options => "options_differ",
-            Topic::Functions => "functions_differ",
-            Topic::Overridden => "settings_overridden",
-            Topic::Refused => "settings_refused",
-            Topic::Ignored => "settings_ignored",
-            Topic::NoSecret => "no_secret",
-            Topic::Unconfirmed => "settings_unconfirmed",
-            Topic::Unstored => "settings_unstored",
-            Topic::Diverged => "settings_diverged",
-            Topic::Unreadable => "types_unreadable",
-        }
-    }
-}
-
 impl Difference {
-    /// The difference and its cure in plain words. `layout` provides the addresses of the nodes.
-    #[must_use]
-    pub fn sentence(&self, layout: &Layout) -> String {
-        let nodes = layout.names(&self.nodes);
-        let names = match self.names.is_empty() {
-            true => String::new(),
-            false => format!(": {}", Difference::list(&self.names)),
-        };
-        let differ =
-            |what| format!("The {what} of {nodes} differ from those of the other nodes{names}.");
-        match self.topic {
-            Topic::Users => {
-                differ("users") + " `larder cluster user` shows and changes them on all nodes."
-            }
-            Topic::Options => {
-                differ("options") + " `larder cluster config` shows and changes them on all nodes."
-            }
-            Topic::Functions => differ("functions") + " Load the same libraries on every primary.",
-            Topic::Overridden => format!(
-                "The command line of {nodes} overrides the cluster's settings at each start{names}. Remove those arguments, or unset the settings."
-            ),
-            Topic::Refused => format!(
-                "Some of the cluster's settings cannot be applied on {nodes}{names}. SETTINGS CONFLICTS tells why."
-            ),
-            Topic::Ignored => format!(
-                "The cluster's settings are ignored on {nodes}. Restart without `stored-settings ignore`."
-            ),
-            Topic::Unreadable => format!(
-                "Other nodes use values that {nodes} cannot read{names}. Replication and slot moves to there fail. Upgrade Larder there, or load the module."
-            ),
-            Topic::Unconfirmed => format!(
-                "The users and options of {nodes} may be outdated, because no majority or primary has answered since the start. Start or replace the nodes that are down."
-            ),
-            Topic::Unstored => format!(
-                "The settings are in force on {nodes}, but cannot be stored there. Free space on the disk, or make the data folder writable."
-            ),
-            Topic::Diverged => format!(
-                "The primary lacks settings that a replica holds, so changes are blocked on {nodes}. `larder cluster settings keep NODE` gives all nodes those of NODE."
-            ),
-            Topic::NoSecret => format!(
-                "The cluster's secret is missing on {nodes}, so its settings are too. `larder cluster add` hands the secret over."
-            ),
-        }
-    }
-
     /// Names separated by commas. A long list is cut short, and control characters are escaped.
     #[must_use]
     pub fn list(names: &[String]) -> String {

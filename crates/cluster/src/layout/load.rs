@@ -1,9 +1,8 @@
-//! How the load is spread over the shards and zones, and the findings about that. It must never know where they are shown.
+//! How the load is spread over the shards and zones. It must never know how findings are worded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, Layout, Node};
-use crate::NodeId;
+use super::{Layout, Node};
 
 /// A full shard is under pressure if its hit ratio is so many points below that of the others.
 const HIT_GAP_MIN: u64 = 10;
@@ -77,25 +76,12 @@ impl Layout {
         crowded.map(|(zone, held)| Crowd { zone: zone.clone(), held, share }).collect()
     }
 
-    pub(super) fn load_findings(&self) -> Vec<Finding> {
-        let mut findings: Vec<Finding> = self.crowds().into_iter().map(Finding::Crowded).collect();
-        if self.owners().count() < 2 {
-            return findings;
-        }
-        let refusing = self.nodes.iter().filter(|node| node.traffic.refuses_cross_slot);
-        let refusing: Vec<NodeId> = refusing.map(|node| node.id).collect();
-        findings.extend((!refusing.is_empty()).then_some(Finding::CrossSlot(refusing)));
-        for owner in self.owners() {
-            findings.extend(self.pressure_on(owner));
-            let hot = owner.traffic.hot_slot.clone();
-            findings.extend(hot.map(|hot| Finding::HotSlot(owner.id, hot)));
-        }
-        let resizing = self.nodes.iter().any(|node| node.is_resizing);
-        findings.extend(resizing.then_some(Finding::Resizing));
-        findings
+    pub(super) fn is_sharded(&self) -> bool {
+        self.owners().nth(1).is_some()
     }
 
-    fn pressure_on(&self, owner: &Node) -> Option<Finding> {
+    /// The hit percentages of a primary that evicts and of the other shards, if its own is much lower.
+    pub(super) fn pressure_on(&self, owner: &Node) -> Option<(u64, u64)> {
         let own = owner.traffic.reads.filter(|_| owner.traffic.evicts)?.hit_percent;
         let others = self.owners().filter(|node| node.id != owner.id);
         let (mut reads, mut hits) = (0_u64, 0_u64);
@@ -104,48 +90,6 @@ impl Layout {
             hits = hits.saturating_add(other.per_second.saturating_mul(other.hit_percent));
         }
         let others = hits.checked_div(reads)?;
-        (others.saturating_sub(own) >= HIT_GAP_MIN)
-            .then_some(Finding::Pressure(owner.id, own, others))
+        (others.saturating_sub(own) >= HIT_GAP_MIN).then_some((own, others))
     }
 }
-
-impl Crowd {
-    pub(super) fn sentence(&self, layout: &Layout) -> String {
-        format!(
-            "Zone {} holds {} of the {} primaries, so its loss would interrupt that many shards. The cluster spreads them by \
-             itself where replicas allow it, and `larder cluster rebalance` does so at once.",
-            self.zone.escape_debug(),
-            self.held,
-            layout.owners().count()
-        )
-    }
-}
-
-impl HotSlot {
-    pub(super) fn sentence(&self, primary: &str) -> String {
-        let HotSlot { slot, per_second, percent, cause } = self;
-        let cause = cause.as_deref().unwrap_or("one key or hash tag");
-        format!(
-            "Primary {primary} gets {percent} % of its requests, {per_second} a second, for {cause} in slot {slot}. No move can \
-             spread one slot. If that node is busy, read from replicas, use client-side caching, or split the key or tag."
-        )
-    }
-}
-
-pub(super) fn pressure(primary: &str, own: u64, others: u64) -> String {
-    format!(
-        "Primary {primary} evicts keys and hits {own} % of its reads, while the other shards hit {others} %. \
-         `larder cluster rebalance` moves slots if that raises the hit ratio. Otherwise give this shard more memory, or split its \
-         largest hash tags."
-    )
-}
-
-pub(super) fn cross_slot(nodes: &str) -> String {
-    format!(
-        "Clients of {nodes} keep getting CROSSSLOT errors, because their requests use keys of several slots at once. Give those \
-         keys a common hash tag, set the option that the error names, or return to one shard."
-    )
-}
-
-pub(super) const RESIZING: &str = "The number of shards is changing. If no `larder cluster` command is running, repeat the one \
-                                   that was interrupted.";

@@ -9,13 +9,13 @@ mod losses;
 mod region_links;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 mod work;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 pub use differences::{Definitions, Difference, Topic, differences};
-pub use findings::{Finding, Verdict};
+pub use findings::{Finding, Kind, Verdict};
 pub use larder_base::address::{Address, BadAddress};
 pub use load::{Crowd, HotSlot, Reads, Traffic};
 pub use losses::{Domain, Loss, Share};
@@ -70,8 +70,6 @@ pub struct Node {
     pub unevictable: Option<Unevictable>,
     /// The error code with which it refuses all writes for another reason, such as `MISCONF`.
     pub write_refusal: Option<String>,
-    /// The addresses of the replicas that it has repeatedly dropped for their lag.
-    pub slow_replicas: Option<String>,
     /// The addresses of its replicas that are more than a second behind.
     pub lagging_replicas: Option<String>,
     /// What it says of its copy, if it is a replica in a cluster. Earlier releases and other products do not say.
@@ -80,8 +78,6 @@ pub struct Node {
     pub slow_fsync_ms: Option<u64>,
     /// Its links to other regions that are down or lag.
     pub region_faults: Vec<RegionFault>,
-    /// The folder in which it has kept an AOF with writes that a failover has lost.
-    pub diverged_aof: Option<String>,
     /// What is wrong with its storage tier.
     pub storage_fault: Option<StorageFault>,
     /// Its own table of slot owners differs from this layout.
@@ -96,10 +92,6 @@ pub struct Node {
     pub is_member: bool,
     /// It is a replica whose link to its primary has never been up.
     pub has_never_synced: bool,
-    /// Any host that reaches its bus port can join the cluster.
-    pub has_open_bus: bool,
-    /// Its ports and links without TLS, if others have TLS.
-    pub unencrypted: Option<String>,
     /// Its program has been replaced on disk, or is of an earlier release than the one that asks.
     pub has_old_program: bool,
     /// The whole days until the first of its certificates expires.
@@ -110,6 +102,8 @@ pub struct Node {
     pub traffic: Traffic,
     /// A tool has begun to change the number of shards, and has not finished.
     pub is_resizing: bool,
+    /// Those of its fields of INFO that report a finding ([`Kind::fields`]).
+    pub reports: BTreeMap<&'static str, String>,
 }
 
 /// Keys that fill a node, and that its policy cannot evict.
@@ -207,11 +201,10 @@ impl Layout {
         self.owners().fold(SlotSet::all(), |rest, node| rest.difference(&node.slots))
     }
 
-    /// How messages name a node: by its address, or by its ID if it has no address.
+    /// The [name](Node::name) of a node, or its ID if the layout lacks it.
     #[must_use]
     pub fn name(&self, id: NodeId) -> String {
-        let address = self.node(id).map(|node| &node.address).filter(|address| address.is_known());
-        address.map_or_else(|| id.to_string(), Address::to_string)
+        self.node(id).map_or_else(|| id.to_string(), Node::name)
     }
 
     /// Whether keepers decide the failovers, instead of the primaries.
@@ -279,12 +272,10 @@ impl Node {
             is_full: false,
             unevictable: None,
             write_refusal: None,
-            slow_replicas: None,
             lagging_replicas: None,
             sync_state: None,
             slow_fsync_ms: None,
             region_faults: Vec::new(),
-            diverged_aof: None,
             storage_fault: None,
             disagrees: false,
             unreached: Vec::new(),
@@ -295,10 +286,9 @@ impl Node {
             work: Vec::new(),
             traffic: Traffic::default(),
             is_resizing: false,
-            has_open_bus: false,
-            unencrypted: None,
             has_old_program: false,
             certificate_days: None,
+            reports: BTreeMap::new(),
         }
     }
 
@@ -309,6 +299,12 @@ impl Node {
             self.machine = Some(name.to_owned());
         }
         self
+    }
+
+    /// How messages name it: by its address, or by its ID if it has no address.
+    #[must_use]
+    pub fn name(&self) -> String {
+        if self.address.is_known() { self.address.to_string() } else { self.id.to_string() }
     }
 
     /// The node that it replicates.

@@ -1,4 +1,4 @@
-//! What can be wrong with a primary's link to another region, and the sentence for it.
+//! What can be wrong with a primary's link to another region.
 
 /// A link to another region that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,21 +14,4 @@ pub struct RegionFault {
 impl RegionFault {
     /// A link lags beyond this. The lag includes the offset of the clocks, which may be half of it.
     pub const LAG_MS_MAX: u64 = 10_000;
-
-    pub(super) fn kind(&self) -> &'static str {
-        if self.error.is_some() { "region_link_down" } else { "region_link_lagging" }
-    }
-
-    pub(super) fn sentence(&self, node: &str) -> String {
-        let (region, seconds) = (self.region.escape_debug(), self.lag_ms.unwrap_or(0) / 1000);
-        match &self.error {
-            Some(error) => format!(
-                "The link of {node} with region {region} is down: {}. Writes and invalidations do not travel. `larder geo status` shows all links.",
-                error.replace(char::is_control, " ")
-            ),
-            None => format!(
-                "The writes of region {region} reach {node} only after {seconds} s. Check the network between the regions, and `larder geo status`."
-            ),
-        }
-    }
 }

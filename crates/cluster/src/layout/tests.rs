@@ -28,7 +28,21 @@ fn three_zones() -> Layout {
 }
 
 fn sentences(layout: &Layout) -> Vec<String> {
-    layout.findings().iter().map(|finding| finding.sentence(layout)).collect()
+    layout.findings().into_iter().map(|finding| finding.sentence).collect()
+}
+
+fn kinds(layout: &Layout) -> Vec<&'static str> {
+    layout.findings().iter().map(|finding| finding.kind).collect()
+}
+
+#[test]
+fn every_field_of_info_that_a_row_names_raises_a_finding() {
+    for field in Kind::fields() {
+        let mut layout = three_zones();
+        layout.nodes[2].reports.insert(field, "one\ntwo".to_owned());
+        let [sentence] = &sentences(&layout)[..] else { panic!("{field}") };
+        assert!(sentence.contains("127.0.0.1:7002") && !sentence.contains('\n'), "{sentence}");
+    }
 }
 
 #[test]
@@ -121,10 +135,13 @@ fn a_shard_under_pressure_and_a_hot_key_are_notices_and_crossslot_errors_a_risk(
     assert_eq!(layout.findings(), [], "misses in a shard with room are not for lack of memory");
     layout.nodes.iter_mut().for_each(|node| node.traffic.evicts = true);
     let hot = HotSlot { slot: 9000, per_second: 900, percent: 60, cause: None };
-    layout.nodes[1].traffic.hot_slot = Some(hot.clone());
-    assert_eq!(layout.findings(), [Finding::Pressure(id(0), 28, 84), Finding::HotSlot(id(1), hot)]);
+    layout.nodes[1].traffic.hot_slot = Some(hot);
+    assert_eq!(kinds(&layout), ["shard_under_pressure", "hot_slot"]);
+    let [pressure, hot] = &sentences(&layout)[..] else { panic!() };
+    assert!(pressure.contains("7000 evicts keys and hits 28 %") && pressure.contains("hit 84 %"));
+    assert!(hot.contains("7001 gets 60 % of its requests, 900 a second"), "{hot}");
     assert_eq!(layout.verdict(), Verdict::Healthy);
     layout.nodes[4].traffic.refuses_cross_slot = true;
-    assert_eq!(layout.findings()[0], Finding::CrossSlot(vec![id(4)]));
+    assert!(sentences(&layout)[0].starts_with("Clients of 127.0.0.1:7004 keep getting CROSSSLOT"));
     assert_eq!(layout.verdict(), Verdict::AtRisk);
 }

@@ -122,7 +122,7 @@ impl Core {
     fn take_step_if_clear(&mut self, cure: Cure, asked: Millis) -> BalanceStage {
         let Some(obstacle) = self.obstacle(asked) else { return self.take_step(cure) };
         if self.upkeep.balance.obstacle.as_ref() != Some(&obstacle) {
-            let line = format!("Balancing waits, because {obstacle}. {}", self.reason_for(&cure));
+            let line = format!("Balancing waits, because {obstacle}. {}", cure.reason);
             self.log(LogLevel::Notice, line);
             self.upkeep.balance.obstacle = Some(obstacle);
         }
@@ -155,12 +155,8 @@ impl Core {
         self.followed_node().is_some_and(|primary| primary.offset <= Some(self.data.offset))
     }
 
-    fn reason_for(&self, cure: &Cure) -> String {
-        cure.reason.sentence(&self.layout())
-    }
-
     fn take_step(&mut self, cure: Cure) -> BalanceStage {
-        let reason = self.reason_for(&cure);
+        let reason = &cure.reason;
         self.upkeep.balance.obstacle = None;
         let target = cure.moves_to.and_then(|id| self.members.get(self.members.key_of(id)?));
         if let Some((key, title)) = target.map(|node| (node.key, node.title())) {

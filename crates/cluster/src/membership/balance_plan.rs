@@ -10,17 +10,17 @@ use std::collections::{BTreeMap, VecDeque};
 
 use larder_base::sort::CompactSort;
 
-use crate::layout::{Domain, Finding, Layout, Node};
+use crate::layout::{Domain, Layout, Node};
 use crate::node_id::NodeId;
 
-/// A step, and the finding that it works against.
+/// A step, and the sentence of the finding that it works against.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Cure {
     /// The replica that acts.
     pub replica: NodeId,
     /// The primary that it moves to. With `None` it replaces its own primary.
     pub moves_to: Option<NodeId>,
-    pub reason: Finding,
+    pub reason: String,
 }
 
 /// For each replica that may leave its shard, the number of replicas that the shard must keep.
@@ -35,13 +35,13 @@ pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
         // With keepers, no failover changes which nodes vote.
         let limit = (!layout.has_keepers()).then(|| majority_limit(&shards))?;
         let replica = first_failover(shards.clone(), &loss.domain, limit)?;
-        Some(Cure { replica, moves_to: None, reason: Finding::Loss(loss.clone()) })
+        Some(Cure { replica, moves_to: None, reason: loss.sentence(layout) })
     });
     let spreading = || {
         layout.crowds().into_iter().find_map(|crowd| {
             let zone = Domain::Zone(crowd.zone.clone());
             let replica = first_failover(shards.clone(), &zone, crowd.share)?;
-            Some(Cure { replica, moves_to: None, reason: Finding::Crowded(crowd) })
+            Some(Cure { replica, moves_to: None, reason: crowd.sentence(layout) })
         })
     };
     failover.or_else(spreading).or_else(|| {
@@ -54,7 +54,7 @@ pub(super) fn next_cure(layout: &Layout, barriers: &Barriers) -> Option<Cure> {
             let helps =
                 |spare: &&Spare<'_>| spare.node.may_fail_over && !spare.node.is_in(&loss.domain);
             let replica = best_spare(spares.iter().filter(helps), target)?;
-            Some(Cure { replica, moves_to: Some(primary), reason: Finding::Loss(loss.clone()) })
+            Some(Cure { replica, moves_to: Some(primary), reason: loss.sentence(layout) })
         })
     })
 }

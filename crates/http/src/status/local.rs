@@ -111,7 +111,6 @@ pub fn survey(host: &dyn Host, viewer: &dyn Viewer, local: IpAddr) -> Option<Sur
         }
         own.health = if info.is_ready() { Health::Up } else { Health::Unready };
         info.describe(own);
-        (own.has_open_bus, own.unencrypted) = (info.has_open_bus(), info.unencrypted());
     }
     let states = BTreeMap::from([(id, NodeState { info: Some(info), ..NodeState::default() })]);
     Some(Survey { layout, states, seed: id })

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use larder_cluster::NodeId;
 use larder_cluster::bus::flags;
-use larder_cluster::layout::{Finding, Node};
+use larder_cluster::layout::Node;
 use larder_remote::Error;
 
 use super::change::{self, Change};
@@ -34,11 +34,7 @@ pub(super) fn require_majority(session: &Session) -> Result<(), Failure> {
     session.require_inspected(|node| survey.state(node.id).is_some_and(|it| it.is_refusing))?;
     let problem = match layout.is_standalone {
         true => layout.owners().find_map(|primary| conditions::silence(survey, primary.id)),
-        false => {
-            let finding =
-                layout.findings().into_iter().find(|it| matches!(it, Finding::NoMajority(_)));
-            finding.map(|finding| finding.sentence(layout))
-        }
+        false => layout.lost_majority(),
     };
     problem.map_or(Ok(()), |problem| {
         Err(Failure::new(problem)
