@@ -7,6 +7,9 @@ use crate::absent::is_known_elsewhere;
 use crate::catalog::{Catalog, CommandId, CommandSet, category};
 use crate::error::{PATTERN_BYTES_MAX, RuleError};
 
+/// The only rule that may name an argument of a subcommand; Redis has none. Spring Session does not start unless it can read this option.
+const READ_KEYSPACE_EVENTS: &[u8] = b"config|get|notify-keyspace-events";
+
 /// Rules about commands are kept as they were given, less those that a later one of the same name replaces: so they mean the
 /// same to a server with more commands, or with other members in a category.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -203,25 +206,8 @@ impl Selector {
             self.note(allows, Target::Absent(lower));
             return Ok(());
         }
-        let bar = name.iter().position(|byte| *byte == b'|').filter(|_| allows);
-        let (command, argument) =
-            bar.and_then(|bar| name.split_at_checked(bar)).ok_or(RuleError::Unknown)?;
-        let id = catalog.find(command).ok_or(RuleError::Unknown)?;
-        let argument = argument.get(1..).unwrap_or_default();
-        if let Some(bar) = argument.iter().position(|byte| *byte == b'|') {
-            let sub = name.get(..command.len() + 1 + bar).unwrap_or_default();
-            return Err(match catalog.find(sub) {
-                Some(_) => RuleError::ArgumentOfSubcommand,
-                None => RuleError::Unknown,
-            });
-        }
-        if !catalog.subcommands(id).is_empty() {
-            return Err(RuleError::Unknown);
-        }
-        // With a blank in it, the rule would be read back from a file as several rules, or as another user.
-        if argument.is_empty() || has_blank(argument) {
-            return Err(RuleError::Syntax);
-        }
+        let (id, argument) =
+            allows.then(|| split_argument(catalog, name)).ok_or(RuleError::Unknown)??;
         if !self.allows_argument(id, argument) {
             self.arguments.push((id, argument.to_vec()));
         }
@@ -247,7 +233,7 @@ impl Selector {
         });
         self.forget_absent(catalog.name(id));
         self.note(allows, Target::Command(id));
-        self.arguments.retain(|(other, _)| *other != id);
+        self.arguments.retain(|(other, _)| *other != id && !subcommands.contains(other));
         for each in std::iter::once(&id).chain(subcommands) {
             self.commands.set(*each, allows);
         }
@@ -411,6 +397,34 @@ impl Selector {
         parts.push(self.describe_commands(catalog));
         parts.join(&b' ')
     }
+}
+
+/// The command and the argument of a rule such as `+select|0`.
+fn split_argument<'n>(
+    catalog: &Catalog,
+    name: &'n [u8],
+) -> Result<(CommandId, &'n [u8]), RuleError> {
+    let split = |from: usize| {
+        let bar = from + name.get(from..)?.iter().position(|byte| *byte == b'|')?;
+        Some((name.get(..bar)?, name.get(bar + 1..)?))
+    };
+    let (command, argument) = split(0).ok_or(RuleError::Unknown)?;
+    let id = catalog.find(command).ok_or(RuleError::Unknown)?;
+    if let Some((subcommand, argument)) = split(command.len() + 1) {
+        let id = catalog.find(subcommand).ok_or(RuleError::Unknown)?;
+        return match name.eq_ignore_ascii_case(READ_KEYSPACE_EVENTS) {
+            true => Ok((id, argument)),
+            false => Err(RuleError::ArgumentOfSubcommand),
+        };
+    }
+    if !catalog.subcommands(id).is_empty() {
+        return Err(RuleError::Unknown);
+    }
+    // With a blank in it, the rule would be read back from a file as several rules, or as another user.
+    if argument.is_empty() || has_blank(argument) {
+        return Err(RuleError::Syntax);
+    }
+    Ok((id, argument))
 }
 
 /// Each command of the user is compared with it.

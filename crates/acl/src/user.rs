@@ -55,7 +55,7 @@ pub struct Call<'a> {
     pub command: CommandId,
     /// Every user may run the command: it is how a client logs in or leaves.
     pub is_free: bool,
-    /// The first argument behind the command's name.
+    /// The first argument behind the command's name. Of a subcommand, the argument if it has exactly one.
     pub argument: Option<&'a [u8]>,
     /// Its keys, in the order in which the command declares them.
     pub keys: &'a [KeyUse<'a>],

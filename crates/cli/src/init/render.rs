@@ -58,6 +58,10 @@ pub fn logins(changes: &mut Changes, secrets: &Secrets) -> Result<(), String> {
     };
     let mut acl = String::new();
     for (user, rules) in users() {
+        let rules = match state.reads_keyspace_events {
+            true => rules.to_owned(),
+            false => rules.replace(" +config|get|notify-keyspace-events", ""),
+        };
         acl += &format!("user {user} #{} {rules}\n", sha256(password(user)?.as_bytes()));
     }
     let own = format!(

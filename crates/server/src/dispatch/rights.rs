@@ -287,7 +287,10 @@ impl<'b> Needs<'b> {
         Call {
             command: CommandId(entry.number(args)),
             is_free: entry.command.row(args).flags.has(Flags::NO_AUTH),
-            argument: args.get(1),
+            argument: match entry.command.subcommand(args) {
+                Some(_) => args.get(2).filter(|_| args.len() == 3),
+                None => args.get(1),
+            },
             keys: &self.keys,
             channels: &self.channels,
             databases: match self.all_databases {
