@@ -13,8 +13,8 @@ pub const MIB: usize = 1024 * KIB;
 pub const INLINE_BYTES_MAX: usize = 64 * KIB;
 /// Longest single argument in bytes unless `proto-max-bulk-len` says otherwise.
 pub const BULK_BYTES_MAX_DEFAULT: usize = 512 * MIB;
-/// Most arguments of one request, its name included.
-pub const REQUEST_ARGS_MAX: usize = 1_048_576;
+/// Most arguments of one request, its name included, as in Redis. The limits on a client's input end a request long before that.
+pub const REQUEST_ARGS_MAX: usize = i32::MAX as usize;
 /// Most arguments of one request while the connection has yet to authenticate.
 pub const UNAUTHENTICATED_ARGS_MAX: usize = 10;
 /// Longest argument in bytes while the connection has yet to authenticate.

@@ -96,7 +96,7 @@ fn errors_in_the_words_of_redis() {
         (b"*+1\r\n", "invalid multibulk length"),
         (b"*-0\r\n", "invalid multibulk length"),
         (b"*3000000000\r\n", "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*2147483648\r\n", "invalid multibulk length"),
         (b"*99999999999999999999999\r\n", "invalid multibulk length"),
         (b"*1\r\n$a\r\n", "invalid bulk length"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
@@ -179,7 +179,7 @@ fn a_line_cut_at_its_end_leaves_nothing_behind() {
 fn a_declared_length_reserves_nothing() {
     let mut parser = RequestParser::default();
     let mut args = Vec::new();
-    let step = parser.next(b"*1048576\r\n$536870912\r\n", &OPEN, &mut args);
+    let step = parser.next(b"*2147483647\r\n$536870912\r\n", &OPEN, &mut args);
     assert_eq!(step, Ok(Step::Incomplete { wanted: 536_870_914 }));
     assert!(args.capacity() < 100 && parser.memory() < 1000);
 }

@@ -69,6 +69,11 @@ impl Codec {
         }
     }
 
+    /// The part of [`Codec::memory`] that records where the arguments of an unfinished request are.
+    pub fn argument_list_bytes(&self) -> usize {
+        if let Codec::Resp(codec) = self { codec.parser.memory() } else { 0 }
+    }
+
     /// Bytes of memory that the decoder holds.
     pub fn memory(&self) -> usize {
         match self {

@@ -19,6 +19,11 @@ use crate::config::values::{OutputLimit, OutputLimits};
 use crate::node::client_slots::WorkerState;
 use crate::pubsub::Address;
 
+/// Less input cannot have a list of arguments that counts against `client-query-buffer-limit`.
+const LARGE_INPUT_BYTES: usize = 4 << 20;
+/// The part of that list which is free of charge. It holds a million arguments, also after it has doubled its capacity.
+const ARGUMENT_LIST_BYTES_FREE: usize = 32 << 20;
+
 /// A lower `maxmemory-clients` would close every connection, also the one that comes to raise it.
 pub const CLIENTS_BYTES_MIN: u64 = 128 * 1024;
 
@@ -69,6 +74,8 @@ impl Limits {
         } else {
             self.query_buffer.min(UNAUTHENTICATED_INPUT_BYTES_MAX)
         };
+        let input =
+            if input > LARGE_INPUT_BYTES { with_argument_list(client, input) } else { input };
         input > most || client.session.multi.as_ref().is_some_and(|m| m.bytes + input > most)
     }
 
@@ -245,6 +252,12 @@ pub(crate) fn account(server: &Server, client: &mut Client) {
         server.client_bytes.fetch_sub(client.connection.accounted - bytes, Ordering::Relaxed);
     }
     client.connection.accounted = bytes;
+}
+
+/// Short arguments take more memory in the parser's list than in the input, so the limit on input covers both.
+#[cold]
+fn with_argument_list(client: &Client, input: usize) -> usize {
+    input + client.connection.codec.argument_list_bytes().saturating_sub(ARGUMENT_LIST_BYTES_FREE)
 }
 
 #[cfg(test)]
