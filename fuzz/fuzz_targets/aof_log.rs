@@ -1,10 +1,15 @@
 //! Logs from hostile bytes: no panic, any split reads the same, and up to where it is whole it reads without error.
 #![no_main]
 
-use std::io::{BufRead, BufReader, Cursor};
+use std::io::{BufRead, BufReader, Cursor, Write};
+use std::sync::Arc;
 
-use larder_persist::aof::{Item, LogError, LogReader, scan};
+use larder_persist::aof::load::{Repeat, load};
+use larder_persist::aof::set::LogSet;
+use larder_persist::aof::{Commands, Item, LogError, LogReader, scan};
 use larder_persist::check::{FormOnly, check_data};
+use larder_persist::disk::Disk;
+use larder_persist::disk::simulated::SimulatedDisk;
 use libfuzzer_sys::fuzz_target;
 
 fn read(source: impl BufRead) -> (Vec<Item>, Option<LogError>) {
@@ -19,6 +24,33 @@ fn read(source: impl BufRead) -> (Vec<Item>, Option<LogError>) {
     }
 }
 
+/// Accepts every command.
+struct Accept;
+
+impl Repeat for Accept {
+    fn snapshot<R: BufRead>(&mut self, _: &str, _: &mut R) -> Result<u64, String> {
+        Err("no snapshot is expected".to_owned())
+    }
+    fn commands(
+        &mut self,
+        buffer: &Arc<Vec<u8>>,
+        all: &mut Commands,
+    ) -> Result<(), (usize, String)> {
+        while all.next(buffer, &mut Vec::new()).is_some() {}
+        Ok(())
+    }
+    fn give_up_transaction(&mut self) {}
+    fn progress(&mut self, _: &str, _: u64) {}
+}
+
+/// Loads the bytes as an increment whose sums begin with a known number, and returns how far it got.
+fn load_behind_a_seed(bytes: &[u8]) -> Option<u64> {
+    let mut set = LogSet::fresh(SimulatedDisk::new(), "log", Some(7)).expect("a disk");
+    set.roll(0, &[]).expect("a disk");
+    set.disk().append("log.1.incr.aof").and_then(|mut file| file.write_all(bytes)).expect("a disk");
+    Some(load(&set, true, &mut Accept).ok()?.last?.end)
+}
+
 fuzz_target!(|bytes: &[u8]| {
     let (items, error) = read(bytes);
     let (again, same) = read(BufReader::with_capacity(3, bytes));
@@ -29,6 +61,7 @@ fuzz_target!(|bytes: &[u8]| {
         let (_, error) = read(&bytes[..whole]);
         assert!(error.is_none(), "the whole part is whole");
     }
+    let _ = load_behind_a_seed(bytes);
     let _ = check_data(Cursor::new(bytes), &mut FormOnly);
     if let Ok(found) = scan(&mut Cursor::new(bytes), 0) {
         let end = usize::try_from(found.end).expect("within the bytes");

@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 
 use larder_persist::rdb::{
-    Error, Item, KeyHead, Options, Reader, Record, Splitter, Version, Writer,
+    Error, Frame, Frames, Item, KeyHead, Options, Reader, Record, Splitter, Version, Writer,
 };
 use larder_store::{Payload, Thresholds};
 use libfuzzer_sys::fuzz_target;
@@ -35,11 +35,24 @@ fn split(bytes: &[u8]) -> Result<usize, Error> {
     Ok(keys)
 }
 
+/// The number of items, if the file can be read with its keys framed in short runs.
+fn framed(bytes: &[u8]) -> Result<usize, Error> {
+    let (mut frames, mut items) = (Frames::new(Reader::new(bytes, &Thresholds::default())?), 0);
+    while let Some(frame) = frames.next_frame(40)? {
+        match frame {
+            Frame::Item(_) => items += 1,
+            Frame::Keys(keys) => keys.decode().try_for_each(|item| item.map(|_| items += 1))?,
+        }
+    }
+    Ok(items)
+}
+
 fuzz_target!(|bytes: &[u8]| {
     let (items, end) = read(bytes);
     let (again, same_end) = read(BufReader::with_capacity(3, bytes));
     assert_eq!(end, same_end);
     assert_eq!(items.len(), again.len());
+    assert_eq!(framed(bytes).ok(), (end == "end").then_some(items.len()));
     let is_key = |item: &&Item| matches!(item, Item::Entry(_) | Item::EmptyKey(_));
     if let (Ok(keys), "end") = (split(bytes), end.as_str()) {
         assert_eq!(keys, items.iter().filter(is_key).count());

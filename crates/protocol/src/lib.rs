@@ -5,6 +5,7 @@
 //! client merely declared.
 
 pub mod encode;
+pub mod framing;
 mod inline;
 pub mod reply;
 pub mod request;

@@ -1,15 +1,20 @@
-//! Repeats a log from its files. Each is scanned before it is repeated, so that nothing is repeated that does not
-//! count. It knows neither what a command does nor how a snapshot is taken in.
+//! Replays a log from its files. A stretch is replayed as soon as its checksum holds, so it is parsed only once. The rest of a
+//! file is scanned first, so that nothing is replayed that does not count. It knows neither what a command does nor how a
+//! snapshot is taken in.
 
-use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
-use std::ops::Range;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
+use std::sync::Arc;
 
-use super::log::{Item, LogError, LogReader, Place};
-use super::scan::{Scan, scan};
+use super::commands::Commands;
+use super::log::{LogError, LogReason, Place};
+use super::scan::{Scan, Start, scan, scan_from};
 use super::set::LogSet;
+use super::verifying::Verifier;
 use crate::disk::Disk;
 
 const BUFFER_BYTES: usize = 256 << 10;
+/// About so many bytes are replayed together, which is enough to divide among threads.
+const REPLAYED_BYTES: u64 = 1 << 20;
 /// An interrupted write ends at a multiple of this, which may happen to be the end of a command.
 const PAGE_BYTES: u64 = 4096;
 
@@ -21,16 +26,20 @@ pub trait Repeat {
     /// Why it is refused, and where.
     fn snapshot<R: BufRead>(&mut self, name: &str, source: &mut R) -> Result<u64, String>;
 
-    /// Repeats a command.
+    /// Replays all commands that `commands` finds in the buffer. Other threads may read the buffer until it returns.
     ///
     /// # Errors
-    /// Why it is refused.
-    fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String>;
+    /// Where a refused command begins in the buffer, and the reason.
+    fn commands(
+        &mut self,
+        buffer: &Arc<Vec<u8>>,
+        commands: &mut Commands,
+    ) -> Result<(), (usize, String)>;
 
     /// The AOF is cut behind this: a transaction that has begun is forgotten.
     fn give_up_transaction(&mut self);
 
-    /// So much of a file was scanned, which comes before its commands.
+    /// So much of a file was checked. This is reported while no commands can be replayed.
     fn scanned(&mut self, _read: u64, _len: u64) {}
 
     /// So much of a file was read.
@@ -108,10 +117,13 @@ pub fn load<D: Disk>(
                 .snapshot(name, &mut source)
                 .map_err(|reason| LoadError::Snapshot(name.clone(), reason))?;
         }
+        let commands = Commands::new(offset, loaded.place.take());
+        let mut replay = Replay { name, len, source, commands, buffer: Arc::default() };
+        let start = replay.verified_part(repeat)?;
         let report = |read| repeat.scanned(read, len);
-        let mut watched = Watched { source: &mut source, at: offset, report };
+        let mut watched = Watched { source: &mut replay.source, at: offset, report };
         let found =
-            scan(&mut watched, offset).map_err(|error| LoadError::Log(name.clone(), error))?;
+            scan_from(&mut watched, start).map_err(|error| LoadError::Log(name.clone(), error))?;
         if let Some(torn) = &found.cut {
             if is_followed(set, files.get(number + 1..).unwrap_or_default())? {
                 return Err(LoadError::TornInside(name.clone(), copy(torn)));
@@ -122,12 +134,15 @@ pub fn load<D: Disk>(
             loaded.warning = Some(format!("{name}: {torn}; what follows is cut off"));
             loaded.cut = Some((name.clone(), found.end));
         }
-        let part = offset..found.end;
-        let mut whereabouts = Whereabouts::of_a_file(loaded.place.take());
-        loaded.commands += commands(&mut source, name, part, repeat, &mut whereabouts)?;
+        replay.up_to(found.end, repeat)?;
+        let (counted, end) = replay.commands.finish();
+        if end != found.end {
+            return Err(malformed(name, end));
+        }
         let is_torn = found.cut.is_some() || found.end.is_multiple_of(PAGE_BYTES);
-        loaded.torn_place = whereabouts.place.clone().filter(|_| is_torn);
-        loaded.place = whereabouts.place();
+        loaded.commands += counted.commands;
+        loaded.torn_place = counted.place.clone().filter(|_| is_torn);
+        loaded.place = counted.place.filter(|_| !counted.is_unsealed);
         repeat.give_up_transaction();
         let [base, all] = &mut loaded.bytes;
         *all += found.end;
@@ -180,74 +195,75 @@ impl<R: Seek, F> Seek for Watched<R, F> {
     }
 }
 
-/// Follows the notes of places through a file. What no sum vouches for may have come from elsewhere, another program
-/// or a hand: then nobody knows the place any more.
-struct Whereabouts {
-    place: Option<Place>,
-    /// A note of this file says it.
-    is_told: bool,
-    /// Commands since the last right sum.
-    unsealed: u64,
+/// The replay of one file's commands.
+struct Replay<'n, R> {
+    name: &'n str,
+    len: u64,
+    source: R,
+    commands: Commands,
+    /// The bytes that have been read and not replayed.
+    buffer: Arc<Vec<u8>>,
 }
 
-impl Whereabouts {
-    /// At the beginning of a file; `before`: where the file before ended.
-    fn of_a_file(before: Option<Place>) -> Whereabouts {
-        Whereabouts { place: before, is_told: false, unsealed: 0 }
-    }
-
-    fn take(&mut self, item: &Item, end: u64) {
-        match item {
-            Item::Place(place) => {
-                self.place = Some(place.clone());
-                self.is_told = true;
+impl<R: Read + Seek> Replay<'_, R> {
+    /// Replays the file as far as its checksums hold. Returns where the scan of the rest begins.
+    fn verified_part(&mut self, repeat: &mut impl Repeat) -> Result<Start, LoadError> {
+        let (name, first) = (self.name, Start::First(self.commands.offset()));
+        let failed = |error| LoadError::Io(name.to_owned(), error);
+        let verifier = Verifier::begin(&mut self.source, self.commands.offset());
+        let Some(mut verifier) = verifier.map_err(failed)? else { return Ok(first) };
+        loop {
+            let has_more = verifier.advance(&mut self.source).map_err(failed)?;
+            if !has_more || verifier.verified_to() >= self.read_to() + REPLAYED_BYTES {
+                self.up_to(verifier.verified_to(), repeat)?;
+            } else if verifier.position() > verifier.verified_to() + REPLAYED_BYTES {
+                repeat.scanned(verifier.position(), self.len);
             }
-            Item::Command { offset, .. } => {
-                self.unsealed += 1;
-                // A file's first command may be one that the history lacks: it selects a database.
-                self.place = self.place.take().filter(|_| self.is_told);
-                if let Some(place) = &mut self.place {
-                    place.offset = place.offset.saturating_add(end.saturating_sub(*offset));
-                }
+            if !has_more {
+                let checkpoint = self.commands.checkpoint();
+                return Ok(checkpoint.map_or(first, |it| Start::After(it, verifier.seed())));
             }
-            Item::Verified { .. } => self.unsealed = 0,
-            Item::Timestamp(_) | Item::Note(_) => {}
         }
     }
 
-    fn place(self) -> Option<Place> {
-        self.place.filter(|_| self.unsealed == 0)
+    fn read_to(&self) -> u64 {
+        self.commands.base() + self.buffer.len() as u64
+    }
+
+    /// Replays the commands that end before an offset of the file.
+    fn up_to(&mut self, end: u64, repeat: &mut impl Repeat) -> Result<(), LoadError> {
+        let name = self.name;
+        let failed = |error| LoadError::Io(name.to_owned(), error);
+        while self.read_to() < end {
+            // The buffer doubles for a huge command, so that it is not parsed again for each piece.
+            let wanted =
+                (end - self.read_to()).min((2 * REPLAYED_BYTES).max(self.buffer.len() as u64));
+            self.source.seek(SeekFrom::Start(self.read_to())).map_err(failed)?;
+            let buffer = Arc::make_mut(&mut self.buffer);
+            buffer.reserve_exact(usize::try_from(wanted).unwrap_or(0));
+            if (&mut self.source).take(wanted).read_to_end(buffer).map_err(failed)? as u64 != wanted
+            {
+                // The file has become shorter since it was checked.
+                return Err(failed(io::ErrorKind::UnexpectedEof.into()));
+            }
+            let base = self.commands.base();
+            let refused =
+                |(at, reason)| LoadError::Command(name.to_owned(), base + at as u64, reason);
+            repeat.commands(&self.buffer, &mut self.commands).map_err(refused)?;
+            if self.commands.is_malformed() {
+                return Err(malformed(name, self.commands.offset()));
+            }
+            Arc::make_mut(&mut self.buffer).drain(..self.commands.rebase());
+            repeat.progress(name, self.commands.offset());
+        }
+        Ok(())
     }
 }
 
-/// Repeats the commands between two bytes of a file.
-fn commands<R: BufRead + Seek>(
-    source: &mut R,
-    name: &str,
-    Range { start: offset, end }: Range<u64>,
-    repeat: &mut impl Repeat,
-    whereabouts: &mut Whereabouts,
-) -> Result<u64, LoadError> {
-    let fail = |error| LoadError::Log(name.to_owned(), error);
-    source.seek(SeekFrom::Start(offset)).map_err(|error| LoadError::Io(name.to_owned(), error))?;
-    let mut reader = LogReader::new(io::Read::take(source, end.saturating_sub(offset)), offset);
-    let mut count = 0u64;
-    while let Some(item) = reader.next_item().map_err(fail)? {
-        whereabouts.take(&item, reader.offset());
-        if let Item::Command { offset, args } = item {
-            let refuse = |reason| LoadError::Command(name.to_owned(), offset, reason);
-            repeat.command(&args).map_err(refuse)?;
-            count += 1;
-            if count.is_multiple_of(64) {
-                repeat.progress(name, reader.offset());
-            }
-        }
-    }
-    if reader.offset() < end {
-        // The file has become shorter since it was scanned.
-        return Err(LoadError::Io(name.to_owned(), io::ErrorKind::UnexpectedEof.into()));
-    }
-    Ok(count)
+/// The error for bytes that are no log, although their checksum holds.
+fn malformed(name: &str, offset: u64) -> LoadError {
+    let reason = LogReason::Format("neither a command nor a note");
+    LoadError::Log(name.to_owned(), LogError { offset, whole: offset, reason })
 }
 
 /// Whether one of these files holds a command. One that was begun when the disk failed may hold none.

@@ -108,6 +108,15 @@ impl LogError {
     }
 }
 
+/// The end of a checksum note that holds and stands outside of any transaction. Reading can begin there.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Checkpoint {
+    pub offset: u64,
+    /// The numbers of checksum notes and of commands up to here.
+    pub checksums: u64,
+    pub commands: u64,
+}
+
 /// A log that is being read.
 pub struct LogReader<R> {
     source: R,
@@ -150,6 +159,21 @@ impl<R: BufRead> LogReader<R> {
     /// The same without keeping arguments but the first: to verify only.
     pub fn skimming(source: R, offset: u64) -> LogReader<R> {
         LogReader { keeps: false, ..LogReader::new(source, offset) }
+    }
+
+    /// Skims a log from a checkpoint on, where the source must stand. `seed` is what the sums of its file begin with.
+    pub(super) fn resuming(source: R, checkpoint: Checkpoint, seed: Crc64) -> LogReader<R> {
+        let Checkpoint { offset, checksums: verified, .. } = checkpoint;
+        // No later note is the file's first.
+        let start = u64::MAX;
+        LogReader {
+            crc: seed,
+            whole_crc: seed,
+            seed,
+            start,
+            verified,
+            ..LogReader::skimming(source, offset)
+        }
     }
 
     /// Bytes read so far.
@@ -200,20 +224,40 @@ impl<R: BufRead> LogReader<R> {
             }
             return Ok(None);
         }
-        let item =
-            self.item(begin, before).map_err(|(offset, reason)| self.error(offset, reason))?;
-        if let Item::Command { args, .. } = &item {
-            match args.first() {
-                Some(name) if name.eq_ignore_ascii_case(b"MULTI") => self.in_transaction = true,
-                Some(name) if name.eq_ignore_ascii_case(b"EXEC") => self.in_transaction = false,
-                _ => {}
+        let item = match self.skim_buffered(begin) {
+            Some(item) => item,
+            None => {
+                self.item(begin, before).map_err(|(offset, reason)| self.error(offset, reason))?
             }
+        };
+        if let Item::Command { args, .. } = &item
+            && let Some(name) = args.first()
+        {
+            self.in_transaction = is_in_transaction_after(name, self.in_transaction);
         }
         if !self.in_transaction {
             self.whole = self.offset;
             self.whole_crc = self.crc;
         }
         Ok(Some(item))
+    }
+
+    /// Passes over a command that lies whole in the source's buffer, which is much cheaper than reading it line by line.
+    fn skim_buffered(&mut self, offset: u64) -> Option<Item> {
+        let held = self.source.fill_buf().ok().filter(|_| !self.keeps)?;
+        let (count, mut rest) = header(held, b'*').filter(|(count, _)| *count > 0)?;
+        let mut name = None;
+        for _ in 0..count {
+            let (len, body) = header(rest, b'$')?;
+            let (arg, behind) = body.split_at_checked(len)?;
+            rest = behind.strip_prefix(b"\r\n")?;
+            name.get_or_insert(arg);
+        }
+        let (args, len) = (vec![name?.to_vec()], held.len() - rest.len());
+        self.crc.update(held.split_at(len).0);
+        self.source.consume(len);
+        self.offset += len as u64;
+        Some(Item::Command { offset, args })
     }
 
     fn error(&self, offset: u64, reason: LogReason) -> LogError {
@@ -283,14 +327,7 @@ impl<R: BufRead> LogReader<R> {
             self.verified += 1;
             return Ok(Item::Verified { lasting });
         }
-        let place = note.strip_prefix(b"REPL:").and_then(|text| {
-            let mut words = text.split(|byte| *byte == b' ');
-            let (history, offset) = (words.next()?.to_vec(), number::parse_u64(words.next()?)?);
-            // As Redis counts: there must be a place behind it.
-            i64::try_from(offset).ok()?;
-            words.next().is_none().then_some(Place { history, offset })
-        });
-        Ok(place.map_or_else(|| Item::Note(note.to_vec()), Item::Place))
+        Ok(parse_place(note).map_or_else(|| Item::Note(note.to_vec()), Item::Place))
     }
 
     fn is_at_end(&mut self) -> Result<bool, LogReason> {
@@ -350,6 +387,31 @@ impl<R: BufRead> LogReader<R> {
     }
 }
 
+/// The number of a line that begins with this byte and has up to eight digits without a leading zero, and the bytes behind it.
+fn header(bytes: &[u8], first: u8) -> Option<(usize, &[u8])> {
+    let rest = bytes.strip_prefix(&[first])?;
+    let len = rest.iter().take(9).position(|byte| !byte.is_ascii_digit())?;
+    let (digits, rest) = rest.split_at(len);
+    let is_plain = matches!(digits, [_] | [b'1'..=b'9', ..]);
+    let number = digits.iter().fold(0, |number, digit| number * 10 + usize::from(digit - b'0'));
+    is_plain.then_some((number, rest.strip_prefix(b"\r\n")?))
+}
+
+/// Whether a transaction is open after the command of this name.
+#[inline]
+pub(super) fn is_in_transaction_after(name: &[u8], was_open: bool) -> bool {
+    name.eq_ignore_ascii_case(b"MULTI") || (was_open && !name.eq_ignore_ascii_case(b"EXEC"))
+}
+
+/// The place that a note gives, if it is such a note. It takes the line without `#` and without its end.
+pub(super) fn parse_place(note: &[u8]) -> Option<Place> {
+    let mut words = note.strip_prefix(b"REPL:")?.split(|byte| *byte == b' ');
+    let (history, offset) = (words.next()?.to_vec(), number::parse_u64(words.next()?)?);
+    // As Redis counts: there must be a place behind it.
+    i64::try_from(offset).ok()?;
+    words.next().is_none().then_some(Place { history, offset })
+}
+
 /// The note that what follows is written at this second (`aof-timestamp-enabled`; Redis reads it from 7.0 on).
 pub fn timestamp_line(seconds: i64) -> Vec<u8> {
     let mut line = b"#TS:".to_vec();
@@ -385,6 +447,8 @@ pub(super) fn parse_checksum(text: &[u8]) -> Option<(Crc64, u64)> {
 
 /// How the note of a checksum begins.
 pub(super) const NOTE: &[u8] = b"#CRC:";
+/// A note of a checksum is no longer than this.
+pub(super) const NOTE_BYTES_MAX: usize = 64;
 
 fn hex(value: u64) -> [u8; 16] {
     let mut text = [0; 16];

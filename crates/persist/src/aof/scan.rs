@@ -5,13 +5,13 @@
 
 use std::io::{self, BufRead, Seek, SeekFrom};
 
-use super::log::{Item, LogError, LogReader, LogReason, NOTE, parse_checksum};
+use super::log::{
+    Checkpoint, Item, LogError, LogReader, LogReason, NOTE, NOTE_BYTES_MAX, parse_checksum,
+};
 use crate::crc64::Crc64;
 
 /// What a disk writes whole or not at all.
 pub(super) const SECTOR: u64 = 512;
-/// A note of a checksum is no longer than this.
-const NOTE_BYTES_MAX: usize = 64;
 
 /// What a log holds, and how much of it is to be loaded.
 #[derive(Debug)]
@@ -37,10 +37,41 @@ pub struct Scan {
 /// # Errors
 /// If it is damaged, or cannot be read.
 pub fn scan<R: BufRead + Seek>(source: &mut R, offset: u64) -> Result<Scan, LogError> {
+    scan_from(source, Start::First(offset))
+}
+
+/// Where a scan begins.
+#[derive(Clone, Copy)]
+pub(super) enum Start {
+    /// At the log's first byte, which has this offset in its file.
+    First(u64),
+    /// At a checkpoint of a file whose sums begin with this number. The result is that of a whole scan.
+    After(Checkpoint, Crc64),
+}
+
+impl Start {
+    fn offset(self) -> u64 {
+        match self {
+            Start::First(offset) | Start::After(Checkpoint { offset, .. }, _) => offset,
+        }
+    }
+
+    fn reader<R: BufRead>(self, source: R) -> LogReader<R> {
+        match self {
+            Start::First(offset) => LogReader::skimming(source, offset),
+            Start::After(checkpoint, seed) => LogReader::resuming(source, checkpoint, seed),
+        }
+    }
+}
+
+/// As [`scan`], from any start.
+pub(super) fn scan_from<R: BufRead + Seek>(source: &mut R, start: Start) -> Result<Scan, LogError> {
+    let offset = start.offset();
     let failed = |reason: io::Error| LogError { offset, whole: offset, reason: reason.into() };
     source.seek(SeekFrom::Start(offset)).map_err(failed)?;
-    let mut reader = LogReader::skimming(&mut *source, offset);
-    let mut commands = 0;
+    let mut reader = start.reader(&mut *source);
+    let mut commands =
+        if let Start::After(checkpoint, _) = start { checkpoint.commands } else { 0 };
     let error = loop {
         match reader.next_item() {
             Ok(Some(Item::Command { .. })) => commands += 1,
@@ -75,7 +106,7 @@ pub fn scan<R: BufRead + Seek>(source: &mut R, offset: u64) -> Result<Scan, LogE
     }
     let hole = if is_noted { survey.first_hole } else { survey.zeros_from };
     if let Some(hole) = hole {
-        return up_to(source, offset, hole, scan).map_err(failed);
+        return up_to(source, start, hole, scan).map_err(failed);
     }
     match error {
         Some(error) if error.is_torn() => {
@@ -90,13 +121,12 @@ pub fn scan<R: BufRead + Seek>(source: &mut R, offset: u64) -> Result<Scan, LogE
 /// The same scan, for nothing but what is whole before the hole.
 fn up_to<R: BufRead + Seek>(
     source: &mut R,
-    offset: u64,
+    start: Start,
     hole: u64,
     mut scan: Scan,
 ) -> io::Result<Scan> {
-    source.seek(SeekFrom::Start(offset))?;
-    let mut reader =
-        LogReader::skimming(io::Read::take(source, hole.saturating_sub(offset)), offset);
+    let offset = source.seek(SeekFrom::Start(start.offset()))?;
+    let mut reader = start.reader(io::Read::take(source, hole.saturating_sub(offset)));
     while let Ok(Some(_)) = reader.next_item() {}
     scan.end = reader.whole();
     scan.crc = reader.whole_crc();

@@ -267,20 +267,6 @@ fn check_follows_a_manifest_and_says_what_to_cut() {
     assert!(matches!(error, Err(CheckError::Trailing(1, _))));
 }
 
-/// Takes whatever comes.
-struct Anything;
-
-impl load::Repeat for Anything {
-    fn snapshot<R: std::io::BufRead>(&mut self, _: &str, _: &mut R) -> Result<u64, String> {
-        Err("no snapshot is expected".to_owned())
-    }
-    fn command(&mut self, _: &[Vec<u8>]) -> Result<(), String> {
-        Ok(())
-    }
-    fn give_up_transaction(&mut self) {}
-    fn progress(&mut self, _: &str, _: u64) {}
-}
-
 #[test]
 fn a_log_says_where_in_which_history_it_ends_if_sums_vouch_for_it() {
     use crate::disk::{Disk, DiskWriter, simulated::SimulatedDisk};
@@ -290,7 +276,7 @@ fn a_log_says_where_in_which_history_it_ends_if_sums_vouch_for_it() {
     let len = command.len() as u64;
     let place = || {
         let set = set::LogSet::open(disk.clone(), prefix, Some(9)).unwrap().unwrap();
-        let loaded = load::load(&set, true, &mut Anything).unwrap();
+        let loaded = load::load(&set, true, &mut Collector::default()).unwrap();
         let place = loaded.place.clone();
         (set, loaded, place.map(|place| (String::from_utf8(place.history).unwrap(), place.offset)))
     };
@@ -405,7 +391,99 @@ fn every_cut_of_a_log_is_found_torn_and_every_hole_in_what_was_synced_is_damage(
     }
 }
 
+/// Collects the commands that are replayed.
+#[derive(Default)]
+struct Collector(Vec<Vec<Vec<u8>>>);
+
+impl load::Repeat for Collector {
+    fn snapshot<R: std::io::BufRead>(&mut self, _: &str, _: &mut R) -> Result<u64, String> {
+        Err("no snapshot is expected".to_owned())
+    }
+    fn commands(
+        &mut self,
+        buffer: &std::sync::Arc<Vec<u8>>,
+        commands: &mut Commands,
+    ) -> Result<(), (usize, String)> {
+        let mut words = Vec::new();
+        while commands.next(buffer, &mut words).is_some() {
+            self.0.push(words.drain(..).map(|word| word.of(buffer).to_vec()).collect());
+        }
+        Ok(())
+    }
+    fn give_up_transaction(&mut self) {
+        let last = self.0.iter().rposition(|args| args[0] == b"MULTI" || args[0] == b"EXEC");
+        if let Some(last) = last.filter(|last| self.0[*last][0] == b"MULTI") {
+            self.0.truncate(last);
+        }
+    }
+    fn progress(&mut self, _: &str, _: u64) {}
+}
+
+/// A log whose values look like notes, and whose checksums also stand inside transactions.
+fn awkward_log(rng: &mut larder_base::Rng) -> Vec<u8> {
+    let seed = Crc64::continued(rng.next_u64());
+    let (mut bytes, mut crc, mut is_open) = (checksum_line(seed, 0), seed, false);
+    let forged = String::from_utf8(checksum_line(seed, 0)).unwrap();
+    let longest = [30, 3000, 600_000][rng.below_usize(3)];
+    for number in 0..rng.below(60) {
+        let item = match rng.below(8) {
+            0 => {
+                is_open = !is_open;
+                log(&[&[if is_open { "MULTI" } else { "EXEC" }]])
+            }
+            1 => [timestamp_line(7), place_line("history", number)].concat(),
+            2 => log(&[&["SET", "key", &format!("\r\n{forged}")]]),
+            3 | 4 => {
+                let lasting = rng.below(bytes.len() as u64);
+                bytes.extend(checksum_line(std::mem::replace(&mut crc, seed), lasting));
+                continue;
+            }
+            _ => log(&[&["SET", &number.to_string(), &"v".repeat(rng.below_usize(longest))]]),
+        };
+        crc.update(&item);
+        bytes.extend(item);
+    }
+    bytes
+}
+
 proptest! {
+    #[test]
+    fn a_load_replays_exactly_what_a_scan_of_the_whole_file_accepts(seed in any::<u64>()) {
+        use crate::disk::{Disk, DiskWriter, simulated::SimulatedDisk};
+        let mut rng = larder_base::Rng::new(seed);
+        let mut bytes = awkward_log(&mut rng);
+        let at = rng.below_usize(bytes.len());
+        match rng.below(4) {
+            0 => bytes.truncate(at),
+            1 => bytes[at] ^= 1 << rng.below(8),
+            2 => bytes.iter_mut().skip(at / 512 * 512).take(512).for_each(|byte| *byte = 0),
+            _ => {}
+        }
+        let disk = SimulatedDisk::new();
+        let mut set = set::LogSet::fresh(disk.clone(), "log", Some(7)).unwrap();
+        set.roll(0, &[]).unwrap();
+        disk.remove("log.1.incr.aof").unwrap();
+        let mut file = disk.create("log.1.incr.aof").unwrap();
+        std::io::Write::write_all(&mut file, &bytes).unwrap();
+        file.sync().unwrap();
+        let mut replayed = Collector::default();
+        match (load::load(&set, true, &mut replayed), scan(&mut std::io::Cursor::new(&bytes), 0)) {
+            (Ok(loaded), Ok(found)) => {
+                prop_assert_eq!(format!("{:?}", loaded.last.unwrap()), format!("{found:?}"));
+                let whole = read_all(&bytes[..usize::try_from(found.end).unwrap()]).unwrap();
+                let commands = whole.into_iter().filter_map(|item| match item {
+                    Item::Command { args, .. } => Some(args),
+                    _ => None,
+                });
+                prop_assert!(commands.eq(replayed.0));
+            }
+            (Err(refused), Err(error)) => {
+                prop_assert_eq!(refused.to_string(), format!("log.1.incr.aof: {error}"));
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
     #[test]
     fn commands_return(commands in prop::collection::vec(
         prop::collection::vec(prop::collection::vec(any::<u8>(), 0..20), 1..5), 0..6)

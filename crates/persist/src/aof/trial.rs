@@ -4,11 +4,13 @@
 //! doubled command or a half transaction shows at once. One seed decides everything.
 
 use std::io::{self, BufRead, Write};
+use std::sync::Arc;
 
 use larder_base::Rng;
 use larder_protocol::encode_command;
 use larder_store::{Payload, Thresholds};
 
+use super::commands::Commands;
 use super::load::{LoadError, Loaded, Repeat, load};
 use super::log::{LogError, LogReason};
 use super::set::{LogSet, SetError, TEMPORARY};
@@ -340,19 +342,7 @@ struct Counter {
     transaction: Option<u64>,
 }
 
-impl Repeat for Counter {
-    fn snapshot<R: BufRead>(&mut self, _: &str, source: &mut R) -> Result<u64, String> {
-        let fail = |error: crate::rdb::Error| error.to_string();
-        let mut reader = Reader::new(source, &Thresholds::default()).map_err(fail)?;
-        while let Some(item) = reader.next_item().map_err(fail)? {
-            if let Item::Entry(entry) = item {
-                let number = larder_base::number::parse_u64(&entry.key);
-                self.count = number.ok_or("a base that is none")?;
-            }
-        }
-        Ok(reader.offset())
-    }
-
+impl Counter {
     fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String> {
         let name = args.first().ok_or("no name")?;
         match (name.as_slice(), args.get(1), args.get(2)) {
@@ -369,6 +359,33 @@ impl Repeat for Counter {
                 self.count = number;
             }
             _ => return Err("an unknown command".to_owned()),
+        }
+        Ok(())
+    }
+}
+
+impl Repeat for Counter {
+    fn snapshot<R: BufRead>(&mut self, _: &str, source: &mut R) -> Result<u64, String> {
+        let fail = |error: crate::rdb::Error| error.to_string();
+        let mut reader = Reader::new(source, &Thresholds::default()).map_err(fail)?;
+        while let Some(item) = reader.next_item().map_err(fail)? {
+            if let Item::Entry(entry) = item {
+                let number = larder_base::number::parse_u64(&entry.key);
+                self.count = number.ok_or("a base that is none")?;
+            }
+        }
+        Ok(reader.offset())
+    }
+
+    fn commands(
+        &mut self,
+        buffer: &Arc<Vec<u8>>,
+        commands: &mut Commands,
+    ) -> Result<(), (usize, String)> {
+        let mut words = Vec::new();
+        while let Some(place) = commands.next(buffer, &mut words) {
+            let args: Vec<_> = words.drain(..).map(|word| word.of(buffer).to_vec()).collect();
+            self.command(&args).map_err(|reason| (place.start, reason))?;
         }
         Ok(())
     }

@@ -72,6 +72,13 @@ impl<W: Write> Output<W> {
         Ok(())
     }
 
+    /// Counts and sums up bytes that reach the file in another way. All earlier ones must have been handed on.
+    pub fn pass(&mut self, bytes: &[u8]) {
+        assert!(self.held.is_empty(), "the checksum takes the bytes in the file's order");
+        self.crc.iter_mut().for_each(|crc| crc.update(bytes));
+        self.gone += bytes.len() as u64;
+    }
+
     /// The checksum of everything written; 0 without one.
     pub fn checksum(&mut self) -> Result<u64, WriteError> {
         self.hand_on()?;

@@ -20,6 +20,8 @@ pub(super) struct Input<R: ?Sized> {
     crc: Crc64,
     /// Where compressed texts are gathered.
     packed: Vec<u8>,
+    /// Gets a copy of the bytes that are handed back.
+    captured: Option<Vec<u8>>,
     source: R,
 }
 
@@ -53,7 +55,12 @@ impl Raw {
 
 impl<R: BufRead> Input<R> {
     pub fn new(source: R) -> Input<R> {
-        Input { source, taken: 0, base: 0, crc: Crc64::new(), packed: Vec::new() }
+        Input::at(source, 0)
+    }
+
+    /// For a source that begins at this offset of its file.
+    pub fn at(source: R, base: u64) -> Input<R> {
+        Input { source, taken: 0, base, crc: Crc64::new(), packed: Vec::new(), captured: None }
     }
 
     /// The source, right behind what was taken.
@@ -79,13 +86,44 @@ impl<R: BufRead + ?Sized> Input<R> {
         Ok(self.crc.value())
     }
 
+    /// Keeps a copy of all bytes that are taken from now on.
+    pub fn begin_capture(&mut self) -> Result<(), Error> {
+        self.settle()?;
+        self.captured = Some(Vec::new());
+        Ok(())
+    }
+
+    /// Returns that copy.
+    pub fn end_capture(&mut self) -> Result<Vec<u8>, Error> {
+        self.settle()?;
+        Ok(self.captured.take().unwrap_or_default())
+    }
+
+    /// The next bytes, without taking them. It waits for some, and returns none only at the end.
+    pub fn peek(&mut self) -> Result<&[u8], Error> {
+        let offset = self.offset();
+        let fail = |reason| Error { offset, reason };
+        if self.buffered().is_empty() {
+            self.settle()?;
+            if retry(|| self.source.fill_buf().map(<[u8]>::len)).map_err(fail)? == 0 {
+                return Ok(&[]);
+            }
+        }
+        let held = self.source.fill_buf().map_err(|error| fail(Reason::Io(error)))?;
+        Ok(held.get(self.taken..).unwrap_or_default())
+    }
+
     /// Sums up what was taken and hands it back.
     fn settle(&mut self) -> Result<(), Error> {
         if self.taken > 0 {
             // No source is asked here: its buffer still holds at least what was taken.
             let held = self.source.fill_buf();
             let held = held.map_err(|error| Error { offset: self.base, reason: error.into() })?;
-            self.crc.update(held.get(..self.taken).unwrap_or_default());
+            let taken = held.get(..self.taken).unwrap_or_default();
+            self.crc.update(taken);
+            if let Some(captured) = &mut self.captured {
+                captured.extend_from_slice(taken);
+            }
             self.source.consume(self.taken);
             self.base += self.taken as u64;
             self.taken = 0;

@@ -4,6 +4,7 @@
 mod decode;
 mod dump;
 mod encode;
+mod frames;
 mod input;
 mod module;
 mod note;
@@ -23,6 +24,7 @@ pub use dump::{
     DumpError, dump, dump_functions, dump_string, dump_without_field_ttl, has_valid_footer,
     payload_version, restore, restore_functions, restore_noted, restore_unsummed, with_note,
 };
+pub use frames::{Frame, Frames, Keys};
 pub use note::NoteOptions;
 pub use producers::ProducerUpdate;
 pub use read::{Entry, Eviction, Item, Reader};

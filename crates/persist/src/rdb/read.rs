@@ -89,9 +89,9 @@ pub enum Eviction {
 pub struct Reader<R> {
     pub(super) input: Input<R>,
     pub(super) version: Version,
-    limits: Thresholds,
-    db: u64,
-    done: bool,
+    pub(super) limits: Thresholds,
+    pub(super) db: u64,
+    pub(super) done: bool,
     scratch: decode::Scratch,
 }
 

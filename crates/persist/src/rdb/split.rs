@@ -11,6 +11,7 @@ use larder_store::value::stream::Stream;
 use larder_store::{Note, Thresholds, Typed, Value};
 
 use super::dump::{FOOTER_BYTES, append_footer};
+use super::frames::{Field, fields_of};
 use super::input::{Input, Length};
 use super::module::tag;
 use super::note::{AUX_NAME, PAYLOAD_TAG};
@@ -93,15 +94,6 @@ impl ValueClass {
             _ => ValueClass::Other,
         }
     }
-}
-
-/// One field of an element in its written form.
-#[derive(Clone, Copy)]
-enum Field {
-    Text,
-    Length,
-    EightBytes,
-    WrittenScore,
 }
 
 /// A snapshot or a payload that is being read.
@@ -262,28 +254,19 @@ impl<R: BufRead> Splitter<R> {
         &mut self,
         mut accept: impl FnMut(Part<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        use Field::{EightBytes, Length, Text, WrittenScore};
-        let is_valkey = matches!(self.reader.version, Version::Valkey(_));
         self.out.clear();
         let fields: &[Field] = match self.kind {
             code::STRING => return self.string(accept),
             _ if self.class() == ValueClass::Stream => return self.stream(accept),
-            code::LIST | code::SET | code::LIST_QUICKLIST => &[Text],
-            code::HASH => &[Text, Text],
-            code::ZSET => &[Text, WrittenScore],
-            code::ZSET_2 => &[Text, EightBytes],
-            code::LIST_QUICKLIST_2 => &[Length, Text],
-            code::HASH_DEADLINES_22 if is_valkey => &[Text, Text, EightBytes],
-            code::HASH_DEADLINES_22 | code::REDIS_HASH_DEADLINES => &[Length, Text, Text],
-            _ => &[],
+            kind => fields_of(kind, self.reader.version),
         };
         self.out.push(self.kind);
         if let code::REDIS_HASH_DEADLINES | code::REDIS_HASH_LISTPACK_DEADLINES = self.kind {
-            self.copy(EightBytes)?;
+            self.copy(Field::EightBytes)?;
         }
         match self.kind {
             code::MODULE_2 => self.copy_module()?,
-            _ if fields.is_empty() => self.copy(Text).map(drop)?,
+            _ if fields.is_empty() => self.copy(Field::Text).map(drop)?,
             _ => return self.collection(fields, accept),
         }
         accept(Part::Payload(self.sealed()))

@@ -120,8 +120,13 @@ impl BufRead for Split<'_> {
 
 /// Everything that a file says, or the error as text.
 fn read_all(source: impl BufRead) -> Result<Vec<String>, String> {
+    read_in_runs(source, 0)
+}
+
+/// The same with the keys framed in runs of this size.
+fn read_in_runs(source: impl BufRead, run_bytes: usize) -> Result<Vec<String>, String> {
     let limits = Thresholds::default();
-    let mut reader = Reader::new(source, &limits).map_err(|error| error.to_string())?;
+    let mut frames = Frames::new(Reader::new(source, &limits).map_err(|error| error.to_string())?);
     let mut seen = Vec::new();
     // Which key it was is tested where files are checked.
     let reason = |error: Error| {
@@ -129,7 +134,16 @@ fn read_all(source: impl BufRead) -> Result<Vec<String>, String> {
         let value = text.strip_prefix("key '").and_then(|rest| rest.split_once(": "));
         value.map_or(text.clone(), |(_, reason)| reason.to_owned())
     };
-    while let Some(item) = reader.next_item().map_err(reason)? {
+    let mut items = Vec::new();
+    while let Some(frame) = frames.next_frame(run_bytes).map_err(reason)? {
+        match frame {
+            Frame::Item(item) => items.push(item),
+            Frame::Keys(keys) => {
+                items.extend(keys.decode().collect::<Result<Vec<_>, _>>().map_err(reason)?);
+            }
+        }
+    }
+    for item in items {
         seen.push(match item {
             Item::Entry(e) => {
                 format!(
@@ -265,7 +279,10 @@ proptest! {
         prop_assert_eq!(&seen[3..seen.len() - 1], expected.as_slice());
         prop_assert_eq!(seen.last().unwrap(), "End { checked: true }");
         let split = Split { rest: &file, rng: Rng::new(seed ^ 1), piece: 0 };
-        prop_assert_eq!(read_all(split).unwrap(), seen);
+        prop_assert_eq!(&read_all(split).unwrap(), &seen);
+        let split = Split { rest: &file, rng: Rng::new(seed ^ 2), piece: 0 };
+        prop_assert_eq!(&read_in_runs(split, 300).unwrap(), &seen);
+        prop_assert_eq!(read_in_runs(file.as_slice(), 1 << 20).unwrap(), seen);
     }
 
     #[test]
@@ -331,6 +348,7 @@ proptest! {
         let body = file.len() - 8;
         file[body..].fill(0);
         damage(&mut file[9..body], &mut rng);
+        prop_assert_eq!(read_in_runs(file.as_slice(), 100), read_all(file.as_slice()));
         if let Err(error) = read_all(file.as_slice()) {
             let (_, place) = error.rsplit_once(" at byte ").unwrap();
             prop_assert!(place.parse::<usize>().unwrap() <= file.len());

@@ -87,6 +87,32 @@ impl<W: Write> Writer<W> {
         Ok(Writer { out, version: options.version, open: None, field_deadlines: false })
     }
 
+    /// Begins a part of a file, without a head or a checksum. Several threads can each write one, and the writer of the file
+    /// [splices](Writer::splice) their bytes in.
+    pub fn of_part(sink: W, options: Options) -> Writer<W> {
+        let out = Output::new(sink, false, options.compress);
+        Writer { out, version: options.version, open: None, field_deadlines: false }
+    }
+
+    /// Gives the sink all bytes so far.
+    ///
+    /// # Errors
+    /// If the sink fails.
+    pub fn flush(&mut self) -> Result<(), WriteError> {
+        self.out.hand_on()
+    }
+
+    /// Adds bytes of a part to the checksum. The caller puts them into the file itself, which saves copying them. It must have
+    /// [flushed](Writer::flush) this writer, and must select a database again before this writer's next key.
+    pub fn splice(&mut self, bytes: &[u8]) {
+        self.out.pass(bytes);
+    }
+
+    /// Whether a collection has begun and not ended.
+    pub fn is_in_collection(&self) -> bool {
+        self.open.is_some()
+    }
+
     /// Whether there was a hash whose fields have deadlines: older versions could not hold it.
     pub fn has_field_deadlines(&self) -> bool {
         self.field_deadlines
