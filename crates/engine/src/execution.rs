@@ -11,6 +11,7 @@ use larder_commands::{
 };
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::Located;
+use larder_store::view::DeferredCounts;
 use larder_store::{DbIndex, ExpiryMode, View};
 use smallvec::SmallVec;
 
@@ -140,6 +141,27 @@ impl<'e, 'a> Execution<'e, 'a> {
         );
         self.context.effects.clear();
         self.context.keys.try_begin_again(key, at)
+    }
+
+    /// Begins the next command of a batch, whose keys all lie in one [reserved](larder_store::view::Reservation) slot.
+    #[inline]
+    pub fn begin_reserved(&mut self, slot: (DbIndex, u16), request: &Request<'_>) {
+        debug_assert!(self.origin == Origin::Replay, "only a stream is applied in batches");
+        self.context.effects.clear();
+        self.context.keys.begin_reserved(slot, request.keys.iter().map(|key| (key.name, key.at)));
+    }
+
+    /// As [`commit`](Self::commit) for such a command, whose slot stays reserved.
+    #[inline]
+    pub fn commit_reserved(
+        &mut self,
+        counts: &mut impl Counts,
+        ready: &mut Vec<Ready>,
+        deferred: &mut DeferredCounts,
+    ) {
+        reporting::report(self.engine, &mut self.context.keys, self.caller.id, ready);
+        self.context.keys.end_reserved(deferred);
+        self.commit(counts, ready);
     }
 
     /// The locked slots.

@@ -180,6 +180,8 @@ pub struct Keyspace {
     expiry_guard: OnceLock<ExpiryGuard>,
     /// Held by whoever locks slots as it comes to them, and keeps them.
     explorer: Mutex<()>,
+    /// Held while slots are reserved for a batch, and taken before them.
+    pub(crate) batch: Mutex<()>,
     /// Bit per slot: see [`Keyspace::hide`].
     hidden: AtomicSlotSet,
     /// Spares DBSIZE and INFO a search through `hidden` on a server that never imported a slot.
@@ -214,6 +216,7 @@ impl Keyspace {
             passive: AtomicBool::new(false),
             expiry_guard: OnceLock::new(),
             explorer: Mutex::default(),
+            batch: Mutex::default(),
             hidden: AtomicSlotSet::default(),
             has_ever_hidden: AtomicBool::new(false),
             snapshots: Snapshots::default(),

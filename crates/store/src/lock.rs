@@ -18,7 +18,8 @@ use std::time::Instant;
 use parking_lot_core::{park, unpark_all, unpark_one};
 
 pub use self::raw::{
-    Brief, BriefGuard, hand_over, is_held_long, mark_as_long, mark_as_step, take_over,
+    Brief, BriefGuard, borrow, hand_over, is_held_long, mark_as_long, mark_as_step, release,
+    reserve, take_over,
 };
 
 /// How often a waiter spins before it starts to yield.

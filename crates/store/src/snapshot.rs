@@ -12,18 +12,22 @@
 //! Two snapshots may run at a time, each in a *lane* with a bit of its own in every record.
 //! It knows no file and no format: the caller writes down what [`Snapshot::step`] shows.
 
+mod big;
 mod cold;
+mod sharing;
+mod slots;
 mod weight;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use larder_base::slot::Slot;
 use larder_base::time::Millis;
 use parking_lot::Mutex;
 
 use self::cold::{ColdValues, Wants};
+pub use self::sharing::Share;
+use self::slots::Unwalked;
 use self::weight::{Total, bytes_at_once, is_long, shared_content};
 pub(crate) use self::weight::{Weight, cost_of};
 use crate::cold::{StubCopy, Unreadable};
@@ -33,7 +37,7 @@ use crate::lock::{BriefGuard, mark_as_step};
 use crate::record::{Readable, Record, RecordMut, RecordRef};
 use crate::table::Table;
 use crate::trash::Trash;
-use crate::value::{Hash, Kind, score_of};
+use crate::value::{Hash, Kind};
 
 /// Snapshots that may run at a time.
 pub const LANES: usize = 2;
@@ -364,14 +368,13 @@ pub struct Busy;
 #[derive(Debug)]
 pub struct Snapshot {
     lane: usize,
-    /// Each database as clients saw it at the cut, with the physical one behind it.
-    order: Vec<(DbIndex, DbIndex)>,
+    unwalked: Arc<Unwalked>,
     /// The settings and the marks of a region at the cut, for the writer to save with the data.
     pub region_state: Option<[Vec<u8>; 2]>,
     /// `rdb-key-save-delay` at the cut. The writer's thread may start after the option has changed again.
     pub key_delay: i64,
-    /// Where the walk is: physical database, slot, bucket.
-    at: (usize, u16, usize),
+    /// Where the walk is in the middle of a slot: physical database, slot, bucket.
+    in_slot: Option<(DbIndex, u16, usize)>,
     current: Option<Big>,
     waiting: Vec<Big>,
     keys_at_cut: usize,
@@ -407,24 +410,8 @@ impl Keyspace {
         // Every record has this lane's present bit: turning it makes all of them unsaved. The other lane may end at this
         // very moment.
         snapshots.lanes.fetch_xor(0b101 << lane, Ordering::AcqRel);
-        let dbs = self.stored_databases();
-        let keys_at_cut = dbs.clone().map(|db| self.len(db)).sum();
-        Ok(Snapshot {
-            lane,
-            order: dbs.map(|db| (db, self.physical(db))).collect(),
-            region_state: None,
-            key_delay: 0,
-            at: (0, 0, 0),
-            current: None,
-            waiting: Vec::new(),
-            keys_at_cut,
-            seen: 0,
-            showing: None,
-            cold: ColdValues::default(),
-            in_flushed: (0, 0),
-            done: false,
-            disturbs: false,
-        })
+        let keys_at_cut = self.stored_databases().map(|db| self.len(db)).sum();
+        Ok(Snapshot::in_lane(lane, Arc::new(Unwalked::of(self)), keys_at_cut))
     }
 
     /// Whether one could begin now, for those who would otherwise hold everybody up in vain.
@@ -440,6 +427,25 @@ impl Keyspace {
 }
 
 impl Snapshot {
+    fn in_lane(lane: usize, unwalked: Arc<Unwalked>, keys_at_cut: usize) -> Snapshot {
+        Snapshot {
+            lane,
+            unwalked,
+            region_state: None,
+            key_delay: 0,
+            in_slot: None,
+            current: None,
+            waiting: Vec::new(),
+            keys_at_cut,
+            seen: 0,
+            showing: None,
+            cold: ColdValues::default(),
+            in_flushed: (0, 0),
+            done: false,
+            disturbs: false,
+        }
+    }
+
     /// Keys at the cut, and how many were shown so far.
     pub fn progress(&self) -> (usize, usize) {
         (self.seen, self.keys_at_cut)
@@ -462,6 +468,34 @@ impl Snapshot {
         if self.done {
             return false;
         }
+        if self.step_begun(keyspace, budget, wants, visit) {
+            return true;
+        }
+        // What was flushed goes before the rest, since its memory is to be free again.
+        if self.walk_flushed(keyspace, budget, visit) || self.walk(keyspace, budget, visit) {
+            return true;
+        }
+        if !self.cold.is_empty() {
+            return self.show_cold(budget, wants, visit);
+        }
+        // Writers may have been busy to the last moment: only an end that finds nothing is the end.
+        let snapshots = keyspace.snapshots();
+        let busy = snapshots.busy.get(self.lane).is_some_and(|all| !all.lock().is_empty());
+        if busy || !self.waiting.is_empty() {
+            return true;
+        }
+        self.finish(keyspace);
+        false
+    }
+
+    /// Shows the next part of what was put aside, or of a big collection. False if there is neither.
+    fn step_begun(
+        &mut self,
+        keyspace: &Keyspace,
+        budget: usize,
+        wants: Wants<'_>,
+        visit: &mut dyn FnMut(Item<'_>),
+    ) -> bool {
         self.disturbs = false;
         if self.current.is_none() {
             // What was put aside goes first, so that it never gathers.
@@ -485,20 +519,6 @@ impl Snapshot {
             }
             return true;
         }
-        // What was flushed goes before the rest, since its memory is to be free again.
-        if self.walk_flushed(keyspace, budget, visit) || self.walk(keyspace, budget, visit) {
-            return true;
-        }
-        if !self.cold.is_empty() {
-            return self.show_cold(budget, wants, visit);
-        }
-        // Writers may have been busy to the last moment: only an end that finds nothing is the end.
-        let snapshots = keyspace.snapshots();
-        let busy = snapshots.busy.get(self.lane).is_some_and(|all| !all.lock().is_empty());
-        if busy || !self.waiting.is_empty() {
-            return true;
-        }
-        self.finish(keyspace);
         false
     }
 
@@ -533,7 +553,7 @@ impl Snapshot {
     }
 
     fn logical(&self, physical: DbIndex) -> DbIndex {
-        self.order.iter().find(|pair| pair.1 == physical).map_or(physical, |pair| pair.0)
+        self.unwalked.logical(physical)
     }
 
     /// The next part of a slot's table; false when all slots are done.
@@ -543,17 +563,10 @@ impl Snapshot {
         budget: usize,
         visit: &mut dyn FnMut(Item<'_>),
     ) -> bool {
-        let (db, slot, bucket) = self.at;
-        let Some((_, physical)) = self.order.get(db).copied() else { return false };
-        let next_slot = |from: u16| keyspace.physical_occupied_from(physical, from);
-        let found = if bucket > 0 { Some(slot) } else { next_slot(slot) };
-        let Some(slot) = found else {
-            self.at = (db + 1, 0, 0);
-            return true;
-        };
+        let next_slot = || self.unwalked.take(keyspace).map(|(db, slot)| (db, slot, 0));
+        let Some((physical, slot, bucket)) = self.in_slot.or_else(next_slot) else { return false };
         let Some(mut data) = keyspace.lock_physical(physical, slot) else {
-            self.at = (db + 1, 0, 0);
-            return true;
+            unreachable!("a database that has had keys keeps its slots")
         };
         mark_as_step(&data);
         let saved = keyspace.snapshots().lanes().saved();
@@ -569,11 +582,7 @@ impl Snapshot {
         let has_aside = data.aside.is_some();
         // A thread that waits for the slot comes first: this thread would be back before it has woken up.
         BriefGuard::unlock_fair(data);
-        self.at = match next {
-            Some(bucket) => (db, slot, bucket),
-            None if usize::from(slot) + 1 < Slot::COUNT => (db, slot + 1, 0),
-            None => (db + 1, 0, 0),
-        };
+        self.in_slot = next.map(|bucket| (physical, slot, bucket));
         // What was long is shown in the same step: callers count on some progress in each.
         if has_aside {
             self.show_aside(keyspace, visit);
@@ -690,6 +699,11 @@ impl Snapshot {
         let (db, slot) = self.busy_slot(keyspace)?;
         let mut data = keyspace.lock_physical(db, slot)?;
         let mine = data.aside.as_mut()?.lanes.get_mut(self.lane)?;
+        if mine.shown.is_some() {
+            // Another thread still shows earlier records of this slot, which weighs one such load at a time.
+            keyspace.snapshots().busy.get(self.lane)?.lock().insert(0, (db, slot));
+            return None;
+        }
         self.waiting.append(&mut mine.begun);
         // It stays: keys may let go meanwhile what they share with these.
         mine.shown = mine.load.take();
@@ -707,87 +721,6 @@ impl Snapshot {
         }
         if aside.lanes.iter().all(|lane| lane.is_empty() && lane.shown.is_none()) {
             data.aside = None;
-        }
-    }
-
-    /// The next members of a big collection, wherever it is by now. True when it is complete.
-    fn step_big(
-        &mut self,
-        keyspace: &Keyspace,
-        big: &Big,
-        budget: usize,
-        visit: &mut dyn FnMut(Item<'_>),
-    ) -> bool {
-        let lane = self.lane;
-        let scored = big.kind == Kind::SortedSet;
-        let mut show = |record: RecordRef<'_>| {
-            let score = scored.then(|| score_of(record));
-            record.with_resident(|member| visit(Item::Member(member, score)));
-        };
-        let name = (lane, big.id);
-        let mut place = Arc::new((big.db, big.at, big.key.clone()));
-        loop {
-            if let Some(mut data) =
-                keyspace.lock_physical(place.0, place.1.slot).inspect(mark_as_step)
-                && let Some(found) = data.table.find(place.1.hash, &place.2)
-                && let Some(mut value) = data.table.at_mut(found).into_value()
-                && value.saving_id(lane) == Some(big.id)
-            {
-                self.disturbs = value.was_disturbed(lane);
-                let done = value.save_step(lane, budget, &mut show);
-                BriefGuard::unlock_fair(data);
-                return done;
-            }
-            let strays = keyspace.snapshots().strays.lock();
-            if let Some(orphan) = strays.orphans.get(&name).cloned() {
-                // A thread that deletes a collection waits for these with its slot locked.
-                drop(strays);
-                let mut kept = orphan.lock();
-                let value = kept.0.as_mut().into_value();
-                let done = value.is_none_or(|mut value| value.save_step(lane, budget, &mut show));
-                drop(kept);
-                if done {
-                    // It is freed by the last lane that lets it go: here, after the lock.
-                    keyspace.snapshots().strays.lock().orphans.remove(&name);
-                }
-                return done;
-            }
-            if let Some(moved) = strays.moved_since(name, &place) {
-                place = moved;
-                continue;
-            }
-            drop(strays);
-            let all = keyspace.snapshots().flushed.lock();
-            let mut flushed = all.get(lane).into_iter().flatten();
-            // It cannot be nowhere, but waiting for ever would be worse than an incomplete file.
-            return flushed
-                .find_map(|flushed| flushed.step_big(name, &place, budget, &mut show))
-                .unwrap_or(true);
-        }
-    }
-}
-
-impl Strays {
-    /// Where a collection went after it had come to this place, if it did: perhaps back to the same key.
-    fn moved_since(
-        &self,
-        name: (usize, u64),
-        place: &Arc<Whereabouts>,
-    ) -> Option<Arc<Whereabouts>> {
-        self.moved.get(&name).filter(|moved| !Arc::ptr_eq(moved, place)).cloned()
-    }
-}
-
-impl Big {
-    fn head(&self, db: DbIndex) -> Head<'_> {
-        Head {
-            db,
-            key: &self.key,
-            deadline: self.deadline,
-            eviction_bits: self.eviction_bits,
-            kind: self.kind,
-            len: self.len,
-            earliest_expiry: self.earliest_expiry,
         }
     }
 }

@@ -423,7 +423,26 @@ fn tables_that_were_emptied_meanwhile_are_narrow_afterwards() {
     assert!(bytes.0 < 1000 && bytes.1 < 1000, "{bytes:?}");
 }
 
-/// The same with two snapshots in threads of their own.
+/// Lets three threads walk for as long as they can.
+fn walk_in_threads(keyspace: &Keyspace, snapshot: &mut Snapshot, all: &mut Taken) {
+    let walk = |mut share: Share| {
+        let mut taken = Taken::default();
+        while !share.is_between_slots() || share.has_more(keyspace) {
+            share.step(keyspace, 40, &|_, _| true, &mut |item| taken.visit(item));
+        }
+        (share, taken)
+    };
+    let walked = std::thread::scope(|scope| {
+        let shares = [(); 3].map(|()| snapshot.share());
+        shares.map(|share| scope.spawn(move || walk(share))).map(|it| it.join().expect("a walk"))
+    });
+    for (share, taken) in walked {
+        snapshot.rejoin(share);
+        taken.all.into_iter().for_each(|((db, key), text)| all.put(db, key, text));
+    }
+}
+
+/// The same with two snapshots in threads of their own, one of which is shared by several.
 #[test]
 fn a_snapshot_is_whole_whatever_happens_beside_it() {
     let keyspace = Keyspace::new(KeyHasher::new(3, 4), 2);
@@ -434,13 +453,17 @@ fn a_snapshot_is_whole_whatever_happens_beside_it() {
             act(&keyspace, &settings, Millis(1), &Act::Fill(k, k % 4, 800));
         }
         std::thread::scope(|scope| {
-            for _ in 0..LANES {
+            for lane in 0..LANES {
                 let expected = picture(&keyspace, &settings);
                 let mut snapshot = keyspace.begin_snapshot().expect("a free lane");
                 let keyspace = &keyspace;
                 scope.spawn(move || {
                     let mut taken = Taken::default();
-                    while snapshot.step(keyspace, 40, &mut |item| taken.visit(item)) {}
+                    while snapshot.step(keyspace, 40, &mut |item| taken.visit(item)) {
+                        if lane == 1 && snapshot.can_be_shared(keyspace) {
+                            walk_in_threads(keyspace, &mut snapshot, &mut taken);
+                        }
+                    }
                     assert_eq!(taken.all, expected);
                 });
             }

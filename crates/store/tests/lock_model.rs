@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use parking_lot_core::{ParkToken, UnparkResult, UnparkToken};
 
-use self::raw::{Brief, BriefGuard, hand_over, mark_as_long, mark_as_step, take_over};
+use self::raw::{
+    Brief, BriefGuard, borrow, hand_over, mark_as_long, mark_as_step, reserve, take_over,
+};
 
 /// Loom reports any two accesses to the cell that the lock has not ordered.
 type Counter = Brief<loom::cell::Cell<usize>>;
@@ -54,6 +56,13 @@ fn a_lock_that_is_handed_over_has_one_new_holder() {
     explore(&[pass_on, receive]);
     explore(&[pass_on, lock]);
     explore(&[pass_on, receive, lock_with_timeout]);
+}
+
+#[test]
+fn a_reserved_lock_has_one_borrower_at_a_time() {
+    explore(&[run_batch, help_batch]);
+    explore(&[run_batch, lock]);
+    explore(&[run_batch, help_batch, lock_with_timeout]);
 }
 
 #[test]
@@ -131,6 +140,23 @@ fn pass_on(counter: &Counter) -> bool {
     loom::thread::yield_now();
     drop(take_over(counter));
     true
+}
+
+/// Reserves the lock, and releases it once no other thread has borrowed it.
+fn run_batch(counter: &Counter) -> bool {
+    let guard = counter.lock();
+    increment(&guard, 0);
+    reserve(guard);
+    loop {
+        loom::thread::yield_now();
+        if borrow(counter).is_some() {
+            return true;
+        }
+    }
+}
+
+fn help_batch(counter: &Counter) -> bool {
+    borrow(counter).inspect(|guard| _ = increment(guard, 1)).map(reserve).is_some()
 }
 
 fn receive(counter: &Counter) -> bool {

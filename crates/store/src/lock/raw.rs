@@ -30,10 +30,12 @@ const FREE: u8 = 0;
 const HELD: u8 = 1;
 /// Held for one short step of a long walk; see [`mark_as_step`].
 const HELD_FOR_STEP: u8 = 2;
+/// Held for a batch of commands, without a guard; see [`reserve`].
+const RESERVED: u8 = 3;
 /// Held by long work; see [`mark_as_long`].
-const HELD_LONG: u8 = 3;
+const HELD_LONG: u8 = 4;
 /// Held by long work that is on its way to another thread, without a guard; see [`hand_over`].
-const IN_TRANSIT: u8 = 4;
+const IN_TRANSIT: u8 = 5;
 
 /// Values of [`RawBrief::waits`].
 const NOBODY: u8 = 0;
@@ -87,6 +89,34 @@ pub fn take_over<T>(mutex: &Brief<T>) -> Option<BriefGuard<'_, T>> {
     Some(unsafe { mutex.make_guard_unchecked() })
 }
 
+/// Gives up the guard, and keeps the lock for a batch of commands. Any thread may [`borrow`] it until it is [released](release).
+/// Waiters treat the batch like a [step](mark_as_step).
+#[inline]
+pub fn reserve<T>(guard: BriefGuard<'_, T>) {
+    // SAFETY: the guard proves that this thread holds the lock, and it is forgotten before another can be made.
+    let raw = unsafe { MutexGuard::mutex(&guard).raw() };
+    std::mem::forget(guard);
+    raw.state.store(RESERVED, Ordering::Release);
+}
+
+/// Returns the guard of a reserved lock, which the caller gives back with [`reserve`]. `None` if the lock is in any other state.
+#[inline]
+pub fn borrow<T>(mutex: &Brief<T>) -> Option<BriefGuard<'_, T>> {
+    // SAFETY: the lock is not released through this reference.
+    let state = &unsafe { mutex.raw() }.state;
+    state.compare_exchange(RESERVED, HELD_FOR_STEP, Ordering::Acquire, Ordering::Relaxed).ok()?;
+    // SAFETY: a reserved lock is held and has no guard, and only one thread can end that state.
+    Some(unsafe { mutex.make_guard_unchecked() })
+}
+
+/// Unlocks a reserved lock. Returns whether another thread has waited for it.
+#[inline]
+pub fn release<T>(mutex: &Brief<T>) -> bool {
+    let Some(_guard) = borrow(mutex) else { unreachable!("the lock is reserved") };
+    // SAFETY: the raw lock is only read.
+    unsafe { mutex.raw() }.waits.load(Ordering::Relaxed) != NOBODY
+}
+
 impl RawBrief {
     #[inline]
     fn take(&self) -> bool {
@@ -120,7 +150,11 @@ impl RawBrief {
                 }
                 return false;
             }
-            if !saw_step && state == HELD_FOR_STEP {
+            if state == RESERVED {
+                // The holder must learn of this waiter even if it never parks.
+                self.waits.fetch_max(PARKED, Ordering::Relaxed);
+            }
+            if !saw_step && matches!(state, HELD_FOR_STEP | RESERVED) {
                 saw_step = true;
                 until = until.map(|until| until.max(Instant::now() + STEP_WAIT));
             }
@@ -178,7 +212,7 @@ impl RawBrief {
     }
 }
 
-// SAFETY: only the thread that changed `state` from `FREE` or `IN_TRANSIT` holds the lock, and no other changes it back.
+// SAFETY: only the thread that changed `state` from `FREE`, `RESERVED` or `IN_TRANSIT` holds the lock, and no other changes it back.
 // The `Acquire` in `take` synchronizes with the `Release` in `unlock`.
 unsafe impl RawMutex for RawBrief {
     const INIT: Self = Self { state: AtomicU8::new(FREE), waits: AtomicU8::new(NOBODY) };

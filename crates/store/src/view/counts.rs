@@ -24,6 +24,12 @@ impl Uncounted {
         }
         keyspace.count(db, slot, keys, volatile, is_empty);
     }
+
+    /// Leaves the publishing to the caller, and returns the change.
+    #[inline]
+    pub(super) fn take(&mut self) -> i64 {
+        self.0.take().map_or(0, |(_, keys)| keys)
+    }
 }
 
 impl View<'_> {

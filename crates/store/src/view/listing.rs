@@ -2,6 +2,7 @@
 //!
 //! The walk holds one slot at a time, and subscribes to the stream of changes meanwhile. A key's last change overrides what the
 //! walk has seen. A view delivers all its changes under one read lock of the subscribers, so unsubscribing never splits a command.
+//! It waits for the end of a [batch](super::Reservation), whose commands run in no fixed order.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -92,7 +93,9 @@ impl View<'_> {
                 }
             }
         }
+        let between_batches = keyspace.batch.lock();
         keyspace.unsubscribe(&subscriber);
+        drop(between_batches);
         let (changed, mut rest) = (corrections.changed.lock(), names.as_slice());
         for length in lengths {
             let key;

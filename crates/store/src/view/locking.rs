@@ -141,7 +141,7 @@ impl<'k> View<'k> {
 
     /// Locks slots that ascend. While somebody explores nobody else waits for a slot with others in hand: each could hold what the
     /// other needs.
-    fn lock_ascending(&mut self, slots: impl Iterator<Item = (DbIndex, u16)> + Clone) {
+    pub(super) fn lock_ascending(&mut self, slots: impl Iterator<Item = (DbIndex, u16)> + Clone) {
         let (keyspace, limit) = (self.keyspace, self.patience);
         let is_explored = keyspace.is_explored();
         let patience = limit.map_or(PATIENCE, |limit| limit());
