@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize,
 use std::time::Duration;
 
 use larder_base::replication::{Offset, ReplicationId};
-use larder_protocol::encode::encode_command;
 use larder_store::per_thread::{Padded, SHARDS};
 use larder_store::{Brief, BriefGuard, DbIndex};
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -268,6 +267,8 @@ struct Tail {
     lanes: OpenLanes,
     /// No lane opens before this offset.
     lanes_from: Offset,
+    /// How many merges in a row followed a unit for another database than the stream's.
+    other_database_merges: u32,
 }
 
 impl Default for Lanes {
@@ -713,8 +714,7 @@ impl Tail {
     fn select(&mut self, db: DbIndex) {
         if self.db != Some(db) {
             self.db = Some(db);
-            let number = db.0.to_string();
-            encode_command(&mut self.open, &[&b"SELECT"[..], number.as_bytes()]);
+            appending::encode_select(&mut self.open, db);
         }
     }
 
@@ -726,8 +726,6 @@ impl Tail {
         if self.open.is_empty() {
             return;
         }
-        let start = self.open_start;
-        self.open_start = self.end();
         // A huge effect is not copied, but the room that it did not fill is released.
         let bytes = match self.open.len() {
             ..OPEN_MAX => self.open.as_slice().to_vec(),
@@ -738,6 +736,13 @@ impl Tail {
             }
         };
         self.open.clear();
+        self.push_block(bytes);
+    }
+
+    /// Appends a whole block while nothing is open.
+    fn push_block(&mut self, bytes: Vec<u8>) {
+        let start = self.open_start;
+        self.open_start = start.plus(bytes.len() as u64);
         self.held += footprint(bytes.len());
         self.sealed.push_back(Block { start, bytes: Arc::new(bytes) });
     }

@@ -1,6 +1,8 @@
 //! The journal: what is kept for whom, who is woken, and that every reader sees the same bytes.
 
 use super::*;
+use larder_protocol::encode::encode_command;
+use larder_protocol::framing::{Frame, Framer};
 use proptest::prelude::*;
 
 fn text(journal: &Journal, from: Offset) -> Vec<u8> {
@@ -202,17 +204,41 @@ fn invite_to_lanes(journal: &Journal) {
 
 /// Appends one of all kinds of units, most of them small and in the first database.
 fn append_numbered(journal: &Journal, number: usize) -> Offset {
-    let (text, db) = (format!("<{number}>"), DbIndex(u8::from(number.is_multiple_of(1009))));
+    let (text, db) = (format!("<{number}>"), DbIndex(u8::from(number.is_multiple_of(7))));
+    let request = |key: &str| {
+        let mut bytes = Vec::new();
+        encode_command(&mut bytes, &["DEL", key]);
+        bytes
+    };
     match number % 2003 {
-        0 => journal.append_stream_only(text.as_bytes()),
-        1 => journal.append(db, text.repeat(5000).as_bytes()),
-        2..500 => journal.append_transaction(db, text.into_bytes(), &[], Scope::none),
+        0 => journal.append_stream_only(&request(&text)),
+        1..4 => journal.append(db, &request(&text.repeat(5000))),
+        4..500 => journal.append_transaction(db, request(&text), &[], Scope::none),
         _ => journal.append_request(db, &[b"DEL", text.as_bytes()], Scope::none),
     }
 }
 
+/// The requests of a journal. Each has its database, or none if it is for replicas only.
+fn requests(journal: &Journal) -> Vec<(Option<Vec<u8>>, Vec<u8>)> {
+    let (bytes, hidden) = (text(journal, Offset(0)), journal.tail.lock().stream_only.clone());
+    let (mut all, mut words, mut db, mut at) = (Vec::new(), Vec::new(), None, 0);
+    while let Frame::Whole(end) = Framer::new(1 << 20).frame(&bytes, at, &mut words) {
+        if words[0].of(&bytes) == b"SELECT" {
+            db = Some(words[1].of(&bytes).to_vec());
+        } else {
+            let is_hidden =
+                hidden.iter().any(|it| (it.start.0, it.len) == (at as u64, (end - at) as u64));
+            all.push((db.clone().filter(|_| !is_hidden), bytes[at..end].to_vec()));
+        }
+        words.clear();
+        at = end;
+    }
+    assert_eq!(at, bytes.len());
+    all
+}
+
 #[test]
-fn many_writers_record_the_same_bytes_as_one_in_their_order() {
+fn many_writers_record_the_same_requests_as_one_in_their_order() {
     let [shared, lone] = &[(); 2].map(|()| Journal::default());
     let _readers = [shared, lone].map(|journal| {
         journal.set_mode(Mode::Own, Some(Offset(0)));
@@ -234,11 +260,21 @@ fn many_writers_record_the_same_bytes_as_one_in_their_order() {
         writers.into_iter().flat_map(|writer| writer.join().expect("a writer")).collect()
     });
     ends.sort_unstable();
-    for (end, number) in ends {
-        assert_eq!(append_numbered(lone, number), end);
-    }
-    assert!(text(shared, Offset(0)) == text(lone, Offset(0)));
-    assert_eq!(shared.tail.lock().stream_only, lone.tail.lock().stream_only);
+    ends.into_iter().for_each(|(_, number)| _ = append_numbered(lone, number));
+    assert!(requests(shared) == requests(lone));
+}
+
+#[test]
+fn other_databases_long_units_and_messages_leave_the_lanes_open() {
+    let journal = Journal::default();
+    journal.set_mode(Mode::Own, Some(Offset(0)));
+    journal.append(DbIndex(0), b"first");
+    invite_to_lanes(&journal);
+    journal.append(DbIndex(1), b"other");
+    journal.append(DbIndex(2), &[b'x'; 20_000]);
+    let end = journal.append_stream_only(b"message");
+    assert!(journal.lanes.is_any_open() && journal.take_appended() && !journal.take_appended());
+    assert_eq!((journal.end(), journal.database()), (end, Some(DbIndex(0))));
 }
 
 #[test]

@@ -47,6 +47,11 @@ pub enum Restriction {
     Draining,
     /// Blocking pops on the forwarding port wait, because its clients are about to be closed.
     Parting,
+    /// Writers have outrun all replicas, and may use only a small share of the workers' time.
+    Outrunning,
+    /// A write of the primary failed after later ones were applied. The data is no state that the primary ever had, so it is
+    /// neither served nor saved.
+    Inconsistent,
 }
 
 impl Restriction {

@@ -19,6 +19,8 @@ use self::lanes::{Lanes, OpenLanes};
 const IDLE_MERGES_MAX: u32 = 0;
 /// Stands for a SELECT of the second database.
 const SELECT: u8 = b'|';
+/// Stands for a unit that is appended under the journal's lock.
+const BETWEEN: u8 = b'-';
 
 #[derive(Default)]
 struct Brief<T>(loom::sync::Mutex<T>);
@@ -44,7 +46,7 @@ fn sink(bytes: &mut Vec<u8>) -> impl FnMut(Offset, &[u8]) {
 impl Journal {
     /// Appends a byte in the first database, unless the stream has left that.
     fn append(&self, lane: usize, byte: u8) -> Option<(Offset, u8)> {
-        let mut writer = self.lanes.enter(lane, DbIndex(0)).or_else(|| {
+        let mut writer = self.lanes.enter(lane).or_else(|| {
             let (open, bytes) = &mut *self.tail.lock();
             (!bytes.contains(&SELECT)).then(|| self.lanes.open(open, lane, DbIndex(0)))
         })?;
@@ -56,6 +58,12 @@ impl Journal {
         let (open, bytes) = &mut *self.tail.lock();
         self.lanes.merge(open, sink(bytes));
         assert!(bytes.len() as u64 >= end.0, "a reserved unit is missing");
+    }
+
+    fn append_between(&self) {
+        let (open, bytes) = &mut *self.tail.lock();
+        self.lanes.reserve(open, 1, sink(bytes));
+        bytes.push(BETWEEN);
     }
 
     fn select(&self) {
@@ -83,8 +91,9 @@ fn explore(lanes: [usize; 2], third: fn(&Journal)) {
         journal.read();
         written.sort_unstable();
         let wanted: Vec<u8> = written.into_iter().flatten().map(|(_, byte)| byte).collect();
-        let bytes = &journal.tail.lock().1;
-        assert_eq!(bytes.strip_suffix(&[SELECT]).unwrap_or(bytes), wanted);
+        let mut bytes = journal.tail.lock().1.clone();
+        bytes.retain(|byte| *byte != BETWEEN);
+        assert_eq!(bytes.strip_suffix(&[SELECT]).unwrap_or(&bytes), wanted);
     });
 }
 
@@ -96,6 +105,11 @@ fn a_merge_finds_every_unit_before_the_end() {
 #[test]
 fn threads_can_share_a_lane() {
     explore([1, 1], Journal::read);
+}
+
+#[test]
+fn a_unit_can_be_appended_between_those_of_open_lanes() {
+    explore([0, 1], Journal::append_between);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! locked. The holder of the journal's lock reads the end, and then locks each open lane in turn. It therefore finds every unit
 //! before that end, and merges them by their offsets.
 //!
-//! A lane is open for one database. All lanes are closed before anything else is appended, such as a SELECT.
+//! All open lanes know the database that the stream is in between two units. They are closed before that changes.
 //!
 //! The lock and the atomic come from the parent module, so that `tests/lanes_model.rs` can check this file with loom.
 
@@ -56,6 +56,8 @@ struct OpenLane {
 pub struct Writer<'l> {
     lane: BriefGuard<'l, Lane>,
     end: &'l AtomicU64,
+    /// The database that the stream is in before the unit, and must be in after it.
+    pub db: DbIndex,
 }
 
 impl Writer<'_> {
@@ -96,11 +98,11 @@ impl Lanes {
         self.is_any_open.load(Ordering::Relaxed)
     }
 
-    /// Locks a lane, if it is open for this database.
+    /// Locks a lane, if it is open.
     #[inline]
-    pub fn enter(&self, number: usize, db: DbIndex) -> Option<Writer<'_>> {
+    pub fn enter(&self, number: usize) -> Option<Writer<'_>> {
         let lane = self.lock(number);
-        (lane.db == Some(db)).then_some(Writer { lane, end: &self.end })
+        lane.db.map(|db| Writer { lane, end: &self.end, db })
     }
 
     /// Opens and locks a lane. The stream must be in this database.
@@ -110,12 +112,18 @@ impl Lanes {
             open.0.push(OpenLane { number, ..OpenLane::default() });
             self.publish(open);
         }
-        Writer { lane, end: &self.end }
+        Writer { lane, end: &self.end, db }
+    }
+
+    /// Reserves so many bytes for a unit that the caller appends itself, and passes on all units before it. The lanes stay open.
+    pub fn reserve(&self, open: &mut OpenLanes, len: usize, mut sink: impl FnMut(Offset, &[u8])) {
+        let start = Offset(self.end.fetch_add(len as u64, Ordering::AcqRel));
+        self.take_units(open, start, &mut sink);
     }
 
     /// Passes on all units before the present end, in their order, and closes lanes that are no longer needed.
     pub fn merge(&self, open: &mut OpenLanes, mut sink: impl FnMut(Offset, &[u8])) {
-        self.take_units(open, &mut sink);
+        self.take_units(open, self.end(), &mut sink);
         // A lone writer is faster without the second copy.
         if open.0.len() == 1 {
             self.close(open, sink);
@@ -125,13 +133,12 @@ impl Lanes {
     /// Closes all lanes, and passes on all their units.
     pub fn close(&self, open: &mut OpenLanes, mut sink: impl FnMut(Offset, &[u8])) {
         open.0.iter().for_each(|it| self.lock(it.number).db = None);
-        self.take_units(open, &mut sink);
+        self.take_units(open, self.end(), &mut sink);
         open.0.drain(..).for_each(|it| *self.lock(it.number) = Lane::default());
         self.publish(open);
     }
 
-    fn take_units(&self, open: &mut OpenLanes, sink: &mut impl FnMut(Offset, &[u8])) {
-        let end = self.end();
+    fn take_units(&self, open: &mut OpenLanes, end: Offset, sink: &mut impl FnMut(Offset, &[u8])) {
         open.0.retain_mut(|it| {
             let mut lane = self.lock(it.number);
             it.idle_merges = if lane.units.places.is_empty() { it.idle_merges + 1 } else { 0 };
