@@ -26,16 +26,16 @@ use crate::server::Server;
 use crate::system::clock::now;
 
 /// The digest of the value and the expiry time of each key. `None` for a key that was gone again when it was delivered.
-type Contents = BTreeMap<(DbIndex, Vec<u8>), Option<(Digest, Option<Millis>)>>;
+pub(crate) type Contents = BTreeMap<(DbIndex, Vec<u8>), Option<(Digest, Option<Millis>)>>;
 
-fn value_of(record: Readable<'_>) -> (Digest, Option<Millis>) {
+pub(crate) fn value_of(record: Readable<'_>) -> (Digest, Option<Millis>) {
     let mut digest = Digest::default();
     digest.then_value(record, Millis(i64::MIN));
     (digest, record.deadline())
 }
 
 /// Everything that is stored, with the keys that are due or hidden.
-fn contents(keyspace: &Keyspace) -> Contents {
+pub(crate) fn contents(keyspace: &Keyspace) -> Contents {
     let (settings, mut found) = (Settings::default(), Contents::new());
     for db in keyspace.stored_databases() {
         for slot in keyspace.occupied_slots(db) {

@@ -200,6 +200,13 @@ impl Node {
         self.revision.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// The threads that may apply a stream, save or load: one for each worker.
+    pub fn stage_threads(&self) -> usize {
+        /// The one serial thread of such a stage could not feed more.
+        const THREADS_MAX: usize = 16;
+        self.workers.len().clamp(1, THREADS_MAX)
+    }
+
     /// Whether the server is shutting down.
     #[inline]
     pub fn is_stopping(&self) -> bool {

@@ -72,6 +72,9 @@ pub trait DurabilityHost: SearchHost {
     /// Something that pauses writes or expiry has begun or ended.
     fn refresh_pause(&self);
 
+    /// About how many workers' cores are not needed for clients at this moment.
+    fn idle_workers(&self) -> usize;
+
     /// Whether this server replicates another.
     fn is_replica(&self) -> bool;
 

@@ -36,10 +36,20 @@ impl<'a> Staged<'a> {
         if self.bytes.len() >= at_least {
             sink.write_all(&self.bytes)?;
             self.bytes.clear();
-            self.bytes.shrink_to(KEPT_BYTES_MAX);
-            self.held.set(self.bytes.capacity());
+            self.shrink_to(KEPT_BYTES_MAX);
         }
         Ok(())
+    }
+
+    /// What is here.
+    pub fn as_slice(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// Keeps room for at most so many bytes.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        self.bytes.shrink_to(bytes);
+        self.held.set(self.bytes.capacity());
     }
 }
 

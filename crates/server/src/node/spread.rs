@@ -48,6 +48,11 @@ impl Spread {
         loads.iter().map(|load| load.present).collect()
     }
 
+    /// The sum of all loads, rounded to whole workers.
+    pub fn busy_workers(&self) -> usize {
+        (self.loads.lock().iter().map(|load| load.present).sum::<usize>() + 500) / 1000
+    }
+
     /// Whether a worker has next to no load, and expects none.
     pub(crate) fn is_unloaded(&self, worker: usize) -> bool {
         self.loads.lock().get(worker).is_none_or(|load| load.present < 10)

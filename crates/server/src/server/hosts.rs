@@ -70,6 +70,12 @@ impl DurabilityHost for Server {
         self.replication.is_replica()
     }
 
+    fn idle_workers(&self) -> usize {
+        // In the exclusive section all workers wait, whatever their last loads were.
+        let busy = if self.node.exclusive.is_locked() { 0 } else { self.spread.busy_workers() };
+        self.node.workers.len().saturating_sub(busy)
+    }
+
     fn primary_generation(&self) -> u64 {
         self.replication.state().generation
     }
@@ -130,6 +136,14 @@ impl ReplicationHost for Server {
 
     fn cluster_pauses_writes(&self, now: Millis) -> bool {
         self.cluster.pauses_writes(now)
+    }
+
+    fn forbids_promotion(&self) -> bool {
+        let config = self.node.config();
+        match config.cluster_enabled {
+            true => crate::cluster::settings::forbids_promotion(&config),
+            false => config.replica_priority == 0,
+        }
     }
 
     fn is_shutting_down(&self) -> bool {

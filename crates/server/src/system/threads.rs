@@ -1,7 +1,7 @@
 //! Starts the server's threads. ARCHITECTURE.md lists their names.
 
 use std::io;
-use std::thread::{Builder, JoinHandle};
+use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
 
 /// Starts a thread with the name that `top -H` shows.
 ///
@@ -14,4 +14,16 @@ pub fn spawn<T: Send + 'static>(
     // The box lets all callers share one copy of the standard library's generic code.
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     Builder::new().name(name.to_owned()).spawn(work)
+}
+
+/// The same within a scope.
+///
+/// # Errors
+/// If the system has no thread.
+pub fn spawn_in<'s, T: Send + 's>(
+    scope: &'s Scope<'s, '_>,
+    name: &str,
+    work: impl FnOnce() -> T + Send + 's,
+) -> io::Result<ScopedJoinHandle<'s, T>> {
+    Builder::new().name(name.to_owned()).spawn_scoped(scope, work)
 }
