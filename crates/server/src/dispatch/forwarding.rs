@@ -9,7 +9,6 @@ use larder_commands::Args;
 use larder_commands::rules::Forwarding;
 use larder_engine::Engine;
 use larder_engine::registry::Entry;
-use larder_engine::restrictions::Restriction;
 use larder_forward::plan::message_slot;
 use larder_forward::request::{Request, Route};
 use larder_forward::scan;
@@ -54,8 +53,7 @@ pub(super) fn of_request(
         return Site::Here;
     }
     // The routing table learns a moment later that a sync has begun.
-    let lacks_copy =
-        server.node.engine.restrictions.has_any([Restriction::Loading, Restriction::Stale]);
+    let lacks_copy = server.node.engine.restrictions.has_any(super::gates::LACKING_COPY);
     let port = if lacks_copy { PortRole::General } else { session.port };
     let here = Here {
         server,

@@ -66,8 +66,16 @@ pub fn out_of_memory(server: &Server) -> CommandError {
 }
 
 /// The restrictions under which reads may be refused, as well as writes.
-pub(super) const REFUSING_READS: [Restriction; 4] =
-    [Restriction::Loading, Restriction::LoadingBeside, Restriction::Stale, Restriction::Comparing];
+pub(super) const REFUSING_READS: [Restriction; 5] = [
+    Restriction::Loading,
+    Restriction::LoadingBeside,
+    Restriction::Stale,
+    Restriction::Inconsistent,
+    Restriction::Comparing,
+];
+/// The restrictions under which a replica has no copy to serve.
+pub(super) const LACKING_COPY: [Restriction; 3] =
+    [Restriction::Loading, Restriction::Stale, Restriction::Inconsistent];
 /// The restrictions under which writes may be refused.
 pub(super) const REFUSING_WRITES: [Restriction; 4] = [
     Restriction::ReadOnly,
@@ -170,7 +178,7 @@ pub fn check_state(
     // A replica forwards requests while it lacks its copy, so these ports are healthy.
     if session.via == Via::Forwarding
         && entry.command.rules.has(Special::HealthCheck)
-        && restrictions.has_any([Restriction::Stale, Restriction::Loading])
+        && restrictions.has_any(LACKING_COPY)
         && server.replication.is_replica()
         && server.cluster.is_started()
     {

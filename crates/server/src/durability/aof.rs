@@ -16,7 +16,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use larder_cluster::replication::Offset;
-use larder_engine::restrictions::Restriction;
 use larder_persist::disk::is_disk_full;
 
 use super::aof_files::{Started, reason_of, select};
@@ -269,7 +268,7 @@ impl Writer {
                 return;
             }
             // A new log reports offsets before it has a base. No-loss mode must first have noticed that the old one has ended.
-            let may_begin = !server.engine().restrictions.has(Restriction::Loading)
+            let may_begin = !server.engine().restrictions.has_any(super::cut::UNSAVABLE)
                 && !server.durability().gate.needs_disk()
                 && (rewrite || Instant::now() >= self.not_before);
             if on && self.log.is_none() && may_begin {

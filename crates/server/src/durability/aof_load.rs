@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::io::{self, BufRead};
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +12,17 @@ use std::time::Duration;
 use larder_cluster::layout::WorkKind;
 use larder_cluster::nodes_conf::NodesConf;
 use larder_cluster::replication::{Offset, Position, ReplicationId};
-use larder_commands::Args;
-use larder_persist::aof::Place;
 use larder_persist::aof::load::{Loaded, Repeat, load as repeat_all};
 use larder_persist::aof::set::{LogSet, TEMPORARY};
+use larder_persist::aof::{Commands, Place};
 use larder_persist::disk::{Disk, DiskWriter};
 use larder_persist::rdb::WriteError;
+use larder_protocol::ArgRange;
 use larder_store::DbIndex;
 use parking_lot::MutexGuard;
 
 use super::aof_files::{Started, notes, open, reason_of, select};
-use super::apply::{Applier, ApplierGuard, ApplyError};
+use super::apply::{Applier, ApplierGuard, ApplyError, Crew, Progress, Requests, Source};
 use super::cut::Cut;
 use super::files::FolderDisk;
 use super::host::DurabilityHost;
@@ -37,9 +38,7 @@ use crate::node::long_work::Meter;
 use crate::system::clock::{Instant, now};
 use crate::system::log::{escaped, notice, warning};
 use crate::system::writeback::Flushing;
-
-/// Commands repeated before others get to look at the data.
-const TURN: u64 = 256;
+use crate::tier::Loading;
 
 /// Loads the AOF, or begins the first one.
 ///
@@ -132,21 +131,24 @@ fn repeat_files(
     }
     server.durability().load_progress.begin(total);
     let arrivals = Arrivals::new(server.node(), &server.engine().keyspace);
-    let mut repeater = Repeater {
-        server,
-        applier,
-        arrivals,
-        applier_state,
-        shares,
-        since_turn: 0,
-        told: begun,
-        places,
-        check: None,
-    };
-    let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
-    let database = repeater.applier.database();
+    let (loaded, database, arrivals) = std::thread::scope(|scope| {
+        let crew = Crew::new(scope, server.node(), server.node().stage_threads());
+        let mut repeater = Repeater {
+            server,
+            applier,
+            crew,
+            arrivals,
+            applier_state,
+            shares,
+            told: begun,
+            places,
+            check: None,
+        };
+        let loaded = repeat_all(set, config.aof_load_truncated, &mut repeater);
+        (loaded, repeater.applier.database(), repeater.arrivals)
+    });
     let loaded = loaded.map_err(|error| format!("{}/{error}", config.appenddirname))?;
-    repeater.arrivals.finish();
+    arrivals.finish();
     if let Some(text) = &loaded.warning {
         warning(&format!("!!! Warning: short read while loading the AOF file !!! {text}"));
     }
@@ -294,15 +296,52 @@ pub fn refusal(error: &ApplyError) -> String {
 struct Repeater<'s, 'a, 'g> {
     server: &'s dyn DurabilityHost,
     applier: Applier<'s>,
+    crew: Crew<'a>,
     arrivals: Arrivals<'s>,
     applier_state: &'a mut ApplierGuard<'g>,
     shares: bool,
-    since_turn: u64,
     told: Instant,
     /// The files, and how many bytes all before them have.
     places: Vec<(String, u64)>,
     /// Set while a file is scanned.
     check: Option<Arc<Meter>>,
+}
+
+/// One buffer of a log as the applier sees it.
+struct Log<'l, 's> {
+    commands: &'l mut Commands,
+    arrivals: &'l mut Arrivals<'s>,
+    loading: Loading<'s>,
+    shares: bool,
+    /// The position in the buffer up to which `arrivals` knows.
+    noted: usize,
+}
+
+impl Requests for Log<'_, '_> {
+    fn next(&mut self, input: &[u8], words: &mut Vec<ArgRange>) -> Option<Range<usize>> {
+        self.commands.next(input, words)
+    }
+}
+
+impl Source for Log<'_, '_> {
+    fn is_journaled(&self) -> bool {
+        false
+    }
+
+    fn may_go_on(&mut self, state: &mut ApplierGuard<'_>, applied: usize) -> bool {
+        if self.shares {
+            MutexGuard::bump(state);
+        }
+        self.arrivals.note(applied - std::mem::replace(&mut self.noted, applied));
+        self.loading.keep_pace();
+        true
+    }
+
+    fn pass_over(&mut self, error: &ApplyError) {
+        if let ApplyError::PassedOver { name, reason } = error {
+            warning(&format!("A command of the log failed: {name}: {reason}"));
+        }
+    }
 }
 
 impl Repeat for Repeater<'_, '_, '_> {
@@ -321,25 +360,18 @@ impl Repeat for Repeater<'_, '_, '_> {
         Ok(loaded.bytes)
     }
 
-    fn command(&mut self, args: &[Vec<u8>]) -> Result<(), String> {
-        self.since_turn += 1;
-        if self.since_turn >= TURN {
-            self.since_turn = 0;
-            if self.shares {
-                MutexGuard::bump(self.applier_state);
-            }
-        }
-        self.arrivals.note(args.iter().map(Vec::len).sum());
-        crate::tier::Loading::new(self.server, &self.server.engine().keyspace).keep_pace();
-        let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        match self.applier.apply(self.applier_state, Args::new(&words), &[]) {
-            Ok(_) => Ok(()),
-            Err(ApplyError::PassedOver { name, reason }) => {
-                warning(&format!("A command of the log failed: {name}: {reason}"));
-                Ok(())
-            }
-            Err(error) => Err(refusal(&error)),
-        }
+    fn commands(
+        &mut self,
+        buffer: &Arc<Vec<u8>>,
+        commands: &mut Commands,
+    ) -> Result<(), (usize, String)> {
+        let Repeater { server, applier, crew, arrivals, applier_state, shares, .. } = self;
+        let loading = Loading::new(*server, &server.engine().keyspace);
+        let mut log = Log { commands, arrivals, loading, shares: *shares, noted: 0 };
+        let mut progress = Progress::default();
+        let result = applier.apply_all((applier_state, crew), (buffer, &mut log), &mut progress);
+        log.may_go_on(applier_state, progress.position);
+        result.map_err(|error| (progress.position, refusal(&error)))
     }
 
     fn give_up_transaction(&mut self) {

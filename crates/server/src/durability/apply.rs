@@ -2,10 +2,17 @@
 //! server. Nothing is judged anew: what is due lives until the stream says that it goes, conditions and
 //! limits were decided where the request was first run. It knows neither files nor links.
 //!
-//! The one who repeats holds `Server::apart` for it, so that no cut falls between a change and its bytes in the
-//! journal.
+//! The caller holds `Node::applier_state`, so that no cut falls between a change and its bytes in the journal. This file applies
+//! one request of any kind. [`Applier::apply_all`] takes many at a time, and uses several threads when it is behind.
 
 mod batch;
+mod crew;
+mod lane;
+mod parallel;
+#[cfg(test)]
+mod parallel_tests;
+mod serial;
+mod stream;
 
 use larder_base::rng::Rng;
 use larder_commands::cost::{Estimate, LONG_NANOS};
@@ -24,7 +31,9 @@ use larder_tier::Claim;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
-pub use self::batch::Batch;
+pub use self::batch::Requests;
+pub use self::crew::Crew;
+pub use self::stream::{Progress, Source};
 use super::host::DurabilityHost;
 use super::{databases, region_state};
 use crate::durability::save;
@@ -113,6 +122,12 @@ pub enum Applied {
     Ping,
     /// The primary wants to hear how far this server is.
     GetAck,
+}
+
+/// What a request is, if it concerns only the link.
+fn link_message(args: Args<'_>) -> Option<Applied> {
+    let kind = || if args.is(1, "GETACK") { Applied::GetAck } else { Applied::Ping };
+    args.is(0, "REPLCONF").then(kind)
 }
 
 /// Room that is kept for the next answer.
@@ -211,9 +226,9 @@ impl<'s> Applier<'s> {
         args: Args<'_>,
         raw: &[u8],
     ) -> Result<Applied, ApplyError> {
-        if args.is(0, "REPLCONF") && self.queue.is_none() {
+        if let Some(message) = link_message(args).filter(|_| self.queue.is_none()) {
             self.record_stream_only(raw);
-            return Ok(if args.is(1, "GETACK") { Applied::GetAck } else { Applied::Ping });
+            return Ok(message);
         }
         let Some(entry) = self.server.engine().registry.find_recorded(args.at(0)) else {
             if args.is(0, region_state::RECORD) && self.queue.is_none() {

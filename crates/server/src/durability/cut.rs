@@ -10,6 +10,9 @@ use super::journal::Reader;
 use super::region_state;
 use crate::node::Node;
 
+/// The restrictions under which the data is worth less than the files that a snapshot would replace.
+pub const UNSAVABLE: [Restriction; 2] = [Restriction::Loading, Restriction::Inconsistent];
+
 /// See the head of this file.
 pub struct Cut {
     /// The data at the cut.
@@ -48,10 +51,9 @@ pub fn cut(server: &Node) -> Result<Cut, Busy> {
 /// Begins a snapshot that is to take the place of what is on disk. Only in the exclusive section.
 ///
 /// # Errors
-/// `Busy` if there are as many snapshots already as there can be, or while data is loading: a part of it is worth less
-/// than what is there.
+/// `Busy` if there are as many snapshots already as there can be, or the data is [`UNSAVABLE`].
 pub fn whole(server: &Node) -> Result<Snapshot, Busy> {
-    if server.engine.restrictions.has(Restriction::Loading) {
+    if server.engine.restrictions.has_any(UNSAVABLE) {
         return Err(Busy);
     }
     let mut snapshot = server.engine.keyspace.begin_snapshot()?;

@@ -192,8 +192,16 @@ impl CommitGate {
     /// Whether the journal up to this offset survives a kill of the process, or need not.
     #[inline]
     pub fn is_secured(&self, offset: Offset) -> bool {
-        self.promise_of(Watermark::File) == Promise::Nothing as u8
-            || self.file.reached.load(Ordering::SeqCst) >= offset.0
+        self.secured() >= offset
+    }
+
+    /// The greatest offset of which that is true.
+    #[inline]
+    pub fn secured(&self) -> Offset {
+        match self.promise_of(Watermark::File) == Promise::Nothing as u8 {
+            true => Offset(u64::MAX),
+            false => Offset(self.file.reached.load(Ordering::SeqCst)),
+        }
     }
 
     /// Raises [`Watermark::File`]. True if connections wait, whose workers are then to be woken.

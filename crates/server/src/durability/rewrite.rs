@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use larder_cluster::layout::WorkKind;
-use larder_engine::restrictions::Restriction;
 use larder_persist::aof::set::{LogSet, TEMPORARY};
 use larder_persist::disk::Disk;
 use larder_persist::rdb::WriteError;
@@ -60,7 +59,7 @@ pub(super) fn is_due(server: &dyn DurabilityHost) -> bool {
     if server.durability().saves.is_running() || !server.engine().keyspace.has_free_lane() {
         return false;
     }
-    if server.engine().restrictions.has(Restriction::Loading) {
+    if server.engine().restrictions.has_any(cut::UNSAVABLE) {
         return false;
     }
     let (config, status) = (server.node().config(), server.durability().aof.status());

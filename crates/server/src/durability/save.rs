@@ -137,7 +137,7 @@ fn run(server: &dyn DurabilityHost, (first, mut dirty): Job) {
 pub fn tick(server: &dyn DurabilityHost) {
     let config = server.node().config();
     if server.durability().saves.is_running()
-        || server.engine().restrictions.has(Restriction::Loading)
+        || server.engine().restrictions.has_any(cut::UNSAVABLE)
     {
         return;
     }

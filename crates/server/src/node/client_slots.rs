@@ -94,6 +94,14 @@ impl WorkerState {
         }
     }
 
+    /// Adds the counts of one command that another thread has run.
+    pub fn add_command_counts(&mut self, number: usize, counts: &CommandStats) {
+        if self.commands.len() <= number {
+            self.commands.resize_with(number + 1, CommandStats::default);
+        }
+        self.commands.iter_mut().skip(number).take(1).for_each(|sum| sum.add(counts));
+    }
+
     /// A state that has only counts.
     pub fn of_counts(stats: Stats, commands: Vec<CommandStats>) -> WorkerState {
         WorkerState { stats, commands, ..WorkerState::default() }

@@ -27,7 +27,7 @@ use super::primary::{Intake, LinkState, Primary};
 use super::{State, failover, roles};
 use crate::client::connection::Client;
 use crate::client::session::Role;
-use crate::durability::apply::{Applier, ApplyError};
+use crate::durability::apply::{Applier, ApplyError, Crew};
 use crate::durability::received::SnapshotFile;
 use crate::system::clock::{Instant, now, uptime_ms};
 use crate::system::delays::{Passing, stretch};
@@ -47,6 +47,9 @@ const AGAIN_MAX: Duration = Duration::from_secs(60);
 const AGAIN_SOON: Duration = Duration::from_millis(25);
 /// How often a replica looks whether its AOF is synced, when the primary's replies wait for that.
 const SYNC_LOOK: Duration = Duration::from_micros(200);
+
+/// The most that is read at a time. An applier that is behind divides that much among its threads.
+const READ_BYTES: usize = 1 << 20;
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -106,10 +109,15 @@ fn follow(server: &dyn ReplicationHost) {
         }
         stretch(Passing::Sync);
         let begun = Instant::now();
-        let mut call = Call { refusals, ..Call::new(server, &primary, generation, &mut applier) };
-        let end = call.run();
-        let was_connected = replication.state().link == LinkState::Connected;
-        let end = call.finish().err().unwrap_or(end);
+        let (end, was_connected) = std::thread::scope(|scope| {
+            let crew = Crew::new(scope, server.node(), server.node().stage_threads());
+            let mut call =
+                Call { refusals, ..Call::new(server, &primary, generation, &mut applier) };
+            call.crew = crew;
+            let end = call.run();
+            let was_connected = replication.state().link == LinkState::Connected;
+            (call.finish().err().unwrap_or(end), was_connected)
+        });
         applier.give_up_transaction();
         let differs = matches!(end, End::Differs(_));
         if differs {
@@ -189,6 +197,17 @@ fn close_intake(server: &dyn ReplicationHost, generation: u64) -> bool {
     state.generation != generation
 }
 
+/// Whether a link of this generation is still wanted.
+fn check_wanted(server: &dyn ReplicationHost, generation: u64) -> Result<(), End> {
+    if server.node().stopping.load(Ordering::Acquire) {
+        return Err(End::Stopping);
+    }
+    match server.replication().state().generation == generation {
+        true => Ok(()),
+        false => Err(End::Changed),
+    }
+}
+
 /// How long to wait for the next link. A copy costs the primary much, and where one was refused or did not
 /// last, the next mostly fares no better.
 fn rest_after(end: &End, last: Duration) -> Duration {
@@ -205,6 +224,7 @@ struct Call<'s, 'a> {
     primary: &'a Primary,
     generation: u64,
     applier: &'a mut Applier<'s>,
+    crew: Crew<'a>,
     /// Of the stream, not yet repeated.
     input: Vec<u8>,
     parser: RequestParser,
@@ -245,6 +265,7 @@ impl<'s, 'a> Call<'s, 'a> {
             primary,
             generation,
             applier,
+            crew: Crew::none(),
             input,
             parser,
             held_back,
@@ -376,13 +397,15 @@ impl<'s, 'a> Call<'s, 'a> {
                 position,
                 failover,
                 in_cluster: server.engine().settings.in_cluster,
+                is_never_promoted: server.forbids_promotion(),
                 member: credentials.map(|own| (own.to_string(), own.is_fresh)),
             },
             uptime_ms(),
         );
         let counts_synced = credentials.is_some_and(|own| own.is_lasting);
         let is_awaited = credentials.is_some();
-        let buffer = vec![0; 256 * 1024];
+        let buffer =
+            vec![0; if server.node().stage_threads() > 1 { READ_BYTES } else { READ_BYTES / 4 }];
         let mut wire = Wire { link, peer, buffer, counts_synced, is_awaited, deferred: None };
         wire.link.connected(uptime_ms());
         Ok(wire)
@@ -390,13 +413,7 @@ impl<'s, 'a> Call<'s, 'a> {
 
     /// Whether this link is still wanted.
     fn check(&self) -> Result<(), End> {
-        if self.server.node().stopping.load(Ordering::Acquire) {
-            return Err(End::Stopping);
-        }
-        match self.server.replication().state().generation == self.generation {
-            true => Ok(()),
-            false => Err(End::Changed),
-        }
+        check_wanted(self.server, self.generation)
     }
 
     /// Takes what has come, or waits a little for it.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use larder_cluster::replication::{Era, Position, ReplicationId};
 use larder_commands::Flags;
+use larder_engine::restrictions::Restriction;
 
 use super::fresh_id;
 use super::history::keep_history;
@@ -136,7 +137,9 @@ fn lead_as(server: &dyn ReplicationHost, id: ReplicationId) {
         if let Some(peer) = state.peer.take() {
             peer.connection.stream.shutdown();
         }
-        was_synced = !std::mem::take(&mut state.differs) && state.synced;
+        // The link may not have reported its failure yet.
+        let was_inconsistent = server.engine().restrictions.set(Restriction::Inconsistent, false);
+        was_synced = !std::mem::take(&mut state.differs) && state.synced && !was_inconsistent;
         if was_synced {
             state.history.promote(id, server.engine().journal.end());
         } else {
@@ -217,6 +220,9 @@ pub fn disown(server: &dyn ReplicationHost, others: &mut Others<'_>) {
 /// cluster compares that place with a restarted primary's before the data is given up.
 pub fn set_differs(server: &dyn ReplicationHost, differs: bool) {
     let replication = server.replication();
+    if !differs {
+        server.engine().restrictions.set(Restriction::Inconsistent, false);
+    }
     if std::mem::replace(&mut replication.state().differs, differs) == differs {
         return;
     }

@@ -351,7 +351,8 @@ pub fn abort(server: &Server) -> bool {
 fn come(server: &Server, options: ShutdownOptions, dirty: u64) -> Result<(), Refused> {
     tell_of_replicas(server);
     let wanted = options.save.unwrap_or(!server.node.config().save.is_empty());
-    let saves = wanted && !server.node.engine.restrictions.has(Restriction::Loading);
+    let saves =
+        wanted && !server.node.engine.restrictions.has_any(crate::durability::cut::UNSAVABLE);
     server.durability.saves.ask_at_end(saves);
     if saves && server.cluster.is_on() {
         // Nothing is served during the save.

@@ -1,5 +1,7 @@
 //! Applies the part of the primary's stream that has arrived, in short batches between which the exclusive section can begin.
 
+use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use larder_commands::Args;
@@ -7,63 +9,100 @@ use larder_commands::rules::Replay;
 use larder_engine::request::may_write;
 use larder_engine::restrictions::Restriction;
 use larder_persist::limits::TEXT_BYTES_MAX;
-use larder_protocol::request::{ArgRange, RequestLimits, RequestParser, Step};
-use larder_tier::Claim;
+use larder_protocol::framing::{Frame, Framer};
+use larder_protocol::request::{ArgRange, Step};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
-use super::{Call, End};
-use crate::durability::apply::{Applied, ApplierGuard, ApplyError, Batch};
-use crate::request::Request;
+use super::{Call, End, READ_BYTES, check_wanted};
+use crate::durability::apply::{Applied, ApplierGuard, ApplyError, Progress, Requests, Source};
+use crate::replication::host::ReplicationHost;
 use crate::system::clock::now;
 use crate::system::log::warning;
 use crate::telemetry::monitor;
 
-/// Room that is kept for the next bytes of the stream.
-const INPUT_KEPT_BYTES: usize = 1 << 20;
+/// The stream as the applier sees it. It leaves unusual requests to [`Call::apply_one`], and all of them while a pause or
+/// MONITOR needs to see each.
+struct Stream<'s> {
+    server: &'s dyn ReplicationHost,
+    generation: u64,
+    /// Whatever the primary takes, its replicas must take, as far as they can keep it.
+    framer: Framer,
+    /// Where the next request begins.
+    position: usize,
+}
+
+impl Stream<'_> {
+    fn is_unwatched(&self) -> bool {
+        let node = self.server.node();
+        !node.engine.restrictions.has(Restriction::Paused) && node.monitors.is_idle()
+    }
+}
+
+impl Requests for Stream<'_> {
+    #[inline]
+    fn next(&mut self, input: &[u8], words: &mut Vec<ArgRange>) -> Option<Range<usize>> {
+        let Frame::Whole(end) = self.framer.frame(input, self.position, words) else { return None };
+        Some(std::mem::replace(&mut self.position, end)..end)
+    }
+}
+
+impl Source for Stream<'_> {
+    fn is_journaled(&self) -> bool {
+        true
+    }
+
+    fn may_go_on(&mut self, state: &mut ApplierGuard<'_>, _: usize) -> bool {
+        MutexGuard::bump(state);
+        // A write after the final snapshot would make the server save all its data again.
+        check_wanted(self.server, self.generation).is_ok() && self.is_unwatched()
+    }
+
+    fn pass_over(&mut self, error: &ApplyError) {
+        self.server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
+        warning(&format!("The primary's stream could not be repeated: {error}"));
+    }
+}
 
 impl Call<'_, '_> {
     /// Applies the whole requests of the input. `asked` is set if the primary asks for an acknowledgement.
     pub(super) fn repeat_input(&mut self, asked: &mut bool) -> Result<(), End> {
-        let mut input = std::mem::take(&mut self.input);
-        let mut rest = input.as_slice();
-        let result = self.apply_batches(&mut rest, asked);
-        let used = input.len() - rest.len();
-        input.drain(..used);
-        // One huge command must not hold memory for as long as the link lives.
-        input.shrink_to(INPUT_KEPT_BYTES);
-        self.input = input;
+        let (input, mut progress) =
+            (Arc::new(std::mem::take(&mut self.input)), Progress::default());
+        let result = self.apply_requests(&input, &mut progress);
+        *asked |= progress.is_asked;
+        self.input = Arc::unwrap_or_clone(input);
+        self.input.drain(..progress.position);
+        // One huge command must not hold memory for as long as the link lives. It must not be copied at each read either.
+        if self.input.len() < READ_BYTES {
+            self.input.shrink_to(2 * READ_BYTES);
+        }
         result
     }
 
-    /// Takes each request that it applies off the stream.
-    fn apply_batches(&mut self, stream: &mut &[u8], asked: &mut bool) -> Result<(), End> {
-        let node = self.server.node();
-        let (mut batch, mut ranges) = (Batch::default(), Vec::new());
-        let mut _values;
-        let mut state = node.applier_state.lock();
+    fn apply_requests(&mut self, input: &Arc<Vec<u8>>, progress: &mut Progress) -> Result<(), End> {
+        let (server, generation) = (self.server, self.generation);
+        let mut stream =
+            Stream { server, generation, framer: Framer::new(TEXT_BYTES_MAX), position: 0 };
+        let mut state = server.node().applier_state.lock();
         self.held_back = false;
-        while !stream.is_empty() {
+        while progress.position < input.len() {
+            // The parser remembers what it has seen of a request, so that a huge one is not searched again at each read.
+            if stream.is_unwatched() && !self.parser.is_mid_request() {
+                stream.position = progress.position;
+                let applier = (&mut state, &mut self.crew);
+                let result = self.applier.apply_all(applier, (input, &mut stream), progress);
+                result.map_err(|error| self.end_of(error))?;
+            }
             MutexGuard::bump(&mut state);
-            // A write after the final snapshot would make the server save all its data again.
             self.check()?;
-            if batch.is_done() {
-                batch.read(&node.engine, self.applier.database(), stream);
-                _values = self.read_ahead(&batch);
-            }
-            if !node.engine.restrictions.has(Restriction::Paused)
-                && node.monitors.is_idle()
-                && let (len @ 1.., result) = self.applier.apply_short(&mut state, &mut batch)
-            {
-                // The parser may have seen the beginning of the first request in an earlier read.
-                self.parser = RequestParser::default();
-                *stream = stream.split_at(len).1;
-                result.or_else(|error| self.pass_over(error))?;
-                continue;
-            }
-            let Some(len) = self.apply_one(&mut state, stream, &mut ranges, asked)? else { break };
-            *stream = stream.split_at(len).1;
-            batch.skip();
+            let rest = input.split_at(progress.position).1;
+            let Some(len) =
+                self.apply_one(&mut state, rest, &mut stream, &mut progress.is_asked)?
+            else {
+                break;
+            };
+            progress.position += len;
         }
         Ok(())
     }
@@ -72,17 +111,13 @@ impl Call<'_, '_> {
     fn apply_one(
         &mut self,
         state: &mut ApplierGuard<'_>,
-        stream: &[u8],
-        ranges: &mut Vec<ArgRange>,
+        input: &[u8],
+        stream: &mut Stream<'_>,
         asked: &mut bool,
     ) -> Result<Option<usize>, End> {
-        let node = self.server.node();
-        // Whatever the primary takes, its replicas must take, as far as they can keep it.
-        let max_bulk = usize::try_from(TEXT_BYTES_MAX).unwrap_or(usize::MAX);
-        let limits =
-            RequestLimits { max_bulk, max_args: usize::MAX >> 2, ..RequestLimits::default() };
-        let (len, source) = match self.parser.next(stream, &limits, ranges) {
-            Ok(Step::Request { consumed }) => (consumed, stream),
+        let (node, mut ranges) = (self.server.node(), Vec::new());
+        let (len, source) = match self.parser.next(input, stream.framer.limits(), &mut ranges) {
+            Ok(Step::Request { consumed }) => (consumed, input),
             Ok(Step::Inline { consumed }) => (consumed, self.parser.inline_text()),
             Ok(Step::Incomplete { .. }) => return Ok(None),
             Err(error) => {
@@ -94,7 +129,7 @@ impl Call<'_, '_> {
             self.held_back = true;
             return Ok(None);
         }
-        let raw = stream.split_at(len).0;
+        let raw = input.split_at(len).0;
         if words.is_empty() {
             node.engine.journal.append_stream_only(raw);
             return Ok(Some(len));
@@ -105,35 +140,20 @@ impl Call<'_, '_> {
         }
         match outcome {
             Ok(applied) => *asked |= applied == Applied::GetAck,
-            Err(error) => self.pass_over(error)?,
+            Err(error @ ApplyError::PassedOver { .. }) => stream.pass_over(&error),
+            Err(error) => return Err(self.end_of(error)),
         }
         Ok(Some(len))
     }
 
-    /// Counts a request that failed, and ends the link unless the stream can go on.
+    /// Why the link ends after a request that could not be applied.
     #[cold]
-    fn pass_over(&self, error: ApplyError) -> Result<(), End> {
+    fn end_of(&self, error: ApplyError) -> End {
         if matches!(error, ApplyError::Outdated) {
-            return Err(End::Changed);
+            return End::Changed;
         }
         self.server.replication().counts.failed.fetch_add(1, Ordering::Relaxed);
-        if !matches!(error, ApplyError::PassedOver { .. }) {
-            return Err(End::Differs(error));
-        }
-        warning(&format!("The primary's stream could not be repeated: {error}"));
-        Ok(())
-    }
-
-    /// Starts the reads from the storage tier that a batch will wait for, so that they overlap. The result holds the values.
-    fn read_ahead(&self, batch: &Batch<'_>) -> Option<Claim> {
-        let (engine, tier) = (self.server.engine(), self.server.tier().get()?);
-        let (mut claim, db) = (Claim::new(&tier.reads), self.applier.database());
-        for (entry, args) in batch.commands() {
-            let request = Request::resolve(&engine.keyspace, entry, args, None);
-            let keys = request.keys_with_values(engine).map(|key| (db, key.name));
-            tier.claim_all(&mut claim, &engine.keyspace, keys);
-        }
-        Some(claim)
+        End::Differs(error)
     }
 
     /// Whether a pause holds this request back. The primary goes on asking how far this server is, and hears it.
