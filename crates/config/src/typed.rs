@@ -520,6 +520,8 @@ config! {
     replica_announce_port: u16 = "replica-announce-port",
     /// 0 = it is never promoted.
     replica_priority: u32 = "replica-priority",
+    /// Writes follow the best replica while none keeps up.
+    repl_pace_writes: bool = "repl-pace-writes",
     /// Writes wait for a replica whose lag has used up its memory.
     repl_throttle_writes: bool = "repl-throttle-writes",
     /// Packets to replicas are gathered.

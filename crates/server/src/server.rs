@@ -373,6 +373,12 @@ impl Server {
         }
     }
 
+    /// Up to where the journal has been [secured](Self::secure_journal). Asking takes no lock.
+    #[inline]
+    pub fn secured_end(&self) -> Offset {
+        self.replication.replicas.pushed().min(self.durability.gate.secured())
+    }
+
     #[inline(never)]
     fn secure_in_aof(&self, goal: Offset) {
         let replicas = &self.replication.replicas;
@@ -398,6 +404,7 @@ impl Server {
         self.node.engine.regions.begin_run(now());
         if from.is_some() {
             self.replication.waits.begin_anew();
+            self.replication.replicas.forget_pushed();
             self.durability.aof.begin_anew();
             // How far the log was says nothing of these offsets, and its thread may hang on the disk.
             self.durability.gate.set_taken(None);

@@ -16,6 +16,7 @@ mod gating;
 mod hangups;
 mod held_pops;
 mod idling;
+mod independent;
 mod large_values;
 pub mod limits;
 mod long_requests;
@@ -92,6 +93,8 @@ struct Queues {
     delivered: Delivered,
     /// Connections to be written in this turn.
     dirty: Vec<u64>,
+    /// Those of them that may not have to wait for the replicas and the AOF.
+    independent: Vec<independent::Replies>,
     /// Connections that have more requests, to be looked at again without an event.
     again: Vec<u64>,
     /// Those of them that ran nothing, since others' commands were heavy: the next turn begins with them.
@@ -300,9 +303,14 @@ impl Worker {
         if is_limited {
             self.end_limited_turn(&mut state);
         }
-        state.note_turn(Ticks::now().nanos_since(begun), commands);
+        let nanos = Ticks::now().nanos_since(begun);
+        state.note_turn(nanos, commands);
         handle.note_turn(None);
         drop(state);
+        if server.replication.pacing.is_watched() {
+            server.replication.pacing.end_turn(nanos);
+            server.replication.review_pacing(&server.node);
+        }
         server.node.wake_recipients();
         server.node.engine.journal.wake_sleepers();
         server.keep_pace();

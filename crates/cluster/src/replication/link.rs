@@ -37,6 +37,8 @@ pub struct LinkConfig {
     pub failover: bool,
     /// This node is in a cluster: the link finds out which server it has reached, see [`Output::Source`].
     pub in_cluster: bool,
+    /// This node's options forbid its promotion, so the primary need not slow its writers for it.
+    pub is_never_promoted: bool,
     /// In no-loss mode: this node's credentials for `REPLCONF larder-member`, and whether a snapshot may replace its data.
     pub member: Option<(String, bool)>,
 }
@@ -479,7 +481,11 @@ impl Link {
             self.ask(Asked::Option, &["REPLCONF", "larder-member", &credentials]);
         }
         let own = ["REPLCONF", "larder", "1", "capa", "region-rules-2", "capa", "module-types"];
-        self.ask(Asked::OwnKind, &[&own[..], &["capa", "region-rules-3"]].concat());
+        let mut words = [&own[..], &["capa", "region-rules-3"]].concat();
+        if self.config.is_never_promoted {
+            words.extend(["capa", "never-promoted"]);
+        }
+        self.ask(Asked::OwnKind, &words);
     }
 
     fn identified(&mut self, source: Source) {

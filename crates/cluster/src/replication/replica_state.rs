@@ -20,6 +20,8 @@ pub struct Capabilities {
     pub third_region_rules: bool,
     /// It is a Larder that reads JSON documents and Bloom filters.
     pub module_types: bool,
+    /// It is a Larder whose options forbid its promotion.
+    pub is_never_promoted: bool,
 }
 
 /// How far the link is.
@@ -202,6 +204,7 @@ impl ReplicaState {
             b"capa" if value == b"region-rules-2" => self.capabilities.second_region_rules = true,
             b"capa" if value == b"region-rules-3" => self.capabilities.third_region_rules = true,
             b"capa" if value == b"module-types" => self.capabilities.module_types = true,
+            b"capa" if value == b"never-promoted" => self.capabilities.is_never_promoted = true,
             b"capa" => {}
             b"version" => {
                 self.version = version_number(value)

@@ -99,6 +99,12 @@ pub(super) static ROWS: &[Row] = &[
         "Number of key changes remembered (8 bytes each), so that a Larder replica beyond the backlog needs only the changed keys; 0 = none. With the default value, the number follows maxmemory.",
     ),
     Row::new(
+        "repl-pace-writes",
+        Kind::Bool,
+        "yes",
+        "Slows writes down to the rate of the best replica while none keeps up, so that a failover after a bulk load loses little.",
+    ),
+    Row::new(
         "repl-throttle-writes",
         Kind::Bool,
         "no",

@@ -68,7 +68,7 @@ fn has_sentinel_port(config: &Config) -> bool {
 }
 
 /// As in Redis, a cluster ignores `replica-priority`, unless it stands in for Sentinels.
-fn forbids_promotion(config: &Config) -> bool {
+pub fn forbids_promotion(config: &Config) -> bool {
     config.cluster_replica_no_failover
         || (has_sentinel_port(config) && config.replica_priority == 0)
 }

@@ -116,7 +116,7 @@ pub(super) enum Gate {
     Limits,
     /// The client has not authenticated.
     Login,
-    /// CLIENT PAUSE, a failover, a slot move or the bound on snapshots holds requests back.
+    /// CLIENT PAUSE, a failover, a slot move, the bound on snapshots or lagging replicas hold requests back.
     Pause,
     /// The user's ACL rules.
     Rights,
@@ -189,7 +189,9 @@ impl Gate {
             Gate::Limits => {}
             Gate::Login => gates::check_login(session, entry, args)?,
             Gate::Pause => {
-                if server.node.engine.restrictions.has_any(HOLDING)
+                let restrictions = server.node.engine.restrictions.current();
+                if (restrictions.has_any(HOLDING)
+                    || restrictions.has_any([Restriction::Outrunning]))
                     && server.holds(session, entry, args, now)
                 {
                     // Such a node never hears that its failover has ended.
@@ -272,7 +274,9 @@ impl Gate {
                 PortRole::Reader => Opening::Reads,
                 PortRole::Sentinel => Opening::Closed,
             },
-            Gate::Pause => Opening::unless(restrictions.has_any(HOLDING)),
+            Gate::Pause if restrictions.has_any(HOLDING) => Opening::Closed,
+            Gate::Pause if restrictions.has_any([Restriction::Outrunning]) => Opening::Reads,
+            Gate::Pause => Opening::ReadsAndWrites,
             // The rights of a limited user depend on each request.
             Gate::Rights => Opening::ReadsAndWrites,
             // ASKING holds for one request, and only the usual path ends it. Only that path skips requests, too.

@@ -122,7 +122,8 @@ impl<'r> SimpleRun<'r> {
 mod tests {
     use larder_commands::Args;
     use larder_engine::restrictions::Restriction::{
-        AofFailing, Loading, Monitored, Paused, ReadOnly, Stale, Throttled, TooFewReplicas,
+        AofFailing, Inconsistent, Loading, Monitored, Outrunning, Paused, ReadOnly, Stale,
+        Throttled, TooFewReplicas,
     };
 
     use super::*;
@@ -195,6 +196,8 @@ mod tests {
             (ReadOnly, true),
             (TooFewReplicas, true),
             (AofFailing, true),
+            (Outrunning, true),
+            (Inconsistent, false),
             (Paused, false),
             (Throttled, false),
             (Monitored, false),

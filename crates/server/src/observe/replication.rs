@@ -10,6 +10,7 @@ use crate::observe::metric::Value::{self, Absent, Count, Decimal, Signed, Text, 
 use crate::observe::metric::{Column, Layout, Metric, Table};
 use crate::observe::replication_status::{Link, ReplicaStatus};
 use crate::observe::snapshot::Snapshot;
+use crate::replication::pacing::Pace;
 use crate::replication::primary::LinkState;
 use crate::system::clock::uptime_ms;
 
@@ -220,6 +221,32 @@ pub const HISTORY: &[Metric] = &[
             [] => Word("none"),
             all => Text(all.join(",")),
         },
+    ),
+    Metric::text(
+        "repl_pace",
+        "free; limited while writes wait because no replica keeps up; or lifted if waiting did not help.",
+        |s| Word(s.server.replication.pacing.status().0.name()),
+    ),
+    Metric::gauge(
+        "repl_paced_seconds",
+        Seconds,
+        "For how long writes have been slowed to the replicas' rate, once that has lasted five seconds; otherwise 0.",
+        |s| match s.server.replication.pacing.status() {
+            (Pace::Limited, millis @ 5000..) => Signed(millis / 1000),
+            _ => Signed(0),
+        },
+    ),
+    Metric::gauge(
+        "replicas_outrun",
+        Flag,
+        "Whether no replica keeps up even with slowed writes, which therefore run at their full rate.",
+        |s| Value::flag(s.server.replication.pacing.status().0 == Pace::Lifted),
+    ),
+    Metric::counter(
+        "repl_paced_writes",
+        Number,
+        "Times that a write waited because no replica kept up.",
+        |s| Count(s.server.replication.pacing.waits.load(Ordering::Relaxed)),
     ),
     Metric::text(
         "replica_sync_state",

@@ -278,6 +278,7 @@ impl<'s> ReplicaSender<'s> {
         let peer = self.replica.client.connection.stream.peer();
         notice(&format!("Partial resynchronization of {peer} from offset {from}"));
         self.replica.outlet.note_sent(from);
+        self.replica.has_caught_up.store(true, Ordering::Relaxed);
         self.send(line.as_bytes(), None)?;
         Ok(Some(reader))
     }
@@ -536,6 +537,10 @@ impl<'s> ReplicaSender<'s> {
             {
                 return Err(End::FallsBehind);
             }
+            if self.relief.stream.len() > 0 {
+                let spooled = self.relief.stream.len();
+                self.replica.outlet.note_sent(Offset(reader.position().0.saturating_sub(spooled)));
+            }
             self.review_pace();
             if !self.may_throttle() {
                 self.relieve(reader)?;
@@ -743,6 +748,9 @@ fn take(server: &dyn ReplicationHost, replica: &Replica, words: &[&[u8]], now: M
     }
     if acknowledges {
         replica.acknowledged.store(true, Ordering::Release);
+        if replica.outlet.keeps_up() {
+            replica.has_caught_up.store(true, Ordering::Relaxed);
+        }
     }
     acknowledges
 }

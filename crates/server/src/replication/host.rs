@@ -30,6 +30,9 @@ pub trait ReplicationHost: DurabilityHost {
     /// Whether a manual failover or the last step of a slot migration holds writes back.
     fn cluster_pauses_writes(&self, now: Millis) -> bool;
 
+    /// Whether this node's options keep it from ever being promoted automatically.
+    fn forbids_promotion(&self) -> bool;
+
     /// Whether a shutdown waits for the replicas.
     fn is_shutting_down(&self) -> bool;
 

@@ -60,6 +60,7 @@ pub fn tick(server: &dyn ReplicationHost) {
     replication.refresh(&config);
     drop(only);
     replication.waits.check(server);
+    replication.review_pacing(server.node());
     if server.engine().restrictions.has(Restriction::Paused) {
         // One that is over ends, whether anybody asks or not.
         server.is_paused(false, now);

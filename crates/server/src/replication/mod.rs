@@ -16,6 +16,7 @@ pub mod lifecycle;
 pub mod no_loss;
 pub mod outlet;
 pub mod own_deadlines;
+pub mod pacing;
 pub mod primary;
 pub mod primary_link;
 pub mod replicas;
@@ -45,6 +46,7 @@ use self::waits::Waits;
 use crate::client::connection::Client;
 use crate::config::Config;
 use crate::durability::point::Point;
+use crate::node::Node;
 use crate::system::clock::now;
 use crate::system::clock::uptime_ms;
 use larder_cluster::replication::Era;
@@ -115,6 +117,8 @@ pub struct Replication {
     pub gathering: Gathering,
     /// Those who follow.
     pub replicas: replicas::Replicas,
+    /// Slows writers down while none of them keeps up.
+    pub pacing: pacing::Pacing,
     /// Which of them are in sync. It is locked before their list.
     pub in_sync: Mutex<in_sync::InSync>,
     /// Clients that wait for acknowledgements.
@@ -166,6 +170,7 @@ impl Replication {
             bell: Condvar::new(),
             gathering: Gathering::default(),
             replicas: replicas::Replicas::default(),
+            pacing: pacing::Pacing::default(),
             in_sync: Mutex::default(),
             waits: Waits::default(),
             failover: Failover::default(),
@@ -217,6 +222,11 @@ impl Replication {
         if !self.replicas.is_empty() {
             self.replicas.push(journal, &self.counts.sent);
         }
+    }
+
+    /// Starts or ends the limit on writers that outrun the replicas.
+    pub fn review_pacing(&self, node: &Node) {
+        self.pacing.review(node, |now| self.replicas.standings(&node.engine.journal, now));
     }
 
     /// Whether another server is followed.
@@ -282,6 +292,11 @@ impl Replication {
         if writes && self.restrictions.has(Restriction::ReadOnly) {
             return Err(READ_ONLY_FAULT);
         }
+        if fresh && self.restrictions.has(Restriction::Inconsistent) {
+            return Err(CommandError::text(
+                "MASTERDOWN This replica could not apply a write, and serves no data until its next full sync.",
+            ));
+        }
         if fresh && self.restrictions.has(Restriction::Stale) {
             return Err(STALE_FAULT);
         }
@@ -291,7 +306,7 @@ impl Replication {
     /// Forgets the counters.
     pub fn reset_counts(&self) {
         let Counts { full, partial, changes, refused, received, sent, failed } = &self.counts;
-        for count in [full, partial, changes, refused, received, sent, failed] {
+        for count in [full, partial, changes, refused, received, sent, failed, &self.pacing.waits] {
             count.store(0, Ordering::Relaxed);
         }
     }

@@ -79,6 +79,11 @@ impl Outlet {
         self.keeps_up.load(Ordering::Acquire)
     }
 
+    /// Whether a thread is sending.
+    pub fn is_busy(&self) -> bool {
+        self.flow.is_locked()
+    }
+
     /// The end of what was sent.
     pub fn sent(&self) -> Offset {
         Offset(self.sent.load(Ordering::Acquire))

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::drops::Drops;
 use super::outlet::{Outlet, Pushed};
+use super::pacing::{Progress, Standing};
 use crate::client::connection::Client;
 use crate::durability::journal::Journal;
 use crate::system::clock::uptime_ms;
@@ -30,6 +31,9 @@ pub struct Replica {
     pub acknowledged: AtomicBool,
     /// Since when it has taken each write at once, and acknowledged it soon.
     pub(super) keeping_up: Watchdog,
+    /// It has caught up after its sync. Until then, no writer waits for it.
+    pub(super) has_caught_up: AtomicBool,
+    progress: Mutex<Progress>,
     gone: AtomicBool,
     heard: AtomicI64,
 }
@@ -44,6 +48,8 @@ impl Replica {
             outlet: Outlet::default(),
             acknowledged: AtomicBool::new(false),
             keeping_up: Watchdog::default(),
+            has_caught_up: AtomicBool::new(false),
+            progress: Mutex::default(),
             gone: AtomicBool::new(false),
             heard: AtomicI64::new(uptime_ms().0),
         }
@@ -77,6 +83,16 @@ impl Replica {
         let is_silent = !replica_state.capabilities.psync2 && replica_state.acked == Offset(0);
         let has = if is_silent { self.outlet.sent() } else { replica_state.acked };
         replica_state.stage == Stage::Online && has < end
+    }
+
+    /// Whether it follows the stream, and could take over. A tool that reads the stream listens on no port.
+    fn may_lead(&self) -> bool {
+        let state = self.replica_state.lock();
+        !self.is_gone()
+            && state.stage == Stage::Online
+            && state.port != 0
+            && !state.capabilities.is_never_promoted
+            && self.has_caught_up.load(Ordering::Relaxed)
     }
 
     /// The address under which others reach it, as far as it told.
@@ -136,21 +152,43 @@ impl Replicas {
     /// Writes the journal to the replicas that keep up, and adds the bytes to `counter`.
     pub(super) fn push(&self, journal: &Journal, counter: &AtomicU64) {
         let end = journal.end();
-        if self.pushed.load(Ordering::Acquire) == end.0 {
+        if self.pushed.load(Ordering::Acquire) >= end.0 {
             return;
         }
-        for replica in self.list.read().iter() {
-            let stream = &replica.client.connection.stream;
-            if replica
-                .outlet
-                .push_up_to(end, journal, stream, counter)
-                .is_some_and(|it| it != Pushed::All)
-            {
-                // The replica's thread sends the rest, or ends the link.
-                journal.ring();
+        let list = self.list.read();
+        // Workers that began with the free sockets send to several replicas at once, instead of queueing for the first.
+        for may_wait in [false, true] {
+            for replica in list.iter().filter(|it| may_wait || !it.outlet.is_busy()) {
+                let stream = &replica.client.connection.stream;
+                let pushed = replica.outlet.push_up_to(end, journal, stream, counter);
+                if pushed.is_some_and(|it| it != Pushed::All) {
+                    // The replica's thread sends the rest, or ends the link.
+                    journal.ring();
+                }
             }
         }
-        self.pushed.store(end.0, Ordering::Release);
+        self.pushed.fetch_max(end.0, Ordering::AcqRel);
+    }
+
+    /// Up to where all replicas that keep up were given the journal.
+    #[inline]
+    pub fn pushed(&self) -> Offset {
+        Offset(if self.is_empty() { u64::MAX } else { self.pushed.load(Ordering::Acquire) })
+    }
+
+    /// The journal starts again, so its earlier offsets mean nothing. Only in the exclusive section.
+    pub fn forget_pushed(&self) {
+        self.pushed.store(0, Ordering::Release);
+    }
+
+    /// How the replicas that may lead are doing.
+    pub(super) fn standings(&self, journal: &Journal, now: Millis) -> Vec<Standing> {
+        let observe = |replica: &Arc<Replica>| {
+            let sent = replica.outlet.sent();
+            let lag = if replica.outlet.keeps_up() { 0 } else { journal.end().since(sent) };
+            replica.progress.lock().observe(sent, lag, now)
+        };
+        self.all().iter().filter(|replica| replica.may_lead()).map(observe).collect()
     }
 
     /// The most that the socket of a replica that keeps up has taken.

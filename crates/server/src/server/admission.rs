@@ -25,7 +25,7 @@ use crate::server::Server;
 use crate::system::descriptors::TRUNKS_MAX;
 
 impl Server {
-    /// Whether a pause or the throttle holds this request back. What would be refused anyway is refused at once.
+    /// Whether a pause, the throttle or the pacing holds this request back. What would be refused anyway is refused at once.
     pub fn holds(&self, session: &Session, entry: Entry, args: Args<'_>, now: Millis) -> bool {
         let RegisteredCommand { command, is_exec, .. } = entry;
         // The client that would end the pause must not have to wait for its end.
@@ -53,6 +53,14 @@ impl Server {
             || (writes && command.flags.has(Flags::BLOCKING) && self.cluster.is_draining())
             || (writes && self.node.is_throttled())
             || self.cluster.slot_jobs.pauses_reads(now)
+            // A hit is a read for its client, and a miss adds only a small lease.
+            || (writes && !command.flags.has(Flags::HIT_ONLY_READS) && self.paces_write())
+    }
+
+    /// Whether a write must wait because writers have outrun the replicas.
+    fn paces_write(&self) -> bool {
+        self.node.engine.restrictions.has(Restriction::Outrunning)
+            && self.replication.pacing.holds_write()
     }
 
     /// Whether a drain holds this request back, because it could take a job just before its client is closed.

@@ -13,7 +13,7 @@ use parking_lot::MutexGuard;
 use super::batch::{Batch, Parsed};
 use super::gating::{self, Before};
 use super::serving::{Ran, Requests};
-use super::{Worker, large_values};
+use super::{Worker, independent, large_values};
 use crate::client::codec;
 use crate::client::connection::Client;
 use crate::client::connection::Connection;
@@ -164,6 +164,7 @@ impl Worker {
         }
         let next = range.start + std::mem::take(&mut client.connection.answered);
         let mut requests = Resp { batch, piece: number, range, next };
+        let may_be_independent = self.may_be_independent(&client);
         let Some((mut client, last)) = self.run_requests(state, client, token, &mut requests)
         else {
             return;
@@ -172,6 +173,10 @@ impl Worker {
         if last == Ran::Long {
             let batch = batch.detach(number, done, &mut client);
             return self.start_long_request(state, (client, token), batch);
+        }
+        if may_be_independent {
+            let seen = independent::seen_by(&self.server, batch, number, next..done);
+            self.note_independent(&client, token, seen);
         }
         self.finish_piece(state, (batch, number), client, done, last.wait());
     }

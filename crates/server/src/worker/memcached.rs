@@ -7,6 +7,7 @@
 mod commands;
 mod fast_get;
 
+use larder_cluster::replication::Offset;
 use larder_engine::registry::Entry;
 use larder_memcached::{Action, Decoder, Limits, Request};
 use larder_store::DbIndex;
@@ -58,6 +59,8 @@ struct Windows<'b> {
     has_more: bool,
     /// The next request has done a part of its work, and continues in the next turn.
     is_unfinished: bool,
+    /// How much of the journal the replies so far can show, while that is worth knowing and is known.
+    seen: Option<Offset>,
 }
 
 impl Worker {
@@ -83,12 +86,14 @@ impl Worker {
             count: 0,
             has_more: true,
             is_unfinished: false,
+            seen: self.may_be_independent(&client).then_some(Offset(0)),
         };
         let Some((mut client, last)) = self.run_requests(state, client, token, &mut requests)
         else {
             return;
         };
-        let Windows { used, count, has_more, .. } = requests;
+        let Windows { used, count, has_more, seen, .. } = requests;
+        self.note_independent(&client, token, seen);
         let advance = Advance {
             has_run: count > 0,
             wait: last.wait(),
@@ -136,6 +141,8 @@ impl Requests for Windows<'_> {
         let Decoded { request, at, .. } = self.current();
         let has_run = worker.try_fast_item(state, client, request, *at, pass);
         if has_run {
+            let journal = &worker.server.node.engine.journal;
+            self.seen = self.seen.zip(*at).map(|(seen, at)| seen.max(journal.end_of_slot(at.slot)));
             self.advance(client, Progress::Done);
         }
         has_run
@@ -149,6 +156,7 @@ impl Requests for Windows<'_> {
         client: Box<Client>,
         token: u64,
     ) -> Option<(Box<Client>, Ran)> {
+        self.seen = None;
         let Decoded { request, at, .. } = self.current();
         let (mut client, progress) =
             worker.run_action(Lent { state, batch: self.batch, token }, client, request, *at)?;

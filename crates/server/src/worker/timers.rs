@@ -74,7 +74,12 @@ impl Worker {
         let mut rest = self.waits.rest().unwrap_or(Duration::MAX);
         // Nothing announces that memory has been released, so the worker checks once for all its waiters.
         let is_throttled = self.waits.has_restricted()
-            && self.server.node.engine.restrictions.has(Restriction::Throttled);
+            && self
+                .server
+                .node
+                .engine
+                .restrictions
+                .has_any([Restriction::Throttled, Restriction::Outrunning]);
         if is_throttled || self.queues.memory.is_awaited() {
             let since = *self.queues.short_since.get_or_insert_with(Instant::now);
             rest = rest.min(backoff(since) * self.rest_factor());

@@ -213,6 +213,8 @@ impl Worker {
         let node = &self.server.node;
         if !self.server.is_paused(true, self.now)
             && !node.is_throttled()
+            && !(node.engine.restrictions.has(Restriction::Outrunning)
+                && self.server.replication.pacing.holds_worker())
             && !self.server.cluster.is_draining()
             && !node
                 .engine

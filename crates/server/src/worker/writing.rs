@@ -77,22 +77,34 @@ impl Worker {
 
     /// Writes the replicas and the AOF, and then one connection, before the turn ends.
     pub(super) fn write_early(&mut self, state: &mut MutexGuard<'_, WorkerState>, token: u64) {
-        self.server.secure_journal();
+        if !self.is_independent(state, token) {
+            self.server.secure_journal();
+        }
         self.write(state, token);
     }
 
     /// Writes the replicas and the AOF, and then every connection that has something to send, once.
     pub(super) fn flush(&mut self, state: &mut MutexGuard<'_, WorkerState>) {
-        self.server.secure_journal();
-        let mut dirty = std::mem::take(&mut self.queues.dirty);
-        match self.ring.is_some() && dirty.len() > 1 {
-            true => self.write_all(state, &dirty),
-            false => dirty.iter().for_each(|token| self.write(state, *token)),
+        // A write without a reply, such as an expiry, must reach the replicas too.
+        let has_written = self.server.node.engine.journal.take_appended();
+        if self.queues.independent.is_empty() || !self.flush_independent(state) || has_written {
+            self.server.secure_journal();
         }
+        let mut dirty = std::mem::take(&mut self.queues.dirty);
+        self.write_each(state, &dirty);
         dirty.clear();
         self.queues.dirty = dirty;
         if !self.trunks.is_empty() {
             self.flush_trunks(state);
+        }
+    }
+
+    /// Writes these connections, which may repeat.
+    #[inline(always)]
+    pub(super) fn write_each(&mut self, state: &mut MutexGuard<'_, WorkerState>, tokens: &[u64]) {
+        match self.ring.is_some() && tokens.len() > 1 {
+            true => self.write_all(state, tokens),
+            false => tokens.iter().for_each(|token| self.write(state, *token)),
         }
     }
 

@@ -88,6 +88,29 @@ pub(super) const KINDS: &[Kind] = &[
         }),
     },
     Kind {
+        name: "replicas_outrun",
+        verdict: Verdict::AtRisk,
+        meaning: "No replica keeps up with a primary, even when its writes are slowed. They run at their full rate, so a failover would lose many.",
+        cure: "Check the replicas' CPU, disk and network, and give them as many `workers` as the primary.",
+        find: Find::Field("replicas_outrun", |node, _| {
+            format!(
+                "No replica keeps up with {node}, even when its writes are slowed, so a failover would lose many writes. Check the replicas' CPU, disk and network."
+            )
+        }),
+    },
+    Kind {
+        name: "writes_paced",
+        verdict: Verdict::Healthy,
+        meaning: "Writes arrive faster than the replicas apply them, so the primary slows them to the best replica's rate.",
+        cure: "Nothing, during a bulk load. If it lasts, give the replicas more cores, add shards, or set `repl-pace-writes no` and accept that a failover loses more.",
+        find: Find::Field("repl_paced_seconds", |node, seconds| {
+            format!(
+                "{node} has slowed its writes to the rate of its best replica for {} s. If this is no bulk load, give the replicas more cores or add shards.",
+                seconds.escape_debug()
+            )
+        }),
+    },
+    Kind {
         name: "replica_lagging",
         verdict: Verdict::AtRisk,
         meaning: "A replica is more than a second behind, so a failover to it would lose writes.",

@@ -157,6 +157,7 @@ impl ReplicaSender<'_> {
         self.replica
             .keeping_up
             .set(self.replica.outlet.keeps_up() && since.elapsed() < ACKNOWLEDGED_WITHIN);
+        self.server.replication().review_pacing(self.server.node());
         if self.replica.keeping_up.lasts(RECOVERED_MS).is_some() {
             self.server.replication().replicas.drops.forget(&self.address());
         }
