@@ -66,6 +66,7 @@ mod operating_refusals;
 mod order;
 mod other_servers;
 mod outputs;
+mod pacing;
 mod persistence;
 mod pipelines;
 mod ports;

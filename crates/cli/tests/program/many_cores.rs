@@ -1,6 +1,6 @@
 //! The paths that keep workers from sharing locks give the same results as the plain ones.
 
-use larder_testing::{Server, until};
+use larder_testing::{Server, Setup, until};
 
 use crate::harness::larder;
 
@@ -74,4 +74,73 @@ fn a_lowered_limit_is_reached_without_refusing_writes() {
     fill(1);
     until("the excess is evicted", || server.figure("used_memory") < 14 << 20);
     assert!(server.ask("DBSIZE").number::<u32>() > 1000);
+}
+
+fn with_four_workers() -> Setup {
+    let setup = larder().option("workers", 4).option("spread-connections", "yes");
+    setup.option("enable-debug-command", "yes").option("repl-diskless-sync-delay", 0)
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_replica_that_was_behind_equals_its_primary_and_so_does_its_aof() {
+    let primary = with_four_workers().start();
+    let mut replica = with_four_workers().option("appendonly", "yes").start_replica_of(&primary);
+    until("the AOF has begun", || replica.field("aof_rewrite_in_progress") == "0");
+    replica.signal("STOP").unwrap();
+    write_from_four_clients(&primary, |writer, number| {
+        let key = number % 97;
+        match number % 4 {
+            0 => vec![format!("SELECT {}", number % 3), format!("APPEND order:{key} {writer}")],
+            1 => vec![format!("MSET a:{key} {number} b:{key} {writer}"), format!("DEL a:{writer}")],
+            2 => ["MULTI", &format!("RPUSH list:{key} {writer}"), "INCR count", "EXEC"]
+                .map(String::from)
+                .to_vec(),
+            _ if number % 1000 == 3 => vec![format!("COPY order:{key} copy:{writer} REPLACE")],
+            _ => vec![format!("ZADD ranks:{key} {number} {writer}")],
+        }
+    });
+    replica.signal("CONT").unwrap();
+    primary.connect().pipeline(["SET last 1", "WAITAOF 0 1 0"]);
+    let digest = primary.ask("DEBUG DIGEST");
+    assert_eq!(replica.ask("DEBUG DIGEST"), digest);
+    drop(primary);
+    replica.restart().unwrap();
+    assert_eq!(replica.ask("DEBUG DIGEST"), digest);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_full_sync_on_several_threads_under_writes_gives_an_equal_replica() {
+    let primary = with_four_workers().start();
+    primary.ask("DEBUG POPULATE 40000 key 500");
+    let replica = std::thread::scope(|scope| {
+        let replica = scope.spawn(|| with_four_workers().start_replica_of(&primary));
+        while !replica.is_finished() {
+            let appends = (0..500).map(|it| format!("APPEND key:{} x", it * 79));
+            primary.connect().pipeline(appends);
+        }
+        replica.join().unwrap()
+    });
+    primary.connect().pipeline(["SET last 1", "WAIT 1 0"]);
+    assert_eq!(replica.ask("DEBUG DIGEST"), primary.ask("DEBUG DIGEST"));
+}
+
+/// A read may overtake the writes of other slots on their way to the AOF, but not those that it shows.
+#[test]
+fn what_a_reader_has_seen_survives_a_kill_of_the_process() {
+    let mut server = with_four_workers().option("appendonly", "yes").start();
+    for _ in 0..3 {
+        let (mut writer, mut reader) = (server.connect(), server.connect());
+        let start: u64 = reader.ask("INCR count").number();
+        let seen = std::thread::scope(|scope| {
+            scope.spawn(move || while writer.try_pipeline(["INCR count"; 200]).is_ok() {});
+            let mut counts = std::iter::repeat_with(|| reader.ask("GET count").number::<u64>());
+            let seen = counts.find(|count| *count > start + 5000).unwrap();
+            server.kill().unwrap();
+            seen
+        });
+        server.start_again().unwrap();
+        assert!(server.ask("GET count").number::<u64>() >= seen);
+    }
 }

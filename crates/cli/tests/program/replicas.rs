@@ -329,6 +329,11 @@ fn led(server: &Server, folder: &Folder, offset: u64) -> Client {
     let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = listener.local_addr().unwrap().port();
     assert_eq!(server.ask(format!("REPLICAOF 127.0.0.1 {port}")), "OK");
+    send_copy(&listener, &copy, offset)
+}
+
+/// Accepts a replica, and gives it this copy.
+fn send_copy(listener: &TcpListener, copy: &[u8], offset: u64) -> Client {
     let mut link = Client::over(listener.accept().unwrap().0).unwrap();
     loop {
         let word = line(&mut link);
@@ -339,8 +344,27 @@ fn led(server: &Server, folder: &Folder, offset: u64) -> Client {
         }
     }
     let head = format!("+FULLRESYNC {} {offset}\r\n${}\r\n", "a".repeat(40), copy.len());
-    link.send_bytes([head.as_bytes(), &copy].concat());
+    link.send_bytes([head.as_bytes(), copy].concat());
     link
+}
+
+#[test]
+fn a_replica_shows_no_write_behind_one_that_failed_and_recovers_by_a_full_sync() {
+    let server = larder().option("workers", 4).start();
+    server.connect().pipeline(["SET text 1", "SAVE"]);
+    let copy = fs::read(server.path("dump.rdb")).unwrap();
+    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    server.ask(format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port()));
+    let mut link = send_copy(&listener, &copy, 0);
+    let sets = |name| (0..600).map(move |it| format!("SET {name}:{it} 1"));
+    link.send_all(sets("before").chain(["LPUSH text 1".to_owned()]).chain(sets("behind")));
+    until("the replica asks again", || server.log().contains("lpush"));
+    for key in 0..20 {
+        let reply = server.ask_any(format!("GET behind:{key}"));
+        assert!(reply.is_nil() || reply.is_error("MASTERDOWN"), "{reply:?}");
+    }
+    let _link = send_copy(&listener, &copy, 1_000_000);
+    until("it serves the copy", || server.ask_any("DBSIZE") == 1);
 }
 
 /// A primary gives up whom it does not hear, and a load may take longer than that.

@@ -134,7 +134,7 @@ fn rounds_of(mode: &str, program: &str, rounds: u64, seed: u64, power: bool) -> 
 }
 
 fn options<'a>(mode: &'a str, dir: &'a str, rng: &mut Rng) -> Vec<&'a str> {
-    let workers = if rng.below(2) == 0 { "1" } else { "2" };
+    let workers = ["1", "2", "4"][rng.below_usize(3)];
     let mut options = vec!["--dir", dir, "--workers", workers, "--spread-connections", "yes"];
     match mode {
         "rdb" => {}

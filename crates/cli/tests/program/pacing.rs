@@ -1,0 +1,103 @@
+//! A primary slows its writers for a replica that advances, and for no other. The test plays the replica.
+
+use std::io::{BufRead, Read};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use larder_testing::{Client, Server, until};
+
+use crate::harness::larder;
+
+fn primary() -> Server {
+    let setup = larder().option("workers", 2).option("spread-connections", "yes");
+    setup.option("client-output-buffer-limit", "replica 0 0 0").start()
+}
+
+/// The link of a replica that has its copy and has caught up.
+fn online_replica(primary: &Server, capabilities: &str) -> Client {
+    let mut link = primary.connect();
+    link.ask(format!("REPLCONF capa psync2 {capabilities}"));
+    link.send("PSYNC ? -1");
+    let mut lines = (&mut link).lines().map(Result::unwrap);
+    let len = lines.find_map(|line| line.strip_prefix('$')?.parse().ok()).unwrap();
+    link.read_exact(&mut vec![0; len]).unwrap();
+    until("the replica is online and has a write", || {
+        link.send("REPLCONF ACK 0");
+        primary.ask("SET first 1");
+        link.has_input_within(Duration::from_millis(100)).unwrap()
+    });
+    link
+}
+
+/// Writes a megabyte.
+fn write(client: &mut Client) {
+    client.pipeline((0..10).map(|key| format!("SET {key} {}", "x".repeat(100_000))));
+}
+
+/// Runs `scene` while the link is read at 12 MB/s at most.
+fn while_reading_slowly(mut link: Client, scene: impl FnOnce()) {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Relaxed);
+        }
+    }
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut piece = vec![0; 256 << 10];
+            link.set_timeout(Duration::from_millis(100)).unwrap();
+            while !is_over.load(Relaxed) {
+                // A timeout only means that the writer has paused.
+                let _ = link.read_exact(&mut piece);
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        });
+        let _stop = Stop(&is_over);
+        scene();
+    });
+}
+
+#[test]
+fn writers_wait_for_a_slow_replica_and_are_free_once_it_is_gone() {
+    let primary = primary();
+    let mut writer = primary.connect();
+    while_reading_slowly(online_replica(&primary, ""), || {
+        until("a write has waited", || {
+            write(&mut writer);
+            primary.figure("repl_paced_writes") > 0
+        });
+        assert_eq!(primary.ask("STRLEN 0"), 100_000);
+    });
+    until("the limit ends", || primary.field("repl_pace") == "free");
+    let waits = primary.figure("repl_paced_writes");
+    (0..5).for_each(|_| write(&mut writer));
+    assert_eq!(primary.figure("repl_paced_writes"), waits);
+}
+
+#[test]
+fn a_replica_that_hangs_slows_nobody() {
+    let primary = primary();
+    let (_link, mut writer) = (online_replica(&primary, ""), primary.connect());
+    // While the buffers of its socket fill, a replica cannot be told from one that advances.
+    (0..15).for_each(|_| write(&mut writer));
+    until("no limit is in force", || primary.field("repl_pace") == "free");
+    let waits = primary.figure("repl_paced_writes");
+    (0..15).for_each(|_| write(&mut writer));
+    assert_eq!(primary.figure("repl_paced_writes"), waits);
+    assert_eq!(primary.figure("connected_slaves"), 1);
+}
+
+#[test]
+fn nobody_waits_without_the_option_or_for_a_replica_that_is_never_promoted() {
+    for (option, capabilities) in [("no", ""), ("yes", "capa never-promoted")] {
+        let primary = primary();
+        primary.ask(format!("CONFIG SET repl-pace-writes {option}"));
+        let mut writer = primary.connect();
+        while_reading_slowly(online_replica(&primary, capabilities), || {
+            (0..30).for_each(|_| write(&mut writer));
+            assert_eq!(primary.figure("repl_paced_writes"), 0);
+        });
+    }
+}
