@@ -17,6 +17,7 @@ mod regions;
 mod resync;
 mod saving;
 mod search;
+mod stages;
 mod stall;
 mod storage;
 mod tls;
@@ -71,6 +72,8 @@ enum Task {
     Saving(saving::Args),
     /// CPU time of 15 kinds of query beside $LARDER_REFERENCE.
     SearchCosts(search::Args),
+    /// What stays serial with many workers: replication, the AOF, saves and loads.
+    Stages(stages::Args),
     /// Latency while the server grows, deletes and expires much.
     Stall(stall::Args),
     /// The highest scheduled rate with p99 under 1 ms, beside a peer.
@@ -107,6 +110,7 @@ fn main() -> Result<()> {
         Task::Resync(args) => resync::run(&args),
         Task::Saving(args) => saving::run(&args),
         Task::SearchCosts(args) => search::run(&args),
+        Task::Stages(args) => stages::run(&args),
         Task::Stall(args) => stall::run(&args),
         Task::SteadyRate(args) => compare::steady::run(&args),
         Task::Storage(args) => storage::run(&args),
