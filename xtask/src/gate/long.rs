@@ -85,9 +85,9 @@ pub const LONG: Tier = Tier {
             "upgrade",
             "from the last two releases and back, under load",
             &[],
-            &[Check("upgrade"), Check("upgrade --release 0.4")],
+            &[Check("upgrade"), Check("upgrade --release 0.5")],
         )
-        .building(&[Check("upgrade --build-only"), Check("upgrade --release 0.4 --build-only")]),
+        .building(&[Check("upgrade --build-only"), Check("upgrade --release 0.5 --build-only")]),
         step(
             "operate",
             "`larder cluster` under load, and killed halfway",

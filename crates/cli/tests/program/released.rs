@@ -166,12 +166,12 @@ fn what_earlier_releases_stored_opens_whole() {
             count += 1;
         }
     }
-    assert!(count >= 12, "a release was not looked at");
+    assert!(count >= 14, "a release was not looked at");
 }
 
 #[test]
 fn memcached_items_of_earlier_releases_keep_their_flags() {
-    for (commit, appendonly) in ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf"]
+    for (commit, appendonly) in ["f8d9da3", "6ad5efd6", "5a5a4edd", "f36c3bcf", "e5b0adce"]
         .into_iter()
         .flat_map(|it| [(it, "no"), (it, "yes")])
     {
@@ -254,7 +254,7 @@ fn a_cluster_that_an_earlier_release_stored_starts_again() {
         assert_eq!(up.ended(), Some(0));
         count += 1;
     }
-    assert!(count >= 5, "a cluster was not looked at");
+    assert!(count >= 6, "a cluster was not looked at");
 }
 
 fn stored_by_0_5(name: &str) -> PathBuf {
@@ -289,4 +289,6 @@ fn a_profile_of_an_earlier_release_is_renewed_and_keeps_its_secrets() {
     }
     assert_eq!(secrets(), before);
     assert!(read("nodes/127.0.0.2/larder.conf").contains("cluster-seeds 127.0.0.2"));
+    let users = read("nodes/127.0.0.2/users.acl");
+    assert!(!users.contains("notify-keyspace-events"), "earlier releases refuse that rule");
 }

@@ -31,6 +31,8 @@ pub enum Release {
     V0_4,
     #[value(name = "0.5")]
     V0_5,
+    #[value(name = "0.6")]
+    V0_6,
 }
 
 impl Release {
@@ -41,6 +43,7 @@ impl Release {
             Release::V0_3 => "0.3",
             Release::V0_4 => "0.4",
             Release::V0_5 => "0.5",
+            Release::V0_6 => "0.6",
         }
     }
 
@@ -51,6 +54,7 @@ impl Release {
             Release::V0_3 => "6ad5efd6660ce935287f2ad9d3a9452fd2eb67be",
             Release::V0_4 => "5a5a4edd75b505d25b0d17334eafd710432db588",
             Release::V0_5 => "f36c3bcf3cdf0129351dbb6e71d90863154b98c3",
+            Release::V0_6 => "e5b0adce121500ae2926051f28f03007e172ab28",
         }
     }
 }
@@ -72,7 +76,7 @@ pub struct Args {
     #[command(flatten)]
     subject: Subject,
     /// The release to start from, which is built from the Git history once.
-    #[arg(long, default_value = "0.5")]
+    #[arg(long, default_value = "0.6")]
     release: Release,
     /// A program of that release that is already built.
     #[arg(long, value_name = "PROGRAM", value_parser = foreign::absolute, env = "LARDER_UPGRADE_FROM")]
