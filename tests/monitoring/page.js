@@ -86,6 +86,24 @@ test("names of keys and clients stay text", async () => {
   await inspect("healthy");
 });
 
+test("a prefix, a hot key and a pattern lead to a value, which stays text", async () => {
+  await page.locator("#prefixes button").filter({ hasText: "product:*" }).first().click();
+  await page.locator("#browser .found li button").first().click();
+  await shows(page, "#browser .key dl", "string");
+  await page.locator("#hot-keys button").filter({ hasText: SCRIPT_KEY }).click();
+  await shows(page, "#browser .key h3", SCRIPT_KEY);
+  await cluster.client.hset("markup", IMAGE_NAME, SCRIPT_KEY);
+  await page.getByLabel("Pattern").fill("mark*");
+  await page.getByLabel("Pattern").press("Enter");
+  await page.locator("#browser .found").getByRole("button", { name: "markup" }).click();
+  await shows(page, "#browser .key tbody tr", IMAGE_NAME + SCRIPT_KEY);
+  assert.equal(await page.locator("main script, main img").count(), 0);
+  assert.equal(await page.evaluate("window.injected"), undefined);
+  await page.locator("#big-keys button").filter({ hasText: "catalog" }).click();
+  await shows(page, "#browser .key", /2,000 elements.*Only the first part/s);
+  await inspect("keys");
+});
+
 test("a user sees only the keys and parts that the permissions allow", async () => {
   const rules = ["on", ">pass", "%R~product:*", "+info", "+cluster", "+keystats"];
   for (const { client } of cluster.nodes) await client.acl("SETUSER", "shop", ...rules);
@@ -120,6 +138,10 @@ test("a failover and a slot move appear as they happen", async () => {
   primary.start();
   await shows(page, "#timeline li", `Node ${primary.address} is back.`);
   await shows(page, "#verdict", "6 of 6");
+
+  const late = await open("default", PASSWORD);
+  await late.locator("#charts .mark.failover").first().waitFor({ state: "attached" });
+  await late.close();
 });
 
 test("the page says so when its own node is gone", async () => {

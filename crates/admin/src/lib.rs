@@ -27,6 +27,7 @@ pub mod regions;
 pub mod replies;
 mod report;
 pub mod restore;
+pub mod slow_log;
 mod standalone;
 pub mod storage;
 mod survey;

@@ -1,14 +1,17 @@
-// Turns the counters of successive refreshes into rates, and keeps the last minutes for the charts.
+// Turns the counters of successive refreshes into rates, and keeps the last hour for the charts.
 
 /** @import { Details, Point, Status } from "./types" */
 
-const KEPT_MS = 10 * 60_000;
-const STORAGE_KEY = "larder-points-2";
+const KEPT_MS = 60 * 60_000;
+/** Between refreshes that are further apart, the samples of the nodes show more. */
+const GAP_SECONDS = 12;
 const USER_PREFIX = "userstat_";
 
 export class History {
   /** @type {Point[]} */
-  points = restore();
+  points = [];
+  /** Whether the page has not watched some part of the last hour. */
+  lacksPast = true;
   /** @type {Map<string, number>} Requests per second, by node ID. */
   rates = new Map();
   /** @type {Map<string, number>} Requests per second, by user. */
@@ -21,6 +24,7 @@ export class History {
     const pairs = this.#last ? comparable(this.#last, status) : [];
     const seconds = (status.time_ms - (this.#last?.time_ms ?? 0)) / 1000;
     this.#last = status;
+    this.lacksPast ||= seconds > GAP_SECONDS;
     this.rates = new Map();
     for (const { id, before, after } of pairs) {
       const requests = growth(before.requests, after.requests);
@@ -49,7 +53,15 @@ export class History {
       errors: rateOf("errors"),
       oomErrors: rateOf("oom_errors"),
     });
-    store(this.points);
+  }
+
+  /** @param {Point[]} past The sums of the nodes' own samples, which replace the points of the same time. */
+  fill(past) {
+    this.lacksPast = false;
+    if (past.length === 0) return;
+    const [first, last] = [past[0].time, past[past.length - 1].time];
+    const own = this.points.filter((point) => point.requests !== null);
+    this.points = [...own.filter(({ time }) => time < first), ...past, ...own.filter(({ time }) => time > last)];
   }
 }
 
@@ -142,25 +154,4 @@ function percentile(buckets, share) {
     rest -= calls;
   }
   return null;
-}
-
-/**
- * The charts survive a reload of the tab, unless the browser forbids storage.
- * @returns {Point[]}
- */
-function restore() {
-  try {
-    return JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "[]");
-  } catch {
-    return [];
-  }
-}
-
-/** @param {Point[]} points */
-function store(points) {
-  try {
-    sessionStorage.setItem(STORAGE_KEY, JSON.stringify(points));
-  } catch {
-    // The charts then start empty after a reload.
-  }
 }

@@ -1,8 +1,10 @@
 // Fetches the status again and again, and has each panel draw it.
 
+import { ask, reasonOf } from "./api.js";
 import { html, update } from "./dom.js";
 import * as format from "./format.js";
 import { History } from "./history.js";
+import { browser } from "./panels/browser.js";
 import { charts } from "./panels/charts.js";
 import { bigKeys, hotKeys } from "./panels/keys.js";
 import { noLoss } from "./panels/no_loss.js";
@@ -22,11 +24,10 @@ import { shardsOf } from "./shards.js";
 /** @import { Panel, Status, View } from "./types" */
 
 /** @type {Panel[]} */
-const PANELS = [verdict, charts, zones, timeline, noLoss, regions, storage, users, slots, kept, sizing, prefixes, hotKeys, bigKeys, slowCommands];
+const PANELS = [verdict, charts, zones, timeline, noLoss, regions, storage, users, slots, kept, sizing, prefixes, hotKeys, bigKeys, browser, slowCommands];
 
 const INTERVAL_MS = 2000;
 const HIDDEN_INTERVAL_MS = 15_000;
-const TIMEOUT_MS = 20_000;
 
 const history = new History();
 /** @type {View | null} */
@@ -60,16 +61,6 @@ function mount(panel) {
   return draw;
 }
 
-/** @returns {Promise<Status>} */
-async function fetchStatus() {
-  // `fetch` refuses a relative URL if the address of the page contains a password.
-  const url = new URL("api/status", location.origin + location.pathname);
-  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => null);
-  if (!response) throw new Error("This node does not answer.");
-  if (!response.ok) throw new Error(await response.text());
-  return response.json();
-}
-
 /** @param {Status} status */
 function show(status) {
   view = { status, points: [...history.points], rates: history.rates, userRates: history.userRates, shards: shardsOf(status.survey) };
@@ -89,13 +80,16 @@ function showProblem(text) {
 
 async function refresh() {
   try {
-    const status = await fetchStatus();
+    /** @type {Status} */
+    const status = await ask("api/status");
     history.add(status);
+    // The charts do without the nodes' samples if those cannot be had.
+    if (history.lacksPast && !document.hidden) history.fill(await ask("api/history").catch(() => []));
     if (!isPaused) show(status);
     showProblem("");
   } catch (error) {
     const shown = view ? ` The page shows the state at ${format.time(view.status.time_ms)}.` : "";
-    showProblem(`${error instanceof Error ? error.message : error}${shown}`);
+    showProblem(`${reasonOf(error)}${shown}`);
     document.title = "Larder: no answer";
   }
 }

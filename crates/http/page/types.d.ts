@@ -121,7 +121,26 @@ export interface Status {
   events: TimelineEvent[];
 }
 
-/** The figures of the whole cluster between two refreshes. `null` stands for unknown. */
+/** The document at /api/keys (src/keys.rs). */
+export interface FoundKeys {
+  keys: { name: string; is_cut: boolean }[];
+  cursor: string | null;
+}
+
+/** The document at /api/key (src/keys/value.rs). */
+export interface KeyValue {
+  kind: string;
+  ttl_ms: number | null;
+  bytes: number | null;
+  length: number | null;
+  text: string | null;
+  columns: string[];
+  rows: string[][];
+  is_partial: boolean;
+  notice: string | null;
+}
+
+/** The figures of the whole cluster between two refreshes, or two samples (/api/history). `null` stands for unknown. */
 export interface Point {
   time: number;
   requests: number | null;

@@ -33,6 +33,8 @@ pub enum Refusal {
     ForeignHost,
     /// The password is missing or wrong.
     NeedsLogin,
+    /// Other machines can reach the port, and the user has given no password.
+    KeysNeedPassword,
     /// The user may not run this command, which shows the same.
     NeedsRight(&'static str),
 }

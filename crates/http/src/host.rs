@@ -74,6 +74,9 @@ pub trait Viewer: Send + Sync {
     /// Whether the user may see the name of a key.
     fn may_see_key(&self, db: u8, name: &[u8]) -> bool;
 
+    /// Whether the user may read a key, whose name is known in full.
+    fn may_read_key(&self, db: u8, name: &[u8]) -> bool;
+
     /// For each word of an entry of the slow log, whether the user may see it.
     fn visible_words(&self, words: &[&[u8]]) -> Vec<bool>;
 }

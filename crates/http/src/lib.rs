@@ -7,10 +7,13 @@
 
 mod access;
 pub mod headers;
+pub mod history;
 mod host;
+mod keys;
 mod listening;
 pub mod metrics;
 mod page;
+pub mod query;
 mod routes;
 mod status;
 mod timeline;

@@ -52,6 +52,7 @@ pub fn start(host: Arc<dyn Host>) -> Result<(), String> {
 async fn serve(site: Arc<Site>, mut listeners: Listeners) {
     let mut connections = Connections::default();
     loop {
+        site.is_loopback_only.store(listeners.is_loopback_only, Ordering::Relaxed);
         site.tick();
         let next_tick = Instant::now() + TICK;
         while Instant::now() < next_tick
@@ -74,6 +75,7 @@ struct Listeners {
     /// The addresses that they were opened for.
     bind: Vec<String>,
     sockets: Vec<TcpListener>,
+    is_loopback_only: bool,
     /// Why the last attempt to open them failed.
     failure: Option<String>,
 }
@@ -81,10 +83,14 @@ struct Listeners {
 impl Listeners {
     fn open(host: &dyn Host) -> Result<Listeners, String> {
         let bind = host.bind();
-        let sockets: io::Result<_> =
+        let sockets: io::Result<Vec<_>> =
             host.listen()?.into_iter().map(TcpListener::from_std).collect();
         let sockets = sockets.map_err(|error| format!("Cannot watch the HTTP port: {error}"))?;
-        Ok(Listeners { bind, sockets, failure: None })
+        let is_loopback = |socket: &TcpListener| {
+            socket.local_addr().is_ok_and(|it| it.ip().to_canonical().is_loopback())
+        };
+        let is_loopback_only = sockets.iter().all(is_loopback);
+        Ok(Listeners { bind, sockets, is_loopback_only, failure: None })
     }
 
     /// Moves to new addresses after CONFIG SET. The old ones are closed even if that fails: the operator wants them closed.

@@ -1,5 +1,6 @@
 //! The paths of the HTTP port and their responses. Nothing here changes the server.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,14 +11,17 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use tokio::sync::Semaphore;
 
-use crate::access::{self, Origin, Refusal};
+use crate::access::{self, Admitted, Origin, Refusal};
 use crate::headers::parse_host;
-use crate::host::{Duty, Host};
+use crate::host::{Duty, Host, Proof};
+use crate::keys::{Browser, Problem};
 use crate::status::{self, Pools};
 use crate::timeline::Timeline;
 use crate::{metrics, page};
 
 type Response = hyper::Response<Full<Bytes>>;
+
+const JSON: &str = "application/json";
 
 /// Requests of one kind that read the server at the same time. The others wait.
 const READERS_MAX: usize = 2;
@@ -39,7 +43,10 @@ const HEADERS: [(&str, &str); 5] = [
 pub struct Site {
     /// The server.
     pub host: Arc<dyn Host>,
+    /// Whether all listening sockets are on loopback addresses.
+    pub is_loopback_only: AtomicBool,
     scrapes: Arc<Semaphore>,
+    browsers: Arc<Semaphore>,
     surveys: Arc<Semaphore>,
     pools: Arc<Pools>,
     timeline: Mutex<Timeline>,
@@ -48,8 +55,17 @@ pub struct Site {
 impl Site {
     /// The site of a server.
     pub fn new(host: Arc<dyn Host>) -> Site {
-        let [scrapes, surveys] = [READERS_MAX; 2].map(|count| Arc::new(Semaphore::new(count)));
-        Site { host, scrapes, surveys, pools: Arc::default(), timeline: Mutex::default() }
+        let [scrapes, browsers, surveys] =
+            [READERS_MAX; 3].map(|count| Arc::new(Semaphore::new(count)));
+        Site {
+            host,
+            is_loopback_only: AtomicBool::new(false),
+            scrapes,
+            browsers,
+            surveys,
+            pools: Arc::default(),
+            timeline: Mutex::default(),
+        }
     }
 
     /// Keeps the timeline up to date and closes idle connections to other nodes. To be called several times a second.
@@ -111,19 +127,31 @@ impl Site {
                     let layout =
                         status::local::layout_with_own_state(&*host, &*admitted.viewer, &info);
                     samples.extend(layout.iter().flat_map(metrics::of_layout));
-                    metrics::encode(samples).ok()
+                    found(metrics::CONTENT_TYPE, metrics::encode(samples).ok())
                 };
-                read(&self.scrapes, metrics::CONTENT_TYPE, scrape).await
+                read(&self.scrapes, scrape).await
             }
-            "/api/status" => {
+            "/api/status" | "/api/history" => {
                 let (pools, local) = (Arc::clone(&self.pools), origin.local.ip());
-                let events = self.timeline().events();
+                let (events, is_status) = (self.timeline().events(), path == "/api/status");
                 let survey = move || {
                     let request =
                         status::Request { admitted, local, time_ms: unix_time_ms(), events };
-                    status::read(&*host, &pools, request)
+                    let body = match is_status {
+                        true => status::read(&*host, &pools, request),
+                        false => status::charts::read(&*host, &pools, &request),
+                    };
+                    found(JSON, body)
                 };
-                read(&self.surveys, "application/json", survey).await
+                read(&self.surveys, survey).await
+            }
+            "/api/keys" | "/api/key" => self.browse(origin, request, admitted).await?,
+            // A browser asks for a password only after a 401, which an open default user never gets on other paths.
+            "/login" if admitted.viewer.proof() != Proof::Password => refuse(Refusal::NeedsLogin),
+            "/login" => {
+                let mut response = text(StatusCode::SEE_OTHER, "Logged in.");
+                set(&mut response, header::LOCATION, "./");
+                response
             }
             _ => match page::file(path) {
                 Some((content_type, content)) => {
@@ -135,6 +163,33 @@ impl Site {
             },
         })
     }
+
+    /// Earlier releases showed no data on this port, so an operator may have opened it to a whole network without a password.
+    async fn browse(
+        &self,
+        origin: &Origin,
+        request: &Parts,
+        admitted: Admitted,
+    ) -> Result<Response, Refusal> {
+        let local = origin.local.ip().to_canonical();
+        let is_private = self.is_loopback_only.load(Ordering::Relaxed) && local.is_loopback();
+        if admitted.viewer.proof() != Proof::Password && !is_private {
+            return Err(Refusal::KeysNeedPassword);
+        }
+        let (host, uri) = (Arc::clone(&self.host), request.uri.clone());
+        let browse = move || {
+            let browser = Browser::new(&*host, &admitted, local, uri.query().unwrap_or_default());
+            match browser
+                .and_then(|it| if uri.path() == "/api/key" { it.key() } else { it.search() })
+            {
+                Ok(body) => found(JSON, Some(body)),
+                Err(Problem::Request(reason)) => text(StatusCode::BAD_REQUEST, &reason),
+                Err(Problem::Permission(reason)) => text(StatusCode::FORBIDDEN, &reason),
+                Err(Problem::Node(reason)) => text(StatusCode::BAD_GATEWAY, &reason),
+            }
+        };
+        Ok(read(&self.browsers, browse).await)
+    }
 }
 
 fn unix_time_ms() -> u64 {
@@ -145,8 +200,7 @@ fn unix_time_ms() -> u64 {
 /// Runs work that may block on a helper thread, so that probes are answered meanwhile.
 async fn read(
     readers: &Arc<Semaphore>,
-    content_type: &'static str,
-    work: impl FnOnce() -> Option<String> + Send + 'static,
+    work: impl FnOnce() -> Response + Send + 'static,
 ) -> Response {
     // The thread holds the permit, because the work goes on when the client disconnects.
     let permit = Arc::clone(readers).acquire_owned().await;
@@ -154,9 +208,13 @@ async fn read(
         let _permit = permit;
         work()
     });
-    match work.await {
-        Ok(Some(body)) => respond(StatusCode::OK, content_type, body.into()),
-        Ok(None) | Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "Reading the server failed."),
+    work.await.unwrap_or_else(|_| found(JSON, None))
+}
+
+fn found(content_type: &'static str, body: Option<String>) -> Response {
+    match body {
+        Some(body) => respond(StatusCode::OK, content_type, body.into()),
+        None => text(StatusCode::INTERNAL_SERVER_ERROR, "Reading the server failed."),
     }
 }
 
@@ -186,6 +244,10 @@ fn refuse(refusal: Refusal) -> Response {
         Refusal::NeedsTls => "This server accepts clients only over TLS. Use https://.",
         Refusal::ForeignHost => {
             "The Host header does not name this node. Set a password, or add the name to http-allowed-hosts."
+        }
+        Refusal::KeysNeedPassword => {
+            "Keys and values need a login with a password, because this port listens on other addresses than loopback. \
+             Set requirepass, or log in as a user who has a password."
         }
         Refusal::NeedsRight(command) => &format!("This user has no permission to run {command}."),
     };

@@ -1,6 +1,7 @@
 //! The document behind the status page (/api/status). This node asks the others with the credentials of the viewer, so the
 //! page shows nothing that the viewer could not ask for.
 
+pub(crate) mod charts;
 mod details;
 pub(crate) mod local;
 mod pools;
@@ -101,14 +102,12 @@ fn ask_self(survey: &Survey, viewer: &dyn Viewer) -> Answer {
     Answer { replies, samples }
 }
 
-/// Surveys all nodes, and collects the replies of all but this one.
-fn survey_all(
+/// This node's address for other nodes, and the viewer's login there.
+pub(crate) fn login_for_peers(
     host: &dyn Host,
-    pools: &Pools,
-    request: &Request,
-    replies: &mut BTreeMap<NodeId, Answer>,
-) -> Result<Survey, String> {
-    let Admitted { viewer, credentials } = &request.admitted;
+    Admitted { viewer, credentials }: &Admitted,
+    local: IpAddr,
+) -> Result<(Address, Access), String> {
     if viewer.proof() == Proof::Certificate {
         return Err("a login by certificate cannot be passed on to them".to_owned());
     }
@@ -119,8 +118,20 @@ fn survey_all(
         |bytes: &[u8]| String::from_utf8(bytes.to_vec()).map_err(|_| "the login is not UTF-8");
     let user = credentials.as_ref().map(|login| text(&login.user)).transpose()?;
     let password = credentials.as_ref().map(|login| text(&login.password)).transpose()?;
-    let seed = Address::new(request.local.to_canonical().to_string(), port);
-    pools.with(Access { user, password, tls }, |pool| {
+    let seed = Address::new(local.to_canonical().to_string(), port);
+    Ok((seed, Access { user, password, tls }))
+}
+
+/// Surveys all nodes, and collects the replies of all but this one.
+fn survey_all(
+    host: &dyn Host,
+    pools: &Pools,
+    request: &Request,
+    replies: &mut BTreeMap<NodeId, Answer>,
+) -> Result<Survey, String> {
+    let viewer = &request.admitted.viewer;
+    let (seed, access) = login_for_peers(host, &request.admitted, request.local)?;
+    pools.with(access, |pool| {
         let mut survey = pool.survey(&seed).map_err(|error| error.to_string())?;
         // The survey starts from another node while this one does not answer clients.
         survey.seed = host.id().filter(|id| survey.states.contains_key(id)).unwrap_or(survey.seed);

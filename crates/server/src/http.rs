@@ -1,5 +1,6 @@
 //! The server as the HTTP port (the crate `larder-http`) sees it. This layer only reads.
 
+pub mod history;
 mod readiness;
 mod reading;
 mod samples;

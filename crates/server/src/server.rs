@@ -107,6 +107,8 @@ pub struct Server {
     pub logs: [CommandLog; 3],
     /// The latest figures of the workers and the applier.
     pub reports: Reports,
+    /// The last hour of the status page's charts. It stays empty without an HTTP port.
+    pub history: Mutex<larder_http::history::History>,
     /// Errors answered, by code word.
     pub errors: Mutex<std::collections::BTreeMap<String, u64>>,
     /// The pause that CLIENT PAUSE began, if there is one.
@@ -158,6 +160,7 @@ impl Server {
             run_id: format!("{:016x}{:016x}{:08x}", mix(k0), mix(k1), mix(k0 ^ k1) >> 32),
             logs: [const { CommandLog::new(-1, 0) }; 3],
             reports: Reports::default(),
+            history: Mutex::default(),
             errors: Mutex::default(),
             pause: Mutex::new(None),
             shutdown: Shutdown::default(),

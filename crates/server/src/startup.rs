@@ -310,6 +310,7 @@ fn keep_running(
     let mut rounds = 0u32;
     let mut shown = None;
     let mut unaware = Some(supervisor);
+    let mut charts = crate::http::history::Recorder::start(server);
     while !server.node.stopping.load(Ordering::Acquire) {
         // A supervisor would kill a node that waits for its secret, and so keep the operator from bringing it.
         if let Some(supervisor) =
@@ -340,6 +341,9 @@ fn keep_running(
         regions::tick(&(Arc::clone(server) as _));
         server.node.engine.keyspace.tags().free_retired();
         server.sample_applier_rates();
+        if let Some(charts) = &mut charts {
+            charts.tick(server);
+        }
         shutdown::sleep(server, ROUND);
         if server.node.stopping.load(Ordering::Acquire) {
             // A second signal, as a supervisor sends it after SHUTDOWN, asks for nothing more to be saved.

@@ -1,4 +1,4 @@
-// Requests, hit ratio, latency, memory, evictions, errors and replication lag since the page was opened, for at most ten minutes.
+// Requests, hit ratio, latency, memory, evictions, errors and replication lag for up to an hour.
 
 import { chart, roundUp } from "../chart.js";
 import { html } from "../dom.js";
@@ -30,13 +30,24 @@ const GAP_MS = 90_000;
 /** @type {number | null} Where the pointer is in a chart, from 0 to 1. All charts then show that moment. */
 let pointer = null;
 
+/** @type {[minutes: number, label: string][]} */
+const RANGES = [[60, "1 hour"], [15, "15 min"], [2, "2 min"]];
+let rangeMinutes = RANGES[0][0];
+
 /** @type {Panel} */
 export const charts = {
   id: "charts",
   title: "Charts",
   width: "full",
   isBare: true,
-  render: (view) => FIGURES.map((figure) => card(figure, view)),
+  render(view) {
+    const recent = view.points.filter(({ time }) => time >= view.status.time_ms - rangeMinutes * 60_000);
+    const points = recent.length > 0 ? recent : view.points;
+    const choice = (/** @type {[number, string]} */ [minutes, label]) =>
+      html("button", { type: "button", "data-minutes": minutes, "aria-pressed": String(minutes === rangeMinutes) }, label);
+    const ranges = html("div", { class: "ranges", role: "group", "aria-label": "Time range of the charts" }, RANGES.map(choice));
+    return [FIGURES.map((figure) => card(figure, { ...view, points })), ranges];
+  },
   listen(element, redraw) {
     /** @param {PointerEvent} event */
     const follow = ({ type, target, clientX }) => {
@@ -45,6 +56,11 @@ export const charts = {
       pointer = box ? (clientX - box.left) / box.width : null;
       redraw();
     };
+    element.addEventListener("click", ({ target }) => {
+      if (!(target instanceof HTMLElement) || !target.dataset.minutes) return;
+      rangeMinutes = Number(target.dataset.minutes);
+      redraw();
+    });
     element.addEventListener("pointermove", follow);
     element.addEventListener("pointerleave", follow);
   },

@@ -2,6 +2,7 @@
 
 import { bar, empty, html, table } from "../dom.js";
 import * as format from "../format.js";
+import { keyLink } from "./browser.js";
 
 /** @import { Key, KeyStats, Panel, Shard, View } from "../types" */
 
@@ -71,7 +72,7 @@ function ranked(view, choose) {
  */
 function list(keys, title, amount) {
   const rows = keys.map(({ name, db, kind, shard, amount: value }) => [
-    [html("code", {}, name), [kind, db > 0 && `db ${db}`].map((tag) => tag && html("span", { class: "tag" }, tag))],
+    [keyLink(name, db), [kind, db > 0 && `db ${db}`].map((tag) => tag && html("span", { class: "tag" }, tag))],
     shard && html("span", { class: "swatch", "--color": shard.color }, shard.name),
     html("span", { class: "amount" }, bar(value / keys[0].amount), amount(value)),
   ]);

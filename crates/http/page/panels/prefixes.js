@@ -2,6 +2,7 @@
 
 import { bar, empty, html, scrolling, table } from "../dom.js";
 import * as format from "../format.js";
+import { prefixLink } from "./browser.js";
 
 /** @import { Panel, PrefixRow, Prefixes } from "../types" */
 
@@ -41,7 +42,7 @@ function list(rows) {
 function cells(row) {
   const { hits, misses, evictions } = row.per_second ?? { hits: 0, misses: 0, evictions: 0 };
   const error = row.byte_share_error >= 0.0005 ? ` ±${(row.byte_share_error * 100).toFixed(1)}` : "";
-  const name = html("code", {}, row.prefix || "(empty name)");
+  const name = prefixLink(row.prefix, row.db ?? 0);
   return [
     html("span", { class: "prefix", "--depth": row.depth }, name, Boolean(row.db) && html("span", { class: "tag" }, `db ${row.db}`)),
     format.count(row.keys),

@@ -4,25 +4,22 @@ use std::collections::BTreeMap;
 
 use larder_admin::keys::printable;
 use larder_admin::replies::{field, field_text, items, text};
-use larder_admin::{Info, Value};
+use larder_admin::{Info, Value, slow_log};
 use serde::Serialize;
 
 use super::Replies;
+use crate::history;
 use crate::host::{Host, Viewer};
 
 /// The commands that each node is asked. Every field of these sections of INFO reaches the page, in `Details::fields`.
 pub const QUESTIONS: [&[&str]; 4] = [
-    &["INFO", "commandstats", "eviction", "regions", "storage", "userstats"],
+    &["INFO", "commandstats", "eviction", "keyspace", "regions", "storage", "userstats"],
     &["LATENCY", "HISTOGRAM"],
     &["KEYSTATS"],
-    &["SLOWLOG", "GET", "20"],
+    &["SLOWLOG", "GET", "64"],
 ];
 
-/// Commands of monitoring tools and of replication links. They are not requests of applications.
-const UNCOUNTED: &[&str] = &[
-    "acl", "auth", "cluster", "config", "info", "keystats", "latency", "psync", "replconf",
-    "settings", "slowlog",
-];
+const SLOW_SHOWN: usize = 20;
 
 /// Counters are totals since the node's start. The page turns them into rates.
 #[derive(Serialize)]
@@ -101,7 +98,7 @@ impl Details {
         let is_counted = |name: &str| {
             let name = name.to_ascii_lowercase();
             let is_replicated = info.is_replica() && host.is_replicated(&name);
-            !is_replicated && !UNCOUNTED.contains(&name.split('|').next().unwrap_or_default())
+            !is_replicated && history::is_request(&name)
         };
         let lines = sections.iter().flat_map(|reply| text(reply).lines());
         let (commands, fields): (Vec<_>, Vec<_>) = lines
@@ -111,7 +108,8 @@ impl Details {
             name.strip_prefix("cmdstat_").filter(|name| is_counted(name))?;
             line.strip_prefix("calls=")?.split(',').next()?.parse::<u64>().ok()
         });
-        let slow = slow.iter().flat_map(items).filter_map(|entry| slow_command(entry, viewer));
+        let slow =
+            slow.iter().flat_map(slow_log::entries).map(|entry| slow_command(&entry, viewer));
         let errors = |code: &str| {
             let count = info.part(&format!("errorstat_{code}"), "count");
             count.and_then(|count| count.parse::<u64>().ok()).unwrap_or(0)
@@ -130,7 +128,7 @@ impl Details {
             requests: sections.as_ref().map(|_| calls.fold(0, u64::saturating_add)),
             latency: latency.as_ref().map(|reply| latencies(reply, is_counted)),
             keys: keys.as_ref().map(|reply| key_stats(reply, viewer)),
-            slow: slow.collect(),
+            slow: slow.take(SLOW_SHOWN).collect(),
             fields: fields.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
         }
     }
@@ -173,20 +171,18 @@ fn key_stats(reply: &Value, viewer: &dyn Viewer) -> KeyStats {
     }
 }
 
-fn slow_command(entry: &Value, viewer: &dyn Viewer) -> Option<SlowCommand> {
-    let [_, time, micros, words, client, client_name, ..] = items(entry) else { return None };
-    let words: Vec<&[u8]> = items(words).iter().filter_map(Value::as_bytes).collect();
-    let shown = words.iter().zip(viewer.visible_words(&words));
+fn slow_command(entry: &slow_log::Entry<'_>, viewer: &dyn Viewer) -> SlowCommand {
+    let shown = entry.words.iter().zip(viewer.visible_words(&entry.words));
     let mut words: Vec<_> =
         shown.map(|(word, is_visible)| is_visible.then(|| printable(word))).collect();
     words.dedup_by(|a, b| a.is_none() && b.is_none());
-    Some(SlowCommand {
-        time_s: time.as_integer()?,
-        micros: micros.as_integer()?,
+    SlowCommand {
+        time_s: entry.time_s,
+        micros: entry.micros,
         words,
-        client: printable(client.as_bytes()?),
-        client_name: printable(client_name.as_bytes()?),
-    })
+        client: printable(entry.client),
+        client_name: printable(entry.client_name),
+    }
 }
 
 /// An integer, or a double in the form of RESP2.

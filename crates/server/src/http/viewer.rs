@@ -100,6 +100,10 @@ impl Viewer for UserView {
         users::may_see_key(&self.user, Some(DbIndex(db)), name)
     }
 
+    fn may_read_key(&self, db: u8, name: &[u8]) -> bool {
+        users::may_read_key(&self.user, Some(DbIndex(db)), name)
+    }
+
     /// Any argument can contain the name of a key: a script, a pattern, a value. So a user who may not read all keys sees only
     /// the command and its permitted keys. The log does not tell the database.
     fn visible_words(&self, words: &[&[u8]]) -> Vec<bool> {

@@ -273,8 +273,13 @@ impl Reports {
 
     /// The statistics by command, summed over all reports.
     pub fn commands(&self) -> UsedCommands {
+        self.commands_of(|_| true)
+    }
+
+    /// The same for the states with some numbers.
+    pub fn commands_of(&self, is_meant: impl Fn(usize) -> bool) -> UsedCommands {
         let mut sums = UsedCommands::default();
-        for report in self.0.lock().reports.values() {
+        for (_, report) in self.0.lock().reports.iter().filter(|(state, _)| is_meant(**state)) {
             sums.add_all(&report.commands);
         }
         sums

@@ -1,0 +1,198 @@
+//! One node's figures of the last hour, for the charts of the status page. A sample is one line of text: in memory, in the reply to
+//! `INFO history`, and in the file that outlives a restart. This module must never know where the figures come from.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt::{self, Write};
+
+/// The time between two samples.
+pub const STEP_MS: u64 = 2000;
+/// The age at which a sample is dropped.
+pub const KEPT_MS: u64 = 3_600_000;
+/// The oldest samples go early if the lines take more. A busy node's hour takes about 400 kB.
+pub const BYTES_MAX: usize = 800_000;
+
+/// Commands of monitoring tools and of replication links.
+const UNCOUNTED: &[&str] = &[
+    "acl", "auth", "cluster", "config", "info", "keystats", "latency", "psync", "replconf",
+    "settings", "slowlog",
+];
+
+/// Whether a command, named like `get` or `config|get`, counts as a request of an application.
+#[must_use]
+pub fn is_request(command: &str) -> bool {
+    !UNCOUNTED.contains(&command.split('|').next().unwrap_or_default())
+}
+
+/// What a node did between two moments.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    /// The Unix time of its end, rounded down to a multiple of [`STEP_MS`].
+    pub time_ms: u64,
+    /// Its length.
+    pub elapsed_ms: u64,
+    /// 1 on a replica, otherwise 0.
+    pub replica: u64,
+    /// Requests of applications.
+    pub requests: u64,
+    /// Writes that a replica got from its primary.
+    pub applied: u64,
+    /// Reads that found their key.
+    pub hits: u64,
+    /// Reads that did not.
+    pub misses: u64,
+    /// Evicted keys.
+    pub evictions: u64,
+    /// Error replies other than redirects.
+    pub errors: u64,
+    /// The errors that were refusals for lack of memory.
+    pub oom_errors: u64,
+    /// `used_memory` at its end.
+    pub memory: u64,
+    /// The bytes from before its start that the slowest replica had not acknowledged at its end.
+    pub lag: u64,
+    /// The requests by the upper bound of their run time in microseconds.
+    pub latency: BTreeMap<u64, u64>,
+}
+
+impl Sample {
+    fn figures(&mut self) -> [(&'static str, &mut u64); 11] {
+        [
+            ("ms", &mut self.elapsed_ms),
+            ("replica", &mut self.replica),
+            ("requests", &mut self.requests),
+            ("applied", &mut self.applied),
+            ("hits", &mut self.hits),
+            ("misses", &mut self.misses),
+            ("evictions", &mut self.evictions),
+            ("errors", &mut self.errors),
+            ("oom", &mut self.oom_errors),
+            ("memory", &mut self.memory),
+            ("lag", &mut self.lag),
+        ]
+    }
+
+    /// Reads a line such as `at_1799000000000:ms=2001,requests=12,us4=12`. Figures with unknown names are skipped.
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Sample> {
+        let (time, figures) = line.strip_prefix("at_")?.split_once(':')?;
+        let mut sample = Sample { time_ms: time.parse().ok()?, ..Sample::default() };
+        for figure in figures.split(',') {
+            let (name, value) = figure.split_once('=')?;
+            let value = value.parse().ok().filter(|value| *value > 0)?;
+            if let Some(bound) = name.strip_prefix("us").and_then(|bound| bound.parse().ok()) {
+                sample.latency.insert(bound, value);
+            } else if let Some((_, own)) = sample.figures().into_iter().find(|it| it.0 == name) {
+                *own = value;
+            }
+        }
+        Some(sample).filter(|sample| sample.elapsed_ms > 0)
+    }
+}
+
+/// The line without its end. Figures that are 0 are left out.
+impl fmt::Display for Sample {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at_{}", self.time_ms)?;
+        let mut separator = ':';
+        for (name, value) in self.clone().figures().into_iter().filter(|(_, value)| **value > 0) {
+            write!(f, "{}{name}={value}", std::mem::replace(&mut separator, ','))?;
+        }
+        let mut used = self.latency.iter().filter(|(_, count)| **count > 0);
+        used.try_for_each(|(bound, count)| write!(f, ",us{bound}={count}"))
+    }
+}
+
+/// The samples of the last hour, the oldest first.
+#[derive(Debug, Default)]
+pub struct History {
+    lines: VecDeque<(u64, Box<str>)>,
+    bytes: usize,
+}
+
+impl History {
+    /// Appends a sample. If the clock was set back, it replaces those that now lie in the future.
+    pub fn add(&mut self, sample: &Sample) {
+        let now = sample.time_ms;
+        while let Some((_, line)) = self.lines.pop_back_if(|(time, _)| *time >= now) {
+            self.bytes -= line.len();
+        }
+        let line = sample.to_string().into_boxed_str();
+        self.bytes += line.len();
+        self.lines.push_back((now, line));
+        while let Some((_, line)) =
+            self.lines.pop_front_if(|(time, _)| now - *time >= KEPT_MS || self.bytes > BYTES_MAX)
+        {
+            self.bytes -= line.len();
+        }
+    }
+
+    /// Puts the samples of an earlier run before those of this one. A crash may have cut the last line short.
+    pub fn restore(&mut self, text: &str) {
+        let own = std::mem::take(self).text();
+        let whole = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+        for sample in whole.map(str::trim_end).chain(own.lines()).filter_map(Sample::parse) {
+            self.add(&sample);
+        }
+    }
+
+    /// All lines, each ended as in INFO.
+    #[must_use]
+    pub fn text(&self) -> String {
+        let mut text = String::with_capacity(self.bytes + 2 * self.lines.len());
+        for (_, line) in &self.lines {
+            // Writing to a string cannot fail.
+            let _ = write!(text, "{line}\r\n");
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn at(step: u64) -> Sample {
+        Sample { time_ms: step * STEP_MS, elapsed_ms: STEP_MS, ..Sample::default() }
+    }
+
+    fn steps(history: &History) -> Vec<u64> {
+        history.text().lines().map(|line| Sample::parse(line).unwrap().time_ms / STEP_MS).collect()
+    }
+
+    #[test]
+    fn an_hour_is_kept_in_less_than_a_megabyte() {
+        for (count, is_whole) in [(900_000, true), (u64::MAX, false)] {
+            let mut history = History::default();
+            for step in 900_000_000..900_004_000 {
+                let latency = (0..16).map(|power| (1 << power, count)).collect();
+                let mut sample = Sample { latency, ..at(step) };
+                sample.figures().into_iter().for_each(|(_, figure)| *figure = count);
+                history.add(&sample);
+            }
+            assert_eq!(steps(&history).len() as u64 == KEPT_MS / STEP_MS, is_whole);
+            let list = history.lines.capacity() * size_of::<(u64, Box<str>)>();
+            assert!(history.text().len() + list < 900_000);
+        }
+    }
+
+    #[test]
+    fn an_earlier_run_comes_first_without_its_torn_line() {
+        let mut history = History::default();
+        history.add(&at(7));
+        history.restore(&format!("{}\r\nnoise\n{}\r\n{}\r\n{}", at(1), at(2), at(9), at(3)));
+        assert_eq!(steps(&history), [1, 2, 7]);
+    }
+
+    proptest! {
+        #[test]
+        fn any_line_is_refused_or_read_as_it_is_written(
+            line in "at_[0-9]{0,21}:(ms=[0-9]{1,3},)?((hits|lag|us[0-9]{0,3}|x)=?[0-9]{0,21},?){0,4}",
+        ) {
+            if let Some(sample) = Sample::parse(&line) {
+                prop_assert_eq!(Sample::parse(&sample.to_string()), Some(sample));
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! The page's key browser: lists the keys that match a pattern (/api/keys), and shows one of them (/api/key). It sends ordinary read
+//! commands to the client ports as the viewer, so the viewer's permissions and limits apply as they do to any client.
+
+mod link;
+mod value;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use larder_admin::keys::printable;
+use larder_admin::replies::{items, text};
+use larder_admin::{Access, Address, Value};
+use larder_base::Slot;
+use serde::Serialize;
+
+use self::link::Link;
+use crate::access::Admitted;
+use crate::host::{Host, Viewer};
+use crate::query;
+use crate::status::login_for_peers;
+use crate::timeline::Topology;
+
+/// A search returns once it has found so many keys, has sent so many SCANs, or has taken so long. The page can then ask for more.
+const KEYS_WANTED: usize = 50;
+const SCANS_MAX: usize = 200;
+const SEARCH_TIME: Duration = Duration::from_secs(1);
+/// The COUNT of a SCAN doubles up to this, as long as few keys match.
+const COUNT_MAX: usize = 800;
+const PATTERN_BYTES_MAX: usize = 1024;
+/// A longer name is cut short in the list. With its escapes, it might not fit into a URL.
+const NAME_BYTES_MAX: usize = 4096;
+
+/// Why a request has no answer, as a sentence for the viewer.
+#[derive(Debug)]
+pub enum Problem {
+    /// The query is wrong.
+    Request(String),
+    /// The viewer lacks a permission.
+    Permission(String),
+    /// A node cannot be asked.
+    Node(String),
+}
+
+/// One request of the key browser.
+pub struct Browser<'r> {
+    host: &'r dyn Host,
+    viewer: &'r dyn Viewer,
+    query: &'r str,
+    own: Address,
+    access: Access,
+    db: u8,
+}
+
+#[derive(Serialize)]
+struct Found {
+    keys: Vec<Name>,
+    /// The cursor of the next request; `None` once all keys have been looked at.
+    cursor: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Name {
+    name: String,
+    is_cut: bool,
+}
+
+impl<'r> Browser<'r> {
+    /// Reads what both paths have in common. `local` is the address at which the request arrived.
+    pub fn new(
+        host: &'r dyn Host,
+        admitted: &'r Admitted,
+        local: IpAddr,
+        query: &'r str,
+    ) -> Result<Browser<'r>, Problem> {
+        let (own, access) = login_for_peers(host, admitted, local).map_err(|reason| {
+            Problem::Permission(format!(
+                "Keys are read over the nodes' client ports, but {reason}."
+            ))
+        })?;
+        let db = query::parameter(query, "db").map_or(Ok(0), |db| db.parse());
+        let db =
+            db.map_err(|_| Problem::Request("The database is a number from 0 to 255.".into()))?;
+        Ok(Browser { host, viewer: &*admitted.viewer, query, own, access, db })
+    }
+
+    /// The next keys that match `pattern`, from `cursor` on. A cursor names the first slot of a shard, and that shard's own cursor.
+    pub fn search(&self) -> Result<String, Problem> {
+        let pattern = query::parameter(self.query, "pattern").unwrap_or_else(|| "*".into());
+        if pattern.len() > PATTERN_BYTES_MAX {
+            return Err(Problem::Request(format!(
+                "A pattern has at most {PATTERN_BYTES_MAX} bytes."
+            )));
+        }
+        let pattern = query::pattern_of(&pattern);
+        let cursor = query::parameter(self.query, "cursor").unwrap_or_else(|| "0-0".into());
+        let cursor =
+            cursor.split_once('-').and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+        let (first, mut cursor): (u16, u64) = cursor
+            .ok_or_else(|| Problem::Request("The cursor is not one of this server's.".into()))?;
+        let (begun, mut scans, mut count) = (Instant::now(), 0, KEYS_WANTED);
+        let mut found = Found { keys: Vec::new(), cursor: None };
+        'shards: for (slot, address) in self.primaries().into_iter().filter(|it| it.0 >= first) {
+            let mut link = self.link(address);
+            loop {
+                if found.keys.len() >= KEYS_WANTED
+                    || scans >= SCANS_MAX
+                    || begun.elapsed() > SEARCH_TIME
+                {
+                    found.cursor = Some(format!("{slot}-{cursor}"));
+                    break 'shards;
+                }
+                let (from, most) = (cursor.to_string(), count.to_string());
+                let scan =
+                    [b"SCAN", from.as_bytes(), b"MATCH", &pattern, b"COUNT", most.as_bytes()];
+                let reply = link.call(&scan)?;
+                let [next, names] = items(&reply) else { return Err(link.unexpected("SCAN")) };
+                cursor = text(next).parse().map_err(|_| link.unexpected("SCAN"))?;
+                let names = items(names).iter().filter_map(Value::as_bytes);
+                let before = found.keys.len();
+                found
+                    .keys
+                    .extend(names.filter(|it| self.viewer.may_read_key(self.db, it)).map(Name::of));
+                if found.keys.len() - before < KEYS_WANTED / 4 {
+                    count = (2 * count).min(COUNT_MAX);
+                }
+                scans += 1;
+                if cursor == 0 {
+                    break;
+                }
+            }
+        }
+        to_json(&found)
+    }
+
+    /// The key `name`, with the first part of its value.
+    pub fn key(&self) -> Result<String, Problem> {
+        let name = query::parameter(self.query, "name");
+        let name = query::name_of(&name.ok_or_else(|| Problem::Request("Name a key.".into()))?);
+        if !self.viewer.may_read_key(self.db, &name) {
+            return Err(Problem::Permission(
+                "This user has no permission to read this key.".into(),
+            ));
+        }
+        to_json(&value::read(&mut self.link(self.own.clone()), &name)?)
+    }
+
+    fn link(&self, address: Address) -> Link<'_> {
+        Link::new(address, &self.access, self.db, self.viewer)
+    }
+
+    /// The primary of each shard with its first slot, in the order of the slots.
+    fn primaries(&self) -> Vec<(u16, Address)> {
+        let Topology::Cluster(table) = self.host.topology() else {
+            return vec![(0, self.own.clone())];
+        };
+        let mut seen = BTreeSet::new();
+        let owners = (0..).map_while(|slot| Some((slot, table.owner(Slot::new(slot)?))));
+        let firsts = owners.filter_map(|(slot, owner)| {
+            let owner = owner.filter(|owner| seen.insert(owner.id))?;
+            let address = match Some(owner.id) == self.host.id() {
+                true => self.own.clone(),
+                false => Address::new(&owner.host, owner.ports.choose(self.access.tls.is_some())),
+            };
+            Some((slot, address))
+        });
+        firsts.collect()
+    }
+}
+
+impl Name {
+    fn of(name: &[u8]) -> Name {
+        let start = name.get(..NAME_BYTES_MAX).unwrap_or(name);
+        Name { name: printable(start), is_cut: start.len() < name.len() }
+    }
+}
+
+fn to_json(answer: &impl Serialize) -> Result<String, Problem> {
+    serde_json::to_string(answer).map_err(|error| Problem::Node(error.to_string()))
+}

@@ -1,0 +1,19 @@
+//! Any text as the query of the status page's key browser, and as a node's lines of chart samples.
+
+#![no_main]
+
+use larder_http::history::{History, Sample};
+use larder_http::query;
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|bytes: &[u8]| {
+    let text = String::from_utf8_lossy(bytes);
+    let _ = query::parameter(&text, "name");
+    assert!(query::name_of(&text).len() <= query::pattern_of(&text).len());
+    if let Some(sample) = Sample::parse(&text) {
+        assert_eq!(Sample::parse(&sample.to_string()), Some(sample));
+    }
+    let mut history = History::default();
+    history.restore(&text);
+    assert!(history.text().lines().all(|line| Sample::parse(line).is_some()));
+});
