@@ -13,13 +13,16 @@ use larder_base::sort::CompactSort;
 use crate::endpoint::DEFAULT_PORT;
 pub use crate::endpoint::Endpoint;
 use crate::profile::Profile;
+use crate::up::Running;
 use crate::{complain, login};
 
+/// The hidden flag that tells `larder cli` that the user has named no node.
+const WHOLE_CLUSTER: &str = "--whole-cluster";
 /// The names of the argument that `-h` and `-p` stand for.
 const ADDRESS_IDS: [&str; 2] = ["address", "addresses"];
 /// Ignoring the database of a URL would make these subcommands overwrite more than the user expects.
 const OVERWRITE_ALL_DATABASES: [&str; 1] = ["restore"];
-/// These subcommands act on the very node that they are given, so a profile must not choose one.
+/// These subcommands act on the very node that they are given, so no other may be chosen for them.
 const NEED_NAMED_NODE: [&str; 2] = ["failover", "keep"];
 
 /// Declares `-h` and `-p` for each subcommand that takes an address, for help and completions.
@@ -66,7 +69,7 @@ pub fn normalize(subcommand: &Command, words: Vec<OsString>) -> Result<Vec<OsStr
     let mut subcommand = subcommand.clone();
     subcommand.build();
     let mut line = Line::split(&subcommand, words);
-    line.take_address_of_profile()?;
+    line.take_default_address()?;
     line.insert_host_and_port()?;
     if line.takes_rules() {
         line.move_rules_to_end();
@@ -252,8 +255,8 @@ impl<'c> Line<'c> {
         declared.or_else(|| self.command.get_positionals().last().filter(takes_many))
     }
 
-    /// Lets a profile supply the address, if the arguments name none.
-    fn take_address_of_profile(&mut self) -> Result<(), String> {
+    /// Lets a profile or a running `larder up` supply the address, if the arguments name none.
+    fn take_default_address(&mut self) -> Result<(), String> {
         let Some(arg) = address_of(self.command).filter(|arg| arg.get_id() == "address") else {
             return Ok(());
         };
@@ -277,13 +280,38 @@ impl<'c> Line<'c> {
             || self.has_address_option()
             || self.host.is_some()
             || self.port.is_some();
-        if !is_named
-            && !NEED_NAMED_NODE.contains(&self.command.get_name())
-            && let Some(profile) = Profile::find(flag)?
-        {
-            self.host = Some(profile.member()?.to_string());
+        if is_named || NEED_NAMED_NODE.contains(&self.command.get_name()) {
+            return Ok(());
         }
+        // Under the name redis-cli, the default address is that program's.
+        let is_other = self.has_option("as_redis_cli") || self.has_option("socket");
+        let mut added = Vec::new();
+        if let Some(profile) = Profile::find(flag)? {
+            self.host = Some(profile.member()?.to_string());
+        } else if let Some(up) = Running::find().filter(|_| !is_other).and_then(|it| it.serving()) {
+            self.host = up.member().as_ref().map(Address::to_string);
+            added.extend(up.tls_options.into_iter().filter(|_| !self.has_option("tls")));
+        } else if arg.is_required_set() {
+            complain(
+                &"Note: no larder up runs here and no profile is set, so the first argument must be a node's address.",
+            );
+        }
+        if self.host.is_some() && !is_other && self.command.get_name() == "cli" {
+            added.push(WHOLE_CLUSTER.to_owned());
+        }
+        let added = added.into_iter().map(|word| Word::Other(word.into()));
+        self.words.splice(self.start..self.start, added);
         Ok(())
+    }
+
+    fn has_option(&self, id: &str) -> bool {
+        let declared = self.command.get_arguments().find(|arg| arg.get_id() == id);
+        let long = declared.and_then(Arg::get_long).map(|long| format!("--{long}"));
+        self.words.iter().any(|word| match word {
+            Word::Value { option, .. } => option.get_id() == id,
+            Word::Other(text) => text.to_str().is_some_and(|text| Some(text) == long.as_deref()),
+            Word::Positional(_) => false,
+        })
     }
 
     /// Puts the address that `-h` and `-p` name where the subcommand expects it.

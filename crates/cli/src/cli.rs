@@ -3,7 +3,9 @@
 
 mod arguments;
 mod bulk;
+mod cluster;
 mod format;
+mod hint;
 mod history;
 mod printer;
 mod prompt;
@@ -13,12 +15,14 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-use larder_admin::{Access, Cause, Value};
+use larder_admin::{Access, Address, Cause, Value};
+use larder_commands::rules::Merge;
 use larder_protocol::split_words;
 use larder_server::config::REDIS_VERSION;
 
 use crate::{complain, login};
 pub use arguments::{AS_REDIS_CLI, Arguments, alternative};
+use cluster::{Cluster, Reach};
 use printer::Printer;
 use session::{Session, Stop};
 
@@ -131,10 +135,8 @@ fn run_lines(console: &mut Console) -> u8 {
         } else if console.is_redis_cli && matches!(first.as_str(), "QUIT" | "EXIT") {
             break;
         }
-        // As in `3 incr key`.
-        let times = first.parse::<u64>().ok().filter(|_| console.is_redis_cli && words.len() > 1);
-        words.drain(..usize::from(times.is_some()));
-        for _ in 0..times.unwrap_or(1) {
+        let times = if console.is_redis_cli { take_count(&mut words) } else { 1 };
+        for _ in 0..times {
             match console.execute(&words) {
                 Ok(status) => worst = worst.max(status),
                 Err(status) => return status.max(worst),
@@ -142,6 +144,13 @@ fn run_lines(console: &mut Console) -> u8 {
         }
     }
     worst
+}
+
+/// Removes the number of repetitions from a line such as `3 incr key`.
+fn take_count(words: &mut Vec<Vec<u8>>) -> u64 {
+    let times = session::word(words, 0).parse().ok().filter(|_| words.len() > 1);
+    words.drain(..usize::from(times.is_some()));
+    times.unwrap_or(1)
 }
 
 /// Answers `help TOPIC` without a server, as the prompt does.
@@ -168,6 +177,8 @@ struct Console {
     is_redis_cli: bool,
     /// An error reply goes to the standard error and into the exit status. redis-cli prints it like any other reply.
     reports_errors: bool,
+    /// The nodes for which it is known, or was said, how much of a cluster they cover.
+    assessed: Vec<Address>,
 }
 
 impl Console {
@@ -178,6 +189,11 @@ impl Console {
         let mut session = Session::new(arguments.address.clone(), access, timeout, follows);
         if let Some(path) = &arguments.socket {
             session.use_socket(path);
+        }
+        if let Some(cluster) =
+            arguments.whole_cluster.then(|| Cluster::find(&arguments.login)).flatten()
+        {
+            session.use_cluster(cluster);
         }
         if is_redis_cli {
             session.wait_for_replies_without_limit();
@@ -192,7 +208,13 @@ impl Console {
             session.remember(&[b"CLIENT".to_vec(), b"SETNAME".to_vec(), name.clone().into()]);
         }
         let reports_errors = !is_redis_cli || arguments.fails_on_error;
-        Console { session, printer: Printer::new(arguments), is_redis_cli, reports_errors }
+        Console {
+            session,
+            printer: Printer::new(arguments),
+            is_redis_cli,
+            reports_errors,
+            assessed: Vec::new(),
+        }
     }
 
     /// Runs a command and prints its replies. Both sides hold an exit status; `Err` means that further commands make no sense.
@@ -200,7 +222,7 @@ impl Console {
         if session::word(words, 0) == "HELP" {
             return explain_command(words);
         }
-        let Console { session, printer, is_redis_cli, reports_errors } = self;
+        let Console { session, printer, is_redis_cli, reports_errors, .. } = self;
         let (is_text, mut status) = (format::answers_with_text(words), 0);
         let mut show = |reply: &Value| {
             // EXEC and scripts may have errors among their results.
@@ -230,7 +252,25 @@ impl Console {
                 show(&Value::Error(text.into())).map_err(Stop::Output)
             };
         }
+        if let Some(reach) = Reach::of(words).filter(|_| result.is_ok() && status == 0) {
+            self.warn_of_one_shard(reach);
+        }
         result.map(|()| status).map_err(|stop| self.explain(&stop))
+    }
+
+    /// Says once for each node that it covers only one shard, and again after each change such as a flush.
+    fn warn_of_one_shard(&mut self, reach: Reach) {
+        let is_known = self.assessed.contains(&self.session.address);
+        if self.is_redis_cli
+            || self.session.is_in_transaction()
+            || is_known && reach != Reach::AllShards(Merge::AllSucceeded)
+        {
+            return;
+        }
+        self.assessed.extend((!is_known).then(|| self.session.address.clone()));
+        if let Some(warning) = self.session.warning(reach) {
+            complain(&warning);
+        }
     }
 
     /// Prints why a command failed, and returns the exit status.
@@ -238,9 +278,10 @@ impl Console {
         let (hint, status) = match stop {
             Stop::Server(error) => match &error.cause {
                 Cause::Reply(_) => ("", REFUSED),
-                Cause::Refused if error.address.port == 6379 && !self.is_redis_cli => {
-                    ("; the cluster of larder up is at -p 7000", UNREACHABLE)
-                }
+                Cause::Refused if error.address.port == 6379 && !self.is_redis_cli => (
+                    "; start a cluster with larder up, or name a server with -h and -p",
+                    UNREACHABLE,
+                ),
                 _ => (login::hint(error, self.session.access()), UNREACHABLE),
             },
             Stop::Unsupported(_) | Stop::Input(_) => ("", WRONG_ARGUMENTS),

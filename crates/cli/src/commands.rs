@@ -23,6 +23,8 @@ enum Command {
     Server,
     /// Run a whole cluster on this machine
     Up(up::Arguments),
+    /// Stop the cluster of larder up
+    Down(up::DownArguments),
     /// Write the files of a secured cluster: configuration, certificates, passwords and a profile
     Init(init::Arguments),
     /// Create, inspect and operate a cluster
@@ -69,7 +71,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     let tree = tree();
     let subcommand = tree.find_subcommand(name)?;
     if let Some(first) = rest.first_mut().filter(|first| *first == "help")
-        && matches!(name, "up" | "init" | "top" | "keys" | "tls-init")
+        && matches!(name, "up" | "down" | "init" | "top" | "keys" | "tls-init")
     {
         *first = "--help".into();
     }
@@ -110,6 +112,7 @@ pub fn run(args: &[OsString]) -> Option<ExitCode> {
     Some(match command {
         Command::Server => return None,
         Command::Up(arguments) => finish(up::run(arguments, for_nodes)),
+        Command::Down(arguments) => finish(up::down(&arguments)),
         Command::Memcached(arguments) => memcached::run(*arguments, args.get(1..)?),
         Command::Init(arguments) => finish(init::run(&arguments)),
         Command::Geo(arguments) => geo::run(&arguments),

@@ -15,6 +15,7 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("serve", "server"),
     ("start", "server"),
     ("run", "server"),
+    ("stop", "down"),
     ("verify", "check"),
     ("fix", "check --fix"),
     ("monitor", "top"),

@@ -24,7 +24,7 @@ const GAP_BYTES_MIN: f64 = 16.0 * 1024.0 * 1024.0;
     Exit status: 0 on success, 1 if a server fails or a shard is left out, 2 for wrong arguments."
 )]
 pub struct Arguments {
-    /// The server, or any node of a cluster, as HOST:PORT or a redis:// URL
+    /// The server, or any node of a cluster, as HOST:PORT or a redis:// URL; a running larder up replaces the default
     #[arg(default_value = "127.0.0.1:6379")]
     address: Address,
     /// Measure every key instead of a sample

@@ -48,9 +48,15 @@ pub fn run(Arguments { folder, hosts }: &Arguments) -> Result<(), String> {
 }
 
 /// What `larder cli` and redis-cli need to connect.
-pub fn client_options(folder: &Path) -> String {
+fn client_options(folder: &Path) -> String {
+    let (certificate, key) = client_files(folder);
+    format!("--tls --cacert {}/ca.crt --cert {certificate} --key {key}", folder.display())
+}
+
+/// The paths of the clients' certificate and of its key.
+pub fn client_files(folder: &Path) -> (String, String) {
     let place = folder.display();
-    format!("--tls --cacert {place}/ca.crt --cert {place}/client.crt --key {place}/client.key")
+    (format!("{place}/client.crt"), format!("{place}/client.key"))
 }
 
 /// Makes the files.

@@ -1,6 +1,7 @@
 //! `larder top`: one screen that shows what a server, or all of a cluster, is doing. It changes nothing there.
 
 mod fleet;
+mod highlights;
 mod keys;
 mod sample;
 mod screen;
@@ -38,7 +39,7 @@ const PLAIN_WIDTH: usize = 200;
     after_help = "The screen is renewed each second; q or Ctrl-C ends it. Without a terminal it prints one table."
 )]
 pub struct Arguments {
-    /// Any node, as HOST:PORT or a redis:// URL [default: port 6379, or else that of larder up]
+    /// Any node, as HOST:PORT or a redis:// URL [default: a running larder up, or else port 6379]
     address: Option<Address>,
     #[command(flatten)]
     login: Login,

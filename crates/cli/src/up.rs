@@ -3,6 +3,7 @@
 //! option can lock it out: nodes report over a private socket and are stopped by a signal.
 
 mod arguments;
+mod background;
 mod contents;
 mod extra_ports;
 mod folder;
@@ -10,12 +11,14 @@ mod layout;
 mod network;
 mod options;
 mod process;
+mod record;
 mod regions;
 mod restarts;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
@@ -25,6 +28,7 @@ use larder_server::config::TlsAuthClients;
 use larder_server::system::supervisor::Supervisor;
 
 pub use arguments::{Arguments, DEFAULT_FOLDER, split as split_arguments};
+pub use background::{DownArguments, down};
 use folder::Stored;
 pub use folder::ports_in;
 use layout::Layout;
@@ -32,24 +36,39 @@ pub use layout::plural;
 use options::Options;
 pub use process::end_with_parent;
 use process::{Process, say};
+use record::Claim;
+pub use record::Running;
 
+use crate::endpoint::DEFAULT_PORT;
 use crate::tls_init;
 
 /// Runs a cluster until it is told to end. `for_nodes` are the server options of the command line.
 pub fn run(mut wanted: Arguments, for_nodes: Vec<String>) -> Result<(), String> {
     wanted.options = for_nodes;
     let wanted = &wanted;
+    if Running::in_folder(&wanted.folder).is_some() {
+        let (folder, down) = (wanted.folder.display(), background::down_command(&wanted.folder));
+        return Err(format!(
+            "A larder up already runs in {folder}. Stop it with `{down}`, or choose another --dir and --port."
+        ));
+    }
+    if wanted.detach && !background::enter() {
+        return background::start(&wanted.folder, &*watch_signals()?);
+    }
     if let Some(count) = regions::count(wanted)? {
-        return regions::run(wanted, count, &*watch_signals()?);
+        return regions::run(wanted, count, &watch_signals()?);
     }
     let mut options = Options::new(wanted)?;
     let ended = watch_signals()?;
     let layout = prepare(wanted, &mut options)?;
+    let claim = Claim::take(&wanted.folder, &ended)?;
     let mut nodes = Vec::new();
-    let served = serve(&mut nodes, &layout, wanted, &options, &ended);
+    let served = serve(&mut nodes, &layout, wanted, &options, &claim, &ended);
     let stopped = process::stop_all(&mut nodes);
     process::remove_configs(&nodes);
-    served.and(stopped)
+    let outcome = served.and(stopped);
+    claim.release(&outcome);
+    outcome
 }
 
 /// Creates the folder of a new cluster or checks that of an existing one, and announces the cluster.
@@ -94,8 +113,10 @@ fn prepare(wanted: &Arguments, options: &mut Options) -> Result<Layout, String> 
     for notice in options.network.claim_extra_ports(shape.nodes())? {
         say(&notice);
     }
-    if options.config.daemonize {
-        say("The configuration file says daemonize yes, but larder up stays in the foreground.");
+    if options.config.daemonize && !wanted.detach {
+        say(
+            "The configuration file says daemonize yes, but larder up stays in the foreground without --detach.",
+        );
     }
     Ok(layout)
 }
@@ -106,6 +127,7 @@ fn serve(
     layout: &Layout,
     wanted: &Arguments,
     options: &Options,
+    claim: &Claim,
     ended: &AtomicBool,
 ) -> Result<(), String> {
     // One socket for each node. If the system refuses, starting a node fails with the reason.
@@ -119,13 +141,14 @@ fn serve(
     if !ended.load(Ordering::Acquire) {
         watch::show(nodes, options);
         let extra = describe_ports(layout, options);
+        let place = if wanted.detach { "" } else { " in another terminal" };
         say(&format!(
-            "{extra}\nReady after {:.1} s. Try it in another terminal:\n\n    {} set hello world\n\n\
-             Ctrl-C ends all nodes; their data stays in {} for the next larder up.",
+            "{extra}\nReady after {:.1} s. Try it{place}:\n\n    {} set hello world\n\n{}",
             begun.elapsed().as_secs_f64(),
-            client_command(wanted, options)?,
-            wanted.folder.display(),
+            client_command(wanted, layout, options)?,
+            background::how_to_stop(&wanted.folder, wanted.detach),
         ));
+        publish(claim, nodes, options)?;
         supervisor.ready();
         watch::supervise(nodes, options, !wanted.no_restart, ended);
     }
@@ -141,40 +164,71 @@ fn describe_ports(layout: &Layout, options: &Options) -> String {
         let fate = if config.forward_split_transactions { "are not atomic" } else { "are refused" };
         text += &format!(
             "\nWith several shards, transactions across slots {fate} on the address for plain clients.\n\
-             Job queues need one shard: add --shards 1, in a new folder.\n"
+             Many programs need one shard, such as job queues, locks and cache tags: add --shards 1, in a new folder.\n"
         );
     }
     text
 }
 
-/// The command that connects to the first node. It holds no password.
-fn client_command(wanted: &Arguments, options: &Options) -> Result<String, String> {
-    let (config, ports) = (&options.config, options.network.ports(0)?);
+/// Lets the other tools find the cluster.
+fn publish(claim: &Claim, nodes: &[Process], options: &Options) -> Result<(), String> {
+    let entry = |(index, node): (u16, &Process)| record::Node {
+        address: node.address.to_string(),
+        forwarding: options
+            .network
+            .forwarding_port(index)
+            .map(|port| SocketAddr::new(node.address.ip(), port).to_string()),
+    };
+    claim.publish((0..).zip(nodes).map(entry).collect(), tls_options(&options.folder, options)?)
+}
+
+/// The command that reaches the whole cluster, or else its first node. It holds no password.
+fn client_command(
+    wanted: &Arguments,
+    layout: &Layout,
+    options: &Options,
+) -> Result<String, String> {
+    let (config, network) = (&options.config, &options.network);
     let mut words = vec!["larder cli".to_owned()];
-    if ports.plain == 0 && options.makes_certificates {
-        words.push(tls_init::client_options(&wanted.folder.join("tls")));
-    } else if ports.plain == 0 {
-        words.push(match (&config.tls_ca_cert_file, &config.tls_ca_cert_dir) {
-            (None, Some(folder)) => format!("--tls --cacert {folder}"),
-            (file, _) => {
-                format!("--tls --cacert {}", file.as_ref().unwrap_or(&config.tls_cert_file))
-            }
-        });
-        if config.tls_auth_clients == TlsAuthClients::Yes {
-            let certificate = config.tls_client_cert_file.as_ref().unwrap_or(&config.tls_cert_file);
-            let key = config.tls_client_key_file.as_ref().unwrap_or(&config.tls_key_file);
-            words.push(format!("--cert {certificate} --key {key}"));
-        }
-    }
+    words.extend(tls_options(&wanted.folder, options)?);
     if options.needs_login {
         let user = if config.requirepass.is_empty() { "--user NAME " } else { "" };
         words.push(format!("{user}--askpass"));
     }
-    if options.network.host != Ipv4Addr::LOCALHOST {
-        words.push(format!("-h {}", options.network.host));
+    if network.host != Ipv4Addr::LOCALHOST {
+        words.push(format!("-h {}", network.host));
     }
-    words.push(format!("-p {}", ports.name()));
+    let port =
+        (0..layout.nodes.len()).find_map(|index| network.forwarding_port(index.try_into().ok()?));
+    let port = port.unwrap_or(network.ports(0)?.name());
+    words.extend((port != DEFAULT_PORT).then(|| format!("-p {port}")));
     Ok(words.join(" "))
+}
+
+/// The options of a tool for nodes that take only TLS. `folder` is that of the cluster.
+fn tls_options(folder: &Path, options: &Options) -> Result<Vec<String>, String> {
+    if options.network.ports(0)?.plain != 0 {
+        return Ok(Vec::new());
+    }
+    let config = &options.config;
+    // The files that `larder up` has made are shown as short as the user has named their folder.
+    let file = |path: &String| match Path::new(path).strip_prefix(&options.folder) {
+        Ok(inner) => folder.join(inner).display().to_string(),
+        Err(_) => path.clone(),
+    };
+    let ca = config.tls_ca_cert_file.as_ref().or(config.tls_ca_cert_dir.as_ref());
+    let mut words =
+        vec!["--tls".to_owned(), "--cacert".to_owned(), file(ca.unwrap_or(&config.tls_cert_file))];
+    let (certificate, key) = match options.makes_certificates {
+        true => tls_init::client_files(&folder.join("tls")),
+        false if config.tls_auth_clients == TlsAuthClients::Yes => (
+            file(config.tls_client_cert_file.as_ref().unwrap_or(&config.tls_cert_file)),
+            file(config.tls_client_key_file.as_ref().unwrap_or(&config.tls_key_file)),
+        ),
+        false => return Ok(words),
+    };
+    words.extend(["--cert".to_owned(), certificate, "--key".to_owned(), key]);
+    Ok(words)
 }
 
 fn watch_signals() -> Result<Arc<AtomicBool>, String> {

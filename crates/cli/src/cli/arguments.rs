@@ -26,6 +26,7 @@ const ALTERNATIVES: [(&[&str], &str); 5] = [
     group = clap::ArgGroup::new("request").multiple(true).conflicts_with_all(["pattern", "count", "pipe_timeout"]),
     group = clap::ArgGroup::new("additions").multiple(true).args(["stdin", "stdin_for", "repeat"]),
     after_help = "Without a command it opens a prompt, or reads one command a line from a pipe. It follows the redirects of a cluster.\n\
+    Without an address it reaches the whole cluster of the profile or of a running larder up, or else 127.0.0.1:6379.\n\
     Exit status: 0 without errors, 1 after an error reply, 2 for wrong arguments, 3 without a connection or a reply.\n\
     Under the name redis-cli or valkey-cli, it has the output and the exit status of that program."
 )]
@@ -81,7 +82,7 @@ pub struct Arguments {
     /// The text after each raw reply [default: a line break]
     #[arg(short = 'D', long, value_name = "TEXT", allow_hyphen_values = true)]
     pub terminator: Option<String>,
-    /// List the keys of this server
+    /// List the keys
     #[arg(long, conflicts_with_all = ["request", "additions", "pipe", "pipe_timeout", "csv", "json"])]
     pub scan: bool,
     /// List only the keys that match
@@ -113,6 +114,9 @@ pub struct Arguments {
     _no_auth_warning: bool,
     #[arg(long, hide = true)]
     pub as_redis_cli: bool,
+    /// The address comes from a profile or from `larder up`
+    #[arg(long, hide = true)]
+    pub whole_cluster: bool,
     /// Print the version
     #[arg(short, long)]
     pub version: bool,

@@ -5,17 +5,27 @@ use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use larder_admin::{Cause, Connection, Value};
+use larder_admin::{Address, Cause, Connection, Value};
+use larder_commands::rules::Merge;
 use larder_protocol::encode::encode_command;
 
 use super::arguments::Arguments;
+use super::cluster::Reach;
 use super::session::Stop;
 use super::{Console, REFUSED};
 
 const BATCH_BYTES: usize = 64 << 10;
 
-/// Prints the keys of the server, and returns the exit status.
+/// Prints the keys of the server or the cluster, and returns the exit status.
 pub fn scan(console: &mut Console, arguments: &Arguments) -> Result<u8, Stop> {
+    for shard in console.session.shards()? {
+        scan_shard(console, &shard, arguments)?;
+    }
+    console.warn_of_one_shard(Reach::AllShards(Merge::Elements));
+    Ok(0)
+}
+
+fn scan_shard(console: &mut Console, shard: &Address, arguments: &Arguments) -> Result<(), Stop> {
     let mut options = Vec::new();
     options.extend(
         arguments.pattern.iter().flat_map(|it| [b"MATCH".to_vec(), it.as_bytes().to_vec()]),
@@ -24,7 +34,7 @@ pub fn scan(console: &mut Console, arguments: &Arguments) -> Result<u8, Stop> {
         .extend(arguments.count.iter().flat_map(|it| [b"COUNT".to_vec(), it.to_string().into()]));
     let mut cursor = b"0".to_vec();
     loop {
-        let connection = console.session.own_connection()?;
+        let connection = console.session.connection_to(shard)?;
         let reply = connection.call(&[&[b"SCAN".to_vec(), cursor][..], &options].concat())?;
         let Some([Value::Bulk(next), Value::Array(keys)]) = reply.as_array() else {
             return Err(connection
@@ -35,7 +45,7 @@ pub fn scan(console: &mut Console, arguments: &Arguments) -> Result<u8, Stop> {
             keys.iter().flat_map(|key| console.printer.render(key, false)).collect();
         super::print(&text).map_err(Stop::Output)?;
         if next == b"0" {
-            return Ok(0);
+            return Ok(());
         }
         cursor = next.clone();
         std::thread::sleep(arguments.interval.unwrap_or_default());

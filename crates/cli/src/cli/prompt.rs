@@ -20,15 +20,16 @@ use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::history::{self, History};
 use super::session::{Session, word};
-use super::{Console, REFUSED};
+use super::{Console, REFUSED, hint, take_count};
 use crate::{complain, topics};
 
-const HELP: &str = "Type a command, such as: set greeting hello. Tab completes.\n\
+const HELP: &str = "Type a command, such as: set greeting hello. Tab completes. '3 ping' repeats a command, and 'clear' clears the screen.\n\
     'help getex' explains a command, 'help @string' a category of commands, and 'help maxmemory' an option.\n\
     Ctrl-C stops waiting for a reply or for messages. Ctrl-D or 'quit' leaves.";
 
 /// Reads and runs commands until the user leaves. Returns the exit status.
 pub fn run(console: &mut Console) -> u8 {
+    console.session.allow_later_login();
     if let Err(stop) = console.session.connect() {
         return console.explain(&stop);
     }
@@ -60,40 +61,75 @@ fn converse(console: &mut Console) -> Result<(), ReadlineError> {
         editor.add_history_entry(line)?;
     }
     loop {
-        let line = match editor.readline(&prompt(&console.session)) {
+        let input = match editor.readline(&prompt(&console.session)) {
             Err(ReadlineError::Interrupted) => continue,
-            line => line?,
+            input => input?,
         };
-        let Some(words) = split_words(line.as_bytes()) else {
+        let Some(lines) = commands_in(&input) else {
             complain(&"A quote is not closed");
             continue;
         };
-        match word(&words, 0).as_str() {
-            _ if words.is_empty() => continue,
-            "QUIT" | "EXIT" => return Ok(()),
-            "HELP" => {
-                writeln!(io::stdout(), "{}", help(&words).unwrap_or(HELP.to_owned()))?;
-                continue;
-            }
-            _ => {}
-        }
         console.session.interrupted.store(false, Ordering::Release);
-        let was_in_transaction = console.session.is_in_transaction();
-        if console.execute(&words).is_err()
-            && was_in_transaction
-            && !console.session.is_in_transaction()
-        {
-            complain(&"The transaction has ended with its connection");
-        }
-        if !history::holds_secret(&words) {
-            editor.add_history_entry(&line)?;
-            // An unknown command may be a misspelled AUTH, or a password that was pasted by mistake.
-            let is_known = editor.helper().is_some_and(|commands| commands.knows(&word(&words, 0)));
-            if is_known {
-                history.append(&line);
+        for Line { text, mut words } in lines {
+            let times = take_count(&mut words);
+            match word(&words, 0).as_str() {
+                "QUIT" | "EXIT" => return Ok(()),
+                "HELP" => {
+                    writeln!(io::stdout(), "{}", help(&words).unwrap_or(HELP.to_owned()))?;
+                    continue;
+                }
+                "CLEAR" if words.len() == 1 => {
+                    editor.clear_screen()?;
+                    continue;
+                }
+                _ => {}
+            }
+            let goes_on = (0..times).all(|_| execute(console, &words));
+            if !history::holds_secret(&words) {
+                editor.add_history_entry(&text)?;
+                // An unknown command may be a misspelled AUTH, or a password that was pasted by mistake.
+                if editor.helper().is_some_and(|commands| commands.knows(&word(&words, 0))) {
+                    history.append(&text);
+                }
+            }
+            if !goes_on {
+                break;
             }
         }
     }
+}
+
+/// Returns false if the repetitions and the further pasted lines must not run, because of Ctrl-C or a lost connection.
+fn execute(console: &mut Console, words: &[Vec<u8>]) -> bool {
+    let was_in_transaction = console.session.is_in_transaction();
+    let has_reply = console.execute(words).is_ok();
+    if !has_reply && was_in_transaction && !console.session.is_in_transaction() {
+        complain(&"The transaction has ended with its connection");
+    }
+    has_reply
+}
+
+/// One command as it was typed, and its words.
+struct Line {
+    text: String,
+    words: Vec<Vec<u8>>,
+}
+
+/// The commands of one input, which has several lines if it was pasted. A line break within quotes belongs to the argument, and
+/// a line that begins with `#` is a comment. Returns `None` if a quote is not closed, so that no part of such an input runs.
+fn commands_in(input: &str) -> Option<Vec<Line>> {
+    let (mut lines, mut text) = (Vec::new(), String::new());
+    for line in input.split_inclusive(['\n', '\r']) {
+        if text.is_empty() && line.trim_start().starts_with('#') {
+            continue;
+        }
+        text += line;
+        if let Some(words) = split_words(text.as_bytes()) {
+            let text = std::mem::take(&mut text).trim_end().to_owned();
+            lines.extend((!words.is_empty()).then_some(Line { text, words }));
+        }
+    }
+    text.is_empty().then_some(lines)
 }
 
 /// Explains the topic that is named after `help`; `None` if there is no such topic.
@@ -170,7 +206,7 @@ impl Completer for Commands {
     }
 }
 
-/// The arguments of a command, shown after its name. Unlike a `String`, the arrow key does not insert it.
+/// The arguments of a command that have not been typed yet. Unlike a `String`, the arrow key does not insert it.
 struct Usage(String);
 
 impl Hint for Usage {
@@ -187,8 +223,15 @@ impl Hinter for Commands {
     type Hint = Usage;
 
     fn hint(&self, line: &str, at: usize, _: &Context<'_>) -> Option<Usage> {
-        let usage = self.0.get(&name_of(line.split_whitespace())).filter(|_| at == line.len())?;
-        Some(Usage(format!("{}{usage}", if line.ends_with(' ') { "" } else { " " })))
+        let mut words = split_words(line.as_bytes()).filter(|_| at == line.len())?;
+        take_count(&mut words);
+        let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
+        let words: Vec<&str> = words.iter().map(AsRef::as_ref).collect();
+        let rest = [2, 1].into_iter().find_map(|length| {
+            let (name, typed) = words.split_at_checked(length)?;
+            Some(hint::rest(self.0.get(&name_of(name.iter().copied()))?, typed))
+        })?;
+        Some(Usage(format!("{}{rest}", if line.ends_with(' ') { "" } else { " " })))
     }
 }
 
@@ -205,6 +248,18 @@ impl Helper for Commands {}
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pasted_lines_are_separate_commands() {
+        let texts =
+            |input| Some(commands_in(input)?.into_iter().map(|it| it.text).collect::<Vec<_>>());
+        assert_eq!(
+            texts("DEL old\nGET keep\r\n\n # it's fine\rPING").unwrap(),
+            ["DEL old", "GET keep", "PING"]
+        );
+        assert_eq!(texts("EVAL \"a\n# b\" 0\nPING\n").unwrap(), ["EVAL \"a\n# b\" 0", "PING"]);
+        assert_eq!(texts("DEL old\nSET a 'b\nPING"), None);
+    }
 
     #[test]
     fn commands_subcommands_keywords_and_options_are_completed() {

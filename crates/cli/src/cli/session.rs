@@ -10,6 +10,8 @@ use std::{fmt, io};
 
 use larder_admin::{Access, Address, Cause, Connection, Error, Value};
 
+use super::cluster::{self, Cluster, Entrance, Reach};
+
 /// For connecting and sending, unless the user has set a timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two looks at the interrupt flag, and before a retry after TRYAGAIN.
@@ -65,6 +67,11 @@ pub struct Session {
     /// The number of commands since MULTI.
     queued: Option<usize>,
     is_watching: bool,
+    /// The cluster that is meant if the user has named no node, and where it was last entered.
+    cluster: Option<(Cluster, Entrance)>,
+    /// Whether a connection stays open if the server wants a login before the setup, and whether that has happened.
+    may_log_in_later: bool,
+    lacks_setup: bool,
 }
 
 impl Session {
@@ -86,7 +93,65 @@ impl Session {
             setup: Vec::new(),
             queued: None,
             is_watching: false,
+            cluster: None,
+            may_log_in_later: false,
+            lacks_setup: false,
         }
+    }
+
+    /// Sends the commands to this whole cluster. The present address is one of its nodes.
+    pub fn use_cluster(&mut self, cluster: Cluster) {
+        self.cluster = Some((cluster, Entrance { node: self.address.clone(), forwarding: None }));
+    }
+
+    /// Lets the user type AUTH before a database is selected or a name is set.
+    pub fn allow_later_login(&mut self) {
+        self.may_log_in_later = true;
+    }
+
+    /// Finds a way into the cluster, unless the present connection works. A transaction must not go on in a new one.
+    fn enter(&mut self) {
+        let is_bound = self.is_in_transaction();
+        let Some((cluster, entrance)) = self.cluster.as_mut().filter(|_| !is_bound) else { return };
+        if self.connections.get_mut(&self.address).is_some_and(|it| !it.is_stale()) {
+            return;
+        }
+        self.connections.remove(&self.address);
+        if let Some(found) = cluster.enter(&self.access, &entrance.node) {
+            *entrance = found;
+        }
+        self.address = entrance.forwarding.as_ref().unwrap_or(&entrance.node).clone();
+    }
+
+    /// The servers that together have all keys that the user means.
+    pub fn shards(&mut self) -> Result<Vec<Address>, Stop> {
+        self.enter();
+        let primaries = match &self.cluster {
+            Some((_, Entrance { forwarding: None, .. })) => {
+                cluster::primaries(self.own_connection()?)?
+            }
+            _ => Vec::new(),
+        };
+        Ok(if primaries.is_empty() { vec![self.address.clone()] } else { primaries })
+    }
+
+    /// A warning if a command with this reach has covered only one of several shards.
+    pub fn warning(&mut self, reach: Reach) -> Option<String> {
+        let cure = match (&self.cluster, reach) {
+            (None, _) => {
+                "To reach all, use a forwarding port, or name no node with a profile or after larder up."
+            }
+            (Some((_, Entrance { forwarding: None, .. })), Reach::Scan) => {
+                "larder cli --scan lists all keys."
+            }
+            (Some(_), _) => return None,
+        };
+        let shards =
+            cluster::shards(self.connection(&self.address.clone()).ok()?).filter(|it| *it > 1)?;
+        Some(format!(
+            "Note: this covers only the shard of {}, one of {shards}. {cure}",
+            self.address
+        ))
     }
 
     /// Sends the next command to a Unix socket.
@@ -124,9 +189,10 @@ impl Session {
         let kind = |words: &[Vec<u8>]| word(words, 0).replace("READWRITE", "READONLY");
         self.setup.retain(|earlier| kind(earlier) != kind(words));
         // The login must come first.
-        let at = if kind(words) == "AUTH" { 0 } else { self.setup.len() };
-        self.setup.insert(at, words.to_vec());
-        self.connections.retain(|address, _| *address == self.address);
+        let is_login = kind(words) == "AUTH" || kind(words) == "HELLO" && word(words, 2) == "AUTH";
+        self.setup.insert(if is_login { 0 } else { self.setup.len() }, words.to_vec());
+        let is_kept = !(is_login && std::mem::take(&mut self.lacks_setup));
+        self.connections.retain(|address, _| is_kept && *address == self.address);
     }
 
     /// Connects to the current node, unless that has happened.
@@ -136,8 +202,14 @@ impl Session {
 
     /// The connection to the current node, for requests that are never redirected.
     pub fn own_connection(&mut self) -> Result<&mut Connection, Stop> {
+        self.enter();
+        self.connection_to(&self.address.clone())
+    }
+
+    /// The same for any node.
+    pub fn connection_to(&mut self, address: &Address) -> Result<&mut Connection, Stop> {
         let timeout = self.reply_timeout.unwrap_or(Duration::MAX);
-        let connection = self.connection(&self.address.clone())?;
+        let connection = self.connection(address)?;
         connection.set_timeout(timeout);
         Ok(connection)
     }
@@ -174,7 +246,11 @@ impl Session {
     }
 
     fn converse(&mut self, words: &[Vec<u8>], show: &mut Show<'_>) -> Result<(), Stop> {
-        let (target, reply) = self.route(words, show)?;
+        self.enter();
+        let (target, reply) = match self.ask_cluster(words, show)? {
+            Some(reply) => (self.address.clone(), reply),
+            None => self.route(self.address.clone(), words, show)?,
+        };
         show(&reply).map_err(Stop::Output)?;
         let was_queued = self.queued.is_some();
         self.note(words, &reply);
@@ -189,10 +265,37 @@ impl Session {
         (0..further).try_for_each(|_| show(&self.receive(&target, None)?).map_err(Stop::Output))
     }
 
+    /// The reply to a command that the present address cannot answer for the whole cluster; `None` for any other command.
+    fn ask_cluster(
+        &mut self,
+        words: &[Vec<u8>],
+        show: &mut Show<'_>,
+    ) -> Result<Option<Value>, Stop> {
+        let Some((_, entrance)) = self.cluster.as_ref().filter(|_| self.queued.is_none()) else {
+            return Ok(None);
+        };
+        if entrance.forwarding.is_some() {
+            // A forwarding port hides that there is a cluster.
+            let (name, node) = (word(words, 0), entrance.node.clone());
+            let is_for_node = name == "CLUSTER" || name == "INFO" && word(words, 1) == "CLUSTER";
+            return is_for_node.then(|| Ok(self.route(node, words, show)?.1)).transpose();
+        }
+        let Some(Reach::AllShards(merge)) = Reach::of(words) else { return Ok(None) };
+        let mut replies = Vec::new();
+        for primary in self.shards()? {
+            replies.push(self.route(primary, words, show)?.1);
+        }
+        Ok(replies.into_iter().reduce(|all, next| cluster::join(merge, all, next)))
+    }
+
     /// Returns the node that has answered, and its reply.
-    fn route(&mut self, words: &[Vec<u8>], show: &mut Show<'_>) -> Result<(Address, Value), Stop> {
-        let (mut target, mut is_asking) = (self.address.clone(), false);
-        let mut redirects = 0;
+    fn route(
+        &mut self,
+        mut target: Address,
+        words: &[Vec<u8>],
+        show: &mut Show<'_>,
+    ) -> Result<(Address, Value), Stop> {
+        let (mut is_asking, mut redirects) = (false, 0);
         loop {
             // The server may have closed an idle connection. A transaction must not go on in a new one.
             if !self.is_in_transaction()
@@ -262,7 +365,12 @@ impl Session {
                 let is_socket = self.socket.as_ref() == Some(address);
                 let open = if is_socket { Connection::open_unix } else { Connection::open };
                 let mut connection = open(address, &self.access, timeout)?;
-                self.setup.iter().try_for_each(|words| connection.call(words).map(drop))?;
+                match self.setup.iter().try_for_each(|words| connection.call(words).map(drop)) {
+                    Err(error) if self.may_log_in_later && error.has_code("NOAUTH") => {
+                        self.lacks_setup = true
+                    }
+                    result => result?,
+                }
                 place.insert(connection)
             }
         };

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use larder_admin::{Address, Connection, Error, Info, Pool, Survey, Value};
 
+use super::highlights::Highlights;
 use super::keys::KeySampler;
 use super::sample::{Activity, Sample, latencies};
 
@@ -23,6 +24,8 @@ pub struct Node {
     pub lag: Option<u64>,
     /// Found in samples.
     pub keys: KeySampler,
+    /// What it reported with its last sample.
+    pub highlights: Highlights,
 }
 
 impl Node {
@@ -48,6 +51,7 @@ impl Node {
     fn fail(&mut self, reason: String) {
         // The counters of a server that comes back begin at 0.
         self.samples.clear();
+        self.highlights = Highlights::default();
         self.error = Some(reason);
     }
 
@@ -144,23 +148,21 @@ impl Fleet {
         for (address, answer) in asked.into_iter().zip(answers) {
             let node = self.nodes.entry(address).or_default();
             match answer {
-                Ok((at, info, histograms)) => node.record(at, info, &histograms),
+                Ok((at, info, histograms, highlights)) => {
+                    node.record(at, info, &histograms);
+                    node.highlights = highlights;
+                }
                 Err(error) => node.fail(error.cause.to_string()),
             }
         }
     }
 }
 
-fn ask(connection: &mut Connection) -> Result<(Instant, Info, Value), Error> {
+fn ask(connection: &mut Connection) -> Result<(Instant, Info, Value, Highlights), Error> {
     let info = Info::parse(&connection.text(&["INFO"])?);
-    // Without an HTTP port, a node samples its requests for hot slots only after this command. An error does no harm.
-    if info.number("cluster_resizing").is_some()
-        && info.number("http_port").is_none()
-        && !info.is_replica()
-    {
-        connection.pipeline(&[vec!["KEYSTATS"]])?;
-    }
     // A user without the right to this command sees no latencies.
     let histograms = connection.pipeline(&[vec!["LATENCY", "HISTOGRAM"]])?.pop();
-    Ok((Instant::now(), info, histograms.unwrap_or(Value::Null)))
+    let at = Instant::now();
+    let highlights = Highlights::ask(connection, &info)?;
+    Ok((at, info, histograms.unwrap_or(Value::Null), highlights))
 }

@@ -126,19 +126,24 @@ impl KeySampler {
 
 fn keep_largest(list: &mut Vec<Ranked>, db: u32, keys: &[&[u8]], values: &[Value]) {
     let least = list.get(KEPT - 1).map_or(0, |(value, _)| *value);
-    let place = if db == 0 { String::new() } else { format!(" (database {db})") };
     for (key, value) in keys.iter().zip(values) {
         // A key that is gone meanwhile has no value. SCAN may name a key twice.
         let Some(value) = value.as_integer().and_then(|value| u64::try_from(value).ok()) else {
             continue;
         };
         if value > least || list.len() < KEPT {
-            let name = [key, place.as_bytes()].concat();
+            let name = name_in(db, key);
             list.retain(|(_, known)| *known != name);
             list.push((value, name));
             rank(list);
         }
     }
+}
+
+/// The name of a key, with its database unless that is 0.
+pub fn name_in(db: u32, key: &[u8]) -> Vec<u8> {
+    let place = if db == 0 { String::new() } else { format!(" (database {db})") };
+    [key, place.as_bytes()].concat()
 }
 
 /// Sorts, largest first, and drops what is beyond the number kept.

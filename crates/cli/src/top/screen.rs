@@ -1,13 +1,18 @@
-//! What `larder top` shows, as lines: a summary, a table of the servers, big and hot keys, and what is wrong. It asks nobody.
+//! What `larder top` shows, as lines: a summary, a table of the servers, big and hot keys, slow commands, and what is wrong. It asks nobody.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use larder_admin::{Info, Survey};
+use larder_base::sort::CompactSort;
 use larder_cluster::layout::{StorageFault, Verdict};
 
 use super::fleet::{Fleet, Node};
 use super::keys::{Ranked, rank};
 use super::table::{Column, Line, Style, lines, render};
 
-/// Keys shown of each kind.
+/// Keys shown of each kind, and slow commands.
 const KEYS: usize = 5;
 /// Lines shown of findings, and of errors.
 const PROBLEMS: usize = 5;
@@ -24,8 +29,8 @@ pub fn draw(fleet: &Fleet, width: usize, height: usize, has_styles: bool) -> Vec
     let keys = keys(fleet, width);
     let wrong = wrong(fleet);
     let mut tail: Vec<Line> = Vec::new();
-    // Servers come first where the screen is low, then what is wrong, then keys.
-    for part in [wrong, keys] {
+    // Servers come first where the screen is low, then what is wrong, then keys and commands.
+    for part in [wrong, keys, slow_commands(fleet)] {
         if head.len() + rows.len() + tail.len() + part.len() < height {
             tail.extend(part);
         }
@@ -181,8 +186,13 @@ fn keys(fleet: &Fleet, width: usize) -> Vec<Line> {
         all.truncate(KEYS);
         all
     };
-    let (big, hot) = (gather(&|node| node.keys.big()), gather(&|node| node.keys.hot()));
-    if big.is_empty() {
+    let (big, mut hot) = (gather(&|node| node.keys.big()), hot_keys(fleet));
+    let mut title = "  REQ/S  HOT KEYS";
+    if hot.is_empty() {
+        hot = gather(&|node| node.keys.hot());
+        title = if hot.is_empty() { "" } else { " HEAT  HOT KEYS (by the count for LFU)" };
+    }
+    if big.is_empty() && hot.is_empty() {
         return Vec::new();
     }
     let seen: u64 = primaries.iter().map(|node| node.keys.seen()).sum();
@@ -196,14 +206,54 @@ fn keys(fleet: &Fleet, width: usize) -> Vec<Line> {
         let text: String = text.chars().take(half).collect();
         format!("{text:<half$}  ")
     };
-    let title = if hot.is_empty() { "" } else { " HEAT  HOT KEYS (by the count for LFU)" };
     let sampled = format!("   SIZE  BIG KEYS (of {} looked at)", count(seen as f64));
     let mut lines = vec![Line::new(), vec![(Style::Bold, fit(&sampled) + title)]];
-    for at in 0..big.len() {
+    for at in 0..big.len().max(hot.len()) {
         let left = entry(&big, at, bytes);
         // Without hot keys a long name has the whole line.
         let left = if hot.is_empty() { left } else { fit(&left) };
         lines.push(vec![(Style::Plain, left + &entry(&hot, at, count))]);
+    }
+    lines
+}
+
+/// Replicas serve reads of the same keys, so the rates of all nodes are added up.
+fn hot_keys(fleet: &Fleet) -> Vec<Ranked> {
+    let mut rates = BTreeMap::<&[u8], u64>::new();
+    for (rate, key) in fleet.nodes.values().flat_map(|node| &node.highlights.hot) {
+        let sum = rates.entry(key).or_default();
+        *sum = sum.saturating_add(*rate);
+    }
+    let mut hot: Vec<Ranked> = rates.into_iter().map(|(key, rate)| (rate, key.to_vec())).collect();
+    rank(&mut hot);
+    hot.truncate(KEYS);
+    hot
+}
+
+/// The newest run of each different command, so that one that repeats does not crowd out the others.
+fn slow_commands(fleet: &Fleet) -> Vec<Line> {
+    let all = fleet
+        .nodes
+        .iter()
+        .flat_map(|(address, node)| node.highlights.slow.iter().map(move |it| (address, it)));
+    let mut all: Vec<_> = all.collect();
+    all.compact_sort_by_key(|(_, entry)| Reverse(entry.time_s));
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+    let (mut lines, mut shown) = (Vec::new(), Vec::new());
+    for (address, entry) in all {
+        if shown.len() < KEYS && !shown.contains(&&entry.text) {
+            shown.push(&entry.text);
+            let (took, ago) =
+                (time(entry.micros), age((now - entry.time_s as f64).max(0.0).floor()));
+            let rest = printable(&[address.to_string().as_bytes(), b"  ", &entry.text].concat());
+            lines.push(vec![(Style::Plain, format!("{took:>7}  {ago:>4}  {rest}"))]);
+        }
+    }
+    if !lines.is_empty() {
+        lines.splice(
+            0..0,
+            [Line::new(), vec![(Style::Bold, "   TIME   AGO  SLOW COMMANDS".to_owned())]],
+        );
     }
     lines
 }

@@ -32,6 +32,9 @@ pub struct Arguments {
     /// The folder that keeps the data for the next start
     #[arg(long = "dir", default_value = DEFAULT_FOLDER)]
     pub folder: PathBuf,
+    /// Run in the background, and return when the cluster serves; larder down stops it
+    #[arg(short, long)]
+    pub detach: bool,
     /// Encrypt all connections, with certificates that are created in FOLDER/tls
     #[arg(long)]
     pub tls: bool,
@@ -82,6 +85,7 @@ pub fn split(
     }
     let mut previous = None;
     while let Some(argument) = args.next() {
+        let argument = if argument == "-d" { "--detach" } else { argument };
         let Some(option) = argument.strip_prefix("--") else {
             if argument == "help" {
                 return Ok((vec!["--help".into()], Vec::new()));
@@ -105,7 +109,9 @@ pub fn split(
             let value = first.map_or(joined.to_owned(), |value| format!("={value}"));
             own.push(format!("--{name}{value}").into());
         } else {
-            let more = std::iter::from_fn(|| args.next_if(|word| !word.starts_with("--")));
+            let more = std::iter::from_fn(|| {
+                args.next_if(|word| !word.starts_with("--") && *word != "-d")
+            });
             for_nodes.extend([argument].into_iter().chain(first).chain(more).map(str::to_owned));
         }
     }

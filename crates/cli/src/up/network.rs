@@ -191,6 +191,13 @@ impl Network {
         self.extra.iter().map(move |extra| (extra.kind.option, port(extra)))
     }
 
+    /// The forwarding port of the node with this index, of the same kind as the port that names the node.
+    pub fn forwarding_port(&self, index: u16) -> Option<u16> {
+        let is_plain = self.ports(0).is_ok_and(|ports| ports.plain != 0);
+        let option = if is_plain { "forward-port" } else { "forward-tls-port" };
+        self.extra.iter().find(|extra| extra.kind.option == option)?.open.get(&index).copied()
+    }
+
     /// A paragraph with a line for each kind of further port that is open; empty if there is none.
     pub fn announce_extra_ports(&self) -> String {
         let line = |extra: &Extra| {

@@ -219,7 +219,7 @@ fn refuse_conflicts(wanted: &Arguments, config: &Config) -> Result<(), String> {
     } else if config.replicaof.is_some() {
         "replicaof: the cluster chooses the primary of each replica; use --replicas"
     } else if config.daemonize && wanted.has("daemonize") {
-        "daemonize yes: larder up stays in the foreground to stop the nodes; start it with &"
+        "daemonize yes: larder up has to watch the nodes; use --detach to run it in the background"
     } else if wanted.zones.is_some_and(|zones| zones > 1) && !config.availability_zone.is_empty() {
         "availability-zone together with --zones: it puts all nodes into one zone"
     } else {

@@ -4,6 +4,7 @@
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use larder_admin::regions::{NamedRegion, found_group};
@@ -16,7 +17,8 @@ use super::extra_ports::EXTRA_PORTS;
 use super::layout::Layout;
 use super::options::Options;
 use super::process::{self, Process, say};
-use super::watch;
+use super::record::Claim;
+use super::{background, watch};
 
 /// The distance between the ports of two regions.
 const PORT_DISTANCE: u16 = 100;
@@ -54,17 +56,19 @@ pub fn count(wanted: &Arguments) -> Result<Option<u16>, String> {
 }
 
 /// Runs the regions until `ended` is set.
-pub fn run(wanted: &Arguments, count: u16, ended: &AtomicBool) -> Result<(), String> {
+pub fn run(wanted: &Arguments, count: u16, ended: &Arc<AtomicBool>) -> Result<(), String> {
     let mut regions: Vec<Region> = Vec::new();
     for index in 0..count {
         regions.push(prepare(wanted, index, regions.first().map(|first| &first.options))?);
     }
     let group = write_settings(wanted, &regions)?;
-    let mut result = serve(&mut regions, wanted, &group, ended);
+    let claim = Claim::take(&wanted.folder, ended)?;
+    let mut result = serve(&mut regions, wanted, &group, &claim, ended);
     for region in &mut regions {
         result = result.and(process::stop_all(&mut region.nodes));
         process::remove_configs(&region.nodes);
     }
+    claim.release(&result);
     result
 }
 
@@ -159,6 +163,7 @@ fn serve(
     regions: &mut [Region],
     wanted: &Arguments,
     group: &Settings,
+    claim: &Claim,
     ended: &AtomicBool,
 ) -> Result<(), String> {
     let count: usize = regions.iter().map(|region| region.layout.nodes.len()).sum();
@@ -183,10 +188,8 @@ fn serve(
             super::describe_ports(&first.layout, &first.options),
             advice(first, second, group)?
         ));
-        say(&format!(
-            "Ctrl-C ends all nodes; their data stays in {} for the next larder up.",
-            wanted.folder.display()
-        ));
+        say(&background::how_to_stop(&wanted.folder, wanted.detach));
+        super::publish(claim, &first.nodes, &first.options)?;
         supervisor.ready();
         std::thread::scope(|scope| {
             for Region { options, nodes, .. } in regions.iter_mut() {
@@ -201,7 +204,8 @@ fn serve(
 
 /// The prefixes, and commands that show a change travel from one region to another.
 fn advice(first: &Region, second: &Region, group: &Settings) -> Result<String, String> {
-    let client = |region: &Region| super::client_command(&region.wanted, &region.options);
+    let client =
+        |region: &Region| super::client_command(&region.wanted, &region.layout, &region.options);
     let (here, there) = (client(first)?, client(second)?);
     let modes = [Mode::Shared, Mode::Invalidate].map(|mode| (mode, group.patterns(mode)));
     let modes: Vec<_> = modes.iter().filter(|(_, patterns)| !patterns.is_empty()).collect();

@@ -134,7 +134,7 @@ fn the_prompt_completes_survives_an_interrupt_and_keeps_secrets_out_of_its_histo
     let in_terminal =
         "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))";
     let mut prompt = Command::new("python3");
-    prompt.args(["-c", in_terminal, PROGRAM, "cli", "-p", &server.port.to_string()]);
+    prompt.args(["-c", in_terminal, PROGRAM, "cli", "-p", &server.port.to_string(), "-n", "5"]);
     prompt.env("LARDER_HISTORY", folder.path("history")).env("TERM", "xterm");
     prompt.stdin(Stdio::piped()).stdout(File::create(folder.path("screen")).unwrap());
     let mut client = Server::launch(prompt, 0).unwrap();
@@ -151,6 +151,14 @@ fn the_prompt_completes_survives_an_interrupt_and_keeps_secrets_out_of_its_histo
     type_and_see("", &["> "]);
     type_and_see("auht secret\r", &["(error)", "> "]);
     type_and_see("auth secret\r", &["OK\r\n", "> "]);
+    type_and_see("client info\r", &["db=5", "> "]);
+    type_and_see(
+        "\x1b[200~2 incr n\rdel old\rget n\x1b[201~\r",
+        &["(integer) 2", "(integer) 0", "\"2\"", "> "],
+    );
+    type_and_see("clear\r", &["\x1b[H", "> "]);
+    type_and_see("getrange key ", &["\x1b[2mstart end"]);
+    type_and_see("\x03", &["> "]);
     type_and_see("select 3\r", &["OK\r\n", "[3]> "]);
     type_and_see("subscribe news\r", &["(integer) 1"]);
     type_and_see("\x03", &["[3]> "]);
@@ -159,6 +167,6 @@ fn the_prompt_completes_survives_an_interrupt_and_keeps_secrets_out_of_its_histo
     assert!(client.wait().unwrap().success());
     assert_eq!(
         fs::read_to_string(folder.path("history")).unwrap(),
-        "select 3\nsubscribe news\nhgetall none\n"
+        "client info\n2 incr n\ndel old\nget n\nselect 3\nsubscribe news\nhgetall none\n"
     );
 }

@@ -119,3 +119,24 @@ fn a_long_script_delivers_a_reply_that_the_socket_does_not_take_at_once() {
     let script = "for i = 1, 3e6 do end return string.rep('x', 20e6)";
     assert_eq!(server.ask(["EVAL", script, "1", "key"]).bytes().len(), 20_000_000);
 }
+
+#[test]
+fn a_request_may_have_over_a_million_arguments_within_the_limit_on_input() {
+    use std::io::{Read, Write};
+
+    let server = larder().option("client-query-buffer-limit", "32mb").start();
+    let delete = |count: usize| {
+        let mut socket = std::net::TcpStream::connect(("127.0.0.1", server.port)).unwrap();
+        let request = format!("*{}\r\n$3\r\nDEL\r\n{}", count + 1, "$1\r\nk\r\n".repeat(count));
+        let mut reply = [0; 4];
+        socket
+            .write_all(request.as_bytes())
+            .and_then(|()| socket.read_exact(&mut reply))
+            .map(|()| reply)
+    };
+    server.ask("SET k v");
+    assert_eq!(&delete(1_100_000).unwrap(), b":1\r\n");
+    // These are 28 MB, but the list of their places takes more.
+    assert!(delete(4_000_000).is_err());
+    assert_eq!(server.figure("client_query_buffer_limit_disconnections"), 1);
+}

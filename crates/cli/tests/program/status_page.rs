@@ -2,12 +2,12 @@
 
 use std::io::Read;
 
-use larder_testing::{Client, free_port, until};
+use larder_testing::{Client, Folder, free_port, until};
 use serde_json::Value;
 
 use crate::harness::larder;
 use crate::harness::tls::connect_tls;
-use crate::harness::web::Web;
+use crate::harness::web::{Web, get};
 use crate::tls::Encrypted;
 
 fn status(web: &Web, login: &str) -> Value {
@@ -174,4 +174,35 @@ fn https_follows_the_tls_options_and_a_certificate_names_the_user() {
     assert!(
         page.contains("content-security-policy: default-src 'none'") && page.contains("<title>")
     );
+}
+
+#[test]
+fn the_charts_keep_the_requests_from_before_a_crash() {
+    let (folder, port) = (Folder::new("charts"), free_port());
+    let start =
+        || larder().dir(&folder).option("http-port", port).option("appendonly", "yes").start();
+    let has_reads = || {
+        let points: Vec<Value> = serde_json::from_str(&get(port, "/api/history").1).unwrap();
+        points.iter().any(|it| {
+            it["requests"].as_f64() > Some(0.0) && it["hitRatio"] == 0.0 && it["p99"].is_f64()
+        })
+    };
+    let server = start();
+    until("a sample with the reads is shown and stored", || {
+        server.ask("GET missing");
+        has_reads()
+            && std::fs::read(folder.path("dump.rdb.charts")).is_ok_and(|it| it.ends_with(b"\n"))
+    });
+    assert!(!server.ask("INFO everything").contains("# History"));
+    drop(server);
+    let _server = start();
+    until("the restarted node has them", has_reads);
+}
+
+#[test]
+fn the_metrics_have_the_findings_that_a_node_reports_of_itself() {
+    let web =
+        Web::start(&["--cluster-enabled", "yes", "--bind", "0.0.0.0", "--requirepass", "secret"]);
+    assert!(status(&web, ":secret").to_string().contains("open_bus"));
+    assert!(web.get_as(":secret", "/metrics").1.contains("kind=\"open_bus\""));
 }

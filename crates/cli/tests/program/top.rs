@@ -107,3 +107,17 @@ fn a_cluster_that_has_lost_a_shard_is_called_down() {
         })
     });
 }
+
+#[test]
+fn hot_keys_and_slow_commands_are_shown_without_the_tool_s_own() {
+    let server = larder().option("slowlog-log-slower-than", 0).start();
+    let mut client = server.connect();
+    client.ask("KEYSTATS");
+    until("the key is hot", || {
+        client.pipeline(vec!["GET popular"; 2000]);
+        let table = top(&["-p", &server.port.to_string()], None).unwrap();
+        let (keys, slow) = table.split_once("SLOW COMMANDS").unwrap();
+        assert!(slow.contains("GET popular") && !slow.contains("INFO"), "{table}");
+        keys.contains("REQ/S  HOT KEYS") && keys.contains("  popular")
+    });
+}

@@ -191,3 +191,22 @@ fn the_recommended_service_users_cover_tags_and_groups_of_tasks() {
     assert!(cache.ask_error("GET celery").starts_with("NOPERM"));
     assert_eq!(login("celery").ask("PUBLISH celery-taskset-meta-1 result"), 0);
 }
+
+#[test]
+fn one_rule_allows_reading_the_option_for_keyspace_events_and_no_other() {
+    let server = larder().start();
+    let (mut admin, mut app) = (server.connect(), server.connect());
+    admin.ask("ACL SETUSER app on >pass +@all -@admin +config|get|notify-keyspace-events");
+    assert!(admin.ask("ACL LIST").contains("-@admin +config|get|notify-keyspace-events"));
+    app.ask("AUTH app pass");
+    assert_eq!(app.ask("CONFIG GET NOTIFY-keyspace-events").texts().len(), 2);
+    for rest in
+        ["GET *", "GET notify-*", "GET notify-keyspace-events dir", "SET notify-keyspace-events E"]
+    {
+        assert!(app.ask_error(format!("CONFIG {rest}")).starts_with("NOPERM"), "{rest}");
+    }
+    for rule in ["-config", "-config|get", "-@admin"] {
+        admin.ask(format!("ACL SETUSER app +config|get|notify-keyspace-events {rule}"));
+        assert!(app.ask_error("CONFIG GET notify-keyspace-events").starts_with("NOPERM"), "{rule}");
+    }
+}

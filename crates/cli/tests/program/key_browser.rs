@@ -1,0 +1,130 @@
+//! The data behind the status page's key browser: every type, all shards and databases, and what a user must not see.
+
+use larder_testing::free_port;
+use serde_json::{Value, json};
+
+use crate::harness::larder;
+use crate::harness::web::{Web, get};
+
+fn read(web: &Web, login: &str, path: &str) -> Value {
+    let (status, body) = web.get_as(login, path);
+    assert_eq!(status, 200, "{path}: {body}");
+    serde_json::from_str(&body).unwrap()
+}
+
+/// The sorted names that a search finds, and the number of its requests.
+fn search(web: &Web, login: &str, query: &str) -> (Vec<String>, usize) {
+    let (mut names, mut cursor, mut requests) = (Vec::new(), Some("0-0".to_owned()), 0);
+    while let Some(from) = cursor {
+        let found = read(web, login, &format!("/api/keys?{query}&cursor={from}"));
+        let keys = found["keys"].as_array().unwrap();
+        names.extend(keys.iter().map(|key| key["name"].as_str().unwrap().to_owned()));
+        (cursor, requests) = (found["cursor"].as_str().map(str::to_owned), requests + 1);
+    }
+    names.sort();
+    (names, requests)
+}
+
+#[test]
+fn each_type_shows_the_first_part_of_its_value() {
+    let web = Web::start(&[]);
+    let mut client = web.server.connect();
+    client.pipeline([
+        "SET text <b>x</b> EX 1000",
+        "SETRANGE long 99999 x",
+        "HSET hash f v",
+        "RPUSH list a b",
+        "SADD set m",
+        "ZADD zset 1.5 m",
+        "XADD stream 1-1 f v",
+        "JSON.SET json $ [1,2]",
+        "BF.ADD bloom x",
+        "EVAL \"for i = 1, 5000 do redis.call('HSET', 'many', i, i) end\" 0",
+    ]);
+    client.ask([&b"SET"[..], b"a\n\xff\\", b"\0\xfe"]);
+    let key = |name: &str| read(&web, ":", &format!("/api/key?name={name}"));
+    for (name, field, expected) in [
+        ("text", "text", json!("<b>x</b>")),
+        ("long", "length", json!(100_000)),
+        ("long", "is_partial", json!(true)),
+        ("hash", "rows", json!([["f", "v"]])),
+        ("hash", "ttl_ms", json!(-1)),
+        ("list", "rows", json!([["a"], ["b"]])),
+        ("set", "rows", json!([["m"]])),
+        ("zset", "rows", json!([["m", "1.5"]])),
+        ("stream", "rows", json!([["1-1", "f v"]])),
+        ("json", "text", json!("[1,2]")),
+        ("many", "length", json!(5000)),
+        ("missing", "kind", json!("none")),
+        ("a%5Cn%5Cxff%5C%5C", "text", json!("\\0\\xfe")),
+    ] {
+        assert_eq!(key(name)[field], expected, "{name}");
+    }
+    assert!(key("text")["ttl_ms"].as_i64().unwrap() > 0 && key("text")["bytes"].is_u64());
+    assert_eq!(key("bloom")["rows"][0][0], "Capacity");
+    assert!((1..=50).contains(&key("many")["rows"].as_array().unwrap().len()));
+    assert_eq!(search(&web, ":", "pattern=a%5Cn*").0, [r"a\n\xff\\"]);
+    assert_eq!(web.get("/api/key?name=text&db=x").0, 400);
+}
+
+#[test]
+fn a_user_gets_only_the_keys_and_values_that_the_permissions_allow() {
+    let web = Web::start(&["--requirepass", "secret"]);
+    let mut client = web.server.connect();
+    client.pipeline([
+        "AUTH secret",
+        "MSET app:1 own other:1 hidden drop:1 hidden",
+        "ACL SETUSER app on >pass ~app:* %W~drop:* +info +@read",
+        "ACL SETUSER names on >pass ~* +info +type +scan",
+        "ACL SETUSER watch on >pass +info",
+    ]);
+    assert_eq!(search(&web, "app:pass", "pattern=*").0, ["app:1"]);
+    assert_eq!(read(&web, "app:pass", "/api/key?name=app:1")["text"], "own");
+    for (login, path) in [
+        ("app:pass", "/api/key?name=other:1"),
+        ("app:pass", "/api/key?name=drop:1"),
+        ("watch:pass", "/api/key?name=app:1"),
+        ("watch:pass", "/api/keys"),
+    ] {
+        assert_eq!(web.get_as(login, path).0, 403, "{login} {path}");
+    }
+    let key = read(&web, "names:pass", "/api/key?name=other:1");
+    assert!(key["text"].is_null() && key["notice"].as_str().unwrap().contains("NOPERM"), "{key}");
+    assert_eq!(web.get("/api/key?name=app:1").0, 401);
+}
+
+#[test]
+fn beyond_loopback_keys_need_a_password() {
+    // Protected mode keeps other machines out meanwhile.
+    let web = Web::start(&["--bind", "0.0.0.0"]);
+    web.server.connect().pipeline(["SET k v", "ACL SETUSER ops on >pass ~* +@all"]);
+    for path in ["/api/keys", "/api/key?name=k"] {
+        assert_eq!([web.get(path).0, web.get_as("default:any", path).0], [403, 403]);
+        assert_eq!(web.get_as("ops:pass", path).0, 200);
+    }
+    assert_eq!([web.get("/api/status").0, web.get("/login").0], [200, 401]);
+    assert_eq!(web.get_as("ops:pass", "/login").0, 303);
+}
+
+#[test]
+#[ignore = "needs several servers"]
+fn a_search_covers_all_shards_and_databases() {
+    let (port, forward) = (free_port(), free_port());
+    let setup = larder().option("cluster-databases", 4).cluster(3, 0).each(|at, node| match at {
+        1 => node.option("http-port", port).option("forward-port", forward),
+        _ => node,
+    });
+    let mut nodes = setup.start().nodes;
+    let web = Web { server: nodes.remove(1), port };
+    let mut client = larder_testing::Client::to(forward);
+    for db in [0, 2] {
+        client.ask(format!("SELECT {db}"));
+        client.pipeline((0..300).map(|number| format!("SET key:{number} in-{db}")));
+        let (names, requests) = search(&web, ":", &format!("pattern=key:*&db={db}"));
+        assert!(names.len() == 300 && requests > 2, "{} keys, {requests} requests", names.len());
+        for number in 0..6 {
+            let (_, key) = get(port, &format!("/api/key?name=key:{number}&db={db}"));
+            assert!(key.contains(&format!("\"in-{db}\"")), "{key}");
+        }
+    }
+}
