@@ -25,7 +25,7 @@ def server(stage: Stage) -> None:
 
 def up(stage: Stage) -> None:
     stage.run('mkdir -p target/release; ln -s "$(command -v larder)" target/release')
-    stage.serve("larder up")
+    stage.serve("larder up --shards 1")
 
 
 def hosts(stage: Stage) -> None:
