@@ -21,6 +21,7 @@ auth:
   # A Secret with the default user's `password`, and optionally a `previous` one. Empty: the chart generates one.
   existingSecret: ""
   # With @admin, an application could read the nodes' own password.
+  # For Spring Session, add +config|get|notify-keyspace-events once all nodes run 0.7.
   rules: "on ~* &* +@all -@admin +role +client|list"
 
 # Further users, each with a Secret like the one above:

@@ -7,6 +7,8 @@ from pages import ROOT
 
 # The chart opens the Sentinel port only on request, and declares its users to `apply`.
 CHART_EXCEPTIONS = {"dir", "aclfile", "sentinel-anonymous"}
+# The default of a value also reaches the nodes of an earlier release during an upgrade or a rollback, and those refuse this rule.
+RULE_EXCEPTIONS = {"+config|get|notify-keyspace-events"}
 # The image sets the first two, and Compose has one password.
 IMAGE_EXCEPTIONS = {"dir", "bind", "aclfile", "masteruser"}
 # compose.yaml keeps its released ports, and its one password.
@@ -39,5 +41,5 @@ def differences() -> Iterator[str]:
         "monitor": find(r"rules: >-\n((?: {6}.*\n)+)", files)[0].split(),
     }
     for name, rules in find(r"^user (\w+) \w+_PASSWORD (.*)", "recommended/users.acl"):
-        if users.get(name) != rules.split():
+        if users.get(name) != [rule for rule in rules.split() if rule not in RULE_EXCEPTIONS]:
             yield f"The chart's rules for {name} differ from packaging/recommended"

@@ -140,6 +140,7 @@ test("a failover and a slot move appear as they happen", async () => {
   await shows(page, "#verdict", "6 of 6");
 
   const late = await open("default", PASSWORD);
+  await late.getByRole("button", { name: "Last failover" }).click();
   await late.locator("#charts .mark.failover").first().waitFor({ state: "attached" });
   await late.close();
 });

@@ -1,7 +1,7 @@
 //! Samples this node for the charts of the status page. It reads the reports that the workers write on their timers, so it never wakes
 //! or stops a worker.
 //!
-//! A node that keeps its data on disk also appends the samples with requests to a file. So the minutes before a crash are still there
+//! A node that keeps its data on disk also appends its samples to a file while it has requests. So the minutes before a crash are still there
 //! after the restart, and an idle node writes nothing.
 
 use std::collections::BTreeMap;
@@ -27,6 +27,9 @@ const FILE_BYTES_MAX: u64 = 1_000_000;
 /// Samples that may wait for a slow disk. Further ones stay only in memory.
 const UNWRITTEN_MAX: usize = 32;
 
+/// The samples are stored until this long after the last request, so that a lull does not look like missing samples.
+const LULL_MS: u64 = 60_000;
+
 /// Takes a sample every two seconds.
 pub struct Recorder {
     /// The counters at the last sample, and its time.
@@ -34,6 +37,8 @@ pub struct Recorder {
     taken: Instant,
     /// The replication offset at that time.
     stream_end: u64,
+    /// The time of the last sample that had requests.
+    busy_ms: u64,
     file: SyncSender<Sample>,
 }
 
@@ -47,7 +52,13 @@ impl Recorder {
         let theirs = Arc::clone(server);
         // Without the thread, the samples only do not outlive this process.
         drop(threads::spawn("charts", move || keep_file(&theirs, &samples)));
-        Some(Recorder { totals: totals(server), taken: Instant::now(), stream_end: 0, file })
+        Some(Recorder {
+            totals: totals(server),
+            taken: Instant::now(),
+            stream_end: 0,
+            busy_ms: 0,
+            file,
+        })
     }
 
     /// To be called ten times a second.
@@ -81,7 +92,11 @@ impl Recorder {
         self.stream_end = replication.end.0;
         server.history.lock().add(&sample);
         let config = server.node.config();
-        if sample.requests > 0 && (config.appendonly || !config.save.is_empty()) {
+        if sample.requests > 0 {
+            self.busy_ms = sample.time_ms;
+        }
+        if sample.time_ms < self.busy_ms + LULL_MS && (config.appendonly || !config.save.is_empty())
+        {
             let _ = self.file.try_send(sample);
         }
     }
