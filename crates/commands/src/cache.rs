@@ -7,13 +7,15 @@ pub mod body;
 mod options;
 pub mod selection;
 
+use std::borrow::Cow;
+
 use larder_base::rng::Rng;
 use larder_base::time::Millis;
 use larder_protocol::reply::Reply;
 use larder_store::keyspace::tags::names::{self, TAGGED_ABSENT, TAGGED_VALUE};
 use larder_store::{Deadline, Keyspace, Kind, Text};
 
-use self::options::{GetOptions, SetOptions, Token};
+use self::options::{Details, GetOptions, SetOptions, Token};
 use self::selection::{BAD_TAGS, TAGS_OFF};
 use crate::args::Args;
 use crate::cache_entry::{ABSENT, CHUNKED, HEAD, Head, LOADING, NEVER, TOMBSTONE, VALUE};
@@ -49,7 +51,7 @@ pub const COMMANDS: &[Command] = &[
         keys: ENTRY,
         since: "0.1.0",
         summary: "Returns a cached value with its state, and gives one caller the token to load it.",
-        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds]",
+        usage: "key [LEASE milliseconds] [WAIT milliseconds | WAITUNTIL unix-time-milliseconds | SHARE milliseconds] [DETAILS <PLAIN | LZ4>]",
         ..Command::data(
             Group::String,
             get,
@@ -171,30 +173,52 @@ impl Head {
     }
 }
 
+/// How a caller gets a servable entry.
+#[derive(Clone, Copy)]
+struct Form {
+    /// The reply ends with the age and the ID of a lease.
+    has_lease: bool,
+    details: Option<Details>,
+    /// The most bytes that are decompressed.
+    limit: usize,
+}
+
 /// Writes the state and the value of a servable entry. The token follows.
 #[inline]
 fn begin_answer<'o>(
     reply: &mut Reply<'o>,
     (head, body): (Head, &[u8]),
     now: u64,
-    limit: usize,
+    form: Form,
     write_value: impl FnOnce(&mut Reply<'o>, &[u8]),
 ) -> Result<(), CommandError> {
     let body = match head.kind {
         TAGGED_VALUE | TAGGED_ABSENT => names::skip(body).ok_or(UNREADABLE)?,
         _ => body,
     };
-    if matches!(head.kind, ABSENT | TAGGED_ABSENT) {
-        begin_without_value(reply, b"absent");
-        return Ok(());
-    }
-    let value = body::value(head.packing, body, limit).ok_or(UNREADABLE)?;
-    reply.raw(if now < head.fresh_until {
-        b"*3\r\n$3\r\nhit\r\n"
-    } else {
-        b"*3\r\n$5\r\nstale\r\n"
+    let is_absent = matches!(head.kind, ABSENT | TAGGED_ABSENT);
+    let stays_packed =
+        !is_absent && form.details == Some(Details::Lz4) && body::is_lz4_block(head.packing);
+    let value = match is_absent || stays_packed {
+        true => Cow::Borrowed(body),
+        false => body::value(head.packing, body, form.limit).ok_or(UNREADABLE)?,
+    };
+    reply.raw(if form.has_lease { b"*5\r\n" } else { b"*3\r\n" });
+    reply.raw(match is_absent {
+        true => b"$6\r\nabsent\r\n",
+        false if now < head.fresh_until => b"$3\r\nhit\r\n",
+        false => b"$5\r\nstale\r\n",
     });
-    write_value(reply, &value);
+    if form.details.is_some() {
+        reply.array(3);
+        reply.integer(head.fresh_until.saturating_sub(now).min(NEVER).cast_signed());
+        reply.bulk(if stays_packed { b"lz4" } else { b"plain" });
+    }
+    if is_absent {
+        reply.null();
+    } else {
+        write_value(reply, &value);
+    }
     Ok(())
 }
 
@@ -204,7 +228,7 @@ fn begin_without_value(reply: &mut Reply<'_>, state: &[u8]) {
     reply.null();
 }
 
-/// Answers a CACHE.GET if that changes nothing and the value is not compressed. Otherwise it writes nothing and returns false.
+/// Answers a CACHE.GET if that changes nothing and needs no decompression. Otherwise it writes nothing and returns false.
 /// `write_value` gets the value, which is the end of `text`.
 // Inlined, it would take the registers of the loop that also answers GET.
 #[inline(never)]
@@ -221,9 +245,11 @@ pub fn answer_hit<'o>(
     let left = head.fresh_until.saturating_sub(now);
     let is_answered = left > head.fresh_until.saturating_sub(head.stored) / 4
         && head.is_servable(now, keyspace) == Ok(true)
-        && GetOptions::parse(args, now).is_ok()
-        // No compressed value is within a limit of 0.
-        && begin_answer(reply, (head, body), now, 0, write_value).is_ok();
+        && GetOptions::parse(args, now).is_ok_and(|GetOptions { details, .. }| {
+            // No decompressed value is within a limit of 0.
+            let form = Form { has_lease: false, details, limit: 0 };
+            begin_answer(reply, (head, body), now, form, write_value).is_ok()
+        });
     if is_answered {
         reply.null();
     }
@@ -236,6 +262,7 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     let (keyspace, only_reads) = (ctx.keys.keyspace(), options.lease_ms == 0);
     let entry = ctx.keys.read_string(key)?.map(parts).transpose()?;
     let head = entry.map(|(head, _)| head);
+    let form = Form { has_lease: false, details: options.details, limit: ctx.settings.text_max };
     if let Some(share_ms) = options.share_ms
         && let Some(entry @ (head, _)) = entry
         && head.is_leased(now)
@@ -244,7 +271,8 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
         let is_servable = head.is_servable(now, keyspace)?;
         if !is_servable || now >= head.fresh_until {
             if is_servable {
-                begin_stale_with_lease(&mut ctx.reply, entry, ctx.settings.text_max)?;
+                let form = Form { has_lease: true, ..form };
+                begin_answer(&mut ctx.reply, entry, now, form, Reply::bulk)?;
             } else {
                 ctx.keys.tally.hits -= 1;
                 ctx.reply.array(WITH_LEASE);
@@ -257,7 +285,7 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
     }
     match (entry, &ctx.write_refusal) {
         (Some(entry @ (head, _)), refusal) if head.is_servable(now, keyspace)? => {
-            begin_answer(&mut ctx.reply, entry, now, ctx.settings.text_max, Reply::bulk)?;
+            begin_answer(&mut ctx.reply, entry, now, form, Reply::bulk)?;
             if only_reads || refusal.is_some() || !head.wants_refresh(now, ctx.rng) {
                 count(&mut ctx.cache_counts.loads_saved);
                 ctx.reply.null();
@@ -304,25 +332,6 @@ fn get(ctx: &mut Context<'_>, args: Args<'_>) -> Result<Outcome, CommandError> {
 
 /// The length of a reply that also has the age and the ID of a lease.
 const WITH_LEASE: usize = 5;
-
-fn begin_stale_with_lease(
-    reply: &mut Reply<'_>,
-    (head, body): (Head, &[u8]),
-    limit: usize,
-) -> Result<(), CommandError> {
-    if matches!(head.kind, ABSENT | TAGGED_ABSENT) {
-        reply.array(WITH_LEASE);
-        reply.bulk(b"absent");
-        reply.null();
-        return Ok(());
-    }
-    let body = if head.kind == TAGGED_VALUE { names::skip(body) } else { Some(body) };
-    let value = body.and_then(|body| body::value(head.packing, body, limit)).ok_or(UNREADABLE)?;
-    reply.array(WITH_LEASE);
-    reply.bulk(b"stale");
-    reply.bulk(&value);
-    Ok(())
-}
 
 /// Ends the reply to SHARE. All tokens of a lease have its ID, so the entry does not change, and whatever ends the lease voids
 /// them all. The ticket is new, because an earlier invalidation of a tag does not concern a load that begins now.

@@ -8,8 +8,16 @@ pub(super) const UNTYPED: u8 = 3;
 /// The format of a body that begins with the hash of its codec's name.
 const CUSTOM: u8 = 2;
 const CODEC_HASH: usize = 8;
+const LZ4: u8 = 2;
 /// Neither Snappy nor LZ4 can expand its input by more than this factor.
 const EXPANSION_MAX: usize = 256;
+
+/// Whether a body is the value's length and its LZ4 block, with nothing that the server would have to remove.
+#[inline]
+pub(super) fn is_lz4_block(packing: u8) -> bool {
+    let (format, compression) = (packing >> 4, packing & 0xf);
+    compression == LZ4 && format <= UNTYPED && format != CUSTOM
+}
 
 /// `None` if the body is damaged, is packed in an unknown way, or holds more than `limit` bytes.
 #[inline]
@@ -37,7 +45,7 @@ fn decompress(compression: u8, body: &[u8], limit: usize) -> Option<Vec<u8>> {
     let (len, packed) = body.split_first_chunk()?;
     let len = usize::try_from(u32::from_le_bytes(*len)).ok()?;
     let value = match compression {
-        2 if len <= plausible => lz4_flex::decompress(packed, len).ok()?,
+        LZ4 if len <= plausible => lz4_flex::decompress(packed, len).ok()?,
         3 if len <= limit => {
             // Read as a stream, so that memory follows the real output and not the claimed length.
             let mut value = Vec::new();

@@ -23,6 +23,33 @@ pub(super) struct GetOptions {
     pub(super) is_repeated: bool,
     /// The age from which the caller wants a token for another caller's lease.
     pub(super) share_ms: Option<u64>,
+    /// The caller wants the value together with its encoding and the time for which it stays fresh.
+    pub(super) details: Option<Details>,
+}
+
+/// The encodings that a caller can read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Details {
+    Plain,
+    /// Plain values, and LZ4 blocks as they are stored.
+    Lz4,
+}
+
+impl Details {
+    fn parse(args: Args<'_>, at: usize) -> Result<Details, CommandError> {
+        let word = args.get(at).ok_or(CommandError::SYNTAX)?;
+        [Details::Plain, Details::Lz4]
+            .into_iter()
+            .find(|details| word.eq_ignore_ascii_case(details.word()))
+            .ok_or(CommandError::text("ERR DETAILS must be PLAIN or LZ4"))
+    }
+
+    fn word(self) -> &'static [u8] {
+        match self {
+            Details::Plain => b"PLAIN",
+            Details::Lz4 => b"LZ4",
+        }
+    }
 }
 
 impl GetOptions {
@@ -33,6 +60,7 @@ impl GetOptions {
             wait_until: 0,
             is_repeated: false,
             share_ms: None,
+            details: None,
         };
         for at in (2..args.len()).step_by(2) {
             if args.is(at, "LEASE") {
@@ -44,6 +72,8 @@ impl GetOptions {
                 (options.wait_until, options.is_repeated) = (moment.min(now + WAIT_MAX_MS), true);
             } else if args.is(at, "SHARE") {
                 options.share_ms = Some(number(args, at, "SHARE", 0, LEASE_MAX_MS)?);
+            } else if args.is(at, "DETAILS") {
+                options.details = Some(Details::parse(args, at + 1)?);
             } else {
                 return Err(CommandError::SYNTAX);
             }
@@ -60,8 +90,10 @@ impl GetOptions {
     pub(super) fn repeated(&self, args: Args<'_>) -> Vec<Vec<u8>> {
         let (lease, until) = (self.lease_ms.to_string(), self.wait_until.to_string());
         [args.at(0), args.at(1), b"LEASE", lease.as_bytes(), b"WAITUNTIL", until.as_bytes()]
+            .into_iter()
+            .chain(self.details.into_iter().flat_map(|it| [&b"DETAILS"[..], it.word()]))
             .map(<[u8]>::to_vec)
-            .into()
+            .collect()
     }
 }
 

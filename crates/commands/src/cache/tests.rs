@@ -176,6 +176,8 @@ fn bad_input_is_refused_and_changes_nothing() {
         ("CACHE.RELEASE set 1", "-WRONGTYPE"),
         ("CACHE.GET k LEASE", "-ERR syntax error"),
         ("CACHE.GET k TTL 1", "-ERR syntax error"),
+        ("CACHE.GET k DETAILS", "-ERR syntax error"),
+        ("CACHE.GET k DETAILS ZSTD", "-ERR DETAILS must be PLAIN or LZ4"),
         ("CACHE.GET k LEASE -1", "-ERR LEASE must be an integer from 0 to 3600000"),
         ("CACHE.GET k WAIT -1", "-ERR WAIT must be"),
         ("CACHE.SET k v", "-ERR CACHE.SET needs the option TTL"),
