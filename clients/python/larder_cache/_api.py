@@ -7,18 +7,21 @@ from datetime import date
 from enum import Enum
 from numbers import Number
 from string import Formatter
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack
+from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, cast
 from uuid import UUID
 
-from ._engine import Engine
+from ._engine import Engine, Key, escaped
+from ._lifetime import Lifetime, Seconds, Ttl, seconds
 from ._loading import Call
 from ._options import Options, settings_for
 from ._runtime import Tasks, Threads, Work, finish
 from ._store import Store
 
-K = TypeVar("K", bound=str | int)
+K = TypeVar("K", bound=Key)
 V = TypeVar("V")
 P = ParamSpec("P")
+Result_co = TypeVar("Result_co", covariant=True)
+Done_co = TypeVar("Done_co", covariant=True)
 
 
 class Client(Protocol):
@@ -27,9 +30,22 @@ class Client(Protocol):
     def execute_command(self, *args: Any, **options: Any) -> Any: ...
 
 
+class CachedFunction(Protocol[P, Result_co, Done_co]):
+    """A function that `cached` has decorated."""
+
+    __name__: str
+
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Result_co: ...
+
+    def __get__(self, instance: object, owner: type | None = None) -> "CachedFunction[..., Result_co, Done_co]": ...
+
+    def invalidate(self, *args: Any, **kwargs: Any) -> Done_co:
+        """Invalidates the result for these arguments. Only those that the key names are needed."""
+
+
 def open_engine(runtime: Threads | Tasks, name: str, options: Options) -> Engine:
-    settings = settings_for(**options)
-    return Engine(Store(runtime, settings), name + ":", settings.tag_scope or name)
+    settings = settings_for(**{**options, "tag_scope": options.get("tag_scope") or name})
+    return Engine(Store(runtime, settings), name + ":", [escaped(name) + ":*"])
 
 
 class KeyFormatter(Formatter):
@@ -54,15 +70,24 @@ def formatter(function: Callable[..., Any], key: str, tags: Sequence[str]) -> Ca
     return fill
 
 
+def key_for(function: Callable[..., Any], key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+    bound = inspect.signature(function).bind_partial(*args, **kwargs)
+    bound.apply_defaults()
+    try:
+        return KeyFormatter().vformat(key, (), bound.arguments)
+    except KeyError as error:
+        raise TypeError(f"the key {key!r} needs the argument {error}: pass it by name") from None
+
+
 class Cache:
-    """The keys that begin with `name:`. Create it once, and share it among threads. Times are seconds."""
+    """The keys that begin with `name:`. Create it once, and share it among threads. Times are seconds or `timedelta`."""
 
     def __init__(self, client: Client, name: str, **options: Unpack[Options]) -> None:
         self._engine = open_engine(Threads(client), name, options)
         self._timeout = self._engine.settings.timeout
 
     def get_or_load(
-        self, key: K, loader: Callable[[K], V], *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+        self, key: K, loader: Callable[[K], V], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
     ) -> V:
         """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
         value: V = finish(self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout)))
@@ -70,25 +95,32 @@ class Cache:
 
     def get_many_or_load(
         self, keys: Iterable[K], loader: Callable[[list[K]], Mapping[K, V]], *,
-        ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
         return finish(self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout)))
 
-    def get(self, key: str | int, default: Any = None) -> Any:
+    def warm(
+        self, keys: Iterable[K], loader: Callable[[list[K]], Mapping[K, V]], *,
+        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), batch_size: int = 100,
+    ) -> int:
+        """Loads the keys that are missing or stale, one batch at a time, and returns their number. It fails if the cache is unavailable."""
+        return finish(self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size))
+
+    def get(self, key: Key, default: Any = None) -> Any:
         """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
         return finish(self._engine.peek(key, default))
 
-    def set(self, key: str | int, value: Any, *, ttl: float, stale: float | None = None, tags: Sequence[str] = ()) -> None:
-        """Caches a value that the database has committed, and voids the key's running loads. Repeat it after a `CacheError`."""
-        finish(self._engine.put(key, value, ttl, stale, tags))
+    def set(self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+        """Caches a value that the database has committed, and voids the key's running loads."""
+        finish(self._engine.put(key, value, Lifetime(ttl, stale), tags))
 
     def cached(
-        self, key: str, *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
-    ) -> Callable[[Callable[P, V]], Callable[P, V]]:
-        """Caches a function. The key and the tags are format strings that name its parameters."""
+        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+    ) -> Callable[[Callable[P, V]], CachedFunction[P, V, None]]:
+        """Caches a function. The key and the tags are format strings that name its parameters. The result has a method `invalidate`."""
 
-        def decorate(function: Callable[P, V]) -> Callable[P, V]:
+        def decorate(function: Callable[P, V]) -> CachedFunction[P, V, None]:
             fill = formatter(function, key, tags)
 
             @functools.wraps(function)
@@ -96,7 +128,9 @@ class Cache:
                 name, *names = fill(*args, **kwargs)
                 return self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
-            return wrapper
+            # The result stays a plain function, which frameworks can inspect.
+            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(key_for(function, key, args, kwargs))
+            return cast(CachedFunction[P, V, None], wrapper)
 
         return decorate
 
@@ -104,8 +138,8 @@ class Cache:
         """Returns this object's counters, which the caching guide describes."""
         return dict(self._engine.store.counts)
 
-    def invalidate(self, *keys: str | int) -> None:
-        """Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`."""
+    def invalidate(self, *keys: Key) -> None:
+        """Deletes keys, and keeps their running loads from being stored. After a `CacheError`, the cache repeats that by itself."""
         finish(self._engine.invalidate(keys))
 
     def invalidate_tags(self, *tags: str) -> None:
@@ -116,20 +150,30 @@ class Cache:
         """Invalidates this cache's keys that match a glob pattern. The server examines all of its keys."""
         finish(self._engine.invalidate_matching(pattern))
 
+    def close(self) -> None:
+        """Ends the background work and its connections, but not the client. It raises `CacheError` if that loses an invalidation."""
+        finish(self._engine.close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
 
 class AsyncCache:
     """A `Cache` for the tasks of one event loop."""
 
     def __init__(
         self, client: Client, name: str, *,
-        request_timeout: float = 2, **options: Unpack[Options],
+        request_timeout: Seconds = 2, **options: Unpack[Options],
     ) -> None:
-        request_timeout = min(request_timeout, options.get("timeout", request_timeout))
-        self._engine = open_engine(Tasks(client, request_timeout), name, options)
+        patience = min(seconds(request_timeout, "request_timeout"), seconds(options.get("timeout", request_timeout), "timeout"))
+        self._engine = open_engine(Tasks(client, patience), name, options)
         self._timeout = self._engine.settings.timeout
 
     async def get_or_load(
-        self, key: K, loader: Callable[[K], Awaitable[V]], *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+        self, key: K, loader: Callable[[K], Awaitable[V]], *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
     ) -> V:
         """Returns the cached value, or else caches and returns `loader(key)`. None is cached too."""
         value: V = await self._engine.get(key, Call(loader, ttl, stale, tags, self._timeout))
@@ -137,25 +181,32 @@ class AsyncCache:
 
     async def get_many_or_load(
         self, keys: Iterable[K], loader: Callable[[list[K]], Awaitable[Mapping[K, V]]], *,
-        ttl: float, stale: float | None = None, tags: Sequence[str] = (),
+        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
     ) -> dict[K, V | None]:
         """Loads the missing keys together. A key that the loader leaves out is cached as None."""
         return await self._engine.get_many(keys, Call(loader, ttl, stale, tags, self._timeout))
 
-    async def get(self, key: str | int, default: Any = None) -> Any:
+    async def warm(
+        self, keys: Iterable[K], loader: Callable[[list[K]], Awaitable[Mapping[K, V]]], *,
+        ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (), batch_size: int = 100,
+    ) -> int:
+        """Loads the keys that are missing or stale, one batch at a time, and returns their number. It fails if the cache is unavailable."""
+        return await self._engine.warm(keys, lambda: Call(loader, ttl, stale, tags, self._timeout), batch_size)
+
+    async def get(self, key: Key, default: Any = None) -> Any:
         """Returns the fresh cached value, or else `default`, as also in an outage. It neither loads nor waits."""
         return await self._engine.peek(key, default)
 
-    async def set(self, key: str | int, value: Any, *, ttl: float, stale: float | None = None, tags: Sequence[str] = ()) -> None:
-        """Caches a value that the database has committed, and voids the key's running loads. Repeat it after a `CacheError`."""
-        await self._engine.put(key, value, ttl, stale, tags)
+    async def set(self, key: Key, value: Any, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = ()) -> None:
+        """Caches a value that the database has committed, and voids the key's running loads."""
+        await self._engine.put(key, value, Lifetime(ttl, stale), tags)
 
     def cached(
-        self, key: str, *, ttl: float, stale: float | None = None, tags: Sequence[str] = (),
-    ) -> Callable[[Callable[P, Awaitable[V]]], Callable[P, Work[V]]]:
-        """Caches a function. The key and the tags are format strings that name its parameters."""
+        self, key: str, *, ttl: Ttl, stale: Seconds | None = None, tags: Sequence[str] = (),
+    ) -> Callable[[Callable[P, Awaitable[V]]], CachedFunction[P, Work[V], Work[None]]]:
+        """Caches a function. The key and the tags are format strings that name its parameters. The result has a method `invalidate`."""
 
-        def decorate(function: Callable[P, Awaitable[V]]) -> Callable[P, Work[V]]:
+        def decorate(function: Callable[P, Awaitable[V]]) -> CachedFunction[P, Work[V], Work[None]]:
             fill = formatter(function, key, tags)
 
             @functools.wraps(function)
@@ -163,7 +214,8 @@ class AsyncCache:
                 name, *names = fill(*args, **kwargs)
                 return await self.get_or_load(name, lambda _: function(*args, **kwargs), ttl=ttl, stale=stale, tags=names)
 
-            return wrapper
+            vars(wrapper)["invalidate"] = lambda *args, **kwargs: self.invalidate(key_for(function, key, args, kwargs))
+            return cast(CachedFunction[P, Work[V], Work[None]], wrapper)
 
         return decorate
 
@@ -171,8 +223,8 @@ class AsyncCache:
         """Returns this object's counters, which the caching guide describes."""
         return dict(self._engine.store.counts)
 
-    async def invalidate(self, *keys: str | int) -> None:
-        """Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`."""
+    async def invalidate(self, *keys: Key) -> None:
+        """Deletes keys, and keeps their running loads from being stored. After a `CacheError`, the cache repeats that by itself."""
         await self._engine.invalidate(keys)
 
     async def invalidate_tags(self, *tags: str) -> None:
@@ -182,3 +234,13 @@ class AsyncCache:
     async def invalidate_matching(self, pattern: str) -> None:
         """Invalidates this cache's keys that match a glob pattern. The server examines all of its keys."""
         await self._engine.invalidate_matching(pattern)
+
+    async def close(self) -> None:
+        """Ends the background work and its connections, but not the client. It raises `CacheError` if that loses an invalidation."""
+        await self._engine.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,7 +1,7 @@
 """What Larder adds to a back end of Django: `get_or_set` with a lease, and the store for pages and fragments."""
 
 import math
-import re
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -12,16 +12,17 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from django.core.exceptions import ImproperlyConfigured
 
+from ._backlog import KEYS
 from ._codecs import Codec
 from ._django_values import PlainValues, Rendered, is_value
-from ._engine import Engine
+from ._engine import Engine, escaped
 from ._loading import Call
 from ._options import settings_for
 from ._renders import Renders
 from ._runtime import Threads, finish
 from ._store import Store
 
-OPTIONS = {"max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "on_event", "take_leases"}
+OPTIONS = {"max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "refresh_pause", "on_event", "take_leases"}
 # The lease of a page is not extended, because a response may be dropped without being rendered.
 RENDER_LEASE = 60
 
@@ -57,7 +58,7 @@ class Leases(BaseCache):
         return None if seconds is None else max(0, seconds if isinstance(seconds, float) else int(seconds))
 
     def _pattern(self, pattern: str, version: int | str | None, prefix: str | None = None) -> str:
-        literal = re.sub(r"[*?\[\]\\]", r"\\\g<0>", self.key_prefix if prefix is None else prefix)
+        literal = escaped(self.key_prefix if prefix is None else prefix)
         return str(self.key_func(pattern, literal, self.version if version is None else version))
 
     def _own_keys(self) -> str | None:
@@ -73,9 +74,12 @@ class Leases(BaseCache):
         values = PlainValues(runtime, settings)
         if not self.takes_leases:
             values.plain_until = math.inf
-        pages = Store(runtime, replace(settings, codec=Rendered(compressor), jitter=0, lease=self._larder.get("lease", RENDER_LEASE)))
+        lease = settings.lease if "lease" in self._larder else RENDER_LEASE
+        pages = Store(runtime, replace(settings, codec=Rendered(compressor), jitter=0, lease=lease, tag_scope=self.key_prefix))
         pages.counts = values.counts
-        return Engines(Engine(values, "", ""), Renders(Engine(pages, "", self.key_prefix)))
+        rendered = [self._pattern(it, None) for it in ("views.decorators.cache.cache_page.*", "template.cache.*")]
+        # No pattern tells cached values from sessions, so those are never emptied.
+        return Engines(Engine(values, "", []), Renders(Engine(pages, "", rendered)))
 
     @property
     def renders(self) -> Renders:
@@ -93,7 +97,7 @@ class Leases(BaseCache):
             return default() if callable(default) else default
 
         value = finish(self._engines.values.get(name, Call(load, ttl or math.inf, 0, (), store.settings.timeout)))
-        if has_loaded and not store.failures:
+        if has_loaded and not store.failures and not store.is_outdated(name):
             # Django's callers expect that a value which was set during the load wins.
             with suppress(*store.errors):
                 data = store.runtime.client.get(name)
@@ -104,13 +108,38 @@ class Leases(BaseCache):
         return await sync_to_async(self.get_or_set)(key, default, timeout, version)
 
     def delete_on_commit(self, key: Any, version: int | None = None, using: str | None = None) -> None:
-        """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction."""
-        import_module("django.db.transaction").on_commit(lambda: self.delete(key, version), using=using)
+        """Deletes a key when the transaction of the database `using` commits, or at once outside a transaction.
+
+        Unlike `delete`, which also releases locks, it is repeated in the background if it fails.
+        """
+        import_module("django.db.transaction").on_commit(lambda: self._invalidate(key, version), using=using)
+
+    def _invalidate(self, key: Any, version: int | None) -> None:
+        engine, name, result = self._engines.values, self._name(key, version), None
+        try:
+            result = self.delete(key, version)
+        finally:
+            # With IGNORE_EXCEPTIONS, a failure returns None.
+            if result is None:
+                engine.store.backlog.add(engine, KEYS, [name])
+
+    def _is_outdated(self, key: Any, version: int | None) -> bool:
+        engines = shared.get(self._identity)
+        return bool(engines and engines.values.store.backlog.groups and engines.values.store.bypasses(self._name(key, version)))
+
+    def get(self, key: Any, default: Any = None, version: int | None = None, *args: Any, **options: Any) -> Any:
+        return default if self._is_outdated(key, version) else super().get(key, default, version, *args, **options)
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None, *args: Any, **options: Any) -> Any:
+        return super().get_many([key for key in keys if not self._is_outdated(key, version)], version, *args, **options)
+
+    def has_key(self, key: Any, version: int | None = None, *args: Any, **options: Any) -> Any:
+        return not self._is_outdated(key, version) and super().has_key(key, version, *args, **options)
 
     def stats(self) -> dict[str, int]:
         """Returns this process's counters, which the caching guide describes."""
         return dict(self._engines.values.store.counts)
 
     def invalidate_tags(self, *tags: str) -> None:
-        """Invalidates the pages and fragments with any of the tags. Repeat it after a `CacheError`."""
+        """Invalidates the pages and fragments with any of the tags. After a `CacheError`, the back end repeats that by itself."""
         finish(self.renders.engine.invalidate_tags(tags))

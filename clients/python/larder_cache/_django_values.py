@@ -28,7 +28,11 @@ return 1"""
 
 
 class PlainValues(Store):
-    async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False) -> list[Entry]:
+    def is_outdated(self, name: str) -> bool:
+        """The tags and patterns in the backlog are those of pages."""
+        return self.backlog.has_key(name)
+
+    async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
         [name] = names
         if self.is_paused():
             return [Entry("down")]

@@ -4,24 +4,36 @@ A caller may join a request that began before an invalidation, even one by anoth
 only if `Entry.valid_at` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 """
 
+import itertools
 import math
 import os
 import re
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
+from uuid import UUID
 from weakref import WeakSet
 
+from ._backlog import KEYS, Group, backlogs
+from ._connections import is_in_memory
 from ._crowd import Crowd
-from ._loading import TOO_LATE, Call, checked_stale, outer_loads
+from ._lifetime import Lifetime
+from ._loading import TOO_LATE, Call, checked_tags, outer_loads
 from ._local import Local
 from ._miss import Miss
 from ._options import CacheError, CacheTimeout
+from ._refreshes import Refreshes
 from ._runtime import Work, now
-from ._store import Entry, Store
+from ._store import Entry, Store, refuse_shared, scoped_tags
 
 REFRESH_CHECKS_MAX = 1000
+Key = str | int | UUID
+
+
+def escaped(text: str) -> str:
+    """Returns a glob pattern that matches only this text."""
+    return re.sub(r"[*?\[\]\\]", r"\\\g<0>", text)
 
 
 @dataclass(slots=True)
@@ -33,10 +45,13 @@ class Flight:
 
 
 class Engine:
-    def __init__(self, store: Store, prefix: str, scope: str) -> None:
+    def __init__(self, store: Store, prefix: str, everything: Sequence[str]) -> None:
+        """The patterns `everything` empty the cache if the backlog of failed invalidations overflows."""
         self.store, self.runtime, self.settings = store, store.runtime, store.settings
-        self.prefix, self.scope = prefix, scope
+        self.prefix, self.scope, self.everything = prefix, store.settings.tag_scope or "", everything
+        self.is_closed = False
         self.reset()
+        store.backlog.join(self)
         engines.add(self)
 
     def reset(self) -> None:
@@ -46,18 +61,20 @@ class Engine:
         self.refresh_checks: dict[str, float] = {}
         self.store.orphans.reset()
         self.fallback_loads = self.runtime.semaphore(self.settings.max_fallback_loads)
-        self.local = Local(self.store, self.prefix) if self.settings.local_ttl else None
+        self.refreshes = Refreshes(self)
+        self.local = Local(self.store, self.prefix) if self.settings.local_ttl and not is_in_memory(self.runtime.client) else None
 
-    def name(self, key: str | int) -> str:
-        if not isinstance(key, (str, int)):
-            raise TypeError(f"a key must be a string or an integer, not {type(key).__name__}")
+    def check_open(self) -> None:
+        if self.is_closed:
+            raise CacheError("the cache is closed")
+
+    def name(self, key: Key) -> str:
+        if not isinstance(key, (str, int, UUID)):
+            raise TypeError(f"a key must be a string, an integer or a UUID, not {type(key).__name__}")
         return f"{self.prefix}{key}"
 
     def scoped(self, tags: Iterable[str]) -> list[str]:
-        names = [self.scope + ":" + tag for tag in dict.fromkeys(tags)]
-        if any(len(name.encode()) > 255 for name in names):
-            raise ValueError("a tag with its scope may have at most 255 bytes")
-        return names
+        return scoped_tags(self.scope, tags)
 
     def crowd(self, name: str) -> Crowd:
         return self.crowds.get(name) or self.crowds.setdefault(name, Crowd())
@@ -73,7 +90,8 @@ class Engine:
         await local.prepare()
         return local.get(name, ttl)
 
-    async def peek(self, key: str | int, default: Any) -> Any:
+    async def peek(self, key: Key, default: Any) -> Any:
+        self.check_open()
         name = self.name(key)
         if self.local and (kept := await self.kept(self.local, name, math.inf)):
             self.store.count("hits")
@@ -88,13 +106,15 @@ class Engine:
         self.store.count("hits")
         return entry.value
 
-    async def put(self, key: str | int, value: Any, ttl: float, stale: float | None, tags: Sequence[str]) -> None:
-        name, stale = self.name(key), checked_stale(ttl, stale, tags)
-        await self.invalidating(self.store.put(name, value, ttl, stale, self.scoped(tags)), [name])
-
-    async def get(self, key: str | int, call: Call) -> Any:
+    async def put(self, key: Key, value: Any, lifetime: Lifetime, tags: Sequence[str]) -> None:
+        self.check_open()
         name = self.name(key)
-        if self.local and (kept := await self.kept(self.local, name, call.ttl)):
+        await self.invalidating(self.store.put(name, value, lifetime, self.scoped(checked_tags(tags))), KEYS, [name])
+
+    async def get(self, key: Key, call: Call) -> Any:
+        self.check_open()
+        name = self.name(key)
+        if self.local and (kept := await self.kept(self.local, name, call.lifetime.ttl)):
             self.store.count("hits")
             return self.store.decode(kept.data)
         while True:
@@ -123,6 +143,8 @@ class Engine:
                 flight.event.set()
         if entry.is_stale:
             entry = (await self.check_refreshes({name: entry}, call))[name]
+        if entry.token:
+            entry = (await self.refreshes.take_over({name: entry}, {name: key}, call))[name]
         if entry.state != "hit" or entry.token:
             return (await Miss(self, call, {name: key}).values({name: entry}))[name]
         if self.local:
@@ -133,15 +155,19 @@ class Engine:
     async def get_many(self, keys: Iterable[Any], call: Call) -> dict[Any, Any]:
         if isinstance(keys, str):
             raise TypeError("keys must be a list")
+        self.check_open()
         call.is_batch = True
         names = {key: self.name(key) for key in keys}
         by_name = {name: key for key, name in names.items()}
         values, unserved = {}, {}
-        if self.local:
-            values = {name: self.store.decode(kept.data) for name in by_name if (kept := await self.kept(self.local, name, call.ttl))}
+        if self.local and not call.is_warming:
+            values = {name: self.store.decode(kept.data) for name in by_name if (kept := await self.kept(self.local, name, call.lifetime.ttl))}
         missing = [name for name in by_name if name not in values]
         entries = dict(zip(missing, await self.store.read(missing, bool(call.tags)))) if missing else {}
-        for name, entry in (await self.check_refreshes(entries, call)).items():
+        if call.is_warming and any(entry.state == "down" for entry in entries.values()):
+            await self.store.release(entries)
+            raise CacheError("the cache is unavailable or full, so it cannot be warmed")
+        for name, entry in (await self.refreshes.take_over(await self.check_refreshes(entries, call), by_name, call)).items():
             if entry.state != "hit" or entry.token:
                 unserved[name] = entry
                 continue
@@ -154,13 +180,27 @@ class Engine:
             values |= await Miss(self, call, by_name).values(unserved)
         return {key: values[name] for key, name in names.items()}
 
+    async def warm(self, keys: Iterable[Any], new_call: Callable[[], Call], batch_size: int) -> int:
+        """Each batch is a call with a deadline of its own. Only one runs at a time, which spares the source."""
+        if isinstance(keys, str):
+            raise TypeError("keys must be a list")
+        if batch_size < 1:
+            raise ValueError("batch_size must be at least 1")
+        rest, loaded = iter(keys), 0
+        while batch := list(itertools.islice(rest, batch_size)):
+            call = new_call()
+            call.is_warming = True
+            await self.get_many(batch, call)
+            loaded += call.loaded
+        return loaded
+
     async def check_refreshes(self, entries: dict[str, Entry], call: Call) -> dict[str, Entry]:
         """Gets tokens for the stale entries whose refresh is overdue, so that a hung one does not keep them stale."""
         max_wait = self.settings.max_wait
         stale = [name for name, entry in entries.items() if entry.is_stale]
         if not stale or max_wait == math.inf or any(entry.token for entry in entries.values()):
             return entries
-        due = [name for name in stale if self.claim_refresh_check(name)]
+        due = [name for name in stale if not self.store.is_resting(name) and self.claim_refresh_check(name)]
         for name, entry in zip(due, await self.store.read(due, bool(call.tags), shares=True)):
             if entry.owns_lease() or entry.state == "hit" and now() >= entry.leased_at + max_wait:
                 entries[name] = entry
@@ -181,23 +221,49 @@ class Engine:
             if self.flights.get(name) is flight:
                 del self.flights[name]
 
-    async def invalidate(self, keys: Sequence[str | int]) -> None:
+    async def invalidate(self, keys: Sequence[Key]) -> None:
+        self.check_open()
         names = [self.name(key) for key in keys]
-        await self.invalidating(self.store.delete(names), names)
+        await self.invalidating(self.store.delete(names), KEYS, names)
 
     async def invalidate_tags(self, tags: Sequence[str]) -> None:
-        stamps = [f"{self.scope}\0tag:{tag}" for tag in tags]
-        await self.invalidating(self.store.delete_tagged(self.scoped(tags), stamps), None)
+        self.check_open()
+        # A tag that is too long must not reach the backlog.
+        self.scoped(tags)
+        await self.invalidating(self.store.delete_tagged(self.scope, tags), Group("tags", self.scope), tags)
 
     async def invalidate_matching(self, pattern: str) -> None:
-        literal = re.sub(r"[*?\[\]\\]", r"\\\g<0>", self.prefix)
-        await self.invalidating(self.store.delete_matching(literal + pattern), None)
+        self.check_open()
+        whole = escaped(self.prefix) + pattern
+        await self.invalidating(self.store.delete_matching(whole), Group("patterns", self.prefix), [whole])
 
-    async def invalidating(self, work: Work[None], names: Sequence[str] | None) -> None:
+    async def close(self) -> None:
+        if self.is_closed:
+            return
+        self.is_closed, backlog = True, self.store.backlog
+        try:
+            await self.refreshes.finish(now() + min(self.settings.max_wait, self.settings.timeout))
+            if self.local:
+                await self.local.close()
+            await backlog.repeat(self.store)
+        finally:
+            backlog.leave(self)
+        if backlog.is_stopped and backlog.groups:
+            raise CacheError("the cache is closed, but some invalidations have never succeeded: their entries stay until their TTLs end")
+
+    async def invalidating(self, work: Work[None], group: Group, items: Sequence[str]) -> None:
+        names = items if group == KEYS else None
         try:
             await work
         except self.store.errors as error:
-            raise CacheError(f"the invalidation failed and must be repeated: {type(error).__name__}: {error}") from error
+            refuse_shared(error)
+            self.store.backlog.add(self, group, items)
+            raise CacheError(f"the invalidation failed, and is repeated in the background: {type(error).__name__}: {error}") from error
+        except BaseException as error:
+            # The caller was cancelled or interrupted. Other errors are those of a value or an argument, which repeating cannot fix.
+            if not isinstance(error, Exception | GeneratorExit):
+                self.store.backlog.add(self, group, items)
+            raise
         finally:
             with self.lock:
                 for name in list(self.flights) if names is None else names:
@@ -213,6 +279,8 @@ engines: WeakSet[Engine] = WeakSet()
 
 def reset_after_fork() -> None:
     """The threads that hold locks and run shared requests do not exist in the child."""
+    for backlog in backlogs.values():
+        backlog.reset()
     for engine in engines:
         if engine.local and engine.local.listener:
             engine.local.listener.leave_to_parent()

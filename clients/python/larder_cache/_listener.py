@@ -7,8 +7,8 @@ import inspect
 import math
 from typing import TYPE_CHECKING, Any
 
-from ._connections import is_cluster, new_connection
-from ._runtime import now
+from ._connections import ask, is_cluster, new_connection, settled
+from ._runtime import Work, now
 from ._store import Store
 
 if TYPE_CHECKING:
@@ -21,21 +21,13 @@ SILENCE = 3
 IDLE = 60
 
 
-async def settled(result: Any) -> Any:
-    """The connections for threads and for asyncio have the same methods."""
-    return await result if inspect.isawaitable(result) else result
-
-
-async def ask(connection: Any, *words: object) -> Any:
-    await settled(connection.send_command(*words))
-    return await settled(connection.read_response())
-
-
 class Listener:
     def __init__(self, local: "Local", store: Store, prefix: str) -> None:
         self.local, self.store, self.runtime, self.prefix = local, store, store.runtime, prefix
         self.ended = self.runtime.event()
         self.connections: list[Any] = []
+        # For each thread or task, an event that is set once it has closed its connection.
+        self.exits: list[Any] = []
         # For each primary, the time until which all notices have arrived.
         self.heard: list[float] = []
         self.heard_until = -math.inf
@@ -45,6 +37,24 @@ class Listener:
         options: dict[str, Any] = {"socket_timeout": SILENCE, "socket_connect_timeout": SILENCE, "retry": None, "retry_on_error": [], "retry_on_timeout": False}
         self.connections.append(new_connection(self.runtime.client, **options, **address))
         return self.connections[-1]
+
+    def spawn(self, work: Work[None]) -> None:
+        self.exits.append(has_exited := self.runtime.event())
+
+        async def run() -> None:
+            try:
+                await work
+            finally:
+                has_exited.set()
+
+        self.runtime.spawn(run())
+
+    async def close(self) -> None:
+        self.end()
+        deadline = now() + SILENCE
+        # The list may still grow.
+        for has_exited in self.exits:
+            await self.runtime.wait(has_exited, deadline)
 
     def leave_to_parent(self) -> None:
         """Greenlets survive a fork, and would take the parent's notices. In a child, redis-py closes only its own descriptors."""
@@ -69,7 +79,7 @@ class Listener:
             addresses = self.addresses(view, connection.host) if is_cluster(self.runtime.client) else [{}]
             self.heard = [-math.inf] * len(addresses)
             for number, address in enumerate(addresses):
-                self.runtime.spawn(self.listen(number, self.connection(**address)))
+                self.spawn(self.listen(number, self.connection(**address)))
             while not await self.runtime.wait(self.ended, now() + HEARTBEAT):
                 if now() > self.local.read_at + max(IDLE, self.local.ttl) or await self.view(connection) != view:
                     break

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from ._crowd import Crowd, Running
+from ._lifetime import Lifetime, Seconds, Ttl
 from ._options import CacheTimeout
 from ._runtime import now
 from ._store import Entry
@@ -31,23 +32,19 @@ def outer_loads() -> list["Load"]:
     return [it for it in (load, *load.outer) if not it.done.is_set()] if load else []
 
 
-def checked_stale(ttl: float, stale: float | None, tags: Sequence[str]) -> float:
-    """Checks the arguments of a call, and returns its stale period."""
-    if stale is None:
-        stale = ttl / 2
-    if not (ttl > 0 and stale >= 0):
-        raise ValueError("ttl must be above 0, and stale at least 0")
+def checked_tags(tags: Sequence[str]) -> Sequence[str]:
     if isinstance(tags, str):
         raise TypeError("tags must be a list of strings")
-    return stale
+    return tags
 
 
 class Call:
-    __slots__ = ("began", "deadline", "is_batch", "loader", "stale", "tags", "ttl")
+    __slots__ = ("began", "deadline", "is_batch", "is_warming", "lifetime", "loaded", "loader", "tags")
 
-    def __init__(self, loader: Callable[[Any], Any], ttl: float, stale: float | None, tags: Sequence[str], timeout: float) -> None:
-        self.loader, self.ttl, self.stale, self.tags = loader, ttl, checked_stale(ttl, stale, tags), tags
-        self.is_batch = False
+    def __init__(self, loader: Callable[[Any], Any], ttl: Ttl, stale: Seconds | None, tags: Sequence[str], timeout: float) -> None:
+        self.loader, self.lifetime, self.tags = loader, Lifetime(ttl, stale), checked_tags(tags)
+        self.is_batch = self.is_warming = False
+        self.loaded = 0
         self.began = now()
         self.deadline = self.began + timeout
 
@@ -63,6 +60,7 @@ class Load:
         self.waited = now() - call.began
         self.permits, self.has_permit = engine.fallback_loads, has_permit
         self.shares_error = not call.is_batch and not has_permit
+        self.is_background = False
         self.cancel_in: Callable[[float], Any] | None = None
         self.cancellation: Any = None
         self.places = {name: (crowds[name], Running(it, self.cancel_unless_wanted)) for name, it in entries.items()}
@@ -95,6 +93,12 @@ class Load:
         is_refresh = any(entry.state == "hit" for entry in self.entries.values())
         self.cancellation = self.cancel_in(began + settings.max_load_time - now() if is_refresh else 0)
 
+    def cancel(self) -> bool:
+        """Returns False if the loader has ended, or runs on a thread."""
+        if self.cancel_in:
+            self.cancel_in(0)
+        return bool(self.cancel_in)
+
     def keep(self) -> None:
         """Once the loader has ended, its value is stored or its lease is released, even if no caller waits."""
         self.cancel_in = None
@@ -104,6 +108,8 @@ class Load:
     async def run(self) -> dict[str, Entry]:
         context, loaded = current.set(self), {}
         self.cancel_in = self.engine.runtime.canceller()
+        if self.is_background and self.cancel_in:
+            self.cancellation = self.cancel_in(self.store.settings.max_load_time)
         try:
             await self.prepare()
             loaded = await self.load_and_store()
@@ -115,6 +121,7 @@ class Load:
                 with self.engine.lock:
                     for crowd, running in self.places.values():
                         crowd.error, crowd.error_valid_at = error, min(running.began, now())
+            self.store.rest(name for name, entry in self.entries.items() if entry.state == "hit")
             self.store.count("load_errors")
             await self.store.release(self.entries)
             raise
@@ -146,17 +153,22 @@ class Load:
         wanted = [self.keys[name] for name in self.entries]
         result = await self.engine.runtime.call(call.loader, wanted if call.is_batch else wanted[0])
         self.keep()
+        call.loaded += len(wanted)
         if call.is_batch:
             result = {self.engine.name(key): value for key, value in result.items()}
+        times = {}
         for name, entry in self.entries.items():
-            data = store.encode(result.get(name) if call.is_batch else result)
+            value = result.get(name) if call.is_batch else result
+            data = store.encode(value)
+            if chosen := call.lifetime.of(value):
+                times[name] = chosen
             loaded[name] = replace(entry, state="hit", valid_at=began, data=data, value=store.decode(data))
         if not store.accepts_tags(tags := self.engine.scoped(self.tags)):
-            await store.release(self.entries)
-            return loaded
+            times = {}
+        await store.decline({name: entry for name, entry in self.entries.items() if name not in times})
         # A miss has no token only on a server without leases.
-        storable = {name: it for name, it in loaded.items() if it.token or self.entries[name].state == "miss"}
-        await store.write(storable, call.ttl, call.stale, tags)
+        storable = {name: it for name, it in loaded.items() if name in times and (it.token or self.entries[name].state == "miss")}
+        await store.write(storable, times, tags)
         if self.engine.local:
             # The notice of this store may arrive after the caller's next read.
             self.engine.local.forget(list(loaded))

@@ -36,7 +36,13 @@ class Local:
             if self.listener or now() < self.retry_at:
                 return
             listener = self.listener = Listener(self, self.store, self.prefix)
-        self.store.runtime.spawn(listener.run())
+        listener.spawn(listener.run())
+
+    async def close(self) -> None:
+        with self.lock:
+            listener, self.listener, self.retry_at = self.listener, None, math.inf
+        if listener:
+            await listener.close()
 
     def stop(self, listener: Listener) -> None:
         with self.lock:
@@ -50,7 +56,10 @@ class Local:
     def get(self, name: str, ttl: float) -> Entry | None:
         with self.lock:
             entry = self.entries.get(name)
-            if entry is None or now() >= entry.valid_at + min(self.ttl, ttl) or not self.is_current():
+            if entry is None or now() >= min(entry.valid_at + min(self.ttl, ttl), entry.fresh_until) or not self.is_current():
+                return None
+            # No notice comes for an invalidation that has failed.
+            if entry.valid_at <= self.store.backlog.grown_at:
                 return None
             self.entries.move_to_end(name)
             return entry
@@ -62,7 +71,7 @@ class Local:
         with self.lock:
             # A reply that was on its way during an invalidation may hold the old value.
             if entry.valid_at > max(self.cleared_at, self.changed_at[hash(name) % GROUPS]) and not entry.is_stale and self.is_current():
-                self.entries[name] = Entry("hit", entry.valid_at, entry.data)
+                self.entries[name] = Entry("hit", entry.valid_at, entry.data, fresh_until=entry.fresh_until)
                 self.entries.move_to_end(name)
                 if len(self.entries) > self.size:
                     self.entries.popitem(last=False)

@@ -148,7 +148,9 @@ class Miss:
             if now() >= self.poll_at or waiter.crowd.changed_at > self.poll_at - POLL:
                 entries = await self.store.read(list(self.waiters), bool(call.tags), shares=True)
                 self.poll_at = now() + POLL
-                return dict(zip(self.waiters, entries))
+                replies = dict(zip(self.waiters, entries))
+                leased = {name: entry for name, entry in replies.items() if entry.owns_lease()}
+                return replies | await self.engine.refreshes.take_over(leased, self.keys, call)
             until = min(until, self.poll_at)
         elif not waiter.is_informed():
             until = min(until, now() + POLL)

@@ -8,12 +8,14 @@ from importlib.util import find_spec
 from typing import Any, TypedDict
 
 from ._codecs import Codec, Json
+from ._lifetime import Seconds, seconds
 
 MAX_WAIT = 2
+TIMES = ("max_wait", "timeout", "lease", "max_load_time", "refresh_pause", "local_ttl")
 
 
 class CacheError(Exception):
-    """An operation of the cache has failed. If it was an invalidation, repeat it."""
+    """An operation of the cache has failed. If it was an invalidation, the cache repeats it in the background."""
 
 
 class CacheTimeout(CacheError, TimeoutError):
@@ -25,17 +27,20 @@ class TagsUnsupported(CacheError):
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of a cache, which the README describes. Times are seconds."""
+    """The keyword arguments of a cache, which the README describes. Times are seconds or `timedelta`."""
 
     codec: Codec
     tag_scope: str
-    max_wait: float
-    timeout: float
-    lease: float
-    max_load_time: float
+    max_wait: Seconds
+    timeout: Seconds
+    lease: Seconds
+    max_load_time: Seconds
+    background_refresh: bool
+    max_refreshes: int
+    refresh_pause: Seconds
     max_fallback_loads: int
     jitter: float
-    local_ttl: float
+    local_ttl: Seconds
     local_size: int
     compress_above: int
     on_event: Callable[[str], object]
@@ -49,6 +54,9 @@ class Settings:
     timeout: float = 30
     lease: float = 10
     max_load_time: float = 300
+    background_refresh: bool = False
+    max_refreshes: int = 100
+    refresh_pause: float = 1
     max_fallback_loads: int = sys.maxsize
     jitter: float = 0.1
     local_ttl: float = 0
@@ -57,11 +65,13 @@ class Settings:
     on_event: Callable[[str], object] | None = None
 
     def __post_init__(self) -> None:
-        for name in ("max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "local_size"):
+        for name in ("max_wait", "timeout", "lease", "max_load_time", "max_fallback_loads", "max_refreshes", "local_size"):
             if not getattr(self, name) > 0:
                 raise ValueError(f"{name} must be above 0")
         if self.lease > 3600 or not 0 <= self.jitter <= 1 or self.local_ttl < 0:
             raise ValueError("lease must be at most 3600, jitter from 0 to 1, and local_ttl at least 0")
+        if not self.refresh_pause >= 0:
+            raise ValueError("refresh_pause must be at least 0")
         if self.compress_above is not None and self.compress_above < 0:
             raise ValueError("compress_above must be at least 0")
         if self.compress_above is not None and not find_spec("lz4"):
@@ -69,6 +79,7 @@ class Settings:
 
 
 def settings_for(**options: Any) -> Settings:
+    options |= {name: seconds(options[name], name) for name in TIMES if name in options}
     if "timeout" in options:
         # Programs that were written before `max_wait` existed chose their longest wait with `timeout`.
         options.setdefault("max_wait", math.inf)

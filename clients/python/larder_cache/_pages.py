@@ -1,7 +1,8 @@
 """Django's `cache_page` with one render per expiry.
 
 The key of a URL holds one variant of its page, with the headers and cookies that it varies on. A request for another variant goes on
-to a key that includes its values of those. No page is served unless the request matches the page's own list.
+to a key that includes its values of those. No page is served unless the request matches the page's own list. A signpost keeps a copy
+of that list, so that the other variants do not depend on the first one.
 """
 
 import functools
@@ -73,6 +74,8 @@ class Visit:
         self.cache = caches[verdict.cache_alias]
         self.renders, self.name, self.entry = self.cache.renders, "", Entry("down")
         self.key, self.has_ended, self.began = "", False, now()
+        # The keys that led to this request's own, with what their pages vary on.
+        self.path: dict[str, list[str]] = {}
         self.outer: tuple[Visit, ...] = getattr(self.request, "_larder_visits", ())
         self.inputs, self.stamps = Inputs(self.request), Stamps(self.cache, self.request, verdict.key_prefix)
 
@@ -102,14 +105,20 @@ class Visit:
 
     async def look_up(self, key: str, may_render: bool) -> Any:
         store, suffix = self.renders.store, ""
+        self.path = {}
         for _ in range(LOOKUPS_MAX):
             name = self.cache.make_key(key + suffix)
-            entry = await (self.renders.read(name, bool(self.tags), self.began) if may_render else store.peek(name))
+            entry = await store.peek(name)
+            if entry.state != "down" and not entry.value and (detour := await self.detour(key, name)):
+                suffix = detour
+                continue
+            if may_render and self.is_due(name, entry):
+                entry = await self.renders.read(name, bool(self.tags), self.began)
             if entry.value:
                 names, own_variant, stored, response = entry.value
                 if (wanted := variant(self.inputs, names)) != own_variant:
                     await store.release({name: entry})
-                    suffix = f".{wanted}"
+                    self.path[name], suffix = names, f".{wanted}"
                     continue
                 try:
                     if names and names[-1].startswith(STAMPED) and names[-1] != f"{STAMPED}{await self.stamps.current()}":
@@ -126,6 +135,23 @@ class Visit:
                 self.name, self.entry = name, entry
             break
         return None
+
+    async def detour(self, key: str, name: str) -> str | None:
+        """Returns the suffix of this request's variant if that is cached, although the page that leads to it is missing."""
+        if (names := await self.renders.signpost(name)) is None:
+            return None
+        suffix = f".{variant(self.inputs, names)}"
+        if (other := self.cache.make_key(key + suffix)) == name or not (await self.renders.store.peek(other)).value:
+            return None
+        self.path[name] = names
+        return suffix
+
+    def is_due(self, name: str, entry: Entry) -> bool:
+        """Whether this request must render under that key, or wait for another that does."""
+        if not entry.value:
+            return entry.state != "down"
+        names, own_variant, *_ = entry.value
+        return entry.is_stale and variant(self.inputs, names) == own_variant and not self.renders.store.is_resting(name)
 
     @contextmanager
     def rendering(self) -> Iterator[None]:
@@ -151,7 +177,7 @@ class Visit:
         self.has_ended = True
         self.renders.store.count("load_errors")
         # The event loop must not wait for the server.
-        (self.renders.engine.runtime.spawn if is_async else finish)(self.renders.decline(self.name, self.entry, is_gone))
+        (self.renders.engine.runtime.spawn if is_async else finish)(self.renders.decline(self.name, self.entry, is_gone, has_failed=True))
 
     def finish(self, response: Any) -> Any:
         if not callable(getattr(response, "render", None)) or getattr(response, "is_rendered", False):
@@ -201,8 +227,9 @@ class Visit:
             names = [*verdict.headers, *used, *([] if is_public else ["HTTP_AUTHORIZATION"]), STAMPED + stamp]
             page = (names, variant(self.inputs, names), time.time(), response)
             finish(self.renders.write(self.name, self.entry, page, verdict.ttl, self.stale, self.tags))
+            finish(self.renders.put_signposts(self.path, verdict.ttl + self.stale))
         else:
-            finish(self.renders.decline(self.name, self.entry, response.status_code in (301, 404, 410)))
+            finish(self.renders.decline(self.name, self.entry, response.status_code in (301, 404, 410), response.status_code >= 500))
         self.has_ended = True
 
 

@@ -4,19 +4,23 @@ A result reaches other callers only through the server. A page that cannot be ca
 value that is always stale. Its readers get a token at once, so they do not wait, and a cacheable page replaces it.
 """
 
+import json
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from ._engine import Engine
+from ._lifetime import Times
 from ._miss import SLOW
 from ._options import MAX_WAIT
 from ._runtime import now
-from ._store import POLL, Entry
+from ._store import POLL, Entry, millis
 
 MARKER_LIFE = 120
 CLAIMS_MAX = 1000
+SIGNPOST = ".varies"
 
 
 class Renders:
@@ -50,6 +54,18 @@ class Renders:
             entry.token = None
         return entry
 
+    async def signpost(self, name: str) -> list[str] | None:
+        """Returns what the page of a key varied on, which leads to its other variants while the page itself is missing."""
+        [data] = await self.store.send([("GET", name + SIGNPOST)])
+        with suppress(ValueError):
+            if isinstance(data, bytes) and isinstance(names := json.loads(data), list):
+                return [str(it) for it in names]
+        return None
+
+    async def put_signposts(self, path: dict[str, list[str]], seconds: float) -> None:
+        """A lost signpost costs only a wait or a render."""
+        await self.store.send([("SET", name + SIGNPOST, json.dumps(names), "PX", millis(seconds)) for name, names in path.items()])
+
     def claim(self, name: str, entry: Entry) -> bool:
         """Lets one caller of this process per `max_wait` render beside the holder of a lease."""
         with self.engine.lock:
@@ -65,11 +81,13 @@ class Renders:
         if not self.store.accepts_tags(scoped):
             await self.decline(name, entry)
         elif entry.token or entry.state == "miss":
-            await self.store.write({name: replace(entry, data=self.store.encode(value))}, ttl, stale, scoped)
+            await self.store.write({name: replace(entry, data=self.store.encode(value))}, {name: Times(ttl, stale)}, scoped)
 
-    async def decline(self, name: str, entry: Entry, is_gone: bool = False) -> None:
+    async def decline(self, name: str, entry: Entry, is_gone: bool = False, has_failed: bool = False) -> None:
         """Ends a render that stores no page. A stale page stays in service, unless it `is_gone`."""
         if entry.value and not is_gone:
+            if has_failed:
+                self.store.rest([name])
             await self.store.release({name: entry})
         elif entry.token and (entry.value or entry.state != "hit"):
-            await self.store.write({name: replace(entry, data=None)}, 0.001, MARKER_LIFE, ())
+            await self.store.write({name: replace(entry, data=None)}, {name: Times(0.001, MARKER_LIFE)}, ())

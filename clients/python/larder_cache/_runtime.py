@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
+from contextvars import Context
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -84,7 +85,7 @@ class Threads:
         time.sleep(seconds)  # noqa: ASYNC251 - there is no event loop
 
     async def wait(self, event: Any, deadline: float) -> bool:
-        return bool(event.wait(deadline - now()))
+        return bool(event.wait(min(deadline - now(), threading.TIMEOUT_MAX)))
 
     async def acquire(self, semaphore: Any, deadline: float) -> bool:
         return bool(semaphore.acquire(timeout=max(0, deadline - now())))
@@ -92,8 +93,8 @@ class Threads:
     async def try_acquire(self, semaphore: Any) -> bool:
         return bool(semaphore.acquire(blocking=False))
 
-    def spawn(self, work: Work[None]) -> None:
-        threading.Thread(target=finish, args=(work,), name="larder-lease", daemon=True).start()
+    def spawn(self, work: Work[None], context: Context | None = None) -> None:
+        threading.Thread(target=lambda: context.run(finish, work) if context else finish(work), name="larder-cache", daemon=True).start()
 
     async def within(self, work: Work[T], deadline: float) -> T | None:
         """Runs to the end on this thread, because a loader may use the thread's database connection."""
@@ -178,8 +179,8 @@ class Tasks:
         """Never suspends."""
         return not semaphore.locked() and bool(await semaphore.acquire())
 
-    def spawn(self, work: Work[T]) -> asyncio.Task[T]:
-        task = asyncio.create_task(work)
+    def spawn(self, work: Work[T], context: Context | None = None) -> asyncio.Task[T]:
+        task = asyncio.create_task(work, context=context)
         self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
         return task

@@ -1,12 +1,16 @@
 """The commands for Larder, the fallback for other servers, and the meaning of their errors."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 
+from ._backlog import backlog_of
 from ._codecs import Json, changed_by_json
+from ._connections import ask_patiently, is_in_memory
+from ._lifetime import Lifetime, Times
 from ._options import CacheError, Settings, TagsUnsupported
 from ._orphans import Orphan, Orphans
 from ._runtime import Command, Tasks, Threads, log, now
@@ -21,6 +25,12 @@ PROBE_INTERVAL = 5
 WARNING_INTERVAL = 10
 TAGS_MAX = 1024
 SERVER_LEASE = 10
+RESTS_MAX = 10_000
+DETAILS_PROBE_INTERVAL = 60
+# After a value of this size, a cache asks for compressed values, which another process may have stored.
+LARGE = 16 << 10
+LZ4_EXPANSION_MAX = 256
+HAS_LZ4 = find_spec("lz4") is not None
 CHANGED = "JSON changes %s, so callers do not get what the loader returned. Use the option codec=TypedJson()."
 # CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 SET_COMPRESSED = """
@@ -46,6 +56,8 @@ class Entry:
     leased_at: float = math.inf
     # The server has no memory for a lease. It still serves hits, so the database needs no protection as in an outage.
     is_full: bool = False
+    # The end of the TTL, if the server has reported it.
+    fresh_until: float = math.inf
 
     def owns_lease(self) -> bool:
         return bool(self.token and not self.lease)
@@ -57,6 +69,22 @@ class Entry:
 
 def millis(seconds: float) -> int:
     return math.ceil(seconds * 1000)
+
+
+def decompress(packed: bytes) -> bytes:
+    """Takes an LZ4 block behind its length."""
+    size = int.from_bytes(packed[:4], "little")
+    if size > LZ4_EXPANSION_MAX * len(packed):
+        raise ValueError("the compressed value is damaged")
+    data: bytes = import_module("lz4.block").decompress(packed)
+    return data
+
+
+def scoped_tags(scope: str, tags: Iterable[str]) -> list[str]:
+    names = [scope + ":" + tag for tag in dict.fromkeys(tags)]
+    if any(len(name.encode()) > 255 for name in names):
+        raise ValueError("a tag with its scope may have at most 255 bytes")
+    return names
 
 
 def says(reply: object, *phrases: str) -> bool:
@@ -78,7 +106,12 @@ class Store:
         self.settings = settings
         self.lease: Command = () if settings.lease == SERVER_LEASE else ("LEASE", millis(settings.lease))
         self.failures = 0
-        self.paused_until = self.plain_until = self.unshared_until = self.quiet_until = -math.inf
+        self.paused_until = self.plain_until = self.unshared_until = self.undetailed_until = self.quiet_until = -math.inf
+        self.compress_above = None if is_in_memory(runtime.client) else settings.compress_above
+        self.wants_details = self.compress_above is not None or bool(settings.local_ttl)
+        self.backlog = backlog_of(runtime.client)
+        # Until these times, a key whose refresh has failed is not refreshed again.
+        self.rests: dict[str, float] = {}
         self.counts = dict.fromkeys(COUNTERS, 0)
         self.warned: set[str] = set()
         # valkey-py has its own copies of redis-py's exceptions.
@@ -140,6 +173,26 @@ class Store:
         self.paused_until = now() + PAUSE
         return False
 
+    def rest(self, names: Iterable[str]) -> None:
+        if len(self.rests) >= RESTS_MAX:
+            running = {name: end for name, end in self.rests.copy().items() if end > now()}
+            self.rests = running if len(running) < RESTS_MAX * 0.9 else {}
+        self.rests.update(dict.fromkeys(names, now() + self.settings.refresh_pause))
+
+    def is_resting(self, name: str) -> bool:
+        return name in self.rests and now() < self.rests.get(name, -math.inf)
+
+    def is_outdated(self, name: str) -> bool:
+        """Whether the entry may be one whose invalidation has failed."""
+        return self.backlog.covers(name, self.settings.tag_scope)
+
+    def bypasses(self, name: str) -> bool:
+        if not self.backlog.groups or not self.is_outdated(name):
+            return False
+        self.backlog.attend(self)
+        self.warn("Reads go to the loader", CacheError("an invalidation has failed, and is being repeated"))
+        return True
+
     def fall_back(self) -> None:
         """The server is probed again later, because the application may be moved while it runs."""
         self.plain_until = now() + PROBE_INTERVAL
@@ -148,21 +201,43 @@ class Store:
     def read_options(self, shares: bool) -> Command:
         return (*self.lease, "SHARE", 0) if shares and now() >= self.unshared_until else self.lease
 
+    async def ask_entries(self, commands: list[Command]) -> list[Any]:
+        """Sends CACHE.GET, with the option DETAILS if this cache has a use for it."""
+        if not self.wants_details or now() < self.undetailed_until:
+            return await self.send(commands)
+        replies = await self.send([(*it, "DETAILS", "LZ4" if HAS_LZ4 else "PLAIN") for it in commands])
+        if refused := [at for at, reply in enumerate(replies) if says(reply, "syntax error")]:  # Larder 0.6 lacks the option.
+            self.undetailed_until = now() + DETAILS_PROBE_INTERVAL
+            for at, reply in zip(refused, await self.send([commands[at] for at in refused])):
+                replies[at] = reply
+        return replies
+
     async def read(self, names: Sequence[str], has_tags: bool, shares: bool = False) -> list[Entry]:
         """With `shares`, an entry also describes another caller's lease."""
+        if not self.backlog.groups:
+            return await self.read_server(names, has_tags, shares)
+        wanted = [name for name in names if not self.bypasses(name)]
+        entries = dict(zip(wanted, await self.read_server(wanted, has_tags, shares))) if wanted else {}
+        return [entries.get(name) or Entry("down") for name in names]
+
+    async def read_server(self, names: Sequence[str], has_tags: bool, shares: bool) -> list[Entry]:
         if self.failures and self.is_paused():
             return [Entry("down") for _ in names]
         sent = now()
         if sent < self.plain_until and not has_tags:
             return await self.read_plain(names)
         entries, options = [], self.read_options(True) if shares else self.lease
+        # Taking a lease only to release it would turn each read of a resting key into two writes.
+        resting = set(filter(self.is_resting, names)) if self.rests and not shares else ()
+        commands: list[Command] = [("CACHE.GET", name, *(("LEASE", 0) if name in resting else options)) for name in names]
         try:
-            for name, reply in zip(names, await self.send([("CACHE.GET", name, *options) for name in names])):
+            for name, reply in zip(names, await self.ask_entries(commands)):
                 if isinstance(reply, Exception):
                     entries.append(await self.recover(name, reply, has_tags, sent))
                     continue
                 if reply[0] in (b"miss", b"busy"):
-                    entry = Entry(reply[0].decode(), sent, token=reply[2])
+                    # After "busy", the caller asks again, and can then get the lease.
+                    entry = Entry("busy" if name in resting else reply[0].decode(), sent, token=reply[2])
                 else:
                     entry = self.hit(sent, reply[1], reply[2], reply[0] == b"stale") or await self.discard(name)
                 entries.append(entry.with_lease(*reply[3:]) if shares and len(reply) > 3 else entry)
@@ -176,12 +251,12 @@ class Store:
 
     async def peek(self, name: str) -> Entry:
         """Reads without taking a lease."""
-        if self.failures and self.is_paused():
+        if self.bypasses(name) or self.failures and self.is_paused():
             return Entry("down")
         sent = now()
         if sent < self.plain_until:
             return (await self.read_plain([name]))[0]
-        [reply] = await self.send([("CACHE.GET", name, "LEASE", 0)])
+        [reply] = await self.ask_entries([("CACHE.GET", name, "LEASE", 0)])
         if is_unknown(reply):
             self.fall_back()
             return (await self.read_plain([name]))[0]
@@ -209,9 +284,16 @@ class Store:
     def decode(self, data: bytes | None) -> Any:
         return None if data is None else self.settings.codec.loads(data)
 
-    def hit(self, sent: float, data: bytes | None, token: bytes | None, is_stale: bool = False) -> Entry | None:
+    def hit(self, sent: float, data: Any, token: bytes | None, is_stale: bool = False) -> Entry | None:
+        """`data` is the value's part of a reply, with or without DETAILS."""
         try:
-            return Entry("hit", sent, data, token, None if data is None else self.settings.codec.loads(data), is_stale)
+            fresh_until = math.inf
+            if type(data) is list:
+                fresh_ms, encoding, data = data
+                fresh_until, data = sent + fresh_ms / 1000, decompress(data) if encoding == b"lz4" else data
+            elif HAS_LZ4 and data and len(data) > LARGE:
+                self.wants_details = True
+            return Entry("hit", sent, data, token, None if data is None else self.settings.codec.loads(data), is_stale, fresh_until=fresh_until)
         except Exception as error:  # noqa: BLE001 - a codec may raise anything
             self.warn("Replacing a value that cannot be decoded", error)
             return None
@@ -263,17 +345,18 @@ class Store:
         times = ("TTL", millis(ttl), "STALE", millis(stale), "JITTER", round(self.settings.jitter * 100))
         absent = ("ABSENT",) if data is None else ()
         tagged: Command = ("TAGS", len(tags), *tags) if tags else ()
-        if data and self.settings.compress_above is not None and len(data) > self.settings.compress_above:
+        if data and self.compress_above is not None and len(data) > self.compress_above:
             packed = import_module("lz4.block").compress(data)
             if len(packed) < 0.9 * len(data):
                 return ("EVAL", SET_COMPRESSED, 1, name, packed, *token, *times, *tagged)
         return ("CACHE.SET", name, data or b"", *token, *times, *absent, *tagged)
 
-    async def put(self, name: str, value: Any, ttl: float, stale: float, tags: Sequence[str]) -> None:
+    async def put(self, name: str, value: Any, lifetime: Lifetime, tags: Sequence[str]) -> None:
         """Stores a value without a token, which ends the lease of any running load. If that fails, the old value is deleted."""
         is_stored = False
         try:
-            is_stored = self.accepts_tags(tags) and await self.try_put(name, self.encode(value), ttl, stale, tags)
+            if (times := lifetime.of(value)) and self.accepts_tags(tags):
+                is_stored = await self.try_put(name, self.encode(value), *times, tags)
         finally:
             if not is_stored:
                 await self.delete([name])
@@ -294,9 +377,9 @@ class Store:
             self.warn("A value was not stored", reply)
         return not isinstance(reply, Exception)
 
-    async def write(self, entries: dict[str, Entry], ttl: float, stale: float, tags: Sequence[str]) -> None:
+    async def write(self, entries: dict[str, Entry], times: Mapping[str, Times], tags: Sequence[str]) -> None:
         """Stores loaded values. An accepted token proves that the value was still valid when it was sent."""
-        commands = [self.write_command(name, entry, ttl, stale, tags) for name, entry in entries.items()]
+        commands = [self.write_command(name, entry, *times[name], tags) for name, entry in entries.items()]
         sent, unstored = now(), {}
         for (name, entry), reply in zip(entries.items(), await self.send(commands)):
             if tags and says(reply, "tags are off", "syntax error"):
@@ -309,6 +392,11 @@ class Store:
             elif entry.token:
                 self.count("refused_stores")
         await self.release(unstored)
+
+    async def decline(self, entries: dict[str, Entry]) -> None:
+        """Ends loads whose values are not stored. An old value goes too, because the source has answered with another."""
+        await self.send([("DEL", name) for name, entry in entries.items() if entry.state == "hit"])
+        await self.release({name: entry for name, entry in entries.items() if entry.state != "hit"})
 
     async def release(self, entries: dict[str, Entry]) -> None:
         owned = [(name, it.token) for name, it in entries.items() if it.token and it.owns_lease()]
@@ -336,15 +424,17 @@ class Store:
             if isinstance(reply, Exception):
                 raise reply
 
-    async def delete_tagged(self, tags: Sequence[str], stamps: Sequence[str]) -> None:
-        await self.delete(stamps)
+    async def delete_tagged(self, scope: str, names: Sequence[str]) -> None:
+        tags = scoped_tags(scope, names)
+        # These keys are the stamps of the Rust client's tags.
+        await self.delete([f"{scope}\0tag:{name}" for name in names])
         # A load that begins during the first pass may read an entry that the pass has yet to delete.
         for start in 2 * list(range(0, len(tags), TAGS_MAX)):
             if not await self.invalidate("TAGS", *tags[start : start + TAGS_MAX]):
                 raise TagsUnsupported(NO_TAGS)
 
-    async def delete_matching(self, pattern: str) -> None:
-        if await self.invalidate("MATCH", pattern):
+    async def delete_matching(self, pattern: str, socket_timeout: float = 0) -> None:
+        if await self.invalidate("MATCH", pattern, socket_timeout=socket_timeout):
             return
         names = []
         async for name in self.runtime.scan(pattern):
@@ -354,12 +444,15 @@ class Store:
                 names = []
         await self.delete(names)
 
-    async def invalidate(self, *selection: str) -> bool:
-        """Returns False if the server lacks this kind of invalidation."""
+    async def invalidate(self, *selection: str, socket_timeout: float = 0) -> bool:
+        """Returns False if the server lacks this kind of invalidation. A `socket_timeout` replaces that of the client."""
         deadline = now() + self.settings.timeout
         while True:
             try:
-                await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), deadline - now())
+                if socket_timeout:
+                    await ask_patiently(self.runtime.client, socket_timeout, "CACHE.INVALIDATE", *selection)
+                else:
+                    await self.runtime.send_to_any(("CACHE.INVALIDATE", *selection), deadline - now())
                 return True
             except self.errors as error:
                 if is_unknown(error) or says(error, "tags are off"):

@@ -1,0 +1,46 @@
+"""How long a value is cached."""
+
+import math
+from collections.abc import Callable
+from datetime import timedelta
+from numbers import Real
+from typing import Any, NamedTuple
+
+Seconds = float | timedelta
+# A function receives the loaded value, and returns 0 if that must not be stored.
+Ttl = Seconds | Callable[[Any], Seconds]
+
+
+class Times(NamedTuple):
+    ttl: float
+    stale: float
+
+
+def seconds(time: Any, name: str) -> float:
+    if isinstance(time, timedelta):
+        return time.total_seconds()
+    # The first two types spare each hit the slow check of an abstract class.
+    if not isinstance(time, (int, float, Real)) and not hasattr(time, "__float__"):
+        raise TypeError(f"{name} must be a number of seconds or a timedelta, not {type(time).__name__}")
+    return float(time)
+
+
+class Lifetime:
+    __slots__ = ("choose", "stale", "ttl")
+
+    def __init__(self, ttl: Ttl, stale: Seconds | None) -> None:
+        self.choose = ttl if callable(ttl) else None
+        self.ttl = math.inf if self.choose else seconds(ttl, "ttl")
+        self.stale = None if stale is None else seconds(stale, "stale")
+        if not (self.ttl > 0 and (self.stale or 0) >= 0):
+            raise ValueError("ttl must be above 0, and stale at least 0")
+
+    def of(self, value: Any) -> Times | None:
+        """Returns None for a value that must not be stored."""
+        ttl = self.ttl
+        if self.choose:
+            ttl = seconds(self.choose(value), "the result of the function 'ttl'")
+            if not ttl < math.inf:
+                raise ValueError("the function 'ttl' must return a finite time, or 0 for a value that is not stored")
+        # A time that is computed from an expiry date may already be over.
+        return Times(ttl, ttl / 2 if self.stale is None else self.stale) if ttl > 0 else None

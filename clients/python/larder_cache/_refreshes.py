@@ -1,0 +1,65 @@
+"""Decides what becomes of a token that arrives with a usable value: the caller refreshes it, the background does, or nobody does yet."""
+
+from contextvars import copy_context
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from ._loading import Call, Load, current
+from ._runtime import now
+from ._store import Entry
+
+if TYPE_CHECKING:
+    from ._engine import Engine
+
+CROWDED = "'max_refreshes' (%d) refreshes are running, so further stale values are served without one. Check the source, or raise that option."
+
+
+class Refreshes:
+    def __init__(self, engine: "Engine") -> None:
+        self.engine, self.store, self.settings = engine, engine.store, engine.settings
+        self.running: set[Load] = set()
+
+    async def take_over(self, entries: dict[str, Entry], keys: dict[str, Any], call: Call) -> dict[str, Entry]:
+        """Returns the entries without the tokens that the caller need not use."""
+        due = {name: it for name, it in entries.items() if it.state == "hit" and it.token}
+        if not due or call.is_warming:
+            return entries
+        # A reply may have been on its way when the pause began.
+        unused = {name: it for name, it in due.items() if self.store.is_resting(name)}
+        wanted = {name: it for name, it in due.items() if name not in unused} if self.settings.background_refresh else {}
+        if wanted and not self.start(wanted, keys, call):
+            self.store.warn_once(CROWDED, self.settings.max_refreshes)
+            self.store.rest(wanted)
+            unused |= wanted
+        await self.store.release(unused)
+        return entries | {name: replace(it, token=None) for name, it in (unused | wanted).items()}
+
+    def start(self, entries: dict[str, Entry], keys: dict[str, Any], call: Call) -> bool:
+        engine = self.engine
+        # The loader keeps the caller's context variables, such as its tenant or trace, but is no part of an outer load.
+        context = copy_context()
+        context.run(current.set, None)
+        with engine.lock:
+            if len(self.running) >= self.settings.max_refreshes or engine.is_closed:
+                return False
+            load = context.run(Load, engine, call, keys, entries, {name: engine.crowd(name) for name in entries}, False)
+            load.is_background, load.shares_error = True, False
+            self.running.add(load)
+        engine.runtime.spawn(self.run(load), context)
+        return True
+
+    async def run(self, load: Load) -> None:
+        try:
+            await load.run()
+        except Exception as error:  # noqa: BLE001 - a loader may raise anything, and no caller waits for it
+            self.store.warn("A refresh failed, so the cached value is served", error)
+        finally:
+            self.running.discard(load)
+
+    async def finish(self, deadline: float) -> None:
+        """Waits for the running refreshes, and then cancels them. A thread cannot be cancelled, and goes on."""
+        runtime, loads = self.engine.runtime, list(self.running)
+        for load in loads:
+            await runtime.wait(load.done, deadline)
+        for load in [it for it in loads if it.cancel()]:
+            await runtime.wait(load.done, now() + self.settings.timeout)

@@ -1,0 +1,191 @@
+"""Clients that keep a cache in memory, for the unit tests of an application. `Cache` and `AsyncCache` run unchanged on them.
+
+They follow the server's rules for leases, stale periods and tags. To keep tests repeatable, they neither shorten a TTL at random nor
+refresh a value early. They answer only the commands that the caches send.
+"""
+
+import asyncio
+import itertools
+import re
+import threading
+import time
+from dataclasses import dataclass
+from typing import Any, Self
+
+from redis.exceptions import ResponseError
+
+from ._lifetime import Seconds, seconds
+
+__all__ = ["AsyncMemoryClient", "MemoryClient"]
+
+DEFAULT_LEASE_MS = 10_000
+GLOB_PART = re.compile(rb"\\.|\[(?:\\.|[^\]])*\]?|.", re.DOTALL)
+GLOB_RANGE = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
+
+
+@dataclass(slots=True)
+class Record:
+    """Times are milliseconds. A key that is loaded for the first time has a lease, and an `until` that is over."""
+
+    value: bytes | None = None
+    tags: frozenset[bytes] = frozenset()
+    fresh_until: float = 0
+    until: float = 0
+    lease: bytes = b""
+    leased_at: float = 0
+    lease_until: float = 0
+
+
+def translate(part: bytes) -> bytes:
+    """Turns one part of a glob pattern into a regular expression."""
+    if not part.startswith(b"["):
+        return {b"*": b".*", b"?": b"."}.get(part) or re.escape(part[-1:])
+    is_negated, members = part.startswith(b"[^"), set[int]()
+    for escaped, first, last, single in GLOB_RANGE.findall(part[1 + is_negated :].removesuffix(b"]")):
+        ends = escaped + first + last + single
+        members.update(range(min(ends), max(ends) + 1))
+    matching = bytes(byte for byte in range(256) if (byte in members) != is_negated)
+    return b"[" + re.escape(matching) + b"]" if matching else b"(?!)"
+
+
+class Memory:
+    """What both clients have in common."""
+
+    # The caches keep no local copies of these values, and do not compress them.
+    is_in_memory = True
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._records: dict[bytes, Record] = {}
+        # Leases and invalidations of tags are numbered together, so that a token tells which of those came later.
+        self._numbers = itertools.count(1)
+        self._invalidated: dict[bytes, int] = {}
+        self._skipped = 0.0
+
+    def advance(self, time: Seconds) -> None:
+        """Lets time pass for the cached values and their leases."""
+        with self._lock:
+            self._skipped += seconds(time, "the time")
+
+    def clear(self) -> None:
+        """Deletes all keys, as between two tests."""
+        with self._lock:
+            self._records.clear()
+
+    def _run(self, command: tuple[Any, ...]) -> Any:
+        name, *words = (it if isinstance(it, bytes) else str(it).encode() for it in command)
+        handlers = {
+            b"CACHE.GET": self._get, b"CACHE.SET": self._set, b"CACHE.EXTEND": self._extend, b"CACHE.RELEASE": self._release,
+            b"CACHE.INVALIDATE": self._invalidate, b"DEL": self._delete,
+        }
+        if name not in handlers:
+            raise ResponseError(f"the client in memory only serves Cache and AsyncCache, and has no {name.decode()}")
+        with self._lock:
+            self._now = (time.monotonic() + self._skipped) * 1000
+            return handlers[name](words[0], words[1:])
+
+    def _find(self, key: bytes) -> Record | None:
+        record = self._records.get(key)
+        if record and self._now >= max(record.until, record.lease_until):
+            del self._records[key]
+            return None
+        return record
+
+    def _leased(self, key: bytes, token: bytes) -> Record | None:
+        record = self._find(key)
+        return record if record and record.lease == token[:16] and self._now < record.lease_until else None
+
+    def _token(self, record: Record) -> bytes:
+        return record.lease + b"%016x" % next(self._numbers)
+
+    def _get(self, key: bytes, words: list[bytes]) -> list[Any]:
+        options, record, now = dict(zip(words[::2], words[1::2])), self._find(key) or Record(), self._now
+        lease_ms, is_fresh = int(options.get(b"LEASE", DEFAULT_LEASE_MS)), now < record.fresh_until
+        state, value = (b"miss", None) if now >= record.until else (b"absent" if record.value is None else b"hit" if is_fresh else b"stale", record.value)
+        if is_fresh or not lease_ms:
+            return [state, value, None]
+        if now >= record.lease_until:
+            record.lease, record.leased_at, record.lease_until = b"%016x" % next(self._numbers), now, now + lease_ms
+            self._records[key] = record
+            return [state, value, self._token(record)]
+        state, age = b"busy" if state == b"miss" else state, int(now - record.leased_at)
+        if b"SHARE" not in options:
+            return [state, value, None]
+        return [state, value, self._token(record) if age >= int(options[b"SHARE"]) else None, age, record.lease]
+
+    def _set(self, key: bytes, words: list[bytes]) -> int:
+        value, rest, options, tags = words[0], iter(words[1:]), {}, frozenset[bytes]()
+        for word in rest:
+            options[word] = b"" if word == b"ABSENT" else next(rest)
+            if word == b"TAGS":
+                tags = frozenset(itertools.islice(rest, int(options[word])))
+        if token := options.get(b"TOKEN"):
+            if not self._leased(key, token):
+                return 0
+            if any(self._invalidated.get(tag, 0) > int(token[16:], 16) for tag in tags):
+                self._release(key, [token])
+                return 0
+        fresh_until = self._now + int(options[b"TTL"])
+        self._records[key] = Record(None if b"ABSENT" in options else value, tags, fresh_until, fresh_until + int(options.get(b"STALE", 0)))
+        return 1
+
+    def _extend(self, key: bytes, words: list[bytes]) -> int:
+        if record := self._leased(key, words[0]):
+            record.lease_until = max(record.lease_until, self._now + int(words[1]))
+        return int(bool(record))
+
+    def _release(self, key: bytes, words: list[bytes]) -> int:
+        if record := self._leased(key, words[0]):
+            record.lease_until = 0
+        return int(bool(record))
+
+    def _delete(self, key: bytes, others: list[bytes]) -> int:
+        return sum(bool(self._find(it) and self._records.pop(it)) for it in (key, *others))
+
+    def _invalidate(self, kind: bytes, words: list[bytes]) -> int:
+        if kind == b"TAGS":
+            self._invalidated |= dict.fromkeys(words, next(self._numbers))
+            keys = [key for key, record in self._records.items() if not record.tags.isdisjoint(words)]
+        else:
+            pattern = re.compile(b"".join(map(translate, GLOB_PART.findall(words[0]))), re.DOTALL)
+            keys = list(filter(pattern.fullmatch, self._records))
+        return sum(self._delete(key, []) for key in keys)
+
+
+class Pipeline:
+    def __init__(self, client: Memory) -> None:
+        self._client, self._commands = client, list[tuple[Any, ...]]()
+
+    def execute_command(self, *command: Any, **_: Any) -> None:
+        self._commands.append(command)
+
+    def execute(self, **_: Any) -> Any:
+        replies = list(map(self._client._run, self._commands))
+        return asyncio.sleep(0, replies) if isinstance(self._client, AsyncMemoryClient) else replies
+
+
+class MemoryClient(Memory):
+    """Stands in for the client of a `Cache`. Caches on the same object share their entries, as on a server."""
+
+    def execute_command(self, *command: Any, **_: Any) -> Any:
+        return self._run(command)
+
+    def pipeline(self, **_: Any) -> Pipeline:
+        return Pipeline(self)
+
+
+class AsyncMemoryClient(Memory):
+    """Stands in for the client of an `AsyncCache`."""
+
+    async def execute_command(self, *command: Any, **_: Any) -> Any:
+        # Other tasks get their turn, as during a real request.
+        return await asyncio.sleep(0, self._run(command))
+
+    def pipeline(self, **_: Any) -> Pipeline:
+        return Pipeline(self)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
