@@ -3,13 +3,16 @@
 // A caller may join a request that began before an invalidation, even one by another process. It therefore accepts the result
 // only if its `validAt` is later than the start of its own call. Otherwise it shares the next request, which is new enough.
 "use strict";
+const { backlogOf } = require("./backlog.js");
 const { driverFor } = require("./driver.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { checkLifetime, timesOf } = require("./lifetime.js");
 const { outerLoads } = require("./loading.js");
 const { Local } = require("./local.js");
 const { Miss } = require("./miss.js");
+const { Refreshes } = require("./refreshes.js");
 const { settingsFor } = require("./settings.js");
-const { SharedKey, Store, empty, ownsLease } = require("./store.js");
+const { SharedKey, Store, empty, ownsLease, refuseShared, scopedTags } = require("./store.js");
 const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
 
 /**
@@ -17,7 +20,7 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @import { Entry } from "./store.js"
  */
 /**
- * @typedef {Required<Omit<Policy, "signal">> & {signal?: AbortSignal, loader: Loader<any, any>, isBatch: boolean, began: number, deadline: number}} Call
+ * @typedef {Policy & {tags: readonly string[], loader: Loader<any, any>, isBatch: boolean, isWarming: boolean, loaded: number, began: number, deadline: number}} Call
  * @typedef {{key: Key, name: string, entry: Entry}} Item
  */
 /**
@@ -27,11 +30,15 @@ const { Semaphore, now, unlessAborted, within } = require("./waiting.js");
  * @property {Map<string, import("./crowd.js").Crowd>} crowds
  * @property {Semaphore} fallbackLoads
  * @property {Local | undefined} local
+ * @property {Refreshes} refreshes
  * @property {(key: Key) => string} name
  * @property {(tags: string[]) => string[]} scoped
  */
 
 const REFRESH_CHECKS_MAX = 1000;
+
+/** Returns a glob pattern that matches only this text. @param {string} text */
+const escaped = (text) => text.replace(/[*?[\]\\]/g, "\\$&");
 
 /** @implements {Api} */
 class Cache {
@@ -46,25 +53,32 @@ class Cache {
   #scope;
   #timeout;
   #local;
+  /** @type {import("./backlog.js").Member} */
+  #member;
+  /** @type {Promise<void> | undefined} */
+  #closing;
 
   /** @param {Client} client @param {string} name @param {Options} options */
   constructor(client, name, options = {}) {
     const driver = driverFor(client);
     const settings = settingsFor(name, options);
-    this.#store = new Store(driver, settings);
+    this.#store = new Store(driver, settings, backlogOf(client));
     this.#prefix = `${driver.prefix}${name}:`;
     this.#scope = driver.prefix + settings.tagScope;
     this.#timeout = settings.timeout;
-    this.#local = settings.localTtl ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
+    this.#local = settings.localTtl && !driver.isInMemory ? new Local(driver, this.#store, this.#prefix, settings) : undefined;
     this.#parts = {
       store: this.#store,
       settings,
       crowds: new Map(),
       fallbackLoads: new Semaphore(settings.maxFallbackLoads),
       local: this.#local,
+      refreshes: new Refreshes(),
       name: (key) => this.#name(key),
-      scoped: (tags) => this.#scoped(tags),
+      scoped: (tags) => scopedTags(this.#scope, tags),
     };
+    this.#member = { store: this.#store, prefix: this.#prefix, scope: this.#scope, everything: `${escaped(this.#prefix)}*`, timeout: settings.timeout };
+    this.#store.backlog.join(this.#member);
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
@@ -74,7 +88,28 @@ class Cache {
 
   /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
   getManyOrLoad(keys, loader, policy) {
-    return unlessAborted(this.#getManyOrLoad(keys, loader, policy), policy?.signal);
+    const run = async () => this.#getMany(keys, this.#call(loader, policy, true));
+    return unlessAborted(run(), policy?.signal);
+  }
+
+  /**
+   * Each batch is a call with a deadline of its own. Only one runs at a time, which spares the source.
+   * @param {Iterable<any> | AsyncIterable<any>} keys @param {Call["loader"]} loader @param {Policy & {batchSize?: number}} options
+   */
+  async warm(keys, loader, { batchSize = 100, ...policy }) {
+    if (typeof keys === "string") throw new TypeError("keys must be an array or another iterable");
+    if (!(batchSize >= 1)) throw new RangeError("batchSize must be at least 1");
+    /** @type {Key[]} */
+    const batch = [];
+    let loaded = 0;
+    const load = async () => {
+      const call = { ...this.#call(loader, policy, true), isWarming: true };
+      await unlessAborted(this.#getMany(batch.splice(0), call), policy.signal);
+      loaded += call.loaded;
+    };
+    for await (const key of keys) if (batch.push(key) >= batchSize) await load();
+    await load();
+    return loaded;
   }
 
   /** @param {Key} key @param {Call["loader"]} loader @param {Policy} policy */
@@ -82,7 +117,7 @@ class Cache {
     const call = this.#call(loader, policy, false);
     const name = this.#name(key);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
-    const kept = this.#kept(name, call.ttl);
+    const kept = this.#kept(name, call);
     if (kept) return this.#hit(this.#store.decode(kept.data));
     for (let running; (running = this.#flights.get(name)); ) {
       const shared = await running.catch(() => undefined);
@@ -99,29 +134,33 @@ class Cache {
       if (this.#flights.get(name) === flight) this.#flights.delete(name);
     }
     if (entry.isStale) entry = await this.#checkRefresh(name, entry);
+    if (entry.token) [{ entry }] = this.#parts.refreshes.takeOver(this.#parts, call, [{ key, name, entry }]);
     if (entry.state !== "hit" || entry.token) return this.#miss({ key, name, entry }, call);
     this.#local?.put(name, entry);
     return this.#hit(entry.value);
   }
 
-  /** @param {readonly any[]} keys @param {Call["loader"]} loader @param {Policy} policy */
-  async #getManyOrLoad(keys, loader, policy) {
-    const call = this.#call(loader, policy, true);
+  /** @param {readonly any[]} keys @param {Call} call */
+  async #getMany(keys, call) {
     const byName = new Map(keys.map((key) => [this.#name(key), key]));
     const values = new Map();
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
     for (const name of byName.keys()) {
-      const kept = this.#kept(name, call.ttl);
+      const kept = this.#kept(name, call);
       if (kept) values.set(name, this.#hit(this.#store.decode(kept.data)));
     }
     const names = [...byName.keys()].filter((name) => !values.has(name));
     let entries = await this.#store.readAll(names, call.tags.length > 0);
     if (entries.some((it) => it.isStale)) entries = await Promise.all(entries.map((it, at) => this.#checkRefresh(names[at], it)));
+    const items = names.map((name, at) => ({ key: byName.get(name), name, entry: entries[at] }));
+    if (call.isWarming && entries.some((it) => it.state === "down")) {
+      for (const { name, entry } of items) void this.#store.release(name, entry);
+      throw new CacheError("the cache is unavailable or full, so it cannot be warmed");
+    }
     const unserved = [];
-    for (const [at, name] of names.entries()) {
-      const entry = entries[at];
+    for (const { key, name, entry } of this.#parts.refreshes.takeOver(this.#parts, call, items)) {
       if (entry.state !== "hit" || entry.token) {
-        unserved.push({ key: byName.get(name), name, entry });
+        unserved.push({ key, name, entry });
         continue;
       }
       values.set(name, this.#hit(entry.value));
@@ -133,9 +172,10 @@ class Cache {
 
   /** @param {Key} key */
   async get(key) {
+    this.#checkOpen();
     const name = this.#name(key);
     if (this.#local?.needsTurn()) await this.#local.takeTurn();
-    const kept = this.#kept(name, Infinity);
+    const kept = this.#kept(name);
     if (kept) return this.#hit(this.#store.decode(kept.data));
     const entry = await this.#store.peek(name, false);
     // No refresh would follow, so a stale value counts as missing.
@@ -148,30 +188,37 @@ class Cache {
   async set(key, value, policy) {
     if ("signal" in policy) throw new TypeError("unknown option 'signal'");
     const [name, call] = [this.#name(key), this.#call(() => value, policy, false)];
-    const tags = this.#scoped([...call.tags]);
+    const tags = scopedTags(this.#scope, [...call.tags]);
     /** An error of the value or its tags, which repeating cannot fix. @type {unknown} */
     let refusal;
     const store = async () => {
-      const data = this.#store.encode(value);
-      if (!this.#store.acceptsTags(tags)) return false;
-      return this.#store.put(name, data, call, tags).then(() => true, (error) => {
+      const [data, times] = [this.#store.encode(value), timesOf(call, value)];
+      if (!times || !this.#store.acceptsTags(tags)) return false;
+      return this.#store.put(name, data, times, tags).then(() => true, (error) => {
         if (error instanceof TagsUnsupported || error instanceof SharedKey) throw error;
         return this.#store.warn("A value was not stored", error);
       });
     };
     // The old value must go even if the new one cannot be stored.
     const work = store().catch((error) => void (refusal = error)).then((isStored) => (isStored ? undefined : this.#store.delete([name])));
-    await this.#invalidating(work, [name]);
+    await this.#invalidating(work, "keys", [name]);
     if (refusal) throw refusal;
   }
 
   /** @param {(...args: any) => unknown} fn @param {(...args: any) => Policy & {key: Key}} describe */
   cached(fn, describe) {
     const cache = this;
-    return /** @this {unknown} @param {unknown[]} args */ async function (...args) {
+    /** @this {unknown} @param {unknown[]} args */
+    async function read(...args) {
       const { key, ...policy } = describe.apply(this, args);
       return cache.getOrLoad(key, () => fn.apply(this, args), policy);
-    };
+    }
+    /** @this {unknown} @param {unknown[]} args */
+    async function invalidate(...args) {
+      // In `read.invalidate()`, the function itself must not stand in for the object whose key is meant.
+      await cache.invalidate(describe.apply(this === read ? undefined : this, args).key);
+    }
+    return Object.assign(read, { invalidate });
   }
 
   stats() {
@@ -180,29 +227,56 @@ class Cache {
 
   /** @param {Key[]} keys */
   async invalidate(...keys) {
+    this.#checkOpen();
     const names = keys.map((key) => this.#name(key));
-    await this.#invalidating(this.#store.delete(names), names);
+    await this.#invalidating(this.#store.delete(names), "keys", names);
   }
 
   /** @param {string[]} tags */
   async invalidateTags(...tags) {
-    const stamps = tags.map((tag) => `${this.#scope}\0tag:${tag}`);
-    await this.#invalidating(this.#store.deleteTagged(this.#scoped(tags), stamps));
+    this.#checkOpen();
+    // A tag that is invalid must not reach the backlog.
+    scopedTags(this.#scope, tags);
+    await this.#invalidating(this.#store.deleteTagged(this.#scope, tags), "tags", tags);
   }
 
   /** @param {string} pattern */
   async invalidateMatching(pattern) {
+    this.#checkOpen();
     if (typeof pattern !== "string") throw new TypeError("the pattern must be a string");
-    await this.#invalidating(this.#store.deleteMatching(this.#prefix.replace(/[*?[\]\\]/g, "\\$&") + pattern));
+    const whole = escaped(this.#prefix) + pattern;
+    await this.#invalidating(this.#store.deleteMatching(whole), "patterns", [whole]);
   }
 
-  /** @param {Promise<void>} work @param {string[]} [names] */
-  async #invalidating(work, names) {
+  close() {
+    return (this.#closing ??= this.#close());
+  }
+
+  async #close() {
+    const { refreshes, settings, store: { backlog } } = this.#parts;
+    this.#local?.close();
+    await refreshes.finish(Math.min(settings.maxWait, settings.timeout));
+    await backlog.repeat({ ...this.#member, timeout: settings.requestTimeout });
+    backlog.leave(this.#member);
+    if (backlog.isStopped && !backlog.isEmpty) {
+      throw new CacheError("the cache is closed, but some invalidations have never succeeded: their entries stay until their TTLs end");
+    }
+  }
+
+  #checkOpen() {
+    if (this.#closing) throw new CacheError("the cache is closed");
+  }
+
+  /** @param {Promise<void>} work @param {import("./backlog.js").Kind} kind @param {string[]} items */
+  async #invalidating(work, kind, items) {
+    const names = kind === "keys" ? items : undefined;
     try {
       await within(work, this.#timeout);
     } catch (cause) {
       if (cause instanceof CacheError && !(cause instanceof CacheTimeout)) throw cause;
-      throw new CacheError(`the invalidation failed and must be repeated: ${cause}`, { cause });
+      refuseShared(cause);
+      this.#store.backlog.add(this.#member, kind, items);
+      throw new CacheError(`the invalidation failed, and is repeated in the background: ${cause}`, { cause });
     } finally {
       for (const name of names ?? this.#flights.keys()) this.#flights.delete(name);
       for (const name of names ?? []) this.#parts.crowds.delete(name);
@@ -216,31 +290,24 @@ class Cache {
     return this.#prefix + key;
   }
 
-  /** @param {string[]} tags */
-  #scoped(tags) {
-    if (tags.some((tag) => typeof tag !== "string")) throw new TypeError("a tag must be a string");
-    const names = [...new Set(tags)].map((tag) => `${this.#scope}:${tag}`);
-    if (names.some((name) => Buffer.byteLength(name) > 255)) throw new RangeError("a tag with its scope may have at most 255 bytes");
-    return names;
-  }
-
   /** @param {Call["loader"]} loader @param {Policy} policy @param {boolean} isBatch @returns {Call} */
   #call(loader, policy, isBatch) {
+    this.#checkOpen();
     for (const option in policy) {
       if (option !== "ttl" && option !== "stale" && option !== "tags" && option !== "signal") throw new TypeError(`unknown option '${option}'`);
     }
-    const { ttl, stale = ttl / 2, tags = [], signal } = policy;
+    const { ttl, stale, tags = [], signal } = policy;
     signal?.throwIfAborted();
-    if (!(ttl > 0 && stale >= 0 && Number.isFinite(ttl + stale))) throw new RangeError("ttl must be a number above 0, and stale at least 0");
+    checkLifetime(policy);
     if (!Array.isArray(tags)) throw new TypeError("tags must be an array of strings");
     const began = now();
-    return { loader, ttl, stale, tags, signal, isBatch, began, deadline: began + this.#timeout };
+    return { loader, ttl, stale, tags, signal, isBatch, isWarming: false, loaded: 0, began, deadline: began + this.#timeout };
   }
 
-  /** @param {string} name @param {number} ttl */
-  #kept(name, ttl) {
+  /** @param {string} name @param {Call} [call] */
+  #kept(name, call) {
     // A notice may still be on its way, and a loader would store what it builds from the old copy for a whole TTL.
-    return this.#local && !outerLoads().length ? this.#local.get(name, ttl) : undefined;
+    return this.#local && !call?.isWarming && !outerLoads().length ? this.#local.get(name, typeof call?.ttl === "number" ? call.ttl : Infinity) : undefined;
   }
 
   /** @param {any} value */
@@ -257,7 +324,7 @@ class Cache {
   /** Gets a token if the refresh of a stale entry is overdue, so that a hung one does not keep it stale. @param {string} name @param {Entry} entry */
   async #checkRefresh(name, entry) {
     const { crowds, settings: { maxWait } } = this.#parts;
-    if (!entry.isStale || entry.token || maxWait === Infinity) return entry;
+    if (!entry.isStale || entry.token || maxWait === Infinity || this.#store.isResting(name)) return entry;
     if (now() < (this.#refreshChecks.get(name) ?? 0) || crowds.get(name)?.loads.some((load) => load.entry.lease)) return entry;
     if (this.#refreshChecks.size >= REFRESH_CHECKS_MAX) this.#refreshChecks.clear();
     this.#refreshChecks.set(name, now() + maxWait / 4);

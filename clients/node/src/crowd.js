@@ -37,6 +37,14 @@ class Crowd {
     this.onEmpty = onEmpty;
   }
 
+  /** Returns the crowd of a key, which is created if it has none. @param {Map<string, Crowd>} crowds @param {string} name */
+  static of(crowds, name) {
+    /** @type {Crowd} */
+    const crowd = crowds.get(name) ?? new Crowd(() => crowds.get(name) === crowd && crowds.delete(name));
+    crowds.set(name, crowd);
+    return crowd;
+  }
+
   dismissIfEmpty() {
     if (!this.waiters && !this.loads.length) this.onEmpty();
   }

@@ -9,6 +9,7 @@ const { ioredisLines, nodeRedisLines } = require("./lines.js");
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
  * @property {boolean} isCluster
+ * @property {boolean} [isInMemory] It is the client of testing.js.
  * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
  * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
@@ -23,6 +24,7 @@ const advised = new WeakSet();
 
 /** @param {any} client @returns {Driver} */
 function driverFor(client) {
+  if (client?.isInMemory === true) return { ...nodeRedis(client), isInMemory: true };
   if (typeof client?.callBuffer === "function") return ioredis(client);
   if (typeof client?.withTypeMapping === "function") return nodeRedis(client);
   throw new TypeError("the client must be one of ioredis 5, or of node-redis 5 or later");

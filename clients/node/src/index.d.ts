@@ -42,13 +42,19 @@ export interface Options {
   maxLoadTime?: number;
   /** The most concurrent loads while the server is unavailable, or of callers that have waited twice: no limit. */
   maxFallbackLoads?: number;
+  /** Refreshes a value in the background while its caller gets the old one: false. The loader must then not depend on its caller's request. */
+  backgroundRefresh?: boolean;
+  /** The most refreshes in the background at a time. Beyond that, stale values are served without one: 100. */
+  maxRefreshes?: number;
+  /** After a failed refresh, how long this cache serves the old value before it tries again: 1. */
+  refreshPause?: number;
   /** The largest share by which a TTL is shortened at random: 0.1. */
   jitter?: number;
   /** Turns the local cache on, and is the longest that it keeps a copy. The server's notice of a change drops the copy earlier. */
   localTtl?: number;
   /** The most entries in the local cache: 1,000. */
   localSize?: number;
-  /** Values of more bytes than this are stored compressed with LZ4: none. */
+  /** Values of more bytes than this are stored and sent compressed with LZ4: none. */
   compressAbove?: number;
   /** Receives the name of a counter whenever it grows by one. */
   onEvent?: (counter: keyof Stats) => void;
@@ -56,9 +62,9 @@ export interface Options {
   onWarning?: (message: string) => void;
 }
 
-export interface Policy {
-  /** The seconds for which a value is fresh. */
-  ttl: number;
+export interface Policy<V = any> {
+  /** The seconds for which a value is fresh, or a function that chooses them for each value. If that returns 0, the value is not stored. */
+  ttl: number | ((value: V) => number);
   /** The further seconds for which it is served during a refresh, or if that fails. The default is half the TTL. */
   stale?: number;
   tags?: readonly string[];
@@ -77,33 +83,43 @@ export type Loader<K, V> = (key: K, load: Load) => V | PromiseLike<V>;
 /** A loader's `undefined` is cached and returned as `null`. */
 export type Cached<V> = V extends undefined ? null : V;
 
+export interface CachedFunction<A extends unknown[], V, This = unknown> {
+  (this: This, ...args: A): Promise<Cached<V>>;
+  /** Invalidates the result for these arguments. If the key depends on `this`, use `invalidate.call(object, ...)`. */
+  invalidate(...args: A): Promise<void>;
+}
+
 /** The keys that begin with `name:`. Create it once, and share it. */
 export class Cache {
   constructor(client: Client, name: string, options?: Options);
   /** Returns the cached value, or else caches and returns the loader's. */
-  getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy): Promise<Cached<V>>;
+  getOrLoad<K extends Key, V>(key: K, loader: Loader<K, V>, policy: Policy<Cached<V>>): Promise<Cached<V>>;
   /** Loads the missing keys together. A key that the loader leaves out is cached as `null`. */
-  getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy): Promise<Map<K, Cached<V> | null>>;
+  getManyOrLoad<K extends Key, V>(keys: readonly K[], loader: Loader<K[], Map<K, V>>, policy: Policy<Cached<V> | null>): Promise<Map<K, Cached<V> | null>>;
+  /** Loads the keys that are missing or stale, in batches of 100 by default, and returns their number. It rejects if the cache is unavailable. */
+  warm<K extends Key, V>(keys: Iterable<K> | AsyncIterable<K>, loader: Loader<K[], Map<K, V>>, policy: Policy<Cached<V> | null> & { batchSize?: number }): Promise<number>;
   /** Returns the fresh cached value, or else `undefined`, as also in an outage. It neither loads nor waits. */
   get<V = unknown>(key: Key): Promise<Cached<V> | undefined>;
-  /** Caches a value that the database has committed, and voids the key's running loads. Repeat it after a `CacheError`. */
+  /** Caches a value that the database has committed, and voids the key's running loads. */
   set(key: Key, value: unknown, policy: Omit<Policy, "signal">): Promise<void>;
   /** Caches a function under the key and policy that `describe` derives from its arguments. */
   cached<A extends unknown[], V, This = unknown>(
     fn: (this: This, ...args: A) => V | PromiseLike<V>,
-    describe: (this: This, ...args: A) => Policy & { key: Key },
-  ): (this: This, ...args: A) => Promise<Cached<V>>;
+    describe: (this: This, ...args: A) => Policy<Cached<V>> & { key: Key },
+  ): CachedFunction<A, V, This>;
   /** Returns this object's counters. */
   stats(): Stats;
-  /** Deletes keys, and keeps their running loads from being stored. Repeat it after a `CacheError`. */
+  /** Deletes keys, and keeps their running loads from being stored. After a `CacheError`, the cache repeats that by itself. */
   invalidate(...keys: Key[]): Promise<void>;
   /** Invalidates the entries with any of the tags, in all caches of the tag scope. */
   invalidateTags(...tags: string[]): Promise<void>;
   /** Invalidates this cache's keys that match a glob pattern. The server examines all of its keys. */
   invalidateMatching(pattern: string): Promise<void>;
+  /** Ends the background work and its connections, but not the client. It rejects with `CacheError` if that loses an invalidation. */
+  close(): Promise<void>;
 }
 
-/** An operation of the cache has failed. If it was an invalidation, repeat it. */
+/** An operation of the cache has failed. If it was an invalidation, the cache repeats it in the background. */
 export class CacheError extends Error {}
 /** No value arrived before the call's deadline. */
 export class CacheTimeout extends CacheError {}

@@ -1,4 +1,4 @@
-// Derives single RESP2 connections from the application's client. They never reconnect, and do not keep the process alive.
+// Derives single RESP2 connections from the application's client. They never reconnect, have no timeout, and do not keep the process alive.
 "use strict";
 
 /**
@@ -21,7 +21,7 @@ function anyOf(nodes) {
 const ioredisLines = (client) => async (address, onError) => {
   const source = client.isCluster ? anyOf(client.nodes("all")) : client;
   const target = address && client.natMapper({ host: address.host || source.options.host, port: address.port });
-  const line = source.duplicate({ ...target, protocol: 2, keyPrefix: "", lazyConnect: true, retryStrategy: null, sentinelRetryStrategy: null, reconnectOnError: null, failoverDetector: false });
+  const line = source.duplicate({ ...target, protocol: 2, keyPrefix: "", socketTimeout: undefined, lazyConnect: true, retryStrategy: null, sentinelRetryStrategy: null, reconnectOnError: null, failoverDetector: false });
   line.on("error", onError).on("end", () => onError(new Error("the connection is closed"))).on("connect", () => line.stream.unref());
   return {
     connect: () => line.connect(),

@@ -48,6 +48,10 @@ class Listener {
     }
   }
 
+  close() {
+    this.#end();
+  }
+
   /** @param {unknown} [error] */
   #end(error) {
     const isFirst = !this.#hasEnded;

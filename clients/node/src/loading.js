@@ -1,6 +1,8 @@
 // Runs a loader, stores its values, and gives its result to the waiters.
 "use strict";
 const { AsyncLocalStorage } = require("node:async_hooks");
+const { setImmediate: nextTurn } = require("node:timers/promises");
+const { timesOf } = require("./lifetime.js");
 const { TIMER_MAX, millis, now, unlessAborted, within } = require("./waiting.js");
 
 /**
@@ -28,6 +30,8 @@ class Load {
   /** @type {NodeJS.Timeout | undefined} */
   #abortion;
   #hasLoaded = false;
+  /** @type {NodeJS.Timeout | undefined} */
+  #renewal;
 
   /** @param {Parts} parts @param {Call} call @param {(Item & {crowd: Crowd})[]} items @param {boolean} hasPermit */
   constructor(parts, call, items, hasPermit) {
@@ -54,6 +58,22 @@ class Load {
     }
   }
 
+  /** Runs a refresh for which no caller waits. It is no part of an outer load, and is aborted after `maxLoadTime`. */
+  inBackground() {
+    this.#outer = [];
+    this.#sharesError = false;
+    this.#abortion = setTimeout(() => this.#controller.abort(), Math.min(millis(this.parts.settings.maxLoadTime), TIMER_MAX)).unref();
+    // The caller gets its value before the loader's first step, which may take long.
+    return nextTurn().then(() => this.#run());
+  }
+
+  /** Lets other processes refresh the keys, even if the loader ignores its signal. */
+  async abandon() {
+    clearInterval(this.#renewal);
+    this.#controller.abort();
+    await this.#release();
+  }
+
   /** A load that nobody waits for would only hold its database connection. A refresh goes on, for `maxLoadTime`. */
   #abortUnlessWanted() {
     const { maxWait, timeout, maxLoadTime } = this.parts.settings;
@@ -67,7 +87,7 @@ class Load {
 
   async #run() {
     const { store, fallbackLoads } = this.parts;
-    const renewal = store.renew(this.items);
+    this.#renewal = store.renew(this.items);
     runningLoads++;
     try {
       // A nested load takes no permit, because the outer loads might hold them all.
@@ -78,6 +98,7 @@ class Load {
       }
       return await this.#loadAndStore();
     } catch (error) {
+      for (const { name, entry } of this.items) if (entry.state === "hit") store.rest(name);
       store.count("loadErrors");
       // The waiters must have the error before the release lets one of them take the lease.
       const [{ crowd, began }] = this.items;
@@ -85,7 +106,7 @@ class Load {
       await this.#release();
       throw error;
     } finally {
-      clearInterval(renewal);
+      clearInterval(this.#renewal);
       this.#finish();
     }
   }
@@ -122,17 +143,20 @@ class Load {
     const load = async () => await call.loader(call.isBatch ? keys : keys[0], { addTags: (...more) => void tags.push(...more), signal: this.#controller.signal });
     const result = await context.run([this, ...this.#outer], load);
     this.#hasLoaded = true;
+    call.loaded += keys.length;
     clearTimeout(this.#abortion);
     const byName = call.isBatch && new Map([...result].map(([key, value]) => [parts.name(key), value]));
     const scoped = parts.scoped(tags);
     const isCacheable = store.acceptsTags(scoped);
-    if (!isCacheable) await this.#release();
-    const stores = items.map(async ({ key, name, crowd, entry: { state, token, lease } }) => {
-      const data = store.encode(byName ? byName.get(name) : result);
+    const stores = items.map(async ({ key, name, crowd, entry: old }) => {
+      const { state, token, lease } = old;
+      const value = byName ? byName.get(name) : result;
+      const [data, times] = [store.encode(value), timesOf(call, value)];
       /** @type {Item["entry"]} */
       const entry = { state: "hit", validAt, data, token, lease, value: store.decode(data) };
+      if (!isCacheable || !times) await store.decline(name, old);
       // A miss has no token only on a server without leases.
-      if (isCacheable && (token || state === "miss")) await store.write(name, entry, call, scoped);
+      else if (token || state === "miss") await store.write(name, entry, times, scoped);
       // The notice of this store may arrive after the caller's next read.
       parts.local?.forget([name]);
       crowd.observe(entry);

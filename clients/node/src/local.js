@@ -9,7 +9,7 @@ const RETRY = 1;
 const TURN = 0.005;
 
 class Local {
-  /** The least recently used comes first. @type {Map<string, {validAt: number, data: Buffer | null}>} */
+  /** The least recently used comes first. @type {Map<string, {validAt: number, freshUntil: number, data: Buffer | null}>} */
   #entries = new Map();
   /** The recent changes of single keys. Earlier ones count as changes of all keys, at `#changedAt`. @type {Map<string, number>} */
   #changes = new Map();
@@ -46,6 +46,11 @@ class Local {
     if (error) this.store.warn("The local cache is off until it can receive invalidations", error);
   }
 
+  close() {
+    this.#listener?.close();
+    this.#retryAt = Infinity;
+  }
+
   #isCurrent() {
     return now() < (this.#listener?.heardUntil ?? -Infinity);
   }
@@ -54,19 +59,21 @@ class Local {
   get(name, ttl) {
     const entry = this.#entries.get(name);
     this.#entries.delete(name);
-    if (!entry || now() >= entry.validAt + Math.min(this.ttl, ttl) || !this.#isCurrent()) return undefined;
+    if (!entry || now() >= Math.min(entry.validAt + Math.min(this.ttl, ttl), entry.freshUntil) || !this.#isCurrent()) return undefined;
+    // No notice comes for an invalidation that has failed.
+    if (entry.validAt <= this.store.backlog.grownAt) return undefined;
     this.#entries.set(name, entry);
     return entry;
   }
 
   /** @param {string} name @param {import("./store.js").Entry} entry */
-  put(name, { validAt, data, isStale }) {
+  put(name, { validAt, data, isStale, freshUntil = Infinity }) {
     // After a hit, the client is known to reach the server.
     if (!this.#listener && now() >= this.#retryAt) void (this.#listener = new Listener(this, this.driver)).run();
     // A reply that was on its way during an invalidation may hold the old value.
     if (validAt <= (this.#changes.get(name) ?? this.#changedAt) || isStale || !this.#isCurrent()) return;
     // Without a copy, the entry would keep the client's whole read buffer alive.
-    this.#entries.set(name, { validAt, data: data && Buffer.from(data) });
+    this.#entries.set(name, { validAt, freshUntil, data: data && Buffer.from(data) });
     if (this.#entries.size > this.size) {
       const [oldest] = this.#entries.keys();
       this.#entries.delete(oldest);

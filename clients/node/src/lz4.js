@@ -1,4 +1,4 @@
-// Compresses into an LZ4 block behind its length, as the Rust client does. The server decompresses.
+// Converts between a value and an LZ4 block behind its length, which is what the Rust client and the server use.
 "use strict";
 
 const MATCH_MIN = 4;
@@ -7,6 +7,9 @@ const DISTANCE_MAX = 65_535;
 const LAST_LITERALS = 5;
 const LAST_MATCH = 12;
 const HASH_BITS = 13;
+const EXPANSION_MAX = 256;
+/** Below this length, a loop is faster than a call of `copy`. */
+const SHORT = 48;
 
 /** @param {Buffer} input */
 function compress(input) {
@@ -49,4 +52,42 @@ function compress(input) {
   return output.subarray(0, end);
 }
 
-module.exports = { compress };
+/** Anybody who may write the key can have written the block, so nothing in it is trusted. @param {Buffer} input */
+function decompress(input) {
+  const damaged = () => new RangeError("the compressed value is damaged");
+  if (input.length < 5 || input.readUInt32LE(0) > EXPANSION_MAX * input.length) throw damaged();
+  const output = Buffer.allocUnsafe(input.readUInt32LE(0));
+  let [at, end] = [4, 0];
+
+  /** @param {number} bits The four bits of the token. */
+  function readLength(bits) {
+    let length = bits;
+    for (let more = bits === 15; more; more = input[at++] === 255) {
+      if (at >= input.length) throw damaged();
+      length += input[at];
+    }
+    return length;
+  }
+
+  while (at < input.length) {
+    const token = input[at++];
+    const literals = readLength(token >> 4);
+    if (at + literals > input.length || end + literals > output.length) throw damaged();
+    if (literals < SHORT) for (let step = 0; step < literals; step++) output[end + step] = input[at + step];
+    else input.copy(output, end, at, at + literals);
+    at += literals;
+    end += literals;
+    if (at === input.length && end === output.length) return output;
+    if (at + 2 > input.length) break;
+    const distance = input[at++] | (input[at++] << 8);
+    const length = readLength(token & 15) + MATCH_MIN;
+    if (!distance || distance > end || end + length > output.length) break;
+    // A match may overlap its own output, which repeats it.
+    if (length < SHORT || distance < length) for (let step = 0; step < length; step++) output[end + step] = output[end + step - distance];
+    else output.copyWithin(end, end - distance, end - distance + length);
+    end += length;
+  }
+  throw damaged();
+}
+
+module.exports = { compress, decompress };

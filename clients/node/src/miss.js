@@ -58,9 +58,7 @@ class Miss {
   #join({ key, name, entry }) {
     const { crowds, settings, store } = this.parts;
     store.count(entry.state === "hit" ? "hits" : "misses");
-    /** @type {Crowd} */
-    const crowd = crowds.get(name) ?? new Crowd(() => crowds.get(name) === crowd && crowds.delete(name));
-    crowds.set(name, crowd);
+    const crowd = Crowd.of(crowds, name);
     crowd.waiters++;
     crowd.calls.set(this, this.call.began);
     this.#crowds.push(crowd);
@@ -160,7 +158,9 @@ class Miss {
   async #poll() {
     const places = [...this.#places];
     const replies = await this.parts.store.readAll(places.map(({ name }) => name), this.call.tags.length > 0, true);
-    places.forEach((place, at) => (place.reply = replies[at]));
+    const leased = places.flatMap(({ key, name }, at) => (ownsLease(replies[at]) ? [{ key, name, entry: replies[at] }] : []));
+    const taken = new Map(this.parts.refreshes.takeOver(this.parts, this.call, leased).map(({ name, entry }) => [name, entry]));
+    places.forEach((place, at) => (place.reply = taken.get(place.name) ?? replies[at]));
     this.#pollAt = now() + POLL;
   }
 }

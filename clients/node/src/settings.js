@@ -21,6 +21,9 @@ function settingsFor(name, options) {
     lease: 10,
     maxLoadTime: 300,
     maxFallbackLoads: Infinity,
+    backgroundRefresh: false,
+    maxRefreshes: 100,
+    refreshPause: 1,
     jitter: 0.1,
     localTtl: 0,
     localSize: 1000,
@@ -32,12 +35,13 @@ function settingsFor(name, options) {
     if (!(option in settings)) throw new TypeError(`unknown option '${option}'`);
     if (value !== undefined) Object.assign(settings, { [option]: value });
   }
-  for (const option of /** @type {const} */ (["maxWait", "timeout", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "localSize"])) {
+  for (const option of /** @type {const} */ (["maxWait", "timeout", "requestTimeout", "lease", "maxLoadTime", "maxFallbackLoads", "maxRefreshes", "localSize"])) {
     if (!(settings[option] > 0)) throw new RangeError(`${option} must be above 0`);
   }
   if (!(settings.lease <= 3600 && settings.jitter >= 0 && settings.jitter <= 1 && settings.localTtl >= 0)) {
     throw new RangeError("lease must be at most 3600, jitter from 0 to 1, and localTtl at least 0");
   }
+  if (!(settings.refreshPause >= 0)) throw new RangeError("refreshPause must be at least 0");
   if (!(settings.compressAbove >= 0)) throw new RangeError("compressAbove must be at least 0");
   settings.requestTimeout = Math.min(settings.requestTimeout, settings.timeout);
   return settings;

@@ -1,8 +1,9 @@
 // The commands for Larder, the fallback for other servers, and the meaning of their errors.
 "use strict";
+const { Backlog } = require("./backlog.js");
 const { changedByJson, json } = require("./codecs.js");
 const { CacheError, CacheTimeout, TagsUnsupported } = require("./errors.js");
-const { compress } = require("./lz4.js");
+const { compress, decompress } = require("./lz4.js");
 const { Orphans, isRefusal } = require("./orphans.js");
 const { millis, now, within } = require("./waiting.js");
 
@@ -15,6 +16,7 @@ const { millis, now, within } = require("./waiting.js");
  * @property {Buffer | null} token
  * @property {any} value
  * @property {boolean} [isStale]
+ * @property {number} [freshUntil] The end of the TTL, if the server has reported it.
  * @property {boolean} [isFull] The server has no memory for a lease. It still serves hits, so loads are not limited as in an outage.
  * @property {{id: string, began: number}} [lease] Another caller's lease. A token beside it may store, but must not release.
  */
@@ -27,6 +29,10 @@ const PAUSE = 1;
 const PROBE_INTERVAL = 5;
 const WARNING_INTERVAL = 10;
 const SERVER_LEASE = 10;
+const RESTS_MAX = 10_000;
+const DETAILS_PROBE_INTERVAL = 60;
+/** After a value of this size, a cache asks for compressed values, which another process may have stored. */
+const LARGE = 16 << 10;
 const UNKNOWN = /unknown command|unsupported command|command called from script/;
 // CACHE.SET has no option for this. Byte 3 of an entry tells the server and the Rust client that its value is an LZ4 block.
 const SET_COMPRESSED = `
@@ -46,6 +52,14 @@ function refuseShared(cause) {
   throw new SharedKey(`the key has a shared prefix, and a cache in several regions needs an invalidate prefix: ${cause}`, { cause });
 }
 
+/** @param {string} scope @param {string[]} tags */
+function scopedTags(scope, tags) {
+  if (tags.some((tag) => typeof tag !== "string")) throw new TypeError("a tag must be a string");
+  const names = [...new Set(tags)].map((tag) => `${scope}:${tag}`);
+  if (names.some((name) => Buffer.byteLength(name) > 255)) throw new RangeError("a tag with its scope may have at most 255 bytes");
+  return names;
+}
+
 /** A mistake in the configuration, which repeating cannot fix. */
 class SharedKey extends CacheError {}
 
@@ -58,12 +72,18 @@ class Store {
   #plainUntil = 0;
   #quietUntil = 0;
   #unsharedUntil = 0;
+  #undetailedUntil = 0;
+  #wantsDetails;
+  /** Until these times, a key whose refresh has failed is not refreshed again. The earliest comes first. @type {Map<string, number>} */
+  #rests = new Map();
   #warned = new Set();
   #orphans;
   counts = { hits: 0, misses: 0, loads: 0, loadErrors: 0, waits: 0, fallbacks: 0, refusedStores: 0 };
 
   /** @param {import("./driver.js").Driver} driver @param {import("./settings.js").Settings} settings */
-  constructor(driver, settings) {
+  constructor(driver, settings, backlog = new Backlog()) {
+    this.backlog = backlog;
+    this.#wantsDetails = settings.compressAbove < Infinity || settings.localTtl > 0;
     this.#driver = driver;
     this.#settings = settings;
     this.#orphans = new Orphans((...words) => this.#send(...words), settings.lease);
@@ -87,6 +107,44 @@ class Store {
     if (now() < this.#pausedUntil || this.#driver.isReconnecting()) return true;
     this.#pausedUntil = now() + PAUSE;
     return false;
+  }
+
+  isReconnecting() {
+    return this.#driver.isReconnecting();
+  }
+
+  /** @param {string} name */
+  rest(name) {
+    this.#rests.delete(name);
+    for (const [oldest, end] of this.#rests) {
+      if (now() < end && this.#rests.size < RESTS_MAX) break;
+      this.#rests.delete(oldest);
+    }
+    this.#rests.set(name, now() + this.#settings.refreshPause);
+  }
+
+  /** @param {string} name */
+  isResting(name) {
+    return this.#rests.size > 0 && now() < (this.#rests.get(name) ?? 0);
+  }
+
+  /** Whether the entry may be one whose invalidation has failed. @param {string} name */
+  #bypasses(name) {
+    if (this.backlog.isEmpty || !this.backlog.covers(name, this.#driver.prefix + this.#settings.tagScope)) return false;
+    this.warn("Reads go to the loader", "an invalidation has failed, and is being repeated");
+    return true;
+  }
+
+  /** Sends CACHE.GET, with the option DETAILS if this cache has a use for it. @param {string} name @param {string[]} options */
+  #askEntry(name, options) {
+    const words = ["CACHE.GET", name, ...options];
+    if (!this.#wantsDetails || now() < this.#undetailedUntil) return this.#driver.send(words, name);
+    return this.#driver.send([...words, "DETAILS", "LZ4"], name).catch((error) => {
+      if (!/syntax error/.test(`${error}`)) throw error;
+      // Larder 0.6 lacks the option.
+      this.#undetailedUntil = now() + DETAILS_PROBE_INTERVAL;
+      return this.#driver.send(words, name);
+    });
   }
 
   /** @param {string} what @param {unknown} error */
@@ -138,13 +196,14 @@ class Store {
   /** With `shares`, the entry also describes another caller's lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
   async read(name, hasTags, shares = false) {
     const sent = now();
-    if (this.#isPaused()) return empty("down");
+    if (this.#bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     let request;
     try {
-      const words = ["CACHE.GET", name, ...this.#lease];
-      if (shares && sent >= this.#unsharedUntil) words.push("SHARE", "0");
-      request = this.#driver.send(words, name);
+      // Taking a lease only to release it would turn each read of a resting key into two writes. A miss then counts as "busy".
+      const options = !shares && this.isResting(name) ? ["LEASE", "0"] : [...this.#lease];
+      if (shares && sent >= this.#unsharedUntil) options.push("SHARE", "0");
+      request = this.#askEntry(name, options);
       const [state, data, token, ageMs, id] = await within(request, this.#settings.requestTimeout);
       this.#failures = 0;
       const entry = !data && `${state}` !== "absent" ? empty(token && !id ? "miss" : "busy", sent, token) : this.#hit(sent, data, token);
@@ -172,10 +231,10 @@ class Store {
   /** Reads without taking a lease. @param {string} name @param {boolean} hasTags @returns {Promise<Entry>} */
   async peek(name, hasTags) {
     const sent = now();
-    if (this.#isPaused()) return empty("down");
+    if (this.#bypasses(name) || this.#isPaused()) return empty("down");
     if (sent < this.#plainUntil && !hasTags) return this.#readPlain(name);
     try {
-      const [state, data] = await this.#send("CACHE.GET", name, "LEASE", "0");
+      const [state, data] = await within(this.#askEntry(name, ["LEASE", "0"]), this.#settings.requestTimeout);
       this.#failures = 0;
       const entry = `${state}` === "miss" ? undefined : this.#hit(sent, data, null);
       return entry ? { ...entry, isStale: `${state}` === "stale" } : empty("miss", sent);
@@ -216,10 +275,19 @@ class Store {
     }
   }
 
-  /** @param {number} validAt @param {Buffer | null} data @param {Buffer | null} token @returns {Entry | undefined} */
-  #hit(validAt, data, token) {
+  /**
+   * @param {number} validAt @param {Buffer | null | [number, Buffer, Buffer | null]} reply The value's part, with or without DETAILS.
+   * @param {Buffer | null} token @returns {Entry | undefined}
+   */
+  #hit(validAt, reply, token) {
     try {
-      return { state: "hit", validAt, data, token, value: this.decode(data) };
+      if (!Array.isArray(reply)) {
+        if (reply && reply.length > LARGE) this.#wantsDetails = true;
+        return { state: "hit", validAt, data: reply, token, value: this.decode(reply) };
+      }
+      const [freshMs, encoding, stored] = reply;
+      const data = stored && `${encoding}` === "lz4" ? decompress(stored) : stored;
+      return { state: "hit", validAt, data, token, value: this.decode(data), freshUntil: validAt + freshMs / 1000 };
     } catch (error) {
       // The message may quote the value.
       this.warn("Replacing a value that cannot be decoded", error instanceof Error ? error.name : "Error");
@@ -294,11 +362,16 @@ class Store {
     const options = [...token, "TTL", `${millis(ttl)}`, "STALE", `${millis(stale)}`, "JITTER", `${Math.round(this.#settings.jitter * 100)}`];
     if (!data) options.push("ABSENT");
     if (tags.length) options.push("TAGS", `${tags.length}`, ...tags);
-    if (data && data.length > this.#settings.compressAbove) {
+    if (data && data.length > this.#settings.compressAbove && !this.#driver.isInMemory) {
       const packed = compress(data);
       if (packed.length < 0.9 * data.length) return this.request(["EVAL", SET_COMPRESSED, "1", name, packed, ...options], name);
     }
     return this.#send("CACHE.SET", name, data ?? "", ...options);
+  }
+
+  /** Ends a load whose value is not stored. An old value goes too, because the source has answered with another. @param {string} name @param {Entry} entry */
+  async decline(name, entry) {
+    await (entry.state === "hit" ? this.#send("DEL", name).catch(() => {}) : this.release(name, entry));
   }
 
   /** @param {string} name @param {Entry} entry */
@@ -328,9 +401,11 @@ class Store {
     await Promise.all(names.map((name) => this.#driver.send(["DEL", name], name)));
   }
 
-  /** @param {string[]} tags @param {string[]} stamps */
-  async deleteTagged(tags, stamps) {
-    await this.delete(stamps);
+  /** @param {string} scope @param {string[]} names */
+  async deleteTagged(scope, names) {
+    const tags = scopedTags(scope, names);
+    // These keys are the stamps of the Rust client's tags.
+    await this.delete(names.map((name) => `${scope}\0tag:${name}`));
     await this.deleteIndexed(tags);
     // A load that began during the first pass may have read an entry that the pass had yet to delete.
     await this.deleteIndexed(tags);
@@ -339,13 +414,13 @@ class Store {
   /** @param {string[]} tags */
   async deleteIndexed(tags) {
     for (let start = 0; start < tags.length; start += TAGS_MAX) {
-      if (!(await this.#invalidate("TAGS", ...tags.slice(start, start + TAGS_MAX)))) throw new TagsUnsupported();
+      if (!(await this.#invalidate(["TAGS", ...tags.slice(start, start + TAGS_MAX)]))) throw new TagsUnsupported();
     }
   }
 
-  /** @param {string} pattern */
-  async deleteMatching(pattern) {
-    if (await this.#invalidate("MATCH", pattern)) return;
+  /** @param {string} pattern @param {number} patience If it is not 0, it replaces the client's own timeout. */
+  async deleteMatching(pattern, patience = 0) {
+    if (await this.#invalidate(["MATCH", pattern], patience)) return;
     for (const primary of await this.#driver.primaries()) {
       let cursor = "0";
       do {
@@ -356,10 +431,17 @@ class Store {
     }
   }
 
+  /** Sends a request that may outlast the client's socket timeout, on a connection of its own. @param {string[]} words @param {number} seconds */
+  async #askPatiently(words, seconds) {
+    const line = await this.#driver.newLine(undefined, () => {});
+    await within(line.connect().then(() => line.send(words)), seconds).finally(line.close);
+  }
+
   /** Returns false if the server lacks this kind of invalidation. @param {string[]} selection */
-  async #invalidate(...selection) {
+  async #invalidate(selection, patience = 0) {
+    const words = ["CACHE.INVALIDATE", ...selection];
     try {
-      await this.#driver.send(["CACHE.INVALIDATE", ...selection]);
+      await (patience ? this.#askPatiently(words, patience) : this.#driver.send(words));
       return true;
     } catch (error) {
       if (UNKNOWN.test(`${error}`) || /tags are off/.test(`${error}`)) return false;
@@ -368,4 +450,4 @@ class Store {
   }
 }
 
-module.exports = { SharedKey, Store, TAGS_MAX, empty, ownsLease };
+module.exports = { SharedKey, Store, TAGS_MAX, empty, ownsLease, refuseShared, scopedTags };

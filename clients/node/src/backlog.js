@@ -1,0 +1,155 @@
+// Remembers the invalidations that have failed, and repeats them. Until then, reads bypass the entries that they concern.
+//
+// All caches of a client share one backlog, because they can share keys and tags.
+"use strict";
+const { setTimeout: sleep } = require("node:timers/promises");
+const { CacheTimeout, TagsUnsupported } = require("./errors.js");
+const { now, within } = require("./waiting.js");
+
+/**
+ * @import { Store } from "./store.js"
+ * @typedef {"keys" | "tags" | "patterns"} Kind
+ * @typedef {{store: Store, prefix: string, scope: string, everything: string, timeout: number}} Member A cache. The pattern `everything` empties it.
+ * @typedef {Map<string, number>} Items Each has a ticket. It stays if it gets a new one while it is being repeated, because that request may be too early.
+ */
+
+const RETRY_MS = 250;
+const PAGE = 256;
+/** The bound counts the length of each key or tag, and what a Map needs beside it. */
+const BYTES_MAX = 16 << 20;
+const ITEM_BYTES = 100;
+/** Each pattern costs the server a pass over all of its keys. */
+const PATTERNS_MAX = 100;
+const SWEEP_TIMEOUT_MAX = 120;
+
+class Backlog {
+  /** The keys, the tags of each scope, and the patterns of each cache's prefix. @type {Record<Kind, Map<string, Items>>} */
+  #groups = { keys: new Map(), tags: new Map(), patterns: new Map() };
+  /** The open caches. An application may drop a cache without closing it. @type {Set<WeakRef<Member>>} */
+  #members = new Set();
+  /** @type {FinalizationRegistry<WeakRef<Member>>} */
+  #dropped = new FinalizationRegistry((reference) => this.#members.delete(reference));
+  #tickets = 0;
+  #size = 0;
+  #isAttended = false;
+  /** Is set once a pattern has outlasted the client's own timeout. */
+  #sweepTimeout = 0;
+  isStopped = false;
+  /** Local copies from before this time may be among the outdated entries. */
+  grownAt = -Infinity;
+
+  get isEmpty() {
+    return !this.#size;
+  }
+
+  /** @param {Member} member */
+  join(member) {
+    const reference = new WeakRef(member);
+    this.#members.add(reference);
+    this.#dropped.register(member, reference);
+    this.isStopped = false;
+    void this.#drain(member);
+  }
+
+  /** @param {Member} member */
+  leave(member) {
+    for (const reference of this.#members) if ((reference.deref() ?? member) === member) this.#members.delete(reference);
+    this.isStopped = !this.#members.size;
+  }
+
+  /** Only the server knows the tags of an entry, so a tag covers its whole scope, and a pattern its whole cache. @param {string} name @param {string} scope */
+  covers(name, scope) {
+    const { keys, tags, patterns } = this.#groups;
+    return Boolean(keys.get("")?.has(name)) || tags.has(scope) || [...patterns.keys()].some((prefix) => name.startsWith(prefix));
+  }
+
+  /** @param {Member} member @param {Kind} kind @param {string[]} items */
+  add(member, kind, items) {
+    this.grownAt = now();
+    const owner = { keys: "", tags: member.scope, patterns: member.prefix }[kind];
+    if (!items.every((item) => this.#insert(kind, owner, item))) {
+      const concerned = kind === "tags" ? [...this.#members].map((it) => it.deref() ?? member).filter((it) => it.scope === owner) : [member];
+      for (const { prefix, everything } of concerned) this.#insert("patterns", prefix, everything, true);
+      member.store.warnOnce("overflow", "Too many invalidations have failed to remember each. The caches of this process that they concern will be emptied instead.");
+    }
+    void this.#drain(member);
+  }
+
+  /** @param {Kind} kind @param {string} owner @param {string} item */
+  #insert(kind, owner, item, isForced = false) {
+    /** @type {Items} */
+    const items = this.#groups[kind].get(owner) ?? new Map();
+    if (!items.has(item)) {
+      if (!isForced && (this.#size >= BYTES_MAX || (kind === "patterns" && items.size >= PATTERNS_MAX))) return false;
+      this.#size += item.length + ITEM_BYTES;
+    }
+    this.#groups[kind].set(owner, items.set(item, this.#tickets++));
+    return true;
+  }
+
+  /** @param {Member} member */
+  async #drain(member) {
+    if (this.#isAttended) return;
+    for (this.#isAttended = true; !this.isEmpty && !this.isStopped; ) {
+      await sleep(RETRY_MS, null, { ref: false });
+      if (!this.isStopped) await this.repeat(member);
+    }
+    this.#isAttended = false;
+  }
+
+  /** Sends each group until one of its pages fails altogether. @param {Member} member */
+  async repeat(member) {
+    for (const kind of /** @type {const} */ (["keys", "tags", "patterns"])) {
+      const groups = this.#groups[kind];
+      for (const [owner, items] of [...groups]) {
+        // A client that is reconnecting would only queue the requests, and send all of them later.
+        for (let hasProgress = true; hasProgress && items.size && !member.store.isReconnecting(); ) {
+          const page = firstOf(items, kind === "patterns" ? 1 : PAGE);
+          const outcomes = await this.#send(member, kind, owner, page.map(([item]) => item));
+          for (const [at, [item, ticket]] of page.entries()) {
+            if (items.get(item) !== ticket) continue;
+            items.delete(item);
+            // A failed item goes to the end, so that the keys of an unavailable shard do not keep the others waiting.
+            if (outcomes[at]) this.#size -= item.length + ITEM_BYTES;
+            else items.set(item, ticket);
+          }
+          if (!items.size && groups.get(owner) === items) groups.delete(owner);
+          hasProgress = outcomes.includes(true);
+        }
+      }
+    }
+  }
+
+  /** Says for each item whether it needs no further repetition. @param {Member} member @param {Kind} kind @param {string} owner @param {string[]} items */
+  async #send({ store, timeout }, kind, owner, items) {
+    if (kind === "keys") return Promise.all(items.map((name) => within(store.delete([name]), timeout).then(() => true, () => false)));
+    let isSlow = false;
+    const work = kind === "tags" ? store.deleteTagged(owner, items) : store.deleteMatching(items[0], this.#sweepTimeout);
+    const isDone = await within(work, Math.max(timeout, this.#sweepTimeout)).then(() => true, (error) => {
+      isSlow = error instanceof CacheTimeout || /timeout|max retries/i.test(`${error}`);
+      // Without the server's support, no entry has tags.
+      return error instanceof TagsUnsupported;
+    });
+    if (kind === "patterns") this.#sweepTimeout = isSlow ? Math.min(Math.max(2 * this.#sweepTimeout, 4), SWEEP_TIMEOUT_MAX) : 0;
+    return items.map(() => isDone);
+  }
+}
+
+/** @param {Items} items @param {number} count */
+function firstOf(items, count) {
+  const page = [];
+  for (const item of items) if (page.push(item) === count) break;
+  return page;
+}
+
+/** @type {WeakMap<object, Backlog>} */
+const backlogs = new WeakMap();
+
+/** @param {object} client */
+function backlogOf(client) {
+  const backlog = backlogs.get(client) ?? new Backlog();
+  backlogs.set(client, backlog);
+  return backlog;
+}
+
+module.exports = { Backlog, backlogOf };
