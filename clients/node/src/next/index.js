@@ -1,8 +1,9 @@
 // The handler for Next.js. Its instances serve pages, routes, images and `fetch`, and its static methods serve "use cache".
 "use strict";
+const { dirname } = require("node:path");
 const { Build, tagsOfPage } = require("./build.js");
 const { Functions } = require("./functions.js");
-const { Internals } = require("./internals.js");
+const { Internals, checkVersion } = require("./internals.js");
 const { Renders, handlerSettings } = require("./renders.js");
 const { currentRequest } = require("./requests.js");
 const { clock } = require("./revalidations.js");
@@ -22,6 +23,9 @@ function byAge(lastModified, lifetime) {
   return typeof lifetime?.revalidate === "number" && age > lifetime.revalidate ? "stale" : "fresh";
 }
 
+/** A tag that only one page has. @param {string} key */
+const tagOfKey = (key) => `_larder_page:${key}`;
+
 /** Next.js takes only an entry's age as a sign that it is stale. @param {any} entry @param {number} seconds */
 const olderThan = (entry, seconds) => ({ ...entry, lastModified: Math.min(entry.lastModified, clock() - seconds * 1000 - 1) });
 
@@ -29,6 +33,10 @@ const olderThan = (entry, seconds) => ({ ...entry, lastModified: Math.min(entry.
 function createHandler(connect, name, options = {}) {
   if (typeof connect !== "function") throw new TypeError("createHandler needs a function that returns the client");
   const settings = handlerSettings(name, options);
+  // Next.js loads the handler in its own program, but the working folder may belong to another application.
+  checkVersion([dirname(process.argv[1] ?? "."), "."]);
+  /** The values that Next.js has got. It stores one again if its render fails. @type {WeakSet<object>} */
+  const served = new WeakSet();
   /** @type {Functions | undefined} */
   let opened;
   /** @type {Build | undefined} */
@@ -72,6 +80,7 @@ function createHandler(connect, name, options = {}) {
     constructor(context) {
       this.#context = context;
       this.#headers = context._requestHeaders ?? {};
+      if (!borrowed) checkVersion([context.serverDistDir]);
       internals(context.serverDistDir);
     }
 
@@ -124,18 +133,19 @@ function createHandler(connect, name, options = {}) {
       const headers = this.#headers;
       const isOnDemand = "x-prerender-revalidate" in headers;
       const built = async () => {
-        const value = this.#build.has(key) && (await this.#build.page(key, context));
+        const value = await this.#build.page(key, context);
         return value ? { value, tags: tagsOfPage(value.value), build: this.#build.id, key } : undefined;
       };
       const { value: entry, verdict, isRefreshing, render } = await this.#read(key, {
-        tags: [],
-        built,
+        tags: [tagOfKey(key)],
+        isPage: true,
+        built: this.#build.has(key) ? built : undefined,
         byAge: (it) => byAge(it.lastModified, it.cacheControl),
         // A Server Action renders no missing page, and a prefetch no stale one.
         willRender: (due) => !isOnDemand && (due === "stale" ? headers.purpose !== "prefetch" : !("next-action" in headers)),
       });
-      // `res.revalidate()` always renders. Its later position makes it win over the renders that are already running.
-      if (isOnDemand && render) render.position = await functions().renders.revalidations.record().catch(() => render.position);
+      if (isOnDemand) await this.#demand(key, render);
+      if (entry?.value) served.add(entry.value);
       // A waiter that missed too would make all of its instance's waiting requests resume the shell. A navigation starts no upgrade.
       if (!entry && render?.lock) render.lock.awaitsUpgrade = !("rsc" in headers) && this.#build.isUpgraded(key);
       // After a plain miss, Next.js would bring back the "not found" of the build.
@@ -145,6 +155,14 @@ function createHandler(connect, name, options = {}) {
       if (isRefreshing) return { ...entry, lastModified: clock() };
       const cacheControl = { ...entry.cacheControl, revalidate: entry.cacheControl?.revalidate || 1 };
       return { ...olderThan(entry, cacheControl.revalidate), cacheControl };
+    }
+
+    /** `res.revalidate()` always renders. Its later position makes it win over the renders that are already running. @param {string} key @param {Render} [render] */
+    async #demand(key, render) {
+      const position = render?.position && (await functions().renders.revalidations.record().catch(() => undefined));
+      // The new page will not reach the cache, so the old one there must expire when the cache is back.
+      if (!position) await revalidate(tagOfKey(key));
+      if (render) Object.assign(render, position ? { position } : { began: clock(), isLocal: true });
     }
 
     /** @param {string} key @param {Omit<import("./renders.js").Reading, "request">} reading @returns {Promise<Found>} */
@@ -184,7 +202,8 @@ function createHandler(connect, name, options = {}) {
       const all = [...tags, ...tagsOfPage(value)];
       if (render && !(await functions().suspicionOf(render.began, all))) {
         // The entry outlasts its lifetime, because Next.js falls back on it while the source is down.
-        await renders.write(render, entry, { tags: all, replaces: this.#build.has(key) ? { build: this.#build.id, key } : undefined });
+        const isBuilt = this.#build.has(key);
+        await renders.write(render, entry, { tags: all, isBuilt, replaces: isBuilt && !served.has(value) ? { build: this.#build.id, key } : undefined });
       }
       // The end of a page's render is also the end of the loads within it, of which some may have failed.
       await Promise.all([render?.lock?.release(), cacheControl && this.#request.release()]);

@@ -5,6 +5,24 @@ const { resolve } = require("node:path");
 
 /** Next.js's own default for its cache in memory. */
 const MEMORY = 50 * 1024 * 1024;
+const SUPPORTED = { major: 16, minor: 5 };
+
+/** Refuses a Next.js whose rules differ from those that the handler follows. @param {string[]} folders The first from which Next.js is found counts. */
+function checkVersion(folders) {
+  const [version] = folders.flatMap((folder) => {
+    try {
+      return [`${createRequire(resolve(folder, "index.js"))("next/package.json").version}`];
+    } catch {
+      return [];
+    }
+  });
+  const [major, minor] = version?.split(".").map(Number) ?? [];
+  if (!version || (major === SUPPORTED.major && minor >= SUPPORTED.minor)) return;
+  throw new Error(
+    `larder-cache needs Next.js ${SUPPORTED.major}.${SUPPORTED.minor} or a later ${SUPPORTED.major}.x, and this is ${version}: ` +
+      "install such a version, or remove cacheHandler and cacheHandlers from next.config.js",
+  );
+}
 
 class Internals {
   #require;
@@ -42,4 +60,4 @@ class Internals {
   }
 }
 
-module.exports = { Internals };
+module.exports = { Internals, checkVersion };

@@ -5,7 +5,8 @@
 const { deserialize, serialize } = require("node:v8");
 const { driverFor } = require("../driver.js");
 const { settingsFor } = require("../settings.js");
-const { Store, TAGS_MAX } = require("../store.js");
+const { Store, TAGS_MAX, empty } = require("../store.js");
+const { Fallback } = require("./fallback.js");
 const { Locks } = require("./locks.js");
 const { Revalidations, clock } = require("./revalidations.js");
 
@@ -14,6 +15,7 @@ const { Revalidations, clock } = require("./revalidations.js");
  * @typedef {object} Render The right to store what a render that begins now produces.
  * @property {string} name
  * @property {Position} [position] Images have none, because nothing revalidates them.
+ * @property {boolean} [isLocal] The cache is unavailable, so only this instance keeps the page.
  * @property {number} began
  * @property {number} [seen] When the entry was stored that the render replaces.
  * @property {import("./requests.js").Lock} [lock]
@@ -24,10 +26,11 @@ const { Revalidations, clock } = require("./revalidations.js");
  * @property {string[]} tags The reader's own.
  * @property {(value: any) => Verdict} byAge
  * @property {(verdict: Verdict) => boolean} willRender Whether a render is likely to follow if the entry is due.
- * @property {() => Promise<{value: any, tags: string[], build: string, key: string} | undefined>} [built] The page from the build. Data has no such function.
+ * @property {boolean} [isPage]
+ * @property {() => Promise<{value: any, tags: string[], build: string, key: string} | undefined>} [built] Reads the page, if the build has it.
  */
 /**
- * @typedef {object} Found Without a render, the cache is unavailable.
+ * @typedef {object} Found Without a render, nothing can be stored.
  * @property {any} [value] It is withheld if one of its tags has expired.
  * @property {Verdict} verdict
  * @property {Render} [render]
@@ -47,6 +50,13 @@ function handlerSettings(name, options) {
   return { ...settingsFor(name, { requestTimeout: 1, ...others, codec, jitter: 0 }), maxTtl };
 }
 
+/** Adds an entry's age to the verdict of its tags. @param {any} value @param {Verdict} verdict @param {Render} render @param {Reading} reading @returns {Found} */
+function judged(value, verdict, render, reading) {
+  if (!value || verdict === "expired") return { verdict: "expired", render };
+  const byAge = reading.byAge(value);
+  return { value, render, verdict: byAge === "fresh" ? verdict : byAge };
+}
+
 class Renders {
   /** @param {import("../index.js").Client} client @param {ReturnType<typeof handlerSettings>} settings */
   constructor(client, settings) {
@@ -55,16 +65,16 @@ class Renders {
     this.store = new Store(driver, settings);
     this.prefix = `${driver.prefix}${settings.tagScope}:`;
     this.revalidations = new Revalidations(this.store, this.prefix, settings);
+    this.fallback = new Fallback(this.revalidations);
     this.locks = new Locks(this.store, settings.maxWait);
   }
 
   /** @param {string} key @param {Reading} reading @returns {Promise<Found>} */
   async read(key, reading) {
-    const { store } = this;
-    /** @type {Found} */
-    const found = await this.#claim(this.prefix + key, reading).catch((error) => {
-      store.warn("The cache cannot be read, so pages are rendered without it", error);
-      return { verdict: "expired" };
+    const [{ store }, name] = [this, this.prefix + key];
+    const found = await this.#claim(name, reading).catch((error) => {
+      store.warn("The cache cannot be read, so only the pages of the build are served without a render", error);
+      return this.#lookLocally(name, reading);
     });
     store.count(found.verdict === "expired" ? "misses" : "hits");
     if (found.verdict !== "fresh" && !found.isRefreshing && reading.willRender(found.verdict)) {
@@ -78,8 +88,8 @@ class Renders {
   async #claim(name, reading) {
     for (let hasWaited = false; ; hasWaited = true) {
       const found = await this.#look(name, reading);
-      if (found.verdict === "fresh" || !found.render || !reading.willRender(found.verdict)) return found;
-      const { lock, holder } = await this.locks.take(name, reading.request, !reading.built);
+      if (found.verdict === "fresh" || !found.render || found.render.isLocal || !reading.willRender(found.verdict)) return found;
+      const { lock, holder } = await this.locks.take(name, reading.request, !reading.isPage);
       if (lock) return this.#lookAgain(name, reading, lock);
       if (holder && found.verdict === "stale") return { ...found, isRefreshing: true };
       // If the awaited render has brought nothing, the waiters do not take turns.
@@ -105,39 +115,61 @@ class Renders {
 
   /** @param {string} name @param {Reading} reading @returns {Promise<Found>} */
   async #look(name, reading) {
-    const { store, revalidations } = this;
-    if (revalidations.isBehind) return { verdict: "expired" };
-    const { state, value: entry } = await store.peek(name, true);
-    if (state === "down") return { verdict: "expired" };
+    const { store, revalidations, fallback } = this;
+    const asOf = clock();
+    const { state, value: entry, data } = revalidations.isBehind ? empty("down") : await store.peek(name, true);
+    if (state === "down") return this.#lookLocally(name, reading);
     const built = entry ? undefined : await reading.built?.();
-    const { verdict, position } = await (built
-      ? revalidations.checkBuilt(built, built.value.lastModified, built.tags)
-      : revalidations.check(entry?.position, entry ? [...entry.tags, ...reading.tags] : []));
-    const render = { name, position, began: clock(), seen: entry?.stored };
-    const value = (entry ?? built)?.value;
-    if (!value || verdict === "expired") return { verdict: "expired", render };
-    const byAge = reading.byAge(value);
-    return { value, render, verdict: byAge === "fresh" ? verdict : byAge };
+    const tags = [...((entry ?? built)?.tags ?? []), ...reading.tags];
+    const checked = await (built ? revalidations.checkBuilt(built, built.value.lastModified, tags) : revalidations.check(entry?.position, entry ? tags : []));
+    const render = { name, position: checked.position, began: clock(), seen: entry?.stored };
+    if (!reading.built) return judged(entry?.value, checked.verdict, render, reading);
+    let { verdict } = checked;
+    /** @type {import("./fallback.js").Version | undefined} */
+    let version = entry ? { value: entry.value, tags: entry.tags, size: data?.length ?? 0 } : undefined;
+    if (checked.afterLoss && checked.afterLoss !== "expired") {
+      // The page may have missed a revalidation, but only one that is known keeps it from being served during its next render.
+      const known = fallback.recall(name, tags, reading.tags);
+      version ??= known.version;
+      verdict = known.verdict === "expired" ? "expired" : "stale";
+    }
+    fallback.remember(name, { version: verdict === "expired" ? undefined : version, verdict, asOf, number: checked.position.number });
+    return judged((version ?? built)?.value, verdict, render, reading);
+  }
+
+  /** Without the cache, only the pages of the build can be served. @param {string} name @param {Reading} reading @returns {Promise<Found>} */
+  async #lookLocally(name, reading) {
+    const built = await reading.built?.();
+    if (!built) return { verdict: "expired" };
+    const { version, verdict } = this.fallback.recall(name, built.tags, reading.tags);
+    return judged((version ?? built).value, verdict, { name, began: clock(), isLocal: true }, reading);
   }
 
   /**
    * Returns false if the value may be outdated.
-   * @param {Render} render @param {unknown} value @param {{ttl?: number, tags: string[], replaces?: {build: string, key: string}}} policy
+   * @param {Render} render @param {unknown} value @param {{ttl?: number, tags: string[], isBuilt?: boolean, replaces?: {build: string, key: string}}} policy
    */
-  async write(render, value, { ttl = Infinity, tags, replaces }) {
+  async write(render, value, { ttl = Infinity, tags, isBuilt, replaces }) {
     const { store, revalidations, settings } = this;
     const { name, position } = render;
     try {
+      const data = store.encode({ value, tags, position, stored: clock() });
+      const keep = () => isBuilt && this.fallback.keep(name, { value, tags, size: data?.length ?? 0 }, render.began);
+      if (render.isLocal) {
+        keep();
+        return false;
+      }
       const [{ verdict }, { state, value: other }] = await Promise.all([revalidations.check(position, tags), store.peek(name, true)]);
       // Of two overlapping renders, the first to finish wins, unless the other began after a revalidation.
       const isBeaten = position && other?.stored !== render.seen && other?.position?.epoch === position.epoch && other.position.number >= position.number;
       if (verdict === "expired" || isBeaten || state === "down") {
         store.count("refusedStores");
       } else if (ttl > 0) {
+        if (verdict === "fresh") keep();
         if (replaces) await revalidations.markReplaced(replaces);
         // The server's index only frees the memory of expired entries early, so an entry can do without it.
         const indexed = revalidations.scoped(tags).slice(0, TAGS_MAX);
-        await store.put(name, store.encode({ value, tags, position, stored: clock() }), { ttl: Math.min(ttl, settings.maxTtl), stale: 0 }, indexed);
+        await store.put(name, data, { ttl: Math.min(ttl, settings.maxTtl), stale: 0 }, indexed);
         await this.locks.clear(name);
       }
       return verdict === "fresh";

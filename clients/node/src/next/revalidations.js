@@ -2,7 +2,7 @@
 //
 // One hash numbers the revalidations. An entry has the number from before its render, and is outdated if one of its tags, or one of
 // its reader's, has a later number. The numbers are microseconds of the server's clock, so a page from the build can be compared
-// with them too. Losing the hash changes its epoch, which outdates all entries.
+// with them too. Losing the hash changes its epoch, which outdates all entries, and makes the pages of the build stale.
 "use strict";
 const { createHash } = require("node:crypto");
 const { performance } = require("node:perf_hooks");
@@ -51,6 +51,10 @@ class Revalidations {
   /** The position at which this instance began. @type {Position | undefined} */
   #start;
   #renewAt = 0;
+  /** When this instance last revalidated each field, and when the stale entries expire. @type {Map<string, {at: number, end: number}>} */
+  #own = new Map();
+  /** The highest number that this instance has seen. */
+  latest = 0;
 
   /** @param {import("../store.js").Store} store @param {string} prefix @param {{maxTtl: number, requestTimeout: number}} times */
   constructor(store, prefix, times) {
@@ -70,6 +74,7 @@ class Revalidations {
     const [epoch, number] = await this.#send(["EVAL", RECORD, "1", this.key, `${millis(2 * this.times.maxTtl)}`, ...fields]);
     const position = { epoch: `${epoch}`, number: Number(number) };
     this.#start ??= position;
+    this.latest = Math.max(this.latest, position.number);
     this.#renewAt = clock() + millis(this.times.maxTtl / 2);
     return position;
   }
@@ -80,13 +85,15 @@ class Revalidations {
   }
 
   /**
-   * Judges an entry, and returns the position for a render that begins now.
-   * @param {Position | undefined} since @param {string[]} tags @returns {Promise<{verdict: Verdict, position: Position}>}
+   * Judges an entry, and returns the position for a render that begins now. If the hash has been lost since, the entry may have
+   * missed a revalidation. It is then expired, and `afterLoss` is the verdict of the revalidations that are still known.
+   * @param {Position | undefined} since @param {string[]} tags @returns {Promise<{verdict: Verdict, position: Position, afterLoss?: Verdict}>}
    */
   async check(since, tags) {
     const { position, judge } = await this.#read(tags, []);
+    if (since && since.epoch !== position.epoch) return { position, verdict: "expired", afterLoss: judge(0) };
     // The pages of version 0.5 have no position. Every revalidation deletes them.
-    return { position, verdict: !since ? "fresh" : since.epoch === position.epoch ? judge(since.number) : "expired" };
+    return { position, verdict: since ? judge(since.number) : "fresh" };
   }
 
   /**
@@ -96,10 +103,22 @@ class Revalidations {
   async checkBuilt({ build, key }, builtAt, tags) {
     const { position, judge, further: [replaced] } = await this.#read(tags, [replacedField(key)]);
     const start = this.#start ?? position;
+    if (`${replaced}`.endsWith(` ${build}`)) return { position, verdict: "expired" };
     // After the loss of the hash, this instance cannot tell what was revalidated. A new one starts from the build, as Next.js's own cache does.
-    if (position.epoch !== start.epoch || `${replaced}`.endsWith(` ${build}`)) return { position, verdict: "expired" };
+    if (position.epoch !== start.epoch) return { position, verdict: "expired", afterLoss: judge(0) };
     // The clock of the build's machine may be ahead.
     return { position, verdict: judge(Math.min(builtAt * 1000, start.number)) };
+  }
+
+  /** Judges an entry by this instance's own revalidations, which needs no server. @param {string[]} tags @param {number} since A time. @returns {Verdict} */
+  judgeOwn(tags, since) {
+    const ends = [...tags.map(expiredField), ...tags.map(staleField)].flatMap((field) => this.#own.get(field) ?? []).filter(({ at }) => at > since).map(({ end }) => end);
+    return ends.some((end) => end <= clock()) ? "expired" : ends.length ? "stale" : "fresh";
+  }
+
+  /** @param {Iterable<[string, number]>} tags */
+  #noteOwn(tags) {
+    for (const [tag, seconds] of tags) this.#own.set((seconds > 0 ? staleField : expiredField)(tag), { at: clock(), end: clock() + seconds * 1000 });
   }
 
   /** @param {string[]} tags @param {string[]} fields */
@@ -109,6 +128,7 @@ class Revalidations {
     const all = [...new Set([...tags, EVERYTHING])];
     const [epoch, number, ...values] = await this.#send(["HMGET", this.key, "epoch", "number", ...all.map(expiredField), ...all.map(staleField), ...fields]);
     const position = epoch ? { epoch: `${epoch}`, number: Number(number) } : await this.record();
+    this.latest = Math.max(this.latest, position.number);
     /** @type {[Buffer[], Buffer[]]} */
     const [expired, stale] = [values.splice(0, all.length), values.splice(0, all.length)];
     /** @param {number} since @returns {Verdict} */
@@ -129,9 +149,12 @@ class Revalidations {
     for (const tag of tags) add(all, tag, seconds);
     this.#batch ??= {
       tags: all,
-      sent: Promise.resolve().then(() => {
+      sent: Promise.resolve().then(async () => {
         this.#batch = undefined;
-        return this.#invalidate(all);
+        this.#noteOwn(all);
+        await this.#invalidate(all);
+        // The server may have confirmed a page before it got the revalidation.
+        this.#noteOwn(all);
       }),
     };
     return this.#batch.sent;

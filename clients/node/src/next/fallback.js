@@ -1,0 +1,76 @@
+// What this instance knows about the pages of the build, for the time when the cache is down or has been emptied.
+//
+// It keeps the last version of each such page, and the instance's own revalidations. A page that one of those forbids is expired.
+// Other instances' revalidations cannot be seen in an outage, so a page soon becomes stale, and is then rendered into this memory.
+"use strict";
+const { clock } = require("./revalidations.js");
+
+/**
+ * @import { Revalidations, Verdict } from "./revalidations.js"
+ * @typedef {{value: any, tags: string[], size: number}} Version A render that has replaced the build's own.
+ * @typedef {object} Known
+ * @property {Version} [version]
+ * @property {Verdict} verdict By its tags, and not by its age.
+ * @property {number} asOf The verdict reflects the revalidations before this time.
+ * @property {number} [number] The position at which the server has confirmed it.
+ */
+
+/** For this long after a page was last confirmed or rendered, it counts as fresh in an outage. */
+const TRUST_MS = 10_000;
+const BYTES_MAX = 50 * 1024 * 1024;
+
+class Fallback {
+  /** The build bounds the number of pages. @type {Map<string, Known>} */
+  #pages = new Map();
+  /** The pages that have a version, of which the least recently used comes first. @type {Set<Known>} */
+  #versions = new Set();
+  #size = 0;
+
+  /** @param {Revalidations} revalidations */
+  constructor(revalidations) {
+    this.revalidations = revalidations;
+  }
+
+  /** @param {string} name @param {Known} known */
+  remember(name, known) {
+    const earlier = this.#pages.get(name);
+    if (earlier) this.#drop(earlier);
+    this.#pages.set(name, known);
+    if (!known.version) return;
+    this.#versions.add(known);
+    this.#size += known.version.size;
+    for (const oldest of this.#versions) {
+      if (this.#size <= BYTES_MAX) break;
+      this.#drop(oldest);
+    }
+  }
+
+  /** The build's own page must not come back in place of its successor. @param {Known} known */
+  #drop(known) {
+    if (!known.version) return;
+    this.#versions.delete(known);
+    this.#size -= known.version.size;
+    Object.assign(known, { version: undefined, verdict: "expired" });
+  }
+
+  /** Keeps a render, unless a later one or a later confirmation of the page is known. @param {string} name @param {Version} version @param {number} began */
+  keep(name, version, began) {
+    const known = this.#pages.get(name);
+    if (!known || known.verdict !== "fresh" || known.asOf <= began) this.remember(name, { version, verdict: "fresh", asOf: began });
+  }
+
+  /**
+   * Judges a page without the server. Without a version, the verdict is about the build's own page.
+   * @param {string} name @param {string[]} builtTags @param {string[]} readersTags @returns {{version?: Version, verdict: Verdict}}
+   */
+  recall(name, builtTags, readersTags) {
+    const { version, verdict = "stale", asOf = -Infinity, number = Infinity } = this.#pages.get(name) ?? {};
+    const own = this.revalidations.judgeOwn([...(version?.tags ?? builtTags), ...readersTags], asOf);
+    if (verdict === "expired" || own === "expired") return { verdict: "expired" };
+    // A later position means that something was revalidated since, but not what.
+    const isTrusted = verdict === "fresh" && own === "fresh" && clock() < asOf + TRUST_MS && number >= this.revalidations.latest;
+    return { version, verdict: isTrusted ? "fresh" : "stale" };
+  }
+}
+
+module.exports = { Fallback };
