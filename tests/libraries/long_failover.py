@@ -1,6 +1,8 @@
-"""Cluster clients get no stale value while a no-loss cluster moves slots and loses a primary."""
+"""Cluster clients get no stale value while a no-loss cluster moves slots and loses a primary, and failed invalidations are not lost."""
 
 import os
+import random
+import signal
 import subprocess
 import threading
 import unittest
@@ -35,7 +37,71 @@ class Application:
                 self.hits += not loads
 
 
+class Writer:
+    """Changes rows and invalidates each once, whatever the outcome."""
+
+    def __init__(self, kind: str, port: int, seed: int) -> None:
+        timeouts = {"python": {"socket_timeout": 1, "socket_connect_timeout": 1, "retry": None}, "node": {"socketTimeout": 2000} if kind == "ioredis" else {}}
+        self.worker = worker(kind).open(port=port, lease=1, request_timeout=1, timeout=1, max_wait=0.2, **timeouts)
+        self.draw, self.rows, self.failures, self.writes = random.Random(seed), [0] * 10 * KEYS, 0, 0
+
+    def read(self, key: int) -> None:
+        self.worker.tell(f"get {key} 1 t{key}")
+        [value] = self.worker.answer_all(self.rows[key])[1]
+        assert value in (str(self.rows[key]), "CacheTimeout"), (self.worker.kind, key, value, self.rows[key])
+
+    def run(self, stop: threading.Event) -> None:
+        for key in range(len(self.rows)):
+            self.read(key)
+        while not stop.wait(0.05):
+            key = self.draw.randrange(len(self.rows))
+            self.read(key)
+            self.rows[key] += 1
+            line = self.draw.choice([f"invalidate {key}", f"tag t{key}", f"match {key}", f"set {key} {self.rows[key]} t{key}"])
+            self.failures += self.worker.ask(line) != "ok"
+            self.writes += 1
+            if self.draw.random() < 0.3:
+                self.read(key)
+
+    def has_old_values(self, node: Server) -> bool:
+        values = (node.ask("CACHE.GET", f"{self.worker.name}:{key}", "LEASE", 0)[1] for key in range(len(self.rows)))
+        return any(value is not None and int(value) != row for value, row in zip(values, self.rows))
+
+
 class Failover(unittest.TestCase):
+    def test_writers_that_never_repeat_leave_no_old_value(self) -> None:
+        forwarding = [reserve_port() for _ in range(3)]
+        options = ["--cluster-enabled", "yes", "--cluster-node-timeout", 3000, "--appendonly", "yes", "--forward-follow-primary", "no"]
+        nodes = [Server(*options, "--cluster-port", reserve_port(), "--forward-port", port) for port in forwarding]
+        create = [os.environ["LARDER"], "cluster", "create", "--no-loss", "--replicas", "2", "--allow-risk", "--yes"]
+        subprocess.run(create + [f"127.0.0.1:{node.port}" for node in nodes], check=True, stdout=subprocess.DEVNULL)
+
+        def primary(among: list[Server] = nodes) -> Server | None:
+            return next((it for it in among if it.client.info("replication")["role"] == "master"), None)
+
+        def is_whole() -> bool:
+            return sorted(it.client.info("replication").get("master_link_status", "") for it in nodes) == ["", "up", "up"]
+
+        writers, stop = [Writer(kind, forwarding[seed % 3], seed) for seed, kind in enumerate(KINDS)], threading.Event()
+        with ThreadPoolExecutor(len(writers)) as pool:
+            runs = [pool.submit(it.run, stop) for it in writers]
+            try:
+                for is_crash in [False, True, False]:
+                    goals = [it.writes + KEYS for it in writers]
+                    until(lambda goals=goals: is_whole() and all(it.writes >= goal or run.done() for it, goal, run in zip(writers, goals, runs)))
+                    old = primary()
+                    old.kill() if is_crash else old.process.send_signal(signal.SIGSTOP)
+                    until(lambda old=old: primary([it for it in nodes if it is not old]))
+                    old.start() if is_crash else old.process.send_signal(signal.SIGCONT)
+            finally:
+                stop.set()
+        for run in runs:
+            run.result()
+        until(is_whole)
+        until(lambda: not any(it.has_old_values(primary()) for it in writers))
+        print("failed invalidations and writes:", {it.worker.kind: (it.failures, it.writes) for it in writers})
+        assert all(it.failures for it in writers)
+
     def test_a_slot_move_and_a_crash(self):
         options = ["--cluster-enabled", "yes", "--cluster-node-timeout", 3000]
         nodes = [Server(*options, "--cluster-port", reserve_port()) for _ in range(4)]

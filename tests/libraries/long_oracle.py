@@ -2,13 +2,17 @@
 
 Larder may be better in any figure and worse in none, apart from the wait for a render that is running. Larder's side has two instances.
 Next.js's own cache has one, because its instances share nothing.
+
+A scene in which the cache fails may grant Larder further reads of the source, and says why.
 """
 
+import math
 import re
 import time
 import unittest
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import cycle
 from pathlib import Path
@@ -26,6 +30,8 @@ from sites import (
 from stage import Server, until
 
 LIFETIME = 3
+# For this long, the handler for Next.js takes a page of the build as fresh in an outage.
+TRUST = 10
 # A wait for a render that does not run takes MAX_WAIT, so the comparison can allow for a busy machine.
 WAIT_SLACK = MAX_WAIT / 2
 # Data that is cached twice over is older by a whole LIFETIME.
@@ -46,13 +52,15 @@ class Figures:
     age: float = 0
     wait: float = 0
     reads: int = 0
+    granted_reads: int = 0
     notes: list[object] = field(default_factory=list)
 
 
 class Site:
     def __init__(self, side: str, command: str, place: Path, count: int) -> None:
         self.side, self.source = side, source(side)
-        self.ports, self.processes = start(command, place, [f"redis://127.0.0.1:{Server().port}"] * count, side)
+        self.cache = Server()
+        self.ports, self.processes = start(command, place, [f"redis://127.0.0.1:{self.cache.port}"] * count, side)
         self.turns, self.figures = cycle(self.ports), Figures()
 
     def get(self, path: str, headers: dict[str, str] | None = None, body: bytes | None = None, port: int = 0) -> str:
@@ -170,6 +178,82 @@ def cached_while_down(site: Site) -> None:
     site.crowd("/page/kept", 10)
 
 
+@contextmanager
+def outage(site: Site) -> Iterator[None]:
+    """The cache returns empty."""
+    site.cache.kill()
+    try:
+        yield
+    finally:
+        site.cache.start()
+
+
+def django_cache_down(site: Site) -> None:
+    site.get("/page/outage")
+    with outage(site):
+        for _ in range(10):
+            site.get("/page/outage")
+    # Django's own back end fails each of these requests before its view.
+    site.figures.granted_reads = 10
+    assert site.side == "own" or set(site.figures.statuses) == {200}
+
+
+def django_cache_emptied(site: Site) -> None:
+    for _ in range(2):
+        site.cache.client.flushall()
+        for _ in range(5):
+            site.get("/page/emptied")
+
+
+def built_pages(site: Site, count: int) -> None:
+    site.figures.notes += ["by build" in site.get("/page/built") for _ in range(count)]
+
+
+def next_cache_down(site: Site) -> None:
+    """The source is down too, like one that only the build can reach."""
+    site.source.is_down, began = True, time.time()
+    built_pages(site, 2)
+    with outage(site):
+        built_pages(site, 20)
+        settle()
+    # After TRUST seconds, each instance tries to render the page, and Next.js repeats a failed render every 3 seconds.
+    site.figures.granted_reads = len(site.ports) * max(0, math.ceil((time.time() - began - TRUST) / 3))
+    assert all(site.figures.notes)
+
+
+def next_cache_emptied(site: Site) -> None:
+    """A page may have missed a revalidation, so it is rendered once, in the background."""
+    wait_for_cache(site)
+    for is_down in [True, False]:
+        site.source.is_down, began = is_down, time.time()
+        site.cache.client.flushall()
+        for _ in range(10):
+            site.get("/page/built")
+        settle()
+        site.figures.granted_reads += 1 + is_down * int((time.time() - began) / 3)
+    assert set(site.figures.statuses) == {200}
+
+
+def wait_for_cache(site: Site) -> None:
+    """Returns when each instance uses the cache again, as its read of a page that does not exist shows."""
+    for port in site.ports if site.side == "larder" else []:
+        before = site.cache.client.info("stats")["keyspace_misses"]
+        until(lambda port=port, before=before: request(port, "/_not-found") and site.cache.client.info("stats")["keyspace_misses"] > before)
+
+
+def revalidated_while_down(site: Site) -> None:
+    """The instance that revalidates a page of the build renders it once. The other follows when the cache is back."""
+    with outage(site):
+        site.change("built", "/invalidate?tag=built")
+        for _ in range(5):
+            site.get("/page/built", port=site.ports[0])
+            settle()
+    reads = site.source.reads["built"]
+    for port in site.ports:
+        until(lambda port=port: f"built={site.source.versions['built']};" in request(port, "/page/built")[1])
+    site.figures.granted_reads = 1 + site.source.reads["built"] - reads
+
+
 def next_private(site: Site) -> None:
     private(site, "/private")
 
@@ -253,8 +337,10 @@ def upgrade(site: Site) -> None:
 
 
 SHARED = [failing, missing_and_moved, crowd, ages, cached_while_down]
-DJANGO_SCENES = [*SHARED, django_private, visitors_with_cookies, purge, async_view]
+DJANGO_SCENES = [*SHARED, django_private, visitors_with_cookies, purge, async_view, django_cache_emptied, django_cache_down]
 NEXT_SCENES = [pages_of_the_build, *SHARED, next_private, expired_while_down, profile, read_after_revalidation, repeated_misses]
+# These get new instances, whose page of the build no other scene has revalidated.
+NEXT_OUTAGES = [next_cache_down, next_cache_emptied, revalidated_while_down]
 
 
 class Oracle(unittest.TestCase):
@@ -266,7 +352,7 @@ class Oracle(unittest.TestCase):
                 new, old = pool.map(Site.play, [ours, own], [scene] * 2)
                 print(f"{name} {scene.__name__}: reads {new.reads}/{old.reads}, wait {new.wait:.1f}/{old.wait:.1f} s, age {new.age:.1f}/{old.age:.1f} s", flush=True)
                 assert all(mine == other or other >= 500 for mine, other in zip(new.statuses, old.statuses, strict=True)), (new, old)
-                assert sum(new.lags) <= sum(old.lags) and new.reads <= old.reads and new.notes == old.notes, (new, old)
+                assert sum(new.lags) <= sum(old.lags) and new.reads <= old.reads + new.granted_reads and new.notes == old.notes, (new, old)
                 assert new.age <= old.age + AGE_SLACK and new.wait <= old.wait + WAIT_SLACK, (new, old)
 
     def test_django(self) -> None:
@@ -280,4 +366,10 @@ class Oracle(unittest.TestCase):
         for build, further in [("classic", []), ("components", [server_actions, shells, upgrade])]:
             ours, own = next_site(build, "larder"), next_site(build, "own")
             self.compare(build, Site("larder", NEXT, ours, 2), Site("own", NEXT, own, 1), [*NEXT_SCENES, *further])
+            self.doCleanups()
+
+    def test_next_without_its_cache(self) -> None:
+        for build in ["classic", "components"]:
+            ours, own = next_site(build, "larder"), next_site(build, "own")
+            self.compare(build, Site("larder", NEXT, ours, 2), Site("own", NEXT, own, 1), NEXT_OUTAGES)
             self.doCleanups()

@@ -3,10 +3,13 @@
 const { deepEqual, equal, ok, rejects, throws } = require("node:assert/strict");
 const { mkdirSync, writeFileSync } = require("node:fs");
 const { createServer } = require("node:http");
+const { dirname } = require("node:path");
 const { after, test } = require("node:test");
 const { setTimeout: sleep } = require("node:timers/promises");
 const Redis = require("ioredis");
 const { Cache, typedJson } = require("../../clients/node");
+const { compress, decompress } = require("../../clients/node/src/lz4.js");
+const { MemoryClient } = require("../../clients/node/src/testing.js");
 const { createHandler } = require("../../clients/node/src/next");
 
 const client = new Redis(Number(process.env.PORT), "127.0.0.1", { socketTimeout: 120_000 });
@@ -26,6 +29,13 @@ function flaky(...commands) {
     throw new Error("connection lost");
   };
   return { withTypeMapping() {}, sendCommand, errors };
+}
+
+/** A client that fails the commands which match its property `refuses`. */
+function switchable() {
+  const failure = new Error("connection lost");
+  const connection = { withTypeMapping() {}, sendCommand: (words) => (connection.refuses?.test(words[0]) ? Promise.reject(failure) : client.callBuffer(...words)) };
+  return connection;
 }
 
 test("typed values come back unchanged, and JSON warns once", async () => {
@@ -52,7 +62,7 @@ test("seeded typed values come back unchanged", () => {
   for (const original of Array.from({ length: 300 }, () => value(4))) deepEqual(codec.decode(Buffer.from(codec.encode(original))), original);
 });
 
-test("the server restores seeded values that were compressed", async () => {
+test("the library and the server restore seeded values that were compressed", async () => {
   let seed = 1;
   const draw = (count) => (seed = (seed * 48271) % 2147483647) % count;
   const cache = new Cache(client, "lz4", { ...patient, compressAbove: 0, codec: { encode: (it) => it, decode: (it) => Buffer.from(it) } });
@@ -63,10 +73,60 @@ test("the server restores seeded values that were compressed", async () => {
     const pieces = Array.from({ length: 1 + draw(8) }, piece);
     const value = Buffer.concat(Array.from({ length: 1 + draw(40) }, () => pieces[draw(pieces.length)]));
     await cache.getOrLoad(round, () => value, policy);
-    deepEqual(await cache.get(round), value);
+    deepEqual([await cache.get(round), (await client.callBuffer("CACHE.GET", `lz4:${round}`))[1]], [value, value]);
     compressed += (await client.strlen(`lz4:${round}`)) < value.length;
   }
   ok(compressed > 50);
+});
+
+test("a damaged block is refused, or has the length that it claims", () => {
+  let seed = 1;
+  const draw = (count) => (seed = (seed * 48271) % 2147483647) % count;
+  for (let round = 0; round < 5000; round++) {
+    const whole = compress(Buffer.from(Array.from({ length: draw(300) }, () => draw(3))));
+    whole[draw(whole.length)] = draw(256);
+    const block = draw(4) ? whole : whole.subarray(0, draw(whole.length));
+    try {
+      equal(decompress(block).length, block.readUInt32LE(0));
+    } catch (error) {
+      equal(error.message, "the compressed value is damaged");
+    }
+  }
+});
+
+test("a server without DETAILS is asked once", async () => {
+  let refusals = 0;
+  const sendCommand = async (words) => (words.includes("DETAILS") && ++refusals ? Promise.reject(new Error("ERR syntax error")) : client.callBuffer(...words));
+  const [cache, text] = [new Cache({ withTypeMapping() {}, sendCommand }, "released", { ...patient, compressAbove: 0 }), "k".repeat(1000)];
+  deepEqual([await cache.getOrLoad("k", () => text, policy), await cache.get("k"), refusals, cache.stats().waits], [text, text, 1, 0]);
+});
+
+test("a cached function invalidates its result, and the client in memory lets time pass", async () => {
+  const memory = new MemoryClient();
+  const cache = new Cache(memory, "c");
+  let loads = 0;
+  const read = cache.cached(() => ++loads, (id) => ({ key: id, ttl: 600, stale: 0 }));
+  const method = cache.cached(() => ++loads, function () { return { key: this.id, ...policy }; });
+  for (const end of [() => read.invalidate(7), () => method.invalidate.call({ id: 7 }), () => memory.advance(600), () => memory.clear(), () => {}]) {
+    equal(await read(7), await read(7));
+    await end();
+  }
+  equal(loads, 5);
+  await rejects(method.invalidate(), TypeError);
+  await rejects(cache.getOrLoad(1, () => 1, { ttl: () => undefined }), /the function 'ttl'/);
+});
+
+test("the caches of a client share a bounded backlog", async () => {
+  const connection = switchable();
+  const [one, two] = ["one", "two"].map((name) => new Cache(connection, `backlog:${name}`, { ...patient, tagScope: "backlog" }));
+  for (const tags of [["t"], [...Array.from({ length: 60_000 }, (_, at) => `${at}`.padEnd(200)), "t"]]) {
+    await two.set("k", 1, { ...policy, tags: ["t"] });
+    connection.refuses = /DEL|INVALIDATE/;
+    await rejects(one.invalidateTags(...tags), { name: "CacheError" });
+    equal(await two.get("k"), undefined);
+    connection.refuses = undefined;
+    await until(async () => !(await client.exists("backlog:two:k")));
+  }
 });
 
 test("a paused cache sends nothing until its client has reconnected", async () => {
@@ -325,14 +385,106 @@ test("res.revalidate() wins over a render that was already running", async () =>
   equal(await getPage(request()), "new");
 });
 
-test("a page of the build is used until it is replaced, or the revalidations are lost", async () => {
+test("a page of the build does not come back after it was replaced", async () => {
   const read = async (request) => (await request.get("/gone", { kind: "PAGES" })).lastModified > 0;
-  const [[, replaced], [, lost]] = [instance("replaced"), instance("lost")];
-  const first = replaced();
-  deepEqual([await read(first), await read(lost())], [true, true]);
+  const [, request] = instance("replaced");
+  const first = request();
+  ok(await read(first));
   await first.set("/gone", { html: "back" }, { cacheControl: { revalidate: false } });
-  await client.del(...(await client.keys("replaced:*/gone")), "lost:revalidations");
-  deepEqual([await read(replaced()), await read(lost())], [false, false]);
+  await client.del(...(await client.keys("replaced:*/gone")));
+  equal(await read(request()), false);
+});
+
+/** Returns an application whose build has the page "/", with a stand-in for the class of Next.js that reads it. */
+function builtSite(name, version = "16.5.3") {
+  const page = { lastModified: Date.now() - 60_000, value: { html: "built", headers: { "x-next-cache-tags": TAG } } };
+  const files = {
+    "BUILD_ID": "one",
+    "required-server-files.json": '{"config": {}}',
+    "prerender-manifest.json": '{"routes": {"/": {}}}',
+    "node_modules/next/package.json": JSON.stringify({ version }),
+    "node_modules/next/dist/server/lib/incremental-cache/file-system-cache.js": `const page = ${JSON.stringify(page)}; exports.default = class { get = async () => page };`,
+  };
+  for (const [file, content] of Object.entries(files)) {
+    mkdirSync(dirname(`${name}/${file}`), { recursive: true });
+    writeFileSync(`${name}/${file}`, content);
+  }
+  const connection = switchable();
+  const Handler = createHandler(() => connection, name, { ...patient, maxWait: 0.05 });
+  const request = (_requestHeaders = {}) => new Handler({ serverDistDir: `${name}/server`, _requestHeaders });
+  return {
+    request,
+    setDown: (isDown) => (connection.refuses = isDown ? /./ : undefined),
+    empty: async () => client.del(...(await client.keys(`${name}:*`))),
+    /** Visits the page as Next.js does. A render gives this HTML, and without any it fails. */
+    async visit(html) {
+      const handler = request();
+      const entry = await handler.get("/", PAGE);
+      if (entry && !isDue(entry)) return entry.value.html;
+      if (html) await setPage(handler, html);
+      else if (entry) await handler.set("/", entry.value, { cacheControl: { revalidate: 600 } });
+      return entry ? `stale ${entry.value.html}` : "miss";
+    },
+  };
+}
+
+test("in an outage a page of the build is served, and rendered into memory once it may have missed a revalidation", async (context) => {
+  const [site, unchecked] = [builtSite("outage"), builtSite("outage")];
+  let time = performance.now();
+  context.mock.method(performance, "now", () => ++time);
+  equal(await site.visit(), "built");
+  for (const each of [site, unchecked]) each.setDown(true);
+  deepEqual([await site.visit("new"), await unchecked.visit(), await unchecked.visit()], ["built", "stale built", "built"]);
+  time += 10_000;
+  deepEqual([await site.visit("new"), await site.visit("newer")], ["stale built", "new"]);
+  site.setDown(false);
+  equal(await site.visit(), "built");
+});
+
+test("a known revalidation forbids the page of the build, in an outage and in an emptied cache", async () => {
+  for (const [at, fail] of [(site) => site.setDown(true), (site) => site.empty()].entries()) {
+    const [own, informed, renewed] = [0, 1, 2].map(() => builtSite(`known${at}`));
+    for (const site of [own, informed, renewed]) equal(await site.visit(), "built");
+    await own.request().revalidateTag([TAG]);
+    deepEqual([await informed.visit(), await renewed.visit("new")], ["miss", "miss"]);
+    for (const site of at ? [own] : [own, informed, renewed]) await fail(site);
+    deepEqual([await own.visit(), await informed.visit(), (await renewed.visit()).replace("stale ", "")], ["miss", "miss", "new"]);
+  }
+});
+
+test("an emptied cache makes the page of the build stale, also again after its render has failed", async () => {
+  const site = builtSite("emptied");
+  equal(await site.visit(), "built");
+  await site.empty();
+  deepEqual([await site.visit(), await site.visit()], ["stale built", "built"]);
+  await client.del(...(await client.keys("emptied:*:/")));
+  deepEqual([await site.visit("new"), await site.visit()], ["stale built", "new"]);
+  await client.del("emptied:revalidations");
+  equal(await site.visit(), "stale new");
+});
+
+test("revalidations during an outage apply at once, and reach the other instances afterwards", async () => {
+  const onDemand = (site) => site.request({ "x-prerender-revalidate": "secret" }).get("/", PAGE);
+  for (const [at, revalidate] of [(site) => site.request().revalidateTag([TAG]), onDemand].entries()) {
+    const [site, other] = [builtSite(`during${at}`), builtSite(`during${at}`)];
+    deepEqual([await site.visit(), await other.visit()], ["built", "built"]);
+    site.setDown(true);
+    await revalidate(site);
+    deepEqual([await site.visit("new"), (await site.visit()).replace("stale ", "")], ["miss", "new"]);
+    site.setDown(false);
+    await until(async () => (await other.visit()) === "miss");
+  }
+});
+
+test("an unsupported Next.js is refused", () => {
+  for (const version of ["15.5.9", "16.4.0", "17.0.0"]) throws(builtSite(version, version).request, /needs Next.js 16.5/);
+  builtSite("supported", "16.10.0-canary.1").request();
+  process.chdir("15.5.9");
+  try {
+    throws(() => createHandler(() => client, "start"), /this is 15.5.9/);
+  } finally {
+    process.chdir("..");
+  }
 });
 
 test("one handler stores images again after a failed one", async () => {

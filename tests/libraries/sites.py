@@ -87,9 +87,16 @@ def next_project() -> Path:
     return place
 
 
-@cache
 def next_site(build: str, side: str) -> Path:
-    """`build` is `classic`, or `components` for Cache Components."""
+    """`build` is `classic`, or `components` for Cache Components. Next.js's own cache changes the build's files, so they are restored."""
+    place = next_build(build, side)
+    shutil.rmtree(place / ".next")
+    shutil.copytree(place / "as-built", place / ".next", symlinks=True)
+    return place
+
+
+@cache
+def next_build(build: str, side: str) -> Path:
     place = next_project() / f"{build}-{side}"
     for part in ["common", build]:
         shutil.copytree(HERE / "next" / part, place, dirs_exist_ok=True)
@@ -100,6 +107,7 @@ def next_site(build: str, side: str) -> Path:
     (place / "next.config.js").write_text(config + "module.exports.cacheComponents = module.exports.partialPrefetching = true;" * (build != "classic"))
     source(side).versions.clear()
     shell(f"RENDERER=build LARDER_URL=redis://127.0.0.1:{reserve_port()} ../node_modules/.bin/next build", place, side)
+    shutil.copytree(place / ".next", place / "as-built", symlinks=True)
     return place
 
 

@@ -22,6 +22,9 @@ ROOT = HERE.parents[1]
 PATIENCE = 120
 LIBRARIES = ["threads", "asyncio", "ioredis", "node-redis"]
 LANGUAGES = [*LIBRARIES, "rust"]
+# These workers use the libraries' clients in memory, and ignore the port.
+DOUBLES = ["threads-memory", "asyncio-memory", "node-memory"]
+WITH_DOUBLES = [*LIBRARIES, *DOUBLES]
 cleanup = ExitStack()
 atexit.register(cleanup.close)
 names = (f"c{number}" for number in itertools.count())
@@ -58,11 +61,18 @@ class Server:
     def __init__(self, *options, kind="larder"):
         self.port = reserve_port()
         program = [os.environ["LARDER"], "server", "--cache-tags", "yes"] if kind == "larder" else [os.environ["VALKEY"]]
-        command = [*program, "--bind", "127.0.0.1", "--port", self.port, "--save", "", *options]
-        self.process = spawn(command, cwd=folder(), stdout=subprocess.DEVNULL)
+        self.command, self.folder = [*program, "--bind", "127.0.0.1", "--port", self.port, "--save", "", *options], folder()
         self.client = redis.Redis("127.0.0.1", self.port, socket_timeout=PATIENCE)
         self.ask = self.client.execute_command
+        self.start()
+
+    def start(self) -> None:
+        self.process = spawn(self.command, cwd=self.folder, stdout=subprocess.DEVNULL)
         until(self.is_up)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
     def is_up(self):
         assert self.process.poll() is None, "the server has exited"
@@ -74,6 +84,21 @@ class Server:
 @cache
 def server(kind="larder"):
     return Server(kind=kind)
+
+
+class User:
+    """A user of the shared server, whose invalidations can be made to fail."""
+
+    def __init__(self) -> None:
+        self.name = next(names)
+        self.login = {"username": self.name, "password": self.name}
+        server().ask("ACL", "SETUSER", self.name, "on", f">{self.name}", "~*", "&*", "+@all")
+
+    def forbid(self, *further: str) -> None:
+        server().ask("ACL", "SETUSER", self.name, *(f"-{it}" for it in ["del", "cache.invalidate", *further]))
+
+    def allow(self) -> None:
+        server().ask("ACL", "SETUSER", self.name, "+@all")
 
 
 @cache
@@ -95,7 +120,7 @@ def cluster(kind="larder"):
 class Worker:
     def __init__(self, kind):
         python, node = [sys.executable, HERE / "worker.py", kind], ["node", HERE / "worker.mjs", kind]
-        command = {"threads": python, "asyncio": python, "rust": [os.environ["RUST_WORKER"]]}.get(kind, node)
+        command = {"threads": python, "asyncio": python, "rust": [os.environ["RUST_WORKER"]]}.get(kind.removesuffix("-memory"), node)
         self.process = spawn(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.kind, self.replies, self.events, self.warnings = kind, queue.Queue(), queue.Queue(), []
         threading.Thread(target=self.listen, daemon=True).start()

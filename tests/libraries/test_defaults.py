@@ -5,6 +5,7 @@ import unittest
 
 from stage import (
     LIBRARIES,
+    WITH_DOUBLES,
     Server,
     Worker,
     cluster,
@@ -31,7 +32,7 @@ def exercise(one, has_tags=True):
 
 
 class Defaults(unittest.TestCase):
-    @each([*LIBRARIES, "node-redis-6"])
+    @each([*WITH_DOUBLES, "node-redis-6"])
     def test_each_kind_of_client(self, one):
         prefix = {} if one.kind == "node-redis" else {"keyPrefix": "app[1]:", "enableAutoPipelining": True}
         for mode, port in [("", server().port), ("cluster", cluster().port), ("sentinel", cluster().sentinel)]:
@@ -50,7 +51,7 @@ class Defaults(unittest.TestCase):
         one.tell("tag t")
         assert not server().client.exists("app:shop\0tag:t")
 
-    @each(LIBRARIES)
+    @each(WITH_DOUBLES)
     def test_more_keys_than_connections(self, one):
         one.open().tell("get k# 40")
         assert one.answer_all(1) == (40, ["1"] * 40)
@@ -58,18 +59,18 @@ class Defaults(unittest.TestCase):
         one.expect("got" + " 1" * 40)
         assert server().client.info("stats")["cache_waits"] == 0
 
-    @each(LIBRARIES)
+    @each(WITH_DOUBLES)
     def test_a_failed_load_is_shared(self, one):
         one.open().tell("get k 20")
         time.sleep(0.2)
         loads, results = one.answer_all("fail")
         # A thread that starts after the failure loads again.
-        assert results == ["fail"] * 20 and loads <= (10 if one.kind == "threads" else 1), loads
+        assert results == ["fail"] * 20 and loads <= (10 if one.kind.startswith("threads") else 1), loads
         one.loads("k", 1)
 
-    @each(LIBRARIES)
+    @each(WITH_DOUBLES)
     def test_a_stale_value_is_served_until_an_invalidation(self, one):
-        one.open(ttl=0.001).loads("k", 1)
+        one.open(ttl=0.001, refresh_pause=0).loads("k", 1)
         time.sleep(0.01)
         one.loads("k", "fail", gets=1)
         one.begin("k")
@@ -106,7 +107,7 @@ class Defaults(unittest.TestCase):
 
         until(times_out)
 
-    @each(LIBRARIES)
+    @each(WITH_DOUBLES)
     def test_overlapping_batches_load_each_key_once(self, one):
         one.open().tell("many a b")
         one.expect("load a b")
@@ -151,7 +152,7 @@ class Defaults(unittest.TestCase):
         one.tell("answer 1")
         one.expect("got 1 1")
 
-    @each(LIBRARIES)
+    @each(WITH_DOUBLES)
     def test_the_local_cache_follows_its_own_invalidations(self, one):
         exercise(one.open(local_ttl=600))
         one.begin("k")

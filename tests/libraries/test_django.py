@@ -26,6 +26,7 @@ from django.utils.cache import get_cache_key
 from django.views.decorators.cache import cache_page as plain_cache_page
 from django_redis import get_redis_connection
 from django_redis.cache import RedisCache as DjangoRedis
+from larder_cache import CacheError
 from larder_cache.django import LarderCache, cache_page
 from stage import HERE, cluster, names, reserve_port, server, until
 from test_manual import file_of
@@ -50,6 +51,7 @@ def setUpModule() -> None:
             "plain": backend,
             "compressed": {**backend, "OPTIONS": {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor"}},
             "hasty": {**backend, "LARDER": {"max_wait": 0.05}},
+            "resting": {**backend, "LARDER": {"refresh_pause": 600}},
             "down": {**backend, "LOCATION": url(reserve_port()), "OPTIONS": {"IGNORE_EXCEPTIONS": True}},
             "valkey": {**backend, "LOCATION": url(server("valkey").port)},
             "local": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
@@ -132,6 +134,44 @@ class Pages(unittest.TestCase):
         ]:
             first, second = ([get(), get(**{header: "a"}), get(**{header: "b"})] for _ in range(2))
             assert first == second and len({*first, get("POST")}) == 4
+
+    def test_a_cached_variant_does_not_depend_on_the_first_one(self) -> None:
+        meanwhile, seen, prefix = [], [], next(names)
+
+        def change(_: Any, response: Any) -> None:
+            response.headers["Vary"] = "Accept"
+            seen.extend([meanwhile.pop()()] if meanwhile else [])
+
+        get = page(change, key_prefix=prefix)
+        get(accept="first")
+        [first] = [it for it in server().client.keys(f"*cache_page.{prefix}.*") if server().client.getrange(it, 0, 1) == b"L\1"]
+        second, waits = get(accept="second"), cache.stats()["waits"]
+        server().client.delete(first)
+        assert get(accept="second") == second
+        meanwhile.append(lambda: get(accept="second"))
+        get(accept="first")
+        assert seen == [second] and cache.stats()["waits"] == waits
+
+    def test_a_stale_page_is_served_for_a_pause_after_a_failed_render(self) -> None:
+        for fail in [lambda _: 1 / 0, lambda response: setattr(response, "status_code", 503)]:
+            steps = [fail, id]
+            get = page(lambda _, response, steps=steps: steps.pop()(response), timeout=0.001, stale=600, cache="resting")
+            old = get()
+            time.sleep(0.01)
+            with suppress(ZeroDivisionError):
+                get()
+            assert not steps and {get(), get()} == {old}
+
+    def test_a_page_whose_invalidation_has_failed_is_not_served(self) -> None:
+        get = page(tags=["t"])
+        old = get()
+        server().ask("ACL", "SETUSER", "site", "-cache.invalidate")
+        try:
+            self.assertRaises(CacheError, cache.invalidate_tags, "t")
+            assert len({old, get(), get()}) == 3
+        finally:
+            server().ask("ACL", "SETUSER", "site", "+cache.invalidate")
+        until(lambda: old != get() == get())
 
     def test_a_page_varies_only_on_the_cookies_that_it_reads(self) -> None:
         sessions = [SessionStore(), SessionStore()]

@@ -3,8 +3,10 @@
 import os
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 
 import redis
+import valkey
 from larder_cache import Cache
 from stage import (
     LIBRARIES,
@@ -102,8 +104,71 @@ class GetAndSet(unittest.TestCase):
             other.tell("tag t")
             one.tell("read k", "missing")
 
+    def test_a_compressed_value_travels_compressed(self) -> None:
+        own, text = Server(), "row," * 50_000
+
+        def sent_for(one: Worker, line: str) -> int:
+            before = own.client.info("stats")["total_net_output_bytes"]
+            one.tell(line, text)
+            return int(own.client.info("stats")["total_net_output_bytes"] - before)
+
+        for kind, other in zip(LIBRARIES, LIBRARIES[::-1]):
+            writer = worker(kind).open(port=own.port, compress_above=100)
+            writer.tell(f'set k "{text}" t')
+            # A reader without the option asks for compressed values once it has seen a large one.
+            reader = worker(other).open(writer.name, own.port)
+            assert sent_for(writer, "read k") < len(text) / 10 < sent_for(reader, "read k")
+            assert sent_for(reader, "read k") < len(text) / 10
+            assert own.ask("CACHE.GET", f"{writer.name}:k")[1] == f'"{text}"'.encode()
+            own.client.setrange(f"{writer.name}:k", own.client.strlen(f"{writer.name}:k"), "damage")
+            writer.loads("k", 1)
+
+    def test_the_replies_to_details(self) -> None:
+        key, ask = next(names), server().ask
+        assert ask("CACHE.GET", key, "LEASE", 0, "DETAILS", "LZ4") == [b"miss", None, None]
+        with ThreadPoolExecutor() as pool:
+            ask("CACHE.GET", key, "LEASE", 600_000)
+            waits = server().client.info("stats")["cache_waits"]
+            waiter = pool.submit(ask, "CACHE.GET", key, "WAIT", 600_000, "DETAILS", "lz4")
+            until(lambda: server().client.info("stats")["cache_waits"] > waits)
+            ask("CACHE.SET", key, "v", "TTL", 600_000)
+            state, [fresh_ms, *rest], token = waiter.result()
+        assert (state, rest, token) == (b"hit", [b"plain", b"v"], None) and 0 < fresh_ms <= 600_000
+        for extra, state, value in [([], b"stale", b"v"), (["ABSENT"], b"absent", None)]:
+            ask("CACHE.SET", key, "v", "TTL", 1, "STALE", 600_000, *extra)
+            time.sleep(0.01)
+            replies = [ask("CACHE.GET", key, "SHARE", 0, "DETAILS", "PLAIN") for _ in range(2)]
+            assert [(it[:2], len(it)) for it in replies] == [([state, [0, b"plain", value]], length) for length in (3, 5)]
+        Cache(server().client, key, compress_above=0).set("k", "v" * 1000, ttl=600)
+        assert [ask("CACHE.GET", f"{key}:k", "DETAILS", it)[1][1] for it in ["PLAIN", "LZ4"]] == [b"plain", b"lz4"]
+
+    def test_a_server_without_details_is_asked_once(self) -> None:
+        refusals = []
+
+        class Released:
+            def execute_command(self, *words: object, **options: object) -> object:
+                if "DETAILS" in words:
+                    refusals.append(words)
+                    raise redis.ResponseError("syntax error")
+                return server().ask(*words, **options)
+
+        cache = Cache(Released(), next(names), compress_above=0)
+        assert cache.get_or_load("k", lambda key: key * 1000, ttl=600) == cache.get("k") == "k" * 1000
+        assert len(refusals) == 1 and not cache.stats()["waits"]
+
 
 class LocalCopies(unittest.TestCase):
+    @each(["threads", "ioredis"])
+    def test_a_copy_ends_with_the_ttl_of_its_value(self, one: Worker) -> None:
+        one.open(local_ttl=NEVER).tell("set listening 1")
+        keep(one, "listening", 1, server())
+        server().ask("CACHE.SET", f"{one.name}:k", 1, "TTL", 300, "STALE", 600_000)
+        until(lambda: one.ask("read k") == "missing")
+
+    def test_the_cluster_client_of_valkey_py_keeps_copies(self) -> None:
+        with Cache(valkey.ValkeyCluster("127.0.0.1", cluster().port, socket_timeout=PATIENCE), next(names), local_ttl=NEVER) as cache:
+            until(lambda: cache.get_or_load("k", str, ttl=NEVER) and cache._engine.local.entries)
+
     @each(LIBRARIES)
     def test_invalidations_by_other_processes_arrive(self, one: Worker) -> None:
         hears_invalidations(one, "", server().port)

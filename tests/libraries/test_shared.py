@@ -2,17 +2,18 @@
 
 import unittest
 
-from stage import LANGUAGES, each, worker
+from stage import DOUBLES, LANGUAGES, each, worker
 
 
 def partners(one):
-    for kind in LANGUAGES:
+    # A client in memory shares nothing with other processes.
+    for kind in [one.kind] if one.kind in DOUBLES else LANGUAGES:
         one.open()
         yield one if kind == one.kind else worker(kind).open(one.name)
 
 
 class Shared(unittest.TestCase):
-    @each(LANGUAGES)
+    @each([*LANGUAGES, *DOUBLES])
     def test_entries_and_invalidations_are_shared(self, one):
         for other in partners(one):
             one.loads("k", 1)
@@ -39,7 +40,7 @@ class Shared(unittest.TestCase):
         for member in [one, *others]:
             member.expect("got" + " 1" * 50)
 
-    @each(LANGUAGES)
+    @each([*LANGUAGES, *DOUBLES])
     def test_a_call_after_an_invalidation_does_not_get_an_older_load(self, one):
         for other in partners(one):
             for key, tag, invalidation in [("a", "", "invalidate a"), ("b", "t", "tag t")]:

@@ -4,7 +4,17 @@ import time
 import unittest
 
 import redis
-from stage import LANGUAGES, LIBRARIES, Worker, each, names, server, until, worker
+from stage import (
+    DOUBLES,
+    LANGUAGES,
+    WITH_DOUBLES,
+    Worker,
+    each,
+    names,
+    server,
+    until,
+    worker,
+)
 
 SHORT, NEVER = 0.05, 600
 
@@ -61,7 +71,7 @@ class Waiting(unittest.TestCase):
             one.hits("k", 2, "t")
             assert one.kind == "rust" or len(one.warnings) == 1, one.warnings
 
-    @each(LANGUAGES)
+    @each([*LANGUAGES, *DOUBLES])
     def test_the_first_load_stays_valid_when_a_second_one_fails(self, one: Worker) -> None:
         for keys in ["k", "k l"]:
             begin(one.open(max_wait=SHORT), "a", keys)
@@ -70,7 +80,7 @@ class Waiting(unittest.TestCase):
             finish(one, "a", 1)
             one.hits("k", 1, "t")
 
-    @each(LANGUAGES)
+    @each([*LANGUAGES, *DOUBLES])
     def test_an_invalidation_voids_all_tokens(self, one: Worker) -> None:
         for invalidation in ["invalidate k", "tag t"]:
             begin(one.open(max_wait=SHORT), "a")
@@ -80,7 +90,7 @@ class Waiting(unittest.TestCase):
             finish(one, "a", 1)
             one.loads("k", 2, "t")
 
-    @each(LANGUAGES)
+    @each([*LANGUAGES, *DOUBLES])
     def test_each_waiter_loads_for_itself_in_the_end(self, one: Worker) -> None:
         for keys in ["k", "k l"]:
             one.open(max_wait=SHORT)
@@ -117,7 +127,7 @@ class Waiting(unittest.TestCase):
         one.tell("cancel batch")
         until(lambda: not server().client.exists(f"{one.name}:a", f"{one.name}:b"))
 
-    @each(LANGUAGES)
+    @each([*LANGUAGES, *DOUBLES])
     def test_a_nested_call_does_not_wait_for_its_outer_load(self, one: Worker) -> None:
         for keys in ["k", "child k"]:
             begin(one.open(max_wait=NEVER), "a", keys)
@@ -137,10 +147,11 @@ class Waiting(unittest.TestCase):
             assert one.answer_all(2) == (1, ["2"])
         until(lambda: server().ask("CACHE.GET", key)[:2] == [b"hit", b"2"])
 
-    @each(LIBRARIES)
+    @each(WITH_DOUBLES)
     def test_a_value_with_too_many_tags_is_returned_uncached(self, one: Worker) -> None:
         one.open().loads("k", 1, " ".join(map(str, range(1025))))
         assert len(one.warnings) == 1 and not server().client.exists(f"{one.name}:k")
+        one.loads("k", 2)
 
     @each(LANGUAGES)
     def test_a_confined_user_shares_tags_with_rust(self, one: Worker) -> None:

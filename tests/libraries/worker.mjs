@@ -1,15 +1,18 @@
-// The Node worker of README.md. Its argument is `ioredis`, `node-redis` or `node-redis-6`, which NODE_PATH must hold.
+// The Node worker of README.md. Its argument is `ioredis`, `node-redis` or `node-redis-6`, which NODE_PATH must hold, or `node-memory`.
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { Cache } from "../../clients/node/src/index.js";
+import { MemoryClient } from "../../clients/node/src/testing.js";
 
 const kind = process.argv[2];
-const library = createRequire(import.meta.url)({ "node-redis": "redis", "node-redis-6": "redis-client-6" }[kind] ?? kind);
+const memory = kind === "node-memory" && new MemoryClient();
+const library = memory || createRequire(import.meta.url)({ "node-redis": "redis", "node-redis-6": "redis-client-6" }[kind] ?? kind);
 const loads = [];
 const calls = new Map();
 let cache, policy;
 
 async function connect(port, mode, options) {
+  if (memory) return memory;
   const address = { host: "127.0.0.1", port };
   if (kind === "ioredis") {
     const target = mode === "sentinel" ? { sentinels: [address], name: "mymaster" } : address;
@@ -41,7 +44,7 @@ const verbs = {
   async open(name, port, json) {
     const { mode, node, ttl = 600, ...options } = JSON.parse(json.replace(/_(\w)/g, (_, letter) => letter.toUpperCase()));
     delete options.python;
-    policy = { ttl, stale: 600 };
+    policy = { ttl: typeof ttl === "object" ? (value) => ttl[value ?? "none"] ?? 600 : ttl, stale: 600 };
     const onWarning = (message) => console.log("warning", message);
     cache = new Cache(await connect(Number(port), mode, node), name, { timeout: 120, requestTimeout: 120, lease: 600, onWarning, ...options });
   },
@@ -52,6 +55,11 @@ const verbs = {
   many(...keys) {
     cache.getManyOrLoad(keys, loader, policy).then((values) => [...values.values()], (error) => [error.name]).then(report);
   },
+  warm(...keys) {
+    cache.warm(keys, loader, { ...policy, batchSize: 2 }).catch((error) => error.name).then((count) => report([count]));
+  },
+  close: () => cache.close(),
+  forget: () => void loads.splice(0),
   call(id, ...keys) {
     calls.delete(id);
     const tagged = { ...policy, tags: ["t"] };

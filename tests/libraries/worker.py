@@ -1,4 +1,4 @@
-"""The Python worker of README.md. Its argument is `threads` or `asyncio`."""
+"""The Python worker of README.md. Its argument is `threads` or `asyncio`, either of which may end in `-memory`."""
 
 import asyncio
 import json
@@ -10,8 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 import redis
 import redis.asyncio
 from larder_cache import AsyncCache, Cache, CacheError, add_tags
+from larder_cache.testing import AsyncMemoryClient, MemoryClient
 
-IS_ASYNC = sys.argv[1] == "asyncio"
+IS_ASYNC = sys.argv[1].startswith("asyncio")
+MEMORY = (AsyncMemoryClient if IS_ASYNC else MemoryClient)() if sys.argv[1].endswith("-memory") else None
 logging.basicConfig(stream=sys.stdout, format="warning %(message)s")
 logging.getLogger("asyncio").disabled = True
 
@@ -21,6 +23,8 @@ def say(*words):
 
 
 def connect(port, mode, options):
+    if MEMORY:
+        return MEMORY
     module = redis.asyncio if IS_ASYNC else redis
     options = {"socket_timeout": 120, "socket_connect_timeout": 120, **options}
     if mode == "cluster":
@@ -91,7 +95,8 @@ class Worker:
             say("got", name, "fail")
 
     def open(self, name, port, *, mode="", python=None, node=None, ttl=600, request_timeout=120, **options):
-        self.policy = {"ttl": ttl, "stale": 600}
+        chosen = (lambda value: ttl.get(str(value).lower(), 600)) if isinstance(ttl, dict) else ttl
+        self.policy = {"ttl": chosen, "stale": 600}
         client = connect(int(port), mode, {"socket_timeout": 120 if IS_ASYNC else request_timeout, **(python or {})})
         options = {"timeout": 120, "lease": 600, **options}
         self.cache = AsyncCache(client, name, request_timeout=request_timeout, **options) if IS_ASYNC else Cache(client, name, **options)
@@ -108,6 +113,13 @@ class Worker:
             case ["many", *keys]:
                 call = self.run(self.cache.get_many_or_load, keys, self.loader, **self.policy)
                 self.tasks.append(asyncio.create_task(self.report([call])))
+            case ["warm", *keys]:
+                call = self.run(self.cache.warm, iter(keys), self.loader, batch_size=2, **self.policy)
+                self.tasks.append(asyncio.create_task(self.report([call])))
+            case ["close"]:
+                await self.run(self.cache.close)
+            case ["forget"]:
+                self.answers.clear()
             case ["call", name, *keys]:
                 self.calls[name] = asyncio.create_task(self.call(name, keys))
             case ["finish", name, answer]:

@@ -1,0 +1,202 @@
+"""A failed invalidation is repeated, and its entries are not served meanwhile. A user without the rights to delete stands for the outage."""
+
+import asyncio
+import os
+import socket
+import threading
+import time
+import unittest
+from contextlib import suppress
+from typing import Any
+from unittest import mock
+
+import redis.asyncio
+from larder_cache import AsyncCache, Cache, CacheError
+from larder_cache.django import LarderCache
+from stage import (
+    LIBRARIES,
+    PATIENCE,
+    User,
+    Worker,
+    cleanup,
+    each,
+    names,
+    server,
+    until,
+    worker,
+)
+from test_patterns import keep
+
+
+def slow_proxy(word: bytes, seconds: float) -> int:
+    """Returns a port of the server at which a request with this word is delayed, and dropped if its client hangs up meanwhile."""
+    listener = cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
+
+    def copy(source: socket.socket, target: socket.socket) -> None:
+        with suppress(OSError), source:
+            while data := source.recv(65536):
+                if word in data:
+                    time.sleep(seconds)
+                    with suppress(BlockingIOError):
+                        if not source.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT):
+                            break
+                target.sendall(data)
+            target.shutdown(socket.SHUT_RDWR)
+
+    def accept() -> None:
+        with suppress(OSError):
+            while True:
+                ends = listener.accept()[0], socket.create_connection(("127.0.0.1", server().port))
+                for pair in [ends, ends[::-1]]:
+                    threading.Thread(target=copy, args=pair, daemon=True).start()
+
+    threading.Thread(target=accept, daemon=True).start()
+    return int(listener.getsockname()[1])
+
+
+class Repetition(unittest.TestCase):
+    @each(LIBRARIES)
+    def test_each_kind_is_repeated_and_not_served_meanwhile(self, one: Worker) -> None:
+        for line in ["invalidate k", "tag t", "match k*", "set k 5"]:
+            user = User()
+            one.open(python=user.login, node=user.login).loads("k", "1 t", gets=1)
+            one.loads("other", 1)
+            user.forbid("cache.set")
+            one.tell(line, "CacheError")
+            one.tell("read k", "missing")
+            one.loads("k", 2)
+            one.tell("many k")
+            one.expect("load k")
+            one.tell("answer 3")
+            one.expect("got 3")
+            assert server().client.exists(f"{one.name}:k")
+            if line.startswith(("invalidate", "set")):
+                one.hits("other", 1)
+            user.allow()
+            until(lambda: one.ask("read other") == "1" and not server().client.exists(f"{one.name}:k"))
+            one.tell("close")
+            one.open(one.name).loads("k", 4)
+            one.hits("k", 4)
+
+    @each(LIBRARIES)
+    def test_close_tries_again_and_reports_a_loss(self, one: Worker) -> None:
+        for is_back in [True, False]:
+            user = User()
+            one.open(python=user.login, node=user.login).tell("set k 1")
+            user.forbid()
+            one.tell("invalidate k", "CacheError")
+            if is_back:
+                user.allow()
+            one.tell("close", "ok" if is_back else "CacheError")
+            assert server().client.exists(f"{one.name}:k") != is_back
+            one.tell("read k", "CacheError")
+
+    @each(LIBRARIES)
+    def test_close_ends_the_connections_of_local_copies(self, one: Worker) -> None:
+        def connections() -> int:
+            return sum(it["user"] == user.name for it in server().client.client_list())
+
+        user = User()
+        one.open(python=user.login, node=user.login, local_ttl=600).tell("set k 1")
+        before = connections()
+        keep(one, "k", 1, server())
+        assert connections() > before
+        one.tell("close")
+        until(lambda: connections() == before)
+
+    @each(LIBRARIES)
+    def test_too_many_patterns_empty_the_cache(self, one: Worker) -> None:
+        user = User()
+        one.open(python=user.login, node=user.login).tell("set k 1")
+        user.forbid()
+        for number in range(100):
+            one.tell(f"match {number}:*", "CacheError")
+        one.tell("match k", "CacheError")
+        user.allow()
+        until(lambda: not server().client.exists(f"{one.name}:k"))
+        assert any("Too many" in it for it in one.warnings)
+
+    def test_a_pattern_that_outlasts_the_socket_timeout_succeeds_in_the_end(self) -> None:
+        port, workers = slow_proxy(b"CACHE.INVALIDATE", 1), list(map(worker, LIBRARIES[:3]))
+        for one in workers:
+            node = {"socketTimeout": 300, "autoResendUnfulfilledCommands": False}
+            one.open(port=port, python={"socket_timeout": 0.3, "retry": None}, node=node, timeout=0.5)
+            server().ask("CACHE.SET", f"{one.name}:k", 1, "TTL", 600_000)
+            one.tell("match *", "CacheError")
+        until(lambda: not server().client.exists(*(f"{one.name}:k" for one in workers)))
+
+
+class Python(unittest.TestCase):
+    def setUp(self) -> None:
+        self.user, self.name = User(), next(names)
+        self.client = redis.Redis(port=server().port, socket_timeout=PATIENCE, **self.user.login)
+        self.enterContext(mock.patch("larder_cache._store.log"))
+
+    def test_the_other_caches_of_a_client_do_not_serve_the_entry_or_its_copy(self) -> None:
+        writer, reader = Cache(self.client, next(names), tag_scope=self.name), Cache(self.client, self.name, local_ttl=600)
+        reader.set("k", 1, ttl=600, tags=["t"])
+        until(lambda: reader.get("k") and reader._engine.local.entries)
+        self.user.forbid()
+        self.assertRaises(CacheError, writer.invalidate_tags, "t")
+        writer.close()
+        assert reader.get("k") is None
+        self.user.allow()
+        until(lambda: not server().client.exists(f"{self.name}:k"))
+        reader.close()
+
+    def test_the_backlog_is_bounded(self) -> None:
+        cache = Cache(self.client, self.name)
+        for invalidate in [cache.invalidate, cache.invalidate_tags]:
+            cache.set("last", 1, ttl=600, tags=["last"])
+            self.user.forbid()
+            with mock.patch("larder_cache._backlog.BYTES_MAX", 10_000):
+                self.assertRaises(CacheError, invalidate, *map(str, range(1000)), "last")
+            assert cache._engine.store.backlog.size < 11_000 and cache.get("last") is None
+            self.user.allow()
+            until(lambda: not cache._engine.store.backlog.size)
+            assert not server().client.exists(f"{self.name}:last")
+
+    def test_a_forked_child_goes_on_with_the_backlog(self) -> None:
+        cache = Cache(self.client, self.name)
+        cache.set("k", 1, ttl=600)
+        self.user.forbid()
+        self.assertRaises(CacheError, cache.invalidate, "k")
+        if not (child := os.fork()):
+            status = 1
+            try:
+                assert cache.get("k") is None
+                self.user.allow()
+                until(lambda: cache.get_or_load("k", lambda _: 2, ttl=600) == cache.get("k") == 2)
+                status = 0
+            finally:
+                os._exit(status)
+        assert os.waitpid(child, 0)[1] == 0
+
+    def test_a_cancelled_invalidation_is_repeated(self) -> None:
+        class Hanging(redis.asyncio.Redis):
+            hangs = True
+
+            async def execute_command(self, *words: Any, **options: Any) -> Any:
+                await asyncio.sleep(PATIENCE if self.hangs else 0)
+                return server().ask(*words, **options)
+
+        async def scene() -> None:
+            client = Hanging()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(AsyncCache(client, self.name).invalidate("k"), 0.01)
+            client.hangs = False
+            await asyncio.to_thread(until, lambda: not server().client.exists(f"{self.name}:k"))
+
+        server().ask("CACHE.SET", f"{self.name}:k", 1, "TTL", 600_000)
+        asyncio.run(scene())
+
+    def test_django_repeats_delete_on_commit(self) -> None:
+        for options in [self.user.login, {"USERNAME": self.user.name, "PASSWORD": self.user.name}]:
+            cache = LarderCache(f"redis://127.0.0.1:{server().port}", {"KEY_PREFIX": next(names), "OPTIONS": options})
+            cache.set_many({"k": "old", "other": 1})
+            self.user.forbid()
+            with mock.patch("django.db.transaction.on_commit", lambda work, using: work()):
+                self.assertRaises(redis.RedisError, cache.delete_on_commit, "k")
+            assert (cache.get("k"), "k" in cache, cache.get_many(["k", "other"]), cache.get_or_set("k", "new")) == (None, False, {"other": 1}, "new")
+            self.user.allow()
+            until(lambda cache=cache: cache.get_or_set("k", "new") == cache.get("k") == "new")
