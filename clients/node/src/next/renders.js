@@ -117,7 +117,9 @@ class Renders {
   async #look(name, reading) {
     const { store, revalidations, fallback } = this;
     const asOf = clock();
-    const { state, value: entry, data } = revalidations.isBehind ? empty("down") : await store.peek(name, true);
+    // A page that is at hand does not wait for a connection that has been lost.
+    const isCutOff = reading.built && revalidations.latest > 0 && store.isReconnecting();
+    const { state, value: entry, data } = revalidations.isBehind || isCutOff ? empty("down") : await store.peek(name, true);
     if (state === "down") return this.#lookLocally(name, reading);
     const built = entry ? undefined : await reading.built?.();
     const tags = [...((entry ?? built)?.tags ?? []), ...reading.tags];
