@@ -8,7 +8,7 @@ import threading
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 
-from stage import Server, reserve_port, until, worker
+from stage import PATIENCE, Server, reserve_port, until, worker
 
 KEYS = 20
 # The cluster client of node-redis 5.9 keeps waiting for a crashed primary.
@@ -42,7 +42,9 @@ class Writer:
 
     def __init__(self, kind: str, port: int, seed: int) -> None:
         timeouts = {"python": {"socket_timeout": 1, "socket_connect_timeout": 1, "retry": None}, "node": {"socketTimeout": 2000} if kind == "ioredis" else {}}
-        self.worker = worker(kind).open(port=port, lease=1, request_timeout=1, timeout=1, max_wait=0.2, **timeouts)
+        # In Python the socket's timeout ends an invalidation. Node's clients queue it until the call's deadline.
+        timeout = PATIENCE if kind in ("threads", "asyncio") else 2
+        self.worker = worker(kind).open(port=port, lease=1, request_timeout=0.3, timeout=timeout, max_wait=0.2, **timeouts)
         self.draw, self.rows, self.failures, self.writes = random.Random(seed), [0] * 10 * KEYS, 0, 0
 
     def read(self, key: int) -> None:

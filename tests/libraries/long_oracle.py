@@ -242,16 +242,23 @@ def wait_for_cache(site: Site) -> None:
 
 
 def revalidated_while_down(site: Site) -> None:
-    """The instance that revalidates a page of the build renders it once. The other follows when the cache is back."""
+    """The instance that revalidates a page of the build renders it, and then serves that. The other follows when the cache is back."""
+    before = site.source.reads.total()
     with outage(site):
         site.change("built", "/invalidate?tag=built")
-        for _ in range(5):
+        began = time.time()
+        site.get("/page/built", port=site.ports[0])
+        settle()
+        rendered = site.source.reads.total()
+        for _ in range(10):
             site.get("/page/built", port=site.ports[0])
-            settle()
-    reads = site.source.reads["built"]
+        settle()
+        assert site.side == "own" or site.source.reads.total() == rendered or time.time() > began + TRUST
     for port in site.ports:
         until(lambda port=port: f"built={site.source.versions['built']};" in request(port, "/page/built")[1])
-    site.figures.granted_reads = 1 + site.source.reads["built"] - reads
+    settle()
+    # No data is cached in an outage, so each pass of that one render reads the source. The emptied cache needs another render.
+    site.figures.granted_reads = site.source.reads.total() - before
 
 
 def next_private(site: Site) -> None:
