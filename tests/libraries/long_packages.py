@@ -51,7 +51,7 @@ class Packages(unittest.TestCase):
         for commands in [guide, python + node]:
             project = folder()
             env = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "NODE_PATH")}
-            script = f"python3 -m venv venv\n. venv/bin/activate\nnpm init --yes\n{commands}pip install --no-compile {DJANGO}\nnpm install redis ioredis"
+            script = f"python3 -m venv venv\n. venv/bin/activate\nnpm init --yes\n{commands}pip install --no-compile lz4 {DJANGO}\nnpm install redis ioredis"
             script = script.replace("/path/to/larder", str(ROOT))
             subprocess.run(["sh", "-ec", script], cwd=project, env=env, check=True, stdout=subprocess.DEVNULL)
             test_manual.run_examples(project / "venv/bin/python", project, env)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from stage import PATIENCE, ROOT, Server, folder
 
-PAGES = ["docs/apps/caching.md", "clients/python/README.md", "clients/node/README.md"]
+PAGES = ["docs/apps/caching.md", "clients/python/README.md", "clients/node/README.md", "docs/apps/patterns.md"]
 # `check manual` plays the other blocks of these pages.
 FRAMEWORK_PAGES = ["docs/apps/django.md", "docs/apps/node.md"]
 USE_DJANGO = """
@@ -35,10 +35,11 @@ def run_examples(python, project, env=None):
     server = Server()
     for language, command in [("python", [python, "example.py"]), ("js", ["node", "example.mjs"])]:
         for block in blocks(language):
-            if re.match(r"(#|//) \S+\n", block):
+            # `check manual` plays the blocks that use no library.
+            if re.match(r"(#|//) \S+\n", block) or not re.search("larder.cache", block):
                 continue
             server.client.flushall()
-            assert "6379" in block
+            assert "6379" in block or "MemoryClient" in block
             (project / command[1]).write_text(block.replace("6379", str(server.port)) + USE_DJANGO * ("CACHES" in block))
             printed = subprocess.check_output(command, cwd=project, env=env, text=True, timeout=PATIENCE)
             assert printed.splitlines() == re.findall(r"(?:#|//) (?:loads|a hit): (.*)", block), printed

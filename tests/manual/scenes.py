@@ -28,6 +28,10 @@ def up(stage: Stage) -> None:
     stage.serve("larder up")
 
 
+def up_with_one_shard(stage: Stage) -> None:
+    stage.serve("larder up --shards 1")
+
+
 def hosts(stage: Stage) -> None:
     """Six machines that `ssh` reaches. host.sh stands in for their package manager and for systemd."""
     script = shlex.quote(str(Path(__file__).with_name("host.sh")))
