@@ -103,10 +103,11 @@ class Frameworks(unittest.TestCase):
             self.cluster.fail_over()
             assert all(is_current(it, "/item/a") for it in ports)
 
-    def outage(self, ports: list[int]) -> None:
+    def outage(self, ports: list[int], allows_stale: bool = False) -> None:
         assert all(0 < self.cluster.client.ttl(key) <= 2 * 86_400 for key in self.cluster.client.keys("*"))
         self.cluster.stop()
-        assert all(is_current(port, "/item/a") for port in ports)
+        assert all(is_current(port, "/item/a") or allows_stale and "a=" in get(port, "/item/a") for port in ports)
+        until(lambda: all(is_current(port, "/item/a") for port in ports))
         self.cluster.start()
         until(lambda: reads["a"] == (all(is_current(port, "/item/a") for port in ports) and reads["a"]))
         self.cluster.stop()
@@ -145,7 +146,8 @@ class Frameworks(unittest.TestCase):
         assert get(components[1], "/item/a", {"RSC": "1", "Next-Router-Prefetch": "1", "Next-Router-Segment-Prefetch": "/_tree"}).count("item")
         until(lambda: is_current(components[0], "/item/new") and self.cluster.client.keys("shop:*/item/new"))
         self.routes_and_pages_router(classic)
-        self.outage(classic + components)
+        # An instance that has missed a revalidation serves this page of the build while it renders it.
+        self.outage(classic + components, allows_stale=True)
 
     def server_action(self, ports: list[int]) -> None:
         action = re.findall(r"\$ACTION_ID_(\w+)", get(ports[0], "/item/a"))[0]

@@ -12,6 +12,7 @@ const { ioredisLines, nodeRedisLines } = require("./lines.js");
  * @property {boolean} [isInMemory] It is the client of testing.js.
  * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
+ * @property {() => boolean} isOffline The same, but also while the client tries to connect.
  * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
  */
 
@@ -37,6 +38,7 @@ function ioredis(client) {
     isCluster: Boolean(client.isCluster),
     newLine: ioredisLines(client),
     isReconnecting: () => client.status === "reconnecting",
+    isOffline: () => client.status !== "ready",
     needsAdvice: () => !(client.isCluster ? client.options.redisOptions : client.options)?.socketTimeout && !advised.has(client) && Boolean(advised.add(client)),
     send(words, key) {
       const command = client.callBuffer.apply(BUILDER, words);
@@ -52,11 +54,13 @@ function ioredis(client) {
 function nodeRedis(client) {
   const isCluster = "masters" in client;
   const isSentinel = "getMasterNode" in client;
+  const isOffline = () => !isCluster && !isSentinel && client.isReady === false;
   return {
     prefix: text(client._self?._keyPrefix),
     isCluster,
     newLine: nodeRedisLines(client),
-    isReconnecting: () => !isCluster && !isSentinel && client.isReady === false,
+    isReconnecting: isOffline,
+    isOffline,
     needsAdvice: () => false,
     send(words, key) {
       if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);

@@ -12,6 +12,7 @@ const { clock } = require("./revalidations.js");
  * @property {Version} [version]
  * @property {Verdict} verdict By its tags, and not by its age.
  * @property {number} asOf The verdict reflects the revalidations before this time.
+ * @property {boolean} [isLocal] It was rendered without the cache.
  * @property {number} [number] The position at which the server has confirmed it.
  */
 
@@ -53,10 +54,11 @@ class Fallback {
     Object.assign(known, { version: undefined, verdict: "expired" });
   }
 
-  /** Keeps a render, unless a later one or a later confirmation of the page is known. @param {string} name @param {Version} version @param {number} began */
-  keep(name, version, began) {
+  /** Keeps a render, unless a later one or a later confirmation of the page is known. @param {string} name @param {Version} version @param {{began: number, isLocal?: boolean}} render */
+  keep(name, version, { began, isLocal }) {
     const known = this.#pages.get(name);
-    if (!known || known.verdict !== "fresh" || known.asOf <= began) this.remember(name, { version, verdict: "fresh", asOf: began });
+    const isOvertaken = known && known.verdict === "fresh" && known.asOf > began;
+    if (!isOvertaken) this.remember(name, { version, verdict: "fresh", asOf: began, isLocal });
   }
 
   /**
@@ -64,8 +66,8 @@ class Fallback {
    * @param {string} name @param {string[]} builtTags @param {string[]} readersTags @returns {{version?: Version, verdict: Verdict}}
    */
   recall(name, builtTags, readersTags) {
-    const { version, verdict = "stale", asOf = -Infinity, number = Infinity } = this.#pages.get(name) ?? {};
-    const own = this.revalidations.judgeOwn([...(version?.tags ?? builtTags), ...readersTags], asOf);
+    const { version, verdict = "stale", asOf = -Infinity, number = Infinity, isLocal = false } = this.#pages.get(name) ?? {};
+    const own = this.revalidations.judgeOwn([...(version?.tags ?? builtTags), ...readersTags], asOf, isLocal);
     if (verdict === "expired" || own === "expired") return { verdict: "expired" };
     // A later position means that something was revalidated since, but not what.
     const isTrusted = verdict === "fresh" && own === "fresh" && clock() < asOf + TRUST_MS && number >= this.revalidations.latest;

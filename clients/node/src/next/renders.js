@@ -62,6 +62,7 @@ class Renders {
   constructor(client, settings) {
     const driver = driverFor(client);
     this.settings = settings;
+    this.isOffline = driver.isOffline;
     this.store = new Store(driver, settings);
     this.prefix = `${driver.prefix}${settings.tagScope}:`;
     this.revalidations = new Revalidations(this.store, this.prefix, settings);
@@ -118,7 +119,7 @@ class Renders {
     const { store, revalidations, fallback } = this;
     const asOf = clock();
     // A page that is at hand does not wait for a connection that has been lost.
-    const isCutOff = reading.built && revalidations.latest > 0 && store.isReconnecting();
+    const isCutOff = reading.built && revalidations.latest > 0 && this.isOffline();
     const { state, value: entry, data } = revalidations.isBehind || isCutOff ? empty("down") : await store.peek(name, true);
     if (state === "down") return this.#lookLocally(name, reading);
     const built = entry ? undefined : await reading.built?.();
@@ -156,7 +157,7 @@ class Renders {
     const { name, position } = render;
     try {
       const data = store.encode({ value, tags, position, stored: clock() });
-      const keep = () => isBuilt && this.fallback.keep(name, { value, tags, size: data?.length ?? 0 }, render.began);
+      const keep = () => isBuilt && this.fallback.keep(name, { value, tags, size: data?.length ?? 0 }, render);
       if (render.isLocal) {
         keep();
         return false;

@@ -51,7 +51,10 @@ class Revalidations {
   /** The position at which this instance began. @type {Position | undefined} */
   #start;
   #renewAt = 0;
-  /** When this instance last revalidated each field, and when the stale entries expire. @type {Map<string, {at: number, end: number}>} */
+  /**
+   * This instance's last revalidation of each field: when it began, when the server had it or had failed, and when the stale entries expire.
+   * @type {Map<string, {began: number, settled: number, end: number}>}
+   */
   #own = new Map();
   /** The highest number that this instance has seen. */
   latest = 0;
@@ -110,15 +113,24 @@ class Revalidations {
     return { position, verdict: judge(Math.min(builtAt * 1000, start.number)) };
   }
 
-  /** Judges an entry by this instance's own revalidations, which needs no server. @param {string[]} tags @param {number} since A time. @returns {Verdict} */
-  judgeOwn(tags, since) {
-    const ends = [...tags.map(expiredField), ...tags.map(staleField)].flatMap((field) => this.#own.get(field) ?? []).filter(({ at }) => at > since).map(({ end }) => end);
+  /**
+   * Judges an entry by this instance's own revalidations, which needs no server. What came from the server may be outdated until the
+   * revalidation has arrived there. A local render need only have begun after it.
+   * @param {string[]} tags @param {number} since A time. @param {boolean} isLocal @returns {Verdict}
+   */
+  judgeOwn(tags, since, isLocal) {
+    const notes = [...tags.map(expiredField), ...tags.map(staleField)].flatMap((field) => this.#own.get(field) ?? []);
+    const ends = notes.filter(({ began, settled }) => (isLocal ? began : settled) > since).map(({ end }) => end);
     return ends.some((end) => end <= clock()) ? "expired" : ends.length ? "stale" : "fresh";
   }
 
-  /** @param {Iterable<[string, number]>} tags */
+  /** @param {Map<string, number>} tags */
   #noteOwn(tags) {
-    for (const [tag, seconds] of tags) this.#own.set((seconds > 0 ? staleField : expiredField)(tag), { at: clock(), end: clock() + seconds * 1000 });
+    return [...tags].map(([tag, seconds]) => {
+      const note = { began: clock(), settled: Infinity, end: clock() + seconds * 1000 };
+      this.#own.set((seconds > 0 ? staleField : expiredField)(tag), note);
+      return note;
+    });
   }
 
   /** @param {string[]} tags @param {string[]} fields */
@@ -151,10 +163,9 @@ class Revalidations {
       tags: all,
       sent: Promise.resolve().then(async () => {
         this.#batch = undefined;
-        this.#noteOwn(all);
+        const notes = this.#noteOwn(all);
         await this.#invalidate(all);
-        // The server may have confirmed a page before it got the revalidation.
-        this.#noteOwn(all);
+        for (const note of notes) note.settled = clock();
       }),
     };
     return this.#batch.sent;
