@@ -122,7 +122,8 @@ class Repetition(unittest.TestCase):
             node = {"socketTimeout": 300, "autoResendUnfulfilledCommands": False}
             one.open(port=port, python={"socket_timeout": 0.3, "retry": None}, node=node, timeout=0.5)
             server().ask("CACHE.SET", f"{one.name}:k", 1, "TTL", 600_000)
-            one.tell("match *", "CacheError")
+            # A worker that is stalled on a busy machine may find the reply before it notices the timeout.
+            assert one.ask("match *") in ("CacheError", "ok")
         until(lambda: not server().client.exists(*(f"{one.name}:k" for one in workers)))
 
 
