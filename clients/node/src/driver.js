@@ -9,8 +9,10 @@ const { ioredisLines, nodeRedisLines } = require("./lines.js");
  * @property {(words: Word[], key?: Word) => Promise<any>} send
  * @property {() => Promise<Driver[]>} primaries
  * @property {boolean} isCluster
+ * @property {boolean} [isInMemory] It is the client of testing.js.
  * @property {import("./lines.js").NewLine} newLine
  * @property {() => boolean} isReconnecting Whether a command would only wait in the client's queue.
+ * @property {() => boolean} isOffline The same, but also while the client tries to connect.
  * @property {() => boolean} needsAdvice True once for a client that would wait for ever for a frozen server, and has an option against that.
  */
 
@@ -23,6 +25,7 @@ const advised = new WeakSet();
 
 /** @param {any} client @returns {Driver} */
 function driverFor(client) {
+  if (client?.isInMemory === true) return { ...nodeRedis(client), isInMemory: true };
   if (typeof client?.callBuffer === "function") return ioredis(client);
   if (typeof client?.withTypeMapping === "function") return nodeRedis(client);
   throw new TypeError("the client must be one of ioredis 5, or of node-redis 5 or later");
@@ -35,6 +38,7 @@ function ioredis(client) {
     isCluster: Boolean(client.isCluster),
     newLine: ioredisLines(client),
     isReconnecting: () => client.status === "reconnecting",
+    isOffline: () => client.status !== "ready",
     needsAdvice: () => !(client.isCluster ? client.options.redisOptions : client.options)?.socketTimeout && !advised.has(client) && Boolean(advised.add(client)),
     send(words, key) {
       const command = client.callBuffer.apply(BUILDER, words);
@@ -50,11 +54,13 @@ function ioredis(client) {
 function nodeRedis(client) {
   const isCluster = "masters" in client;
   const isSentinel = "getMasterNode" in client;
+  const isOffline = () => !isCluster && !isSentinel && client.isReady === false;
   return {
     prefix: text(client._self?._keyPrefix),
     isCluster,
     newLine: nodeRedisLines(client),
-    isReconnecting: () => !isCluster && !isSentinel && client.isReady === false,
+    isReconnecting: isOffline,
+    isOffline,
     needsAdvice: () => false,
     send(words, key) {
       if (isCluster) return client.sendCommand(key, false, words, AS_BUFFERS);
