@@ -6,12 +6,14 @@
 //! - [`operation`]: the commands that confirm and take such steps.
 //! - [`apply`]: the command that brings a cluster to a declared state.
 //! - [`backup`] and [`restore`]: the two commands that move all data between a cluster and a folder or a bucket.
+//! - [`concerns`]: which options follow a cache to other servers.
 //! - [`indexes`]: the search indexes of a server, for backups and imports.
 //! - [`keys`]: what fills a cache, by key prefix.
 //! - [`regions`]: the commands that join servers and clusters into active-active regions.
 
 pub mod apply;
 pub mod backup;
+pub mod concerns;
 mod definitions;
 mod discovery;
 pub mod indexes;

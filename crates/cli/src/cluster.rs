@@ -76,7 +76,7 @@ enum Action {
     RotatePassword(settings::RotatePassword),
     /// Save a snapshot of each shard in a folder or an S3 bucket, from replicas where possible
     Backup(backup::Backup),
-    /// Write a backup or plain RDB files into a cluster of any shape, or into a single server
+    /// Write a backup with its users and options, or plain RDB files, into a cluster of any shape, or into a single server
     Restore(backup::Restore),
 }
 
@@ -261,7 +261,9 @@ pub fn run(arguments: &Arguments) -> ExitCode {
             access.and_then(|access| rotate.run(access, arguments.login.profile()?))
         }
         Action::Backup(backup) => access.and_then(|access| backup.run(access)),
-        Action::Restore(restore) => access.and_then(|access| restore.run(access)),
+        Action::Restore(restore) => {
+            access.and_then(|access| restore.run(access, arguments.login.profile()?.as_ref()))
+        }
     })
 }
 

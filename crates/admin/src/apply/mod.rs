@@ -23,7 +23,7 @@ use crate::operation::{
     reshape,
 };
 use crate::pool::Pool;
-use crate::restore::{Existing, Wanted, check_files, restore};
+use crate::restore::{Existing, Extent, Wanted, check_files, restore};
 use crate::survey::NodeState;
 
 /// A repair, the shape, a mode, a restore and the users may each take a pass, and a failover one more.
@@ -184,7 +184,16 @@ impl Applier {
             }
             _ => None,
         };
-        let wanted = Wanted { data: Some(Existing::Refuse), users: false, options: false };
+        // The next pass would remove whatever the declaration does not name.
+        let users: Vec<String> =
+            declaration.users.iter().flat_map(BTreeMap::keys).cloned().collect();
+        let options: Option<Vec<String>> =
+            declaration.options.as_ref().map(|all| all.keys().cloned().collect());
+        let wanted = Wanted {
+            users: Extent::Declared(&users),
+            options: options.as_deref().map_or(Extent::Usual, Extent::Declared),
+            ..Wanted::keys(Existing::Refuse)
+        };
         let amend = |failure| declaration.amend_advice(failure);
         for pass in 0..PASSES_MAX {
             match self.pass(session, declaration, start, backup.is_none()).map_err(amend)? {

@@ -27,6 +27,9 @@ pub struct Manifest {
     pub created_ms: i64,
     /// Together they have each slot once.
     pub shards: Vec<Shard>,
+    /// The cluster was in no-loss mode. Releases before 0.7 neither write nor read this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_loss: bool,
     /// Backups of version 0.1 have none, and that version ignores them.
     #[serde(default, flatten)]
     pub settings: Settings,
@@ -92,7 +95,15 @@ impl Manifest {
     #[must_use]
     pub fn new(created_ms: i64, shards: Vec<Shard>, settings: Settings) -> Manifest {
         let (format, settings_sha256) = (FORMAT.to_owned(), settings.checksum());
-        Manifest { format, version: VERSION, created_ms, shards, settings, settings_sha256 }
+        Manifest {
+            format,
+            version: VERSION,
+            created_ms,
+            shards,
+            no_loss: false,
+            settings,
+            settings_sha256,
+        }
     }
 
     /// The number of keys in all shards.

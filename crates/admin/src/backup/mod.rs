@@ -124,7 +124,8 @@ fn save(
         let _ = files.names.iter().try_for_each(|name| own.join(name).remove());
         keep.inspect(|_| own.remove_folder_if_empty());
     })?;
-    let manifest = Manifest::new(created_ms, shards, settings.clone());
+    let mut manifest = Manifest::new(created_ms, shards, settings.clone());
+    manifest.no_loss = session.layout().is_no_loss;
     // The files stay if this fails, because a store may have accepted the manifest without saying so.
     commit(&manifest, &own)?;
     session.operator.note(&format!("The backup in {own} holds {}.", manifest.contents()));

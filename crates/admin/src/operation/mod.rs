@@ -39,7 +39,6 @@ pub use repair::{Promotion, failover, fix, rebalance};
 pub(crate) use reshape::{Wish, reshape, unrest};
 pub use restart::{RestartOptions, restart};
 pub use session::{Operator, Options, Outcome, Plan, Session, Task};
-pub(crate) use settings::declared;
 pub use settings::deleted_users;
 pub use settings::joining::NodeLogin;
 pub use settings::secret::new_secret;
@@ -47,4 +46,5 @@ pub use settings::{
     Change, Listed, Rotation, add_key_group, change_settings, keep_settings, list_options,
     list_users, plan_changes, remove_key_groups, renew_settings, rotate_password,
 };
+pub(crate) use settings::{declared, plan_further};
 pub use shutdown::shutdown;

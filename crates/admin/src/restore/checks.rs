@@ -1,6 +1,7 @@
 //! Whether a target can take the data, and whether a restore would destroy anything there. It must never write.
 
 use larder_base::SlotTable;
+use larder_cluster::NodeId;
 use larder_cluster::layout::Node;
 use larder_config::key_groups;
 use larder_persist::rdb;
@@ -9,21 +10,38 @@ use larder_store::Thresholds;
 
 use super::source::Source;
 use super::{Existing, in_batches, now, primaries, values};
+use crate::backup::settings::Map;
 use crate::backup::{counted, total};
 use crate::info::{Evicts, Info};
 use crate::memory::{Amount, Room, mib};
 use crate::operation::{Failure, Session};
 use crate::{kept, replies};
 
-/// Refuses a target that would reject some of the keys. Returns a warning for each primary that will evict keys.
+/// The value of a node's option while the keys arrive; `None` if the node lacks it, or refuses CONFIG.
+fn option(session: &mut Session, planned: &Map, id: NodeId, name: &str) -> Option<String> {
+    planned.get(name).cloned().or_else(|| session.option(id, name).ok().flatten())
+}
+
+/// A node's INFO with the policy that it has while the keys arrive.
+fn with_policy(info: &Info, planned: &Map) -> Info {
+    let mut info = info.clone();
+    if let Some(policy) = planned.get("maxmemory-policy") {
+        info.assume("maxmemory_policy", policy.clone());
+    }
+    info
+}
+
+/// Refuses a target that would reject some of the keys, once it has the `planned` options. Returns a warning for each primary that
+/// will evict keys.
 pub fn require_fit(
     session: &mut Session,
     source: &Source,
     existing: Existing,
+    planned: &Map,
 ) -> Result<Vec<String>, Failure> {
     let (survey, mut warnings) = (session.survey().clone(), Vec::new());
     // A server that refuses CONFIG still refuses kept keys that do not fit.
-    let groups = session.option(survey.seed, key_groups::OPTION).ok().flatten();
+    let groups = option(session, planned, survey.seed, key_groups::OPTION);
     let rules = groups.as_deref().and_then(kept::rules);
     let expendable = groups.as_deref().and_then(kept::expendable);
     let kept = match (&rules, &expendable) {
@@ -39,13 +57,15 @@ pub fn require_fit(
                 failure.advise("Name the primary, or promote the replica with REPLICAOF NO ONE.")
             );
         }
-        warnings.extend(require_room(session, source, &kept, owner, existing)?);
-        require_lengths(session, source, owner)?;
+        warnings.extend(require_room(session, source, &kept, owner, existing, planned)?);
+        require_lengths(session, source, owner, planned)?;
         require_features(session.pool.connection(address)?, source)?;
     }
     if rules.is_none()
         && !warnings.is_empty()
-        && total(&survey, |info| Some((info.evicts() != Evicts::Nothing).into())) > 0
+        && total(&survey, |info| {
+            Some((with_policy(info, planned).evicts() != Evicts::Nothing).into())
+        }) > 0
     {
         require_no_kept_keys(source)?;
     }
@@ -53,17 +73,15 @@ pub fn require_fit(
 }
 
 /// A warning if the backup has cache entries with tags, and some primary would refuse to serve them.
-pub fn tags_warning(session: &mut Session, source: &Source) -> Option<String> {
+pub fn tags_warning(session: &mut Session, source: &Source, planned: &Map) -> Option<String> {
     let survey = source.has_tags.then(|| session.survey().clone())?;
     let lacks_tags = |owner: &&Node| {
-        let option = session.option(owner.id, "cache-tags").ok().flatten();
-        option.is_none_or(|value| value != "yes")
-            || survey.info(owner.id).is_some_and(Info::is_region)
+        option(session, planned, owner.id, "cache-tags").is_none_or(|value| value != "yes")
     };
     let address = &survey.layout.owners().find(lacks_tags)?.address;
     Some(format!(
         "The backup has cache entries with tags, but tags are off on {address}. CACHE.GET refuses those entries until \
-         every node has 'cache-tags yes', which needs Larder outside a region."
+         every node has 'cache-tags yes'."
     ))
 }
 
@@ -83,9 +101,11 @@ fn require_room(
     kept: &SlotTable<Amount>,
     owner: &Node,
     existing: Existing,
+    planned: &Map,
 ) -> Result<Option<String>, Failure> {
     let address = &owner.address;
-    let Some(info) = session.survey().info(owner.id).cloned() else { return Ok(None) };
+    let Some(info) = session.survey().info(owner.id) else { return Ok(None) };
+    let info = with_policy(info, planned);
     let Some(room) = Room::of(&info, session.pool.connection(address)?)? else { return Ok(None) };
     let sizes = owner.slots.iter().map(|slot| source.slot_bytes[slot].plus(kept[slot]));
     let incoming = sizes.fold(Amount::default(), Amount::plus);
@@ -98,7 +118,7 @@ fn require_room(
     // Even a merge may overwrite every key that the target holds.
     let emptied = Room { held: Amount::default(), ..room };
     // The files hold the original bytes, which say nothing about the size of compressed values.
-    let compression = session.option(owner.id, "value-compression").ok().flatten();
+    let compression = option(session, planned, owner.id, "value-compression");
     let is_plain = compression.is_none_or(|method| method == "no");
     let needed = match is_merge && info.is_full() {
         true => room.limit_needed(incoming, 0),
@@ -124,17 +144,22 @@ fn require_room(
     }))
 }
 
-fn require_lengths(session: &mut Session, source: &Source, owner: &Node) -> Result<(), Failure> {
+fn require_lengths(
+    session: &mut Session,
+    source: &Source,
+    owner: &Node,
+    planned: &Map,
+) -> Result<(), Failure> {
     let address = &owner.address;
     let (longest, key) = (source.longest.0, values::shown(&source.longest.1));
-    for option in ["proto-max-bulk-len", "client-query-buffer-limit"] {
+    for name in ["proto-max-bulk-len", "client-query-buffer-limit"] {
         // A server may refuse CONFIG. It then reports a string that is too long when the string arrives.
-        let limit = session.option(owner.id, option).ok().flatten();
+        let limit = option(session, planned, owner.id, name);
         if limit.and_then(|text| text.parse::<usize>().ok()).is_some_and(|limit| limit < longest) {
             let problem = format!(
                 "The key '{key}' needs {longest} bytes in one piece, more than {address} accepts."
             );
-            let advice = format!("Raise {option}, for example with `larder cluster config set`.");
+            let advice = format!("Raise {name}, for example with `larder cluster config set`.");
             return Err(Failure::new(problem).advise(advice));
         }
     }

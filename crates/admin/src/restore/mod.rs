@@ -1,13 +1,15 @@
-//! `restore`: writes the keys, functions and search indexes of a backup, or of plain RDB files, to the primaries that own their slots now. It
-//! must never write before the files and the target have been checked.
+//! `restore`: writes the keys, functions and search indexes of a backup, or of plain RDB files, to the primaries that own their slots now,
+//! and sets the backup's users and options. It must never write before the files and the target have been checked.
 //!
 //! It leaves no trace of its progress. A second run recognises the work of an interrupted one by comparing values.
 
 mod checks;
 mod indexes;
+mod options;
 mod region;
 mod settings;
 mod source;
+mod users;
 pub mod values;
 mod verify;
 mod whole;
@@ -20,6 +22,7 @@ use larder_cluster::layout::{Address, Health};
 use larder_persist::rdb::Entry;
 use larder_remote::{Connection, Error};
 
+use crate::backup::settings::Map;
 use crate::backup::{Place, age, counted, now, stamp, total};
 use crate::info::Info;
 use crate::operation::{Failure, Outcome, Plan, Session, Task};
@@ -44,15 +47,50 @@ pub enum Existing {
     Replace,
 }
 
+/// How many of a backup's users, or of its options, a restore sets. The plan names those that still differ.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Extent<'a> {
+    /// None, and the plan does not compare them.
+    Nothing,
+    /// None, because `apply` sets exactly these.
+    Declared(&'a [String]),
+    /// The users that the target lacks, or the options that applications notice.
+    Usual,
+    /// All that do not belong to the target's machines or its set-up. The restore fails if the target refuses one.
+    All,
+}
+
 /// What a restore brings back.
-#[derive(Clone, Copy, Debug)]
-pub struct Wanted {
+#[derive(Clone, Copy)]
+pub struct Wanted<'a> {
     /// How to treat the target's data. `None` restores no keys and no functions.
     pub data: Option<Existing>,
     /// The users of the backup, with their limits.
-    pub users: bool,
-    /// The options of the backup.
-    pub options: bool,
+    pub users: Extent<'a>,
+    /// The options of the backup, with its key groups.
+    pub options: Extent<'a>,
+    /// The users of the target's set-up also accept their passwords of the backup.
+    pub old_logins: bool,
+    /// Whether the target's profile holds the password of a user.
+    pub is_in_profile: &'a dyn Fn(&str) -> bool,
+}
+
+impl Wanted<'_> {
+    /// Only the keys, functions and search indexes.
+    #[must_use]
+    pub fn keys(existing: Existing) -> Self {
+        Wanted {
+            data: Some(existing),
+            users: Extent::Nothing,
+            options: Extent::Nothing,
+            old_logins: false,
+            is_in_profile: &|_| false,
+        }
+    }
+
+    fn insists_on_users(&self) -> bool {
+        self.users == Extent::All || self.old_logins
+    }
 }
 
 /// Restores backups, folders of RDB files or single RDB files into a cluster or a standalone server.
@@ -62,16 +100,21 @@ pub struct Wanted {
 pub fn restore(
     session: &mut Session,
     places: &[Place],
-    wanted: Wanted,
+    wanted: Wanted<'_>,
 ) -> Result<Outcome, Failure> {
     let source = &open(session, places, wanted)?;
     session.lock()?;
+    if wanted.data.is_some() {
+        stamp::await_steady(session)?;
+        session.require_inspected(|_| true)?;
+    }
+    let settings::Steps { before_keys, after_keys, early_options } =
+        settings::plan(session, source, wanted)?;
     let mut plan = match wanted.data {
-        Some(existing) => plan_data(session, source, existing)?,
-        None => Plan::default(),
+        Some(existing) => plan_data(session, source, existing, before_keys, &early_options)?,
+        None => before_keys,
     };
-    // After the keys, because the checks of the data hold for the target's present options.
-    let Plan { tasks, warnings } = settings::plan(session, source, wanted)?;
+    let Plan { tasks, warnings } = after_keys;
     plan.tasks.extend(tasks);
     plan.warnings.extend(warnings);
     if plan.tasks.is_empty() {
@@ -84,12 +127,12 @@ pub fn restore(
 pub(crate) fn check_files(
     session: &mut Session,
     places: &[Place],
-    wanted: Wanted,
+    wanted: Wanted<'_>,
 ) -> Result<(), Failure> {
     open(session, places, wanted).map(drop)
 }
 
-fn open(session: &mut Session, places: &[Place], wanted: Wanted) -> Result<Source, Failure> {
+fn open(session: &mut Session, places: &[Place], wanted: Wanted<'_>) -> Result<Source, Failure> {
     session.operator.progress("Verifying the files.");
     let source = match wanted.data {
         Some(_) => Source::verify(places, now(), &mut |text| session.operator.progress(text)),
@@ -103,14 +146,15 @@ fn open(session: &mut Session, places: &[Place], wanted: Wanted) -> Result<Sourc
     Ok(source)
 }
 
+/// `settings` are the steps that set the `planned` options before the keys arrive.
 fn plan_data<'a>(
     session: &mut Session,
     source: &'a Source,
     existing: Existing,
+    settings: Plan<'static>,
+    planned: &Map,
 ) -> Result<Plan<'a>, Failure> {
-    stamp::await_steady(session)?;
-    session.require_inspected(|_| true)?;
-    let evictions = checks::require_fit(session, source, existing)?;
+    let evictions = checks::require_fit(session, source, existing, planned)?;
     let region_warnings = region::check(session, source, existing)?;
     if existing == Existing::Refuse {
         checks::require_nothing_else(session, source)?;
@@ -123,7 +167,7 @@ fn plan_data<'a>(
     let mut plan = Plan { tasks: Vec::new(), warnings: source.warnings.iter().cloned().collect() };
     plan.warnings.extend(region_warnings);
     plan.warnings.extend(evictions);
-    plan.warnings.extend(checks::tags_warning(session, source));
+    plan.warnings.extend(checks::tags_warning(session, source, planned));
     if source.expired > 0 {
         plan.warnings.push(format!(
             "Left out because their TTL has passed: {}.",
@@ -137,6 +181,7 @@ fn plan_data<'a>(
         );
         plan.tasks.push(Task::new(text, flush));
     }
+    plan.tasks.extend(settings.tasks);
     // Before the keys, because a full node refuses FUNCTION LOAD.
     if !source.libraries.is_empty() {
         let names = source

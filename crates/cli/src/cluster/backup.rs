@@ -4,11 +4,11 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use larder_admin::backup::{Place, backup};
-use larder_admin::restore::{Existing, Wanted, restore};
+use larder_admin::restore::{Existing, Extent, Wanted, restore};
 use larder_admin::{Access, Address};
 
 use super::Target;
-use crate::profile::find_member;
+use crate::profile::{Profile, find_member};
 
 const STORE_HELP: &str = "For s3://, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.";
 
@@ -28,7 +28,7 @@ pub struct Backup {
 }
 
 #[derive(clap::Args)]
-#[command(after_help = STORE_HELP, group = clap::ArgGroup::new("settings").multiple(true))]
+#[command(after_help = STORE_HELP)]
 pub struct Restore {
     #[command(flatten)]
     target: Target,
@@ -41,15 +41,21 @@ pub struct Restore {
     /// Overwrite keys and functions of the same name, and keep the others
     #[arg(long, conflicts_with = "replace")]
     merge: bool,
-    /// Also set the users of the backup, with their limits
-    #[arg(long, group = "settings")]
+    /// Also replace the users that the target already has; its profile keeps its passwords
+    #[arg(long)]
     users: bool,
-    /// Also set the options of the backup
-    #[arg(long, group = "settings")]
+    /// Also set the other options, such as those of persistence; the target keeps its memory limits, addresses and TLS
+    #[arg(long)]
     options: bool,
-    /// Leave keys and functions alone, and restore only users or options
-    #[arg(long, requires = "settings", conflicts_with_all = ["replace", "merge"])]
+    /// Let the profile's users, such as default, also accept their passwords of the backup
+    #[arg(long)]
+    logins: bool,
+    /// Leave keys and functions alone; with --users, --options or --logins, restore only those
+    #[arg(long, conflicts_with_all = ["replace", "merge"])]
     no_data: bool,
+    /// Leave users, key groups and options alone
+    #[arg(long, conflicts_with_all = ["users", "options", "logins", "no_data"])]
+    data_only: bool,
 }
 
 fn at_least_one(text: &str) -> Result<NonZeroUsize, &'static str> {
@@ -68,7 +74,17 @@ impl Backup {
 }
 
 impl Restore {
-    pub fn run(&self, access: Access) -> Result<(), String> {
+    /// How many of the users or options are restored, if `flag` asks for all of them.
+    fn extent(&self, flag: bool, is_implied: bool) -> Extent<'static> {
+        let selects = self.no_data && (self.users || self.options || self.logins);
+        match flag {
+            true => Extent::All,
+            false if self.data_only || (selects && !is_implied) => Extent::Nothing,
+            false => Extent::Usual,
+        }
+    }
+
+    pub fn run(&self, access: Access, profile: Option<&Profile>) -> Result<(), String> {
         let existing = match (self.replace, self.merge) {
             (true, _) => Existing::Replace,
             (false, true) => Existing::Merge,
@@ -77,8 +93,15 @@ impl Restore {
         let Target { address, conduct } = &self.target;
         let places = self.paths.iter().map(|path| Place::parse(path, conduct.timeout()));
         let places = places.collect::<Result<Vec<_>, _>>()?;
-        let data = (!self.no_data).then_some(existing);
-        let wanted = Wanted { data, users: self.users, options: self.options };
+        // A file that cannot be read may still hold a password that is in use.
+        let is_in_profile = |user: &str| profile.is_some_and(|it| it.password(user) != Ok(None));
+        let wanted = Wanted {
+            data: (!self.no_data).then_some(existing),
+            users: self.extent(self.users, self.logins),
+            options: self.extent(self.options, false),
+            old_logins: self.logins,
+            is_in_profile: &is_in_profile,
+        };
         conduct.run(access, address, |session| restore(session, &places, wanted))
     }
 }

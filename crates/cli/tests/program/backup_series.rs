@@ -138,7 +138,7 @@ fn a_node_that_leaves_its_cluster_forgets_the_last_backup() {
 
 #[test]
 #[ignore = "needs several servers"]
-fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
+fn users_and_options_come_back_and_no_plain_secret_is_saved() {
     let it = servers(&[
         "masterauth hunter1\ncluster-secret hunter2hunter2hunter2\nmaxmemory 77mb\nmaxmemory-policy allkeys-lfu\n\
          user app on >hunter3 ~app:* +get (~other:* +set)\nuser-limits app max-rate=500\n\
@@ -159,24 +159,24 @@ fn users_and_options_come_back_on_request_and_no_plain_secret_is_saved() {
     assert!(!manifest.contains("cluster-node-timeout"), "{manifest}");
 
     let shown = |node: usize| {
-        [
-            "ACL GETUSER app",
-            "CONFIG GET user-limits",
-            "CONFIG GET maxmemory",
-            "CONFIG GET maxmemory-policy",
-        ]
-        // As in Redis, the rule `reset` adds this flag, which has no effect.
-        .map(|line| it[node].ask(line).text().replace(" sanitize-payload", ""))
+        ["ACL GETUSER app", "CONFIG GET user-limits", "CONFIG GET maxmemory-policy"]
+            // As in Redis, the rule `reset` adds this flag, which has no effect.
+            .map(|line| it[node].ask(line).text().replace(" sanitize-payload", ""))
     };
     let before = shown(1);
-    it.expect(&format!("restore @1 {place} --yes"), 0, &[]);
+    it.expect(&format!("restore @1 {place} --data-only --yes"), 0, &[]);
     it.expect(&format!("restore @1 {place} --users --options --dry-run"), 0, &[]);
     assert_eq!(shown(1), before);
     it[1].ask("SET app:key 2");
     it.expect(&format!("restore @1 {place} --users --no-data --yes"), 0, &["User default differs"]);
     assert_eq!((&shown(1)[..2], &shown(1)[2..]), (&shown(0)[..2], &before[2..]));
     assert_eq!(it[1].ask("GET app:key"), "2");
-    it.expect(&format!("restore @1 {place} --users --options --replace --yes"), 0, &[]);
+    it.expect(
+        &format!("restore @1 {place} --users --options --replace --yes"),
+        0,
+        &["has no maxmemory"],
+    );
+    assert_eq!(it[1].figure("maxmemory"), 0);
     assert_eq!(shown(1), shown(0));
     assert_eq!([it[1].ask("AUTH app hunter3"), it[1].ask("AUTH own any")], ["OK", "OK"]);
     assert!(it[0].ask("INFO").contains("settings_state:unused"), "a backup changes no settings");

@@ -49,6 +49,8 @@ fn config_set_and_restore_say_what_a_limit_does_to_the_data() {
     cluster.expect(&format!("backup @0 {backup} --yes"), 0, &[]);
     let line = "config set @0 maxmemory 8mb maxmemory-policy noeviction --yes";
     cluster.expect(line, 0, &["@0 will refuse writes"]);
-    cluster.expect(&format!("restore @0 {backup} --replace --yes"), 1, &["at least", UNCHANGED]);
+    let restore = format!("restore @0 {backup} --replace");
+    cluster.expect(&format!("{restore} --data-only --yes"), 1, &["at least", UNCHANGED]);
     assert_eq!(cluster[0].ask("DBSIZE"), 400);
+    cluster.expect(&format!("{restore} --dry-run"), 0, &["allkeys-lru", "@0 will evict about"]);
 }

@@ -67,7 +67,7 @@ fn import_and_restore_warn_of_tagged_entries_for_a_target_with_tags_off() {
         let backup = folder.path(name).display().to_string();
         warns(format!("cluster backup {from} {backup} --yes"));
         [
-            warns(format!("cluster restore {to} {backup} --dry-run")),
+            warns(format!("cluster restore {to} {backup} --data-only --dry-run")),
             warns(format!("import redis://{from} redis://{to} --dry-run")),
         ]
     };
@@ -75,6 +75,8 @@ fn import_and_restore_warn_of_tagged_entries_for_a_target_with_tags_off() {
     assert_eq!(warnings("untagged"), [false; 2]);
     source.ask(tagged("a"));
     assert_eq!(warnings("off"), [true; 2]);
+    // With the backup's options, the restore switches tags on.
+    assert!(!warns(format!("cluster restore {to} {} --dry-run", folder.path("off").display())));
     target.ask("CONFIG SET cache-tags yes");
     assert_eq!(warnings("on"), [false; 2]);
 }

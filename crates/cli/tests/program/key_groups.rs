@@ -146,6 +146,8 @@ fn plans_refuse_targets_that_cannot_keep_the_keys() {
     let backup = folder.path("backup").display().to_string();
     succeeds(format!("cluster backup {from} {backup} --yes"));
     let restore = format!("cluster restore {} {backup} --yes", lone.address());
+    refuses(&restore, "do not fit");
+    let restore = format!("{restore} --data-only");
     refuses(&restore, "the backup's key-groups");
     lone.ask(["CONFIG", "SET", "key-groups", GROUPS]);
     refuses(&restore, "do not fit");

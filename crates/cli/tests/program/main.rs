@@ -82,6 +82,7 @@ mod replicas;
 mod replies;
 mod request_paths;
 mod restarts;
+mod restored_settings;
 mod script_memory;
 mod scripts;
 mod search;

@@ -63,6 +63,22 @@ pub fn change_settings(session: &mut Session, changes: &[Change]) -> Result<Outc
 /// # Errors
 /// A node would refuse a rule or a value, the change would lock out the caller or replication, or too few nodes answer.
 pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'static>, Failure> {
+    plan_batch(session, changes, true)
+}
+
+/// Like [`plan_changes`], for a further batch of the same plan. The first batch has handed out the cluster's secret by then.
+pub(crate) fn plan_further(
+    session: &mut Session,
+    changes: &[Change],
+) -> Result<Plan<'static>, Failure> {
+    plan_batch(session, changes, false)
+}
+
+fn plan_batch(
+    session: &mut Session,
+    changes: &[Change],
+    gives_secret: bool,
+) -> Result<Plan<'static>, Failure> {
     changes.iter().try_for_each(require_cluster_wide)?;
     let (way, mut plan) = choose_way(session)?;
     if changes.is_empty() {
@@ -78,7 +94,7 @@ pub fn plan_changes(session: &mut Session, changes: &[Change]) -> Result<Plan<'s
         plan.warnings.extend(room::check_options(session, id, &options, None)?);
     }
     match way {
-        Way::Stored => stored::extend(session, &mut plan, text, changes),
+        Way::Stored => stored::extend(session, &mut plan, text, changes, gives_secret),
         Way::ByNode => by_node::extend(session, &mut plan, &text, changes),
     }
     .map_err(|failure| change::without_secrets(failure, changes))?;

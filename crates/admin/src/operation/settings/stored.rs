@@ -66,6 +66,7 @@ pub(super) fn extend(
     plan: &mut Plan<'static>,
     text: String,
     changes: &[Change],
+    gives_secret: bool,
 ) -> Result<(), Failure> {
     let held = Held::read(session)?;
     let is_idle = |it: &Change| it.is_unset() && !held.decides(it);
@@ -78,7 +79,9 @@ pub(super) fn extend(
     }
     plan.warnings.extend(check(session, changes)?);
     plan.warnings.extend(by_node::about_unknown_users(session, changes)?);
-    plan.tasks.extend(secret::task(session, &[])?);
+    if gives_secret {
+        plan.tasks.extend(secret::task(session, &[])?);
+    }
     plan.tasks.push(task(text, changes.to_vec()));
     Ok(())
 }

@@ -1,0 +1,339 @@
+//! Which users of a backup the target gets. It must never take away a login of the target's set-up, of the operator or of
+//! replication, because a backup lacks the files and passwords that would have to change with it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use larder_config::user_limits::{self, LimitsByUser, UserLimits};
+
+use super::settings::{Choice, limits_in, on_each_node};
+use super::{Extent, Wanted};
+use crate::backup::settings::{self, Map};
+use crate::definitions::comparable_rules;
+use crate::operation::{self, Change, Failure, Session};
+use crate::regions::LINK_USER;
+
+const DEFAULT_USER: &str = "default";
+/// The users that `larder init`, the chart and `larder geo` create for the tools. This release decides which rights they need.
+const TOOL_USERS: [&str; 6] = ["larder", "node", "monitor", "metrics", "backup", LINK_USER];
+
+/// Why a user differs from the backup after the restore.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    OldLogin,
+    InternalLogin,
+    NoPassword,
+    NotAsked,
+    ToolRights,
+    Undeclared,
+    NoLimits,
+}
+
+impl Reason {
+    fn warning(self, names: &str) -> String {
+        match self {
+            Reason::OldLogin => format!(
+                "The target keeps its own logins for these users: {names}. Applications that still use the backup's passwords will be \
+                 refused. To accept those passwords too, add --logins."
+            ),
+            Reason::InternalLogin => format!(
+                "The target keeps its own logins for these users, because this command or the nodes log in with them: {names}."
+            ),
+            Reason::NoPassword => format!(
+                "These users needed no password in the backup, and still need one on the target: {names}."
+            ),
+            Reason::NotAsked => format!(
+                "The target has its own version of these users, and keeps it: {names}. To get the backup's, add --users."
+            ),
+            Reason::ToolRights => format!(
+                "These users have other rights or limits in the backup, and keep the target's, because its set-up needs them: {names}."
+            ),
+            Reason::Undeclared => format!(
+                "These users of the backup are left out, because only the declared users count: {names}. To keep them, declare them."
+            ),
+            Reason::NoLimits => {
+                format!("The target cannot enforce the limits of these users: {names}.")
+            }
+        }
+    }
+}
+
+/// A user's rules, divided into the ways to log in and the rights.
+struct Rules<'a> {
+    login: BTreeSet<&'a str>,
+    rights: Vec<&'a str>,
+}
+
+impl<'a> Rules<'a> {
+    fn of(text: &'a str) -> Rules<'a> {
+        let is_login = |it: &&str| ["on", "off", "nopass"].contains(it) || it.starts_with('#');
+        let (login, rights): (Vec<_>, _) = text.split(' ').partition(is_login);
+        Rules { login: login.into_iter().collect(), rights }
+    }
+
+    fn hashes(&self) -> impl Iterator<Item = &'a str> {
+        self.login.iter().copied().filter(|rule| rule.starts_with('#'))
+    }
+
+    fn has_rights_of(&self, other: &Rules<'_>) -> bool {
+        // Only some products show that a user may use all databases.
+        let comparable = |rules: &Rules<'_>| {
+            let rights = rules.rights.iter().copied().filter(|rule| *rule != "alldbs");
+            comparable_rules(&rights.collect::<Vec<_>>().join(" "), false)
+        };
+        comparable(self) == comparable(other)
+    }
+
+    /// Whether these rules switch a user on, or give it a password, where the others do not.
+    fn has_login_beyond(&self, other: &Rules<'_>) -> bool {
+        self.login.difference(&other.login).any(|rule| *rule != "off")
+    }
+}
+
+/// The present users of the target, with one entry for each node that answers.
+pub struct Target {
+    users: Vec<Map>,
+    /// `None` if a node has no limits per user.
+    limits: Option<Vec<LimitsByUser>>,
+    /// The users as which the operator, the replicas and other regions log in.
+    internal: Vec<String>,
+    deleted: Vec<String>,
+}
+
+/// What becomes of one user.
+#[derive(Default)]
+struct Outcome {
+    rules: Vec<String>,
+    reasons: Vec<Reason>,
+    warnings: Vec<String>,
+}
+
+impl Target {
+    /// `options` are those of each node.
+    pub fn read(session: &mut Session, options: &[Map]) -> Result<Target, Failure> {
+        let or_default = |name: Option<&String>| {
+            name.filter(|name| !name.is_empty()).map_or(DEFAULT_USER, String::as_str).to_owned()
+        };
+        let mut internal = vec![or_default(session.pool.access().user.as_ref()), LINK_USER.into()];
+        let replicates = session.layout().nodes.len() > 1;
+        let replicating = options.iter().filter(|_| replicates);
+        internal.extend(replicating.map(|node| or_default(node.get("masteruser"))));
+        let has_limits = options.iter().all(|node| node.contains_key(user_limits::OPTION));
+        Ok(Target {
+            users: on_each_node(session, settings::users)?,
+            limits: has_limits.then(|| options.iter().map(limits_in).collect()).transpose()?,
+            internal,
+            deleted: operation::deleted_users(session)?,
+        })
+    }
+
+    /// Compares the `saved` users and their limits with the target's.
+    pub fn choose(&self, saved: &Map, limits: &LimitsByUser, wanted: Wanted<'_>) -> Choice {
+        let (mut choice, mut kept) = (Choice::default(), BTreeMap::<Reason, Vec<&str>>::new());
+        for (name, text) in saved {
+            let mut outcome = Outcome::default();
+            if let Extent::Declared(names) = wanted.users {
+                let is_missing = !names.contains(name) && self.present(name).is_empty();
+                outcome.reasons.extend(is_missing.then_some(Reason::Undeclared));
+            } else if self.deleted.contains(name) {
+                outcome.warnings.push(format!(
+                    "User {name} was deleted on the target, and stays deleted. To restore it, run `larder cluster user unset` for it first."
+                ));
+            } else {
+                self.choose_rules(name, &Rules::of(text), wanted, &mut outcome);
+                self.choose_limits(name, limits.get(name.as_bytes()), wanted, &mut outcome);
+            }
+            let Outcome { rules, reasons, warnings } = outcome;
+            for reason in BTreeSet::from_iter(reasons) {
+                kept.entry(reason).or_default().push(name);
+            }
+            choice.warnings.extend(warnings);
+            if !rules.is_empty() {
+                choice.changes.push(Change::SetUser { name: name.clone(), rules });
+            }
+        }
+        choice
+            .warnings
+            .extend(kept.iter().map(|(reason, names)| reason.warning(&names.join(", "))));
+        choice
+    }
+
+    fn present(&self, name: &str) -> Vec<Rules<'_>> {
+        self.users.iter().filter_map(|node| node.get(name)).map(|text| Rules::of(text)).collect()
+    }
+
+    fn is_internal(&self, name: &str) -> bool {
+        self.internal.iter().any(|it| it == name)
+    }
+
+    fn choose_rules(&self, name: &str, saved: &Rules<'_>, wanted: Wanted<'_>, out: &mut Outcome) {
+        let present = self.present(name);
+        let is_equal = |now: &Rules<'_>| now.login == saved.login && now.has_rights_of(saved);
+        if present.len() == self.users.len() && present.iter().all(is_equal) {
+            return;
+        }
+        let is_of_setup = name == DEFAULT_USER
+            || TOOL_USERS.contains(&name)
+            || self.is_internal(name)
+            || (wanted.is_in_profile)(name);
+        let has_password = |now: &Rules<'_>| now.hashes().next().is_some();
+        if is_of_setup && !present.is_empty() && present.iter().all(has_password) {
+            self.keep_login(name, saved, &present, wanted, out);
+        } else if name == LINK_USER {
+            out.warnings.push(format!(
+                "User {name} is left out, because it belongs to the regions of the backup's cluster. `larder geo` creates it."
+            ));
+        } else if self.is_internal(name) {
+            out.warnings.push(format!(
+                "User {name} differs from the backup, and stays as it is, because this command or replication logs in \
+                 as that user. Change it with `larder cluster user set` or `rotate-password`."
+            ));
+        } else if wanted.users == Extent::All || present.iter().all(is_equal) {
+            if present.iter().any(|now| saved.has_login_beyond(now)) {
+                out.warnings.push(format!(
+                    "User {name} gets back a login that the target no longer accepts."
+                ));
+            }
+            if present.iter().any(|now| now.has_login_beyond(saved)) {
+                out.warnings.push(format!(
+                    "User {name} loses its present login. Applications that use it will be refused."
+                ));
+            }
+            if present.is_empty() && saved.login == BTreeSet::from(["on", "nopass"]) {
+                out.warnings.push(format!("User {name} needs no password, as in the backup."));
+            }
+            out.rules = whole(saved.login.iter().copied(), &saved.rights);
+        } else {
+            out.reasons.push(Reason::NotAsked);
+        }
+    }
+
+    /// For a user whose password is in the target's files or profile. The backup's passwords can only be added to it.
+    fn keep_login(
+        &self,
+        name: &str,
+        saved: &Rules<'_>,
+        present: &[Rules<'_>],
+        wanted: Wanted<'_>,
+        out: &mut Outcome,
+    ) {
+        let is_on = saved.login.contains("on");
+        let is_missing = |hash: &&str| is_on && present.iter().any(|it| !it.login.contains(hash));
+        let mut old: Vec<&str> = saved.hashes().filter(is_missing).collect();
+        // Applications use `default` too, but an old password of an administrator is only a risk.
+        let is_for_applications = name == DEFAULT_USER || !self.is_internal(name);
+        if !old.is_empty() && !(wanted.old_logins && is_for_applications) {
+            out.reasons.push(if is_for_applications {
+                Reason::OldLogin
+            } else {
+                Reason::InternalLogin
+            });
+            old.clear();
+        }
+        if is_on && saved.login.contains("nopass") {
+            out.reasons.push(Reason::NoPassword);
+        }
+        if !old.is_empty() {
+            out.warnings.push(format!(
+                "User {name} accepts the backup's password beside its own. `larder cluster rotate-password` ends both."
+            ));
+        }
+        out.rules = old.iter().map(|hash| (*hash).to_owned()).collect();
+        if is_on && present.iter().all(|now| now.has_rights_of(saved)) {
+            return;
+        }
+        if !is_on && present.iter().all(|now| now.login.contains("off")) {
+            return;
+        }
+        if !is_on || self.is_internal(name) || TOOL_USERS.contains(&name) {
+            out.reasons.push(Reason::ToolRights);
+        } else if wanted.insists_on_users() {
+            let login = present.iter().flat_map(|now| now.login.iter().copied()).chain(old);
+            out.rules = whole(BTreeSet::from_iter(login).into_iter(), &saved.rights);
+        } else {
+            out.reasons.push(Reason::NotAsked);
+        }
+    }
+
+    fn choose_limits(&self, name: &str, saved: UserLimits, wanted: Wanted<'_>, out: &mut Outcome) {
+        let Some(nodes) = &self.limits else {
+            out.reasons.extend((!saved.is_none()).then_some(Reason::NoLimits));
+            return;
+        };
+        let present = || nodes.iter().map(|node| node.get(name.as_bytes()));
+        if present().all(|now| now == saved) {
+            return;
+        }
+        let is_free = present().all(UserLimits::is_none) && !self.is_internal(name);
+        if wanted.users == Extent::All || is_free {
+            out.rules.push(format!("max-connections={}", saved.max_connections));
+            out.rules.push(format!("max-rate={}", saved.max_rate));
+        } else {
+            out.reasons.push(Reason::NotAsked);
+        }
+    }
+}
+
+/// The rules that replace all of a user's present ones.
+fn whole<'a>(login: impl Iterator<Item = &'a str>, rights: &[&'a str]) -> Vec<String> {
+    ["reset"].into_iter().chain(login).chain(rights.iter().copied()).map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::restore::Existing;
+
+    /// The new rules and the warnings for one user. The operator is `larder`, and the profile has a password of `shop`.
+    fn outcome(name: &str, [saved, present]: [&str; 2], flag: &str) -> (String, String) {
+        let map = |rules: &str| -> Map {
+            (!rules.is_empty()).then(|| (name.to_owned(), rules.to_owned())).into_iter().collect()
+        };
+        let target = Target {
+            users: vec![map(present)],
+            limits: None,
+            internal: vec!["larder".to_owned()],
+            deleted: Vec::new(),
+        };
+        let wanted = Wanted {
+            users: if flag == "--users" { Extent::All } else { Extent::Usual },
+            old_logins: flag == "--logins",
+            is_in_profile: &|name| name == "shop",
+            ..Wanted::keys(Existing::Replace)
+        };
+        let choice = target.choose(&map(saved), &LimitsByUser::default(), wanted);
+        let rules = match choice.changes.as_slice() {
+            [Change::SetUser { rules, .. }] => rules.join(" "),
+            _ => String::new(),
+        };
+        (rules, choice.warnings.join("\n"))
+    }
+
+    #[test]
+    fn a_user_that_differs_is_set_or_named_and_the_setup_keeps_its_passwords() {
+        let (passwords, both) =
+            (["on #old +get", "on #new +get"], ["on #old +get", "on #new +set"]);
+        for (name, rules, flag, expected, phrase) in [
+            ("team", ["on #old +get", ""], "", "reset #old on +get", ""),
+            ("team", passwords, "", "", "add --users"),
+            ("team", passwords, "--users", "reset #old on +get", "loses its present login"),
+            ("default", passwords, "", "", "add --logins"),
+            ("default", passwords, "--users", "", "add --logins"),
+            ("default", passwords, "--logins", "#old", "beside its own"),
+            ("default", both, "--users", "reset #new on +get", "add --logins"),
+            ("default", both, "--logins", "reset #new #old on +get", "beside its own"),
+            ("default", ["off -@all", "on #new +get"], "--users", "", "set-up needs them"),
+            ("default", ["on nopass +get", "on #new +get"], "--logins", "", "still need one"),
+            ("shop", passwords, "--users", "", "add --logins"),
+            ("monitor", both, "--users", "", "set-up needs them"),
+            ("monitor", both, "--logins", "#old", "set-up needs them"),
+            ("larder", passwords, "--logins", "", "this command or the nodes"),
+        ] {
+            let (set, warnings) = outcome(name, rules, flag);
+            assert_eq!(set, expected, "{name} {rules:?} {flag}");
+            assert!(
+                warnings.contains(phrase) && warnings.is_empty() == phrase.is_empty(),
+                "{warnings}"
+            );
+        }
+    }
+}
