@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use larder_admin::concerns::{Concern, differ, is_chosen};
 use larder_config::key_groups::{self, KeyGroups};
 
 /// The values of a server's options.
@@ -36,7 +37,30 @@ pub fn warnings(source: &Options, target: &Options) -> Vec<String> {
         }));
     }
     warnings.extend(about_groups(source, target));
+    warnings.extend(about_others(source, target));
     warnings
+}
+
+/// Names the further options that applications notice and that were set on the source. A restore would set them, but the target of an
+/// import may already serve other keys.
+fn about_others(source: &Options, target: &Options) -> Option<String> {
+    // Tags have a warning of their own, if the source has entries with tags.
+    let has_own_advice =
+        |name: &str| COMPARED.contains(&name) || [key_groups::OPTION, "cache-tags"].contains(&name);
+    let differing = source.iter().filter(|(name, value)| {
+        Concern::of(name) == Concern::Applications
+            && !has_own_advice(name)
+            && target.get(*name).is_some_and(|new| differ(name, value, new))
+            && is_chosen(source, name)
+    });
+    let listed: Vec<String> =
+        differing.map(|(name, value)| format!("{name} '{}'", value.escape_debug())).collect();
+    (!listed.is_empty()).then(|| {
+        format!(
+            "Applications may notice that the target lacks these values of the source: {}. Set them with `larder cluster config set` before the switch.",
+            listed.join(", ")
+        )
+    })
 }
 
 /// What an application loses with the `new` value.
@@ -131,6 +155,7 @@ mod tests {
                 RECOMMENDED,
             ),
             ("appendfsync=always", "min-replicas-to-write=1,proto-max-bulk-len=999999999"),
+            ("acl-filter-listings=no", "acl-filter-listings=yes"),
             ("notify-keyspace-events=Ex", "notify-keyspace-events=AKE"),
             (
                 "maxmemory-policy=allkeys-lru",
@@ -152,6 +177,7 @@ mod tests {
             ("appendonly=yes,appendfsync=always", RECOMMENDED, "appendfsync is 'always'"),
             ("notify-keyspace-events=xE", RECOMMENDED, "miss keyspace events"),
             ("", "timeout=60", "closed sooner"),
+            ("sentinel-names=shop", "sentinel-names=mymaster", "sentinel-names 'shop'"),
             ("key-groups=web prefix=sess: keep", RECOMMENDED, "key groups"),
         ] {
             let advice = advice(source, target);

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use larder_admin::concerns::differ;
 use larder_admin::{Value, replies};
 use larder_base::modules;
 use larder_config::{RawConfig, Support, options};
@@ -102,7 +103,7 @@ pub fn check(
             .values
             .get("cache-tags")
             .map_or(held.is_complete || !is_larder, |value| value != "yes");
-        if has_tags && (is_off || shard.info.is_region()) {
+        if has_tags && is_off {
             lacks.without_tags.insert(shard.address.to_string());
         }
         used.iter().for_each(|used| used.compare(&held, is_larder, lacks));
@@ -163,16 +164,6 @@ impl Settings {
 /// Whether an option has another value than Larder's default.
 fn is_set(name: &str, value: &str) -> bool {
     options::find(name).is_some_and(|(_, row, _)| differ(name, value, row.default))
-}
-
-/// Servers spell the same value differently, for example in the order of flags.
-fn differ(name: &str, a: &str, b: &str) -> bool {
-    let parse = |value: &str| {
-        RawConfig::from_arguments(&[format!("--{name}"), value.to_owned()])
-            .and_then(|raw| raw.parse())
-            .ok()
-    };
-    a != b && parse(a).is_none_or(|a| Some(a) != parse(b))
 }
 
 fn is_refused(name: &str, value: &str) -> bool {

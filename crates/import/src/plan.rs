@@ -310,7 +310,7 @@ impl Lacks {
             (
                 &self.without_tags,
                 "The source has cache entries with tags, but tags are off on the target",
-                "CACHE.GET refuses those entries until every node has 'cache-tags yes', which needs Larder outside a region.",
+                "CACHE.GET refuses those entries until every node has 'cache-tags yes'.",
             ),
             (&self.users, "The target lacks users of the source", "Add --users to copy them."),
         ];

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use larder_admin::operation::{self, Change, Failure, Operator, Options, Session};
-use larder_admin::{Pool, replies};
+use larder_admin::{Connection, Pool, replies};
+use larder_config::user_limits::{self, LimitsByUser};
 
 use crate::plan;
 use crate::side::{Endpoint, Shape, Side};
@@ -17,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The users that an import creates on the target.
 pub struct Users {
-    /// Each name with its rules, which hold passwords only as hashes.
+    /// Each name with its rules, which hold passwords only as hashes, and its limits.
     new: Vec<(String, String)>,
 }
 
@@ -40,6 +41,9 @@ impl Users {
         let mut session =
             open(target, target_shape, Options { dry_run: true, ..*options }, &notes)?;
         let taken = taken_names(&mut session)?;
+        let (limits, mut unlimited) = (limits_of(source.connection(shard)?), Vec::new());
+        let has_limits =
+            matches!(session.option(session.survey().seed, user_limits::OPTION), Ok(Some(_)));
         let (mut new, mut left_out) = (Vec::new(), [Vec::new(), Vec::new(), Vec::new()]);
         for line in replies::items(&reply).iter().map(replies::lossy) {
             let Some((name, rules)) = line.strip_prefix("user ").and_then(|it| it.split_once(' '))
@@ -48,6 +52,7 @@ impl Users {
             };
             let [existing, open, unreadable] = &mut left_out;
             if name == DEFAULT_USER {
+                warnings.extend(about_default(&mut session, rules));
                 continue;
             }
             if taken.iter().any(|it| it == name) {
@@ -57,8 +62,18 @@ impl Users {
             } else if line.contains(char::REPLACEMENT_CHARACTER) {
                 unreadable.push(name.to_owned());
             } else {
-                new.push((name.to_owned(), rules.to_owned()));
+                let (own, mut rules) = (limits.get(name.as_bytes()), rules.to_owned());
+                match (own.is_none(), has_limits) {
+                    (true, _) => {}
+                    (false, true) => rules += &format!(" {own}"),
+                    (false, false) => unlimited.push(name.to_owned()),
+                }
+                new.push((name.to_owned(), rules));
             }
+        }
+        if !unlimited.is_empty() {
+            let names = plan::listed(&unlimited);
+            warnings.push(format!("The target cannot enforce the limits of these users: {names}."));
         }
         let reasons = [
             "the target has or had users of these names",
@@ -107,6 +122,29 @@ impl Users {
         session.execute(&plan)?;
         Ok(())
     }
+}
+
+/// The limits of a server's users. Only Larder has any.
+fn limits_of(server: &mut Connection) -> LimitsByUser {
+    let reply = server.call(&["CONFIG", "GET", user_limits::OPTION]).ok();
+    let text = reply.as_ref().and_then(|reply| replies::items(reply).get(1)).map(replies::text);
+    text.and_then(|text| LimitsByUser::parse(text).ok()).unwrap_or_default()
+}
+
+/// A warning if the target's default user refuses a password that the source's accepts.
+fn about_default(session: &mut Session, of_source: &str) -> Option<String> {
+    let reply = session.call(session.survey().seed, &["ACL", "LIST"]).ok()?;
+    let lines: Vec<String> = replies::items(&reply).iter().map(replies::lossy).collect();
+    let of_target: Vec<&str> =
+        lines.iter().find_map(|it| it.strip_prefix("user default "))?.split(' ').collect();
+    let is_login = |rule: &&str| rule.starts_with('#') || *rule == "nopass";
+    let is_refused = of_source.split(' ').any(|rule| rule == "on")
+        && of_source.split(' ').filter(is_login).any(|rule| !of_target.contains(&rule));
+    is_refused.then(|| {
+        "The target keeps its own login for the user default. Give applications that login at the switch, or add the source's password \
+         with `larder cluster user set ADDRESS default '>PASSWORD'`."
+            .to_owned()
+    })
 }
 
 fn has_password(rules: &str) -> bool {

@@ -279,16 +279,18 @@ fn users_are_copied_on_request_unless_that_would_change_or_open_a_login() {
          ACL SETUSER open on nopass ~* +@all; ACL SETUSER bare on; ACL SETUSER both on >theirs",
     );
     write(&replica, "ACL SETUSER both on >ours");
+    source.ask(["CONFIG", "SET", "user-limits", "shop max-rate=5000", "search-timeout", "77"]);
     let line = format!("import {} {} --users", source.port, target.port);
     let plan = Tool::start(&folder, &format!("{line} --dry-run"))
         .ends(0, &["passwords: shop\n", "no password: bare, open.", "these names: both."]);
-    assert!(!plan.contains("appendonly"), "{plan}");
+    assert!(!plan.contains("appendonly") && plan.contains("search-timeout '77'"), "{plan}");
     assert_eq!(target.ask("ACL USERS"), ["default"]);
 
     Tool::start(&folder, &line).ends(0, &["Copied 1 key"]);
     assert_eq!(target.ask("ACL USERS"), ["default", "shop"]);
     assert_eq!(target.ask("KEYS *"), ["a"]);
     assert_eq!(target.ask("ACL GETUSER shop"), source.ask("ACL GETUSER shop"));
+    assert_eq!(target.ask("CONFIG GET user-limits"), source.ask("CONFIG GET user-limits"));
     until("the replica has the user", || replica.ask_any("AUTH shop word") == "OK");
     assert_eq!(replica.ask("AUTH both ours"), "OK");
 }
